@@ -16,7 +16,8 @@ const INSIDE: &str = "SCATTER_TEST_FEW_FILES";
 /// The time allowed for recovery once descriptors are available again.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Reruns `test` in a child process with a low file descriptor limit. Returns true inside that child.
+/// Reruns `test` in a child process with a low file descriptor limit. Returns true when called in that child, which
+/// then runs the test body, and false in the parent.
 fn with_few_files(test: &str) -> bool {
     if std::env::var_os(INSIDE).is_some() {
         return true;

@@ -191,7 +191,8 @@ fn recovery_that_cannot_fsync_deletes_no_needed_segment() {
         accept_one(&mut log);
         log.sync().unwrap();
     }
-    // The active segment's checkpoint still lists all older segments, until the next segment starts.
+    // Truncate all entries, and then write until a new segment starts. The checkpoint in the current segment was
+    // written before the truncation, so it still lists all older segments.
     let last = accept_one(&mut log);
     log.append(&[Write::Truncate { group: GROUP, through: last }]).unwrap();
     log.sync().unwrap();

@@ -21,7 +21,8 @@ const MOUNT_FAILED: i32 = 99;
 /// The time allowed for recovery once disk space is available again.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Reruns `test` in a child process with a 24 MiB tmpfs. Returns the mount point inside that child.
+/// Reruns `test` in a child process with a 24 MiB tmpfs. Returns the mount point when called in that child, which then
+/// runs the test body, and `None` in the parent.
 fn on_a_small_disk(test: &str) -> Option<PathBuf> {
     let mount = format!(r#"mount -t tmpfs -o size=24m tmpfs "${DISK}""#);
     let disk = on_a_disk(test, &["--user", "--map-root-user", "--mount"], &mount);

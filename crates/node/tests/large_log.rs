@@ -214,6 +214,7 @@ fn log_retention_is_bounded_by_bytes() {
     let held = |slot: u64| !host.log.reader().read(group, Slot(slot), 0).unwrap().is_empty();
     assert!(held(last - 7), "the newest entries are retained for lagging members");
     assert!(!held(last - 16), "entries beyond the limit are truncated");
-    // The bound allows for the active segment, two spare files and segments not yet rewritten.
+    // The 60 MiB bound leaves room for the active segment, two spare segment files, and old segments whose live records
+    // have not been rewritten yet.
     assert!(host.log.disk_bytes() < 60 * MEBIBYTE as u64, "{} MiB", host.log.disk_bytes() >> 20);
 }

@@ -48,7 +48,7 @@ impl Probe {
 #[derive(PartialEq, Eq, Debug)]
 struct Reply {
     status: u16,
-    /// The problem's `detail`, or else the whole body, joined into one line.
+    /// The `detail` field of an `application/problem+json` body, or else the whole body, joined into one line.
     detail: String,
 }
 

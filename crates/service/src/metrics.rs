@@ -22,7 +22,7 @@ pub fn registry() -> prometheus::Registry {
         "Log lines that could not be written to standard error.",
         |dropped: &u64| *dropped as f64,
     );
-    // This crate's version is also the program's version, because the workspace has only one.
+    // This crate's version is also the program's version, because all crates in the workspace share one version number.
     let build = SampledMetric::gauges(
         "scatter_build_info",
         "Always 1. The label holds the running version.",

@@ -74,7 +74,7 @@ kinds! {
     Conflict = "conflict", CONFLICT, "The request conflicts with the current state", true;
     /// `If-Match` or `If-None-Match` does not hold.
     ConditionFailed = "condition-failed", PRECONDITION_FAILED, "A precondition failed", false;
-    /// The body is over a limit, which the detail names.
+    /// The request body exceeds a size limit. The reply's `detail` field names that limit.
     TooLarge = "too-large", PAYLOAD_TOO_LARGE, "The request body is too large", false;
     /// The body has a `Content-Encoding`.
     UnsupportedEncoding = "unsupported-encoding", UNSUPPORTED_MEDIA_TYPE,

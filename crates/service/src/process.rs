@@ -11,8 +11,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::signal::unix::{SignalKind, signal};
 
-/// The time between the drain timeout and a forced exit of the process. Docker sends SIGKILL after 10 s, and this
-/// period plus the default drain timeout stays below that.
+/// The extra time that the process gets after the drain timeout, before it is forced to exit. This period plus the
+/// default drain timeout is less than the 10 s after which Docker sends SIGKILL.
 pub const EXIT_GRACE_PERIOD: Duration = Duration::from_secs(4);
 
 /// The exit code for invalid settings or an invalid command line.
@@ -94,7 +94,7 @@ fn print(program: Program, text: &str) -> ExitCode {
     let mut out = io::stdout();
     match out.write_all(text.as_bytes()).and_then(|()| out.flush()) {
         Ok(()) => ExitCode::SUCCESS,
-        // A reader that exits early, such as `head`, is not an error.
+        // It is not an error if the process that reads standard output, such as `head`, exits early.
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => ExitCode::SUCCESS,
         Err(error) => {
             log::write_raw(&format!("{}: cannot write to standard output: {error}", program.name));
@@ -158,8 +158,8 @@ where
         }
         () = overdue => {
             tracing::warn!(?drain, "shutdown timed out; exiting with work still in progress");
-            // A shutdown without a signal means that the program failed. Exit with 1 so that the supervisor restarts
-            // it.
+            // If no signal requested the shutdown, the program requested it because of a failure. Exit with code 1 in
+            // that case, so that the supervisor restarts the program.
             if signalled.load(Ordering::Relaxed) { ExitCode::SUCCESS } else { ExitCode::FAILURE }
         }
     }

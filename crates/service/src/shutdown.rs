@@ -41,7 +41,8 @@ impl Shutdown {
     pub async fn after(&self, delay: Duration) {
         self.requested().await;
         let left = delay.saturating_sub(self.requested_ago());
-        // Skip a zero sleep. It stays pending until the next timer tick, so a `select!` could keep choosing other work.
+        // Do not sleep if no time is left. Even a sleep of zero length stays pending until the next timer tick, so a
+        // caller's `select!` could keep choosing its other branches.
         if !left.is_zero() {
             tokio::time::sleep(left).await;
         }

@@ -21,8 +21,8 @@ const RESERVED_FILES: u64 = 200;
 /// A generous timeout, so that slow hosts do not fail the test.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The memory bound per connection before its first request. Later usage is printed but not asserted, because the
-/// allocator decides when to return freed pages to the OS.
+/// The maximum memory that a connection may use before its first request. The memory use after requests is printed but
+/// not asserted, because the allocator decides when to return freed pages to the OS.
 const MAX_BYTES_PER_CONNECTION: u64 = 4096;
 
 /// Returns the resident memory of this process. The client sockets use only kernel memory, so they do not count.

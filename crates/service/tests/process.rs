@@ -12,8 +12,8 @@ use std::time::Duration;
 
 const CHILD: &str = "PROCESS_TEST_CHILD";
 
-/// The file descriptors that the child reserves. With an open file limit of [`FILES`], it accepts [`CONNECTIONS`]
-/// connections.
+/// The number of file descriptors that the child process keeps for uses other than HTTP connections. With an open file
+/// limit of [`FILES`], the child then accepts [`CONNECTIONS`] connections.
 const RESERVED_FILES: u64 = 200;
 const FILES: u64 = 400;
 const CONNECTIONS: usize = 168;

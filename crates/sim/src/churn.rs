@@ -46,7 +46,8 @@ pub(crate) fn is_drawn(seed: u64) -> bool {
     Random::new(seed ^ SALT).permille(30)
 }
 
-/// Adds large rings and automatic policies to the plans whose profile allows them.
+/// Randomly gives `plan` many hosts and groups, and randomly enables the automatic policies, as far as the plan's fault
+/// profile allows.
 pub(crate) fn draw(plan: &mut Plan) {
     let mut random = Random::new(plan.seed ^ SALT ^ 1);
     match plan.profile {
@@ -64,8 +65,8 @@ pub(crate) fn draw(plan: &mut Plan) {
     }
 }
 
-/// Gives about 3 % of the plans 30 to 60 permanent hosts. Most of these plans also get policies, because otherwise only
-/// admin operations would move groups to the extra hosts.
+/// With a probability of about 3 %, enlarges `plan` to between 30 and 60 hosts, without churn. An enlarged plan usually
+/// also enables the automatic policies, because otherwise only admin operations would move groups to the extra hosts.
 fn widen(plan: &mut Plan) {
     let mut random = Random::new(plan.seed ^ SALT ^ 2);
     if !random.permille(33) {
@@ -97,7 +98,8 @@ fn draw_ring(plan: &mut Plan, random: &mut Random) {
     slow_down(plan);
 }
 
-/// Lengthens heartbeats and timeouts with the number of hosts, to limit the message count.
+/// Increases the heartbeat interval and the timeouts as the number of hosts grows, to limit the number of simulated
+/// messages.
 fn slow_down(plan: &mut Plan) {
     let heartbeat = plan.config.heartbeat * (1 + plan.hosts as u32 / 12);
     plan.config.lease = plan.config.lease.max(heartbeat * 4);
@@ -108,7 +110,7 @@ fn slow_down(plan: &mut Plan) {
 }
 
 impl World {
-    /// Schedules the permanent failure of every host, if the plan has lifetimes.
+    /// Schedules the permanent failure of every host, if the plan simulates churn by giving hosts limited lifetimes.
     pub(crate) fn schedule_host_failures(&mut self) {
         for host in 0..self.hosts.len() {
             self.schedule_host_failure(host, self.now);
@@ -163,10 +165,11 @@ impl World {
         self.hosts[host].home = home;
     }
 
-    /// Returns the seed addresses for a starting node.
+    /// Returns the seed addresses that a starting node contacts to find the cluster.
     ///
-    /// The list normally has the initial members and all other cluster members, because every initial member may have
-    /// lost its disk. Under churn it has up to four current members, as an operator would configure.
+    /// The list normally has the initial members and all other cluster members. The initial members alone would not be
+    /// enough, because all of them may have lost their disks. Under churn the list has up to four current members, as
+    /// an operator would configure.
     pub(crate) fn seeds(&self, host: usize) -> Vec<String> {
         let all = 0..self.hosts.len();
         let seeds: Vec<usize> = if self.plan.lifetimes.is_some() {
@@ -184,7 +187,8 @@ impl World {
         self.hosts[host].disk.log.node.as_ref().is_some_and(|node| node.cluster.is_some())
     }
 
-    /// Dials a random cluster member, in place of a peer that gossip would suggest.
+    /// Connects `host` to a random cluster member. This simulates the way a real node connects to peers that it learns
+    /// of through gossip.
     pub(crate) fn dial_random_member(&mut self, host: usize) {
         let known: Vec<usize> =
             (0..self.hosts.len()).filter(|other| *other != host && self.is_in_cluster(*other)).collect();

@@ -84,11 +84,12 @@ impl Clock {
         segment.when(instant.0)
     }
 
-    /// Converts a replica's freshness timestamp to true time, after subtracting a margin of 1 µs.
+    /// Converts a replica's freshness timestamp to true time, after subtracting a margin of 1 µs. The timestamp is a
+    /// clock reading T such that the replica has applied every write acknowledged before T.
     ///
-    /// A leader spaces simultaneous send times one nanosecond apart, so a timestamp can be slightly ahead of its clock.
-    /// If the clock freezes at that moment, it reaches the timestamp only when it resumes. Without the margin, the
-    /// result would then be too late by the whole duration of the freeze.
+    /// A leader that sends several times at the same clock reading records the send times one nanosecond apart, so a
+    /// timestamp can be slightly ahead of its clock. If the clock freezes at that moment, it reaches the timestamp only
+    /// when it resumes. Without the margin, the result would then be too late by the whole duration of the freeze.
     #[must_use]
     pub fn freshness_time(&self, fresh: Instant) -> Time {
         const MAX_AHEAD_NANOS: u64 = 1_000;

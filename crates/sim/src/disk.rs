@@ -138,7 +138,7 @@ pub type LogBatch = (WriteId, Vec<Write>);
 pub struct Disk {
     /// The durable part of the log.
     pub log: Log,
-    /// The batches in the running fsync. A crash keeps a prefix of them.
+    /// The log batches covered by the fsync in progress. Only a prefix of this list survives a crash.
     pub syncing: Vec<LogBatch>,
     /// The batches queued for the next fsync. A crash loses all of them.
     pub waiting: VecDeque<LogBatch>,

@@ -20,8 +20,8 @@ use scatter_core::message::{Message, PeerMessage};
 use scatter_core::node::{Node, ReplicaStatus};
 use scatter_core::types::{Ballot, ConfigurationVersion, GroupId};
 
-/// The limit on consecutive ticks after which the core's deadline is still in the past. A run that exceeds it fails as
-/// a busy loop.
+/// The maximum number of consecutive ticks that may leave the core's next deadline in the past. If a node exceeds it,
+/// the run fails and reports a busy loop.
 const MAX_IDLE_TICKS: u32 = 200;
 
 impl World {
@@ -229,7 +229,8 @@ impl World {
         }
         if give_up {
             self.note([9, host as u64, 0], || format!("host {host} has given up its node ID"));
-            // The process exits after persisting that it gave up its ID. The host then restarts empty, as a new node.
+            // The node has abandoned its node ID, and its process exits once that decision is on disk. The host then
+            // restarts with an empty disk, as a new node.
             let epoch = self.hosts[host].epoch;
             self.at(self.now + SECOND, Event::GaveUp(host, epoch));
         }
@@ -272,7 +273,8 @@ impl World {
             self.arm_timer(host);
             return Ok(());
         }
-        // Delay the next check. If the tick left the deadline unchanged, virtual time would otherwise never advance.
+        // Schedule the next timer event 100 µs from now. Without this delay, a tick that leaves the core's deadline in
+        // the past would be repeated at the same instant forever.
         process.timer = Some(now + 100 * MICROSECOND);
         let has_tick = process.inbox.iter().any(|input| matches!(input, Input::Tick));
         process.idle_ticks += u32::from(!has_tick);
@@ -335,7 +337,8 @@ fn configuration_of(node: &Node, group: GroupId) -> Option<ConfigurationVersion>
     status_of(node, group)?.configuration.map(|configuration| configuration.version)
 }
 
-/// Returns the group and ballot if `node` is the leader and `input` installs a snapshot beyond its decided slot.
+/// Returns the group and ballot if `node` leads the group and `input` reports the installation of a snapshot that is
+/// ahead of the node's last decided slot.
 fn overtaken_by(node: &Node, input: &Input) -> Option<(GroupId, Ballot)> {
     let Input::Installed { group, report } = input else { return None };
     let status = status_of(node, *group)?;

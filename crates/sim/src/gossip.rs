@@ -21,7 +21,7 @@ const START_INTERVAL: Time = 100 * MILLISECOND;
 const MAX_ROUTES: usize = 10_000;
 
 impl World {
-    /// Returns the profile that a host gossips about itself.
+    /// Returns the description of itself, such as its draining flag, that a host spreads by gossip.
     fn profile(&self, host: usize) -> Profile {
         let Some(rules) = &self.plan.policies else { return Profile::default() };
         let mut flags = Flags::USAGE;
@@ -133,8 +133,8 @@ impl World {
         self.flush_gossip(host);
     }
 
-    /// Sends routing hints to the host's leaders that have lost contact with a neighbour group. Without gossip, the
-    /// hints come directly from the state of all hosts.
+    /// Sends routing hints to each group that this host leads and that has lost contact with an adjacent group on the
+    /// ring. If the run has no gossip, the simulator takes the hints directly from the state of all hosts.
     ///
     /// # Errors
     /// Returns the first invariant violation.

@@ -8,7 +8,7 @@ use std::fmt;
 /// A key of the workload.
 pub type KeyIndex = u32;
 
-/// A value that exactly one write carries. Never 0.
+/// A written value. No two writes use the same value, so the value also identifies its write. Never 0.
 pub type ValueId = u64;
 
 /// A key's version as a client sees it. Never 0.

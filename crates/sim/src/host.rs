@@ -35,11 +35,12 @@ pub enum Work {
     Command(ApplierTask),
     /// Start updating this replica's read gate.
     Attach(GroupId, Arc<ReadGate>),
-    /// Read a key for a reader that the event loop has confirmed.
+    /// Read the key for the `Reader` with this ID. The event loop has already confirmed that this replica may serve the
+    /// read.
     Read(u64),
     /// Register or cancel a long poll.
     Wait(WaitWork),
-    /// Publish the new data location of these groups to readers, then send these inputs to the event loop.
+    /// Tell readers which tablets now hold the data of these groups, and then send these inputs to the event loop.
     Publish(Vec<GroupId>, Vec<Input>),
 }
 
@@ -70,14 +71,15 @@ pub enum PendingRequest {
         /// The ring position of the write's first key.
         position: Option<Position>,
     },
-    /// A read that the read gate did not admit.
+    /// A read that the replica's read gate did not allow to be served directly, so it went to the event loop.
     Read {
         /// The reader's number.
         reader: u64,
         /// The time of submission to the event loop.
         since: Time,
     },
-    /// A scan page that the read gate did not admit.
+    /// A request for a scan page that the replica's read gate did not allow to be served directly, so it went to the
+    /// event loop.
     Page {
         /// The page's number.
         page: u64,
@@ -89,11 +91,12 @@ pub enum PendingRequest {
         /// The time of submission to the event loop.
         since: Time,
     },
-    /// A write whose acknowledgement triggers a probe read at every replica.
+    /// A write after whose acknowledgement the simulator reads from every replica of the group, to check that no
+    /// replica serves the read without that write.
     ProbedWrite,
     /// A write that acquires a lock after a long poll.
     Lock(ReplyTo),
-    /// An admin operation or a scenario's write. Its reply is only traced.
+    /// An admin operation, or a write issued by a scripted scenario. Its reply is only recorded in the run's trace.
     Admin,
     /// An operator's leadership transfer.
     TransferLeader {
@@ -104,7 +107,7 @@ pub enum PendingRequest {
         /// The promised ballot at the time of the request.
         since: Ballot,
     },
-    /// An operator's split that competes with no other split.
+    /// A group split that the simulated operator requested and that does not race with another split.
     Split {
         /// The group.
         group: GroupId,
@@ -157,7 +160,8 @@ pub struct Reader {
     pub key: Key,
     /// The arrival time at this host, or `None` for a stale read.
     pub since: Option<Time>,
-    /// True if the event loop has confirmed the read. If the data moves afterwards, the applier performs the read.
+    /// True if the event loop has confirmed that this replica may serve the read. If the key's data moves within the
+    /// store afterwards, the applier performs the read instead of this reader.
     pub is_confirmed: bool,
     /// The last completed step.
     pub step: ReadStep,
@@ -178,16 +182,17 @@ pub enum ReadStep {
         /// True if the read may return stale data.
         stale: bool,
     },
-    /// The reader has noted the gate's generation and lease deadline.
+    /// The reader has loaded the generation counter and the lease deadline from the replica's read gate.
     GateRead(ReplicaView, ReadPermit),
     /// The reader has checked that the lease has not expired.
     LeaseChecked(ReplicaView, ReadPermit),
-    /// The replica has applied every slot that the read needs. A stale read instead carries the replica's freshness
-    /// timestamp.
+    /// The reader has checked that the replica has applied every slot that the read needs. For a stale read, the last
+    /// field instead holds the replica's freshness timestamp, which bounds how stale the result is.
     CaughtUp(ReplicaView, ReadPermit, Option<Instant>),
-    /// The reader has checked that the data location is still current.
+    /// The reader has checked that the replica's data has not moved to other tablets since the lookup.
     LocationChecked(ReplicaView, ReadPermit, Option<Instant>),
-    /// The reader has pinned a view of the store. The flag is true if the data had already moved.
+    /// The reader has taken a point-in-time view of the store. The flag is true if the replica's data had already moved
+    /// to other tablets by then.
     Pinned(ReplicaView, ReadPermit, MapView, bool),
     /// The reader is waiting for the event loop.
     AwaitingLoop,
@@ -200,7 +205,7 @@ pub enum ReadStep {
 pub enum Connection {
     /// The handshake is in progress.
     Dialling {
-        /// The time at which the hello was last sent.
+        /// The time at which the handshake's hello message was last sent.
         since: Time,
         /// The messages queued until the handshake completes.
         waiting: VecDeque<PeerMessage>,
@@ -226,7 +231,8 @@ pub struct Process {
     pub served: BTreeMap<GroupId, ReplicaView>,
     /// The read gates that the applier has received.
     pub read_gates: BTreeMap<GroupId, Arc<ReadGate>>,
-    /// The last checked freshness timestamp of each replica.
+    /// For each replica, the last freshness timestamp that the simulator has verified. A timestamp T asserts that every
+    /// write acknowledged before T is applied.
     pub freshness: BTreeMap<GroupId, Instant>,
     /// The groups whose read gate has been sent to the applier.
     pub attached: BTreeSet<GroupId>,
@@ -278,9 +284,11 @@ pub struct Process {
 pub struct Host {
     /// The current network address.
     pub address: String,
-    /// The permanent address. It differs from `address` during an address swap.
+    /// The host's own, permanent address. It differs from `address` while an injected fault has swapped the addresses
+    /// of two hosts.
     pub home: String,
-    /// The number of hosts that churn has placed at this index so far.
+    /// Counts the hosts that have occupied this index. It increases each time churn replaces a permanently failed host
+    /// with a new one.
     pub generation: u64,
     /// True if the host is being drained.
     pub draining: bool,
@@ -308,7 +316,8 @@ pub struct Host {
     pub disk_space: DiskSpace,
     /// True if the host is an initial member of the cluster.
     pub founder: bool,
-    /// The decided slot of each live replica, according to the writes submitted to the log.
+    /// The replicas on this host that were created and not yet deleted, each with its decided slot. The map reflects
+    /// all writes submitted to the log, even those not yet durable.
     pub live: BTreeMap<GroupId, Slot>,
     /// The last slot of each group that is durable in the data store.
     pub flushed: BTreeMap<GroupId, Slot>,

@@ -36,7 +36,8 @@ pub fn require(number: u32, holds: bool, text: impl FnOnce() -> String) -> Check
     if holds { Ok(()) } else { Err(InvariantViolation { number, text: text() }) }
 }
 
-/// Returns true if the group records this outcome in the client's lane, for deduplication.
+/// Returns true if a group remembers this outcome in order to deduplicate retries. Outcomes are remembered per lane,
+/// which is one of a client's sequences of numbered writes.
 #[must_use]
 pub fn is_recorded(outcome: &Outcome) -> bool {
     match outcome {

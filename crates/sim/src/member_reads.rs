@@ -24,8 +24,8 @@ const MAX_READ_WAIT: Time = 10 * SECOND;
 /// The replicas that serve the linearizable reads of a run.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Reads {
-    /// Only leaders serve reads. The search for most planted bugs uses this mode, so that changes to member reads do
-    /// not invalidate the recorded seeds. Some of those seeds take thousands of runs to find.
+    /// Only leaders serve reads. The search for most planted bugs uses this mode, so that changes to follower reads do
+    /// not invalidate the seeds recorded as catching those bugs. Some of those seeds take thousands of runs to find.
     AtLeader,
     /// All voters serve reads.
     AtVoters,
@@ -41,7 +41,8 @@ impl Reads {
     }
 }
 
-/// Enables probe reads in a third of the plans. The other plans have none, so that their groups can become idle.
+/// Enables probe reads, which the simulator issues after writes to check invariants, in a third of the plans with
+/// follower reads. The other plans have none, so that their groups can become idle.
 pub(crate) fn draw(plan: &mut Plan) {
     let mut random = Random::new(plan.seed ^ SALT);
     plan.probe_slot_interval = (plan.reads == Reads::AtVoters && random.permille(333)).then(|| random.between(1, 8));
@@ -58,14 +59,17 @@ pub(crate) fn is_read_index_message(message: &PeerMessage) -> bool {
 pub struct ReadMessages {
     /// The number of each replica's last ReadIndex request.
     last_requests: BTreeMap<ReplicaName, u64>,
-    /// The proposed heartbeat sets, by proposer and proposal number.
+    /// The proposed heartbeat sets, by proposing node and proposal number. A heartbeat set lists the groups that one
+    /// node-to-node heartbeat covers.
     proposed: BTreeMap<(NodeId, u64), Vec<HeartbeatGroup>>,
-    /// The last accepted heartbeat set, by accepting node and proposer.
+    /// The last accepted heartbeat set (the groups that one node-to-node heartbeat covers), by accepting node and
+    /// proposing node.
     agreed: BTreeMap<(NodeId, NodeId), Vec<HeartbeatGroup>>,
 }
 
 impl World {
-    /// Sends a probe read to every replica of the group, in any role, if the plan selects the acknowledged `slot`.
+    /// Sends a probe read to every replica of the group, whatever its role, after the write at `slot` was acknowledged.
+    /// This happens only if `slot` is a multiple of the plan's `probe_slot_interval`.
     pub(crate) fn probe_after_write(&mut self, group: GroupId, slot: Slot) -> CheckResult {
         if self.plan.probe_slot_interval.is_none_or(|every| !slot.0.is_multiple_of(every)) {
             return Ok(());
@@ -128,8 +132,8 @@ impl World {
         Ok(())
     }
 
-    /// I76: no replica reuses a ReadIndex request number, even across restarts. I77: a node acknowledges a node
-    /// heartbeat only if it has promised no higher ballot in any group of the heartbeat set.
+    /// I76: no replica reuses a ReadIndex request number, even across restarts. I77: a node acknowledges a heartbeat
+    /// that covers several groups only if, in each of those groups, it has promised no ballot higher than the sender's.
     pub(crate) fn check_read_message(&mut self, host: usize, outgoing: &Outgoing) -> CheckResult {
         let Some(own) = self.hosts[host].node_id() else { return Ok(()) };
         let (seen, other) = (&mut self.read_messages, outgoing.to);
@@ -159,7 +163,8 @@ impl World {
         Ok(())
     }
 
-    /// I40: a release without member reads never receives their messages, which it could not decode.
+    /// I40: a node whose release does not support follower reads never receives a ReadIndex request or reply, because
+    /// it could not decode them.
     pub(crate) fn check_understood(&self, host: usize, message: &PeerMessage) -> CheckResult {
         let level = self.hosts[host].config.feature_level;
         require(40, !is_read_index_message(message) || level >= FeatureLevel::MEMBER_READS, || {

@@ -38,7 +38,7 @@ type Withheld = Vec<(usize, Packet)>;
 pub struct Nemesis {
     random: Random,
     faults: Vec<Fault>,
-    /// The plan's extra faults and their separate random stream.
+    /// A second list of faults to inject (`Plan::extra`), with its own random number generator.
     extra: (Vec<Fault>, Random),
     gap: Time,
     /// True once random fault injection has ended.
@@ -47,7 +47,7 @@ pub struct Nemesis {
     pub wiped_in_bootstrap: Vec<(NodeId, Time)>,
     /// The nodes that lost their disk, each with its former host.
     pub replaced: Vec<(usize, NodeId)>,
-    /// The requested voter sets. Recent ones may still be decided.
+    /// The voter sets of the membership changes requested so far. A recently requested change can still take effect.
     requested: Vec<RequestedVoters>,
     /// The newest boot of each node, with its nonce.
     boots: BTreeMap<NodeId, (u64, u64)>,
@@ -69,7 +69,8 @@ pub struct Nemesis {
     still_flushing: Option<usize>,
     /// The groups and nodes lost in disasters.
     lost: disaster::Losses,
-    /// Drops the first group's votes on the second group's operations, until the given time.
+    /// Until the given time, drops the two-phase commit votes that the first group sends for operations coordinated by
+    /// the second group.
     drop_votes: Option<(GroupId, GroupId, Time)>,
     /// Drops this host's `Accepted` messages until the given time.
     pub(crate) drop_acks_from: Option<(usize, Time)>,
@@ -86,11 +87,14 @@ pub struct Nemesis {
     pub(crate) drop_after_resolve: Option<(GroupId, usize)>,
     /// A host whose store is not flushed.
     pub(crate) unflushed: Option<usize>,
-    /// Drops the `Resolved` and `Moved` replies to this group, so its decisions stay undelivered.
+    /// Drops the `Resolved` and `Moved` replies to this group. The group then never learns that other groups have
+    /// received its commit or abort decisions.
     pub(crate) drop_decision_acks: Option<GroupId>,
-    /// True if Accepts that carry a seal are dropped.
+    /// True if Accept messages are dropped when they carry a `TransferPrepare` entry, which seals (freezes) a key range
+    /// for a transfer.
     pub(crate) drop_seals: bool,
-    /// The last heartbeat set proposal sent on each link.
+    /// For each (sender, receiver) pair of hosts, the last packet that proposed a heartbeat set: the groups that one
+    /// node-to-node heartbeat covers.
     proposals: BTreeMap<(usize, usize), Packet>,
     /// The hosts that are powered off and must not be restarted.
     powered_off: BTreeSet<usize>,
@@ -217,7 +221,8 @@ impl World {
         self.inject_extra()
     }
 
-    /// Injects an extra fault with a probability of 30 %. Extra faults draw from a separate random stream.
+    /// With a probability of 30 %, injects a fault from the plan's second fault list, `Plan::extra`. These faults use
+    /// their own random number generator.
     fn inject_extra(&mut self) -> CheckResult {
         let (faults, random) = &mut self.nemesis.extra;
         if faults.is_empty() || !random.permille(300) {

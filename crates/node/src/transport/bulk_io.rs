@@ -15,7 +15,8 @@ use std::time::Duration;
 use tokio::io::AsyncReadExt;
 use tokio::sync::{mpsc, oneshot};
 
-/// The number of outgoing frames buffered per connection, in addition to the link's queue.
+/// The number of outgoing frames that the bulk thread buffers per connection. Further frames wait in the peer's send
+/// queue on the consensus thread.
 const WRITE_BUFFER_FRAMES: usize = 2;
 
 /// The number of incoming frames buffered per connection.

@@ -18,7 +18,8 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use tokio::time::Instant;
 
-/// The maximum number of requests served between two checks of the time slice.
+/// The maximum number of requests that a connection serves before it checks again whether its time slice on the
+/// consensus thread is used up.
 const MAX_DISPATCH_BATCH: usize = 32;
 
 /// Serves client requests. It is called on the transport's thread and must not block, but may answer from any thread.
@@ -44,7 +45,8 @@ pub(super) async fn serve(
         .await
 }
 
-/// Counts a connection as open, and closes its reply state when dropped.
+/// Counts a client connection as open in the metrics. Dropping the guard ends that count and closes the `Client`, which
+/// holds the connection's unsent replies.
 struct OpenGuard<'a> {
     client: &'a Client,
     inner: &'a Inner,
@@ -70,7 +72,8 @@ struct ClientConnection<'a> {
     stream: Stream,
     caller: Caller,
     buffer: FrameBuffer,
-    /// The last frame's remaining requests, which wait for a time slice or for in-flight requests to finish.
+    /// The requests that were decoded from the last frame but not yet dispatched. They wait for the connection's next
+    /// time slice, or for in-flight requests to finish.
     decoded: VecDeque<ClientRequest>,
     /// The time of the last socket read. Request timeouts are measured from it.
     received_at: Instant,

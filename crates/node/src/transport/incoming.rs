@@ -23,10 +23,11 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 /// The maximum number of bytes read from an HTTP request that was sent to the peer port by mistake.
 const MAX_HTTP_DRAIN_BYTES: u64 = 64 << 10;
 
-/// The close signal of the newest connection for each peer and channel. A new connection closes its predecessor.
+/// Maps each peer and channel to the signal that closes its newest incoming connection. A new connection uses the
+/// signal to close the connection that it replaces.
 type Readers = RefCell<HashMap<(NodeId, Channel), Rc<Notify>>>;
 
-/// The close signals of the connections that are still in the handshake, oldest first.
+/// The incoming connections that are still in the handshake, oldest first. Notifying an entry closes its connection.
 type Handshakes = RefCell<BTreeMap<u64, Rc<Notify>>>;
 
 /// Accepts connections. Dropping the future closes all accepted connections.
@@ -193,7 +194,8 @@ async fn established(
     buffer.set_limit(inner.config.frame_limit);
     let result = match introduced.hello {
         Hello::Peer { hello } if hello.to.is_some() => serve_peer(inner, readers, stream, buffer, &hello, from).await,
-        // A probe sends no frames, but its handshake reveals the sender's address.
+        // A handshake without a target node ID is a probe, which only asks for this node's identity. No frames follow,
+        // but the handshake reveals the sender's address.
         Hello::Peer { hello } => {
             record_address(inner, &hello, from);
             Ok(())
@@ -241,7 +243,8 @@ async fn serve_peer(
         older.notify_one();
     }
     record_address(inner, hello, from);
-    // The peer is probably reachable again, so reconnect without waiting for the backoff.
+    // The peer has connected to this node, so it is probably reachable again. Retry the outgoing connections to it
+    // without waiting for the backoff.
     inner.skip_backoff(hello.from.node);
     let reads = async {
         match hello.channel {
@@ -282,7 +285,8 @@ async fn read_peer(inner: &Inner, mut stream: Stream, mut buffer: FrameBuffer, f
         buffer.filled(read);
         inner.metrics.bytes_received.add(read);
         if read == capacity {
-            // More data is waiting. Let the driver run first, so that a fast sender cannot exhaust memory.
+            // The read filled the buffer, so more data is probably waiting. Let the consensus driver process the
+            // received frames first, so that a fast sender cannot exhaust memory.
             tokio::task::yield_now().await;
         }
     }

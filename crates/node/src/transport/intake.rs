@@ -28,16 +28,17 @@ const MAX_INTERVAL: Duration = Duration::from_millis(40);
 /// The shortest batching interval, which is the resolution of Tokio's timers.
 const MIN_INTERVAL: Duration = Duration::from_millis(1);
 
-/// The thresholds for batching on a host whose cores are busy with other processes, which the node's own CPU use does
-/// not show. The node must lead at least `MANY_GROUPS` groups, and its consensus thread must wait for a core for
-/// `CONTENDED_PERMILLE` of the time. The interval is then at least `consensus.batch_linger_us`.
+/// These thresholds turn batching on when other processes keep the host's cores busy, because the node's own CPU use
+/// does not reveal such load. The batching interval is at least `consensus.batch_linger_us` if two conditions hold: the
+/// node leads at least `MANY_GROUPS` groups, and its consensus thread waits for a core for at least
+/// `CONTENDED_PERMILLE` thousandths of the time.
 const MANY_GROUPS: usize = 8;
 const CONTENDED_PERMILLE: u32 = 50;
 
 /// The load measurements that determine how long client requests are delayed. They cover about the last second.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct Pressure {
-    /// The use of the CPU limit, in thousandths.
+    /// The node's CPU use, in thousandths of its CPU limit.
     pub cpu_permille: u32,
     /// The CPU limit, in thousandths of a core.
     pub cpu_millicores: u32,
@@ -71,10 +72,12 @@ pub(super) struct Intake {
 }
 
 impl Intake {
-    /// Moves the interval towards the target for `pressure`. A `linger` of zero turns batching off.
+    /// Moves the batching interval towards the length that suits the load in `pressure`. `linger` is the setting
+    /// `consensus.batch_linger_us`; zero turns batching off.
     pub(super) fn adapt(&self, pressure: Pressure, linger: Duration) {
         let (current, wanted) = (self.interval.get(), pressure.interval(linger));
-        // The CPU use depends on the interval, so move only halfway to avoid oscillation.
+        // Changing the batching interval changes the CPU use, which in turn determines the wanted interval. Move only
+        // halfway to the wanted interval, so that this feedback does not oscillate.
         let is_off = pressure.peak_requests < MIN_OPEN_REQUESTS || linger.is_zero();
         let is_damped = !is_off && current.abs_diff(wanted) > MIN_INTERVAL;
         self.interval.set(if is_damped { (current + wanted) / 2 } else { wanted });
@@ -87,7 +90,7 @@ impl Intake {
             return None;
         }
         let now = now();
-        // After a whole interval without a request, the first one need not wait.
+        // If no request has arrived for a whole batching interval, this request is dispatched immediately.
         let ticks = self.tick.get().into_iter().flat_map(|tick| [tick, tick + interval]);
         let next = ticks.filter(|tick| now < *tick).min();
         self.tick.set(next.or(Some(now)));

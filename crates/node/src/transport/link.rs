@@ -18,7 +18,8 @@ use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{Notify, mpsc};
 use tokio::task::AbortHandle;
 
-/// A link to an unreachable node is removed after this long without a frame to send.
+/// The node stops reconnecting to an unreachable peer, and removes its `Link`, after this long without a frame for that
+/// peer.
 const UNUSED_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// The result of passing a frame to the transport.
@@ -37,7 +38,8 @@ pub(super) struct Link {
     queue: RefCell<FrameQueue>,
     writer: RefCell<Option<Rc<Writer>>>,
     remote_address: Cell<Option<SocketAddr>>,
-    /// True while the socket or the bulk thread accepts no more data. Only the link's task writes in this state.
+    /// True while the socket or the bulk thread accepts no more data. Senders then only queue their frames, and this
+    /// connection's background task writes them later.
     blocked: Cell<bool>,
     /// Notifies the task that the socket is blocked or broken.
     wake: Notify,
@@ -159,7 +161,8 @@ impl Link {
         }
     }
 
-    /// Writes queued frames without blocking. The link's task handles any remainder and any error.
+    /// Writes queued frames without blocking. The connection's background task writes the frames that do not fit now,
+    /// and handles write errors.
     pub(super) fn flush(&self) {
         if self.blocked.get() || self.queue.borrow().is_empty() {
             return;
@@ -229,7 +232,8 @@ impl Link {
                     }
                     failures += 1;
                     if self.last_send.get().elapsed() > UNUSED_TIMEOUT {
-                        // The node may be gone permanently. The next frame creates a new link.
+                        // The peer may be gone permanently, so stop reconnecting. Sending another frame to it creates a
+                        // new `Link`.
                         self.inner.links.borrow_mut().remove(&(self.node, self.channel));
                         return;
                     }

@@ -79,6 +79,6 @@ pub struct TransportMetrics {
     pub client_bytes_sent: Counter,
     /// Times that reading from a client was paused because of too many in-flight requests or unsent replies.
     pub client_pauses: Counter,
-    /// Values withheld because a client did not read its replies.
+    /// Large replies that were replaced by an `Overloaded` rejection because the client was not reading its replies.
     pub client_values_withheld: Counter,
 }

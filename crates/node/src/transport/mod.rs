@@ -223,14 +223,16 @@ impl Transport {
         self.inner.intake.adapt(pressure, linger);
     }
 
-    /// Sets a node's address. Open connections are kept, and disconnected links try the new address immediately.
+    /// Sets a node's address. Open connections to the node are kept. A channel that is waiting to reconnect tries the
+    /// new address immediately.
     pub fn set_address(&self, node: NodeId, address: impl Into<String>) {
         self.inner.set_address(node, address.into());
     }
 
     /// Sets a node's address only if none is known or the known address has failed.
     pub fn suggest_address(&self, node: NodeId, address: impl Into<String>) {
-        // Check both channels: one open connection does not prove that the address is still valid.
+        // A failed connection attempt on either channel is enough. The other channel may still have an older connection
+        // open, which does not prove that the address is still valid.
         let has_failed =
             |channel| self.inner.links.borrow().get(&(node, channel)).is_some_and(|link| link.has_failed());
         if has_failed(Channel::Control) || has_failed(Channel::Bulk) || self.address(node).is_none() {
@@ -330,7 +332,7 @@ impl Inner {
         }
     }
 
-    /// Ends the reconnect backoff of the links to `node`.
+    /// Makes the outgoing connections to `node` reconnect now, instead of waiting for their backoff.
     fn skip_backoff(&self, node: NodeId) {
         self.for_links(node, Link::skip_backoff);
     }
@@ -356,8 +358,8 @@ impl Inner {
         if let Some((node, socket)) = hint {
             match dialler.connect_with_hint(address, Some(socket), limit, greet).await {
                 Ok((stream, identity)) if identity.node == node => {
-                    // If the connection went to an address from DNS instead of the hinted address, discard the hint. It
-                    // would only delay later attempts.
+                    // The hint, `socket`, is the address at which the peer was last seen. If the peer was reached at an
+                    // address from DNS instead, discard the hint, because trying it would only delay later attempts.
                     if stream.socket().peer_addr().is_ok_and(|reached| reached != socket) {
                         self.sources.borrow_mut().discard(node, socket);
                     }
@@ -396,8 +398,8 @@ impl Inner {
             }
             refuse(error)
         })?;
-        // Reject a probe that reached this node itself. That happens when one host name resolves to all nodes, often
-        // with this node first.
+        // Reject the connection if it was meant for any peer but reached this node itself. That happens when one host
+        // name resolves to the addresses of all nodes, often with this node's address first.
         if to.is_none() && welcomed.identity.node == own {
             let refused = Refused::new(RefusedReason::OtherNode, "the address leads to this node itself");
             return Err(refuse(HandshakeError::Refused(refused)));

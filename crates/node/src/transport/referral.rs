@@ -14,7 +14,8 @@ use std::time::Duration;
 /// The timeout for one referral request, including connecting.
 const TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Asks a random peer for the address of `node`, and records it as the hint for the next connection attempt.
+/// Asks a random peer for the IP address of `node`, and records that address so that the next connection attempt tries
+/// it.
 pub(super) async fn find(inner: &Inner, node: NodeId) {
     let address = inner.addresses.borrow().get(&node).cloned();
     let Some(name) = address.filter(|address| address.parse::<SocketAddr>().is_err()) else { return };

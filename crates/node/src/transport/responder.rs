@@ -19,14 +19,16 @@ const SMALL_VALUE_BYTES: usize = 4 << 10;
 /// Values up to this size use a separate flow control window, so that they do not queue behind larger values.
 const MEDIUM_VALUE_BYTES: usize = 64 << 10;
 
-/// The maximum size of the unsent values in one window.
+/// The size of one flow control window: the maximum total size of the values that it admits and that have not been sent
+/// yet.
 const WINDOW_BYTES: usize = 2 << 20;
 
-/// The node stops reading from a client above this many bytes of unsent replies. The limit exceeds both flow control
-/// windows together, so large values alone do not stop the reading.
+/// The node stops reading a client's requests once the unsent replies to that client exceed this many bytes. The limit
+/// is larger than the flow control windows for medium and large values together, so such values alone never reach it.
 const REPLY_BYTES_PAUSE: usize = 2 * WINDOW_BYTES + (1 << 20);
 
-/// The bytes charged per request in addition to its key or command.
+/// The fixed overhead in bytes that a request counts towards `max_client_request_bytes`, in addition to the size of its
+/// key or command.
 const REQUEST_WEIGHT: usize = 64;
 
 /// A request and its responder.
@@ -38,7 +40,7 @@ pub struct IncomingRequest {
     pub responder: Responder,
 }
 
-/// Sends the reply to one request. If it is dropped first, it answers [`Refusal::Unknown`].
+/// Sends the reply to one request. A responder that is dropped without having replied sends [`Refusal::Unknown`].
 #[derive(Debug)]
 pub struct Responder {
     client: Option<Arc<Client>>,
@@ -46,7 +48,8 @@ pub struct Responder {
     weight: usize,
     /// When the client stops waiting.
     deadline: Instant,
-    /// A reservation in a window or a per-connection quota. It is held until the reply is written.
+    /// The capacity that this request holds until its reply is written: either bytes in a flow control window, or one
+    /// unit of the connection's quota for scans or long polls.
     reserved: Option<OwnedSemaphorePermit>,
 }
 
@@ -57,7 +60,8 @@ impl Responder {
         self.deadline <= Instant::now() || self.client.as_ref().is_none_or(|client| client.is_closed())
     }
 
-    /// Tries to reserve window space for a value of `bytes` without waiting. Returns true if the value may be sent.
+    /// Tries to reserve `bytes` for a value in the connection's flow control window, without waiting. Returns true if
+    /// the value may be sent.
     pub fn try_reserve(&mut self, bytes: usize) -> bool {
         let Some(client) = self.client.as_ref().filter(|_| bytes > SMALL_VALUE_BYTES) else { return true };
         let bytes = bytes.min(WINDOW_BYTES);
@@ -76,8 +80,8 @@ impl Responder {
             client.metrics.client_values_withheld.add(1);
             return false;
         };
-        // Reserve extra space by rounding up. The value may grow during the wait, and the read would have to wait again
-        // if its reservation were too small.
+        // Reserve extra space by rounding up. A write may replace the value with a larger one during the wait, and the
+        // read would have to wait again if its reservation were too small.
         let reservation = client.window(bytes).acquire_many_owned(bytes.next_power_of_two().min(WINDOW_BYTES) as u32);
         self.reserved = tokio::time::timeout_at(self.deadline.into(), reservation).await.ok().and_then(Result::ok);
         self.reserved.is_some()
@@ -111,11 +115,13 @@ impl Drop for Responder {
 pub(super) struct Client {
     state: Mutex<State>,
     pub(super) wake: Notify,
-    /// The windows of medium and of large values, with one permit for each free byte. They close with the connection.
+    /// The flow control windows for medium and for large values, with one permit for each free byte. The semaphores are
+    /// closed when the connection closes.
     windows: [Arc<Semaphore>; 2],
     /// Limits how many reads may wait for the window of large values. The limit is half of `max_client_requests`.
     large_waiters: Semaphore,
-    /// The connection's quotas for scan pages and for long polls. Each is half of the node's capacity.
+    /// Limit how many scan pages (`pages`) and long polls (`waits`) this connection may have in flight. Each limit is
+    /// half of the corresponding limit for the whole node.
     pages: Arc<Semaphore>,
     waits: Arc<Semaphore>,
     /// The wire version of the connection.
@@ -131,7 +137,8 @@ struct State {
     count: usize,
     /// The bytes that the connection's task has taken but not yet written.
     writing: usize,
-    /// The reservations of the queued replies, and of the replies being written.
+    /// The flow control and quota permits held by the queued replies (`reserved`) and by the replies being written to
+    /// the socket (`reserved_writing`).
     reserved: Vec<OwnedSemaphorePermit>,
     reserved_writing: Vec<OwnedSemaphorePermit>,
     requests: usize,
@@ -192,7 +199,7 @@ impl Client {
         }
         match body {
             ReplyBody::Timed { reply } => self.withhold(state, reply.body),
-            // The limit on in-flight requests already bounds small replies.
+            // Small replies are always sent, because the limit on in-flight requests already bounds their total memory.
             ReplyBody::Value { ref found, .. } if found.iter().all(|it| it.value.len() <= SMALL_VALUE_BYTES) => body,
             ReplyBody::Page { ref page, .. } if page.rows.bytes() <= SMALL_VALUE_BYTES => body,
             ReplyBody::Value { .. }
@@ -244,7 +251,8 @@ impl Client {
             state.requests += usize::from(weight > 0);
             state.request_bytes += weight;
         }
-        // Immediate replies need no wake-up, because the task writes right after dispatching.
+        // Replies produced during this dispatch need not wake the connection's task, because that task writes to the
+        // socket right after dispatching.
         state.awake = true;
         drop(state);
         let mut batch = Vec::with_capacity(requests.len());

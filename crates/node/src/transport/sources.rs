@@ -8,8 +8,8 @@ use scatter_core::types::NodeId;
 use std::collections::HashMap;
 use std::net::SocketAddr;
 
-/// The maximum number of hints. The table is cleared at this limit, because nothing else removes the hints of peers
-/// that have left the cluster.
+/// The maximum number of peers whose source address is remembered. The table is cleared at this limit, because nothing
+/// else removes the entries of peers that have left the cluster.
 const MAX_SOURCES: usize = 4096;
 
 /// Maps each peer to its advertised address and its hint. The hint combines the peer's source IP address with its
@@ -18,7 +18,8 @@ const MAX_SOURCES: usize = 4096;
 pub(super) struct Sources(HashMap<NodeId, (String, SocketAddr)>);
 
 impl Sources {
-    /// Records the source of an accepted handshake. Returns true if the peer has a new hint.
+    /// Records the source IP address of an accepted handshake as a hint for connecting to that peer. Returns true if
+    /// the hint is new or has changed.
     pub(super) fn record(&mut self, node: NodeId, advertised: &str, from: SocketAddr) -> bool {
         let before = self.0.remove(&node).map(|(_, socket)| socket);
         let port = advertised.rsplit_once(':').and_then(|(_, port)| port.parse().ok());
@@ -32,7 +33,8 @@ impl Sources {
         before != Some(socket)
     }
 
-    /// Returns the hint for the node `to`, or for the node that advertises `address` if `to` is `None`.
+    /// Returns a node and the socket address at which it was last seen. The node is `to`, or, if `to` is `None`, the
+    /// node that advertises `address`.
     pub(super) fn hint(&self, to: Option<NodeId>, address: &str) -> Option<(NodeId, SocketAddr)> {
         let (node, (_, socket)) = match to {
             Some(node) => self.0.get_key_value(&node)?,
@@ -41,7 +43,7 @@ impl Sources {
         Some((*node, *socket))
     }
 
-    /// Discards a hint, unless a newer one has replaced it.
+    /// Forgets that `node` was last seen at `socket`. Does nothing if a different address has been recorded since.
     pub(super) fn discard(&mut self, node: NodeId, socket: SocketAddr) {
         if self.0.get(&node).is_some_and(|(_, known)| *known == socket) {
             self.0.remove(&node);

@@ -7,7 +7,8 @@ use std::cell::Cell;
 use std::time::{Duration, Instant};
 use tokio::sync::Mutex;
 
-/// The slice length. It is far below the heartbeat interval, but fits about a thousand small requests.
+/// How long client connections may occupy the consensus thread before other tasks run. This is far below the heartbeat
+/// interval, but long enough for about a thousand small requests.
 const SLICE: Duration = Duration::from_millis(2);
 
 /// The time slice of all client connections.

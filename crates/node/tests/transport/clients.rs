@@ -134,8 +134,8 @@ fn a_busy_node_answers_all_requests_that_it_holds() {
         // The large frames span several socket reads.
         join_all([0, 100, 300 << 10].map(client)).await;
 
-        // The batching interval is 20 ms. A request skips the delay only after a whole interval without requests, so
-        // any two consecutive requests span at least one interval boundary.
+        // Requests are dispatched once every 20 ms. A request skips this wait only after 20 ms without any request. Any
+        // two consecutive requests therefore span at least one of these dispatch times.
         let connection = Connection::connect(&node.address(), client_options()).await.expect("connected");
         let begun = std::time::Instant::now();
         for _ in 0..10 {

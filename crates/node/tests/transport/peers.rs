@@ -30,8 +30,8 @@ async fn two_channels(node: &Node) -> (TcpStream, TcpStream) {
     (control.expect("connected"), bulk.expect("connected"))
 }
 
-/// Sends 1 MiB frames on the unread bulk channel until one is dropped. Returns the number of accepted frames, including
-/// frame 0.
+/// Sends 1 MiB frames on the bulk channel, which the peer is not reading, until the transport drops one. Returns the
+/// number of accepted frames, including the frame numbered 0 that opened the connection.
 async fn fill_bulk(node: &Node) -> u32 {
     let mut taken = 1;
     while node.transport.send(BOB, Channel::Bulk, payload(taken, 1 << 20)) == SendResult::Accepted {
@@ -83,7 +83,7 @@ fn an_oversized_frame_ends_its_connection() {
         assert_eq!(closed(&mut peer).await, b"");
         node.sink.count(Channel::Control, 1).await;
         until(|| node.transport.metrics().protocol_errors.get() == 1).await;
-        // The node does not send oversized frames either.
+        // The frame size limit also applies to outgoing frames.
         node.transport.set_address(NodeId(0xc), "127.0.0.1:1");
         assert_eq!(node.transport.send(NodeId(0xc), Channel::Control, payload(1, 1001)), SendResult::Dropped);
         assert_eq!(node.transport.metrics().dropped_oversized.get(), 1);

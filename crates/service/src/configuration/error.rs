@@ -65,7 +65,8 @@ pub enum ConfigurationError {
     /// The value is invalid for its key.
     #[error(transparent)]
     BadValue(Box<BadValue>),
-    /// The built-in sample file is invalid, which is a bug in the program.
+    /// The built-in sample settings file, which defines all keys and defaults, is invalid. This is a bug in the
+    /// program.
     #[error("the built-in sample settings are invalid: {0}")]
     Sample(String),
 }

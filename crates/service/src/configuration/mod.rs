@@ -20,8 +20,9 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// The sections of all Scatter programs. Several programs may share one environment, so each ignores the variables for
-/// other programs' sections. A variable for an unknown section is an error.
+/// The names of the settings sections of all Scatter programs. Several programs may share the same environment
+/// variables, so each ignores the variables for other programs' sections. A variable for a section outside this list is
+/// an error.
 const SECTIONS: &[&str] = &[
     "admin",
     "api",

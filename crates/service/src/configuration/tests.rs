@@ -160,7 +160,8 @@ fn ignores_unrelated_variables() {
 fn ignores_variables_for_other_programs() {
     let environment = [("SCATTER_POLICY__SPLIT", "false"), ("SCATTER_GROUP__ZONE", "b")];
     assert_eq!(run(&[], &environment).group.zone, "b");
-    // Flags are not shared between programs, so a flag for another program's section is an error.
+    // Unlike an environment variable, a flag is meant for only one program. A flag for another program's settings
+    // section is therefore an error.
     assert_rejected(&["--set", "policy.split=false"], &[], &["unknown setting `policy.split`"]);
 }
 

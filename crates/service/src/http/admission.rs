@@ -100,11 +100,13 @@ impl Admission {
         if is_probe {
             return Ok(Admitted { caller: self.auth.caller(Credentials::None), _permit: None });
         }
-        // The host name check prevents DNS rebinding. With authentication on, two cases can skip it: a request with a
-        // token, because an attacker's token would be invalid, and the admin page at `/`, which has no data.
+        // The host name check prevents DNS rebinding. With authentication on, two kinds of request skip it. A request
+        // with a token skips it, because an attacker has no valid token and fails authentication anyway. A request for
+        // the admin page at `/` skips it, because that page contains no data.
         let allow_any_host =
             auth.mode() == scatter_auth::Mode::On && (path == "/" || !matches!(credentials, Credentials::None));
-        // A page cannot forge its origin, even by DNS rebinding, so a listed origin may use any host name.
+        // A web page cannot forge its `Origin` header, even by DNS rebinding. A request from an origin in
+        // `http.cors_origins` may therefore use any host name.
         if !matches!(cors, Cors::Listed(_)) {
             head::check_browser(request, hosts, allow_any_host)?;
         }
@@ -114,8 +116,8 @@ impl Admission {
     }
 }
 
-/// Returns true for methods with a body. Their handlers acquire the in-flight permit after reading the body, so a
-/// stalled upload holds no permit.
+/// Returns true for methods with a request body. Such a request counts towards its user's limit on in-flight requests
+/// only after the handler has read the body, so a stalled upload does not use up that limit.
 pub(super) const fn is_upload(method: &Method) -> bool {
     matches!(*method, Method::PUT | Method::POST)
 }

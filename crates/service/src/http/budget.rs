@@ -25,7 +25,7 @@ use tokio::time::Instant;
 /// `http.maximum_connections` bounds their total memory.
 pub const SMALL_REPLY_BYTES: usize = 64 << 10;
 
-/// How often a queued request checks for leases that can be revoked.
+/// How often a request that waits for budget checks whether it can revoke the reservations (leases) of other requests.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A shared limit. Clones refer to the same budget.
@@ -51,7 +51,8 @@ impl Budget {
         Self(Arc::new(Shared { ledger: Mutex::new(Ledger::new(capacity, gauge)), hasher: RandomState::new(), detail }))
     }
 
-    /// Returns an empty lease for one request of `caller`.
+    /// Returns a lease, that is, a reservation in this budget, for one request of `caller`. It initially holds zero
+    /// units.
     #[must_use]
     pub fn lease(&self, caller: &Caller) -> Lease {
         let (client, signal) = (self.0.hasher.hash_one(caller.identity()), Arc::<Signal>::default());
@@ -59,8 +60,8 @@ impl Budget {
         Lease { budget: self.clone(), id, client, signal }
     }
 
-    /// Acquires `amount` without queuing. If necessary, immediately revokes leases that are stalled or over their
-    /// client's fair share.
+    /// Reserves `amount` units without queuing. If too few are free, immediately revokes the leases of stalled uploads
+    /// or downloads, or of clients that hold more than their fair share.
     pub fn acquire_now(&self, caller: &Caller, amount: usize) -> Result<Lease, Problem> {
         let lease = self.lease(caller);
         let is_granted = lease.ledger().acquire_now(lease.id, amount);
@@ -95,11 +96,11 @@ impl Lease {
         self.ledger().try_reserve(self.id, amount)
     }
 
-    /// Grows the lease to `part` units, for a transfer that will need `whole` units in the end. Returns false if
-    /// growing to `whole` would make the budget more than half full.
+    /// Grows the lease to `part` units, for an upload that will need `whole` units in the end. Returns false if growing
+    /// to `whole` would make the budget more than half full.
     ///
-    /// The other half stays available for transfers that reserve their full size. Without this rule, partial transfers
-    /// could fill the budget and deadlock, each waiting for the others to finish.
+    /// The other half stays available for uploads that reserve their full size at once. Without this rule, partly
+    /// received uploads could fill the budget and deadlock, each waiting for the others to finish.
     pub(super) fn try_reserve_part(&self, part: usize, whole: usize) -> bool {
         self.ledger().try_reserve_part(self.id, part, whole)
     }
@@ -131,7 +132,7 @@ impl Lease {
         self.ledger().start_transfer(self.id);
     }
 
-    /// Suspends stall detection while the server delays the transfer.
+    /// Suspends stall detection while the server itself delays the data, so that the delay is not blamed on the client.
     pub(super) fn pause_transfer(&self) {
         self.ledger().pause_transfer(self.id);
     }
@@ -141,9 +142,11 @@ impl Lease {
         self.ledger().record_progress(self.id, bytes);
     }
 
-    /// Shares the lease with a reply that sends the same bytes to `caller`. Returns false if the lease is revoked.
+    /// Lets a reply to `caller` share this lease, because it sends the same buffer that the lease already accounts for.
+    /// Returns false if the lease is revoked.
     ///
-    /// A lease that serves several clients is never preempted. It counts as stalled only if all its transfers stall.
+    /// A lease that serves several clients is never revoked for exceeding a client's fair share. It counts as stalled
+    /// only if all the replies that share it stall.
     #[must_use]
     pub fn join(&self, caller: &Caller) -> bool {
         let mut ledger = self.ledger();
@@ -154,8 +157,8 @@ impl Lease {
         !self.is_revoked()
     }
 
-    /// Ends the transfer, shrinks the lease to `amount` units and protects it from revocation. Fails if the lease was
-    /// already revoked.
+    /// Ends stall detection, shrinks the lease to `amount` units and protects it from revocation. Fails if the lease
+    /// was already revoked.
     pub(super) fn commit(&self, amount: usize) -> Result<(), Problem> {
         let mut ledger = self.ledger();
         ledger.protect(self.id);

@@ -120,7 +120,8 @@ impl CommonHandler {
         response
     }
 
-    /// Charges a large reply to the budget, unless its handler has a budget of its own.
+    /// Reserves memory for a large reply in the reply budget, unless the handler has already attached a reservation
+    /// (`Lease`) from its own budget.
     fn charge(&self, response: &mut Response<Body>, caller: &Caller) -> Result<(), Problem> {
         let bytes = usize::try_from(http_body::Body::size_hint(response.body()).lower()).unwrap_or(usize::MAX);
         if bytes > SMALL_REPLY_BYTES && response.extensions().get::<Arc<Lease>>().is_none() {

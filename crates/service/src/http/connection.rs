@@ -37,7 +37,7 @@ enum DriveOutcome {
     Closed,
 }
 
-/// A drop guard that counts a connection in the gauge of parked connections.
+/// A drop guard that counts a connection in the gauge of parked connections: idle connections whose buffers were freed.
 struct Parked(prometheus::IntGauge);
 
 impl Parked {
@@ -61,7 +61,7 @@ pub(super) async fn run<H: Handler>(
     shared: Arc<ServerState>,
     handler: Arc<H>,
 ) {
-    // A connection counts as idle during the TLS handshake, so a full server can evict it.
+    // A connection counts as idle during the TLS handshake, so a server at its connection limit can evict it.
     let from = socket.peer_addr().ok().map(|address| address.ip().to_canonical());
     let stream = match shared.security.tls().accept(Port::Http, socket).await {
         Ok(stream) => stream,

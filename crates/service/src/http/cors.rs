@@ -64,7 +64,7 @@ impl Cors {
         }
     }
 
-    /// Adds the headers that every reply needs, errors included.
+    /// Adds the CORS headers to a reply. Error replies need these headers too.
     pub(super) fn add_headers(self, headers: &mut HeaderMap) {
         if !matches!(self, Self::Off) {
             headers.append(header::VARY, HeaderValue::from_static("Origin"));
@@ -76,7 +76,8 @@ impl Cors {
     }
 }
 
-/// Rejects a configured origin that would never match, or that any site could use.
+/// Validates an entry of `http.cors_origins`. Rejects an entry that could never equal a browser's `Origin` header. Also
+/// rejects wildcards and `null`, which would admit unknown sites.
 pub(super) fn check_origin(origin: &str) -> Result<(), &'static str> {
     let origin = origin.to_ascii_lowercase();
     if origin.contains('*') || origin == "null" {

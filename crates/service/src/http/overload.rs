@@ -47,7 +47,8 @@ fn connection_capacity(files: u64, reserved_files: u64) -> usize {
     usize::try_from(max).unwrap_or(usize::MAX)
 }
 
-/// The start of a liveness probe. A full server still passes the probe, because a restart would not help.
+/// The first bytes of a liveness probe request. A server at its connection limit still answers the probe with 200,
+/// because failing it would cause a restart that does not help.
 const LIVENESS_REQUEST: &[u8] = b"GET /livez ";
 
 const LIVENESS_RESPONSE: &[u8] =

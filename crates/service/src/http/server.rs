@@ -13,7 +13,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 use tokio::net::{TcpListener, TcpStream};
 
-/// The interval of the timeout sweep while draining.
+/// The interval at which the server looks for connections to close while it drains at shutdown.
 const DRAIN_TICK: Duration = Duration::from_millis(10);
 
 /// The value of `TCP_NOTSENT_LOWAT`. Without it the kernel buffers megabytes, outside any budget, for each client that

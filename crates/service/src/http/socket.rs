@@ -64,9 +64,9 @@ impl TrackedStream {
         }
     }
 
-    /// Makes the kernel send a TCP reset if the socket closes during a reply that has neither a length nor chunks. This
-    /// works even if the process is killed. A normal close marks the end of such a reply, so the client would mistake a
-    /// truncated reply for a complete one.
+    /// Makes the kernel send a TCP reset if the socket closes during a reply that uses neither `Content-Length` nor
+    /// chunked encoding. This works even if the process is killed. Only a normal close marks the end of such a reply,
+    /// so without the reset the client would mistake a truncated reply for a complete one.
     fn guard_unframed_reply(&mut self) -> io::Result<()> {
         self.reset_on_close(self.state.is_unframed.load(Ordering::Relaxed))
     }
@@ -79,8 +79,8 @@ impl TrackedStream {
         Ok(())
     }
 
-    /// Waits until the socket is writable, and then for a large-write permit. Waiting for the permit does not count as
-    /// a client stall.
+    /// Waits until the socket is writable, and then for one of the permits that limit concurrent large writes. The wait
+    /// for the permit is the server's delay, so it does not make the client count as stalled.
     fn poll_permit(&mut self, cx: &mut Context<'_>) -> Poll<impl Sized + use<>> {
         let writable = self.stream.socket().poll_write_ready(cx);
         if self.record_blocking(writable).is_pending() {
@@ -105,12 +105,14 @@ impl TrackedStream {
         self.record_blocking(result)
     }
 
-    /// Returns true if the client disconnected while the handler is running. Otherwise arranges a wake-up for that
-    /// event.
+    /// Returns true if the client disconnected while the handler is running. Otherwise arranges for the task to be
+    /// woken if the client disconnects later.
     ///
-    /// hyper's own detection allocates a new read buffer for each request, and stops at the first pipelined byte.
+    /// This replaces hyper's own disconnect detection, which allocates a new read buffer for each request, and stops
+    /// watching once the first byte of a pipelined request arrives.
     fn has_disconnected(&mut self, cx: &mut Context<'_>) -> bool {
-        // While the handler waits for the body, hyper reports the disconnect as a body error.
+        // No check is needed while the handler waits for the request body, because hyper then reports a disconnect as
+        // an error of that body.
         if self.state.phase().0 != Phase::Busy || self.state.awaits_body.load(Ordering::Relaxed) {
             return false;
         }

@@ -36,7 +36,7 @@ pub(super) struct ConnectionState {
     pub(super) blocked_since: AtomicU64,
     /// Set by the sweep to ask the task to park, that is, to free hyper's buffers.
     pub(super) park: AtomicBool,
-    /// Wakes the task after a request to park.
+    /// Wakes the connection's task after `park` was set, so that the task frees its buffers.
     pub(super) waker: OnceLock<Waker>,
     /// True if the request body has not been read to its end.
     pub(super) has_unread_body: AtomicBool,
@@ -46,9 +46,10 @@ pub(super) struct ConnectionState {
     pub(super) unread_body: Mutex<Option<Incoming>>,
     /// The bandwidth meter of the last request's user, if that user has a bandwidth limit.
     pub(super) meter: Mutex<Option<BandwidthMeter>>,
-    /// The lease for the memory of the reply that is being sent.
+    /// The reservation in a memory budget for the reply that is being sent.
     pub(super) reply_lease: Mutex<Option<Arc<Lease>>>,
-    /// True if the reply has neither a length nor chunks, so that closing the connection marks its end (HTTP/1.0).
+    /// True if the reply uses neither `Content-Length` nor chunked encoding. Only closing the connection then marks its
+    /// end (HTTP/1.0).
     pub(super) is_unframed: AtomicBool,
 }
 
@@ -81,7 +82,7 @@ impl ConnectionState {
         self.blocked_since().or(is_receiving.then_some(since))
     }
 
-    /// Returns true if the memory lease of the current reply was revoked.
+    /// Returns true if the memory budget has revoked the current reply's reservation to make room for other requests.
     pub(super) fn is_lease_revoked(&self) -> bool {
         self.reply_lease.lock().as_ref().is_some_and(|lease| lease.is_revoked())
     }
@@ -95,7 +96,8 @@ impl ConnectionState {
         }
     }
 
-    /// Returns true if the client has never started a request. The waker is set when the first request begins.
+    /// Returns true if the client has never started a request. An unset `waker` shows this, because the first request
+    /// sets it.
     pub(super) fn is_unused(&self) -> bool {
         self.waker.get().is_none()
     }

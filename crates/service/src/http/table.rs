@@ -19,7 +19,8 @@ pub(super) const TICK: Duration = Duration::from_millis(100);
 /// The number of idle ticks after which a connection frees its buffers.
 const PARK_TICKS: u64 = 20;
 
-/// A full server treats a connection as stalled after `http.body_idle_ms` divided by this number (1 s by default).
+/// A server at its connection limit may evict a connection that has been stalled for `http.body_idle_ms` divided by
+/// this number. With the default setting, that time is 1 s.
 const FULL_IDLE_DIVISOR: u64 = 10;
 
 /// The state shared by all connections of a server.
@@ -141,7 +142,8 @@ impl ServerState {
         }
     }
 
-    /// Advances the tick, closes connections that have timed out, and parks idle connections.
+    /// Advances the server's coarse clock, closes connections that have timed out, and asks long-idle connections to
+    /// free their buffers.
     pub(super) fn sweep(&self) {
         let tick = self.started.elapsed().as_millis() / TICK.as_millis();
         let tick = u64::try_from(tick).unwrap_or(u64::MAX);
@@ -155,7 +157,7 @@ impl ServerState {
         }
     }
 
-    /// Returns the reason to close a connection, if any. Also asks a long-idle connection to park.
+    /// Returns the reason to close a connection, if any. Also asks a long-idle connection to free its buffers.
     fn close_reason(&self, state: &ConnectionState, tick: u64) -> Option<CloseReason> {
         let ticks = |ms: u64| ms.div_ceil(TICK.as_millis() as u64);
         let settings = &self.settings;
@@ -189,11 +191,13 @@ impl ServerState {
         connections.open.len() - connections.closing >= self.max_connections
     }
 
-    /// Closes one connection to free a slot. Returns false if all connections are busy.
+    /// Closes one connection to make room for a new one. Returns false if all connections are busy.
     ///
-    /// Prefers a long-idle connection, then a stalled one, then a recently idle one, and takes the oldest of its kind.
-    /// If over half of the connections have never sent a request, other idle connections are spared. This keeps a
-    /// connection flood from evicting real clients.
+    /// The first choice is a long-idle connection, the second a stalled one, and the third a recently idle one. Within
+    /// each category, the connection that has waited longest is closed.
+    ///
+    /// If connections that have never sent a request take up more than half of the limit, idle connections that have
+    /// sent one are spared. This keeps a connection flood from evicting real clients.
     pub(super) fn evict_one(&self) -> bool {
         let mut connections = self.connections.lock();
         let candidates = || connections.open.iter().filter(|(_, open)| !open.is_closing);

@@ -58,7 +58,8 @@ where
     while let Some(piece) = next_piece(body, limits).await? {
         if buffer.length_with(&piece, limits)? > SMALL_REQUEST_BYTES {
             let lease = budget.lease(caller);
-            // Boxed to keep the future of a small request small.
+            // Box the future that reads large bodies. Otherwise its size would be added to the future of every small
+            // request.
             let bytes = Box::pin(read_large(body, limits, &lease, buffer, piece)).await?;
             return Ok((bytes, Some(lease)));
         }
@@ -67,7 +68,8 @@ where
     Ok((buffer.finish(), None))
 }
 
-/// Adds `piece` and the rest of the body to `buffer`, and charges all of it to `lease`.
+/// Adds the received chunk `piece` and the rest of the body to `buffer`, and grows the memory reservation `lease` to
+/// cover the whole body.
 async fn read_large<B>(
     body: &mut B,
     limits: BodyLimits,
@@ -82,7 +84,8 @@ where
     let mut next = Some(piece);
     while let Some(piece) = next {
         if !lease.try_reserve_part(buffer.length_with(&piece, limits)?, buffer.max) {
-            // Memory is scarce, so reserve the full length before reading more.
+            // The memory budget is too full to reserve this body chunk by chunk. Reserve its full length before reading
+            // more.
             lease.reserve(buffer.max, limits.deadline).await?;
             lease.start_transfer();
         }

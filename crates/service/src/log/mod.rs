@@ -74,7 +74,8 @@ struct EventWriter {
 }
 
 impl EventWriter {
-    /// Escapes control characters and indents continuation lines, so that logged input cannot forge an event.
+    /// Escapes control characters and indents continuation lines, so that untrusted text in a message cannot pass as a
+    /// separate log event.
     fn escaped(self, line: &[u8]) -> Vec<u8> {
         let keep: &[char] = if self.has_colour { &['\n', '\x1b'] } else { &['\n'] };
         let text = escape_controls(&String::from_utf8_lossy(line), keep);

@@ -27,8 +27,8 @@ impl TryFrom<String> for Level {
     }
 }
 
-/// Returns true for a valid directive that ends in a level. `EnvFilter` would treat a misspelt level as a target name
-/// and silence all other targets.
+/// Returns true for a valid filter directive that ends in a log level. Without this check, `EnvFilter` would treat a
+/// misspelt level as a module name, and silence the logs of all other modules.
 fn is_directive(part: &str) -> bool {
     let level = part.rsplit('=').next().unwrap_or(part);
     let is_level =

@@ -51,7 +51,7 @@ struct Shard(Box<[AtomicU64]>);
 
 impl Shard {
     fn new(cells: usize) -> Self {
-        // Pad the allocation to avoid false sharing with the next one.
+        // Pad this shard's allocation so that its counters do not share a cache line with another shard's counters.
         let cells = cells.next_multiple_of(16) + 16;
         Self(std::iter::repeat_with(AtomicU64::default).take(cells).collect())
     }
@@ -117,7 +117,8 @@ struct Histograms {
     labels: Arc<[Vec<LabelPair>]>,
     shards: Arc<[Shard]>,
     bounds: &'static [u64],
-    /// The divisor from recorded to exported units, such as 1e9 from nanoseconds to seconds.
+    /// Recorded values are divided by this number when they are exported. For example, 1e9 converts nanoseconds to
+    /// seconds.
     per_unit: f64,
 }
 

@@ -56,7 +56,8 @@ pub struct SecurityContext(Arc<Inner>);
 struct Inner {
     tls: Tls,
     auth: Auth,
-    /// The HTTP and peer listen addresses, in that order. Loopback addresses are `None`.
+    /// The HTTP and peer listen addresses, in that order. An entry is `None` if its address is a loopback address,
+    /// which other hosts cannot reach.
     public_addresses: [Option<Address>; 2],
     /// The errors from the last reload of the TLS files and the auth file, in that order.
     reload_errors: Mutex<[Option<FileError>; 2]>,
@@ -128,8 +129,9 @@ impl SecurityContext {
         Arc::new(move || tls.unusable().map_or_else(|| inner(), |error| Err(format!("the certificate {error}"))))
     }
 
-    /// Like [`SecurityContext::readiness`], but the check also fails until the keys of every JWT issuer have been
-    /// fetched. Only gateways use this check, because replication and repairs must not depend on an issuer.
+    /// Like [`SecurityContext::readiness`], but the check also fails until the signing keys of every JWT issuer have
+    /// been fetched. Only gateways use this check. Nodes do not, because replication and repairs must continue while an
+    /// issuer is unreachable.
     #[must_use]
     pub fn gateway_readiness(&self, inner: Readiness) -> Readiness {
         let auth = self.auth().clone();

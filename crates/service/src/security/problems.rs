@@ -56,7 +56,8 @@ impl SecurityContext {
     }
 
     /// Describes the non-loopback ports that lack TLS or authentication, and the settings that would protect them. The
-    /// modes `allow` and `observe` count as unprotected.
+    /// TLS mode `allow` and the authentication mode `observe` count as unprotected, because they do not enforce the
+    /// protection.
     pub(super) fn unprotected(&self) -> Option<String> {
         let ([http, peer], tls) = (&self.0.public_addresses, self.tls());
         let (mut open, mut lines) = (Vec::new(), Vec::new());

@@ -24,7 +24,8 @@ const BATCH_DELAY: Duration = Duration::from_secs(1);
 /// How long an exiting program waits for queued spans to be sent.
 const FLUSH_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// A client span in progress. It is recorded when dropped, so the spans of a cancelled call still have their parent.
+/// The span of a call to another program that is in progress. The span is recorded when dropped, even if the call was
+/// cancelled. The called program's spans therefore still have their parent.
 #[derive(Debug)]
 pub struct ClientSpan(Span);
 
@@ -33,7 +34,7 @@ impl ClientSpan {
         Self(Span { kind: Kind::Client, ..Span::child(parent, name, Instant::now(), Duration::ZERO) })
     }
 
-    /// Returns the parent for the spans of the called program.
+    /// Returns this span's context, which the called program uses as the parent of its own spans.
     #[must_use]
     pub const fn context(&self) -> Context {
         self.0.context

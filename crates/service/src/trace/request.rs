@@ -38,7 +38,8 @@ pub struct RequestTrace {
     wants_timings: bool,
     /// The parent for downstream spans, or `None` if the request is not sampled.
     context: Option<Context>,
-    /// `Some` if this program records the span in `context`. The inner value is the ID of that span's parent.
+    /// `Some` if this program itself records the span that `context` identifies. The inner value is the ID of that
+    /// span's parent, or `None` if the span is the root of its trace.
     own_span_parent: Option<Option<u64>>,
     method: Method,
     path: Cow<'static, str>,

@@ -23,7 +23,8 @@ impl World {
         let target = &mut self.hosts[host];
         let Some(process) = &mut target.process else { return };
         match work {
-            // `Publish` goes to the front of the queue: readers may run before it, but other applier work must not.
+            // `Publish` tells readers where moved data now is. It goes to the front of the queue, because no other
+            // applier work may run between the move and its publication. Readers can still run in between.
             Work::Publish(..) => process.work.push_front(work),
             _ => process.work.push_back(work),
         }
@@ -111,7 +112,8 @@ impl World {
             Ok(done) => done,
             Err(error) => {
                 let given_up = match &order {
-                    // A real node retries for a while before it abandons the chunk.
+                    // A real node retries a failed write of a snapshot chunk for a while before it abandons the
+                    // snapshot. Simulate this by abandoning one time in four.
                     ApplierTask::StoreSnapshot { replica, snapshot, .. } if self.random.below(4) == 0 => {
                         store.in_applier(|| process.applier.abandon_snapshot(replica.group, *snapshot))
                     }
@@ -199,7 +201,8 @@ impl World {
         Ok(())
     }
 
-    /// Sends the read gates of new replicas to the applier, ahead of their first entries.
+    /// Sends the read gate of each new replica to the applier, before the replica's first entries. The applier uses the
+    /// gate to publish its applied slot to readers.
     pub(super) fn attach_read_gates(&mut self, host: usize) {
         let Some(process) = &mut self.hosts[host].process else { return };
         let groups: BTreeSet<GroupId> = process.node.groups().collect();

@@ -9,7 +9,7 @@ use scatter_core::entry::DiskSpace;
 use scatter_core::input::Input;
 use scatter_core::types::{GroupId, Slot};
 
-/// The delay before a suppressed flush is retried.
+/// The delay before a store flush is retried when an injected fault is suppressing flushes.
 const FLUSH_RETRY_DELAY: Time = 50 * MILLISECOND;
 
 impl World {

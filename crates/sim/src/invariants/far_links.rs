@@ -1,4 +1,5 @@
-//! Checks that the leaders' far links become correct once the ring has settled.
+//! Checks that each leader's far links become correct once the groups and their ranges stop changing. Far links are
+//! routing shortcuts to the groups 1, 2, 4, ... places ahead on the ring.
 
 use crate::history::Time;
 use crate::plan::Plan;
@@ -10,11 +11,13 @@ use scatter_core::time::nanos;
 use scatter_core::types::GroupId;
 use std::collections::BTreeMap;
 
-/// The number of link levels that a leader knows even when far links are disabled.
+/// The number of routing link levels that a leader knows even when links to distant groups are disabled. Level `i`
+/// points to the group `2^i` places ahead on the ring.
 const NEAR_LEVELS: usize = 2;
 
 impl Plan {
-    /// Returns the time within which far links must be correct on a settled ring.
+    /// Returns the time within which the far links (routing shortcuts across the ring) must become correct after the
+    /// ring stops changing.
     ///
     /// With `n` link levels, correcting each level may take `n` probe intervals. The bound doubles the total to allow
     /// for lost replies, and adds slack for detecting merged groups.
@@ -25,7 +28,7 @@ impl Plan {
 }
 
 impl World {
-    /// Returns the far links of each group's leader.
+    /// Returns the far links (routing shortcuts to other groups on the ring) of each group's leader.
     fn far_links(&self) -> BTreeMap<GroupId, &FarLinks> {
         let groups = self.groups();
         let led = groups.iter().filter_map(|group| {

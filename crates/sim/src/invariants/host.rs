@@ -15,7 +15,8 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The number of proposed slots remembered per group. It exceeds any leader's pipeline depth.
 const MAX_PROPOSED: usize = 64;
 
-/// A log larger than this may be truncated early to free disk space.
+/// A log normally keeps its recent entries for lagging members (I48). A log larger than this is allowed to drop them
+/// early to free disk space.
 const MAX_RETAINED_BYTES: usize = 1 << 20;
 
 impl World {
@@ -42,7 +43,8 @@ impl World {
         Ok(())
     }
 
-    /// I24: a message may reveal a slot as decided only after the read gate makes local readers wait for that slot.
+    /// I24: before a replica tells a peer that a slot is decided, it must make its own readers wait until that slot is
+    /// applied. It does so by raising the floor of its read gate to that slot.
     pub(crate) fn check_floor(&self, host: usize, envelope: &Envelope) -> CheckResult {
         let (Message::Accept { decided, .. } | Message::ReadIndexReply { slot: decided, .. }) = &envelope.message
         else {
@@ -55,7 +57,8 @@ impl World {
         require(24, covered, || format!("host {host} reveals slot {decided} as decided before its readers wait for it"))
     }
 
-    /// I6: a leader steps down before it sends a transfer ticket, because the ticket releases the followers' leases.
+    /// I6: a leader steps down before it sends `TransferLeader`. The ticket in that message lets followers vote for a
+    /// new leader before the leases that they granted have expired.
     pub(crate) fn check_ticket(&self, host: usize, envelope: &Envelope) -> CheckResult {
         let Message::TransferLeader { ticket } = &envelope.message else { return Ok(()) };
         let status = self.hosts[host].process.as_ref().and_then(|it| status_of(&it.node, envelope.from.group));
@@ -80,8 +83,8 @@ impl World {
         })
     }
 
-    /// I25: a leader closes its read gate before it proposes an entry that changes members or range. I26: a leader
-    /// proposes nothing after such an entry until it is decided.
+    /// I25: a leader closes its read gate, which stops lease reads, before it proposes an entry that changes the
+    /// group's members or key range. I26: a leader proposes nothing after such an entry until the entry is decided.
     pub(crate) fn check_proposals(&mut self, host: usize, writes: &[Write]) -> CheckResult {
         for write in writes {
             let Write::Accept { group, ballot, first, entries } = write else { continue };
@@ -101,7 +104,8 @@ impl World {
 
     /// I52: a leader proposes a configuration only when all its earlier proposals are decided.
     pub(crate) fn check_configuration_slot(&mut self, host: usize, writes: &[Write]) -> CheckResult {
-        // This planted bug must be caught by the damage it does, not by this preventive rule.
+        // Skip the check while this deliberately planted bug is enabled. The simulator must catch the bug through the
+        // damage it causes, and this check would fail the run before that damage occurs.
         if planted::on(Bug::AdoptsStaleConfiguration) {
             return Ok(());
         }
@@ -115,7 +119,8 @@ impl World {
                 continue;
             }
             let (known, proposed) = process.proposed.entry(*group).or_default();
-            // The first entries of a ballot were adopted from earlier leaders, so the rule does not apply to them.
+            // A leader's first write in a new ballot re-proposes entries from earlier leaders. I52 does not apply to
+            // those entries.
             let is_adopted = known != ballot;
             if is_adopted {
                 (*known, *proposed) = (*ballot, BTreeSet::new());
@@ -153,8 +158,8 @@ impl World {
         // A removed member may have promised and then deleted its log.
         let gone = |node: NodeId| self.observer.has_lost_disk(node) || self.observer.has_tombstoned(group, node);
         let votes = voters(&configuration).into_iter().filter(|node| gone(*node) || promised(*node));
-        // The first ballot of a child group skips phase 1. It needs only the leader's own promise, which prevents reuse
-        // of the ballot.
+        // A group created by a split skips Paxos phase 1 in its first ballot. That ballot needs only the leader's own
+        // promise, which keeps the leader from using the ballot twice.
         let needed = if ballot.round == 1 { 1 } else { configuration.majority() };
         let votes = votes.count();
         let left = self.observer.all_survivors(group, promised);
@@ -163,8 +168,8 @@ impl World {
         })
     }
 
-    /// I44: a write that exceeds the free disk space must be allowed to use the log's reserve. Otherwise it would block
-    /// all later writes.
+    /// I44: if the disk is too full for a log write, that write must be allowed to use the disk space that the log
+    /// keeps in reserve. Otherwise it would wait for free space and block all later writes.
     pub(crate) fn check_disk_space(&self, host: usize, writes: &[Write], presses: bool) -> CheckResult {
         let disk_space = self.hosts[host].disk_space;
         let may_use_reserve = presses || disk_space == DiskSpace::Enough || writes.iter().any(Write::uses_reserve);
@@ -178,8 +183,9 @@ impl World {
         })
     }
 
-    /// I44: if log writes are queued when a disk fills up, the core must submit another write that may use the log's
-    /// reserve. That write lets the queued writes use the reserve too, instead of waiting for free space.
+    /// I44: if log writes are queued when a disk fills up, the core must submit another write that is allowed to use
+    /// the disk space that the log keeps in reserve. That write lets the queued writes use the reserved space too,
+    /// instead of waiting for free space.
     pub(crate) fn check_queued_writes(&self, host: usize, effects: &Effects) -> CheckResult {
         let disk = &self.hosts[host].disk;
         let waits = disk.syncing.iter().chain(&disk.waiting).flat_map(|(_, writes)| writes).next();
@@ -270,13 +276,15 @@ impl World {
         Ok(())
     }
 
-    /// I18: the first group is created only after all initial members have persisted the same bootstrap binding.
+    /// I18: the first group is created only after all initial members have persisted the same `Binding`, which records
+    /// their agreement on the new cluster.
     pub(crate) fn check_bootstrap(&self, host: usize, group: GroupId) -> CheckResult {
         let Some(process) = &self.hosts[host].process else { return Ok(()) };
         let Some(binding) = process.node.record().binding.as_ref().filter(|binding| binding.group == group) else {
             return Ok(());
         };
-        // An initial member that has lost its disk is exempt: its peers saw its binding before the loss.
+        // An initial member that has lost its disk is exempt: before the loss, its peers saw that it had persisted the
+        // bootstrap agreement (`binding`).
         let unbound = |node: NodeId| {
             !self.observer.has_lost_disk(node)
                 && self.hosts.iter().any(|host| {
@@ -328,8 +336,8 @@ impl World {
         Ok(())
     }
 
-    /// I64: a snapshot is stored only after its replica is durably recorded in the log. A group's initial members are
-    /// exempt, because a restart creates them again.
+    /// I64: a host stores a snapshot only after the creation of the receiving replica is durable in its log. The
+    /// replicas that a group started with are exempt, because a restarting node creates them again.
     pub(crate) fn check_created(&self, host: usize, order: &ApplierTask) -> CheckResult {
         let ApplierTask::StoreSnapshot { replica, .. } = order else { return Ok(()) };
         let is_known =
@@ -339,7 +347,7 @@ impl World {
         })
     }
 
-    /// Checks I9 again for the newest acknowledged slot of a group.
+    /// Checks again that a group's newest acknowledged slot is durable on a majority of its voters (I9).
     pub(crate) fn recheck_acknowledged(&mut self, group: GroupId) -> CheckResult {
         self.acknowledged(group, Slot(0))
     }

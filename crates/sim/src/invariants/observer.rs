@@ -48,7 +48,8 @@ struct GroupRecord {
     led: BTreeSet<Ballot>,
     /// The state at the highest slot that any replica has applied.
     state: Option<GroupState>,
-    /// The history of the key range, as (start time, range, sealed part).
+    /// The history of the group's key range, as (start time, range, sealed part). The sealed part is the subrange that
+    /// the group has stopped serving in order to transfer it to another group.
     range_history: Vec<(Time, KeyRange, Option<KeyRange>)>,
     /// True if the group was merged into another group.
     ended: bool,
@@ -56,12 +57,12 @@ struct GroupRecord {
     survivors: Vec<NodeId>,
     /// The highest slot that each node has applied.
     applied_by: BTreeMap<NodeId, Slot>,
-    /// The decided membership changes that await the I45 check. Each has its slot and the applied slots of its voters
-    /// at the time of the decision.
+    /// The decided membership changes that `check_imported` (I45) has not checked yet. Each item holds the change's
+    /// slot, and the slot that each voter of the new configuration had applied when the change was decided.
     unchecked_changes: Vec<(Slot, Vec<Slot>)>,
     /// The group operations that were pending in this group and have ended.
     finished_operations: BTreeSet<OperationId>,
-    /// True if the survivor of a disaster has missed decided entries.
+    /// True if the group has permanently lost its majority and its surviving replica lacks some decided entries.
     outdated: bool,
 }
 
@@ -84,7 +85,8 @@ impl GroupRecord {
 #[derive(Debug, Default)]
 pub struct Observer {
     groups: BTreeMap<GroupId, GroupRecord>,
-    /// The recorded outcome of each (client, lane, sequence), across all groups.
+    /// The outcome of each write, across all groups, by (client, lane, sequence number). A lane is one of a client's
+    /// sequences of numbered writes, used to deduplicate retries.
     lanes: BTreeMap<(ClientId, u32, u64), Outcome>,
     /// The nodes whose disk was wiped, rolled back or cloned. Durability checks treat these nodes as if they still had
     /// their data, because the protocol did not cause the loss.
@@ -113,7 +115,8 @@ impl Observer {
         require(18, first == cluster, || format!("host {host} belongs to cluster {cluster}, others to {first}"))
     }
 
-    /// Records the bootstrap bindings in writes that became durable.
+    /// Records each `Binding` in writes that became durable. A binding is the initial members' agreement on the new
+    /// cluster.
     ///
     /// # Errors
     /// I18: an initial member has changed its binding.
@@ -159,8 +162,8 @@ impl Observer {
         self.configurations(group).last().map(|(_, configuration)| configuration)
     }
 
-    /// Records that a group's survivor has missed decided entries. From now on the observer keeps the group's earlier
-    /// history and ignores its new decisions.
+    /// Records that a group has lost its majority and that its surviving replica lacks some decided entries. From now
+    /// on the observer keeps the group's earlier history and ignores its new decisions.
     pub fn mark_outdated(&mut self, group: GroupId) {
         self.group(group).outdated = true;
     }

@@ -32,9 +32,9 @@ impl Host {
         self.disk.log.node.as_ref().map(|record| (record.node, record.boot))
     }
 
-    /// Records the applied slots just before a crash, as the slots that log replay must reach. Records none unless the
-    /// host is idle and all its log writes are durable. In that state the process may already have reported the slots
-    /// to peers.
+    /// Records the applied slots just before a crash, as the slots that log replay must reach again. Slots are recorded
+    /// only if the host is idle and all its log writes are durable, because such a host may already have reported them
+    /// to peers as applied.
     pub(crate) fn note_reached(&mut self) {
         let Some(process) = &self.process else { return };
         let is_at_rest = self.is_idle() && self.disk.waiting.is_empty() && self.disk.syncing.is_empty();

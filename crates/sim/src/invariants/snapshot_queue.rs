@@ -9,18 +9,21 @@ use scatter_core::message::SnapshotPiece;
 use scatter_core::types::{GroupId, ReplicaName, Slot};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A replica that sends no request for this long may lose its queue position or its snapshot.
+/// A replica that sends no snapshot request for this long can lose its place in the sender's queue. The sender is also
+/// allowed to discard the snapshot that the replica was fetching.
 const TIMEOUT: Time = SECOND / 2;
 
 /// A replica that requested a snapshot and was asked to retry.
 #[derive(Clone, Copy, Debug)]
 struct QueueEntry {
-    /// The latest time at which the replica may have joined the queue.
+    /// An upper bound on the time at which the replica joined the sender's snapshot queue.
     since: Time,
-    /// The earliest time at which the replica may have joined. A host may keep a position for longer than [`TIMEOUT`].
+    /// A lower bound on the time at which the replica joined the sender's snapshot queue. It can be earlier than
+    /// `since`, because the sender may keep a silent replica's place for longer than [`TIMEOUT`].
     first: Time,
     requested: Time,
-    /// True if a later requester was admitted since this replica's last request.
+    /// True if, since this replica's last request, the host has started sending a snapshot to a replica that joined the
+    /// queue later.
     is_overtaken: bool,
 }
 
@@ -30,18 +33,20 @@ pub struct SnapshotRequests {
     waiting: BTreeMap<ReplicaName, QueueEntry>,
     /// The replicas that were queued before the faults ended. They are ahead of all later requesters.
     early: BTreeSet<ReplicaName>,
-    /// The transfers in progress, as (snapshot ID, slot, time of the last request).
+    /// The replicas that are fetching a snapshot from this host, each with (snapshot ID, snapshot slot, time of its
+    /// last request).
     reading: BTreeMap<ReplicaName, (u64, Slot, Time)>,
 }
 
 impl SnapshotRequests {
-    /// I51: queued replicas are admitted in order, and an active transfer is not evicted. `requested` is the ID of the
-    /// requested snapshot, or 0 for a new one.
+    /// I51: queued replicas receive their snapshots in order of arrival, and a snapshot is not discarded while a
+    /// replica is fetching it. `requested` is the ID of the requested snapshot, or 0 for a new one.
     pub(crate) fn on_done(&mut self, requested: u64, done: &ApplyOutput, now: Time) -> CheckResult {
         self.reading.retain(|_, (.., requested)| now - *requested < TIMEOUT);
         for input in &done.inputs {
             let Input::SnapshotRead { to, piece, .. } = input else { continue };
-            // A delayed reply may make the replica return to an earlier snapshot.
+            // Compare the snapshot IDs, because a delayed reply can make the replica request an earlier snapshot again.
+            // The host need not have kept that snapshot.
             let was_read = self.reading.remove(to).is_some_and(|(snapshot, ..)| snapshot == requested);
             require(51, piece.snapshot != 0 || !was_read, || {
                 format!("the snapshot for {to} was evicted, although the next chunk was requested in time")

@@ -17,7 +17,7 @@ mod search;
 use crate::history::{Change, End, KeyIndex, Operation, Request, Response, Time, ValueId, VersionNumber};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The maximum number of search states visited per component.
+/// The maximum number of search states visited for one component, that is, one set of keys connected by batch writes.
 const SEARCH_LIMIT: usize = 1_000_000;
 
 /// The reason why a history is not linearizable. Operations are included as printable text.
@@ -78,9 +78,10 @@ pub enum Violation {
     NoOrder {
         /// The keys of the component.
         keys: Vec<KeyIndex>,
-        /// The number of operations in the longest order found.
+        /// The length of the longest sequence of operations that could be linearized.
         done: usize,
-        /// The state at the end of that order and the nearby operations, one per line.
+        /// The state of the keys after the longest sequence that could be linearized, followed by the operations on
+        /// nearby versions, one per line.
         stuck: String,
     },
     /// The search exceeded its limit. This counts as a failure, because correct histories need few states.

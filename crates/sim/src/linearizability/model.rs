@@ -27,13 +27,15 @@ impl Cell {
         Self { floor: last, ..Self::default() }
     }
 
-    /// Returns the cell with its version fixed to `version`, or `None` if that is impossible.
+    /// Returns this key state with its version set to `version`. Returns `None` if the key is absent, or if `version`
+    /// contradicts its known version or lower bound.
     fn with_version(self, version: VersionNumber) -> Option<Self> {
         let possible = self.present && if self.version == 0 { version >= self.floor } else { version == self.version };
         possible.then_some(Self { version, ..self })
     }
 
-    /// Returns the cell constrained so that `guard` holds, or `None` if that is impossible.
+    /// Returns this key state, refined by the knowledge that the precondition `guard` held. Returns `None` if the
+    /// precondition cannot hold in this state.
     fn satisfy(self, guard: Guard) -> Option<Self> {
         match guard {
             Guard::Always => Some(self),
@@ -43,8 +45,8 @@ impl Cell {
         }
     }
 
-    /// Returns the cell constrained so that `guard` fails and reports version `current`, or `None` if that is
-    /// impossible.
+    /// Returns this key state, refined by the knowledge that the precondition `guard` failed and the response reported
+    /// version `current`. Returns `None` if this state cannot produce that response.
     fn refuse(self, guard: Guard, current: Option<VersionNumber>) -> Option<Self> {
         let cell = match current {
             None if self.present => return None,
@@ -61,10 +63,11 @@ impl Cell {
     }
 }
 
-/// The keys of one component, by local index.
+/// The state of each key in one component (a set of keys connected by batch writes), indexed by the key's position in
+/// the component.
 pub(super) type State = Vec<Cell>;
 
-/// An operation over the keys of one component.
+/// An operation on the keys of one component (a set of keys connected by batch writes).
 #[derive(Clone, Debug)]
 pub(super) struct Step {
     /// The request, with key indexes local to the component.
@@ -81,10 +84,10 @@ impl Step {
         self.request.is_read() || matches!(self.response, Some(Response::Absent | Response::ConditionFailed { .. }))
     }
 
-    /// Returns every successor of `state` that is consistent with the operation's response.
+    /// Returns every state that the operation can produce from `state` and that is consistent with its response.
     ///
-    /// An unanswered operation yields only states in which it took full effect. The search covers the other case by
-    /// leaving the operation out.
+    /// An unanswered operation yields only states in which it took full effect. The search covers the possibility that
+    /// it had no effect by leaving it out of the linearization.
     pub(super) fn outcomes(&self, state: &State) -> Vec<State> {
         let mut found = Vec::new();
         for start in self.with_expiries(state) {

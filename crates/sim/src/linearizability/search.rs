@@ -25,7 +25,7 @@ struct Candidate {
     makes: Vec<(KeyIndex, VersionNumber)>,
     /// The (key, version) that the operation observes without producing it.
     sees: Option<(KeyIndex, VersionNumber)>,
-    /// True if the operation was answered and must therefore be placed.
+    /// True if the operation was answered and must therefore appear in the linearization.
     required: bool,
 }
 
@@ -33,7 +33,7 @@ struct Candidate {
 struct KnownVersion {
     version: VersionNumber,
     by: usize,
-    /// The number of unplaced operations that observed this version.
+    /// The number of operations that observed this version and are not yet in the linearization.
     observers: usize,
 }
 
@@ -48,16 +48,17 @@ struct Search {
     candidates: Vec<Candidate>,
     /// The known versions of each key, ascending.
     made: Vec<Vec<KnownVersion>>,
-    /// The number of placed versions of each key.
+    /// For each key, how many of its known versions the linearization has produced so far.
     cursor: Vec<usize>,
     placed: Vec<bool>,
-    /// The required operations, sorted by invocation time. All before `head` are placed.
+    /// The operations that must appear in the linearization, sorted by invocation time. Those before index `head` are
+    /// already in it.
     required: Vec<usize>,
     head: usize,
     /// The operations with an unknown outcome, which may be left out.
     optional: Vec<usize>,
     remaining: usize,
-    /// An order-independent digest of the set of placed operations.
+    /// An order-independent digest of the set of operations linearized so far.
     digest: u128,
     visited: HashSet<u128>,
 }
@@ -115,7 +116,8 @@ impl Search {
         search
     }
 
-    /// Increments or decrements the count of unplaced observers for the version that operation `index` observed.
+    /// Updates the number of not yet linearized operations that observed the same version as operation `index`.
+    /// Increments it if `waiting` is true, and otherwise decrements it.
     fn watch(&mut self, index: usize, waiting: bool) {
         if let Some((key, version)) = self.candidates[index].sees {
             let versions = &mut self.made[key as usize];
@@ -160,7 +162,7 @@ impl Search {
         }
     }
 
-    /// Places operation `index` if `on` is true, and otherwise undoes its placement.
+    /// Appends operation `index` to the linearization if `on` is true, and otherwise removes it again.
     fn place(&mut self, index: usize, on: bool) {
         self.placed[index] = on;
         self.digest ^= xxh3_128(&(index as u64).to_le_bytes());
@@ -200,8 +202,8 @@ impl Search {
         open
     }
 
-    /// Returns true if operation `index` produces the next versions of its keys, and all observers of the current
-    /// versions are placed.
+    /// Returns true if operation `index` produces the next known version of each key that it changes, and all
+    /// operations that observed the current versions are already linearized.
     fn is_next_version(&self, index: usize, state: &State) -> bool {
         let candidate = &self.candidates[index];
         let mut nth = 0;
@@ -217,7 +219,8 @@ impl Search {
             .all(|(key, _)| self.observers_placed(*key, &state[*key as usize], index))
     }
 
-    /// Returns true if operation `index` would not overwrite a version that an unplaced operation observed.
+    /// Returns false if operation `index` would overwrite the current version of `key` while an operation that observed
+    /// this version has yet to be linearized.
     fn observers_placed(&self, key: KeyIndex, cell: &Cell, index: usize) -> bool {
         if !cell.present || cell.version == 0 || self.candidates[index].step.is_read_only() {
             return true;
@@ -270,8 +273,9 @@ impl Search {
         choices
     }
 
-    /// Returns true if placing the unobserved operation `index` now unblocks another operation. A batch always
-    /// qualifies, because it may have to precede a change to one of its guard keys.
+    /// Returns true if linearizing operation `index` now makes another operation possible. `index` is a write whose
+    /// effect no client observed. A batch always qualifies, because it may have to precede a change to a key in its
+    /// preconditions.
     fn helps(&self, index: usize, state: &State, next: &State, blocked: &[usize], unseen: &[usize]) -> bool {
         matches!(self.candidates[index].step.request, Request::Batch { .. })
             || blocked.iter().any(|other| !self.outcomes(*other, next).is_empty())
@@ -280,13 +284,14 @@ impl Search {
             })
     }
 
-    /// Describes the state in which the longest order got stuck.
+    /// Describes `state`, the state of the keys after the longest sequence of operations that could be linearized.
     fn describe(&mut self, history: &[Operation], keys: &[KeyIndex], state: &State) -> String {
         let mut text = String::new();
         for (key, cell) in keys.iter().zip(state) {
             let _ = writeln!(text, "  key {key}: {cell:?}");
         }
-        // The search has undone all placements, so list every operation near the versions in `state`.
+        // The search has backtracked completely, so it no longer knows which operations led to `state`. List every
+        // operation whose versions are close to those in `state`.
         let floor: Vec<VersionNumber> = state.iter().map(|cell| cell.version.max(cell.floor)).collect();
         for candidate in &self.candidates {
             let near = candidate.step.request.keys().iter().any(|key| {

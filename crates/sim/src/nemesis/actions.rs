@@ -15,7 +15,7 @@ use scatter_core::types::{GroupId, NodeId};
 pub enum Action {
     /// Restore these links.
     RestoreLinks(Vec<(usize, usize)>, Cut),
-    /// Toggle a link the given number of times.
+    /// Alternately cut and restore the network path from the first host to the second, the given number of times.
     Flap(usize, usize, u32),
     /// Restore the normal network quality.
     RestoreNetwork,
@@ -55,9 +55,10 @@ pub enum Action {
     PollTrigger(triggers::Trigger),
     /// Run unsafe recovery for the groups that lost their majority.
     Recover,
-    /// Restart a fenced host with its old disk.
+    /// Restart a host with its old disk after the other nodes have fenced its node, that is, banned its ID.
     RestartFenced(usize),
-    /// Deliver the first host's last heartbeat set proposal to the second host again.
+    /// Deliver a duplicate of the last message in which the first host proposed a heartbeat set (the groups covered by
+    /// one shared heartbeat) to the second host.
     RedeliverProposal(usize, usize),
     /// Make a host the leader of every group in which it votes.
     LeadAllGroups(usize),
@@ -172,7 +173,8 @@ impl World {
             }
             Action::Drain(host, draining) => self.hosts[host].draining = draining && !self.nemesis.stopped,
             Action::RestoreAddresses(a, b) => {
-                // Healing or another swap may already have restored the address.
+                // The host may already have its own address back, because all faults were healed or another address
+                // swap restored it.
                 if self.hosts[a].address != self.hosts[a].home {
                     self.swap_addresses(a, b);
                 }

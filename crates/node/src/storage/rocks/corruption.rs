@@ -14,7 +14,8 @@ const NAME: &str = "DAMAGED";
 
 /// Durably marks the store in `path` as corrupt.
 pub(super) fn mark(path: &Path, what: &str) {
-    // Data written by a newer release is not corrupt.
+    // RocksDB also reports corruption when it meets a newer release's file format. Such a store is intact, so it is not
+    // marked.
     if is_unsupported_format(what) || path.join(NAME).exists() {
         return;
     }

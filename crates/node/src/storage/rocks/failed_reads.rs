@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 /// How long read errors must recur before the disk is considered to be failing.
 const FAILING_AFTER: Duration = Duration::from_secs(120);
-/// How long after the last read error the history is cleared.
+/// Recorded read errors are forgotten once no read has failed for this long.
 const RESET_AFTER: Duration = Duration::from_secs(600);
 /// The text of `EIO` in RocksDB's error messages.
 const UNREADABLE: &str = "Input/output error";

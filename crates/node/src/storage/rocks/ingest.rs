@@ -82,7 +82,8 @@ pub(super) fn ingest_table(
         result => result,
     };
     taken.map_err(|error| {
-        // An error about the ingested file itself does not affect the manifest.
+        // An error that names the file being ingested leaves the manifest intact. Any other I/O error may have come
+        // from a manifest write, so the manifest's contents are then unknown.
         let is_own = error.as_ref().contains(&*path.to_string_lossy());
         if error.kind() == rocksdb::ErrorKind::IOError && !is_own {
             inner.is_load_in_doubt.store(true, Ordering::Relaxed);

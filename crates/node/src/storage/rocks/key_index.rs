@@ -19,11 +19,12 @@ use std::sync::LazyLock;
 const SHARDS: usize = 256;
 /// The length of the key prefix that selects the salt: a type letter and a tablet or group number.
 const PREFIX_BYTES: usize = 9;
-/// The maximum number of salts. Reaching it invalidates the whole index.
+/// The maximum number of hash salts, of which each key prefix has one. Reaching this limit invalidates the whole index.
 const MAX_SALTS: usize = 1 << 17;
 /// The number of hash bytes stored per entry.
 const FINGERPRINT_BYTES: usize = 12;
-/// The size of the stored value length. Values whose length does not fit are not indexed.
+/// The number of bytes in which an index entry stores the length of a value. A value whose length needs more bytes is
+/// not indexed.
 const LENGTH_BYTES: usize = 3;
 /// The memory used by one hash table bucket, occupied or not.
 const BUCKET_BYTES: usize = FINGERPRINT_BYTES + SUMMARY_BYTES + LENGTH_BYTES + 1;
@@ -44,7 +45,8 @@ fn hash(key: &[u8]) -> u128 {
 
 /// One change of a batch.
 pub(super) enum Change {
-    /// A key's new summary, or `None` if the key was deleted or its value is not indexed.
+    /// A change to one key: its prefix, its hash and the summary (first bytes and length) of its new value. The summary
+    /// is `None` if the key was deleted or its value cannot be indexed.
     Key(Prefix, u128, Option<PackedSummary>),
     /// Keys with a prefix in this inclusive range may have been deleted.
     Range(Prefix, Prefix),
@@ -122,7 +124,7 @@ impl KeyIndex {
         self.shards.iter().map(|shard| (shard.capacity() * BUCKET_BYTES * 8 / 7) as u64).sum()
     }
 
-    /// Returns the summary of the value of `key`, if it is indexed.
+    /// Returns the first bytes and the length of the value of `key`, if the key is indexed.
     pub(super) fn get(&self, key: &[u8]) -> Option<Summary> {
         let (shard, fingerprint) = locate(hash(key) ^ self.salts.get(&prefix(key))?);
         let (head, length) = self.shards[shard].get(&fingerprint)?;
@@ -130,7 +132,8 @@ impl KeyIndex {
         Some(Summary { head: *head, length })
     }
 
-    /// Applies a batch's changes. If `is_written` is false, the outcome is unknown and the keys are removed.
+    /// Applies a write batch's changes to the index. `is_written` is false if the write failed. The stored values of
+    /// the batch's keys are then unknown, so these keys are removed from the index.
     pub(super) fn apply(&mut self, changes: Vec<Change>, is_written: bool) {
         for change in changes {
             match change {

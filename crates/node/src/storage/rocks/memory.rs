@@ -6,7 +6,8 @@ use rocksdb::{ErrorKind, ReadOptions, ReadTier};
 use scatter_core::store::{Read, StoreError, Visit};
 use std::cell::Cell;
 
-/// Looks up keys in memory only. After a `None` result, check [`Self::has_missed`].
+/// Looks up keys in memory only. A `None` result means that the key either does not exist or is not cached.
+/// [`Self::has_missed`] tells whether a lookup would have needed the disk.
 pub struct CacheReader<'a> {
     store: &'a RocksStore,
     missed: Cell<bool>,

@@ -25,8 +25,9 @@ pub(super) fn open(options: &Options, path: &Path) -> Result<DB, StoreError> {
     check_current_file(path)?;
     let attempt = || check_tables(path).and_then(|()| Ok(DB::open(options, path)?));
     let opened = attempt().or_else(|error| match restore_table(path, &error) {
-        // The hard link may have pointed to a different SST file than the missing one. The second attempt checks the
-        // file's size, and RocksDB checks its unique ID on the first read.
+        // The missing SST file was restored from the hard link that an ingestion left behind, but that link may belong
+        // to a different file. The second attempt to open the store checks the file's size, and RocksDB checks its
+        // unique ID on the first read.
         Some(table) => attempt().inspect_err(|_| drop(std::fs::remove_file(table))),
         None => Err(error),
     });
@@ -57,9 +58,10 @@ fn check_tables(path: &Path) -> Result<(), String> {
     Ok(())
 }
 
-/// Restores the missing table named in `error` from the ingestion's hard link, and returns its path.
+/// Restores the missing SST file named in `error`, and returns its path. The contents come from the hard link that a
+/// failed ingestion left in the ingest directory.
 ///
-/// If the manifest fsync fails during an ingestion, RocksDB deletes the table although the manifest may list it.
+/// If the manifest fsync fails during an ingestion, RocksDB deletes the SST file although the manifest may list it.
 fn restore_table(path: &Path, error: &str) -> Option<PathBuf> {
     let names = error.match_indices(".sst").filter_map(|(end, _)| error[..end].rsplit('/').next());
     let mut numbers = names.filter(|name| !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_digit()));

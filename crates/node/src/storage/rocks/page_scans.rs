@@ -1,4 +1,4 @@
-//! Iterates over scan pages, and decides which pages may fill the block cache.
+//! Reads the pages of paginated range scans, and decides for each page whether its blocks are added to the block cache.
 
 use super::{RocksView, range};
 use parking_lot::Mutex;
@@ -22,7 +22,8 @@ impl RecentPages {
         self.0.lock().iter().any(|(low, high)| holds(low, high))
     }
 
-    /// Records a page that started at `edge` and whose successor would start at `last`.
+    /// Records the key range of a scan page that started at the key `edge`. `last` is the key at which the scan's next
+    /// page would start.
     fn record(&self, edge: &[u8], last: Vec<u8>, reverse: bool) {
         let span = if reverse { (last, edge.to_vec()) } else { (edge.to_vec(), last) };
         let mut spans = self.0.lock();

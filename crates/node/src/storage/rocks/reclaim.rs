@@ -25,7 +25,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-/// The maximum number of queued ranges. Further ranges are left to compactions and the next startup.
+/// The maximum number of dropped ranges that wait for their files to be deleted. Further ranges are not queued:
+/// compactions free their space, or the next startup finds them again.
 const MAX_WAITING: usize = 1 << 14;
 /// The maximum number of attempts to delete a range's files. A file cannot be deleted while a compaction reads it.
 /// After the last attempt, the remaining files are left to that compaction.
@@ -40,9 +41,10 @@ const SLICES_PER_SECOND: u64 = 4;
 #[derive(Debug)]
 struct DroppedRange {
     span: StoreSpan,
-    /// The sequence number of the drop. Older views can still read the range.
+    /// RocksDB's sequence number when the range was dropped. A view (RocksDB snapshot) with a lower number can still
+    /// read the range.
     sequence: u64,
-    /// The number of passes that found files in the range.
+    /// The number of `reclaim` calls that found files to delete in the range.
     passes: u32,
 }
 
@@ -119,8 +121,9 @@ impl RocksStore {
     /// Makes one pass over the queued ranges and deletes the files inside them, in slices of about `slice_bytes`. Calls
     /// `pause` with the size of each deleted slice.
     pub fn reclaim(&self, slice_bytes: u64, pause: &mut dyn FnMut(u64)) -> Result<(), StoreError> {
-        // Take the queued ranges before looking up the oldest view. In the opposite order, the lookup could miss a view
-        // that can still read a newly queued range.
+        // Take the queued ranges before looking up the oldest view (RocksDB snapshot). In the opposite order, a view
+        // could be created and a range dropped between the two steps. The range's files would then be deleted while
+        // that view can still read them.
         let all = std::mem::take(&mut *self.inner.reclaim_queue.ranges.lock());
         let oldest_view = self.int_property("rocksdb.oldest-snapshot-sequence");
         let is_read = |dropped: &DroppedRange| oldest_view != 0 && oldest_view < dropped.sequence;
@@ -216,8 +219,8 @@ fn slices(files: Vec<LiveFile>, ranges: &[DroppedRange], slice_bytes: u64) -> Ve
     slices
 }
 
-/// Returns `file` as a slice if it is entirely inside one range. Level 0 is excluded, because RocksDB does not delete
-/// its files by range.
+/// Returns a `Slice` that contains only `file`, if the file is entirely inside one dropped range. Level 0 is excluded,
+/// because RocksDB does not delete level 0 files by range.
 fn inside(file: LiveFile, ranges: &[DroppedRange]) -> Option<Slice> {
     let (first, last) = (file.start_key?, file.end_key?);
     let range = ranges.partition_point(|range| range.span.0 <= first).checked_sub(1)?;

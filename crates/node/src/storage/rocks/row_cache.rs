@@ -99,7 +99,8 @@ pub(super) struct RowCache {
 /// Issued on a cache miss. It allows the reader to insert the value that it then reads from the store.
 pub(super) struct Ticket {
     hash: u64,
-    /// The stripe's change count, or `None` if a write was in progress.
+    /// The change count of the key's lock stripe at the time of the cache miss, or `None` if a write to that stripe was
+    /// in progress.
     changes: Option<u64>,
 }
 
@@ -108,11 +109,11 @@ pub(super) struct Ticket {
 pub(super) struct WriteSet {
     /// The hashes of single keys.
     pub(super) keys: Vec<u64>,
-    /// True if the batch modifies ranges, which invalidates all keys.
+    /// True if the write modifies whole key ranges. Such a write invalidates the entire cache.
     pub(super) ranges: bool,
 }
 
-/// Marks a write as in progress until it is dropped.
+/// A guard that marks a write as in progress for as long as the guard exists.
 pub(super) struct WriteGuard<'a> {
     cache: &'a RowCache,
     written: WriteSet,
@@ -152,7 +153,8 @@ impl RowCache {
         Err(Ticket { hash, changes: (stripe.writing == 0).then_some(stripe.changes) })
     }
 
-    /// Returns a copy of a value read from the store, and caches it if the ticket is still valid.
+    /// Returns a copy of a value read from the store. The value is also cached, unless a write to the key's lock stripe
+    /// overlapped the read for which `ticket` was issued.
     pub(super) fn insert(&self, ticket: &Ticket, key: &[u8], value: &[u8]) -> Bytes {
         if ticket.changes.is_none() {
             return Bytes::copy_from_slice(value);

@@ -17,7 +17,7 @@ const FREE_DIVISOR: u64 = 64;
 /// The target size of an SST file is the stored size divided by this value. This bounds the number of open files.
 const FILE_DIVISOR: u64 = 256;
 const MAX_FILE_BYTES: u64 = 64 << 20;
-/// The free disk space required in addition to that for memtables and compactions.
+/// A safety margin of free disk space, required on top of the space needed to flush memtables and run compactions.
 const SPARE_BYTES: u64 = 4 << 20;
 
 /// How memtables are sized.
@@ -43,7 +43,8 @@ pub(super) struct Shape {
 }
 
 impl Memtables {
-    /// Returns the shape for a store of `stored` bytes. Sizes are powers of two, so the shape rarely changes.
+    /// Returns the memtable, file and level sizes for a store of `stored` bytes. Adaptive sizes are powers of two, so
+    /// the result rarely changes.
     pub(super) fn shape(self, stored: u64, free: Option<u64>) -> Shape {
         let small = |bytes| Shape {
             memtable_bytes: bytes,
@@ -103,11 +104,12 @@ impl Shape {
     }
 }
 
-/// The store's current shape and the state needed to adapt it.
+/// The store's current memtable, file and level sizes, and the state needed to adapt them.
 pub(super) struct Sizing {
     memtables: Memtables,
     pub(super) shape: Shape,
-    /// True if RocksDB confirmed the shape. After an error, the shape may or may not be in effect.
+    /// True if RocksDB is known to use the sizes in `shape`. False after an attempt to set them returned an error,
+    /// because they may or may not have taken effect.
     is_confirmed: bool,
     /// The size of level 0 at the last check. RocksDB compacts all of level 0 at once, so this much space is needed
     /// even if the memtables have shrunk since.
@@ -129,8 +131,8 @@ impl Sizing {
         MAX_MEMTABLES as u64 * self.shape.memtable_bytes + self.level0_bytes + shape.compaction_bytes() + SPARE_BYTES
     }
 
-    /// Returns the shape to switch to. Returns `None` if the current shape is close enough, or if the disk has no space
-    /// for the change.
+    /// Returns the memtable, file and level sizes to switch to. Returns `None` if the current sizes still suit the
+    /// `stored` and `free` bytes, or if the disk has no space for the change.
     fn next(&self, stored: u64, free: u64) -> Option<Shape> {
         let min = self.memtables.shape(stored, Some(free / 2));
         let max = self.memtables.shape(stored + stored / 2, Some(free));
@@ -151,8 +153,8 @@ impl RocksStore {
     }
 
     pub(super) fn adapt_sizing_to(&self, stored: u64, free: u64) {
-        // Do not change options after a failed manifest write. RocksDB would then delete the files of that write,
-        // although the manifest on disk may list them.
+        // Do not change options after a failed manifest write. An option change would make RocksDB delete the SST files
+        // that the failed write tried to add, although the manifest on disk may list them.
         let status = self.inner.background.status();
         let is_healthy = !status.is_manifest_in_doubt && status.fatal_error.is_none();
         let Some(shape) = self.inner.sizing.lock().next(stored, free).filter(|_| is_healthy) else { return };

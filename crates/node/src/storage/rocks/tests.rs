@@ -130,14 +130,16 @@ fn crash_keeps_flushed_batches_and_prefix_of_later_ones() {
 
 /// Copies the manifest and SST files of an open store.
 fn copy_files(from: &Path, to: &Path) {
-    // Copy CURRENT and the manifest first. SST files are only added meanwhile, so all listed ones get copied.
+    // Copy CURRENT and the manifest first. SST files are added but not removed during the copy, so every file listed in
+    // the copied manifest gets copied too.
     let mut paths: Vec<_> = std::fs::read_dir(from).unwrap().map(|file| file.unwrap().path()).collect();
     paths.sort_by_key(|path| path.extension().is_some_and(|extension| extension == "sst"));
     for path in paths {
         let name = path.file_name().unwrap();
         if name != "LOCK" {
             match std::fs::copy(&path, to.join(name)) {
-                // RocksDB deletes obsolete files. If a live file is missing, opening the copy fails.
+                // RocksDB can delete an obsolete file during the copy, so a missing file is ignored. If the file was
+                // still needed, the test fails when it opens the copy.
                 Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
                 copied => drop(copied.unwrap()),
             }

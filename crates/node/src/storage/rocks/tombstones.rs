@@ -46,7 +46,8 @@ impl RocksStore {
         let mut error = null_mut();
         // SAFETY: the database stays open while it is borrowed. Null keys select the whole key space.
         unsafe { ffi::rocksdb_suggest_compact_range(self.inner.db.as_raw_ptr(), null(), 0, null(), 0, &raw mut error) };
-        // The call cannot fail, but any message must be freed.
+        // `rocksdb_suggest_compact_range` is not expected to fail. If it does return an error string, this frees the
+        // string.
         drop(take_text(error));
     }
 }

@@ -13,9 +13,11 @@ use std::time::{Duration, Instant};
 
 /// The deletion rate, which roughly matches the read rate of one low-priority compaction.
 const BYTES_PER_SECOND: i64 = 64 << 20;
-/// Files are deleted immediately once the trash exceeds this share of all SST files, trash included.
+/// The deletion rate limit is ignored once the files awaiting deletion exceed this share of the total size of all SST
+/// files. That total includes the files awaiting deletion.
 const MAX_SHARE: f64 = 1.0 / 3.0;
-/// The store size from which deletions are limited. A smaller store deletes too little at once to affect latency.
+/// The minimum store size at which file deletions are rate-limited. A smaller store deletes too little at once to
+/// affect latency.
 const MIN_STORED_BYTES: u64 = 256 << 20;
 /// How long shutdown waits for the trash to be deleted, and the polling interval.
 const EMPTY_TIMEOUT: Duration = Duration::from_millis(500);
@@ -64,7 +66,8 @@ impl Trash {
         trash
     }
 
-    /// Sets the rate limit for a store of `stored` bytes that has `spare` bytes of surplus disk space.
+    /// Turns the deletion rate limit on or off. The limit applies only if the store's size, `stored`, is at least
+    /// `MIN_STORED_BYTES` and the surplus disk space, `spare`, is at least twice that size.
     pub(super) fn adapt_rate(&self, stored: u64, spare: u64) {
         let mut rate = self.rate.lock();
         *rate = if stored >= MIN_STORED_BYTES && spare / 2 >= stored { BYTES_PER_SECOND } else { 0 };

@@ -19,14 +19,15 @@ const MAX_UNFLUSHED: u64 = if cfg!(test) { 5 } else { 100 };
 const MAX_LEVEL0_FILES: u64 = 36;
 /// The number of level 0 files at which writes are rejected while no compaction is running.
 const MAX_FILES_UNCOMPACTED: u64 = 500;
-/// Two counts of level 0 files. The writer starts to pause above the first count. At the sum of both counts, it pauses
-/// for as long as it works.
+/// The pair `(from, even)`, which sets the length of the writer's pauses. The writer starts to pause when level 0 has
+/// more than `from` files. With `from + even` files, it spends as much time pausing as working.
 const PAUSE_FILES: (u64, u64) = (18, 8);
-/// The writer checks whether to pause each time it has worked for `MIN_WORK`. At most `MAX_WORK` counts towards a
-/// pause, because a longer time was mostly spent waiting.
+/// The writer checks whether to pause each time it has worked for `MIN_WORK`. The pause is proportional to the measured
+/// working time, capped at `MAX_WORK`, because a longer measurement consists mostly of waiting.
 const MIN_WORK: Duration = Duration::from_millis(2);
 const MAX_WORK: Duration = Duration::from_millis(50);
-/// If no compaction runs for this long, RocksDB is assumed to have skipped it.
+/// If a writer waits for a compaction and none runs for this long, RocksDB is assumed to have skipped that compaction
+/// for lack of disk space.
 const COMPACTION_TIMEOUT: Duration = Duration::from_secs(1);
 /// The polling interval of a writer that is held back.
 const HOLD_INTERVAL: Duration = Duration::from_millis(2);
@@ -93,7 +94,8 @@ impl RocksStore {
             if status.failed_compactions > throttle.failed_compactions
                 && let Some(error) = status.last_error
             {
-                // RocksDB retries the compaction. Return the error, so that the writer can report why it is blocked.
+                // A compaction has failed since the last check. RocksDB retries it automatically, but the error is
+                // still returned so that the writer can report why it is blocked.
                 throttle.failed_compactions = status.failed_compactions;
                 return Err(error);
             }

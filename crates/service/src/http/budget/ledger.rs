@@ -1,4 +1,5 @@
-//! The bookkeeping of a budget: holdings, the queue, and the choice of leases to revoke.
+//! The bookkeeping of a `Budget`: the units that each client holds, the requests that wait for units, and the choice of
+//! which reservations (leases) to revoke.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -7,7 +8,7 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-/// A transfer is stalled if it has moved less than `PROGRESS_BYTES` within `GRACE`.
+/// An upload or download counts as stalled if it has moved less than `PROGRESS_BYTES` within `GRACE`.
 pub(super) const GRACE: Duration = Duration::from_secs(1);
 
 pub(super) const PROGRESS_BYTES: usize = 64 << 10;
@@ -16,7 +17,7 @@ pub(super) const PROGRESS_BYTES: usize = 64 << 10;
 /// lease.
 const SEARCH_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Notifies a lease of a grant or of its revocation.
+/// Notifies the holder of a lease when the units that it waits for are granted, or when the lease is revoked.
 #[derive(Default)]
 pub(super) struct Signal {
     pub(super) changed: Notify,
@@ -28,7 +29,8 @@ struct Entry {
     held: usize,
     /// The additional units that the lease is queued for, or zero.
     wanted: usize,
-    /// During a transfer: the time of the last progress, and the bytes moved since.
+    /// The time at which the upload or download last counted as progressing, and the bytes moved since. `None` while
+    /// stall detection is off.
     progress: Option<(Instant, usize)>,
     is_preemptible: bool,
     signal: Arc<Signal>,
@@ -90,7 +92,7 @@ impl Ledger {
         self.reclaim(id, amount.min(self.capacity), true) && self.try_reserve(id, amount)
     }
 
-    /// Grants `amount`, or queues the lease for it.
+    /// Grows lease `id` to `amount` units. If that is not possible now, queues a request for the missing units.
     pub(super) fn request(&mut self, id: u64, amount: usize) {
         if !self.try_reserve(id, amount)
             && let Some(wanted) = self.missing(id, amount)
@@ -115,7 +117,7 @@ impl Ledger {
         self.entries.get(&id).is_some_and(|entry| entry.wanted == 0)
     }
 
-    /// Ends the transfer and releases all units above `amount`.
+    /// Ends stall detection for lease `id`, and releases the units that it holds beyond `amount`.
     pub(super) fn shrink(&mut self, id: u64, amount: usize) {
         let Some(entry) = self.entries.get_mut(&id) else { return };
         entry.progress = None;
@@ -167,7 +169,7 @@ impl Ledger {
             }
         }
         self.used = self.used - before + after;
-        // The addition wraps around, which subtracts when the lease shrinks.
+        // If the lease shrinks, the difference wraps around, and adding it lowers the gauge by `before - after`.
         self.gauge.fetch_add(after.wrapping_sub(before), Ordering::Relaxed);
         match self.held_by(client) - before + after {
             0 => self.holdings.remove(&client),

@@ -182,7 +182,8 @@ impl Observer {
             record.acknowledgements.push((now, slot));
         }
         if record.ended || record.outdated {
-            // Another group owns the range now. The final linearizability check covers these writes.
+            // The group was merged into another group, or lost decided entries together with its majority. Its voters
+            // need not hold the slot, so its writes are left to the final linearizability check.
             return Ok(());
         }
         let slot = record.acknowledged;

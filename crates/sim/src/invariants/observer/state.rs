@@ -87,7 +87,8 @@ impl Observer {
         })
     }
 
-    /// I54: a group evicts the records of its own range transfers oldest first.
+    /// I54: a group keeps records of the incoming range transfers that it coordinated, and evicts the oldest record
+    /// first.
     fn check_evicted_transfers(state: &GroupState) -> CheckResult {
         let mut remembered = state.transfers_in.iter().map(|gain| gain.operation);
         let wrong = remembered.find(|it| it.coordinator == state.group && it.slot <= state.transfers_pruned_through);
@@ -110,8 +111,8 @@ impl Observer {
         require(39, risen, || format!("versions of group {} decreased from {before:?} to {after:?}", state.group))
     }
 
-    /// I45: when a membership change is decided, a majority of the new voters has imported every range that the group
-    /// gained.
+    /// I45: when a membership change is decided, a majority of the new voters already has the data of every key range
+    /// that the group took over from other groups.
     fn check_imported(&mut self, state: &GroupState) -> CheckResult {
         let record = self.group(state.group);
         let proven = record.unchecked_changes.extract_if(.., |(slot, _)| *slot <= state.applied);
@@ -163,7 +164,8 @@ impl Observer {
     /// Checks that the groups' ranges cover the ring.
     ///
     /// # Errors
-    /// I16: a position has no owner, or an earlier owner still claims it without a seal.
+    /// I16: a position has no owner, or it is still in the range of a previous owner that has not sealed it (stopped
+    /// serving it).
     pub fn check_ring_coverage(&mut self) -> CheckResult {
         if !std::mem::take(&mut self.reshaped) {
             return Ok(());
@@ -177,8 +179,9 @@ impl Observer {
             };
             let mut claims: Vec<&&GroupState> = living.iter().filter(|state| state.range.contains(edge)).collect();
             claims.sort_by_key(|state| std::cmp::Reverse(state.range_version));
-            // Claims may overlap: a source group still claims its sealed range until it learns of the commit. The
-            // target's claim must then have the higher range version.
+            // Ranges can overlap during a range transfer. The source group stops serving (seals) the transferred keys,
+            // but they stay in its range until it learns that the transfer has committed. The target group must then
+            // have the higher range version.
             let latest = claims.len() < 2 || claims[0].range_version > claims[1].range_version;
             let whole = !claims.is_empty() && latest && claims.iter().skip(1).all(|state| sealed(state));
             require(16, whole, || {
@@ -192,7 +195,8 @@ impl Observer {
     /// Checks a host that serves a request for `position`. The request arrived at time `since`.
     ///
     /// # Errors
-    /// I32: the group had sealed or given away the position for the entire duration of the request.
+    /// I32: at no time during the request was the group allowed to serve the position. The position was either outside
+    /// its range, or sealed (frozen for a transfer to another group).
     pub fn check_ownership(&self, host: usize, group: GroupId, position: &Position, since: Time) -> CheckResult {
         let Some(record) = self.groups.get(&group) else { return Ok(()) };
         // Consider the range in force when the request arrived, and all later ranges.

@@ -106,7 +106,8 @@ fn missing_manifest_is_detected_on_open() {
 fn interrupted_ingestion_is_restored() {
     for sample in samples() {
         sample.for_each_table(|store, table| {
-            // After a failed fsync, the manifest lists the table but only its hard link remains.
+            // Simulate a failed manifest fsync during an ingestion. The manifest lists the SST file, but the file
+            // exists only under its name in the ingest directory.
             let other_name = store.join(INGEST_DIRECTORY).join(INGEST_FILE);
             std::fs::rename(table, &other_name).unwrap();
             assert_eq!(keys(&open(store), "t", "u").len() as u64, sample.keys);
@@ -133,7 +134,8 @@ fn runtime_corruption_is_fatal_and_persisted() {
         },
     ];
     let [tiny, large] = samples();
-    // Removal is not tested on the tiny store. All its files are open, so they would stay readable.
+    // Deleting an SST file is not tested on the tiny store. RocksDB keeps all files of that store open, so a deleted
+    // file would stay readable.
     let cases: [(_, fn(&Path)); 5] =
         [(&tiny, overwrite), (&tiny, truncate), (&large, overwrite), (&large, truncate), (&large, remove)];
     let settings = RocksSettings { max_open_files: opening::MIN_OPEN_FILES, ..small() };
