@@ -34,9 +34,9 @@ pub enum Cut {
 /// One direction between two hosts.
 #[derive(Clone, Debug, Default)]
 struct Link {
-    /// The number of active cuts that drop packets.
+    /// The number of active partitions that drop this link's packets.
     dropping: u32,
-    /// The number of active cuts that hold packets.
+    /// The number of active partitions that delay this link's packets instead of dropping them.
     holding: u32,
     /// The arrival time of the last in-order packet.
     last_arrival: Time,
@@ -47,7 +47,8 @@ struct Link {
 pub enum Delivery {
     /// The packet is dropped.
     Lost,
-    /// The packet arrives at the first time, and a duplicate may arrive at the second.
+    /// The packet arrives at the time in the first field. If the second field is set, a duplicate can arrive at that
+    /// time.
     Arrives(Time, Option<Time>),
     /// The packet waits until the link is restored.
     Held,
@@ -109,7 +110,7 @@ impl Network {
         }
     }
 
-    /// Returns the arrival time of a held packet whose link is restored at `now`.
+    /// Returns the arrival time of a packet that was delayed by a partition, if the partition ends at `now`.
     pub fn release(&mut self, now: Time) -> Time {
         now + self.delay(self.quality)
     }

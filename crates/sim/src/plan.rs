@@ -28,7 +28,7 @@ pub const SECOND: Time = 1_000_000_000;
 /// The salt of the random stream that selects the disaster profile.
 const DISASTER_SALT: u64 = 0xd15a_57e2;
 
-/// The salt of the random stream that selects the listing profile.
+/// The salt of the random stream that selects the `Listing` profile, in which clients also scan and long-poll.
 const LISTING_SALT: u64 = 0x115f_1295;
 
 /// The salt of the random streams for extra faults.
@@ -209,10 +209,10 @@ pub enum Fault {
     /// reconnects.
     StaleProposals,
     /// A host that leads several groups is isolated until they elect new leaders. Then a peer receives one of the
-    /// host's old heartbeat set proposals again.
+    /// host's old proposals to coalesce the heartbeats of its groups (a heartbeat set) again.
     StaleHeartbeatSet,
-    /// A host with a longer lease than its peers have persisted becomes the leader of all its groups. The peers' disks
-    /// are slow meanwhile.
+    /// A host becomes the leader of all its groups, with a lease duration longer than its peers have recorded on disk.
+    /// The peers' disks are slow meanwhile.
     LongerLease,
 }
 
@@ -260,8 +260,8 @@ pub struct Plan {
     pub fault_gap: Time,
     /// The faults to draw from.
     pub faults: Vec<Fault>,
-    /// Extra faults, drawn from a separate random stream. If there are any, step faults include partitions as well as
-    /// crashes.
+    /// Extra faults, drawn from a separate random stream. If the list is not empty, the faults injected at exact steps
+    /// of group operations include partitions as well as crashes.
     pub extra: Vec<Fault>,
     /// The seed of the random stream for extra faults.
     pub extra_seed: u64,
@@ -277,7 +277,8 @@ pub struct Plan {
     pub reader_pause_permille: u32,
     /// The maximum padding of a value, in bytes.
     pub value_bytes: usize,
-    /// The number of lanes that a group retains for deduplication.
+    /// The number of lanes that a group retains for deduplication. A lane is a sequential stream of a client's writes,
+    /// for which the group stores the last outcome.
     pub max_lanes: usize,
     /// The number of groups at which the operator stops requesting splits.
     pub max_groups: usize,
@@ -297,7 +298,8 @@ pub struct Plan {
     pub late_permille: u32,
     /// The replicas that serve linearizable reads.
     pub reads: Reads,
-    /// If set, every replica is probed after each acknowledged write whose slot is a multiple of this number.
+    /// If set, every replica receives a test read after each acknowledged write whose slot is a multiple of this
+    /// number.
     pub probe_slot_interval: Option<u64>,
     /// True if nodes track and persist how long members have been absent.
     pub counts_absences: bool,
@@ -312,8 +314,8 @@ impl Plan {
         Self { counts_absences: true, scenario: plan.scenario.or(fits.then_some(Scenario::OnlyLeftover)), ..plan }
     }
 
-    /// Returns the plan used to search for planted bugs. It omits the additions of [`Self::draw`], which would change
-    /// the schedules of the recorded seeds.
+    /// Returns the plan used to search for planted bugs. Unlike [`Self::draw`], it adds neither absence tracking nor
+    /// the `OnlyLeftover` scenario. Those would change the runs of the seeds that are recorded as catching each bug.
     #[must_use]
     pub fn draw_with(seed: u64, profile: Option<Profile>, reads: Reads) -> Self {
         let mut random = Random::new(seed);
@@ -403,7 +405,8 @@ impl Plan {
         plan
     }
 
-    /// Draws the neighbour probe interval and whether far links are used. Static rings are probed less often.
+    /// Draws the neighbour probe interval and whether leaders keep far links (routing shortcuts to distant groups).
+    /// Leaders probe other groups less often in profiles whose key ranges do not change.
     fn draw_probes(&mut self) {
         let mut random = Random::new(self.seed ^ PROBES_SALT);
         let changes = matches!(self.profile, Profile::Ring | Profile::Churn | Profile::Disaster | Profile::Everything);

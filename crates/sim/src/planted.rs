@@ -25,7 +25,8 @@ fn profile_for(bug: Bug) -> Option<Profile> {
         | Bug::RecoveredSplitsEarly
         | Bug::RecoveredMergesEarly
         | Bug::DryRunRecovers => Some(Profile::Disaster),
-        // These bugs need a configuration that follows an overwritten slot, or whose decision few members know.
+        // These bugs need a configuration entry that follows an overwritten log slot, or one that few members know to
+        // be decided.
         Bug::AdoptsStaleConfiguration
         | Bug::LeaseAfterAdoption
         | Bug::RemovalSentBeforeSync
@@ -126,7 +127,7 @@ fn profile_for(bug: Bug) -> Option<Profile> {
         | Bug::HungStoreLeads
         | Bug::MergedBeforeChild
         | Bug::CongestionThrottlesAll => Some(Profile::HandOver),
-        // Only work that involves several state machines can fail halfway.
+        // This bug needs applier work that fails halfway. Only work that involves several state machines can do so.
         Bug::ResultsLostOnError => Some(Profile::Ring),
         // This bug needs repeated crashes while the log and the store are at different slots.
         Bug::StaleLogKept => Some(Profile::Snapshots),

@@ -23,7 +23,7 @@ use scatter_gossip::Load;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// The maximum number of keys read to find the middle of a group.
+/// The maximum number of keys read to find the middle of a group's data, as a split point.
 const MAX_KEYS: usize = 1_000;
 
 /// The units of work per operation. Multiplied by [`PolicyPlan::capacity`], it gives the work that saturates a
@@ -48,7 +48,8 @@ pub struct PolicyPlan {
 }
 
 impl PolicyPlan {
-    /// Draws settings whose delays fit into a run and whose thresholds the workload reaches.
+    /// Draws policy settings. Their delays are short enough to elapse within a run, and their thresholds are low enough
+    /// for the workload to reach.
     pub(crate) fn draw(random: &mut Random, plan: &Plan) -> Self {
         let span = |random: &mut Random, min, max| Duration::from_millis(random.spread(min, max));
         let target_size = if plan.hosts >= 6 && random.permille(250) { 5 } else { 3 };
@@ -105,7 +106,7 @@ pub struct Policies {
     /// The runner, which is created at the first poll. `None` while a poll is using it.
     runner: Option<Runner>,
     rng: Rng,
-    /// For each group, a sample of the requested positions and the request count at this host.
+    /// For each group, the number of requests that this host has received and a sample of their keys' ring positions.
     requests: BTreeMap<GroupId, (Sampler, Traffic)>,
     started: Instant,
 }
@@ -117,7 +118,7 @@ impl Policies {
         Self { runner: None, rng: Rng::new(seed), requests: BTreeMap::new(), started }
     }
 
-    /// Records a request for a position of a group.
+    /// Records that `group` received a request for the key at ring position `position`.
     pub fn used(&mut self, group: GroupId, position: &Position) {
         let (sampler, traffic) = self.requests.entry(group).or_default();
         sampler.record(position, &mut self.rng);
@@ -337,7 +338,7 @@ impl World {
     pub(crate) fn policy_answered(&mut self, host: usize, group: GroupId, change: bool, reply: &Reply) {
         let outcome = match reply {
             Reply::Done | Reply::GroupCreated { .. } => Outcome::Done,
-            // The runner may retry with a different node.
+            // The membership change was rejected, so the policy runner can retry it with a different node.
             Reply::Refused(_) if change => Outcome::Rejected,
             Reply::Refused(_) | Reply::Lost | Reply::ReadNow { .. } => Outcome::Failed,
         };

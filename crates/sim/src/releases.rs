@@ -70,8 +70,8 @@ pub(crate) fn draw(plan: &mut Plan) {
         plan.faults.extend([Fault::Upgrade; 3]);
     }
     if plan.releases.oldest < FeatureLevel::APPLY_FIXES {
-        // Avoid lane evictions and late writes. At the first feature level, a group may apply a late write twice after
-        // evicting its lane.
+        // Avoid delayed writes and evictions of lanes (deduplication records). At the first feature level, a group that
+        // has evicted a write's lane can apply a delayed copy of that write again.
         (plan.max_lanes, plan.late_permille) = (10_000, 0);
     }
 }
@@ -80,8 +80,8 @@ impl World {
     /// Draws the feature level of a new host.
     pub(crate) fn any_release(&mut self) -> FeatureLevel {
         let Releases { oldest, newest, .. } = self.plan.releases;
-        // After healing, always use the newest release. No more upgrades happen then, so the operator would keep trying
-        // to add a host whose release is too old for its group.
+        // Once the faults have ended, always use the newest release. No more upgrades happen then, so a host could
+        // otherwise stay too old for a group while the operator keeps trying to add it.
         if oldest == newest || self.random.permille(500) || self.nemesis.stopped { newest } else { oldest }
     }
 
@@ -105,7 +105,7 @@ impl World {
     pub(crate) fn change_release(&mut self, host: usize) {
         let Releases { oldest, newest, keeps_one_old } = self.plan.releases;
         let level = self.hosts[host].config.feature_level;
-        // Never downgrade below a level that groups may already use.
+        // Never downgrade below a feature level that some group might already be using.
         let back = level > oldest.max(self.nemesis.common_level) && self.nemesis_random().permille(300);
         let forth = level < newest && (host > 0 || !keeps_one_old);
         self.hosts[host].config.feature_level = match (back, forth) {
@@ -118,7 +118,8 @@ impl World {
         self.at(self.now + down, Event::Action(Action::Start(host)));
     }
 
-    /// Upgrades every host to at least the level that groups may use, and usually to the newest release.
+    /// Upgrades every host to at least the highest feature level that a group might be using, and usually to the newest
+    /// release.
     pub(crate) fn finish_upgrade(&mut self) {
         let Releases { oldest, newest, .. } = self.plan.releases;
         let newest =

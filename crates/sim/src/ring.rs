@@ -97,14 +97,15 @@ impl World {
         })
     }
 
-    /// Returns true if a leftover replica can never learn that it may be deleted. Either the members that could inform
-    /// it have lost their disks, or it waits for a majority that is lost.
+    /// Returns true if the host's replica, left over from a removal or merge, can never learn that deleting it is safe.
+    /// Either the members that could inform it have lost their disks, or it waits for a majority that is lost.
     fn is_stranded(&self, host: usize, group: GroupId) -> bool {
         let was_replaced = |node: NodeId| self.nemesis.replaced.iter().any(|(_, replaced)| *replaced == node);
         let tells = |log: &crate::disk::Log| {
             let mut gone = log.tombstones.iter().filter(|gone| gone.replica.group == group);
-            // A tombstone helps only if it records a merge or a configuration. The tombstone of a member that was
-            // excluded from a recovery records neither.
+            // Another host's tombstone (its record of a deleted replica) can inform the leftover replica only if it
+            // records a merge or a configuration. The tombstone of a member that was excluded from a recovery records
+            // neither.
             gone.any(|gone| gone.merged.is_some() || gone.configuration.is_some())
         };
         let others = self.hosts.iter().enumerate().filter(|(other, _)| *other != host);
@@ -114,8 +115,9 @@ impl World {
             || self.awaits_lost_majority(host, group, was_replaced)
     }
 
-    /// Returns true if a retired replica waits for a majority that has lost its disks, and none of the voters it asks
-    /// knows of a merge.
+    /// Returns true if a removed (retired) replica will wait forever for permission to delete its data. This is the
+    /// case if the voters that it asks have lost too many disks to form a majority, and none of them knows that the
+    /// group was merged.
     fn awaits_lost_majority(&self, host: usize, group: GroupId, was_replaced: impl Fn(NodeId) -> bool) -> bool {
         let target = &self.hosts[host];
         let now = target.clock.now(self.now);
@@ -134,7 +136,7 @@ impl World {
         })
     }
 
-    /// Returns the groups that have an outdated link to a neighbour.
+    /// Returns the groups whose record of a neighbouring group's range and members (their link to it) is outdated.
     #[must_use]
     pub fn groups_with_stale_links(&self) -> Vec<GroupId> {
         let groups = self.groups();
@@ -159,8 +161,8 @@ impl World {
         known.iter().any(has) && !known.last().is_some_and(has)
     }
 
-    /// I34: returns true if no pending operation, undelivered decision or leftover replica remains, and all neighbour
-    /// links are current.
+    /// I34: returns true if no pending operation, undelivered range transfer decision or leftover replica remains, and
+    /// every group's record of its neighbours is current.
     #[must_use]
     pub fn is_settled(&self) -> bool {
         let groups = self.groups();
@@ -179,7 +181,7 @@ impl World {
         at_rest && linked && is_tombstoned
     }
 
-    /// Returns the group that owns `position` and has not sealed it.
+    /// Returns the group that owns `position` and has not stopped serving (sealed) it for a range transfer.
     pub(crate) fn server_of(&self, position: &Position) -> Option<GroupId> {
         let serves = |state: &&GroupState| {
             let sealed = state.pending.as_ref().and_then(Pending::sealed);

@@ -151,7 +151,8 @@ pub(crate) fn progress(world: &mut World) -> CheckResult {
             world.workload.continuous = false;
             return Ok(());
         }
-        // Remove the think time halfway through. A slow client might otherwise never pick a key of a small group.
+        // Remove the clients' think time once half of `PROGRESS_BOUND` has passed. A slow client might otherwise never
+        // pick a key of a small group.
         world.workload.continuous = world.now + PROGRESS_BOUND / 2 > end;
         if world.plan.policies.is_none() || world.policies_stopped {
             world.repair()?;
@@ -202,7 +203,7 @@ fn converge(world: &mut World) -> CheckResult {
     Err(world.stuck(format!("replicas do not converge\n{status}")))
 }
 
-/// I37: every leader's far links eventually become correct.
+/// I37: every leader's far links (routing shortcuts to distant groups) eventually become correct.
 fn check_far_links(world: &mut World) -> CheckResult {
     let end = world.now + world.plan.far_link_timeout();
     let turn = nanos(world.plan.config.probe_interval);

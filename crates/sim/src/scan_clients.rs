@@ -30,7 +30,7 @@ const SALT: u64 = 0x5ca2_11a7;
 pub enum ScanRequest {
     /// Read the next page of a scan.
     Page(Scan, PageLimits),
-    /// Wait until a condition on a key may hold.
+    /// Wait until a condition on a key might have become true.
     Wait(Ask),
     /// Remove this waiter from the wait queue.
     Leave(u64),

@@ -45,7 +45,7 @@ const TRUNCATION_TIMEOUT: Time = 20 * SECOND;
 pub enum Scenario {
     /// Keys expire under continuous load.
     ExpiryUnderLoad,
-    /// A member goes down during a repartition, so the source stays sealed for a long time.
+    /// A member goes down during a repartition, so the source group cannot serve the moving range for a long time.
     MemberDownDuringTransfer,
     /// A repartition is requested while a member is down.
     MemberDownBeforeTransfer,
@@ -61,9 +61,10 @@ pub enum Scenario {
     OutdatedRequest,
     /// A group is recovered from a sole survivor that has missed its latest entries.
     OutdatedSurvivor,
-    /// Two groups need a member with a full disk, whose log reserve suffices for only one of them.
+    /// Two groups need a member with a full disk. That member's reserve of preallocated log space suffices for only one
+    /// of the groups.
     SharedReserve,
-    /// Disks fill up unevenly while a value larger than the log reserve is being replicated.
+    /// Disks fill up unevenly while a value larger than the log's preallocated reserve space is being replicated.
     TooLarge,
     /// A child group shrinks and is repartitioned before its size has been counted.
     Uncounted,
@@ -71,65 +72,74 @@ pub enum Scenario {
     LongSeal,
     /// After a long idle period, a member misses its peers' restart and a write with a time-to-live.
     DroppedTime,
-    /// A heartbeat set becomes invalid, and all proposals for a new set are lost. The heartbeat interval is long.
+    /// A heartbeat set (groups that share one heartbeat message between two nodes) becomes invalid, and all proposals
+    /// for a new set are lost. The heartbeat interval is long.
     LostHeartbeatSet,
     /// Both groups of a range transfer lose their majority, and the target is recovered long before the source.
     HalfRecovered,
     /// A recovered group makes so many range transfers that it must evict its oldest transfer records.
     TransfersAfterRecovery,
-    /// A group evicts a client's lane, and a merge brings back an older state of that lane. A duplicate write in the
-    /// lane then arrives.
+    /// A group evicts a client's lane (the record that deduplicates its writes), and a merge brings back an older state
+    /// of that lane. A duplicate write in the lane then arrives.
     LateDuplicate,
     /// A member of idle groups restarts and replays its log slowly, and the leader does not notice the restart.
     SlowReplay,
-    /// A requested configuration depends on a member whose log hangs.
+    /// A requested configuration has no majority without a member whose log writes hang.
     HungLog,
-    /// A requested configuration depends on a member that has not applied a split.
+    /// A requested configuration has no majority without a member that has not applied a split.
     HungStore,
-    /// A split is requested for a range that only the leader has imported.
+    /// A split is requested for a range that the group has just received from a neighbour. Only the leader has taken
+    /// over the range's data.
     EarlySplit,
     /// A group's majority needs a member whose host has a large backlog of unapplied entries for another group.
     Congested,
     /// A member has missed a split, and the child has moved to an unreachable host.
     LostChild,
-    /// A member has missed that two groups merged each other's child, and the other original members are gone.
+    /// While a member is down, two groups split and each absorbs the other's child group. The other original members
+    /// are gone when it returns.
     CrossedChildren,
     /// A removed node has leftover replicas of two groups. Each replica has seen the start of a merge of the other
     /// group, but not the outcome.
     Leftovers,
-    /// A group's only member crashes with two consecutive range transfers unflushed.
+    /// A group's only member crashes before its store has flushed the effects of two consecutive range transfers.
     TwoUnflushedTransfers,
     /// A member has missed the creation of a child and of a grandchild, and gets no snapshot of the grandchild.
     Grandchild,
-    /// A member sees only the Begin entries of two range transfers, and is removed from one of the groups.
+    /// A member sees only the entries that start two range transfers, not their outcomes, and is removed from one of
+    /// the groups.
     StaleBegin,
-    /// A member misses a repartition, its own removal from the target, and a merge that ends the target.
+    /// A member misses a repartition, its own removal from the repartition's target group, and the merge of that group
+    /// into another.
     MergedTarget,
     /// After a repartition, one member of the source group retains the moved data for a target that no longer exists.
     /// The source is merged into another group, and that member then crashes.
     MergeRetainingSource,
-    /// A member restarts and learns the outcome of a repartition only after a merge has ended the target.
+    /// A member restarts and learns the outcome of a repartition only after the repartition's target group was merged
+    /// into another group.
     LateResolve,
     /// A member is removed from a group while its replica retains transferred data for another group. The member is
     /// then added again.
     RemoveRetainingSource,
-    /// The source group of a repartition moves to hosts that the target does not know, before the target has received
-    /// its acknowledgement of the decision.
+    /// The source group of a repartition moves to hosts that the target group does not know. The target is still
+    /// waiting for the source to acknowledge the commit decision.
     UnreachableSource,
-    /// A merge would end a parent group while only the leader has created its child.
+    /// A group that has just split is to be merged into another group, while only its leader has created a replica of
+    /// the child group.
     EarlyMerge,
     /// A leader's store hangs, possibly during a membership change.
     HungLeader,
     /// A leader applies its split only after the child has been merged into another group.
     LateSplit,
-    /// A removed member's tombstoned replica applies a merge before its state machine is destroyed.
+    /// A removed member has already marked its replica as deleted (tombstoned). The replica still applies a merge
+    /// before its state machine is destroyed.
     TombstonedTarget,
-    /// A leader loses its link to a new member that its proposed configuration needs.
+    /// A leader loses its network connection to a new member that its proposed configuration needs.
     UnreachableNewMajority,
     /// After a repartition, the source group is merged into a third group. One host applies the merge while its replica
     /// of the repartition's target is empty, and then crashes.
     EmptyTarget,
-    /// A member at its replica limit misses a split and receives no messages from the parent.
+    /// A node that already hosts its maximum number of replicas misses a split and receives no messages from the parent
+    /// group.
     FullMember,
     /// Removed members miss their removal and elect a leader. The new voter receives messages only from them.
     UnawareFormerMembers,
@@ -163,9 +173,11 @@ pub enum Scenario {
     TwoImpairedVoters,
     /// A repartition is requested while the target's leader has a full disk.
     FullTarget,
-    /// A source must acknowledge a decision while its store is always one entry behind.
+    /// The source group of a range transfer must acknowledge the commit decision, while its store is always one entry
+    /// behind its log.
     BusySource,
-    /// A repartition's commit entry cannot hold all lanes, and then a duplicate write in the oldest lane arrives.
+    /// A repartition's commit entry cannot hold all lanes (the deduplication records of client writes), and then a
+    /// duplicate write in the oldest lane arrives.
     LeftOutLane,
     /// All scans finish, and then several clients queue for a lock across a leader failure.
     LockQueue,
@@ -177,13 +189,14 @@ pub enum Scenario {
     ReadAtFormerMembers,
     /// A leader and one follower are partitioned from the other three voters, and the follower receives reads.
     ReadInMinority,
-    /// A member receives reads while its new leader cannot decide the barrier entry.
+    /// A member receives reads while its new leader cannot decide its barrier entry, the equivalent of a new Raft
+    /// leader's no-op.
     ReadBeforeBarrier,
     /// A read waits at a member that has not applied a split, while the child has already written the key.
     ReadAcrossSplit,
-    /// One group in a heartbeat set changes its leader while another group serves reads.
+    /// Two groups share their heartbeat messages. One changes its leader while the other serves reads.
     PromiseBetweenRounds,
-    /// A node has only a leftover replica of a merged group, and a voter of the merge target is down.
+    /// A node has only a leftover replica of a merged group, and a voter of the group that absorbed it is down.
     OnlyLeftover,
 }
 

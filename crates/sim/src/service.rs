@@ -60,7 +60,8 @@ impl World {
         }
     }
 
-    /// Delivers the held-back writes to a leader that has just applied a range transfer.
+    /// Delivers the client writes that the simulator has deliberately delayed to a leader that has just applied a range
+    /// transfer.
     pub(crate) fn deliver_late_writes(&mut self, host: usize) {
         for (endpoint, packet) in std::mem::take(&mut self.late_writes) {
             let at = self.now + self.random.spread(MICROSECOND, 50 * MILLISECOND);
@@ -170,7 +171,8 @@ impl World {
     /// Sends the outcome of an applied write to its client.
     ///
     /// # Errors
-    /// I9: the write is not durable on a majority. I32: its position was sealed or owned by another group.
+    /// I9: the write is not durable on a majority. I32: its key was in a range sealed for a transfer, or was owned by
+    /// another group.
     pub fn on_write_applied(
         &mut self,
         host: usize,

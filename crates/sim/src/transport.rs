@@ -150,7 +150,7 @@ impl World {
         }
     }
 
-    /// Sends the held packets whose links have been restored.
+    /// Sends the packets that a partition has delayed, if their links have been restored.
     pub fn release_held(&mut self) {
         for (from, to, packet) in std::mem::take(&mut self.held) {
             if self.network.is_cut(from, to) {
@@ -169,8 +169,8 @@ impl World {
         let epoch = self.hosts[host].epoch;
         let Some(process) = &mut self.hosts[host].process else { return };
         if let Some(address) = address {
-            // Replace the known address if no host uses it any more. Normally a rejected hello reveals that a node has
-            // moved, but an unused address never replies.
+            // Replace the peer's cached address if no host uses it any more. Normally a rejected handshake reveals that
+            // a node has moved, but an unused address never replies.
             let is_in_use = process.address_book.get(&to).is_some_and(|known| self.addresses.contains_key(known));
             if !is_in_use {
                 process.address_book.insert(to, address);
@@ -300,7 +300,8 @@ impl World {
     fn on_hello(&mut self, from: usize, to: usize, hello: &Hello, address: String, from_epoch: u64) -> CheckResult {
         let epoch = self.hosts[to].epoch;
         let mut effects = Effects::default();
-        // This host can detect a rollback only if the boot that it recorded did not itself use the rolled-back disk.
+        // This host detects a rollback of the sender's disk by comparing the hello with the sender's last recorded
+        // boot. That works only if the recorded boot did not already use the rolled-back disk.
         let seen = self.hosts[to].disk.log.peers.get(&hello.from).map(|peer| peer.nonce);
         let Some(process) = &mut self.hosts[to].process else { return Ok(()) };
         let own = process.node.id();
@@ -327,7 +328,7 @@ impl World {
     }
 
     /// I17: no node accepts a hello from a process on a rolled-back disk. Nodes whose own disk was lost or rolled back
-    /// are exempt, because they no longer know the later boot.
+    /// are exempt, because they have lost the record of the sender's later boot, which would reveal the rollback.
     fn check_not_rolled_back(&mut self, host: usize, hello: &Hello, had_seen: bool) -> CheckResult {
         let process = self.hosts[host].process.as_ref();
         let forgetful = process.is_some_and(|process| self.nemesis.is_rolled_back(process.node.hello(None).nonce));

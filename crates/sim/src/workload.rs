@@ -1,7 +1,8 @@
 //! The simulated clients.
 //!
-//! Each worker owns one lane of a client and runs one operation at a time. The real client's [`Attempts`] state
-//! machine decides whether to retry, and whether a failed write may have been applied.
+//! Each worker owns one lane of a client and runs one operation at a time. A lane is a numbered stream of writes that
+//! groups deduplicate by sequence number. The real client's [`Attempts`] state machine decides whether to retry, and
+//! whether a failed write may have been applied.
 
 mod generator;
 mod keys;
@@ -80,7 +81,8 @@ struct ActiveOperation {
     was_sent: bool,
 }
 
-/// A sequential stream of operations in one lane of a client.
+/// A sequential stream of a client's operations. Its writes share one lane, within which groups deduplicate them by
+/// sequence number.
 #[derive(Debug)]
 struct Worker {
     client: usize,
@@ -89,7 +91,7 @@ struct Worker {
     current: Option<ActiveOperation>,
     /// The number of the current timer. Timers with a different number are ignored.
     token: u64,
-    /// The keys that this worker has written since the last progress reset.
+    /// The keys that this worker has written since the last call of `reset_progress`.
     done: BTreeSet<KeyIndex>,
 }
 
@@ -115,7 +117,8 @@ struct IdempotentWrite {
 /// An action that a worker asks the simulator to perform.
 #[derive(Clone, Debug)]
 pub enum ClientAction {
-    /// Wake the worker at this time with this token.
+    /// Wake the worker at the given time. The second field numbers the timer, so that the worker can ignore an outdated
+    /// one.
     Wake(Time, u64),
     /// Send a request from a client to a host.
     Send {
@@ -147,7 +150,7 @@ pub struct Workload {
     resent: BTreeSet<usize>,
     /// The description of a reply that a correct cluster could not have sent.
     pub invalid_reply: Option<String>,
-    /// True if clients prefer keys that they have not written since the last progress reset.
+    /// True if clients prefer keys that they have not written since the last call of `reset_progress`.
     prefers_unwritten_keys: bool,
     /// True once the first group exists.
     pub begun: bool,
@@ -173,7 +176,7 @@ pub struct Workload {
     next_short_lived: KeyIndex,
     /// The short-lived keys, as (time by which the key must be gone, key, version).
     due: Vec<(Time, KeyIndex, Version)>,
-    /// The last observed version of each key, for use in conditions.
+    /// The last observed version of each key, for use in conditional writes.
     seen: BTreeMap<KeyIndex, u64>,
     mix: Mix,
 }
@@ -222,7 +225,8 @@ impl Workload {
             conditions: random.below(500) as u32,
             new_client_ids: if random.permille(300) { random.below(40) as u32 } else { 0 },
         };
-        // Frequent new client IDs create enough lanes to cause evictions.
+        // Change client IDs often. Each new ID creates new lanes (deduplication records), so groups have to evict old
+        // ones.
         let mix = if plan.late_permille > 0 { Mix { new_client_ids: 150, reads: 200, ..mix } } else { mix };
         Self {
             reads: plan.reads,

@@ -39,7 +39,7 @@ use std::collections::{BTreeMap, BinaryHeap};
 const MAX_EVENTS: u64 = 3_000_000;
 
 /// A scheduled event. If the event belongs to a process, its first two fields are the host index and the process's
-/// epoch.
+/// epoch. The epoch distinguishes successive processes on one host.
 #[derive(Debug)]
 pub enum Event {
     /// A packet arrives.
@@ -63,7 +63,8 @@ pub enum Event {
     LogRead(usize, u64, LogRead),
     /// A process begins to flush its store.
     FlushBegin(usize, u64),
-    /// A flush completes. The given number of store writes and the given slots are now durable.
+    /// A flush of the data store completes. The last two fields give the number of store writes and each group's
+    /// applied slot that are now durable.
     FlushEnd(usize, u64, u64, Vec<(GroupId, Slot)>),
     /// A paused reader resumes.
     Reader(usize, u64, u64),
@@ -75,7 +76,8 @@ pub enum Event {
     Policies(usize, u64),
     /// Leaders that have lost contact with a neighbour receive routing hints.
     Neighbours(usize, u64),
-    /// A host of the given generation fails permanently.
+    /// A host fails permanently. The second field is its generation, which distinguishes it from replacement hosts with
+    /// the same index.
     HostFails(usize, u64),
     /// A client worker wakes.
     Worker(usize, u64),
@@ -159,7 +161,7 @@ pub struct World {
     pub observer: Observer,
     /// The links between hosts and clients.
     pub network: Network,
-    /// The packets held on cut links, with their senders and receivers.
+    /// The packets that are delayed until a partition ends, with their senders and receivers.
     pub held: Vec<(usize, usize, Box<Packet>)>,
     /// The hosts.
     pub hosts: Vec<Host>,
@@ -175,7 +177,7 @@ pub struct World {
     pub applied_puts: Vec<Applied>,
     /// The writes held back beyond their client's timeout, each with its sending endpoint.
     pub late_writes: Vec<(usize, Packet)>,
-    /// The ReadIndex requests and heartbeat sets sent so far.
+    /// The ReadIndex requests and heartbeat sets (lists of groups that share a heartbeat message) sent so far.
     pub read_messages: ReadMessages,
     /// The fault injector.
     pub nemesis: Nemesis,
@@ -183,7 +185,7 @@ pub struct World {
     pub random: Random,
     /// Limits of the state machines.
     pub limits: Limits,
-    /// True if policies may start no more operations.
+    /// True if the automatic policies must not start any more operations.
     pub policies_stopped: bool,
 }
 

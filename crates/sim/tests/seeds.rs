@@ -51,7 +51,8 @@ fn regression_seeds_pass() {
 fn crashes_cover_every_operation_step() {
     catch_panics();
     let mut untested: Vec<Step> = Step::all().collect();
-    // The disaster profile reaches every step, including recovery. This seed range covers them quickly.
+    // The disaster profile reaches every step of a group operation, including recovery. This seed range covers those
+    // steps quickly.
     for seed in 2001..=3200 {
         let report = run(seed, Some(Profile::Disaster), false);
         assert_eq!(report.failure, None, "replay: scatter-sim run --seed {seed} --profile disaster --trace");
@@ -66,8 +67,9 @@ fn crashes_cover_every_operation_step() {
     panic!("no crash hit {untested:?}");
 }
 
-/// A one-way or two-way partition must hit every entry kind of a group operation. Recovery entries are excluded,
-/// because only the disaster profile has them.
+/// For every kind of log entry that group operations use, some run must inject a one-way or two-way partition when such
+/// an entry is proposed, accepted or applied. Recovery entries are excluded, because only the disaster profile has
+/// them.
 #[test]
 fn partitions_cover_every_entry_kind() {
     catch_panics();

@@ -19,20 +19,20 @@ pub struct Validity {
 }
 
 impl Validity {
-    /// Returns true if `now` is within the period.
+    /// Returns true if `now` is within the certificate's validity period.
     #[must_use]
     pub fn contains(self, now: SystemTime) -> bool {
         (self.from..=self.until).contains(&now)
     }
 
-    /// Returns the fraction of the period that remains, from 0 to 1.
+    /// Returns the fraction of the certificate's validity period that remains, from 0 to 1.
     #[must_use]
     pub fn left(self, now: SystemTime) -> f64 {
         let seconds = |from| self.until.duration_since(from).unwrap_or_default().as_secs_f64();
         (seconds(now) / seconds(self.from).max(1.0)).min(1.0)
     }
 
-    /// Formats the period together with the current time, so that a wrong clock is easy to spot.
+    /// Formats the validity period together with the current time, so that a wrong clock is easy to spot.
     #[must_use]
     pub fn beside(self, now: SystemTime) -> String {
         format!("valid {self}, and this host's clock says {}", humantime::format_rfc3339_seconds(now))

@@ -46,7 +46,7 @@ pub fn cause(error: &(dyn Error + 'static), roots: &str) -> String {
         return explain::connection(error, roots);
     }
     let cause = std::iter::successors(Some(error), |&error| error.source()).last().unwrap_or(error).to_string();
-    // The libraries report these conditions as text only.
+    // Match on the message, because the TLS and HTTP libraries report the following errors only as text.
     match cause.as_str() {
         "tls handshake eof" => {
             "the other side closed the connection during the TLS handshake; check that the port serves HTTPS"

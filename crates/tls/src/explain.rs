@@ -1,4 +1,5 @@
-//! Messages for TLS errors. Each gives the cause and the remedy, where rustls would print the name of an enum variant.
+//! Messages for TLS errors. Each gives the cause and the remedy. By itself, rustls would print only the name of an enum
+//! variant.
 
 use rustls::pki_types::UnixTime;
 use rustls::{

@@ -16,7 +16,7 @@ use x509_parser::prelude::{FromDer as _, X509Certificate};
 /// The maximum file size. For comparison, a bundle of all public roots is about 256 KiB.
 const MAX_FILE_BYTES: u64 = 16 << 20;
 
-/// PEM labels that are found in place of the expected one, each with a description and the remedy.
+/// PEM labels that indicate the wrong kind of file, each with a description of that file and the remedy.
 const OTHER_CONTENTS: [(&str, &str); 8] = [
     ("CERTIFICATE REQUEST-", "a signing request; have an authority sign it, and use the resulting certificate"),
     ("TRUSTED CERTIFICATE-", "a certificate with OpenSSL trust settings; remove them with `openssl x509 -in FILE`"),

@@ -11,13 +11,13 @@ use std::sync::{Arc, OnceLock, Weak};
 use tokio::net::TcpStream;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 
-/// The number of permits for the CPU-intensive step of a handshake.
+/// The maximum number of handshakes that can be in their CPU-intensive step at once. Each holds one semaphore permit.
 ///
 /// A handshake holds no permit while it waits for the peer, because an attacker could then occupy all permits just by
 /// not replying. The connection limit and the handshake timeout bound such stalled handshakes.
 const MAX_HANDSHAKES: usize = 16;
 
-/// The maximum number of permits per IP address, so that one address cannot starve the others.
+/// The maximum number of handshake permits per IP address, so that one address cannot starve the others.
 const MAX_HANDSHAKES_PER_ADDRESS: usize = 2;
 
 type Task = Pin<Box<dyn Future<Output = ()> + Send>>;

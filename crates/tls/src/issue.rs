@@ -65,7 +65,8 @@ impl Authority {
             return Err(fault(&"it already contains a certificate authority, which was not overwritten"));
         }
         std::fs::create_dir_all(directory).map_err(|error| fault(&error))?;
-        // Revocation lists are matched to roots by name, so the random suffix keeps a cluster's roots distinct.
+        // Revocation lists are matched to root certificates by name. The random suffix gives each root of the same
+        // cluster a distinct name.
         let name = format!("Scatter {cluster} authority {:08x}", rand::random::<u32>());
         let mut params = params(&name, validity(SystemTime::now(), ROOT_DAYS));
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
@@ -79,7 +80,8 @@ impl Authority {
         Ok(authority)
     }
 
-    /// Opens the CA in a directory. If the file has several roots, uses the first that matches the private key.
+    /// Opens the CA in a directory. If the CA's certificate file has several root certificates, uses the first that
+    /// matches the private key.
     pub fn open(directory: &Path) -> Result<Self, FileError> {
         let (roots, key) =
             (File::read(None, &directory.join(AUTHORITY))?, File::read(None, &directory.join(AUTHORITY_KEY))?);
@@ -112,8 +114,8 @@ impl Authority {
         })
     }
 
-    /// Issues a server and client certificate for `names` (DNS names, IP addresses or URIs). Writes `STEM.key` and
-    /// `STEM.pem`, and returns the certificate's path.
+    /// Issues one certificate, usable by both a server and a client, for `names` (DNS names, IP addresses or URIs).
+    /// Writes `STEM.key` and `STEM.pem`, and returns the certificate's path.
     pub fn sign(&self, stem: &str, names: &[String], validity: Validity) -> Result<PathBuf, FileError> {
         let [path, key_path] = ["pem", "key"].map(|end| self.directory.join(format!("{stem}.{end}")));
         let fault = |fault: &dyn std::fmt::Display| FileError::new(None, &path, fault);

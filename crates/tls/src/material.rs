@@ -113,8 +113,8 @@ pub(crate) struct Material {
 }
 
 impl Material {
-    /// Validates `files` and builds the configurations. A node's certificate must have the cluster's node DNS name. The
-    /// caller must check the validity periods of the program's own certificates.
+    /// Validates `files` and builds the configurations. A node's certificate must have the DNS name
+    /// `node.CLUSTER.scatter.internal`. The caller must check the validity periods of the program's own certificates.
     pub(crate) fn new(files: Files, cluster: &str, is_node: bool) -> Result<Self, FileError> {
         let mut material = Self { files: files.clone(), ..Self::default() };
         let revoked = &files.revoked.as_ref().map(Revocations::read).transpose()?.unwrap_or_default();

@@ -35,7 +35,8 @@ impl Program {
         format!("{}.{}.scatter.internal", self.label(), cluster.to_ascii_lowercase())
     }
 
-    /// Returns the program of `cluster` whose DNS name is in the certificate, if any.
+    /// Returns the kind of program (node, gateway or admin) that the certificate's DNS names identify in `cluster`, if
+    /// any.
     pub(crate) fn from_certificate(certificate: &CertificateDer<'_>, cluster: &str) -> Option<Self> {
         let parsed = ParsedCertificate::try_from(certificate).ok()?;
         let has = |name: ServerName<'_>| rustls::client::verify_server_name(&parsed, &name).is_ok();
@@ -55,7 +56,8 @@ pub(crate) fn check_cluster(cluster: &str) -> Result<(), String> {
 /// The identity in a verified certificate.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Peer {
-    /// The program of this cluster that the certificate identifies. Always `None` on the HTTP port.
+    /// The kind of program (node, gateway or admin) that the certificate identifies in this cluster. Always `None` on
+    /// the HTTP port.
     pub program: Option<Program>,
     /// The certificate's DNS names, URIs and IP addresses.
     pub names: Vec<String>,

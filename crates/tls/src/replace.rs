@@ -9,13 +9,14 @@ use std::path::{Path, PathBuf};
 /// The longest chain of symbolic links that is followed, as in Linux.
 const MAX_LINKS: usize = 40;
 
-/// Replaces a file atomically, or the target if `path` is a symbolic link. The file keeps its owner, group and mode.
-/// A secret gets mode 600 if it is new or was open to all users.
+/// Replaces a file atomically. If `path` is a symbolic link, replaces the file that it points to. The file keeps its
+/// owner, group and mode. A secret gets mode 600 if it is new or was open to all users.
 pub fn write(path: &Path, text: &str, is_secret: bool) -> Result<(), FileError> {
     Replacement::prepare(path, text, is_secret)?.commit()
 }
 
-/// New contents in a temporary file beside their target. Dropping it leaves the target unchanged.
+/// The new contents of a file, held in a temporary file in the same directory. Dropping this value without calling
+/// `commit` leaves the original file unchanged.
 pub(crate) struct Replacement {
     temporary: PathBuf,
     target: PathBuf,
@@ -51,7 +52,7 @@ impl Replacement {
 
 impl Drop for Replacement {
     fn drop(&mut self) {
-        // After a commit the file is already gone.
+        // Ignore the error: after `commit` has renamed the temporary file, there is nothing to remove.
         drop(fs::remove_file(&self.temporary));
     }
 }

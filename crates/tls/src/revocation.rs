@@ -1,7 +1,7 @@
 //! Certificate revocation lists (CRLs). A certificate is revoked if any list of its issuer names it.
 //!
 //! rustls consults only the first list of each issuer, so [`AllLists`] checks the others. Choosing the newest list
-//! instead would lose entries: two copies of a CA's directory produce different lists with the same number.
+//! instead would lose entries: two copies of a CA's directory produce different lists with the same CRL number.
 
 use crate::explain;
 use crate::files::{File, FileError};
@@ -18,7 +18,7 @@ use webpki::{CertRevocationList, EndEntityCert, OwnedCertRevocationList};
 #[derive(Default)]
 pub(crate) struct Revocations {
     pub(crate) lists: Vec<CertificateRevocationListDer<'static>>,
-    /// All lists except the first of each issuer.
+    /// The revocation lists that rustls ignores: all except the first list of each issuer.
     further: Arc<[CertRevocationList<'static>]>,
 }
 
@@ -35,7 +35,8 @@ impl Revocations {
         Ok(Self { lists, further: further.into() })
     }
 
-    /// Wraps a verifier that was built with [`Self::lists`].
+    /// Wraps a verifier that was built with [`Self::lists`], so that the revocation lists that rustls skips are checked
+    /// too.
     pub(crate) fn wrap<V: ?Sized>(&self, inner: Arc<V>) -> Arc<AllLists<V>> {
         Arc::new(AllLists { inner, further: self.further.clone() })
     }
@@ -62,7 +63,7 @@ impl<V: ?Sized> AllLists<V> {
     }
 }
 
-/// Delegates the methods that both verifier traits have.
+/// Forwards to the inner verifier the methods that the client and server certificate verifier traits have in common.
 macro_rules! delegate_signatures {
     () => {
         fn verify_tls12_signature(

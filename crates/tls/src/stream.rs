@@ -41,7 +41,8 @@ pub struct Detached {
 }
 
 enum Kind {
-    /// A plaintext connection. For accepted connections, the `Arc`'s reference count tracks how many are open.
+    /// A plaintext connection. Each inbound one holds a clone of its port's `Arc`, whose reference count thus tracks
+    /// the number of open plaintext connections.
     Plain(Option<Arc<()>>),
     Tls(Box<Session>),
 }
@@ -53,7 +54,7 @@ struct Session {
 
 struct State {
     tls: Connection,
-    /// Records that were read from the socket but not decrypted, because the reader's buffer was full.
+    /// TLS records that were read from the socket but not decrypted, because the reader's buffer was full.
     rest: Vec<u8>,
 }
 

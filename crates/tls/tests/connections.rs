@@ -80,7 +80,7 @@ async fn bad_certificates_are_rejected_in_both_directions() {
     let (ours, theirs, now, name) = (TestCa::new(), TestCa::new(), SystemTime::now(), Program::Node.name("test"));
     let revoked = ours.sign("revoked-node", &name, default_validity());
     ours.1.revoke(&ours.path("revoked-node.pem")).unwrap();
-    // The foreign node trusts both roots, so only our node rejects the handshake.
+    // The node from the other CA trusts both CAs, so only the node from our CA rejects the handshake.
     append(&theirs.path(issue::AUTHORITY), &ours.path(issue::AUTHORITY));
     let good = ours.tls("node");
     for (bad, expected) in [
@@ -122,7 +122,7 @@ async fn every_revocation_list_of_an_authority_counts() {
     let ca = TestCa::new();
     let (path, node) = (ca.path(issue::REVOKED), ca.tls("node"));
     let holders = ["a", "b"].map(|stem| ca.sign(stem, &Program::Node.name("test"), default_validity()));
-    // Both lists have the same number, and neither includes the other.
+    // Both revocation lists have the same CRL number, and each revokes a certificate that the other does not.
     let lists = ["a.pem", "b.pem"].map(|name| {
         std::fs::remove_file(&path).unwrap();
         ca.1.revoke(&ca.path(name)).unwrap();

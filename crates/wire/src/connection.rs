@@ -32,6 +32,7 @@ use tokio::time::Instant;
 use waiters::{Ticket, Waiters};
 
 /// A caller writes directly to an idle connection only if the previous burst had at most this many requests in flight.
+/// A burst is the period between two moments without requests in flight.
 const DIRECT_WRITE_MAX_CONCURRENCY: usize = 3;
 
 /// Options for a client connection.
@@ -234,7 +235,8 @@ struct State {
     peak_in_flight: usize,
     /// The number of requests appended so far, which is also the sequence number of the latest request.
     appended: u64,
-    /// Requests up to this sequence number may have reached the socket.
+    /// The sequence number of the last request taken from `batch` for writing. Requests up to this number might have
+    /// reached the socket.
     taken: u64,
     /// The reason why the connection closed, or `None` while it is open.
     closed: Option<String>,
@@ -355,7 +357,7 @@ impl Connection {
 /// A future for the reply to a request in flight. If the future is dropped, the reply is ignored.
 #[derive(Debug)]
 pub struct Call {
-    /// The connection and the waiter's ticket, or `None` for a local node.
+    /// The connection and this call's key in the connection's table of pending requests, or `None` for a local node.
     remote: Option<(Arc<Shared>, Ticket)>,
     receiver: oneshot::Receiver<Result<ReplyBody, CallError>>,
     /// The number of reply frames that the connection had received when the request was sent. [`Call::take_progress`]
@@ -385,8 +387,8 @@ impl Future for Call {
 
 impl Drop for Call {
     fn drop(&mut self) {
-        // Remove the waiter only if no reply was received. Delivering a reply already removes it, so a completed call
-        // need not take the lock.
+        // Remove this call from the table of pending requests only if no reply was received. Delivering a reply already
+        // removes it, so a completed call need not take the lock.
         if let Some((shared, ticket)) = &self.remote
             && !self.receiver.is_terminated()
         {
@@ -413,7 +415,8 @@ impl Shared {
             count(&self.options.metrics.busy, 1);
             return Err(CallError::Busy);
         }
-        // If the last burst was large, more requests will probably follow and can share one write.
+        // If many requests were in flight at once before the connection became idle, more requests will probably follow
+        // and can share one write.
         let is_idle = state.waiters.len() == 0 && state.peak_in_flight <= DIRECT_WRITE_MAX_CONCURRENCY;
         let (sender, receiver) = oneshot::channel();
         state.peak_in_flight =

@@ -32,7 +32,8 @@ pub const DNS_LOOKUP_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long to wait for a DNS lookup before using the cached addresses.
 const CACHED_LOOKUP_TIMEOUT: Duration = Duration::from_millis(50);
 
-/// The delay before the next address of a name is tried in parallel (RFC 8305).
+/// The time that a connection attempt runs alone before the host name's next IP address is tried in parallel (RFC
+/// 8305).
 const HEAD_START: Duration = Duration::from_millis(250);
 
 /// A pending DNS lookup.
@@ -105,7 +106,8 @@ impl Dialler {
         self.connect_with_hint(address, None, limit, handshake).await
     }
 
-    /// Like [`Self::connect`], but tries `hint` first, with a head start. The handshake runs on only one connection.
+    /// Like [`Self::connect`], but starts connecting to `hint` shortly before trying the resolved addresses. The
+    /// handshake runs on only one connection.
     pub async fn connect_with_hint<T, F>(
         &self,
         address: &str,

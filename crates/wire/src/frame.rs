@@ -24,13 +24,14 @@ pub const PREAMBLE_BYTES: usize = MAGIC.len() + 4;
 /// The maximum number of requests or replies in one frame.
 pub const MAX_BATCH_ITEMS: usize = 16 << 10;
 
-/// The size at which a batch continues in a new frame, so that the receiver can start before the whole batch arrives.
+/// The frame size at which a batch ends the frame and starts another. The receiver can then process the first items
+/// before the whole batch arrives.
 const SOFT_BATCH_BYTES: usize = 256 << 10;
 
-/// The payload size from which extra copies are avoided.
+/// The size in bytes at or above which a payload counts as large, and is handled so as to avoid extra copies.
 pub(crate) const LARGE_BYTES: usize = 64 << 10;
 
-/// The initial and maximum size of a socket read.
+/// The initial size (the range's start) and the maximum size (its end) of a socket read, in bytes.
 const READ_BYTES: std::ops::RangeInclusive<usize> = 16 << 10..=256 << 10;
 
 /// A violation of the framing protocol.
@@ -207,7 +208,8 @@ pub struct FrameBuffer {
     bytes: BytesMut,
     limit: usize,
     read_bytes: usize,
-    /// True if space for a whole frame is allocated as soon as its length is known.
+    /// True if the peer is trusted to send the bytes that it announces. Space for a whole frame is then allocated as
+    /// soon as its length is known.
     is_trusted: bool,
 }
 
@@ -313,7 +315,7 @@ impl FrameBuffer {
 #[derive(Debug)]
 pub struct FrameBatch {
     bytes: BytesMut,
-    /// The offset of the unfinished frame in `bytes`.
+    /// The offset in `bytes` of the open frame, to which items are still being added.
     open: Option<usize>,
     items_in_open: usize,
     limit: usize,

@@ -1,5 +1,5 @@
-//! The send buffer for replies to one client. Small replies are batched into frames. Large pages and values are sent
-//! without a copy.
+//! The send buffer for replies to one client. Small replies are batched into frames. Large scan pages and values are
+//! sent without a copy.
 
 use crate::frame::{FrameBatch, FrameError, HEADER_BYTES, LARGE_BYTES};
 use crate::reply::{ClientReply, ReplyBody};
@@ -8,7 +8,8 @@ use scatter_core::codec::Encode;
 use std::collections::VecDeque;
 use std::io::IoSlice;
 
-/// The offset of a page's rows in the frame: after the request ID, the reply's tag, `keys_only` and the rows' length.
+/// The offset of a scan page's rows in the frame: after the request ID, the reply's tag, `keys_only` and the rows'
+/// length.
 const ROWS_OFFSET: usize = HEADER_BYTES + 8 + 1 + 1 + 4;
 
 /// The offset of a value in the frame: after the request ID, two tags, the version, the time and the value's length.

@@ -58,13 +58,15 @@ pub enum ReadSource {
     Quorum,
     /// A replica served the read from its local state, which may be stale.
     Stale,
-    /// Like [`ReadSource::Lease`], but the group is hot, so the client should spread its reads over all voters.
+    /// Like [`ReadSource::Lease`], but the group is hot (receives many reads), so the client should spread its reads
+    /// over all voters.
     HotLease,
     /// Like [`ReadSource::Quorum`], but the group is hot.
     HotQuorum,
     /// A follower served the read after a ReadIndex request to the leader.
     Member,
-    /// Like [`ReadSource::Member`], but leases are enabled, so the leader could serve reads without any messages.
+    /// Like [`ReadSource::Member`], but leases are enabled, so the leader could have served the read without contacting
+    /// other nodes.
     MemberInLeaseMode,
 }
 
@@ -73,7 +75,7 @@ codec_enum!(ReadSource {
 });
 
 impl ReadSource {
-    /// The first wire version with member reads (follower reads) and the hint that a group is hot.
+    /// The first wire version with follower reads and the hint that a group is hot (receives many reads).
     pub const HINTS_SINCE: u16 = 4;
 
     /// Returns the read path without the routing hints.
@@ -86,13 +88,15 @@ impl ReadSource {
         }
     }
 
-    /// Returns true if the leader marked the group as hot.
+    /// Returns true if the leader marked the group as hot. The client should spread the reads of a hot group over all
+    /// voters.
     #[must_use]
     pub const fn is_hot(self) -> bool {
         matches!(self, Self::HotLease | Self::HotQuorum)
     }
 
-    /// Marks the group as hot if `hot` is true and the leader served the read.
+    /// Adds the hint that the client should spread the group's reads over all voters, if `hot` is true and the leader
+    /// served the read.
     #[must_use]
     pub const fn marked(self, hot: bool) -> Self {
         match self {
@@ -122,24 +126,26 @@ pub enum ReplyBody {
         found: Option<Found>,
         /// The group that served the read.
         group: GroupId,
-        /// The group's epoch at the time of the read.
+        /// The group's configuration version and range version at the time of the read.
         epoch: Epoch,
         /// How the read was served.
         path: ReadSource,
         /// An upper bound on staleness in milliseconds: 0 for linearizable reads, `None` if unknown.
         staleness_ms: Option<u64>,
-        /// The group's revision, which the client may attach to its next write for deduplication.
+        /// The group's revision (the version of its latest operation). The client can attach it to its next write for
+        /// deduplication.
         stamp: Version,
     },
-    /// The result of a write that was decided and then applied or recognised as a retry.
+    /// The result of a write whose log entry was decided. The write was either applied or recognised as a retry of an
+    /// earlier write.
     Outcome {
         /// The outcome of the command.
         outcome: Outcome,
         /// The group that applied the command.
         group: GroupId,
-        /// The group's epoch at the time of the write.
+        /// The group's configuration version and range version at the time of the write.
         epoch: Epoch,
-        /// The group's revision at the time of the write.
+        /// The group's revision (the version of its latest operation) at the time of the write.
         stamp: Version,
     },
     /// The node rejected the request or does not know its outcome.
@@ -148,9 +154,9 @@ pub enum ReplyBody {
         refusal: Refusal,
         /// The delay before a retry in milliseconds. With 0, the client may try another node immediately.
         retry_after_ms: u32,
-        /// The node's best routing hints: descriptors of groups that may own the key.
+        /// The node's best routing hints: the range, members and leader of groups that might own the key.
         descriptors: Vec<Descriptor>,
-        /// The highest revision that the node knows, or 0.
+        /// The highest group revision that the node knows, or 0 if it knows none.
         stamp: Version,
     },
     /// The reply to [`crate::request::ClientBody::Describe`].
@@ -175,11 +181,11 @@ pub enum ReplyBody {
     },
     /// The reply to [`crate::request::ClientBody::Scan`].
     Page {
-        /// The rows and the remainder of the scan.
+        /// The rows of this page, and the part of the scan that remains to be requested.
         page: Page,
         /// The group that served the page.
         group: GroupId,
-        /// The group's epoch at the time of the read.
+        /// The group's configuration version and range version at the time of the read.
         epoch: Epoch,
         /// How the page was served.
         path: ReadSource,
@@ -251,7 +257,7 @@ pub enum Refusal {
     NotOwner,
     /// The node has too much queued work.
     Overloaded,
-    /// The key's range is temporarily sealed by a group operation, such as a merge.
+    /// The key's range is temporarily not served (sealed) because of a group operation, such as a merge.
     Sealed,
     /// There is no free disk space for writes.
     DiskFull,
@@ -318,8 +324,8 @@ pub struct Description {
     pub node: NodeInfo,
     /// The groups that the node hosts or knows.
     pub descriptors: Vec<Descriptor>,
-    /// The other known nodes, without their replicas. A node that advertises a host name may have a second, later entry
-    /// with its current IP address.
+    /// The other known nodes, each with an empty `replicas` list. A node that advertises a host name can appear again
+    /// later in this list, with its current IP address.
     pub nodes: Vec<NodeInfo>,
 }
 
@@ -374,7 +380,8 @@ pub enum ReplicaRole {
     Learner,
     /// The replica has no state yet.
     Joining,
-    /// The group was merged into another. The replica is kept until all members have imported its data.
+    /// The group was merged into another. The replica is kept until all members of the absorbing group have taken over
+    /// its data.
     Merged,
 }
 
@@ -385,7 +392,8 @@ codec_enum!(ReplicaRole { 1 => Leader, 2 => Follower, 3 => Learner, 4 => Joining
 pub struct PendingInfo {
     /// The ID of the operation.
     pub operation: OperationId,
-    /// True if this group is the target of the range transfer, false if it is the source.
+    /// True if this group gains the range (it is the transfer's target). False if it gives up the range (it is the
+    /// source).
     pub gains: bool,
     /// The other group in the operation.
     pub other: GroupId,

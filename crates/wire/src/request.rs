@@ -86,7 +86,7 @@ pub enum ClientBody {
         /// The key to read.
         key: Key,
     },
-    /// The first page of a linearizable scan that any voter may serve.
+    /// Requests the first page of a linearizable scan. Any voter can serve this request.
     MemberScan {
         /// The keys that remain to be listed.
         scan: Scan,
@@ -241,7 +241,7 @@ pub enum AdminRequest {
     TransferLeader {
         /// The group whose leader changes.
         group: GroupId,
-        /// The transferee, or `None` to let the leader choose.
+        /// The node that should become the leader, or `None` to let the leader choose.
         to: Option<NodeId>,
         /// If true, only reports what would happen.
         dry_run: bool,
@@ -261,11 +261,11 @@ pub enum AdminRequest {
     TakeOver {
         /// The target group.
         group: GroupId,
-        /// The neighbour that is the source of the transfer.
+        /// The neighbour, predecessor or successor, that gives up the range.
         from: Side,
         /// The new boundary between the two groups, or `None` for a merge.
         boundary: Option<Boundary>,
-        /// The expected range version of the target group, or `None` to skip the check.
+        /// The expected range version of the group that receives the range, or `None` to skip the check.
         range_version: Option<RangeVersion>,
         /// If true, only reports what would happen.
         dry_run: bool,
@@ -292,7 +292,7 @@ pub enum AdminRequest {
     RecoverBeside {
         /// The group to recover.
         group: GroupId,
-        /// The survivors, and the range claims that other nodes know.
+        /// The surviving voters, and the information that other nodes have on which group owns which key range.
         order: RecoveryOrder,
     },
     /// Merges a neighbour into a group, but only if the neighbour has the expected ID and range version. Older nodes do
@@ -300,13 +300,13 @@ pub enum AdminRequest {
     MergeWith {
         /// The target group.
         group: GroupId,
-        /// Whether the source group is the target group's predecessor or successor.
+        /// Whether the group to be absorbed is the predecessor or the successor of the absorbing group.
         from: Side,
-        /// The expected range version of the target group, or `None` to skip the check.
+        /// The expected range version of the group that absorbs its neighbour, or `None` to skip the check.
         range_version: Option<RangeVersion>,
-        /// The expected source group, which the merge removes.
+        /// The expected ID of the neighbour that loses its range. The merge removes this group.
         loser: GroupId,
-        /// The expected range version of the source group.
+        /// The expected range version of `loser`, the group that the merge removes.
         loser_version: RangeVersion,
     },
     /// Fences nodes that an unsafe recovery excludes: the receiver permanently ignores their messages.

@@ -1,6 +1,6 @@
 //! Request tracing: the trace context of a request, and the timings in its reply.
 //!
-//! A traced request is wrapped in [`ClientBody::Traced`]. If it requests timings, the reply is wrapped in
+//! A traced request is wrapped in [`ClientBody::Traced`]. If the request asks for timings, the reply is wrapped in
 //! [`ReplyBody::Timed`]. Both wrappers require wire version [`SINCE`], so older nodes get the plain request.
 
 use crate::reply::ReplyBody;
@@ -22,7 +22,7 @@ const TRACED_TAG: u8 = 6;
 const TIMED_TAG: u8 = 7;
 
 /// The ID of a request in logs, spans and replies. An ID has 1 to [`MAX_ID_BYTES`] visible ASCII characters, so it is
-/// safe to embed in all three.
+/// safe to embed in any of those places.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct TraceId(Bytes);
 
@@ -112,7 +112,8 @@ impl Decode for Box<Traced> {
 pub struct Times {
     /// The time until the request reached the consensus layer. For writes this includes backpressure from the log.
     pub queue: Duration,
-    /// The time until the node had fsynced the entry, or zero if a majority of other nodes was faster.
+    /// The time until the node had fsynced the entry, or zero if other nodes accepted the entry first and formed a
+    /// quorum.
     pub sync: Duration,
     /// The time until a majority had accepted the entry or, for reads, confirmed the leader.
     pub agree: Duration,
@@ -174,7 +175,8 @@ impl Decode for Box<Timed> {
     }
 }
 
-/// Rejects nested wrappers, because deep nesting would overflow the decoder's stack.
+/// Rejects a `Traced` request or `Timed` reply nested inside another, because deep nesting would overflow the decoder's
+/// stack.
 fn reject_nested(tag: u8, from: &Bytes) -> Result<(), DecodeError> {
     if from.first() == Some(&tag) { Err(DecodeError::Invalid("a nested traced message")) } else { Ok(()) }
 }

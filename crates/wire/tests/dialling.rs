@@ -97,7 +97,7 @@ async fn black_hole() -> (SocketAddr, TcpListener, Vec<tokio::task::JoinHandle<(
 async fn connect_timeout_excludes_dns_lookup() {
     let limit = Duration::from_millis(50);
     let (_, dialler) = fake_dns(&[byte_server(b'a').await], Semaphore::MAX_PERMITS, limit * 5);
-    // Retry, because a slow host may exceed the short timeout for other reasons.
+    // Retry, because a slow host may exceed the short timeout for reasons unrelated to the DNS lookup.
     while dial_and_read(&dialler, limit).await.is_err() {}
 }
 

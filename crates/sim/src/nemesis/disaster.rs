@@ -108,7 +108,8 @@ impl World {
         self.start(host)
     }
 
-    /// Returns true if the host has durably fenced all lost nodes, or is itself lost or outside the cluster.
+    /// Returns true if the host has durably recorded that it must reject (fence) all lost nodes. Also returns true if
+    /// the host is itself lost or outside the cluster.
     fn has_fenced_lost_nodes(&self, host: usize) -> bool {
         let log = &self.hosts[host].disk.log;
         let belongs = log.node.as_ref().is_some_and(|node| node.cluster.is_some());
@@ -197,14 +198,15 @@ impl World {
         else {
             return Ok(());
         };
-        // Include the range claims and the newest configuration, as in a real recovery request. The group may have lost
-        // its majority unnoticed, and an outdated survivor would then need this information.
+        // Include the known owners of key ranges (range claims) and the newest configuration, as in a real recovery
+        // request. The group may have lost its majority unnoticed, and an outdated survivor would then need this
+        // information.
         let order = self.recovery_of(group, vec![node]);
         self.input(base, Input::Recover { request, group, order })
     }
 
-    /// Returns the range claims known to running nodes. For up-to-date survivors, these claims must not change the
-    /// result of recovery.
+    /// Returns the range claims known to running nodes. A claim states that a group owns a key range. If the survivors
+    /// are up to date, these claims must not change the result of recovery.
     fn claims(&self) -> Vec<Claim> {
         let appliers = self.hosts.iter().filter_map(|host| Some(&host.process.as_ref()?.applier));
         let states = appliers
@@ -233,8 +235,9 @@ impl World {
         let gone = |node: &NodeId| victims.contains(node) || self.nemesis.replaced.iter().any(|(_, gone)| gone == node);
         let mut lost = BTreeMap::new();
         for group in groups {
-            // If both configurations have lost their majority, the newer one overwrites the older one's result.
-            // Recovery uses the newer configuration if the survivors know it.
+            // During a membership change, both the old and the new configuration can be in force. If both have lost
+            // their majority, the survivors of the new one replace those of the old one in `lost`. Recovery uses the
+            // new configuration if the survivors know it.
             for configuration in self.in_force(group, None) {
                 let mut left = voters(configuration);
                 left.retain(|node| !gone(node));
@@ -247,8 +250,8 @@ impl World {
         lost
     }
 
-    /// Returns true if recovery can restore all decided entries. One node must survive in every lost group with all
-    /// entries on disk, and no pending membership change may involve a victim.
+    /// Returns true if recovery can restore all decided entries. A single node must be a survivor of every lost group
+    /// and have all their entries on disk. In addition, no pending membership change may involve a victim.
     fn is_survivable(&self, lost: &BTreeMap<GroupId, Vec<NodeId>>, victims: &BTreeSet<NodeId>) -> bool {
         let moving = |set: &Vec<NodeId>| set.iter().any(|node| victims.contains(node));
         if self.nemesis.requested.iter().any(|requested| self.may_be_decided(requested) && moving(&requested.set)) {

@@ -31,7 +31,8 @@ impl World {
     pub(crate) fn may_lose(&self, node: NodeId) -> bool {
         let groups = self.groups();
         let current = groups.iter().flat_map(|group| self.in_force(*group, Some(node))).map(voters);
-        // Ignore merged groups: the members of the merge target already have the data.
+        // Ignore requests for groups that have been merged away: the members of the absorbing group already have the
+        // data.
         let requested = self.nemesis.requested.iter().filter(|requested| groups.contains(&requested.group));
         let requested = requested.filter(|requested| self.may_be_decided(requested));
         let requested = requested.map(|requested| requested.set.clone());
@@ -101,7 +102,8 @@ impl World {
         known.any(|(_, configuration)| voters(configuration) == [node])
     }
 
-    /// Records the voters that one group requests of another in an `Align` message.
+    /// Records the voter set in an `Align` message. With this message, one group asks another to move to the same nodes
+    /// before a range transfer.
     pub(crate) fn note_aligned(&mut self, input: &Input) {
         if let Input::Message { message: PeerMessage::Group { envelope }, .. } = input
             && let GroupMessage::Align { members, .. } = &envelope.message
@@ -110,7 +112,8 @@ impl World {
         }
     }
 
-    /// Returns the voter sets that are accepted on some disk and may still be decided.
+    /// Returns the voter sets of the configuration entries that some host has durably accepted and that could still be
+    /// decided.
     pub(super) fn proposed_sets(&self) -> Vec<Vec<NodeId>> {
         let mut sets = Vec::new();
         for (group, replica) in self.hosts.iter().flat_map(|host| &host.disk.log.replicas) {

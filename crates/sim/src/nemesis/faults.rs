@@ -59,7 +59,7 @@ impl World {
                     // Pause the clients: in an idle group the leader assumes that every member is up to date.
                     self.workload.paused_until = until;
                 }
-                // A separate random stream leaves the rest of the seed's schedule unchanged.
+                // Draw from a separate random stream, so that this choice does not shift the run's other random draws.
                 if Random::new(self.plan.seed ^ self.now).permille(500) {
                     // Drop the host's acknowledgements, so that its peers do not notice the restart.
                     self.nemesis.drop_acks_from = Some((host, self.now + self.lease()));
@@ -106,7 +106,8 @@ impl World {
             Fault::Disaster => self.disaster(),
             Fault::SwapAddresses => {
                 let (a, b) = (self.any_host(), self.any_host());
-                // A swap during bootstrap would amount to changing the list of initial members.
+                // Swap addresses only after bootstrap. An earlier swap would amount to changing the list of initial
+                // members.
                 let is_bootstrapped = |host: usize| {
                     self.hosts[host].process.as_ref().is_some_and(|process| process.node.cluster().is_some())
                 };
@@ -169,7 +170,8 @@ impl World {
         match fault {
             Fault::Pause => self.hosts[host].paused_until = until,
             Fault::Suspend => {
-                // Leases assume that clocks keep running, so freeze the clocks only in quorum mode.
+                // Leases assume that clocks keep running, so freeze the clocks only if reads are confirmed by a quorum
+                // instead of a lease.
                 if self.plan.config.read_mode == ReadMode::Quorum {
                     self.hosts[host].clock.freeze(self.now, until);
                 }
@@ -249,7 +251,8 @@ impl World {
         let config = &mut self.hosts[host].config;
         let term = self.nemesis.random.between(lease / 3, lease * 4);
         config.lease = Duration::from_nanos(term);
-        // Raise only this host's limit. Its peers may still grant shorter leases.
+        // Raise `lease_limit` only on this host. Its peers keep their limits, so they might grant shorter leases than
+        // it requests.
         config.lease_limit = config.lease_limit.max(config.lease);
         config.election_min = Duration::from_nanos(term + term / 20);
         config.election_max = Duration::from_nanos(term + term / 2);

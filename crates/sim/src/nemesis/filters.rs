@@ -70,7 +70,7 @@ impl World {
         self.nemesis.drop_acks_from.is_some_and(|(drop_acks_from, until)| drop_acks_from == host && self.now < until)
     }
 
-    /// Returns true if votes from group `from` to group `to` are currently dropped.
+    /// Returns true if the two-phase commit votes sent from group `from` to group `to` are currently dropped.
     fn drops_votes(&self, from: GroupId, to: GroupId) -> bool {
         self.nemesis
             .drop_votes

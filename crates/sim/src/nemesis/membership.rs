@@ -30,7 +30,7 @@ enum DecisionFault {
     RestartRemoved,
 }
 
-/// A requested membership change and the fault that waits for it.
+/// A requested membership change and the fault to inject when that change is decided.
 #[derive(Clone, Debug)]
 pub(super) struct ArmedChange {
     group: GroupId,
@@ -57,7 +57,7 @@ fn sorted(mut nodes: Vec<NodeId>) -> Vec<NodeId> {
 }
 
 impl World {
-    /// Requests a membership change and arms a random fault for its decision.
+    /// Requests a membership change and selects a random fault to inject when the change is decided.
     pub(super) fn arm_decision_fault(&mut self) -> CheckResult {
         let fault = *self.nemesis.random.pick(&[
             DecisionFault::CutOffOldMembers,
@@ -76,7 +76,8 @@ impl World {
         self.request_split()
     }
 
-    /// Requests the removal of a member that has not yet flushed a new child group.
+    /// Requests the removal of a member from a newly split-off group. That member has not yet flushed the new group's
+    /// state machine to disk.
     pub(super) fn change_child_members(&mut self) -> CheckResult {
         match self.groups().into_iter().find(|group| self.is_unflushed_somewhere(*group)) {
             Some(group) => self.arm_decision_fault_in(group, DecisionFault::RestartRemoved),

@@ -14,8 +14,9 @@ use scatter_core::types::{GroupId, NodeId};
 impl World {
     /// Leaves a leader with a bare majority, then disturbs one follower in that majority.
     ///
-    /// The partitioned voters campaign once their lease grants expire and need only that follower's vote. The leader's
-    /// lease is safe only if the follower honours its grant.
+    /// The partitioned voters campaign once the leases that they granted to the leader expire. To win, they need only
+    /// that follower's vote in addition to their own. The leader's lease is safe only if the follower refuses to vote
+    /// until the lease that it granted has expired.
     pub(super) fn challenge_lease(&mut self) {
         let groups = self.groups();
         let led = groups.iter().filter_map(|group| {
@@ -33,7 +34,8 @@ impl World {
         }
         let (leader, mut others) = self.nemesis.random.pick(&led).clone();
         self.nemesis.random.shuffle(&mut others);
-        // The remaining followers and the leader form a bare majority.
+        // The followers in `lost` will be partitioned from the leader. The followers left in `others` form a bare
+        // majority with the leader.
         let lost = others.split_off(others.len().div_ceil(2));
         let Some(victim) = others.first().copied().filter(|_| !lost.is_empty()) else { return };
         let timeout = u64::try_from(self.plan.config.election_max.as_nanos()).unwrap_or(SECOND);
@@ -53,8 +55,8 @@ impl World {
         self.at(at, Event::Action(Action::CutOffGrantor(leader, victim, hazard, until)));
     }
 
-    /// Wipes an initial member during bootstrap. It returns as a new node and may propose a different cluster, which
-    /// members with a binding must reject.
+    /// Wipes an initial member during bootstrap. It returns as a new node and may propose a different cluster. Members
+    /// that have durably promised to bootstrap the original cluster must reject that proposal.
     pub(super) fn wipe_in_bootstrap(&mut self) {
         let in_bootstrap = self.groups().is_empty()
             && self.hosts.iter().all(|host| host.disk.log.node.as_ref().is_none_or(|record| record.cluster.is_none()));
@@ -71,7 +73,8 @@ impl World {
     /// just before bootstrap completes, so that their peers have no time to notice.
     #[must_use]
     pub fn never_had_majority(&self) -> bool {
-        // A paused host may process messages from before the wipe much later.
+        // A paused host can process a wiped node's old messages long after the wipe, so treat a wipe as happening no
+        // earlier than the end of the last pause.
         let paused = self.hosts.iter().map(|host| host.paused_until).max().unwrap_or_default();
         self.groups().into_iter().any(|group| {
             let (Some(born), Some((_, genesis))) =
@@ -93,7 +96,7 @@ impl World {
     pub(super) fn leave_stale_proposals(&mut self) {
         let Some(group) = self.any_group() else { return };
         let Some(leader) = (0..self.hosts.len()).find(|host| self.leads(*host, group)) else { return };
-        // A separate random stream leaves the rest of the seed's schedule unchanged.
+        // Draw from a separate random stream, so that this choice does not shift the run's other random draws.
         if !Random::new(self.plan.seed ^ self.now).permille(600) {
             return self.isolate_proposer(group, leader);
         }
@@ -109,8 +112,8 @@ impl World {
         self.at(until, Event::Action(Action::IsolateWithBacklog(group, leader)));
     }
 
-    /// Restarts the other hosts so that they lose their queued log writes. Blocks their clients while the leader is
-    /// isolated.
+    /// Restarts all hosts except `leader`, so that they lose their queued log writes. Blocks client requests to those
+    /// hosts while the leader is isolated.
     pub(super) fn isolate_with_backlog(&mut self, group: GroupId, leader: usize) {
         let timeout = u64::try_from(self.plan.config.election_max.as_nanos()).unwrap_or(SECOND);
         let others = (0..self.hosts.len()).filter(|other| *other != leader);
@@ -153,7 +156,8 @@ impl World {
         }
     }
 
-    /// Isolates a leader's host, then redelivers one of its old heartbeat set proposals.
+    /// Isolates a leader's host, then redelivers one of its old heartbeat set proposals. Such a proposal asks a peer to
+    /// let one message carry the heartbeats of several groups.
     pub(super) fn replay_heartbeat_set(&mut self) {
         let told: Vec<(usize, usize)> =
             self.nemesis.proposals.keys().copied().filter(|(sender, _)| self.leads_any(*sender)).collect();

@@ -27,9 +27,9 @@ pub enum Step {
     Applied(EntryKind),
     /// A split has created the child's state machine on the host.
     ChildCreated,
-    /// The target's state machine is waiting for the source's data.
+    /// In a range transfer, the target group's state machine is waiting for the source group's data.
     Stalled,
-    /// The target's state machine has imported the data of a merged group.
+    /// In a merge, the target group's state machine has taken over (imported) the data of the absorbed group.
     Imported,
     /// The host writes a replica's tombstone.
     Tombstoned,
@@ -119,7 +119,7 @@ impl Victims {
     ];
 }
 
-/// A step fault that waits for its step.
+/// A fault that will be injected when a host next takes the given step of a group operation.
 #[derive(Clone, Copy, Debug)]
 pub struct ArmedFault {
     fault: StepFault,

@@ -252,8 +252,8 @@ impl World {
         if trigger.fault == TriggeredFault::ShrinkToLagging {
             let others: Vec<usize> = (0..self.hosts.len()).filter(|other| *other != host).collect();
             self.partition(host, &others, self.now + back);
-            // Delay the source group's messages for longer. The follower then has the target's log but lacks the data
-            // to import.
+            // Drop the messages of the transfer's source group to this follower for 3 s beyond the partition. The
+            // follower then has the target group's log, but lacks the data that the transfer moves.
             self.nemesis.drop_group_until = Some((trigger.other, host, self.now + back + 3 * SECOND));
         } else {
             self.crash(host);
@@ -291,7 +291,8 @@ impl World {
         }
     }
 
-    /// Stalls a follower before it applies a range transfer, and arms a trigger that makes it the target's leader.
+    /// Stalls a follower of a range transfer's target group before it applies the transfer. Arms a trigger that makes
+    /// this follower the leader once the group's range has changed.
     fn stall_next_leader(&mut self, trigger: Trigger) {
         let Some(host) = self.follower_of(trigger.group) else { return };
         if let Some(process) = &mut self.hosts[host].process {
@@ -301,8 +302,8 @@ impl World {
         self.arm_trigger(POLL_INTERVAL, trigger);
     }
 
-    /// Merges the source of a repartition into its other neighbour, and arms a trigger that crashes all hosts
-    /// afterwards.
+    /// Merges the source group of a repartition into the neighbour that is not the repartition's target, and arms a
+    /// trigger that crashes all hosts afterwards.
     fn merge_source(&mut self, trigger: Trigger) -> CheckResult {
         let rivals = self.neighbours_of(trigger.other, &[trigger.group, trigger.other]);
         let Some((merge_target, from)) = rivals.first().copied() else { return Ok(()) };
@@ -359,7 +360,8 @@ impl World {
         u64::try_from(self.plan.config.seal_timeout.as_nanos()).unwrap_or(SECOND)
     }
 
-    /// Removes a follower from the parent, makes it the child's only voter, and then crashes it.
+    /// After a split, removes a follower from the parent group, makes it the child group's only voter, and then crashes
+    /// it.
     fn keep_only_child(&mut self, trigger: Trigger) -> CheckResult {
         let parent = trigger.group;
         let child = self.observer.newest(parent).and_then(|state| state.children.last()).map(|(child, _)| *child);

@@ -15,12 +15,13 @@ impl Plan {
         match self.profile {
             Profile::Slow => self.slow_down(&mut random),
             Profile::Busy => self.remove_think_time(&mut random),
-            // Retain so few lanes that some are evicted while their writes are still in flight.
+            // Retain so few lanes (the deduplication records of client writes) that some are evicted while their writes
+            // are still in flight.
             Profile::Ring | Profile::Everything if random.permille(250) => {
                 self.max_lanes = random.between(2, 8) as usize;
                 self.late_permille = random.between(50, 400) as u32;
             }
-            // Some leaders then request longer leases than their followers grant.
+            // With this low limit, some leaders request longer leases than their followers grant.
             Profile::Clocks | Profile::HandOver if random.permille(250) => {
                 self.config.lease_limit = self.config.lease * 5 / 4;
             }
@@ -61,7 +62,7 @@ impl Plan {
         self.quality.min_delay = random.spread(MILLISECOND, 5 * MILLISECOND);
         self.quality.delay_jitter = self.quality.min_delay / 2;
         self.set_heartbeat(Config::default().heartbeat);
-        // Keep neighbour probes rare, so that they do not wake the leaders.
+        // Keep the periodic probes between groups rare, so that they do not wake the leaders.
         self.config.probe_interval = Config::default().probe_interval;
     }
 

@@ -38,7 +38,8 @@ pub enum WaitWork {
     Leave(u64),
 }
 
-/// A page read in progress. It may be descheduled between its admission and the read.
+/// A read of one scan page that is in progress. The reader can be paused after it gets permission to read and before it
+/// reads the store.
 #[derive(Debug)]
 struct PageRead {
     reply_to: ReplyTo,
@@ -53,7 +54,8 @@ struct PageRead {
 pub struct ScanService {
     /// The wait queues.
     pub waits: WaitQueues<ReplyTo>,
-    /// The unanswered long polls, tracked independently in order to check `waits`.
+    /// The unanswered long polls. The simulator tracks them separately from the real wait queues in `waits`, in order
+    /// to check those queues.
     open: BTreeMap<ReplyTo, (GroupId, Key, Until)>,
     is_ticking: bool,
     pages: BTreeMap<u64, PageRead>,
@@ -119,7 +121,8 @@ impl World {
         self.at(self.now + pause, Event::Page(host, self.hosts[host].epoch, number));
     }
 
-    /// Rechecks the data location, reads the page, and then revalidates the read gate.
+    /// Checks that the group's data has not moved within the store, and reads a scan page. Then checks with the group's
+    /// read gate that the permission to read is still valid.
     pub(crate) fn read_page(&mut self, host: usize, number: u64) -> CheckResult {
         let view = self.hosts[host].disk.store.view();
         let Some(process) = &mut self.hosts[host].process else { return Ok(()) };

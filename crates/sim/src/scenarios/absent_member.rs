@@ -8,8 +8,8 @@ use crate::random::Random;
 use crate::world::World;
 
 impl World {
-    /// Keeps a source sealed by powering off a member of the target. The source is unsealed only after every member of
-    /// the target has the moved data.
+    /// Keeps the source group of a repartition sealed (not serving the moving range) by powering off a member of the
+    /// target group. The source is unsealed only after every member of the target has the moved data.
     pub(super) fn keep_source_sealed(&mut self) -> CheckResult {
         let Some((target, source, side)) = self.neighbours() else { return self.expire_under_load() };
         self.request_transfer_from(target, side, false)?;
@@ -29,7 +29,8 @@ impl World {
         self.power_on(host)
     }
 
-    /// I42: a source does not stay sealed for a member of the target that was down before the repartition began.
+    /// I42: the source group of a repartition does not keep the range sealed (unavailable) to wait for a member of the
+    /// target group that was down before the repartition began.
     pub(super) fn transfer_with_member_down(&mut self) -> CheckResult {
         let Some((target, source, side)) = self.neighbours() else { return Ok(()) };
         let Some(host) = self.expendable_follower(target) else { return Ok(()) };
@@ -37,11 +38,13 @@ impl World {
         let timeout = u64::try_from(self.plan.config.election_max.as_nanos()).unwrap_or(SECOND);
         self.run_until(self.now + 4 * timeout)?;
         if self.is_sealed(source) {
-            // A transfer that began before the failure could be detected may wait for the member.
+            // Skip the check: a transfer that began before the member's failure could be detected is allowed to wait
+            // for that member.
             return self.power_on(host);
         }
         self.request_transfer_from(target, side, false)?;
-        // Even if a vote times out, the seal must be released within this time.
+        // Even if the transfer times out waiting for the source group's vote, the source must release its seal on the
+        // range within this time.
         let seal = u64::try_from(self.plan.config.seal_timeout.as_nanos()).unwrap_or(SECOND);
         self.run_until(self.now + 2 * seal + 5 * SECOND)?;
         require(42, !self.is_sealed(source), || {

@@ -1,4 +1,5 @@
-//! Scenarios in which a duplicate write arrives after a range transfer, at a group that lacks the lane's latest state.
+//! Scenarios in which a duplicate write arrives after a range transfer, at a group that lacks the latest state of the
+//! write's lane (its deduplication record).
 
 use super::trio::Trio;
 use crate::invariants::{CheckResult, InvariantViolation};
@@ -10,10 +11,12 @@ use scatter_core::ops::admin::{AdminOperation, Side};
 use scatter_core::ring::Key;
 use scatter_core::types::ClientId;
 
-/// The largest lane limit at which the scenario can force an eviction quickly.
+/// The largest limit on a group's lanes (deduplication records) at which the scenario can quickly force the group to
+/// evict one.
 pub(super) const MAX_LANES: usize = 16;
 
-/// The largest entry size that the scenario can quickly fill with lanes.
+/// The largest entry size limit at which the scenario can quickly fill a range transfer's commit entry with lanes
+/// (deduplication records).
 pub(super) const MAX_ENTRY_BYTES: usize = 2_000;
 
 /// A lower bound on the encoded size of a lane.
@@ -39,7 +42,8 @@ impl World {
         self.put_in_lane(&stays, second)
     }
 
-    /// I10: a write is not applied twice, although its lane did not fit into the commit entry that moved its key.
+    /// I10: a write is not applied twice, although its lane (deduplication record) did not fit into the commit entry of
+    /// the range transfer that moved its key.
     pub(super) fn duplicate_after_full_commit(&mut self, trio: &Trio) -> CheckResult {
         let Trio { group: target, keys: [_, ref moves, ref stays, _], .. } = *trio;
         if self.split_at(target, moves)?.is_none() {
@@ -58,7 +62,8 @@ impl World {
         self.put_in_lane(moves, oldest)
     }
 
-    /// Writes in the given lane, with a revision that the key's group accepts.
+    /// Writes `key` in the given deduplication lane. The write carries a revision newer than any evicted lane, so that
+    /// the key's group accepts it.
     fn use_lane(
         &mut self,
         key: &Key,

@@ -29,16 +29,17 @@ const LED_WITHIN: Time = 45 * SECOND;
 /// scenarios.
 const EXPIRES_WITHIN: Time = 4 * SECOND;
 
-/// The maximum log time that may be counted twice: two seconds plus slew.
+/// The longest period that a group's replicated clock (log time) is allowed to count twice: two seconds, plus a margin
+/// for clock rate adjustments.
 const MAX_DOUBLE_COUNT_MICROS: u64 = 2_100_000;
 
 /// The duration of each phase of continuous load.
 const LOAD_DURATION: Time = 8 * SECOND;
 
 impl World {
-    /// I63: a leader proposes a large advance of log time only in the slot right after the decided slot. If an
-    /// undecided slot came first, another leader could fill that slot with its own advance for the same period. Both
-    /// entries could then be decided, and the period would count twice.
+    /// I63: a leader proposes a large advance of log time (the replicated clock for key expiry) only in the slot right
+    /// after the decided slot. If an undecided slot came first, another leader could fill that slot with its own
+    /// advance for the same period. Both entries could then be decided, and the period would count twice.
     pub(crate) fn check_advances(&self, host: usize, writes: &[Write]) -> CheckResult {
         let target = &self.hosts[host];
         let Some(process) = &target.process else { return Ok(()) };
@@ -47,7 +48,7 @@ impl World {
             for (slot, entry) in (first.0..).zip(entries) {
                 let micros = entry.clock.advance_micros;
                 let is_long = micros > MAX_DOUBLE_COUNT_MICROS && ballot.node == process.node.id();
-                // Skip adopted entries, which keep their original timestamp.
+                // Skip entries that the leader re-proposes from an earlier ballot. They keep their original timestamp.
                 if is_long && entry.clock.revision.0 == target.clock.now(self.now).wall.0 {
                     let is_next = status_of(&process.node, *group).is_none_or(|status| slot <= status.decided.0 + 1);
                     require(63, is_next, || {
@@ -92,8 +93,8 @@ impl World {
         self.run_until(self.now + EXPIRES_WITHIN - SECOND / 10)?;
         let due = self.workload.take_due(self.now);
         if leaders.len() > 1 || leaders.iter().any(|host| is_excused[*host]) {
-            // The outage need not count if the next leader fails immediately or cannot determine the age of a deadline.
-            // See docs/reference/http-api.md.
+            // The outage need not count towards key expiry if the next leader fails immediately or cannot determine how
+            // long ago an expiry deadline was set. See docs/reference/http-api.md.
             return Ok(());
         }
         for (key, version) in due {
@@ -136,7 +137,8 @@ impl World {
         Ok(())
     }
 
-    /// I41: the time between a seal and its decision counts exactly once towards the expiry of the moved keys.
+    /// I41: the time from sealing (freezing) a range until its transfer is decided counts exactly once towards the
+    /// expiry of the moved keys.
     pub(super) fn expire_while_sealed(&mut self) -> CheckResult {
         let Some((target, [short, long, stays])) = self.group_with_unused_keys()? else { return Ok(()) };
         let Some(source) = self.split_at(target, &short)? else { return Ok(()) };
@@ -164,7 +166,8 @@ impl World {
         self.network.heal();
         self.idle_until(LED_WITHIN, |world| world.is_settled() && world.key_exists(&short).is_some())?;
         self.idle_for(EXPIRES_WITHIN)?;
-        // A leader that lacked the decision entry cannot know when it was made. See docs/internals/consensus.md.
+        // A leader that lacked the entry with the range transfer's decision cannot know when that decision was made.
+        // See docs/internals/consensus.md.
         let lacked = decided.contains(&true) && self.leader_of(target).is_some_and(|host| !decided[host]);
         require(41, lacked || self.key_exists(&short) != Some(true), || {
             format!("{short:?} should have expired while it was sealed")

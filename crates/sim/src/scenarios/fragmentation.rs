@@ -10,7 +10,8 @@ use scatter_core::ring::Position;
 const SPLIT_MERGE_CYCLES: usize = 16;
 
 impl World {
-    /// I43: repeated splits and merges do not fragment a group's data into ever more tablet pieces.
+    /// I43: repeated splits and merges do not fragment a group's data into ever more pieces (subranges that are mapped
+    /// to the store's key spaces separately).
     pub(super) fn split_and_merge_repeatedly(&mut self) -> CheckResult {
         let Some(group) = self.groups().first().copied() else { return Ok(()) };
         let pieces = |world: &Self| {

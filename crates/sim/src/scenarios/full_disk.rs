@@ -14,7 +14,7 @@ use scatter_core::ops::Decide;
 use scatter_core::ops::admin::{AdminOperation, Side};
 use scatter_core::types::{FeatureLevel, GroupId};
 
-/// A value size that fits into the reserve once but not twice.
+/// A value size that fits into the log space reserved for a full disk once but not twice.
 const FITS_ONCE: usize = 600 << 10;
 
 /// A value size that exceeds the reserve.
@@ -25,7 +25,8 @@ pub(super) const EXCEEDS_RESERVE: usize = 2 << 20;
 const REMOVED_WITHIN: Time = 60 * SECOND;
 
 impl World {
-    /// I73: the lanes in a commit entry are bounded in size, because even a full disk must accept that entry.
+    /// I73: the lanes (deduplication records) in a range transfer's commit entry are bounded in size, because even a
+    /// full disk must accept that entry.
     pub(crate) fn check_commits(&self, writes: &[Write]) -> CheckResult {
         for write in writes {
             let Write::Accept { group, entries, .. } = write else { continue };
@@ -39,7 +40,7 @@ impl World {
         Ok(())
     }
 
-    /// I53: a membership change that depends on a full disk is either decided or leaves the group available.
+    /// I53: a membership change that needs a member with a full disk is either decided or leaves the group available.
     pub(super) fn share_a_reserve(&mut self) -> CheckResult {
         let Some((parent, keys)) = self.group_with_unused_keys::<2>()? else { return Ok(()) };
         let Some(child) = self.split_at(parent, &keys[1])? else { return Ok(()) };
@@ -62,7 +63,8 @@ impl World {
         progress(self)
     }
 
-    /// I53: an entry too large for the reserve does not block a delete for which a majority has space.
+    /// I53: an entry too large for the log space reserved for a full disk does not block a delete for which a majority
+    /// has space.
     pub(super) fn delete_after_oversized_put(&mut self) -> CheckResult {
         let Some((group, [small, large])) = self.group_with_unused_keys()? else { return Ok(()) };
         if !self.put(&small, 1, None)? {

@@ -119,8 +119,8 @@ impl World {
         Ok(())
     }
 
-    /// I72: the replacement of a sole voter takes over, although the old voter's store hangs and its notice of the
-    /// decision is lost.
+    /// I72: the replacement of a sole voter takes over, although the old voter's store hangs and its message that the
+    /// membership change is decided is lost.
     pub(super) fn succeed_a_hung_voter(&mut self, trio: &Trio) -> CheckResult {
         let Trio { group, hosts: [leader, ref followers @ ..], ref keys } = *trio;
         let Some(&successor) = self.spare_hosts(&trio.hosts).first() else { return Ok(()) };
@@ -201,7 +201,7 @@ impl World {
         require(59, proceeds, || format!("group {group} depends on hung host {hung}\n{}", describe(self)))
     }
 
-    /// I60: a range that only the leader has imported cannot be split off again.
+    /// I60: a range received in a merge cannot be split off again while only the leader has taken over its data.
     pub(super) fn split_before_import(&mut self, trio: &Trio) -> CheckResult {
         let (group, key, followers) = (trio.group, &trio.keys[1], &trio.hosts[1..]);
         if self.split_at(group, key)?.is_none() {

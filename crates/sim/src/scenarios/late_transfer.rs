@@ -27,7 +27,8 @@ impl World {
         }
         let Some(last) = self.split_off(source, &keys[0])? else { return Ok(()) };
         self.idle_for(self.flush_bound())?;
-        // Make one member miss the next merge. This delays the deletion of the replicas of `target`.
+        // Make one follower of `successor` miss the merge of `target` into `successor`. This delays the deletion of the
+        // replicas of `target`.
         let Some(&late) = self.followers_of(successor).first() else { return Ok(()) };
         self.nemesis.drop_group.insert((successor, late));
         if !self.merge_in(successor, Side::Predecessor, &keys[2])? {
@@ -39,8 +40,8 @@ impl World {
         self.merge_and_replay(host, last, Side::Predecessor, source)
     }
 
-    /// I62: a host restarts and learns a repartition's outcome only after the target was merged into another group. Its
-    /// replica of the source must not retain the moved data for that target.
+    /// I62: a host restarts and learns a repartition's outcome only after the repartition's target group was merged
+    /// into another group. Its replica of the source group must not retain the moved data for that target.
     pub(super) fn resolve_after_target_is_merged(&mut self, trio: &Trio) -> CheckResult {
         let Trio { group: source, hosts: [.., host], ref keys } = *trio;
         let Some(target) = self.split_at(source, &keys[2])? else { return Ok(()) };
@@ -48,7 +49,8 @@ impl World {
         if self.leads(host, source) {
             return Ok(());
         }
-        // The host misses the seal, so its replica of the target must catch up by snapshot.
+        // The host misses the entry in which `source` seals (stops serving) the range, so its replica of `target` must
+        // catch up by snapshot.
         self.nemesis.drop_replication = Some((source, host));
         if !self.repartition_by_snapshot((target, source), &keys[1])? {
             return Ok(());
@@ -74,8 +76,9 @@ impl World {
         let Some(&new_member) = self.spare_hosts(&trio.hosts).first() else { return Ok(()) };
         let Some(target) = self.split_at(source, &keys[1])? else { return Ok(()) };
         let Some(third) = self.split_at(target, &keys[3])? else { return Ok(()) };
-        // Either the target is tombstoned before the source's snapshot arrives, or it is only marked as obsolete while
-        // the tombstone waits for a flush.
+        // Test one of two orders. Either the host records its replica of `target` as deleted (a tombstone) before the
+        // snapshot of `source` arrives. Or the replica is only marked as obsolete by then, because the tombstone waits
+        // for a store flush.
         let tombstones_first = self.random.permille(500);
         self.nemesis.unflushed = (!tombstones_first).then_some(host);
         if !self.make_source_retain_data(host, new_member, (third, target), &keys[2])? {
@@ -85,7 +88,8 @@ impl World {
         if !self.repartition_without(host, (target, source), keys[0].position())? {
             return Ok(());
         }
-        // Keep the source sealed: stop replication to its only running follower, so that it cannot log the outcome.
+        // Keep the moving range sealed in `source`: stop replication to its only running follower, so that the group
+        // cannot log the repartition's outcome.
         let other = if self.leader_of(source) == Some(leader) { follower } else { leader };
         self.nemesis.drop_replication = Some((source, other));
         if !self.replace_members(target, &[new_member], &[host])? {
@@ -127,7 +131,7 @@ impl World {
     }
 
     /// I66: a host does not lose an unflushed child group in a crash. Before the crash, the host merges the child's
-    /// parent into a replica that it has already tombstoned.
+    /// parent into a replica that it has already marked as deleted (tombstoned).
     pub(super) fn merge_into_tombstoned_target(&mut self, trio: &Trio) -> CheckResult {
         let Trio { group: target, hosts: [.., host], ref keys } = *trio;
         let Some(&new_member) = self.spare_hosts(&trio.hosts).first() else { return Ok(()) };
@@ -144,7 +148,8 @@ impl World {
         while self.now < end && self.hosts[host].live.contains_key(&target) {
             self.run_until(self.now + MILLISECOND / 10)?;
         }
-        // Delay the tombstone's fsync. The target's state machine exists until then, and can still apply the merge.
+        // Delay the fsync of the record that deletes the host's replica of `target`. The replica's state machine exists
+        // until that fsync, and can still apply the merge.
         self.hosts[host].disk_hangs_until = self.now + SECOND / 2;
         for (from, packet) in self.nemesis.withheld.take().into_iter().flat_map(|(.., packets)| packets) {
             self.send(from, host, packet, false);
@@ -156,8 +161,8 @@ impl World {
         require(66, has_child, || format!("host {host} lost child group {child} in a crash\n{}", describe(self)))
     }
 
-    /// Moves a range to the target and replaces `host` in the target, while `host` receives none of the target's
-    /// messages. Returns true if the source on `host` retains the moved data.
+    /// Moves a range from `source` to `target` and replaces `host` as a member of `target`. Meanwhile `host` receives
+    /// no messages of `target`. Returns true if the host's replica of `source` still keeps the moved data.
     fn make_source_retain_data(
         &mut self,
         host: usize,
@@ -179,8 +184,8 @@ impl World {
             && self.await_step(keeps)?)
     }
 
-    /// Moves a range to the target from its predecessor, allowing time for a member's snapshot. Returns true if the
-    /// source has applied the outcome.
+    /// Moves a range to `target` from its predecessor `source`, allowing time for a member to catch up by snapshot.
+    /// Returns true if `source` has applied the repartition's outcome.
     fn repartition_by_snapshot(
         &mut self,
         (target, source): (GroupId, GroupId),
@@ -205,8 +210,8 @@ impl World {
         self.idle_for(2 * SECOND)
     }
 
-    /// I62: a host with an up-to-date source applies a merge from local data, without a snapshot. Returns true if the
-    /// merge took place.
+    /// I62: a host with an up-to-date replica of the absorbed group applies a merge from local data, without a
+    /// snapshot. Returns true if the merge took place.
     fn merge_without_snapshot(
         &mut self,
         host: usize,

@@ -7,8 +7,8 @@ use crate::world::World;
 use scatter_core::ops::admin::Side;
 
 impl World {
-    /// I78: the node becomes ready, although a dead voter of the merge target delays the deletion of the leftover
-    /// replica.
+    /// I78: a node that has only a leftover replica of a merged group becomes ready. This holds even though a dead
+    /// voter of the absorbing group delays the deletion of that replica.
     pub(super) fn return_with_a_leftover(&mut self, trio: &Trio) -> CheckResult {
         let Trio { group, hosts: [_, dead, removed], keys: [_, ref key, ..] } = *trio;
         let Some(&spare) = self.spare_hosts(&trio.hosts).first() else { return Ok(()) };

@@ -1,4 +1,5 @@
-//! A scenario in which one group leaves a heartbeat set, and every proposal of a new set is lost.
+//! A scenario in which one group leaves a heartbeat set, and every proposal of a new set is lost. A heartbeat set
+//! consists of the groups that share one heartbeat message between two nodes.
 
 use crate::invariants::{CheckResult, require};
 use crate::plan::SECOND;
@@ -11,7 +12,8 @@ use std::time::Duration;
 const LEASE: Duration = Duration::from_secs(1);
 
 impl World {
-    /// I56: the remaining groups keep their leader, even with the longest heartbeat interval that the settings allow.
+    /// I56: when one group leaves a set of groups that share heartbeat messages, the remaining groups keep their
+    /// leader, even with the longest heartbeat interval that the settings allow.
     pub(super) fn lose_heartbeat_sets(&mut self) -> CheckResult {
         for host in 0..self.hosts.len() {
             self.hosts[host].config = Config {

@@ -1,4 +1,4 @@
-//! Scenarios for member reads and batched ReadIndex rounds, while a leader or a member lacks an acknowledged write.
+//! Scenarios for follower reads and batched ReadIndex rounds, while a leader or a member lacks an acknowledged write.
 
 use super::setup::STEP_TIMEOUT;
 use super::trio::Trio;
@@ -70,7 +70,7 @@ impl World {
         self.write_among(trio, &majority)
     }
 
-    /// I74: a new leader confirms no reads until it knows that its predecessor's last write is decided.
+    /// I74: a new leader confirms no reads until it knows that the previous leader's last write is decided.
     pub(super) fn read_before_barrier(&mut self, trio: &Trio) -> CheckResult {
         let Trio { group, hosts: [leader, one, other], ref keys } = *trio;
         let acknowledged = |world: &Self| world.observer.acknowledged_before(group, Time::MAX);
@@ -102,8 +102,8 @@ impl World {
         self.idle_for(2 * SECOND)
     }
 
-    /// I77: one group in a heartbeat set changes its leader, while reads of another group keep batched ReadIndex rounds
-    /// in flight.
+    /// I77: one of several groups that share heartbeat messages changes its leader, while reads of another group keep
+    /// batched ReadIndex rounds in flight.
     pub(super) fn promise_between_rounds(&mut self, trio: &Trio) -> CheckResult {
         let Trio { group, hosts: [leader, next, _], ref keys } = *trio;
         let Some(child) = self.split_at(group, &keys[1])? else { return Ok(()) };
@@ -121,7 +121,7 @@ impl World {
         })
     }
 
-    /// Waits until one of `hosts` leads, then sends it writes. Every replica is probed after each write.
+    /// Waits until one of `hosts` leads, then sends it writes. Every replica receives a test read after each write.
     fn write_among(&mut self, trio: &Trio, hosts: &[usize]) -> CheckResult {
         let group = trio.group;
         let leader = |world: &Self| hosts.iter().copied().find(|host| world.leads(*host, group));
@@ -134,7 +134,7 @@ impl World {
         Ok(())
     }
 
-    /// Proposes a write. Every replica is probed when it is acknowledged.
+    /// Proposes a write. Every replica receives a test read when the write is acknowledged.
     fn write_and_probe(&mut self, host: usize, group: GroupId, key: &Key) -> CheckResult {
         let Some(request) = self.register_request(host, PendingRequest::ProbedWrite) else { return Ok(()) };
         let (key, value) = (key.clone(), vec![b'x'].into());

@@ -81,7 +81,8 @@ impl World {
         })
     }
 
-    /// I62: a member catches up although two groups have merged each other's child and replaced all other members.
+    /// I62: a member catches up although two groups have split, each has absorbed the other's child group, and both
+    /// have replaced all other members.
     pub(super) fn miss_crossed_children(&mut self, trio: &Trio) -> CheckResult {
         let Trio { group: first, hosts: [leader, follower, away], ref keys } = *trio;
         // Each group is adjacent to the other's child only on a ring of two groups.
@@ -137,8 +138,9 @@ impl World {
         self.idle_for(self.flush_bound())
     }
 
-    /// I62: a member catches up with the sealed source of a repartition after being removed from the target. Each of
-    /// its two replicas has seen the start of a transfer from the other group, but not the outcome.
+    /// I62: a member catches up with the source group of a repartition, whose range is still sealed, after being
+    /// removed from the target group. Each of its two replicas has seen the start of a transfer from the other group,
+    /// but not the outcome.
     pub(super) fn miss_abort_and_repartition(&mut self, trio: &Trio) -> CheckResult {
         let Trio { group: source, hosts: [leader, follower, host], ref keys } = *trio;
         let Some(&new_member) = self.spare_hosts(&trio.hosts).first() else { return Ok(()) };
@@ -153,21 +155,23 @@ impl World {
         if !(is_aborted && self.repartition_without(host, (target, source), keys[1].position())?) {
             return Ok(());
         }
-        // Keep the source sealed: stop replication to its only running follower, so that it cannot log the outcome.
-        // Then power that follower off.
+        // Keep the moving range sealed in `source`: stop replication to its only running follower, so that the group
+        // cannot log the repartition's outcome. Then power that follower off.
         let other = if self.leader_of(source) == Some(leader) { follower } else { leader };
         self.nemesis.drop_replication = Some((source, other));
         if !self.replace_members(target, &[new_member], &[host])? {
             return Ok(());
         }
         self.power_off(other);
-        // From the target, the host learns only of its removal.
+        // Drop the log replication of `target` to the host, so that the host learns only that it was removed from that
+        // group.
         self.nemesis.drop_replication = Some((target, host));
         self.check_catch_up(&[source], host, &[])
     }
 
-    /// I62: a member catches up with a sealed source, although its replica of the target has not imported the range and
-    /// the target no longer exists.
+    /// I62: a member catches up with the source group of a repartition, in which the moved range is still sealed. This
+    /// holds although the member's replica of the target group never took over the range's data, and that group no
+    /// longer exists.
     pub(super) fn miss_repartition_and_merge(&mut self, trio: &Trio) -> CheckResult {
         let Trio { group: source, hosts: [leader, follower, host], ref keys } = *trio;
         let Some(&new_member) = self.spare_hosts(&trio.hosts).first() else { return Ok(()) };
@@ -185,7 +189,7 @@ impl World {
         if !is_resolved {
             return Ok(());
         }
-        // The absent member delays the deletion of the target.
+        // Power off one member. Its absence delays the deletion of the replicas of `target` after the following merge.
         self.power_off(lost);
         self.idle_for(5 * SECOND)?;
         if !self.merge_in(successor, Side::Predecessor, &keys[2])? {
@@ -214,8 +218,8 @@ impl World {
         Ok(has_moved)
     }
 
-    /// Begins a range transfer and drops the proposal of its seal. Returns true once `host` has applied the Begin
-    /// entry.
+    /// Begins a range transfer, and drops the source group's proposal to seal (stop serving) the range. Returns true
+    /// once `host` has applied the Begin entry, which starts the transfer in `target`.
     pub(super) fn begin_without_seal(
         &mut self,
         target: GroupId,

@@ -9,7 +9,7 @@ use scatter_core::ops::admin::AdminOperation;
 use scatter_core::types::{GroupId, RangeVersion};
 
 impl World {
-    /// I50: an admin operation applies only to the range versions that it names.
+    /// I50: an admin operation takes effect only if the groups still have the range versions that the request expects.
     pub(super) fn send_outdated_request(&mut self) -> CheckResult {
         self.await_settled()?;
         let Some((group, other, side)) = self.neighbours() else { return Ok(()) };

@@ -14,7 +14,7 @@ pub(super) const DEFAULT_SALT: u64 = 0x7e1a_2000;
 /// The salt of the random stream that selects scenarios with their own groups and keys.
 const STAGED_SALT: u64 = 0x7e1a_3000;
 
-/// The salt of the random stream that selects member read scenarios.
+/// The salt of the random stream that selects follower read scenarios.
 const READS_SALT: u64 = 0x7e1a_4000;
 
 /// Selects the plan's scenario, if any, and adjusts the settings that it depends on.

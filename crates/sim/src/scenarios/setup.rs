@@ -42,7 +42,7 @@ impl World {
         self.idle_until(span, |_| false).map(drop)
     }
 
-    /// Waits until no client or group operation is in progress. Returns false on timeout.
+    /// Waits until no client request, split, merge or repartition is in progress. Returns false on timeout.
     pub(crate) fn await_idle(&mut self) -> Result<bool, InvariantViolation> {
         self.idle_until(STEP_TIMEOUT, |world| world.workload.is_idle() && world.is_settled())
     }

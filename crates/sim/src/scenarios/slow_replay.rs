@@ -1,4 +1,5 @@
-//! A scenario in which a restarted member joins a heartbeat set before the leader learns that it is replaying its log.
+//! A scenario in which a restarted member starts to receive coalesced heartbeats (a heartbeat set) before the leader
+//! learns that the member is replaying its log.
 
 use crate::invariants::{CheckResult, require};
 use crate::plan::SECOND;
@@ -9,7 +10,8 @@ use crate::world::World;
 const TRIES: usize = 4;
 
 impl World {
-    /// I23: while a member replays its log, its freshness timestamp is not later than any write that it still lacks.
+    /// I23: while a member replays its log, it does not claim to be up to date as of a time later than any write that
+    /// it still lacks.
     pub(super) fn replay_slowly(&mut self) -> CheckResult {
         let Some((parent, keys)) = self.group_with_unused_keys::<TRIES>()? else { return Ok(()) };
         let Some(group) = self.split_at(parent, &keys[0])? else { return Ok(()) };

@@ -45,7 +45,7 @@ impl World {
     }
 
     /// I72: a leader steps down if its only reachable follower waits indefinitely for a snapshot. All chunks are lost,
-    /// so the follower's requests queue behind the transfers that it has abandoned.
+    /// so the follower's requests queue behind the snapshot transfers that it has abandoned.
     pub(super) fn block_follower_snapshots(&mut self, trio: &Trio) -> CheckResult {
         let Trio { group, hosts: [leader, other, starved], ref keys } = *trio;
         let mut groups = vec![group];

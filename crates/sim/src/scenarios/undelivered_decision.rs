@@ -1,4 +1,5 @@
-//! Scenarios in which a repartition is committed, but the source has not yet received or acknowledged the decision.
+//! Scenarios in which a repartition is committed, but its source group has not yet received or acknowledged the
+//! decision.
 
 use super::PROGRESS_TIMEOUT;
 use super::setup::STEP_TIMEOUT;
@@ -18,8 +19,8 @@ use scatter_core::types::{GroupId, NodeId};
 const WRITE_INTERVAL: Time = 50 * MILLISECOND;
 
 impl World {
-    /// I47: while the source is sealed, a live member that has the moved data cannot be removed, but a dead member can.
-    /// `away` is the host that lacks the data.
+    /// I47: while `source` has sealed a range and awaits the transfer's decision, a live member of `target` that has
+    /// the moved data cannot be removed, but a dead member can. `away` is the host that lacks the data.
     pub(super) fn remove_member_while_sealed(&mut self, target: GroupId, source: GroupId, away: usize) -> CheckResult {
         self.run_until(self.now + SECOND)?;
         let Some(configuration) = self.observer.configuration(target).cloned() else { return Ok(()) };
@@ -44,8 +45,8 @@ impl World {
         })
     }
 
-    /// I34: a decision is delivered although the source is no longer a neighbour and has replaced all its members
-    /// twice.
+    /// I34: a repartition's commit decision reaches the source group, although that group is no longer a neighbour and
+    /// has replaced all its members twice.
     pub(super) fn deliver_to_moved_source(&mut self, trio: &Trio) -> CheckResult {
         let Trio { group: source, ref hosts, ref keys } = *trio;
         let &[between, last, ..] = &self.spare_hosts(hosts)[..] else { return Ok(()) };
@@ -68,7 +69,8 @@ impl World {
         require(34, is_settled, || format!("group {target} cannot find source group {source}\n{}", describe(self)))
     }
 
-    /// I34: a decision is acknowledged although the source's store always lags behind its decided slot.
+    /// I34: the source group of a repartition acknowledges the commit decision, although its store always lags behind
+    /// its decided slot.
     pub(super) fn deliver_to_busy_source(&mut self, trio: &Trio) -> CheckResult {
         let (source, keys) = (trio.group, &trio.keys);
         let Some(target) = self.split_at(source, &keys[2])? else { return Ok(()) };
@@ -130,7 +132,8 @@ impl World {
         self.observer.newest(target).is_some_and(|state| !state.outbox.is_empty())
     }
 
-    /// I47: a dead member can be removed while the source is sealed, because it could not deliver the decision anyway.
+    /// I47: a dead member of `target` can be removed while the source group still awaits the range transfer's decision.
+    /// The dead member could not deliver that decision anyway.
     fn remove_dead_member(&mut self, target: GroupId, dead: NodeId) -> CheckResult {
         let Some(host) = self.directory.get(&dead).copied() else { return Ok(()) };
         self.power_off(host);

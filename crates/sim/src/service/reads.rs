@@ -121,7 +121,8 @@ impl World {
                         target.clock.freshness_time(fresh),
                     )?;
                 }
-                // If the data has moved, the read gate must reject this reader in the next step.
+                // Record whether the group's data has moved within the store since the reader looked up its location.
+                // If so, the reader's permit must fail the check in the next step.
                 let moved = process.applier.readable_tablets(group).as_ref() != Some(&served.tablets);
                 Some(ReadStep::Pinned(served, permit, store.view(), moved))
             }
@@ -143,7 +144,8 @@ impl World {
             self.queue_work(host, Work::Read(number));
             return Ok(Progress::Stop);
         }
-        // The read gate did not admit the read, so fall back to the event loop. A stale read then needs the leader.
+        // The read gate did not allow this read outside the event loop, so pass the read to the event loop. There, only
+        // the leader serves a read that allows stale data.
         let is_stale = reader.since.is_none();
         let pending = PendingRequest::Read { reader: number, since: self.now };
         let Some(request) = self.register_request(host, pending) else { return Ok(Progress::Stop) };
@@ -152,7 +154,7 @@ impl World {
         Ok(Progress::Stop)
     }
 
-    /// Performs a confirmed read in the applier.
+    /// Performs a read in the applier, after the read has been confirmed as safe to serve.
     ///
     /// # Errors
     /// I21: the store returns an error.

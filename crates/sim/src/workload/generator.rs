@@ -45,7 +45,7 @@ impl Workload {
         {
             let again = self.idempotent_writes[self.random.index(self.idempotent_writes.len())].clone();
             let write = Some((again.write, Some(again.idempotency)));
-            // The resent write may be applied, even if the original was not.
+            // The resent write might take effect, even if the original did not.
             self.resent.insert(again.record);
             if self.history[again.record].end == End::NotApplied {
                 self.history[again.record].end = End::Unknown;
@@ -86,7 +86,7 @@ impl Workload {
         let record = self.record(worker, request, now);
         let idempotency = (single && self.random.permille(self.mix.idempotent)).then(|| Idempotency {
             // Writes to the same data key get distinct idempotency keys. Writes to different data keys deliberately
-            // reuse them.
+            // share idempotency keys.
             key: Bytes::from(format!("i{}", self.idempotent_writes.iter().filter(|other| other.key == key).count())),
             method: if matches!(operation, KvOperation::Delete { .. }) { b'D' } else { b'P' },
             digest: u128::from(record as u64) + 1,

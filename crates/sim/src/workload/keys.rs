@@ -8,7 +8,8 @@ use scatter_core::command::{Command, Operation as KvOperation, Outcome, Write};
 use scatter_core::entry::Entry;
 use scatter_core::ring::Key;
 
-/// Returns the key with the given index. Several keys share a partition, so that a range boundary can fall inside one.
+/// Returns the key with the given index. Several keys share a partition (the prefix before `/`), so that a range
+/// boundary can fall inside a partition.
 #[must_use]
 pub fn key_of(index: KeyIndex) -> Key {
     Key::new(format!("p{}/{index}", index % 3)).unwrap_or_else(|_| unreachable!("a short string is a valid key"))

@@ -22,7 +22,7 @@ impl Ticket {
     }
 
     fn from_id(id: RequestId) -> Self {
-        // Each half has 32 bits, so the casts are lossless.
+        // The index and the generation each occupy 32 bits of the ID, so the casts are lossless.
         Self { index: (id.0 & u64::from(u32::MAX)) as u32, generation: (id.0 >> 32) as u32 }
     }
 }
@@ -45,7 +45,8 @@ impl Waiters {
         self.entries.len() - self.free.len()
     }
 
-    /// Adds a waiter for the request with sequence number `number`.
+    /// Registers the reply channel of the request with sequence number `number`, and returns the ticket that identifies
+    /// it.
     pub(super) fn insert(&mut self, number: u64, sender: Reply) -> Ticket {
         let index = self.free.pop().unwrap_or_else(|| {
             self.entries.push(Entry::default());
@@ -56,7 +57,8 @@ impl Waiters {
         Ticket { index, generation: slot.generation }
     }
 
-    /// Removes and returns a waiter, unless the ticket is stale.
+    /// Removes a pending request and returns its reply channel. Returns `None` if the ticket's request was already
+    /// removed.
     pub(super) fn remove(&mut self, ticket: Ticket) -> Option<Reply> {
         let slot = self.entries.get_mut(ticket.index as usize)?;
         if slot.generation != ticket.generation {

@@ -40,8 +40,8 @@ struct State {
     attempts: u64,
     /// The error of the last lookup, if it failed.
     failure: Option<io::Error>,
-    /// Notified and then closed when the current lookup completes. Closed without a notification if the lookup's task
-    /// is dropped.
+    /// A channel that is notified and then closed when the current DNS lookup completes. It is closed without a
+    /// notification if the lookup's task is dropped.
     look_up: Option<watch::Receiver<()>>,
 }
 

@@ -26,13 +26,14 @@ const RECOVERED_WITHIN: Time = 60 * SECOND;
 /// The event that the survivor has missed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum MissedEvent {
-    /// A split whose child group is still healthy.
+    /// The survivor missed a split, and the child group of that split is still healthy.
     Split,
-    /// The removal of a member that is still running.
+    /// The survivor missed the removal of a member, and the removed node is still running.
     Removal,
-    /// Writes that only a learner and the lost voters have.
+    /// The survivor missed writes that only a learner and the lost voters have.
     Writes,
-    /// Nothing. The other voters are down only briefly, and the operator requests a dry run.
+    /// The survivor missed nothing. The other voters are down only briefly, and the operator requests a dry run of
+    /// recovery.
     Nothing,
 }
 
@@ -73,10 +74,12 @@ impl World {
         crate::run::progress(self)
     }
 
-    /// Destroys the majority of both groups in a repartition, and recovers the target first. Then requests a split or
-    /// merge of the recovered target, and finally recovers the sealed source.
+    /// Destroys the majority of both groups in a repartition, and recovers the target group (which receives the range)
+    /// first. Then requests a split or merge of the recovered target, and finally recovers the source group, which has
+    /// sealed (stopped serving) the range.
     ///
-    /// I20: the source's recovery succeeds. I57: the target remains the source's neighbour until then.
+    /// I20: the source's recovery succeeds. I57: the target remains the source's neighbour until the source is
+    /// recovered.
     pub(crate) fn recover_target_first(&mut self) -> CheckResult {
         let Some(roles) = self.prepare_roles()? else { return Ok(()) };
         let Some([before, first, middle, moves, stays]) = self.unused_keys_in(roles.group) else { return Ok(()) };
@@ -110,7 +113,7 @@ impl World {
     }
 
     /// Recovers a group that has a record of an earlier merge. Then splits and merges the recovered group until it
-    /// evicts that record. I54: the records are evicted oldest first.
+    /// evicts that record. I54: a group evicts its records of past range transfers oldest first.
     pub(crate) fn transfer_after_recovery(&mut self) -> CheckResult {
         let Some(roles) = self.prepare_roles()? else { return Ok(()) };
         let Some([key]) = self.unused_keys_in(roles.group) else { return Ok(()) };
@@ -144,13 +147,15 @@ impl World {
                 return Ok(None);
             }
         }
-        // Wait for pending keys to expire, so that the survivor does not accidentally miss an expiry.
+        // Wait for keys with a time-to-live to expire, so that the survivor does not accidentally miss the log entry
+        // that expires one.
         self.idle_for(5 * SECOND)?;
         Ok(self.pick_roles().filter(|_| self.is_settled()))
     }
 
-    /// Starts a repartition in which the survivor sees the source's seal but not the target's Begin entry. Returns true
-    /// on success.
+    /// Starts a repartition from `source` to `roles.group`. The survivor applies the entry with which `source` seals
+    /// (stops serving) the range, but misses the Begin entry that starts the transfer in `roles.group`. Returns true on
+    /// success.
     fn seal_without_begin(
         &mut self,
         roles: Roles,
@@ -285,7 +290,7 @@ impl World {
         let victims: BTreeSet<NodeId> = victims.into_iter().collect();
         let lost = self.would_be_lost(&victims);
         let hosts: Vec<usize> = victims.iter().filter_map(|node| self.host_of(*node)).collect();
-        // The survivor is up to date in all other groups that lose their majority.
+        // Groups other than `roles.group` can lose their majority too, but the survivor is up to date in those groups.
         let is_left = lost.values().all(|left| left[..] == [roles.survivor]);
         if !lost.contains_key(&roles.group) || !is_left || hosts.len() < victims.len() {
             return Ok(false);

@@ -7,25 +7,29 @@ use scatter_core::types::GroupId;
 pub(super) enum Phase {
     /// The operation has been requested.
     Requested,
-    /// The operation is pending in the target group.
+    /// The range transfer is pending in its target group, which receives the range.
     Begun,
-    /// The source group has sealed the range that moves.
+    /// The source group of the transfer has sealed (stopped serving) the range that moves.
     Sealed,
     /// The coordinating group's range has changed.
     RangeChanged,
-    /// The coordinating group's range has changed, and it has delivered all its decisions.
+    /// The coordinating group's range has changed, and it has delivered all its commit or abort decisions to the other
+    /// groups involved.
     Settled,
     /// The operation is pending in the target group, and different hosts lead the two groups.
     LedApart,
-    /// Like `LedApart`, and the source group has sealed the range that moves.
+    /// The operation is pending in the target group, different hosts lead the two groups, and the source group has
+    /// sealed (stopped serving) the range that moves.
     SealedApart,
     /// This host is the group's only voter.
     SoleVoter(GroupId, usize),
-    /// This host's data store has a re-added replica that its durable log does not record yet.
+    /// This host was removed from the group and added again. Its data store has the new replica, but its durable log
+    /// does not record that replica yet.
     StoredUnlogged(usize),
 }
 
-/// The fault that a trigger injects. It affects the coordinating group unless it names the neighbour.
+/// The fault that a trigger injects. It affects the group that coordinates the operation, unless the variant's
+/// description names the neighbour (the other group in the operation).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum TriggeredFault {
     /// Crash the leader.
@@ -58,13 +62,16 @@ pub(super) enum TriggeredFault {
     SuppressFlushes,
     /// Wipe a random host's disk.
     Wipe,
-    /// Partition the two leaders from each other for longer than the seal timeout.
+    /// Partition the two groups' leaders from each other for longer than `seal_timeout`, the time that a range transfer
+    /// waits for the source group's vote.
     PartitionLeaders,
-    /// Drop the neighbour's votes for longer than the seal timeout.
+    /// Drop the neighbouring group's two-phase commit votes for longer than `seal_timeout`, after which the range
+    /// transfer aborts.
     DropVotes,
-    /// Drop the neighbour's votes for less than the seal timeout.
+    /// Drop the neighbouring group's two-phase commit votes, but for less than the `seal_timeout` that would abort the
+    /// range transfer.
     DropVotesBriefly,
-    /// Shrink the neighbour to one voter, on the host of the coordinating leader.
+    /// Shrink the neighbouring group to one voter, on the host that leads the coordinating group.
     ShrinkOther,
     /// Wipe the leader's disk.
     WipeLeader,
@@ -72,7 +79,8 @@ pub(super) enum TriggeredFault {
     StallNextLeader,
     /// Transfer leadership to this host.
     TransferLeaderTo(usize),
-    /// Merge the rest of the neighbour into the group on its far side, then crash all hosts.
+    /// Merge the source group of a repartition, with its remaining range, into its other neighbour. Then crash all
+    /// hosts.
     MergeSource,
     /// Remove a follower with a slow disk, add it again, and crash it.
     RemoveAndAdd,
@@ -90,7 +98,8 @@ pub(super) enum TriggeredFault {
     Crash(usize),
     /// Crash this host, restart it with a stalled applier, and crash it again.
     CrashTwice(usize),
-    /// Move part of the child back to the parent. Then crash all hosts while only one follower has flushed the move.
+    /// After a split, move part of the child group's range back to the parent. Then crash all hosts while only one
+    /// follower has flushed the move.
     TakeBack,
     /// Restart all hosts and stall every applier except this host's. Then wipe this host's disk.
     RestartAllThenWipe(usize),
@@ -140,7 +149,7 @@ pub(super) const SCRIPTS: &[Script] = {
     use Phase::*;
     use TriggeredFault::*;
     &[
-        // A duplicate Prepare arrives after its operation was aborted.
+        // A duplicate of a range transfer's two-phase commit Prepare arrives after the transfer was aborted.
         Script { kind: Repartition, faults: &[(Requested, DuplicateMessages), (Begun, TransferOtherLeader)] },
         Script {
             kind: AnyTransfer,
@@ -176,7 +185,8 @@ pub(super) const SCRIPTS: &[Script] = {
         Script { kind: AnyTransfer, faults: &[(Settled, CrashAll)] },
         Script { kind: Repartition, faults: &[(RangeChanged, MergeSource)] },
         Script { kind: Repartition, faults: &[(Requested, SuppressFlushes), (RangeChanged, MergeSource)] },
-        // The source's leader runs on another host and keeps receiving requests for the range that it gave up.
+        // The source group's leader runs on a different host than the target group's leader. It keeps receiving
+        // requests for the range that its group gave up.
         Script { kind: Repartition, faults: &[(Begun, CrashLeader), (SealedApart, StallOther)] },
         Script { kind: AnyTransfer, faults: &[(Begun, CrashLeader), (SealedApart, StallOther)] },
         // The membership changes right after a split, or a replica returns with a new incarnation.
@@ -202,7 +212,7 @@ pub(super) const DISASTERS: &[Script] = {
         Script { kind: AnyTransfer, faults: &[(Begun, LoseMajority)] },
         Script { kind: AnyTransfer, faults: &[(Sealed, LoseMajority)] },
         Script { kind: AnyTransfer, faults: &[(Sealed, LoseOtherMajority)] },
-        // The target knows that the transfer is committed, but the source does not.
+        // The target group knows that the range transfer is committed, but the source group does not.
         Script { kind: Repartition, faults: &[(RangeChanged, LoseMajority)] },
         Script { kind: Repartition, faults: &[(Begun, StallFollower), (RangeChanged, LoseMajority)] },
         Script { kind: Merge, faults: &[(RangeChanged, LoseMajority)] },
