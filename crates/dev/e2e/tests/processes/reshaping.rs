@@ -265,7 +265,14 @@ fn back_to_back_operations_succeed() {
     // Each operation starts as soon as the previous one returns, and involves the group that has just lost a range.
     let _ = operator.settled_with(2);
     for _ in 0..5 {
-        operator.run_operation(&parent, "repartition", r#"{"boundary":"60"}"#);
+        // The child took no part in the preceding merge, and learns of its new neighbour asynchronously.
+        wait::until_true("the child accepts the repartition", || {
+            let reply = operator.try_operation(&parent, "repartition", r#"{"boundary":"60"}"#);
+            let has_old_link = reply.status == 409 && reply.text().contains("another group has become the neighbour");
+            let is_retryable = (has_old_link || reply.status == 503) && reply.json()["outcome"] == "not_applied";
+            assert!(reply.status == 200 || is_retryable, "{}", reply.text());
+            reply.status == 200
+        });
         operator.run_operation(&parent, "repartition", r#"{"boundary":"a0"}"#);
         operator.run_operation(&child, "repartition", r#"{"boundary":"80","side":"predecessor"}"#);
         operator.run_operation(&parent, "split", r#"{"at":"40"}"#);
