@@ -13,8 +13,6 @@ use crate::types::{Ballot, ClusterId, ConfigurationVersion, FeatureLevel, GroupI
 use crate::{codec_enum, codec_struct};
 use bytes::Bytes;
 
-/// The version of every message format below; both ends of a connection agree on one.
-pub const WIRE_VERSION: u16 = 1;
 
 /// Proof that a former leader has released its leases, so that voters need not wait for them to expire.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

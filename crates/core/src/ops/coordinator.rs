@@ -5,7 +5,7 @@
 
 use super::admin::{AdminTask, all_applied};
 use super::messages::{GroupMessage, TransferStatus, Vote};
-use super::recovery::slot_here;
+use super::recovery::local_commit_slot;
 use super::{Decide, OperationId, OutboxItem, Pending, Prepare, RangeTransfer, SealedRange};
 use crate::codec::Encode;
 use crate::entry::EntryKind;
@@ -261,7 +261,7 @@ impl Leading<'_> {
                         self.leader,
                         members.as_ref(),
                         applied,
-                        slot_here(self.state.name.group, operation, *at),
+                        local_commit_slot(self.state.name.group, operation, *at),
                     ) => {}
                 OutboxItem::Deliver { operation, source, committed } if due => {
                     let committed = (*committed)
@@ -326,7 +326,7 @@ impl Leading<'_> {
         let pending = report.state.pending.as_ref().is_some_and(|pending| pending.operation() == operation);
         let own = self.state.name.group;
         let (members, applied) = (self.state.configuration.as_ref(), self.state.durably_applied(cx));
-        let has_imported = |at: Slot| all_applied(self.leader, members, applied, slot_here(own, &operation, at));
+        let has_imported = |at: Slot| all_applied(self.leader, members, applied, local_commit_slot(own, &operation, at));
         let status = match undelivered {
             Some(OutboxItem::Deliver { committed: Some(at), .. }) => {
                 let status =

@@ -481,7 +481,7 @@ pub(crate) fn is_recovery(merger: MergeTarget) -> bool {
 
 /// Translates the commit slot of an operation into this group's log. An operation from before a recovery maps to
 /// slot 1.
-pub(crate) fn slot_here(own: GroupId, operation: &OperationId, at: Slot) -> Slot {
+pub(crate) fn local_commit_slot(own: GroupId, operation: &OperationId, at: Slot) -> Slot {
     if operation.coordinator == own { at } else { Slot(1) }
 }
 

@@ -529,8 +529,8 @@ impl GroupState {
         };
         // A stored link that is not adjacent, or names this group itself, was inherited from a group with outdated
         // links. An adjacent group's link therefore replaces it, regardless of version.
-        let right = adjacent(known) && known.group != self.group;
-        adjacent(link) && link.group != self.group && (!right || is_newer(link, known))
+        let is_valid = adjacent(known) && known.group != self.group;
+        adjacent(link) && link.group != self.group && (!is_valid || is_newer(link, known))
     }
 
     /// Applies a `Links` entry. Returns true if a link has changed.

@@ -11,7 +11,7 @@ use crate::types::{NodeId, RequestId};
 
 /// A state machine counts as hung after this multiple of [`crate::Config::disk_stall`] without progress. A flush of the
 /// store can take longer than an fsync.
-const HUNG_STALLS: u32 = 5;
+const HUNG_STALL_FACTOR: u32 = 5;
 
 /// A leader steps down after this many quorum timeouts without a decision.
 const NO_DECISION_TIMEOUTS: u32 = 12;
@@ -197,7 +197,7 @@ impl ReplicaState {
     /// Returns true if the state machine has had work for a long time without making progress.
     pub(super) fn is_apply_hung(&self, cx: &Context<'_>) -> bool {
         self.applied < self.applying
-            && cx.now.instant.since(self.apply_progress_at) > cx.config.disk_stall * HUNG_STALLS
+            && cx.now.instant.since(self.apply_progress_at) > cx.config.disk_stall * HUNG_STALL_FACTOR
     }
 
     /// Replies to a transfer request once the new leader is known, or after the timeout (`leader` is `None`).

@@ -231,8 +231,8 @@ impl Ledger {
         let Some(commit) = self.stalled_at(nodes, group, node) else { return false };
         let source_group = group.other();
         let (colocated, helper) = (replica(nodes, source_group, node), replica(nodes, source_group, from));
-        let gets_there = colocated.is_live() && colocated.store.applied <= commit.seal;
-        if !gets_there {
+        let can_reach_seal = colocated.is_live() && colocated.store.applied <= commit.seal;
+        if !can_reach_seal {
             return true;
         }
         !self.has_bug(Mistake::PermanentStall)

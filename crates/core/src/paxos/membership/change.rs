@@ -5,7 +5,7 @@ use crate::effects::{Refused, Reply};
 use crate::entry::EntryKind;
 use crate::group::{Configuration, Member, Role as MemberRole};
 use crate::ops::OutboxItem;
-use crate::ops::recovery::slot_here;
+use crate::ops::recovery::local_commit_slot;
 use crate::paxos::leader::{Activity, Leading};
 use crate::paxos::leader_transfer::LeaderTransfer;
 use crate::paxos::progress::Progress;
@@ -240,7 +240,7 @@ impl Leading<'_> {
     fn undelivered_commit(&self) -> Option<Slot> {
         let undelivered = self.state.report.as_ref()?.state.outbox.iter().filter_map(|undelivered| match undelivered {
             OutboxItem::Deliver { operation, committed, .. } => {
-                committed.map(|at| slot_here(self.state.name.group, operation, at))
+                committed.map(|at| local_commit_slot(self.state.name.group, operation, at))
             }
             OutboxItem::Tombstone { .. } => None,
         });

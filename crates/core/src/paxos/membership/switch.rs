@@ -37,7 +37,7 @@ impl Leading<'_> {
             return change.resume_writes();
         }
         let needs_full = members.need_full_disks(change.probed.is_some());
-        change.needed = members.full_voters().filter(|_| needs_full.or_bug(Bug::ReserveEstimated, || false)).collect();
+        change.needed = members.voters_with_full_disks().filter(|_| needs_full.or_bug(Bug::ReserveEstimated, || false)).collect();
         if !members.will_hold_log(self.leader.applied_at, needs_full) {
             change.pauses_writes = false;
             self.probe_disks(change, cx);
@@ -81,7 +81,7 @@ impl Readiness<'_> {
         !self.enough(true, |peer| !is_full(peer) && is_fit(peer))
     }
 
-    fn full_voters(&self) -> impl Iterator<Item = NodeId> {
+    fn voters_with_full_disks(&self) -> impl Iterator<Item = NodeId> {
         self.next.voters().map(|voter| voter.node).filter(|node| self.peers.get(node).is_some_and(is_full))
     }
 

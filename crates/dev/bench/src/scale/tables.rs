@@ -112,7 +112,7 @@ fn growth(results: &Results) -> String {
             ]);
         }
     }
-    let columns = "load | nodes | ops/s | speed-up | vs. control | vs. etcd | groups | ramp-up | dip | failed";
+    let columns = "load | nodes | ops/s | speed-up | vs. control | vs. etcd | groups | ramp-up | worst 15 s | failed";
     table("Rate by node count", columns, rows)
 }
 
