@@ -121,7 +121,7 @@ pub(crate) fn pending() -> impl Strategy<Value = Pending> {
         (operation(), range_transfer(), link()).prop_map(|(operation, transfer, source)| Pending::Target {
             operation,
             transfer,
-            source: source
+            source
         }),
         (operation(), range_transfer(), link(), surrender()).prop_map(|(operation, transfer, target, sealed_range)| {
             Pending::Source { operation, transfer, target, sealed_range }
