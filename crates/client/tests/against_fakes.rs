@@ -299,7 +299,7 @@ async fn fails_over_from_frozen_leader() {
 #[tokio::test]
 async fn short_timeouts_trigger_leader_search() {
     let cluster = Cluster::start(3).await;
-    // `patience` and `refresh` are so long that the client searches for a new leader only when a request reaches its
+    // `patience` and `refresh` are so long that the client searches for a new leader only as a request nears its
     // deadline.
     let patient = ClientConfig { patience: LONG_TIMEOUT, refresh: LONG_TIMEOUT, ..config(vec![cluster.address(2)]) };
     let client = Client::connect(patient).await.expect("a ring");

@@ -118,7 +118,8 @@ pub enum Write {
         replica: ReplicaName,
         /// The slot after which the log starts.
         after: Slot,
-        /// The peer that invited this replica into the group. The replica asks this peer for its initial state.
+        /// The peer that invited this replica or, after a split, another member. The replica asks this peer for its
+        /// initial state.
         inviter: Option<ReplicaName>,
     },
     /// Replaces a replica's hard state.
@@ -289,7 +290,8 @@ impl FromIterator<Tombstone> for Tombstones {
 pub struct RecoveredReplica {
     /// The replica's name.
     pub replica: ReplicaName,
-    /// The peer that invited this replica into the group. The replica asks this peer for its initial state.
+    /// The peer that invited this replica or, after a split, another member. The replica asks this peer for its initial
+    /// state.
     pub inviter: Option<ReplicaName>,
     /// The last persisted hard state.
     pub hard_state: HardState,

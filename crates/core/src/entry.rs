@@ -27,17 +27,17 @@ pub enum EntryKind {
     Links,
     /// The upper part of the range goes to a new group ([`crate::ops::Split`]).
     Split,
-    /// The target group starts a range transfer ([`crate::ops::TransferBegin`]).
+    /// The target group starts a range transfer ([`crate::ops::Begin`]).
     TransferBegin,
     /// The source group of a range transfer seals (stops serving) the range and votes on the transfer
-    /// ([`crate::ops::TransferPrepare`]).
+    /// ([`crate::ops::Prepare`]).
     TransferPrepare,
-    /// The target group commits or aborts the transfer ([`crate::ops::TransferDecide`]).
+    /// The target group commits or aborts the transfer ([`crate::ops::Decide`]).
     TransferDecide,
-    /// The source group applies the outcome ([`crate::ops::TransferResolve`]).
+    /// The source group applies the outcome ([`crate::ops::Resolve`]).
     TransferResolve,
     /// Removes a finished operation ([`crate::ops::OperationId`]) from the outbox, the list of results that the group
-    /// must still deliver to other groups.
+    /// must still act on, by notifying the source group or tombstoning it.
     Settle,
     /// Corrects estimated counters ([`crate::group::Correction`]).
     Correct,
@@ -70,7 +70,7 @@ impl EntryKind {
     }
 
     /// Returns true if the entry changes the members or the served range. Before proposing such an entry, the leader
-    /// pauses reads by closing the read gate. The leader proposes nothing further until the entry is decided.
+    /// stops lease reads by closing the read gate. The leader proposes nothing further until the entry is decided.
     #[must_use]
     pub const fn is_structural(self) -> bool {
         self.changes_members() || self.moves_positions()

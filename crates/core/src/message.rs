@@ -13,7 +13,6 @@ use crate::types::{Ballot, ClusterId, ConfigurationVersion, FeatureLevel, GroupI
 use crate::{codec_enum, codec_struct};
 use bytes::Bytes;
 
-
 /// Proof that a former leader has released its leases, so that voters need not wait for them to expire.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Ticket {

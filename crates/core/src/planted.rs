@@ -287,7 +287,7 @@ bugs! {
     MemberReadUnapplied => "member-read-unapplied",
     /// A member sends ReadIndex requests although the group's feature level does not support them.
     ReadIndexBelowLevel => "read-index-below-level",
-    /// A member reads a moved key from its new group, using the read index of the old group.
+    /// A follower reads a moved key from its new group, using the read index of the old group.
     ReadIndexServesOtherGroup => "read-index-serves-other-group",
     /// A replica that can no longer serve follower reads drops the waiting reads without a reply.
     MemberReadsDropped => "member-reads-dropped",

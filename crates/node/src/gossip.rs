@@ -221,7 +221,7 @@ impl GossipState {
         self.gossip.member_sets()
     }
 
-    /// Returns true if gossip reports that `node` is alive, does not have a full disk and is not draining.
+    /// Returns true if gossip reports that `node` is alive, does not have a full or lagging disk and is not draining.
     #[must_use]
     pub fn is_usable(&self, node: NodeId) -> bool {
         self.gossip.node(node).is_some_and(|known| {

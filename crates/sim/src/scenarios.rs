@@ -45,7 +45,7 @@ const TRUNCATION_TIMEOUT: Time = 20 * SECOND;
 pub enum Scenario {
     /// Keys expire under continuous load.
     ExpiryUnderLoad,
-    /// A member goes down during a repartition, so the source group cannot serve the moving range for a long time.
+    /// A member goes down during a repartition, so the transfer stays pending in the source group for a long time.
     MemberDownDuringTransfer,
     /// A repartition is requested while a member is down.
     MemberDownBeforeTransfer,

@@ -44,7 +44,7 @@ pub struct ApplyOutput {
     /// Every entry that was applied, for observers such as the wait queues.
     pub entries: Vec<AppliedEntry>,
     /// The groups whose tablet maps (the locations of their data in the store) changed. The caller must publish each
-    /// new map to the reader threads and then call [`Applier::on_tablets_published`].
+    /// new map to the reader threads and then call [`super::Applier::on_tablets_published`].
     pub moved: Vec<GroupId>,
     /// True if `inputs` only reports applied slots.
     pub is_progress_only: bool,

@@ -52,8 +52,8 @@ impl ReadPermit {
 }
 
 /// A replica's read gate, which tells any number of reader threads whether they may read. The event loop publishes the
-/// lease and the floor (the read index). The applier publishes the applied slot, and closes the gate while it replaces
-/// or deletes the replica's data.
+/// lease and the floor (the read index). The applier publishes the applied slot, and closes the gate while it moves,
+/// replaces or deletes the replica's data.
 #[derive(Debug)]
 pub struct ReadGate {
     generation: AtomicU64,
@@ -133,8 +133,8 @@ impl ReadGate {
         self.moving.store(0, Ordering::SeqCst);
     }
 
-    /// Returns a permit for a read that needs no lease. Returns `None` while the replica's data is being replaced or
-    /// deleted.
+    /// Returns a permit for a read that needs no lease. Returns `None` while the replica's data is being moved,
+    /// replaced or deleted.
     #[must_use]
     pub fn permit_without_lease(&self) -> Option<ReadPermit> {
         let permit = self.permit();

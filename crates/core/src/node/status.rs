@@ -128,7 +128,7 @@ impl Node {
 
     /// Returns the groups that this node leads and that repeatedly get no reply from a ring neighbour or from the
     /// source group of a range transfer. All known members of the unresponsive group may have left it. For each
-    /// returned group, the caller should pass the result of [`Node::hints`] back as [`Input::RoutingHints`].
+    /// returned group, the caller should pass the result of [`Node::hints`] back as [`crate::Input::RoutingHints`].
     pub fn seeking_neighbours(&self) -> impl Iterator<Item = GroupId> + '_ {
         let seeks = |replica: &Replica| {
             replica.as_leader().is_some_and(|leader| {
@@ -181,13 +181,13 @@ impl Node {
         best.map(|peer| peer.name.node)
     }
 
-    /// Returns true if a replica waits for its state machine, so that [`Input::Applied`] must not be delayed.
+    /// Returns true if a replica waits for its state machine, so that [`crate::Input::Applied`] must not be delayed.
     #[must_use]
     pub fn waits_for_apply(&self) -> bool {
         !self.awaiting_apply.is_empty()
     }
 
-    /// Returns true if an [`Input::MemberRead`] waits at this node's follower. The I/O layer must then apply the
+    /// Returns true if an [`crate::Input::MemberRead`] waits at this node's follower. The I/O layer must then apply the
     /// group's decided entries at once, including deferred ones.
     #[must_use]
     pub fn awaits_apply_for_read(&self, group: GroupId) -> bool {

@@ -326,7 +326,8 @@ impl Leading<'_> {
         let pending = report.state.pending.as_ref().is_some_and(|pending| pending.operation() == operation);
         let own = self.state.name.group;
         let (members, applied) = (self.state.configuration.as_ref(), self.state.durably_applied(cx));
-        let has_imported = |at: Slot| all_applied(self.leader, members, applied, local_commit_slot(own, &operation, at));
+        let has_imported =
+            |at: Slot| all_applied(self.leader, members, applied, local_commit_slot(own, &operation, at));
         let status = match undelivered {
             Some(OutboxItem::Deliver { committed: Some(at), .. }) => {
                 let status =

@@ -468,7 +468,7 @@ impl GroupState {
         }
     }
 
-    /// Applies a `TransferResolve` entry. If the range transfer was committed, returns the range that this group must
+    /// Applies a `TransferResolve` entry. If a repartition was committed, returns the range that this group must
     /// drop.
     pub fn resolve(&mut self, resolve: &Resolve, slot: Slot) -> Option<RangeChange> {
         self.operations = self.operations.next();

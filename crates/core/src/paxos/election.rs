@@ -213,8 +213,8 @@ impl Replica {
             return;
         }
         match self.state.inviter {
-            // Without a configuration, this replica knows only two peers: the one that asked this node to create it,
-            // and the owner of the promised ballot.
+            // Without a configuration, this replica knows only two peers: its inviter, which usually asked this node to
+            // create it, and the owner of the promised ballot.
             Some(inviter) if self.state.configuration.is_none() => {
                 self.state.ask_membership_of(inviter, cx);
                 self.state.ask_successors(cx);

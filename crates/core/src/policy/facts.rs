@@ -43,8 +43,8 @@ codec_struct!(GroupLoad { keys, bytes, operations_per_second });
 pub enum Busy {
     /// The group has a pending group operation.
     PendingOperation,
-    /// Replicas are being moved so that this group and a neighbour are on the same nodes, as a range transfer between
-    /// them requires.
+    /// An admin operation is running. It may be moving replicas so that this group and a neighbour are on the same
+    /// nodes, as a range transfer between them requires.
     Aligning,
     /// A membership change is in progress, or a configuration is not yet decided.
     ChangingMembers,

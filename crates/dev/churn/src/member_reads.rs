@@ -24,7 +24,8 @@ pub(crate) fn assign_zone(node: &mut Member, number: u64, options: &Options) {
 /// Waits until a follower has served a linearizable read, which shows that the group has the feature level (like etcd's
 /// cluster version) that enables follower reads. Groups created by later splits inherit that level.
 ///
-/// # Panics If no follower serves a read in time.
+/// # Panics
+/// If no follower serves a read in time.
 pub(crate) fn wait_until_served(cluster: &Cluster) {
     wait::until_true("a follower serves a linearizable read", || {
         cluster.nodes.iter().any(|node| {

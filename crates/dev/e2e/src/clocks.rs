@@ -96,7 +96,8 @@ impl Shim {
     /// Sets all of the member's clocks forward by `ahead` and returns a handle that controls them. Takes effect at the
     /// next start.
     ///
-    /// # Panics If the control file cannot be created.
+    /// # Panics
+    /// If the control file cannot be created.
     #[must_use]
     pub fn control_clocks(&self, member: &mut Member, ahead: Duration) -> Clocks {
         let path = self.library.with_file_name(format!("{}.behind", member.name));
@@ -128,7 +129,8 @@ impl Clocks {
     ///
     /// Peer messages stay blocked until the test unblocks them. This models a migrated VM, whose network recovers last.
     ///
-    /// # Panics If the clocks are not paused.
+    /// # Panics
+    /// If the clocks are not paused.
     pub fn resume(&mut self, process: &Process) {
         self.behind += nanos(self.paused_at.take().expect("the clocks are paused").elapsed());
         self.write_control(true);

@@ -75,7 +75,8 @@ impl Security {
     /// Returns the credentials of the `operator` user, who has all permissions. The credentials trust the root
     /// certificates that are currently in the directory.
     ///
-    /// # Panics If a file is missing or invalid.
+    /// # Panics
+    /// If a file is missing or invalid.
     #[must_use]
     pub fn operator(&self) -> Credentials {
         let tls =

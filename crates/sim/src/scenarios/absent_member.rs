@@ -29,7 +29,7 @@ impl World {
         self.power_on(host)
     }
 
-    /// I42: the source group of a repartition does not keep the range sealed (unavailable) to wait for a member of the
+    /// I42: the source group of a repartition does not keep the range sealed to wait for a member of the
     /// target group that was down before the repartition began.
     pub(super) fn transfer_with_member_down(&mut self) -> CheckResult {
         let Some((target, source, side)) = self.neighbours() else { return Ok(()) };

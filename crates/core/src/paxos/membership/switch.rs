@@ -37,7 +37,8 @@ impl Leading<'_> {
             return change.resume_writes();
         }
         let needs_full = members.need_full_disks(change.probed.is_some());
-        change.needed = members.voters_with_full_disks().filter(|_| needs_full.or_bug(Bug::ReserveEstimated, || false)).collect();
+        change.needed =
+            members.voters_with_full_disks().filter(|_| needs_full.or_bug(Bug::ReserveEstimated, || false)).collect();
         if !members.will_hold_log(self.leader.applied_at, needs_full) {
             change.pauses_writes = false;
             self.probe_disks(change, cx);

@@ -306,7 +306,7 @@ fn only_one_of_two_conflicting_operations_succeeds() {
     // Each group tries to absorb the other.
     let mut statuses = run_concurrently([(group, "merge", String::new()), (other, "merge", String::new())]);
     statuses.sort_unstable();
-    // The slower of the two requests fails, because its group has been absorbed by the other group or is no longer
+    // One of the two requests fails, because its group has been absorbed by the other group or is no longer
     // known.
     assert!(matches!(statuses[..], [200, 404 | 409]), "{statuses:?}");
     let _ = operator.settled_with(1);

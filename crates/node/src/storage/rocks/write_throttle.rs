@@ -23,7 +23,7 @@ const MAX_FILES_UNCOMPACTED: u64 = 500;
 /// more than `from` files. With `from + even` files, it spends as much time pausing as working.
 const PAUSE_FILES: (u64, u64) = (18, 8);
 /// The writer checks whether to pause each time it has worked for `MIN_WORK`. The pause is proportional to the measured
-/// working time, capped at `MAX_WORK`, because a longer measurement consists mostly of waiting.
+/// working time, of which at most `MAX_WORK` counts, because a longer measurement consists mostly of waiting.
 const MIN_WORK: Duration = Duration::from_millis(2);
 const MAX_WORK: Duration = Duration::from_millis(50);
 /// If a writer waits for a compaction and none runs for this long, RocksDB is assumed to have skipped that compaction
