@@ -104,7 +104,7 @@ disabled_plugins = ["io.containerd.internal.v1.opt"]
 grpc.address = "$socket"
 [plugins."io.containerd.grpc.v1.cri"]
 sandbox_image = "$pause"
-# Pods get no more protection from the OOM killer than the caller has.
+# Pods get no more protection from the OOM killer than containerd itself has.
 restrict_oom_score_adj = true
 cni = {bin_dir = "$state/bin/cni", conf_dir = "$state/cni"}
 TOML

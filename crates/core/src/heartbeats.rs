@@ -136,7 +136,7 @@ pub(crate) struct Heartbeats {
 }
 
 impl Heartbeats {
-    /// Returns the time of the next node heartbeat or search for idle groups.
+    /// Returns the earlier of two times: the next node heartbeat, and the next scan for idle groups.
     pub(crate) fn deadline(&self) -> Instant {
         let beats = self.outgoing.values().filter(|given| given.generation.is_some()).map(|given| given.heartbeat_at);
         beats.fold(self.scan_at, Instant::min)

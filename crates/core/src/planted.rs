@@ -516,7 +516,7 @@ bugs! {
     LaggardNeverYields => "laggard-never-yields",
     /// A replica does not catch up from a peer whose membership query shows a newer configuration.
     NewerConfigurationIgnored => "newer-configuration-ignored",
-    /// A membership change that removed the leader waits without a timeout until a majority has applied it.
+    /// A removed leader never times out the operator's request, even if no majority ever confirms the removal.
     RetiredNeverTimesOut => "retired-never-times-out",
     /// A leader proposes a configuration without checking that the needed current voters can write.
     OldQuorumUnchecked => "old-quorum-unchecked",

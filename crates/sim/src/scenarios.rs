@@ -173,8 +173,8 @@ pub enum Scenario {
     TwoImpairedVoters,
     /// A repartition is requested while the target's leader has a full disk.
     FullTarget,
-    /// The source group of a range transfer must acknowledge the commit decision, while its store is always one entry
-    /// behind its log.
+    /// The source group of a range transfer must acknowledge the commit decision even though its store is always one
+    /// entry behind its log.
     BusySource,
     /// A repartition's commit entry cannot hold all lanes (the deduplication records of client writes), and then a
     /// duplicate write in the oldest lane arrives.

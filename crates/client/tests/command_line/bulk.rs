@@ -69,7 +69,7 @@ async fn bulk_commands_survive_rate_limits_and_empty_pages() {
     server.next(204, "", "");
     server.page("", None);
     assert_eq!(server.expect(0, &["delete", "--prefix", "a", "--yes"], "").await.0, "deleted 1 key\n");
-    // Reject more requests than the concurrency window has permits.
+    // Each 429 lowers the concurrency limit. The import must still finish after 70 of them.
     server.reject(429, "0", 70);
     server.accept(10);
     let lines: Vec<_> = ('0'..='9').map(row).collect();

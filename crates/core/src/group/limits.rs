@@ -9,7 +9,8 @@ pub struct Limits {
     /// The maximum memory size of a group's deduplication table (its lanes), in bytes. The encoded table is smaller
     /// than this size, and must fit in one log entry of a range transfer.
     pub max_lane_bytes: usize,
-    /// How far a client's revision may be ahead of the group's revision, in microseconds.
+    /// Revisions are microsecond timestamps. A write is rejected if its revision is more than this far ahead of the
+    /// group's.
     pub max_revision_ahead_micros: u64,
     /// The lifetime of an idempotency record, in microseconds of log time.
     pub idempotency_ttl_micros: u64,

@@ -81,8 +81,8 @@ impl Leading<'_> {
     }
 
     /// Returns the reason why a recovered group must not split or be merged yet. A sealed neighbour may still need the
-    /// outcome of a transfer with the lost group. Only the recovered group can supply that outcome, so it must stay
-    /// adjacent until both neighbours have acknowledged its link.
+    /// outcome of a transfer with the lost group. Only the recovered group can supply that outcome. The group must
+    /// therefore stay next to both neighbours until each has acknowledged it as a neighbour.
     pub(crate) fn awaited_by_neighbour(&self, state: &GroupState) -> Option<&'static str> {
         let awaited = !state.recovered.is_empty() && !self.is_known_to_neighbours(state);
         awaited.then_some("the group was recovered, and a neighbour has not confirmed yet")

@@ -223,7 +223,7 @@ impl Replica {
                 if self.state.promised > Ballot::default() && promised != inviter {
                     self.state.ask_membership_of(promised, cx);
                 }
-                // The inviter and the owner of the promised ballot may both be dead. Also ask a random member of
+                // Both peers asked above may be dead. Also ask a random member of
                 // another group on this node, which may know that this group has ended.
                 let near: Vec<NodeId> =
                     cx.local_replicas.values().flat_map(|local| local.state.others()).map(|other| other.node).collect();

@@ -204,8 +204,8 @@ impl RocksStore {
         corruption::mark(self.inner.db.path(), what);
     }
 
-    /// Compacts the whole store to reclaim the space of deleted keys. Each step needs little free space, but a large
-    /// store takes a long time.
+    /// Compacts the whole store to reclaim the space of deleted keys. RocksDB compacts a few files at a time, so this
+    /// needs little free space, but a large store takes a long time.
     pub fn compact_removed(&self) -> Result<(), StoreError> {
         self.flush()?;
         self.inner.db.compact_range(None::<&[u8]>, None::<&[u8]>);

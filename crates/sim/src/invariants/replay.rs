@@ -54,7 +54,7 @@ impl Host {
 }
 
 impl World {
-    /// I71: a state machine that a current member installs from a snapshot is not marked as obsolete.
+    /// I71: after a current member installs a snapshot, its state machine still imports transferred ranges.
     pub(crate) fn watch_machines(&mut self, host: usize, done: &ApplyOutput) -> CheckResult {
         for input in &done.inputs {
             match input {

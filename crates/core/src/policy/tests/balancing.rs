@@ -16,7 +16,8 @@ use crate::types::{GroupId, LinksVersion, NodeId};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-/// The CPU time of a request in microseconds. The ratios differ from the weights that the policies assume.
+/// Simulated CPU microseconds per follower write, leader write and read. The ratios differ from the weights that the
+/// policies assume.
 const FOLLOWER_WRITE: f64 = 10.0;
 const LEADER_WRITE: f64 = 12.0;
 const READ: f64 = 5.0;

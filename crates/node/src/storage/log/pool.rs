@@ -71,8 +71,8 @@ impl Pool {
         pool
     }
 
-    /// Returns a file that is no longer needed to the pool. If `reserves` lacks a file and this file is large enough,
-    /// it goes there.
+    /// Returns a file that is no longer needed to the pool. If the pool needs another reserve file and `file` is large
+    /// enough, `file` becomes a reserve.
     pub(super) fn release(&mut self, file: Arc<SegmentFile>) {
         if Arc::strong_count(&file) > 1 {
             self.pinned.push(file);
