@@ -130,9 +130,8 @@ impl ClusterView {
         ids
     }
 
-    /// Returns the node's state. For a node that replied to the poll, this is the state that the node reported. For an
-    /// unreachable node, it is the state in gossip, except that the result is `Suspect` if gossip considers the node
-    /// alive or does not know it.
+    /// Returns the state that the node reported in its reply to the poll. An unreachable node is `Suspect` if gossip
+    /// considers it alive or does not know it. Any other unreachable node has the state that gossip reports.
     #[must_use]
     pub fn state(&self, node: NodeId) -> Option<NodeState> {
         let own = self.survey.descriptions.get(&node).map(|description| description.node.state);

@@ -62,8 +62,8 @@ async fn node_health(client: &Client, node: NodeId, timeout: Duration) -> Node {
     Node { id: node.to_string(), version, disk, disk_full, clock, min_size, problem, unready }
 }
 
-/// Estimates a node's clock offset. The node's clock read `at` at some point between the local times `before` and
-/// `after`.
+/// Estimates a node's clock offset. The node's clock showed the time `at` at some point between the local times
+/// `before` and `after`.
 fn clock(before: u64, at: u64, after: u64) -> Clock {
     let within_ms = after.saturating_sub(before).div_ceil(2);
     Clock { ahead_ms: at.checked_signed_diff(before + within_ms).unwrap_or(i64::MAX), within_ms }

@@ -21,8 +21,8 @@ const MAX_DECISIONS: usize = 256;
 /// than this many milliseconds.
 const MATCH_WINDOW_MS: u64 = 60_000;
 
-/// How long after a range transfer has finished the source group (the group that gave up the range) can still be
-/// expected to report the transfer as pending.
+/// The group that gave up a range can be expected to report the transfer as pending for up to this many milliseconds
+/// after the transfer has finished.
 const SOURCE_LAG_MS: u64 = 10_000;
 
 /// One operation in the history.

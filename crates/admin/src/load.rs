@@ -1,4 +1,4 @@
-//! The node and replica load that `GET /v1/nodes` returns, taken from each node's status.
+//! The load of nodes and replicas, as returned by `GET /v1/nodes`. The values come from each node's status.
 //!
 //! The `resource`, `reason` and `kind` fields are strings rather than enums, so that values added by a later release
 //! pass through unchanged.

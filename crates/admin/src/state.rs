@@ -159,7 +159,8 @@ impl Admin {
         poll
     }
 
-    /// Invalidates the cached poll. Admin operations call this before validation and after completion.
+    /// Invalidates the cached result of the last cluster poll. An admin operation calls this method before it validates
+    /// its request, and again after it completes.
     pub(crate) async fn invalidate_view(&self) {
         if let Some(poll) = &mut *self.last.lock().await {
             poll.fresh = None;

@@ -172,9 +172,9 @@ impl<B: Backend> Api<B> {
         Ok(response)
     }
 
-    /// Reserves memory for a large value in the reply budget. If the budget is full, drops the value so that the
-    /// request holds no memory while it waits. Once the memory is granted, reads the value again with the request
-    /// `again`.
+    /// Reserves memory for a large value in the reply budget. If the budget is exhausted, drops the value so that the
+    /// request holds no memory while it waits. Once the memory is granted, rereads the value using the request in the
+    /// `again` parameter.
     async fn charge(
         &self,
         answer: &mut ReadReply,

@@ -75,7 +75,7 @@ pub struct ApiMetrics {
     pub(crate) reply_bytes: Arc<AtomicUsize>,
 }
 
-/// A drop guard that subtracts its bytes from a gauge.
+/// A guard that subtracts a number of bytes from a gauge when the guard is dropped.
 pub(crate) struct GaugeGuard<'a>(&'a AtomicUsize, usize);
 
 impl Drop for GaugeGuard<'_> {

@@ -40,8 +40,8 @@ struct Handle(Arc<Value>);
 
 impl Outgoing {
     /// Replaces `found.value` with a reference to a buffer that several replies can share, and returns the lease
-    /// (memory reservation) that covers the buffer. If no other reply is sending the value, the memory is reserved in
-    /// `own`, this request's lease. Returns `None` if the memory budget for replies is exhausted.
+    /// (memory reservation) that covers the buffer. If no other reply is sending the value, the memory is added to this
+    /// request's lease, `own`. Returns `None` if the memory budget for replies is exhausted.
     pub(crate) fn share(&self, found: &mut Found, caller: &Caller, own: &Arc<Lease>) -> Option<Arc<Lease>> {
         let fingerprint = (found.version, found.value.len());
         let known = self.0.lock().get(&fingerprint).and_then(Weak::upgrade);

@@ -18,7 +18,8 @@ pub(crate) const GROUP: HeaderName = HeaderName::from_static("scatter-group");
 pub(crate) const EPOCH: HeaderName = HeaderName::from_static("scatter-epoch");
 pub(crate) const STALENESS: HeaderName = HeaderName::from_static("scatter-staleness");
 
-/// The maximum number of headers in a reply, including those that the server adds. Reserving it avoids reallocation.
+/// The maximum number of headers in a reply, including those that the server adds. Reserving space for this many
+/// headers avoids reallocation.
 const HEADERS: usize = 12;
 
 /// The `Retry-After` delay if the backend suggests none.

@@ -82,7 +82,7 @@ impl<B: Backend> Scans<B> {
 /// A scan in progress.
 struct ActiveScan<B> {
     backend: B,
-    /// The user, who is authorized again for each page.
+    /// The user who requested the scan. Authorization is checked again for each page.
     caller: Caller,
     query: ScanQuery,
     /// The timeout for each page.
@@ -90,7 +90,7 @@ struct ActiveScan<B> {
     format: Format,
     slots: Budget,
     rereads: Budget,
-    /// The reservation, in the memory budget for replies, for the page that is being sent.
+    /// The memory reserved for the page that is being sent. It comes from the memory budget for replies.
     memory: Arc<Lease>,
 }
 

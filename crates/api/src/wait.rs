@@ -7,15 +7,15 @@ use scatter_service::http::{Budget, HttpSettings, Lease, SMALL_REQUEST_BYTES};
 use scatter_service::{Problem, Shutdown};
 use std::time::{Duration, Instant};
 
-/// A long poll stops waiting shortly before its `Request-Timeout`, to leave time for the final read or write. This is
-/// the maximum time that it leaves.
+/// The maximum time that a long poll reserves for its final read or write. The poll stops waiting up to this long
+/// before its `Request-Timeout` expires.
 const FINAL_ATTEMPT_TIME: Duration = Duration::from_secs(1);
 
 /// The limits shared by all long polls.
 pub(crate) struct LongPollLimits {
     slots: Budget,
-    /// The memory budget for the bodies of long-polling writes. It is half of the budget for all request bodies, so
-    /// that ordinary writes can still proceed.
+    /// The memory budget for the bodies of writes that wait in a long poll. This budget is half as large as the one for
+    /// all request bodies, so that ordinary writes can still proceed.
     bodies: Budget,
     settings: ApiSettings,
     shutdown: Shutdown,

@@ -134,7 +134,8 @@ async fn server_conforms_to_the_openapi_document() {
     assert_eq!(checker.send("GET /livez", &[], "").await.status(), 200, "liveness does not depend on readiness");
     // A body timeout needs a real connection, so `wire.rs` tests it.
     checker.seen.insert(("/v1/kv/{key}".into(), "put".into(), "408".into()));
-    // The end-to-end tests check the authentication and quota errors against the document.
+    // Mark the authentication and quota errors as seen, because the end-to-end tests check them against the OpenAPI
+    // document.
     let documented = checker.documented();
     checker.seen.extend(documented.iter().filter(|(.., status)| ["401", "403", "429"].contains(&&**status)).cloned());
     assert_eq!(checker.seen, documented);

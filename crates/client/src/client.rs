@@ -111,7 +111,7 @@ impl Client {
         let known = async {
             while self.shared.cache.view().routes().is_empty() {
                 self.shared.search_ring();
-                // The background search for the cluster's groups does not notify this task when it times out. Wake up
+                // The background search for the cluster's groups can time out without notifying this task. Wake up
                 // periodically to start the search again.
                 drop(tokio::time::timeout(DISCOVERY_INTERVAL, route_changes.changed()).await);
             }
@@ -153,8 +153,8 @@ impl Client {
 
     /// Performs a linearizable read that may share a request with other reads. See [`crate::shared_reads`].
     pub(crate) async fn get_shared(&self, key: &Key, deadline: Instant) -> Result<ReadReply, ReadError> {
-        // Wait for the shared request for at most half of the remaining time. The other half lets this read send its
-        // own request, which also produces a specific error if the read fails.
+        // Wait for the shared request for at most half of the remaining time, so that this read still has time to send
+        // a request of its own. If that request fails too, the read can report its specific error.
         let max_wait = deadline.saturating_duration_since(Instant::now()) / 2;
         let request = async { Box::pin(self.get_unshared(key, Consistency::Linearizable, deadline)).await };
         if max_wait < MIN_SHARED_WAIT {
@@ -193,7 +193,8 @@ impl Client {
     /// Atomically applies `writes` in order if all `conditions` hold. All keys must belong to one group, which is
     /// usually true for keys of one partition.
     ///
-    /// Only `timeout` and `idempotency` are used from `options`. An idempotency key requires a batch on a single key.
+    /// Only `timeout` and `idempotency` are used from `options`. A batch may have an idempotency key only if it
+    /// involves a single data key.
     pub async fn batch(
         &self,
         conditions: Vec<(Key, Condition)>,
@@ -230,8 +231,8 @@ impl Client {
                 // Wait for at most three quarters of the remaining time, because a write that is sent just before its
                 // deadline would end with an unknown outcome.
                 let max_wait = deadline.saturating_duration_since(Instant::now()) / 4 * 3;
-                // Do not wait at all if the client has used half of its limit on requests in flight. Waiting writes
-                // count towards that limit, so writes to one slow group could otherwise exhaust it.
+                // Do not wait at all if the client has used half of its limit on requests in flight. A write counts
+                // towards that limit while it waits, so writes to one slow group could otherwise exhaust the limit.
                 let max_wait = if shared.in_flight.is_half_full() { Duration::ZERO } else { max_wait };
                 let permit = tokio::time::timeout(max_wait, shared.write_windows.reserve(group, bytes));
                 permit.await.map_err(|_| overloaded())?

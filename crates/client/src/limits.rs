@@ -22,9 +22,9 @@ const MAX_TOKENS: i64 = 1_000_000;
 
 /// After a group has had no leader for this long, the client no longer expects an election to succeed soon.
 const LEADERLESS_THRESHOLD: Duration = Duration::from_secs(3);
-/// The record that a group is leaderless expires if no request to the group has failed for this long, because the group
-/// could have had a leader meanwhile. This value must exceed the several seconds that an attempt to reach a dead node
-/// takes to fail. Otherwise the record would expire between two consecutive failures.
+/// The client forgets that a group is leaderless if no request to the group has failed for this long, because the group
+/// could have had a leader meanwhile. An attempt to reach a dead node takes several seconds to fail, and this value
+/// must be longer than that. Otherwise the client would forget the outage between two consecutive failures.
 const LEADERLESS_EXPIRY: Duration = Duration::from_secs(10);
 /// The maximum number of leaderless groups that are tracked.
 const MAX_LEADERLESS: usize = 4096;
@@ -139,7 +139,7 @@ impl RetryBudget {
     }
 }
 
-/// Returns an exponential backoff, with jitter between 50% and 100% of the full delay.
+/// Returns an exponential backoff with jitter: a random duration between 50% and 100% of the full delay.
 pub(crate) fn backoff(attempt: u32) -> Duration {
     const INITIAL_MICROS: u64 = 5_000;
     const MAX_MICROS: u64 = 200_000;

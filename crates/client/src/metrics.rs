@@ -41,7 +41,7 @@ counters! {
     retries,
     /// Retries because the node was not the leader or did not own the key.
     redirects,
-    /// Retries sent while an earlier attempt was still open.
+    /// Retries sent while an earlier attempt was still awaiting its reply.
     hedges,
     /// Linearizable reads and scan pages that a voter other than the leader answered.
     member_reads,
@@ -53,7 +53,7 @@ counters! {
     budget_exhausted,
     /// Writes that ended with an unknown outcome.
     unknown_outcomes,
-    /// Searches for a group's leader or for the ring's groups.
+    /// The number of searches for a group's leader or for the ring's groups.
     searches,
     /// Iterative lookups (ring walks) for the owner of a position whose route is missing or stale.
     walks,

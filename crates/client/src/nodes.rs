@@ -119,7 +119,8 @@ impl Nodes {
         }
         let mut book = self.book.lock();
         book.add(identity.node, &identity.peer_address);
-        // Prefer the address that just worked to the advertised address, which may be unreachable from here.
+        // This address has just worked, so rank it above the advertised address, which this client may be unable to
+        // reach.
         book.add(identity.node, address);
         book.wrong_addresses.remove(&(identity.node, Arc::from(address)));
         book.confirmed.remove(&identity.node);

@@ -48,9 +48,9 @@ const MAX_ENTRIES: usize = 1 << 16;
 pub(crate) struct ReadRouter {
     zone: Option<String>,
     zones: BTreeMap<NodeId, String>,
-    /// The number of reads whose voter was chosen by the client's zone. [`is_leader_sample`] uses this count to send an
-    /// occasional read to the leader instead. The leader needs a sample of the keys that are read in order to choose
-    /// split points.
+    /// The number of reads that were routed according to the client's zone. [`is_leader_sample`] uses this count to
+    /// send an occasional read to the leader instead. To choose split points, the leader needs a sample of the keys
+    /// that clients read.
     zone_reads: u32,
     /// The number of reads in flight at each node, summed over all groups. A node without reads in flight has no entry.
     open: BTreeMap<NodeId, usize>,
@@ -58,8 +58,8 @@ pub(crate) struct ReadRouter {
     hot: BTreeMap<GroupId, Instant>,
     /// Groups whose leader serves lease reads. Tracked only if the client has a zone.
     leased: BTreeSet<GroupId>,
-    /// The nodes that temporarily get no follower reads, each with the time at which that ends. An entry applies to one
-    /// group, or to all groups if its group is `None`.
+    /// The nodes that temporarily get no follower reads, each with the time from which it may get them again. An entry
+    /// applies to one group, or to all groups if its group is `None`.
     avoided: BTreeMap<(NodeId, Option<GroupId>), Instant>,
     /// A random number that selects the preferred voter for reads. The voter's index among the eligible voters is this
     /// number modulo their count.
@@ -136,8 +136,8 @@ impl ReadRouter {
     }
 
     /// Records two hints from a node's reply to a read: whether the group is hot, and whether its leader serves lease
-    /// reads. If the node was being avoided after a timeout, the reply shows that it was only slow, so it gets reads
-    /// again.
+    /// reads. If the router was avoiding the node after a timeout, the node gets reads again, because the reply shows
+    /// that the node was only slow.
     pub(crate) fn on_reply(&mut self, node: NodeId, group: GroupId, source: ReadSource, now: Instant) {
         self.avoided.remove(&(node, None));
         if source.is_hot() {

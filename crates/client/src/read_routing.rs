@@ -1,5 +1,5 @@
-//! Shares one [`ReadRouter`] between a client's requests. While the client has no zone and no group is hot, all reads
-//! go to leaders and do not take the router's lock.
+//! Shares one [`ReadRouter`] between a client's requests. As long as the client has no configured zone and no group has
+//! recently reported a high load, all reads go to leaders and do not take the router's lock.
 
 use crate::read_router::ReadRouter;
 use parking_lot::Mutex;
@@ -30,7 +30,8 @@ impl Drop for OpenRead<'_> {
 }
 
 impl ReadRouting {
-    /// Returns true if reads may go to followers, because the client has a zone or a group is hot.
+    /// Returns true if reads may go to followers. That is the case if the client is configured with a zone, or if some
+    /// group has recently reported a high load.
     pub(crate) fn is_active(&self) -> bool {
         self.active.load(Ordering::Relaxed)
     }

@@ -46,9 +46,10 @@ use tokio::time::Instant;
 /// client may fail it early to shed load.
 const BACKOFFS_BEFORE_SHEDDING: u32 = 8;
 
-/// The maximum number of times that a request extends its hedge delay (the wait for a reply before it looks for another
-/// leader) because the node is still replying to other requests. Without extensions, an overloaded leader would trigger
-/// leader searches and duplicate attempts, which add to the overload.
+/// The maximum number of times that a request extends its hedge delay. The hedge delay is how long the request waits
+/// for a reply before it looks for another leader. The delay is extended if the node is still replying to other
+/// requests. Without extensions, an overloaded leader would trigger leader searches and duplicate attempts, which add
+/// to the overload.
 const MAX_EXTENSIONS: u32 = 9;
 
 /// The key, position or group by which a request is routed.
@@ -519,7 +520,7 @@ fn poll_connecting(
 /// Waits for a change of the routing cache. Never completes if there is no subscription.
 async fn changed(route_changes: &mut Option<watch::Receiver<u64>>) {
     match route_changes {
-        // This cannot fail, because the request keeps the client and thus the sender alive.
+        // `changed` cannot fail: the request keeps the client alive, and the client owns the channel's sender.
         Some(route_changes) => drop(route_changes.changed().await),
         None => std::future::pending().await,
     }

@@ -37,7 +37,8 @@ pub(crate) enum Topic {
     Node(NodeId),
     /// The owner of a position that no cached route covers.
     Position(Position),
-    /// The group that now owns a ring position which the possibly stale cache assigns to the given group.
+    /// The current owner of a ring position. The routing cache assigns that position to the given group, but may be
+    /// stale.
     Range(GroupId),
 }
 

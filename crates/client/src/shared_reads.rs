@@ -61,8 +61,8 @@ impl SharedReads {
         self.large[hash as usize % LARGE_KEYS].load(Ordering::Relaxed) == hash
     }
 
-    /// Records whether the value in `reply` is large. `was_large` is the previous record for this key, and the table is
-    /// written only if the two differ.
+    /// Records whether the value in `reply` is large. `was_large` is the earlier result of `is_large` for this key. The
+    /// table is written only if that result has changed.
     pub(crate) fn note_size(&self, key: &Key, was_large: bool, reply: &ReadReply) {
         let is_large = reply.found.as_ref().is_some_and(|found| found.value.len() >= LARGE_BYTES);
         if is_large != was_large {
@@ -124,8 +124,8 @@ mod tests {
         ReadReply { found: None, served, path: ReadPath::Quorum, staleness: None }
     }
 
-    /// Runs five concurrent reads and returns the number of the request that served each. Request number `failing`
-    /// fails.
+    /// Runs five concurrent reads. For each read, returns the sequence number of the request that served it. The
+    /// request with sequence number `failing` fails.
     async fn five_reads(failing: u64) -> Vec<Option<u64>> {
         let (reads, key, requests) = (SharedReads::default(), Key::new("k").expect("a key"), Cell::new(0));
         let request = async || {

@@ -141,9 +141,8 @@ impl Survey {
         self.descriptions.insert(description.node.node, description);
     }
 
-    /// Finalizes the poll's errors. Records a timeout for each queried node that has neither a reply nor an error. A
-    /// node can be queried both by ID and as a seed, so also removes the error of one query if the other query
-    /// succeeded.
+    /// Finalizes the poll's errors. Records a timeout for each queried node that has neither a reply nor an error. If a
+    /// node was queried both by ID and as a seed, and only one query succeeded, removes the other query's error.
     fn reconcile_errors(&mut self, queried: &BTreeSet<NodeId>) {
         let addresses: BTreeSet<_> =
             self.descriptions.values().map(|description| description.node.peer_address.as_str()).collect();

@@ -1,8 +1,8 @@
 //! Long polls: reads and writes that wait for a condition on a key ([`scatter_core::wait`]).
 //!
 //! The leader notifies the client when the condition might hold, and the client then sends an ordinary read or write.
-//! Dropping a long poll's future removes it from the leader's wait queue. After that, a write can be applied only if an
-//! attempt was already sent.
+//! Dropping a long poll's future removes the long poll from the leader's wait queue. A write that is cancelled in this
+//! way can still be applied only if the client had already sent it.
 
 use crate::attempts::Certainty;
 use crate::client::{Client, SHED_RETRY_AFTER};
@@ -74,10 +74,10 @@ impl Client {
     ///
     /// With an idempotency key the write is tried only once, because a second attempt would just return the recorded
     /// outcome of the first. The write can therefore fail its condition if another write changes the key after the
-    /// leader has notified this client.
+    /// leader has notified this client that the condition holds.
     ///
     /// The `stop` future ends the wait early, but does not cancel a write in flight. The caller therefore still learns
-    /// the write's outcome, which it would not if it dropped this call's future.
+    /// the write's outcome. Dropping this call's future instead would lose the outcome.
     pub async fn execute_when(
         &self,
         operation: Operation,
@@ -180,7 +180,7 @@ impl<'a> PollLoop<'a> {
         tokio::time::sleep(backoff(self.quick_retries).min(self.waiting.remaining(self.now()))).await;
     }
 
-    /// Waits until the condition may hold or the long poll expires.
+    /// Waits until the leader reports that the condition may now hold, or until the long poll expires.
     async fn until(&mut self, until: &Until) -> Result<(), Reason> {
         while let Some(ask) = self.waiting.next_poll(until, self.now()) {
             let (sent, max_wait) = (Instant::now(), Duration::from_millis(ask.patience_ms.into()));

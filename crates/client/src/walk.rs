@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The timeout of one walk. A request that still needs an owner starts another.
+/// The timeout of one ring walk. If the key's owner is still unknown after this time, the request starts another walk.
 const WALK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Queries nodes until the owner of `goal` and its leader are known, no candidate remains, or the walk times out.
@@ -42,7 +42,8 @@ pub(crate) async fn walk(shared: &Arc<Shared>, goal: &Boundary) {
     }
 }
 
-/// Returns the next node to query. Cached routes are tried backwards around the ring from the searched position.
+/// Returns the next node to query. Tries the cached routes in reverse ring order, starting at the position that
+/// `search` is looking for.
 fn next(search: &mut Search, view: &RingView) -> Option<NodeId> {
     let routes = view.routes();
     let (before, after) = routes.split_at(routes.partition_point(|route| route.range.start <= *search.position()));

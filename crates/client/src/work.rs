@@ -43,7 +43,7 @@ pub(crate) struct Failure {
 pub(crate) trait Work {
     type Output;
     fn body(&self) -> ClientBody;
-    /// Returns the message to send to a follower instead of the leader.
+    /// Returns the message to use when the request goes to a follower rather than to the leader.
     fn member_body(&self) -> ClientBody {
         self.body()
     }

@@ -18,8 +18,8 @@ const SMALL_WRITE_BYTES: usize = 16 << 10;
 /// uses up the whole limit.
 const WINDOW_BYTES: usize = 4 << 20;
 
-/// For each group that has large writes in flight or waiting: the semaphore ("window") that limits their bytes in
-/// flight.
+/// The windows of the groups that have large writes in flight or waiting. A window is a semaphore that limits the total
+/// size of one group's large writes in flight.
 #[derive(Debug, Default)]
 pub(crate) struct WriteWindows(Mutex<HashMap<Option<GroupId>, Weak<Semaphore>>>);
 

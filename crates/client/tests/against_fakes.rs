@@ -111,8 +111,8 @@ async fn many_requests_share_lanes_and_each_is_applied_once() {
     assert!(group.applied.iter().all(|(lane, _)| lane.lane < 4));
 }
 
-/// The client must fail writes to a group that has lost its majority early. Otherwise they would occupy all of the
-/// client's lanes (deduplication slots), and block writes to other groups.
+/// If a group has lost its majority, the client must fail writes to it before their deadline. Otherwise those writes
+/// would occupy all of the client's lanes (deduplication slots), and block writes to other groups.
 #[tokio::test]
 async fn sheds_writes_to_leaderless_group() {
     let cluster = Cluster::start(3).await;
@@ -130,7 +130,8 @@ async fn sheds_writes_to_leaderless_group() {
     writes.next().await.expect("one is left").expect("written at the new leader");
 }
 
-/// The leader has failed together with the majority, and the surviving nodes still report it as leader.
+/// A majority of the nodes has failed, including the leader. The surviving nodes still report the failed leader as
+/// their leader.
 #[tokio::test]
 async fn sheds_writes_to_dead_leader() {
     let cluster = Cluster::start(3).await;
@@ -288,7 +289,8 @@ async fn fails_over_from_frozen_leader() {
     let elected = Instant::now();
     let (result, moment) = stuck.await.expect("no panic");
     result.expect("written at the new leader");
-    // The bound is generous but far below the deadline, which shows that the client did not wait for the frozen node.
+    // The 10 s bound is generous, but far below the request's deadline. A write that finishes within the bound did not
+    // wait for the frozen node.
     assert!(moment - elected < Duration::from_secs(10));
     put(&client, "a").await.expect("later writes go to the new leader");
     cluster.freeze(1, false);

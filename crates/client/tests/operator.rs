@@ -12,7 +12,7 @@ use std::sync::Arc;
 use tokio::net::TcpListener;
 use tokio::process::Command;
 
-/// A mock node. `drain_polls` is the number of polls of `/v1/nodes` that its drain takes.
+/// A mock node. A drain of the node completes after `drain_polls` requests to `/v1/nodes`.
 #[derive(Clone)]
 struct Node {
     id: &'static str,

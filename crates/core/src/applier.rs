@@ -1,17 +1,17 @@
-//! The applier: owns all state machines of a node, and applies decided entries and the core's other tasks to them.
+//! The applier: owns all state machines of a node, applies decided entries to them, and runs the core's other tasks on
+//! them.
 //!
-//! The I/O layer runs the applier on its own thread, and passes it work in the order in which the node emitted that
-//! work. The simulator runs the same code. The applier produces inputs for the [`crate::Node`] and outcomes for
-//! clients.
+//! The I/O layer runs the applier on a dedicated thread, and hands over work in the order in which the node emitted it.
+//! The simulator runs the same code. The applier produces inputs for the [`crate::Node`] and outcomes for clients.
 //!
 //! An entry that involves two local state machines is applied to both in one batch. A range transfer moves a key range
-//! from a source group to a target group. The target stalls (stops applying entries) until the source's replica on this
-//! node has applied the seal, the entry with which the source stops serving the range. The target's later entries queue
-//! here until the source catches up or a snapshot replaces the target's state.
+//! from a source group to a target group. The source stops serving the range at an entry called the seal. The target
+//! stalls (stops applying entries) until the source's replica on this node has applied the seal. The applier queues the
+//! target's later entries until the source catches up or a snapshot replaces the target's state.
 //!
-//! After a store error, the caller retries the same work until it succeeds. Two rules make the result the same as
-//! without the error: each step changes the store before it changes memory, and follow-up work is recorded before it
-//! starts.
+//! After a store error, the I/O layer retries the same work until it succeeds. Two rules make the result the same as
+//! without the error. First, the applier makes each change in the store before it makes the change in memory. Second,
+//! it records follow-up work before starting that work.
 
 mod counts;
 mod output;
@@ -65,11 +65,12 @@ pub struct Applier<S: Store> {
     any_stalled: bool,
     /// The output produced before a store error, kept for the retry.
     unfinished: ApplyOutput,
-    /// Set to a group if its task succeeded, but a store error interrupted the follow-up work (removing obsolete state
-    /// machines and applying queued entries). The retry then skips the task and repeats only the follow-up work.
+    /// The group whose task succeeded, if a store error then interrupted the follow-up work. The follow-up work removes
+    /// state machines that are no longer needed, and applies queued entries. The retry skips the task and repeats only
+    /// that work.
     pending_follow_up: Option<GroupId>,
     removals: Removals,
-    /// The replicas whose groups were found at startup to have been merged into another group.
+    /// The replicas of groups that have been merged into another group. The list is read from the store at startup.
     merged: Vec<(ReplicaName, MergeTarget)>,
     sources: Sources<S::View>,
     sinks: Sinks<S>,
@@ -98,8 +99,8 @@ impl<S: Store> Applier<S> {
         let next_tablet = highest_tablet(&store)?.next();
         let merged = merged_replicas(&store)?;
         // A group that was merged into another group also has no state machine, but will never get one again. Leave it
-        // out of `awaiting_creation`. Otherwise, groups that once transferred a range to it would keep that range's
-        // data for it.
+        // out of `awaiting_creation`. Otherwise, a group that once transferred a range to the merged group would keep
+        // that range's data, waiting for an import that never happens.
         let is_merged = |group: &GroupId| {
             merged.iter().any(|(name, _)| name.group == *group).or_bug(Bug::MergedAwaitsCreation, || false)
         };
@@ -170,8 +171,9 @@ impl<S: Store> Applier<S> {
         self.machines.get(&group).map(StateMachine::tablets)
     }
 
-    /// Returns the part of a group's tablet map (the locations of its data in the store) that may be read. The result
-    /// excludes any range that the group has sealed (stopped serving) for a transfer to another group.
+    /// Returns the readable part of a group's tablet map, which locates the group's data in the store. The result
+    /// excludes any range that the group has stopped serving because the range is sealed for a transfer to another
+    /// group.
     #[must_use]
     pub fn readable_tablets(&self, group: GroupId) -> Option<TabletMap> {
         self.machines.get(&group).map(StateMachine::readable_tablets)

@@ -52,8 +52,8 @@ pub enum Step {
     /// No attempt was applied. Send the write as a new operation, with `stamp` and the next sequence number of the
     /// client's deduplication lane.
     Renew {
-        /// The revision to send with the new operation. The group suggested this revision when it rejected the previous
-        /// one.
+        /// The revision to send with the new operation. The group suggested this revision in its rejection of the
+        /// previous attempt.
         stamp: Version,
     },
     /// Stop retrying, but wait: an attempt in flight may still return the outcome.
@@ -162,8 +162,9 @@ mod tests {
     const WRITTEN: Outcome = Outcome::Written { version: Version(7), created: true };
     const STAMP: Version = Version(9);
 
-    /// Explores every interleaving of sends, arrivals, losses and replies up to `depth`. Checks each result that
-    /// `Attempts` reports against the model. The check takes into account attempts that the group could still apply.
+    /// Explores every interleaving of sends, arrivals, losses and replies up to `depth`. Uses the model to check each
+    /// result of `Attempts`. A write counts as possibly applied as long as the group could still apply one of its
+    /// attempts.
     fn explore(model: &Model, depth: u32, verdicts: &mut Verdicts) {
         verdicts.check_give_up(model);
         if depth == 0 {

@@ -139,7 +139,8 @@ impl Node {
         self.bootstrap.others().into_iter().filter(|address| self.bootstrap.living(address, now).is_none()).collect()
     }
 
-    /// Sets the advertised address, if it was resolved after recovery. Call this before the first step.
+    /// Sets the advertised address, for cases where the address is resolved only after the node's state has been
+    /// recovered from disk. Call this before the first call of `Node::step`.
     pub fn set_advertised_address(&mut self, address: String) {
         self.bootstrap.origin.address = address;
     }
@@ -170,7 +171,7 @@ fn addresses(binding: &Binding) -> BTreeSet<&String> {
     binding.founders.iter().map(|(_, address)| address).collect()
 }
 
-/// Returns the advice for a founder address that is served by an unexpected node.
+/// Returns the error message, with advice for the operator, for when an unexpected node answers at a founder's address.
 fn replaced(address: &str) -> String {
     format!(
         "the founder at {address} has lost its disk or was replaced, so bootstrap cannot complete; if no founder \
@@ -185,7 +186,8 @@ impl Node {
         (self.record.cluster.is_none() || self.needs_discovery()).then_some(self.bootstrap.dial_at)
     }
 
-    /// Returns true if this node has not reached its cluster since the start, or a replica has lost contact with peers.
+    /// Returns true if this node has not reached its cluster since the process started, or if a local replica has lost
+    /// contact with its peers.
     fn needs_discovery(&self) -> bool {
         !self.bootstrap.announced || !self.index.isolated.is_empty()
     }
@@ -248,8 +250,8 @@ impl Node {
         }
         if let Some(cluster) = cluster {
             match &self.record.binding {
-                // The cluster in this node's binding already exists, so some founder has verified that all founders
-                // hold that binding.
+                // The cluster named in this node's binding already exists, so some founder must have verified that all
+                // founders hold that binding.
                 Some(binding) if binding.cluster == cluster => self.create_cluster(effects),
                 Some(binding) => {
                     let ours = addresses(binding);
@@ -273,7 +275,8 @@ impl Node {
         self.consider_binding(now, effects);
     }
 
-    /// Returns a founder address whose node id differs from the one in this node's binding.
+    /// Returns the address of a founder, if the node that answers at that address is not the node listed in this node's
+    /// binding.
     fn replaced_founder(&self) -> Option<&str> {
         let mut founders = self.record.binding.as_ref()?.founders.iter();
         let is_other = |(node, address): &&(NodeId, String)| {
@@ -289,8 +292,8 @@ impl Node {
             Role::Candidate(_) | Role::Retired(_) => true,
             // A learner never campaigns, so without this query it would never learn that it was removed.
             Role::Follower(_) => replica.state.configuration.is_none() || !replica.state.is_voter(),
-            // A leader asks only while it waits for an undecided configuration that it adopted in Paxos phase 1. The
-            // members of that configuration may have been replaced in the meantime.
+            // A leader sends the query only if it adopted a configuration in Paxos phase 1 and still waits for that
+            // configuration to be decided. The members of that configuration may have been replaced in the meantime.
             Role::Leader(leader) => leader.awaits_adopted_configuration().or_bug(Bug::AdopterSkipsQuery, || false),
             Role::Merged(_) => replica.state.configuration.is_none(),
         };

@@ -229,7 +229,8 @@ pub enum Outcome {
         /// A revision that the group would accept.
         stamp: Version,
     },
-    /// The client's revision is too far ahead of the group's clock, so nothing was applied. Not recorded in the lane.
+    /// The client's revision, read as a time in microseconds, is too far ahead of the group's clock, so nothing was
+    /// applied. Not recorded in the lane.
     StampAhead {
         /// A revision that the group would accept.
         stamp: Version,

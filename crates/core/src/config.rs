@@ -6,8 +6,8 @@ use std::time::Duration;
 /// The way in which a leader confirms its leadership before it answers a read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ReadMode {
-    /// A lease, which needs no message per read. It is safe only while clock rates drift less than
-    /// [`Config::drift_ppm`], and no hypervisor pauses a host together with its clock.
+    /// The leader relies on a lease, so it needs no message per read. This mode is safe only if clock rates drift less
+    /// than [`Config::drift_ppm`], and no hypervisor pauses a host together with the host's clock.
     Lease,
     /// The leader confirms its leadership with a ReadIndex round, which concurrent reads share. This mode is the
     /// default and does not depend on clocks.
@@ -38,8 +38,8 @@ pub struct Config {
     pub candidate_timeout: Duration,
     /// A leader stops sending heartbeats if its own fsync takes longer than this.
     pub disk_stall: Duration,
-    /// After proposing a large batch, a leader delays a smaller next batch for up to this long, in order to collect
-    /// more commands. Zero disables the delay.
+    /// The longest time for which a leader waits for more commands if it has just proposed a large batch and the next
+    /// batch is smaller. Zero disables the delay.
     pub linger: Duration,
     /// The limit on a leader's undecided entries.
     pub pipeline_entries: u64,
@@ -55,7 +55,8 @@ pub struct Config {
     pub peer_window_bytes: usize,
     /// The limit on reads that wait at one replica.
     pub queue_reads: usize,
-    /// The size of the node's cache of applied entries, which serves lagging members.
+    /// The size of the node's cache of applied entries, in bytes. The node sends entries from this cache to lagging
+    /// members.
     pub log_memory_bytes: usize,
     /// The number of decided slots that a log retains on disk for lagging members.
     pub log_retain_slots: u64,

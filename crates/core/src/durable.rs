@@ -51,7 +51,7 @@ pub const MAX_NONCES: usize = 64;
 pub struct NodeRecord {
     /// The node's id.
     pub node: NodeId,
-    /// The boot counter. It is incremented and fsynced before the first message of each start.
+    /// The boot counter. At each start, the node increments and fsyncs the counter before sending any message.
     pub boot: u64,
     /// The nonces of this boot and of those before it, newest first, at most [`MAX_NONCES`].
     pub nonces: Vec<u64>,
@@ -118,8 +118,8 @@ pub enum Write {
         replica: ReplicaName,
         /// The slot after which the log starts.
         after: Slot,
-        /// The peer that invited this replica or, after a split, another member. The replica asks this peer for its
-        /// initial state.
+        /// The peer that invited this replica. If a split created the replica, this is another member of the group. The
+        /// replica requests its initial state from this peer.
         inviter: Option<ReplicaName>,
     },
     /// Replaces a replica's hard state.
@@ -153,8 +153,8 @@ pub enum Write {
     Tombstone {
         /// The deleted replica.
         replica: ReplicaName,
-        /// The highest incarnation of the replica that this node must never create again. It is derived from the
-        /// configuration that removed the replica.
+        /// This node must never create the replica again with this incarnation or a lower one. The value is derived
+        /// from the configuration that removed the replica.
         removed_by: Incarnation,
         /// The merge that ended the group, if any.
         merged: Option<MergeTarget>,
@@ -222,8 +222,8 @@ codec_struct!(MergeTarget { into, at });
 pub struct Tombstone {
     /// The deleted replica.
     pub replica: ReplicaName,
-    /// The highest incarnation of the replica that this node must never create again. It is derived from the
-    /// configuration that removed the replica.
+    /// This node must never create the replica again with this incarnation or a lower one. The value is derived from
+    /// the configuration that removed the replica.
     pub removed_by: Incarnation,
     /// The merge that ended the group, if any.
     pub merged: Option<MergeTarget>,
@@ -290,8 +290,8 @@ impl FromIterator<Tombstone> for Tombstones {
 pub struct RecoveredReplica {
     /// The replica's name.
     pub replica: ReplicaName,
-    /// The peer that invited this replica or, after a split, another member. The replica asks this peer for its initial
-    /// state.
+    /// The peer that invited this replica. If a split created the replica, this is another member of the group. The
+    /// replica requests its initial state from this peer.
     pub inviter: Option<ReplicaName>,
     /// The last persisted hard state.
     pub hard_state: HardState,

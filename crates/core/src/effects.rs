@@ -44,7 +44,7 @@ pub enum Refused {
     /// The admin operation was abandoned. Steps that were already decided are not rolled back. A retry would probably
     /// fail too.
     GivenUp(String),
-    /// The admin operation has a temporary obstacle, and may be retried at once.
+    /// A temporary condition prevented the admin operation. The operation may be retried at once.
     Later(String),
 }
 
@@ -62,7 +62,7 @@ pub enum Reply {
         /// The new group.
         child: GroupId,
     },
-    /// The read may proceed: every entry decided before it arrived is applied.
+    /// The read may proceed, because the replica has applied every entry that was decided before the read arrived.
     ReadNow {
         /// The group to read from.
         group: GroupId,
@@ -80,7 +80,7 @@ pub struct Apply {
     pub waiting: Vec<(Slot, Vec<RequestId>)>,
 }
 
-/// A task for a group's state machine, which runs in order with the group's [`Apply`] batches.
+/// A task for a group's state machine. Tasks run in order with the group's [`Apply`] batches.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ApplierTask {
     /// Creates the state machine unless it exists. The reply is `Installed`.
@@ -131,8 +131,8 @@ pub enum ApplierTask {
         /// The encoded chunk.
         chunk: Bytes,
     },
-    /// Reports that a replica is obsolete and will no longer import transferred ranges. Other replicas on this node
-    /// then stop waiting for those imports.
+    /// Reports that a replica will no longer import transferred ranges, because it was removed from its group or the
+    /// group was merged into another. Other replicas on this node then stop waiting for those imports.
     Obsolete {
         /// The replica's name.
         replica: ReplicaName,

@@ -36,8 +36,8 @@ pub enum EntryKind {
     TransferDecide,
     /// The source group applies the outcome ([`crate::ops::Resolve`]).
     TransferResolve,
-    /// Removes a finished operation ([`crate::ops::OperationId`]) from the outbox, the list of results that the group
-    /// must still act on, by notifying the source group or tombstoning it.
+    /// Removes a finished operation ([`crate::ops::OperationId`]) from the outbox. The outbox lists the operations for
+    /// which this group must still notify or tombstone the source group.
     Settle,
     /// Corrects estimated counters ([`crate::group::Correction`]).
     Correct,
@@ -93,8 +93,8 @@ impl EntryKind {
         }
     }
 
-    /// Returns true if the entry may use the space reserved for a full disk. All entries except client commands may, so
-    /// that a group whose disks are full can still be repaired.
+    /// Returns true if the entry may use the space reserved for a full disk. All entries except client commands may use
+    /// this space, so that a group whose disks are full can still be repaired.
     #[must_use]
     pub const fn uses_reserve(self) -> bool {
         !matches!(self, Self::Commands)
@@ -138,7 +138,8 @@ impl DiskSpace {
 /// The leader's clock readings when it proposed an entry.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct EntryClock {
-    /// The leader's wall clock in microseconds: a lower bound for the versions that the entry assigns.
+    /// The leader's wall clock in microseconds. Key versions are derived from this clock: every version that the entry
+    /// assigns is at least this number.
     pub revision: Version,
     /// Microseconds by which log time advances with this entry.
     pub advance_micros: u64,

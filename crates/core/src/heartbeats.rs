@@ -11,9 +11,9 @@
 //!
 //! Each group still grants and counts its own lease, by the rules of [`crate::paxos`].
 //!
-//! A generation identifies an immutable set. The receiver assigns it, so a duplicated proposal cannot change a set that
-//! is in use. If any group no longer matches, either node drops the whole set. The groups then send their own
-//! heartbeats until a new set is agreed.
+//! A generation identifies an immutable set. The receiver assigns the generation, so a duplicated proposal cannot
+//! change a set that is in use. If any group no longer matches its entry in the set, either node drops the whole set.
+//! The groups then send their own heartbeats until a new set is agreed.
 //!
 //! A leader omits its own heartbeat to a member that has applied the whole log and acknowledges node heartbeats. It
 //! sends entries as usual, so a group in a set may be busy. `heartbeats/read_rounds.rs` uses the same messages for
@@ -166,7 +166,8 @@ impl Node {
         self.replicas = replicas;
     }
 
-    /// Accepts a peer's proposed heartbeat set, without the groups that do not follow that peer.
+    /// Accepts a peer's proposed heartbeat set, but leaves out each group whose local replica does not follow that
+    /// peer.
     pub(crate) fn on_heartbeat_set(
         &mut self,
         now: Now,
@@ -208,7 +209,8 @@ impl Node {
         given.heartbeat_at = now.instant;
     }
 
-    /// Delivers a node heartbeat to every group in its set, and acknowledges it or drops the set.
+    /// Delivers a node heartbeat to every group in the heartbeat set, and acknowledges the heartbeat. If the heartbeat
+    /// is not valid for every group, the node drops the set instead.
     pub(crate) fn on_node_heartbeat(
         &mut self,
         now: Now,
@@ -219,9 +221,9 @@ impl Node {
         if self.answer_read_round(now, from, heartbeat, effects) {
             return;
         }
-        // Before granting a lease longer than `lease_on_disk`, this node must fsync the new length. A node heartbeat is
-        // answered without waiting for an fsync, so a leader can obtain such a lease only through its group's own
-        // heartbeat.
+        // Before granting a lease longer than `lease_on_disk`, this node must fsync the new lease duration. A node
+        // heartbeat is answered without waiting for an fsync, so a leader can obtain such a lease only through its
+        // group's own heartbeat.
         let leased = heartbeat.lease_nanos <= self.lease_on_disk.min(nanos(self.config.lease_limit));
         let known = self.heartbeats.incoming.get(&from).is_some_and(|held| held.generation == heartbeat.generation);
         let held = if known { self.heartbeats.incoming.remove(&from) } else { None };
@@ -254,7 +256,7 @@ impl Node {
         send_to_peer(effects, from, answer);
     }
 
-    /// Delivers the acknowledgement of a node heartbeat to the leader of every group in its set.
+    /// Delivers the acknowledgement of a node heartbeat to the leader of every group in the heartbeat set.
     pub(crate) fn on_node_heartbeat_ack(
         &mut self,
         now: Now,
@@ -289,7 +291,7 @@ impl Node {
         self.heartbeats.outgoing.insert(from, given);
     }
 
-    /// Schedules a flush for the groups that have become idle and must persist their decided slot.
+    /// Marks the groups that have become idle, so that the core's next flush persists their decided slots.
     fn touch_idle<'a>(&mut self, member: impl Iterator<Item = &'a HeartbeatGroup>) {
         let is_idle = |member: &&HeartbeatGroup| {
             self.replicas.get(&member.group).is_some_and(|replica| replica.state.became_idle)
@@ -353,7 +355,7 @@ impl Heartbeats {
         }
     }
 
-    /// Proposes a new heartbeat set to each peer whose eligible groups have changed.
+    /// Proposes a new heartbeat set to each peer for which the list of groups that can share a heartbeat has changed.
     fn update_sets(&mut self, replicas: &BTreeMap<GroupId, Box<Replica>>, cx: &mut Context<'_>) {
         if cx.disk_stalled {
             self.outgoing.clear();
@@ -402,7 +404,7 @@ fn send_to_peer(effects: &mut Effects, to: NodeId, message: PeerMessage) {
 }
 
 impl Replica {
-    /// Returns true if this replica follows `from` in the given ballot, and that promise is fsynced.
+    /// Returns true if this replica follows `from` in `member.ballot`, and has fsynced its promise of that ballot.
     fn follows(&self, from: NodeId, member: &HeartbeatGroup) -> bool {
         let Role::Follower(follower) = &self.role else { return false };
         let leader = ReplicaName { node: from, incarnation: member.ballot.incarnation, ..self.state.name };
@@ -428,9 +430,9 @@ impl Replica {
         let leader = ReplicaName { node: from, incarnation: member.ballot.incarnation, ..self.state.name };
         self.follow(leader, cx);
         if let Some(at) = fresh {
-            // The leader judged this replica to be up to date from the applied slot that the replica reported earlier.
-            // A restart since then could have lowered the applied slot. The data therefore counts as fresh only once
-            // all entries known to be decided are applied.
+            // The leader judged this replica to be up to date, based on the applied slot that the replica reported
+            // earlier. A restart since then could have lowered the applied slot. The data therefore counts as fresh
+            // only once all entries known to be decided are applied.
             self.state.freshness.note(self.state.leader_decided.max(self.state.decided), at);
             self.state.publish_freshness();
             if planted::on(Bug::FreshBeforeReplay) {
@@ -466,7 +468,7 @@ impl Leading<'_> {
         holds && self.can_confirm_freshness(asked_at, cx)
     }
 
-    /// Handles the acknowledgement of a node heartbeat like an `Accepted` without a new slot.
+    /// Treats the acknowledgement of a node heartbeat as an `Accepted` message that acknowledges no new slot.
     fn on_node_heartbeat_ack(
         &mut self,
         from: NodeId,

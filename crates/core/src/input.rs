@@ -85,20 +85,21 @@ pub enum Input {
         /// The addressed group.
         group: GroupId,
     },
-    /// Clients request linearizable reads at this replica, which need not lead.
+    /// Clients request linearizable reads at this replica, which does not have to be the leader.
     ///
     /// - A leader treats the input exactly like [`Input::Read`].
-    /// - A voting follower includes it in its next ReadIndex request. It replies
+    /// - A voting follower includes the reads in its next ReadIndex request. It replies
     ///   [`Reply::ReadNow`](crate::effects::Reply::ReadNow) once it has applied the read index.
     /// - The reply is [`Refused::NotLeader`](crate::effects::Refused::NotLeader) at a learner, without a known leader,
     ///   during a snapshot or an unsafe recovery, and below [`FeatureLevel::MEMBER_READS`]. A waiting read gets that
     ///   reply as soon as one of these conditions holds, and at the latest after `election_min`.
     /// - The reply is `NoReplica` if the replica is deleted, and `Overloaded` if `queue_reads` inputs are waiting.
     ///
-    /// All client reads of the input must have arrived before it is stepped. After `ReadNow`, the I/O layer reads from
-    /// this group only. It checks that the group still serves the key, and that the read gate's generation is
-    /// unchanged. A key that has moved, even to a local child, needs a new input. Entries must be applied without delay
-    /// while [`Node::awaits_apply_for_read`](crate::node::Node::awaits_apply_for_read) is true.
+    /// All client reads of the input must have arrived before the input is passed to the core. After `ReadNow`, the I/O
+    /// layer reads from this group only. It checks that the group still serves the key, and that the read gate's
+    /// generation is unchanged. A key that has moved, even to a child group on this node, needs a new input. Entries
+    /// must be applied without delay while [`Node::awaits_apply_for_read`](crate::node::Node::awaits_apply_for_read) is
+    /// true.
     MemberRead {
         /// The id for the reply.
         request: RequestId,
@@ -139,7 +140,7 @@ pub enum Input {
         /// The child's state.
         report: ApplyReport,
     },
-    /// A local state machine was merged into another group's.
+    /// A group's state machine on this node was merged into the state machine of another group.
     Merged {
         /// The local replica of the group that was merged away. It no longer has a state machine.
         source: ReplicaName,
@@ -190,8 +191,8 @@ pub enum Input {
         snapshot: u64,
         /// The start of the next chunk; `None` if the chunk was rejected and the transfer must restart.
         cursor: Option<Bytes>,
-        /// Set if the chunk was rejected because another group on this node still needs data that the snapshot would
-        /// discard. Names that group.
+        /// If the chunk was rejected because the snapshot would discard data that another group on this node still
+        /// needs, this field names that group.
         awaits: Option<GroupId>,
     },
     /// Entries read back from the log on disk.
@@ -237,8 +238,8 @@ pub enum Input {
         operation: AdminOperation,
         /// The range version that the group must have, if given.
         range_version: Option<RangeVersion>,
-        /// The group that the requester expects to give up the range, and that group's expected range version, if
-        /// given.
+        /// If set, names the group that the requester expects to give up the range, and the range version that this
+        /// source group must have.
         source: Option<(GroupId, RangeVersion)>,
     },
     /// An operator requests the unsafe recovery of a group that has lost its majority ([`crate::ops::recovery`]).
@@ -276,7 +277,8 @@ pub enum Input {
         /// The node's cluster, if it has one.
         cluster: Option<ClusterId>,
     },
-    /// A peer has rejected this node's handshake, because this node is rolled back, cloned or fenced.
+    /// A peer has rejected this node's handshake, because this node's disk was rolled back or cloned, or because the
+    /// node is fenced.
     RolledBack {
         /// The rejecting peer.
         by: NodeId,

@@ -2,7 +2,7 @@
 //!
 //! Keys are placed on a [`ring`]. Each key range belongs to a [`group`], which replicates it with Multi-Paxos
 //! ([`paxos`]). Groups split, merge and move their boundaries ([`ops`]) when an operator or a [`policy`] requests it.
-//! Ballot, slot and decided correspond to Raft's term, index and committed.
+//! The terms *ballot*, *slot* and *decided* correspond to Raft's *term*, *index* and *committed*.
 //!
 //! # Inputs and effects
 //!
@@ -17,7 +17,7 @@
 //! ```
 //!
 //! The caller passes each waiting [`Input`] to [`Node::step`], calls [`Node::flush`], and carries out the [`Effects`].
-//! The core holds back every promise and acknowledgement until its fsync is reported.
+//! The core holds back every promise and acknowledgement until the caller reports its log record as fsynced.
 //!
 //! # Where a write becomes durable
 //!

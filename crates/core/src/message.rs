@@ -73,7 +73,7 @@ codec_struct!(SnapshotPiece { snapshot, slot, cursor, after, chunk });
 /// A message between two replicas of one group.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Message {
-    /// Asks whether the voter would promise a ballot. It changes no state.
+    /// Asks whether the voter would promise a ballot. This message changes no state.
     PreVote {
         /// The ballot that the candidate would use.
         ballot: Ballot,
@@ -106,7 +106,7 @@ pub enum Message {
         /// Proof that the previous leader has released its leases, if the candidate has such proof.
         ticket: Option<Ticket>,
     },
-    /// Phase 1b: a promise, sent after its fsync.
+    /// Phase 1b: a promise, which the voter fsyncs before sending.
     Promise {
         /// The promised ballot.
         ballot: Ballot,
@@ -117,7 +117,7 @@ pub enum Message {
         /// The voter's accepted entries above `decided`, in slot order.
         accepted: Vec<AcceptedEntry>,
     },
-    /// Rejects a `Prepare`, an `Accept`, or a `PreVote` with an outdated configuration.
+    /// Rejects a `Prepare` or an `Accept`. Also rejects a `PreVote` if the candidate's configuration is outdated.
     Refuse {
         /// The rejected ballot.
         ballot: Ballot,
@@ -142,8 +142,9 @@ pub enum Message {
         entries: Vec<Entry>,
         /// Every slot up to here is decided.
         decided: Slot,
-        /// The number of the follower's freshness request (for bounded-staleness reads) that this message answers; zero
-        /// for none. Every write acknowledged before that request was sent is at or below the slot `decided`.
+        /// Identifies the freshness request that this message answers; zero for none. The follower sends such requests
+        /// in order to serve bounded-staleness reads. Every write acknowledged before the request was sent is at or
+        /// below the slot `decided`.
         freshness_reply: u64,
         /// A follower with a full disk must still accept entries up to this slot, using its reserved disk space. Zero
         /// means that there are no such entries.
@@ -186,7 +187,7 @@ pub enum Message {
         /// The sender's decided slot.
         decided: Slot,
     },
-    /// The needed entries are truncated, so the receiver must fetch a snapshot.
+    /// The sender has truncated the entries that the receiver needs, so the receiver must fetch a snapshot.
     Truncated {
         /// The last truncated slot.
         through: Slot,
@@ -339,9 +340,9 @@ pub enum PeerMessage {
         sent_at: Instant,
         /// The requested lease, in nanoseconds; zero for none.
         lease_nanos: u64,
-        /// The number of the receiver's freshness request (for bounded-staleness reads) that this message answers; zero
-        /// for none. The answer confirms that the receiver has applied every write acknowledged before that request was
-        /// sent.
+        /// Identifies the freshness request that this message answers; zero for none. The receiver sends such requests
+        /// in order to serve bounded-staleness reads. The answer confirms that the receiver has applied every write
+        /// acknowledged before the request was sent.
         freshness_reply: u64,
         /// The groups that `freshness_reply` does not cover, because the sender cannot confirm that the receiver's
         /// replica is up to date.

@@ -41,7 +41,7 @@ pub enum RecoverError {
          start it on an empty directory"
     )]
     GivenUp(NodeId),
-    /// A newer release has raised a group's feature level.
+    /// A newer release has raised a group's feature level above the highest level that this release supports.
     #[error("group {group} is at feature level {level} and this program knows {known}: run the newer version")]
     TooNew {
         /// The affected group.
@@ -83,7 +83,7 @@ pub(crate) enum AfterSync {
     Boot,
     /// Allow lease grants up to this length, in nanoseconds.
     Lease(u64),
-    /// Send this node's bootstrap binding to the other initial members.
+    /// Send this node's bootstrap binding (the cluster id and the founders' node ids) to the other initial members.
     Bind,
     /// Acknowledge another node's bootstrap binding.
     Bound(NodeId),
@@ -106,8 +106,8 @@ pub struct StateMachines {
 /// The longest chain of merges that is followed to find the current owner of a group's range.
 const MAX_MERGERS: usize = 64;
 
-/// The maximum number of rounds in which one `flush` delivers messages between group leaders on this node. The limit
-/// lets every exchange finish, unless the exchange has to wait for a log entry.
+/// The maximum number of rounds in which one `flush` delivers messages between group leaders on this node. The limit is
+/// high enough for any exchange of messages that does not have to wait for a log entry.
 const MAX_LOOPS: usize = 8;
 
 /// A write batch that waits for its fsync.
@@ -141,14 +141,15 @@ pub struct Node {
     congested: bool,
     /// Bytes that replicas have written into the log's disk reserve.
     reserve_used: usize,
-    /// True once this start's boot counter is fsynced. The node sends nothing before that.
+    /// True once the boot counter of the current boot is fsynced. The node sends nothing before that.
     booted: bool,
-    /// The longest granted lease that is recorded on disk, in nanoseconds.
+    /// The duration of the longest lease that this node has granted, in nanoseconds, as recorded on disk.
     pub(crate) lease_on_disk: u64,
     /// The highest feature level that all known nodes support.
     pub(crate) cluster_level: FeatureLevel,
     pub(crate) touched: BTreeSet<GroupId>,
-    /// Replicas to create after the current step, each with a peer that can supply its state.
+    /// The replicas to create once the current replica has finished handling its input. Each is paired with a peer that
+    /// can supply the new replica's state.
     invitations: Vec<(ReplicaName, ReplicaName)>,
     probing: Probing,
     pub(crate) index: Index,
@@ -192,7 +193,7 @@ impl Node {
         &self.config
     }
 
-    /// Records the load of a group that this node leads, for reports to its neighbours.
+    /// Records the load of a group that this node leads. The leader reports this load to the group's ring neighbours.
     pub fn note_load(&mut self, group: GroupId, load: GroupLoad) {
         if let Some(leading) = self.replicas.get_mut(&group).and_then(|replica| replica.leading()) {
             leading.leader.operations.probes.note_load(load);
@@ -235,8 +236,8 @@ impl Node {
         }
         match input {
             Input::Tick => self.on_tick(now, effects),
-            // Ignore a message from a fenced node. Its connection was opened before the node was fenced, and the I/O
-            // layer will close it.
+            // Ignore a message from a fenced node. The message arrived on a connection that was opened before the node
+            // was fenced. The I/O layer will close that connection.
             Input::Message { from, .. } if self.is_fenced(from) => {}
             Input::Message { from, message } => self.on_message(now, from, message, effects),
             Input::Synced { write } => self.on_synced(now, write, effects),
@@ -385,8 +386,8 @@ impl Node {
         }
         self.flush_touched(now, effects);
         self.send_read_rounds(now, effects);
-        // Drop the messages to this node itself that are still undelivered after `MAX_LOOPS` rounds. Their senders will
-        // retry.
+        // Drop any messages that this node has addressed to itself and not delivered within `MAX_LOOPS` iterations. The
+        // senders will retry.
         let own = self.record.node;
         effects.messages.retain(|outgoing| outgoing.to != own);
         if !effects.writes.is_empty() && effects.write.is_none() {

@@ -71,7 +71,8 @@ bugs! {
     LongerLeaseAckedEarly => "longer-lease-acked-early",
     /// A restarted replica makes promises before the leases that it granted have expired.
     NoRestartWait => "no-restart-wait",
-    /// A restarted replica waits for the configured lease duration instead of the longest that it has granted.
+    /// A restarted replica waits for the configured lease duration instead of the duration of the longest lease that it
+    /// has granted.
     RestartWaitFromConfig => "restart-wait-from-config",
     /// A leader does not shorten its lease by the maximum clock drift.
     LeaseIgnoresDrift => "lease-ignores-drift",
@@ -95,7 +96,8 @@ bugs! {
     TruncatedTooFar => "truncated-too-far",
     /// Catch-up reads the log beyond the persisted decided slot, where the disk may hold superseded entries.
     LogReadPastDecided => "log-read-past-decided",
-    /// A restarted replica trusts the log entries between its persisted decided slot and its applied slot.
+    /// A restarted replica keeps the log entries between its persisted decided slot and its applied slot, although
+    /// different entries may have been decided in those slots.
     StaleLogKept => "stale-log-kept",
     /// A snapshot is installed before all its chunks have arrived.
     SnapshotNotAtomic => "snapshot-not-atomic",
@@ -110,10 +112,11 @@ bugs! {
     LowestBallotChosen => "lowest-ballot-chosen",
     /// A new leader ignores the accepted entries that the promises report.
     AdoptsNothing => "adopts-nothing",
-    /// A new leader proposes entries after an adopted configuration, with promises from only the old voters.
+    /// A new leader adopts a membership change in Paxos phase 1, and proposes entries for later slots with promises
+    /// from only the old voters.
     ProposesPastAdoptedConfiguration => "proposes-past-adopted-configuration",
-    /// A new leader adopts a configuration that does not directly follow the current one. To produce such entries,
-    /// leaders also propose configurations after undecided slots, as release f889bf5 did.
+    /// A new leader adopts a configuration that does not directly follow the current one. So that such entries can
+    /// arise, this bug also makes leaders propose configurations after undecided slots, as release f889bf5 did.
     AdoptsStaleConfiguration => "adopts-stale-configuration",
     /// A majority of the old voters decides a configuration without a joint quorum.
     OldMajorityDecidesConfiguration => "old-majority-decides-configuration",
@@ -130,8 +133,8 @@ bugs! {
     /// After the read gate has permitted a read, the reader does not recheck the tablet map, which says where the key
     /// range is stored.
     TabletsNotChecked => "tablets-not-checked",
-    /// A leader keeps renewing its lease after a leadership transfer. Voters treat the transfer as releasing even the
-    /// leases that they granted after it.
+    /// A leader keeps renewing its lease after a leadership transfer. Voters treat all leases as released by the
+    /// transfer, even those that they granted later.
     LeaseRenewedAfterTransfer => "lease-renewed-after-transfer",
     /// Evicting a lane (a client's write deduplication record) does not raise the group's `evicted_revision`, so a
     /// retry may be applied twice.
@@ -144,13 +147,14 @@ bugs! {
     IncarnationIgnored => "incarnation-ignored",
     /// The handshake accepts a peer whose disk was rolled back.
     RollbackAccepted => "rollback-accepted",
-    /// The handshake accepts a rolled-back peer once restarts have raised its boot counter above the known value.
+    /// The handshake accepts a peer whose disk was rolled back, once restarts have raised the peer's boot counter above
+    /// the last value that this node recorded.
     BootHistoryIgnored => "boot-history-ignored",
     /// An initial member that has promised to bootstrap one cluster replaces that promise (its binding) with a later
     /// one.
     BootstrapRebinds => "bootstrap-rebinds",
-    /// An initial member announces its binding, the promise to bootstrap one particular cluster, before it has fsynced
-    /// it.
+    /// An initial member announces its binding before the binding is fsynced. A binding is a promise to bootstrap one
+    /// particular cluster.
     BoundBeforeSync => "bound-before-sync",
     /// The first group is created when only a majority of the initial members, instead of all, have promised to
     /// bootstrap this cluster.
@@ -180,18 +184,19 @@ bugs! {
     FullDiskBlocksLog => "full-disk-blocks-log",
     /// A leader confirms a follower's freshness without a lease or a quorum confirmation.
     FreshWithoutLease => "fresh-without-lease",
-    /// A follower measures staleness from the arrival of the freshness reply instead of from its request.
+    /// A follower measures its staleness from the time that the leader's freshness reply arrived, instead of the time
+    /// that the follower sent the request.
     FreshFromArrival => "fresh-from-arrival",
-    /// A follower acknowledges a lease before the lease's duration is fsynced, if another local replica has started
-    /// that write.
+    /// A follower acknowledges a lease before the lease's duration is fsynced, if another local replica has already
+    /// started to write that duration to disk.
     LeaseAckedBeforeSync => "lease-acked-before-sync",
     /// A heartbeat set (the groups that share one heartbeat between two nodes) takes its id from the message that
     /// proposed it. A duplicate of that message can then create a different set with the same id.
     HeartbeatSetIdReused => "heartbeat-set-id-reused",
-    /// A leader that has adopted a configuration requests leases, although voters may have granted one to a newer
-    /// leader.
+    /// A leader that has adopted a membership change in Paxos phase 1 requests leases, although voters may have granted
+    /// a lease to a newer leader.
     LeaseAfterAdoption => "lease-after-adoption",
-    /// A follower acknowledges a lease that exceeds its limit.
+    /// A follower acknowledges a lease that is longer than the follower's `lease_limit`.
     OverlongLeaseAcked => "overlong-lease-acked",
     /// A restarted replica reports its data as fresh before it has replayed its log.
     FreshBeforeReplay => "fresh-before-replay",
@@ -199,11 +204,13 @@ bugs! {
     RemovalSentBeforeSync => "removal-sent-before-sync",
     /// A membership change is reported as successful before a majority of the new voters has persisted the decision.
     ChangeDoneEarly => "change-done-early",
-    /// Voters support a candidate that is far behind, which blocks other candidates while it catches up.
+    /// Voters support a candidate whose log is far behind. That candidate blocks other candidates until it has caught
+    /// up.
     LaggardElected => "laggard-elected",
     /// A candidate's timeout does not grow after failed elections.
     NoElectionBackoff => "no-election-backoff",
-    /// A leader that cannot decide an adopted configuration neither sends membership queries nor steps down.
+    /// A leader cannot decide a configuration that it adopted in Paxos phase 1, but neither asks other nodes for the
+    /// current membership nor steps down.
     AdopterSkipsQuery => "adopter-skips-query",
     /// Keys expire only while no entry is in flight, so continuous writes prevent expiry.
     ExpiryOnlyWhenIdle => "expiry-only-when-idle",
@@ -223,17 +230,18 @@ bugs! {
     SnapshotPinIgnored => "snapshot-pin-ignored",
     /// A node that is low on disk space retains no flushed entries, even for members that lag only slightly.
     LowSpaceRetainsNothing => "low-space-retains-nothing",
-    /// Log time omits a period without a leader if the new leader adopts undecided entries.
+    /// If a new leader adopts undecided entries, it does not advance log time by the period in which the group had no
+    /// leader.
     OutageNotCounted => "outage-not-counted",
     /// A leader proposes a configuration while earlier entries are undecided.
     ConfigurationAfterUndecided => "configuration-after-undecided",
     /// A leadership transfer is reported as successful before the new leader is elected.
     LeaderTransferDoneEarly => "leader-transfer-done-early",
-    /// A leader proposes a configuration on the assumption that members with full disks can catch up. Other groups may
-    /// have used up their reserves.
+    /// A leader proposes a configuration on the assumption that members with full disks can catch up by using their
+    /// reserved disk space. However, other groups on those nodes may have used up that space.
     ReserveEstimated => "reserve-estimated",
-    /// When a leader counts the members that reject a blocking entry, it omits members whose disks are so full that it
-    /// never sent them the entry.
+    /// When a leader checks whether full disks keep an entry from being decided, it counts only the members that
+    /// rejected the entry. It omits members that were never sent the entry because their disks are too full.
     FullestNotCounted => "fullest-not-counted",
     /// An acknowledged node heartbeat can suppress a group's own heartbeats beyond the election timeout.
     HeartbeatsSuppressedTooLong => "heartbeats-suppressed-too-long",
@@ -243,14 +251,15 @@ bugs! {
     HungMemberCounts => "hung-member-counts",
     /// A leader counts itself as healthy for a new configuration although its disk hangs.
     HungLeaderCounts => "hung-leader-counts",
-    /// A large advance of log time is proposed after undecided entries, so a leader change can count it twice.
+    /// A leader proposes an entry that advances log time by a large amount while earlier entries are undecided. After a
+    /// leader change, the same elapsed time can then be counted twice.
     TimeAdvancePipelined => "time-advance-pipelined",
     /// A reverse scan requests its next page from the owner of the cursor instead of the owner of the preceding
     /// position.
     ReverseScanMisrouted => "reverse-scan-misrouted",
     /// A group's key range wraps around the end of the ring, and a scan that reaches one of its two parts returns both.
     WrappedRangeListedWhole => "wrapped-range-listed-whole",
-    /// A scan page continues in its tablet beyond the group's key range.
+    /// A scan page does not stop at the end of the group's key range, and includes further keys from the same tablet.
     PagePassesGroupEnd => "page-passes-group-end",
     /// A long poll misses a change that happens just after the leader has checked the key.
     WaiterRegisteredLate => "waiter-registered-late",
@@ -281,7 +290,8 @@ bugs! {
     ReadIndexAfterPromise => "read-index-after-promise",
     /// A leader that has adopted a configuration answers ReadIndex requests with a majority of only the old voters.
     ReadIndexAfterAdoption => "read-index-after-adoption",
-    /// A member treats entries of another ballot as decided up to the read index.
+    /// A member treats all its entries up to the read index as decided, even those that it accepted in a ballot other
+    /// than the leader's.
     ReadIndexDecidesOtherBallot => "read-index-decides-other-ballot",
     /// A member serves a read before it has applied the read index.
     MemberReadUnapplied => "member-read-unapplied",
@@ -293,7 +303,8 @@ bugs! {
     MemberReadsDropped => "member-reads-dropped",
     /// The reply to a batched ReadIndex round confirms every group in the heartbeat set.
     ReadRoundConfirmsAll => "read-round-confirms-all",
-    /// A node acknowledges a batched ReadIndex round without rechecking its groups after a new promise.
+    /// After one of its replicas has promised a new ballot, a node acknowledges a batched ReadIndex round without
+    /// rechecking that all groups in the round still follow the sender.
     ReadRoundIgnoresPromise => "read-round-ignores-promise",
     /// A range transfer runs between groups with different voters or leaders.
     UnalignedTransfer => "unaligned-transfer",
@@ -305,7 +316,8 @@ bugs! {
     TwoPendingOperations => "two-pending-operations",
     /// A group changes its members while an operation is pending.
     ConfigurationWhilePending => "configuration-while-pending",
-    /// A target sends an abort without deciding it, so the transfer may still commit.
+    /// The target group of a range transfer tells the source to abort without deciding the abort in its own log. The
+    /// transfer may therefore still commit.
     AbortSentBeforeDecided => "abort-sent-before-decided",
     /// A target does not raise its revision to the source's, so the versions of moved keys can decrease.
     RevisionNotImported => "revision-not-imported",
@@ -319,7 +331,7 @@ bugs! {
     AbortAfterCommit => "abort-after-commit",
     /// A merged group is tombstoned before all members have imported its data.
     TombstonedAtOnce => "tombstoned-at-once",
-    /// A leader with possibly stale state reports an unknown operation as aborted.
+    /// A leader that has no record of an operation reports it as aborted, although the leader's state may be stale.
     NoRecordIsAbort => "no-record-is-abort",
     /// A member's vote for a configuration counts before the member has applied the last split or range transfer.
     VoteWithoutDataCounts => "vote-without-data-counts",
@@ -331,15 +343,17 @@ bugs! {
     GateOpenWhileSealing => "gate-open-while-sealing",
     /// Messages for a merged group are not forwarded to its merge target.
     MergeTargetUnknown => "merge-target-unknown",
-    /// A member's removal waits without a timeout until the neighbours know a remaining member.
+    /// The removal of a member waits, with no timeout, until the neighbouring groups know of a member that will remain.
     RemovalNeverTimesOut => "removal-never-times-out",
     /// After a split, the parent group's replica is deleted before the child group's state is flushed to disk.
     ParentDeletedUnflushed => "parent-deleted-unflushed",
     /// A child's first leader reuses ballot 1 after a restart.
     FirstBallotLedAgain => "first-ballot-led-again",
-    /// A restarted replica fetches a snapshot during replay, which discards data that other local replicas still need.
+    /// A restarted replica fetches a snapshot before it has replayed its log. Installing the snapshot discards data
+    /// that other local replicas still need.
     FetchesBeforeReplay => "fetches-before-replay",
-    /// A child that waits for the replay of its split persists a lower decided slot than before.
+    /// After a restart, a child group's replica lowers its persisted decided slot while it waits for the parent to
+    /// replay the split.
     DecidedSlotDecreases => "decided-slot-decreases",
     /// A removed replica deletes its log after a restart without replaying the decided entries.
     DeletedBeforeReplay => "deleted-before-replay",
@@ -360,18 +374,19 @@ bugs! {
     LanesNotSplit => "lanes-not-split",
     /// A range transfer moves the source group's keys without its lanes (write deduplication records).
     LanesNotImported => "lanes-not-imported",
-    /// A transfer's target replica takes the data from the source replica on its node before that replica has applied
-    /// the entry that freezes the range.
+    /// A transfer's target replica takes the data from the source replica on the same node before the source replica
+    /// has applied the entry that freezes the range.
     ImportBeforeSeal => "import-before-seal",
     /// A split overwrites a child replica that already exists on the node.
     ChildOverwritten => "child-overwritten",
-    /// A member reports an incoming range transfer as applied while a crash could still undo it. It also allows its
-    /// replica of the source group to be deleted at that point, and delays persisting the decided slots. The safeguards
-    /// against these errors overlap, so the bug disables them together.
+    /// A member reports an incoming range transfer as applied when a crash could still undo the transfer. The member
+    /// also allows its replica of the source group to be deleted that early, and delays persisting the decided slots.
+    /// The safeguards against these three errors overlap, so the bug disables them together.
     ImportNotDurable => "import-not-durable",
     /// A source's snapshot includes the target's later writes to the transferred range.
     TargetWritesInSnapshot => "target-writes-in-snapshot",
-    /// A source's state machine ends, without a flush, while a local target still has to import a range from it.
+    /// A transfer's source replica has its state machine removed before the local target replica has imported the
+    /// range. The store is not flushed before the removal either.
     SourceEndsBeforeImport => "source-ends-before-import",
     /// A snapshot is stored before the creation of its replica is fsynced in the log.
     SnapshotBeforeCreated => "snapshot-before-created",
@@ -385,8 +400,8 @@ bugs! {
     FencingIgnored => "fencing-ignored",
     /// A replica that has lost contact with its group queries only the seeds.
     DiscoveryOnlySeeds => "discovery-only-seeds",
-    /// After a restart, a child group's replica waits for the split that created it to be replayed. In that state, it
-    /// believes a single member's report that it was removed, instead of waiting for a majority.
+    /// After a restart, a child group's replica waits for the parent to replay the split. During that wait, the replica
+    /// considers itself removed as soon as one member says so, instead of waiting for a majority.
     ChildRetiresBeforeReplay => "child-retires-before-replay",
     /// A recovery proceeds although some lost voters are not fenced.
     RecoveryWithoutFencing => "recovery-without-fencing",
@@ -394,8 +409,8 @@ bugs! {
     PausedTimerSpins => "paused-timer-spins",
     /// An existing far link is not updated when the ring changes.
     FarLinkKept => "far-link-kept",
-    /// A transfer's target group removes members that have applied the transfer's commit entry, while the source group
-    /// does not know the outcome yet.
+    /// Before a transfer's source group has learned the outcome, the target group removes members that have applied the
+    /// transfer's commit entry.
     WitnessRemovedEarly => "witness-removed-early",
     /// A target postpones the removal of a dead member until the source knows the transfer's outcome.
     DeadWitnessKept => "dead-witness-kept",
@@ -403,8 +418,8 @@ bugs! {
     ExpectedRangeIgnored => "expected-range-ignored",
     /// A range transfer proceeds although the neighbour's range version differs from the one given in the request.
     ExpectedNeighbourIgnored => "expected-neighbour-ignored",
-    /// A write skips the `evicted_revision` check if the group has its lane (deduplication record). That lane may be
-    /// outdated, because a range transfer can restore an old copy of an evicted lane.
+    /// A group skips the `evicted_revision` check for a write if it has the write's lane (deduplication record). That
+    /// lane may be outdated, because a range transfer can restore an old copy of an evicted lane.
     KnownLaneTrusted => "known-lane-trusted",
     /// A repartition halves a negative size estimate as an unsigned number.
     HalvedAsUnsigned => "halved-as-unsigned",
@@ -412,7 +427,8 @@ bugs! {
     /// have different offsets, and can never be joined.
     OffsetsExact => "offsets-exact",
     /// When a recovered group evicts the record of a transfer from before the recovery, it raises
-    /// `transfers_pruned_through` to a slot of the lost group's log.
+    /// `transfers_pruned_through` to that transfer's slot. However, the slot refers to the log of the lost group that
+    /// the recovery replaced.
     EvictionUsesOldSlots => "eviction-uses-old-slots",
     /// A recovered group splits before its ring neighbours have acknowledged its range and members.
     RecoveredSplitsEarly => "recovered-splits-early",
@@ -424,7 +440,8 @@ bugs! {
     ClaimsIgnored => "claims-ignored",
     /// A recovery treats members that the group has already removed as lost voters.
     RemovedCountsAsLost => "removed-counts-as-lost",
-    /// A recovery does not fetch decided entries that only a non-survivor, such as a learner, has.
+    /// A recovery does not fetch decided entries that the surviving voters lack but another replica, such as a learner,
+    /// has.
     RecoverySkipsCatchUp => "recovery-skips-catch-up",
     /// The dry run of a recovery starts the recovery.
     DryRunRecovers => "dry-run-recovers",
@@ -437,57 +454,64 @@ bugs! {
     /// A replica that missed a split delays installing a snapshot until this node has the child group's data, although
     /// the child group has removed this node.
     LostChildAwaited => "lost-child-awaited",
-    /// A node without a replica of a merged group does not report the merge until all members have applied it.
+    /// A node that no longer has a replica of a merged group does not tell that group's other replicas about the merge
+    /// until all voters of the absorbing group have applied the merge.
     MergedNotSent => "merged-not-sent",
-    /// Two obsolete replicas are never deleted if each has a pending transfer from the other.
+    /// Two replicas that are waiting to be deleted block each other's deletion forever if each has a pending range
+    /// transfer from the other.
     ObsoleteReplicasDeadlock => "obsolete-replicas-deadlock",
     /// A transfer's source replica is deleted as soon as the target group has itself been merged into another group,
     /// although that merge is not flushed yet.
     SourceDeletedUnflushed => "source-deleted-unflushed",
-    /// An initial member without state installs a snapshot from after a split, without fetching the child.
+    /// An initial member of a group has no state yet, and installs a snapshot taken after a split without fetching the
+    /// child group's data.
     EmptyReplicaSkipsChild => "empty-replica-skips-child",
     /// A member reports a split as applied before it has persisted the split as decided.
     SplitReportedBeforeSync => "split-reported-before-sync",
-    /// A group evicts the record of its oldest child before a majority has applied that split.
+    /// A group evicts the record of its oldest child before a majority has applied the split that created that child.
     ChildForgottenEarly => "child-forgotten-early",
     /// A transfer's source replica delays installing a snapshot until the local target replica has imported the range,
-    /// although that replica's removal is confirmed.
+    /// although the target replica's removal from its group is confirmed.
     RemovedTargetAwaited => "removed-target-awaited",
     /// A transfer's source replica delays installing a snapshot until the local target replica has imported the range,
     /// although the target group has been merged into another.
     MergedTargetAwaited => "merged-target-awaited",
     /// A transfer's source replica delays installing a snapshot until the local target replica has imported the range,
-    /// although that replica is tombstoned. Its state machine remains only so that a third group can import from it.
+    /// although the target replica is tombstoned. The target's state machine remains only so that a third group can
+    /// import data from it.
     TombstonedTargetAwaited => "tombstoned-target-awaited",
     /// A replica is marked as no longer needing to import transferred ranges, and the mark carries over to the next
     /// replica of its group on the same node.
     ObsoleteMarkInherited => "obsolete-mark-inherited",
-    /// A replica cannot be merged while it still keeps a transferred range for a local target replica, even if that
-    /// replica no longer needs the range.
+    /// A transfer's source replica cannot be merged while it still keeps the transferred range for the local target
+    /// replica, even if the target replica no longer needs the range.
     ObsoleteTargetBlocksMerge => "obsolete-target-blocks-merge",
-    /// After a restart, the replica of a group that was merged away is mistaken for one that a replayed split will
-    /// create. Other groups then keep transferred data for it.
+    /// After a restart, a node wrongly expects a replayed split to create its replica of a group that was merged away.
+    /// Groups that once transferred a range to that group then keep the range's data for it.
     MergedAwaitsCreation => "merged-awaits-creation",
-    /// A merge is reported before it is flushed. After a crash, its replay could stall because the source still keeps a
-    /// range for another target.
+    /// A merge is reported as applied before the store has flushed it. After a crash, replaying the merge could stall,
+    /// because the source replica still keeps a range's data for the target of another transfer.
     MergeUnflushed => "merge-unflushed",
-    /// A target sends an outcome only to the source's known members and their redirects, without using routing hints.
+    /// A transfer's target group sends the outcome only to the known members of the source group and to the nodes that
+    /// those members redirect it to. The target never uses routing hints to search for the source.
     SourceNotSearched => "source-not-searched",
     /// A group votes to be merged before a majority has applied its last split.
     MergedBeforeChild => "merged-before-child",
-    /// A stalled target applies a merge without a flush, although its replica may have been tombstoned meanwhile.
+    /// A target replica that had to wait before applying a merge does not request a flush of the store, although the
+    /// replica may have been tombstoned during the wait.
     LateMergeUnflushed => "late-merge-unflushed",
-    /// A split is reported as successful only if its child is still the successor.
+    /// A split is reported as successful only if the child is still the parent's successor on the ring.
     SplitCheckedByLink => "split-checked-by-link",
     /// A leader whose state machine hangs does not step down.
     HungStoreLeads => "hung-store-leads",
-    /// A leader that cannot decide entries does not step down while a majority replies.
+    /// A leader that cannot decide entries remains leader as long as a majority replies to it.
     StuckLeaderStays => "stuck-leader-stays",
     /// A leader that cannot decide entries keeps waiting for a lagging member that makes no progress.
     IdleLaggardAwaited => "idle-laggard-awaited",
-    /// A node at its replica limit rejects the child of a split that it has missed.
+    /// A node that has missed a split refuses to create a replica of the child group if the node is at its replica
+    /// limit.
     ReplicaLimitRejectsChild => "replica-limit-rejects-child",
-    /// Members follow a new leader that has missed a configuration which they know.
+    /// Members follow a new leader although they know a newer configuration than that leader does.
     OutdatedLeaderFollowed => "outdated-leader-followed",
     /// A leader proposes a configuration although no majority of the current voters has applied the last range change.
     OldQuorumLacksData => "old-quorum-lacks-data",
@@ -495,7 +519,8 @@ bugs! {
     UncountedVotesKeepLeader => "uncounted-votes-keep-leader",
     /// A restarted member ignores a leader with a lower decided slot, as if that leader had missed a configuration.
     LaggingLeaderIgnored => "lagging-leader-ignored",
-    /// A leader that cannot reach the voters of its proposed configuration does not step down while disks are full.
+    /// As long as disks are full, a leader does not step down, even if it cannot reach the voters of its proposed
+    /// configuration.
     FullDisksKeepLeader => "full-disks-keep-leader",
     /// A decided membership change waits without a timeout until a majority has applied it.
     ChangeNeverTimesOut => "change-never-times-out",
@@ -503,8 +528,8 @@ bugs! {
     HungStoreCounts => "hung-store-counts",
     /// A member's store counts as healthy merely because it has no entries to apply.
     IdleStoreCounts => "idle-store-counts",
-    /// Waiting in the snapshot queue counts as a voter's progress, so a leader that cannot decide entries never steps
-    /// down.
+    /// A leader treats a voter that is only waiting in the snapshot queue as making progress. The leader therefore
+    /// never steps down, although it cannot decide entries.
     WaitingKeepsLeader => "waiting-keeps-leader",
     /// A preempted leader campaigns again at once, although it has decided nothing since its last preemption.
     PreemptedNeverYields => "preempted-never-yields",
@@ -518,12 +543,13 @@ bugs! {
     NewerConfigurationIgnored => "newer-configuration-ignored",
     /// A removed leader never times out the operator's request, even if no majority ever confirms the removal.
     RetiredNeverTimesOut => "retired-never-times-out",
-    /// A leader proposes a configuration without checking that the needed current voters can write.
+    /// A leader proposes a configuration without checking that enough of the current voters can write to their logs to
+    /// decide the entry.
     OldQuorumUnchecked => "old-quorum-unchecked",
     /// A leader starts a repartition although its own disk is full.
     FullLeaderRepartitions => "full-leader-repartitions",
-    /// A source acknowledges an outcome only when it has no unapplied decided entries, which may never happen under
-    /// load.
+    /// A transfer's source group acknowledges the outcome only when it has applied all its decided entries. Under load,
+    /// the group may never catch up that far.
     BusySourceNeverAcks => "busy-source-never-acks",
     /// Lanes (write deduplication records) are left out of a repartition's commit entry without raising
     /// `evicted_revision`.
@@ -551,7 +577,7 @@ mod switch {
         static ON: Cell<Option<Bug>> = const { Cell::new(None) };
     }
 
-    /// Enables one bug for the current thread; `None` disables it.
+    /// Enables one bug for the current thread. Passing `None` disables any enabled bug.
     pub fn plant(bug: Option<Bug>) {
         ON.set(bug);
     }

@@ -43,8 +43,9 @@ impl Membership {
     }
 }
 
-/// Returns the reason why the node is not ready: none of its groups has a leader, or it is still catching up after its
-/// start. A single leaderless group does not make the node unready, because the node can serve its other groups.
+/// Returns the reason why the node is not ready, if any. The node is not ready if none of its groups has a leader, or
+/// if it is still catching up after its start. A single leaderless group does not make the node unready, because the
+/// node can serve its other groups.
 pub fn unready(catching_up: &mut CatchUpTracker, replicas: &[ReplicaStatus], now: Instant) -> Option<String> {
     let lag = catching_up.lag(replicas, now);
     if members(replicas).any(|status| status.leader.is_some()) { lag } else { leaderless(replicas).or(lag) }

@@ -62,7 +62,7 @@ impl Replica {
         Some(Leading { leader, state: &mut self.state })
     }
 
-    /// Returns the leader's state for reading, if this replica leads.
+    /// Returns a shared reference to the leader state, if this replica is the leader.
     pub(crate) fn as_leader(&self) -> Option<&Leader> {
         let Role::Leader(leader) = &self.role else { return None };
         Some(leader)
@@ -330,8 +330,8 @@ impl Replica {
         self.flush_member_reads(cx);
         self.state.flush_hard_state(cx);
         self.state.flush_ack(cx);
-        // Reads that run on other threads must wait until the newly decided slots are applied. Tell them so before any
-        // outgoing message reveals that these slots are decided.
+        // Make reads on other threads wait until the newly decided slots are applied. The read gate must be updated
+        // before any outgoing message reveals that these slots are decided.
         if !planted::on(Bug::FloorNotRaised) {
             self.state.read_gate.raise_floor(self.state.decided);
         }

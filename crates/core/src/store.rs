@@ -108,8 +108,8 @@ pub trait Batch {
 
 /// A handle to an asynchronous [`Store::load`].
 pub enum BulkLoad {
-    /// The bulk load runs in the background. Dropping the handle blocks until the load has finished. Otherwise the load
-    /// could bring back keys that the caller deletes afterwards.
+    /// The bulk load runs in the background. Dropping the handle blocks until the load has finished, because a load
+    /// that kept running could bring back keys that are deleted after the drop.
     Background(BackgroundLoad),
     /// The load runs only when the caller waits for it.
     Lazy(WaitForLoad),

@@ -28,7 +28,7 @@ use std::time::Duration;
 /// The maximum time that a leader holds an [`Ask`] before it replies.
 pub const MAX_POLL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The state of a key that a request waits for.
+/// The state that a key must reach to end a request's wait.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Until {
     /// A reader waits until the key differs from the version that it last saw.
@@ -36,11 +36,12 @@ pub enum Until {
         /// The version last seen, or `None` if the key was absent.
         seen: Option<Version>,
     },
-    /// A writer waits until it is the first writer in the queue whose condition holds.
+    /// A writer waits until its condition holds and it is the first such writer in the queue.
     Holds {
         /// The write's condition.
         condition: Condition,
-        /// The write's `Idempotency-Key`. If a write is already recorded under this key, the wait ends at once.
+        /// The write's `Idempotency-Key`. If a write is already recorded under this idempotency key, the wait ends at
+        /// once.
         idempotency: Option<Idempotency>,
     },
 }

@@ -20,7 +20,7 @@ use std::time::Duration;
 const GROUP: GroupId = GroupId(1);
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Returns an applier with `groups` replicas whose counters are wrong.
+/// Returns an applier with `groups` replicas whose key and byte counters are wrong.
 fn applier(groups: u64) -> Applier<MapStore> {
     let store = MapStore::new();
     for group in (1..=groups).map(GroupId) {

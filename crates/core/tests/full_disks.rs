@@ -89,8 +89,8 @@ fn oversized_write_is_abandoned_for_delete() {
     assert!(matches!(outcome, Some(Outcome::Deleted { .. })), "{outcome:?}");
 }
 
-/// Two of five voters have accepted a write for which the others have no disk space, so the next leader might propose
-/// it again. A delete must still be decided.
+/// Two of five voters have accepted a write, so the next leader might propose that write again. The other three voters
+/// have no disk space for the write. A delete must still be decided.
 #[test]
 fn write_accepted_by_minority_does_not_block_delete() {
     let mut cluster = Cluster::bootstrap("ABCDE");

@@ -103,7 +103,8 @@ fn partitioned_leader_steps_down_despite_reads() {
     assert_ne!(cluster.status(leader).unwrap().role, "leader");
 }
 
-/// Returns a cluster of two groups, their leader, the second group, and a key that `repartition` does not move.
+/// Returns a cluster with two groups, the node that leads both, the second group's id, and a key that `repartition`
+/// does not move.
 fn two_groups() -> (Cluster, char, GroupId, String) {
     let (mut cluster, leader, group) = bootstrap(ReadMode::Lease);
     cluster.reshape(leader, group, "split", AdminOperation::Split { at: at(0x80) });
@@ -183,7 +184,7 @@ fn ttl_keeps_running_during_undecided_transfer() {
     assert!(!exists(&mut cluster, next, target, &moves), "the key has outlived its TTL of 60 s");
 }
 
-/// A member of a range transfer's target group that has received the range must not be removed until the source group
+/// After a range transfer, the target group must not remove a member that has received the range until the source group
 /// knows the transfer's outcome. Without such a member, an unsafe recovery of the target group could not report the
 /// outcome to the source group.
 #[test]
@@ -214,9 +215,10 @@ fn member_removal_waits_until_source_knows_outcome() {
     assert!(!votes(&mut cluster, other), "{:?}", cluster.replies.get(&change));
 }
 
-/// Writes must resume while a member's removal waits for the source group of a range transfer to learn the transfer's
-/// outcome. In this test, the removal first pauses writes until all earlier entries are decided. Only then does the
-/// leader learn that the member has received the transferred range, so that the removal must wait.
+/// A member's removal may have to wait until the source group of a range transfer learns the transfer's outcome. Writes
+/// must resume during that wait. In this test, the removal first pauses writes until all earlier entries are decided.
+/// Only then does the leader learn that the member has received the transferred range, and that the removal must
+/// therefore wait.
 #[test]
 fn writes_continue_while_change_waits_for_source() {
     let (mut cluster, leader, _, _) = two_groups();
@@ -347,9 +349,9 @@ fn outage_counts_with_entry_only_on_former_leader() {
     assert!(!exists(&mut cluster, next, group, "k"), "the key has outlived its TTL of 60 s");
 }
 
-/// An outage must count only once towards a TTL, even if two leaders both record its duration in their barrier (the
-/// first entry of a leader's term). The first leader after the outage cannot replicate its barrier. That barrier stays
-/// in its log, at a slot after the second leader's barrier.
+/// An outage must count only once towards a TTL, even if two leaders each record the outage's duration in a barrier
+/// (the first entry of a leader's term). The first leader after the outage cannot replicate its barrier. That barrier
+/// stays in the first leader's log, at a slot after the second leader's barrier.
 #[test]
 fn outage_counts_once_with_two_barriers() {
     let (mut cluster, first, group) = bootstrap(ReadMode::Lease);

@@ -171,7 +171,7 @@ fn closing_gate_late_exposes_destroyed_data() {
     destroy(Reader::Correct, false);
 }
 
-/// Races a read against a key range that moves away, is written elsewhere, and returns in a snapshot.
+/// Races a read against this sequence: a key range moves away, is written elsewhere, and returns in a snapshot.
 fn give_away_and_take_back(reader: Reader) {
     explore(None, move || {
         let world = World::leading();
@@ -243,7 +243,8 @@ fn sequential_reads_are_monotonic() {
     });
 }
 
-/// Two readers must both see a write that was already announced as decided, while the applier runs on its own thread.
+/// Two readers race with the applier, which runs on its own thread. Each reader must see a write that was announced as
+/// decided before its read began.
 #[test]
 fn concurrent_readers_see_revealed_value() {
     explore(Some(3), || {

@@ -404,8 +404,8 @@ impl World {
         }
     }
 
-    /// Fetches a group's snapshot to the lagging node, or only its first chunk. Returns false if the node rejects the
-    /// snapshot because it omits a range that another group on that node has yet to take over.
+    /// Fetches a group's snapshot, or only its first chunk, to the lagging node. Returns false if the node rejects the
+    /// snapshot for omitting a range that another group on that node has yet to take over.
     fn snapshot(&mut self, group: GroupId, whole: bool) -> bool {
         let to = self.behind.machine(group).map_or(name(group, 1), |machine| machine.name());
         let here = self.behind.state(group).map(|state| state.applied);
@@ -598,9 +598,9 @@ fn malformed_entries_leave_range_unchanged() {
 }
 
 /// After a range transfer, the source and target groups share one stored copy of the transferred range on the node that
-/// sends a snapshot. A snapshot of the source group must omit the target group's later writes to that range. Otherwise
-/// the receiving node's replica of the target group would get those writes too early when it applies the transfer, and
-/// diverge permanently.
+/// sends a snapshot. A snapshot of the source group must omit the target group's later writes to that range. Otherwise,
+/// on the receiving node, the target group's replica would import those writes when it applies the transfer. It would
+/// then have them too early, and would diverge permanently.
 #[test]
 fn source_snapshot_omits_target_writes() {
     let mut world = World::new();
@@ -665,8 +665,8 @@ fn duplicate_write_is_not_reapplied_after_merge() {
             sequence,
             revision: Version(stamp),
         };
-        // Advance the source group's revision, so that client 1's deduplication state (its lane) there counts as the
-        // most recently used.
+        // Advance the source group's revision, so that the source group's deduplication state (lane) for client 1
+        // counts as the most recently used.
         world.write_laned(source, high, "ahead", lane(99, 1, 1 << 40));
         world.write_laned(source, high, "first", lane(1, 1, 10));
         let duplicate = lane(1, 2, 20);

@@ -215,7 +215,7 @@ fn snapshot_leaves_other_replicas_intact() {
 fn unused_tablet_ids_are_listed_but_not_reused() {
     let store = MapStore::new();
     let spans = || {
-        // Shorten each key to the lowest byte of its tablet id and its length.
+        // Reduce each key to a pair: the lowest byte of the tablet id, and the key's length.
         let short = |key: Vec<u8>| (key[8], key.len());
         unused_spans(&store).unwrap().into_iter().map(|(start, end)| (short(start), short(end))).collect::<Vec<_>>()
     };
@@ -277,7 +277,7 @@ fn buffered_snapshot_resumes_after_crash() {
     }
 }
 
-/// A store whose bulk loads finish only when the test sets `has_ended` or the caller waits for them.
+/// A store in which a bulk load finishes only when the test sets `has_ended` or the applier waits for the load.
 #[derive(Clone, Default)]
 struct SlowStore {
     store: MapStore,

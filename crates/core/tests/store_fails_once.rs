@@ -39,7 +39,8 @@ const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The retry limit. It exceeds the number of store failures that any test injects.
 const MAX_ATTEMPTS: usize = 1_000;
 
-/// A failure schedule as pairs of (successful calls, failing calls). All later calls succeed.
+/// A failure schedule for store calls. Each pair gives a number of calls that succeed, then a number of calls that
+/// fail. All calls after the last pair succeed.
 type Plan = VecDeque<(u32, u32)>;
 
 #[derive(Default)]
@@ -199,7 +200,8 @@ impl Node {
         self.until_done(|applier| applier.apply(apply));
     }
 
-    /// Returns the node's state for comparison. Tablet ids are omitted, because they may differ.
+    /// Returns the node's state for comparison with the other node's. Tablet ids are omitted, because they may differ
+    /// between the nodes.
     fn summary(&mut self) -> (Vec<(GroupState, u64)>, usize, Vec<bool>) {
         self.store.calls.lock().unwrap().plan.clear();
         let groups = self.applier.applied_slots().into_iter().map(|(group, _)| self.applier.machine(group).unwrap());
@@ -340,8 +342,8 @@ impl World {
         self.phase += 1;
     }
 
-    /// Applies a group's next entries on both nodes, with a client waiting for the last entry. Returns true on
-    /// progress.
+    /// Applies a group's next entries on both nodes, with a client waiting for the last entry. Returns true if this
+    /// advanced the group's applied slot or removed its state machine.
     fn deliver(&mut self, group: GroupId, count: usize) -> bool {
         let Some(applied) = self.steady.applier.state(group).map(|state| state.applied) else { return false };
         let log = self.logs[&group].iter().enumerate().map(|(index, entry)| (Slot(index as u64 + 2), entry.clone()));
@@ -452,8 +454,8 @@ fn any_call_may_fail_once_or_twice() {
     }
 }
 
-/// A replica's `ReadGate` stops reads before a snapshot is installed. It must allow them again if the snapshot turns
-/// out to be stale.
+/// A replica's `ReadGate` closes to block reads before a snapshot is installed. The gate must reopen if the snapshot
+/// turns out to be stale.
 #[test]
 fn stale_snapshot_reopens_read_gate() {
     let mut world = World::new(Plan::new());

@@ -53,7 +53,8 @@ enum Step {
     Prepare {
         operation: usize,
     },
-    /// Decides a range transfer. It commits if `commit` is set and the group that gives up the range voted yes.
+    /// Decides a range transfer. The transfer commits if `commit` is set and the group that gives up the range voted
+    /// yes.
     Decide {
         operation: usize,
         commit: bool,
@@ -115,8 +116,8 @@ struct Operation {
     /// committed it.
     outcome: Option<Option<Slot>>,
     acknowledged: bool,
-    /// The states before the transfer of the group that gains the range and of the group that gives it up, in that
-    /// order.
+    /// The states that the two groups had before the transfer. The first group gains the range, and the second gives it
+    /// up.
     before: (GroupState, GroupState),
     source_id: GroupId,
 }
@@ -363,7 +364,7 @@ impl Ring {
             assert_eq!(lost.is_some(), held && committed.is_some());
             assert_eq!(state.operations, operations.next());
             if committed.is_none() {
-                // An abort changes only the pending operation and the counter.
+                // An abort changes only the pending operation and the operation counter.
                 let pending = unchanged.pending.clone().filter(|_| !held);
                 assert_eq!(*state, GroupState { pending, operations: operations.next(), ..unchanged });
                 assert!(!held || (&state.range, state.range_version) == (&before.1.range, before.1.range_version));

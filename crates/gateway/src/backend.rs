@@ -122,8 +122,8 @@ fn write_result(reply: Result<scatter_client::WriteReply, WriteError>) -> Result
     }
 }
 
-/// Returns two durations for a long poll: the time left to wait until `until`, and the time from the end of that wait
-/// to the request's `deadline`.
+/// Returns two durations for a long poll: the remaining wait, which ends at `until`, and the time from the end of that
+/// wait to the request's `deadline`.
 fn wait_and_timeout(until: Instant, deadline: Instant) -> (Duration, Option<Duration>) {
     let now = Instant::now();
     (until.saturating_duration_since(now), Some(deadline.saturating_duration_since(until.max(now))))

@@ -37,7 +37,7 @@ pub(crate) const MAX_ROUNDS: u8 = 10;
 /// The table to which an element belongs.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub(crate) enum Kind {
-    /// The node table. A higher version is newer.
+    /// The node table. Of two entries for the same node, the one with the higher version is newer.
     Node,
     /// The group table. Each part of a descriptor has its own version, so an entry's version is a hash of those
     /// versions. Such hashes can be tested for equality, but do not show which entry is newer.
@@ -122,7 +122,8 @@ pub(crate) struct Answer {
     pub(crate) want: Vec<u64>,
 }
 
-/// Computes the reply to `theirs`. `own` holds this node's elements in the same span, in ascending key order.
+/// Computes the reply to a peer's comparison request, `theirs`. `own` holds this node's elements in the span that the
+/// request covers, in ascending key order.
 pub(crate) fn answer(theirs: &Compare, own: &[Element]) -> Answer {
     match theirs {
         Compare::Digest { digest, .. } if *digest == Digest::of(own) => Answer::default(),

@@ -201,12 +201,12 @@ impl Gossip {
         next.filter(|_| !self.left)
     }
 
-    /// Drains the datagrams to send. Call this after every other call into the engine.
+    /// Drains the datagrams to send. Call this after calling any other method of the engine.
     pub fn outgoing(&mut self) -> std::vec::Drain<'_, Outgoing> {
         self.outgoing.drain(..)
     }
 
-    /// Drains the membership events. Call this after every other call into the engine.
+    /// Drains the membership events. Call this after calling any other method of the engine.
     pub fn events(&mut self) -> std::collections::vec_deque::Drain<'_, Event> {
         self.events.drain(..)
     }
@@ -442,7 +442,7 @@ impl Gossip {
         !self.isolated && (self.swim.has_updates() || !self.rumors.is_empty())
     }
 
-    /// Returns how long after a node goes down its table entry is still sent to peers in anti-entropy exchanges.
+    /// Returns how long anti-entropy exchanges keep including a node's table entry after the node goes down.
     pub(crate) fn down_gossip_window(&self) -> Duration {
         self.settings.forget_after / 2
     }

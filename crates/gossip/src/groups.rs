@@ -27,9 +27,9 @@ struct Entry {
 
 /// The descriptors of all known groups.
 ///
-/// A group that was merged away sends no further updates, so its removal is inferred from other descriptors. Successive
-/// owners of a position have increasing range versions. A range claim is therefore *superseded* if a claim with a
-/// higher version overlaps it.
+/// A group that was merged into another sends no further updates, so its removal is inferred from other descriptors.
+/// Successive owners of a ring position have increasing range versions. A descriptor is therefore *superseded* if the
+/// range that it claims overlaps the range of a descriptor with a higher range version.
 ///
 /// A superseded descriptor is kept for a while, because the group may only have shrunk and its members can still be
 /// queried. Once dropped, the descriptor is not accepted again from peers that still have it.
@@ -175,7 +175,8 @@ impl GroupTable {
         self.groups.values().filter(|entry| !entry.fits).count()
     }
 
-    /// Returns the elements of `span` for an exchange, omitting superseded and oversized descriptors.
+    /// Returns the group ID and version of each descriptor in `span`, for a gossip exchange. Omits superseded and
+    /// oversized descriptors.
     pub(crate) fn elements(&self, span: Span) -> Vec<Element> {
         // A peer can send a span whose start is above its end. `BTreeMap::range` would panic on such bounds, so the end
         // is checked separately.

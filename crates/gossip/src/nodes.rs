@@ -316,7 +316,7 @@ impl NodeTable {
     pub(crate) fn random_peer(&self, rng: &mut Rng) -> Option<&Node> {
         let start = random_index(rng, self.nodes.len());
         let fits = |node: &&Node| node.state != State::Down && node.identity.node != self.own;
-        // This slightly favours a node that follows down nodes in ID order. The bias is harmless.
+        // This search slightly favours a node whose predecessors in ID order are down. The bias is harmless.
         self.nodes[start..].iter().chain(&self.nodes[..start]).find(fits)
     }
 

@@ -30,7 +30,8 @@ struct GroupedParts {
     groups: Vec<Descriptor>,
     loads: Vec<LoadReport>,
     usages: Vec<UsageReport>,
-    /// If the datagram belongs to an anti-entropy exchange, the number of further rounds of replies that are allowed.
+    /// The number of further rounds of replies that are allowed. Set only if the datagram belongs to an anti-entropy
+    /// exchange.
     exchange: Option<u8>,
     compares: Vec<Compare>,
     wants: Vec<(Kind, Vec<u64>)>,
@@ -137,7 +138,8 @@ impl Gossip {
         let result = self.swim.handle(now, &packet);
         self.drain_swim(now);
         if self.counters.rejoined != rejoined {
-            // Announce the new generation directly to the peer that reported this node as down.
+            // This node has rejoined with a new identity. Announce that identity directly to the peer that reported
+            // this node as down.
             self.swim.announce(now, preview.src);
         }
         result
@@ -153,9 +155,9 @@ impl Gossip {
         }
     }
 
-    /// Starts a newer generation if a peer reports a higher `bump` for this node's current boot. Peers would otherwise
-    /// ignore this node as outdated. Such a report can only come from a corrupt message, because only this process
-    /// increments `bump` during this boot.
+    /// Gives this node a newer identity if a peer reports one with this node's ID and boot counter but a higher `bump`
+    /// counter. Peers would otherwise ignore this node as outdated. Such a report can only come from a corrupt message,
+    /// because only this process increments `bump` during this boot.
     fn skip_reported_generations<'a>(&mut self, now: Instant, reported: impl Iterator<Item = &'a Identity>) {
         let own = self.identity();
         let rivals = reported.filter(|other| other.node == own.node && other.boot == own.boot && other.bump > own.bump);

@@ -10,7 +10,8 @@ pub(crate) const MAX_RUMORS: usize = 1024;
 /// The table and key of a changed entry.
 pub(crate) type Topic = (Kind, u64);
 
-/// The changes to gossip. Each change is sent a limited number of times, and the least transmitted change goes first.
+/// The changes that gossip has yet to spread. Each change is sent a limited number of times, and the change that has
+/// been sent least often goes first.
 #[derive(Default)]
 pub(crate) struct Rumors {
     /// The transmission count and the insertion sequence number of each topic.

@@ -393,7 +393,8 @@ impl Swim {
         let _ = self.foca.handle_timer(Timer::RemoveDown(identity), &mut self.sink);
     }
 
-    /// Removes this node's earlier generations from the member list of `foca`.
+    /// Removes this node's earlier identities (generations) from the member list of `foca`. A node gets a new identity
+    /// when it restarts, changes its address or rejoins.
     pub(crate) fn forget_old_generations(&mut self) {
         let own = self.foca.identity().node;
         let former: Vec<_> = self.foca.iter_membership_state().filter(|member| member.id().node == own).collect();
@@ -402,12 +403,13 @@ impl Swim {
         }
     }
 
-    /// Adjusts the transmission count and the suspicion timeout to the cluster size.
+    /// Scales two settings with the cluster size: the number of times that each update is gossiped, and the suspicion
+    /// timeout.
     pub(crate) fn scale(&mut self) {
         let nodes = self.foca.num_members() + 1;
         if nodes != self.scaled_for {
             self.scaled_for = nodes;
-            // This fails only if the probe timing changes, and the probe timing is constant.
+            // `set_config` fails only if the new configuration changes the probe timing, which never happens here.
             let _ = self.foca.set_config(config(&self.settings, nodes));
         }
     }

@@ -50,7 +50,7 @@ fn engine_is_send() {
 
 #[test]
 fn rejects_huge_length_prefix() {
-    // An exchange part, followed by a list whose length prefix claims four billion elements.
+    // The datagram has one part, an exchange. The length prefix of its list claims four billion elements.
     let mut bytes = BytesMut::new();
     bytes.put_slice(&[1, 5, 3, 6, 2, 1]);
     bytes.put_u64_le(0);
@@ -123,8 +123,8 @@ proptest! {
             let from = world.nodes[1].id;
             let _ = world.call(0, |gossip, now| gossip.handle(now, from, datagram.into()));
         }
-        // Nodes may accept a corrupt value, such as a higher boot counter, until the entry expires. The running nodes
-        // must converge after that.
+        // A node may accept a corrupt value, such as a boot counter that is too high, and keep it until the gossip
+        // entry expires. After the expiry, the running nodes must converge.
         let sent = world.sent();
         world.run(Duration::from_secs(30));
         prop_assert!(world.sent() - sent < 30 * 3 * 40, "traffic stays bounded");

@@ -45,7 +45,8 @@ impl AbsenceFile {
         &self.stored
     }
 
-    /// Starts a write if the records have changed and a write is due. Never blocks.
+    /// Starts writing the file if the records have changed and enough time has passed since the last attempt. Never
+    /// blocks.
     pub(crate) fn update(&mut self, now: Instant, records: AbsenceRecords) {
         if let Err(error) = self.try_update(now, records) {
             tracing::warn!(path = %self.path.display(), %error, "cannot save member absences");

@@ -13,8 +13,8 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 
-/// How long a node that is not bootstrapping tries to detect its address. A container's DNS name may appear shortly
-/// after the container starts.
+/// How long a node that is not bootstrapping tries to detect its address. Retries are needed because a container's DNS
+/// name may not resolve until shortly after the container starts.
 const DETECTION_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How long a restarting node that already has a usable address waits for the names of the initial members to resolve.
@@ -38,7 +38,7 @@ pub enum AdvertiseError {
     NoAddress {
         /// The listen address.
         listen: Address,
-        /// The lookup errors of the initial members and seeds.
+        /// The errors from looking up the addresses of the initial members and seeds.
         why: String,
     },
     /// An initial member's name resolves both to this host and to another host.
@@ -79,7 +79,7 @@ enum Resolution {
     Unresolved(String),
 }
 
-/// The host to which an IP address belongs.
+/// Whether an IP address belongs to this host or to another one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Locality {
     Local,
@@ -317,7 +317,8 @@ fn is_local(address: SocketAddr) -> bool {
     locality(address) == Locality::Local
 }
 
-/// Returns the local source address of the route to `address`. Connecting a UDP socket sends no packets.
+/// Returns the local source address of the route to `address`. Finds the route by connecting a UDP socket, which sends
+/// no packets.
 fn route_source(address: SocketAddr) -> io::Result<IpAddr> {
     let any: IpAddr = if address.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
     let socket = UdpSocket::bind((any, 0))?;
@@ -338,16 +339,16 @@ fn is_host_relative(address: &Address) -> bool {
 }
 
 /// Warns if the node has remote peers but listens on or advertises an address that those peers cannot use, such as a
-/// loopback address.
+/// loopback address. This mistake is easy to make on Debian, where the host's own name resolves to a loopback address.
 ///
-/// On Debian, the host's own name resolves to a loopback address. Listening on loopback causes no warning if
-/// `peer.advertise` is set (`is_configured`), because a proxy might forward connections to the listener.
+/// Listening on loopback causes no warning if `peer.advertise` is set (`is_configured`), because a proxy might forward
+/// connections to the listener.
 async fn warn_if_unreachable(settings: NodeSettings, sockets: Vec<SocketAddr>, dialler: Dialler, is_configured: bool) {
     let is_loopback_only = !is_configured && sockets.iter().all(|socket| socket.ip().is_loopback());
     let (setting, address) = match &settings.http.advertise {
         _ if is_loopback_only => ("peer.listen", &settings.peer.listen),
         _ if is_host_relative(advertised(&settings)) => ("peer.advertise", advertised(&settings)),
-        // A loopback HTTP listener is assumed to be intentional.
+        // Do not warn if the HTTP server listens on a loopback address, because the operator presumably intended that.
         Some(http) if is_host_relative(http) && !is_host_relative(&settings.http.listen) => ("http.advertise", http),
         Some(_) | None => return,
     };
@@ -382,7 +383,7 @@ mod tests {
         settings
     }
 
-    /// The time after which the name `late` resolves.
+    /// The time after which DNS lookups of the test host name `late` start to succeed.
     const LATE: Duration = Duration::from_secs(100);
 
     /// A fake DNS resolver. The name `here` resolves to this host immediately, and the name `late` does so only after

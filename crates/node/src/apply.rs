@@ -78,8 +78,8 @@ pub struct ApplyHandle {
     serving: Arc<ServingState>,
     /// The size of the queued entries; see [`backlog_bytes`].
     unapplied: Arc<AtomicUsize>,
-    /// The size in bytes of the entries that cannot be applied until their group has received the data of a range that
-    /// it takes over from a neighbouring group.
+    /// The size in bytes of the stalled entries. Their group is taking over a range from a neighbouring group, and
+    /// cannot apply them until the range's data arrives.
     stalled_bytes: Arc<AtomicUsize>,
     progress: Arc<Progress>,
 }
@@ -220,8 +220,8 @@ struct Worker {
     waits: WaitQueues<LongPollWaiter>,
     /// The size of the queued entries; see [`backlog_bytes`].
     unapplied: Arc<AtomicUsize>,
-    /// The size in bytes of the entries that cannot be applied until their group has received the data of a range that
-    /// it takes over from a neighbouring group.
+    /// The size in bytes of the stalled entries. Their group is taking over a range from a neighbouring group, and
+    /// cannot apply them until the range's data arrives.
     stalled_bytes: Arc<AtomicUsize>,
     progress: Arc<Progress>,
     failing: bool,
@@ -358,8 +358,8 @@ impl Worker {
     fn finish_incoming(&mut self, done: ApplyOutput) {
         let refused = |input: &Input| matches!(input, Input::SnapshotStored { cursor: None, .. });
         if done.inputs.iter().any(refused) {
-            // The snapshot was rejected. Report the current disk space level before the rejection, because the core
-            // uses that level to choose when to retry the snapshot.
+            // The snapshot was rejected. Report the current disk space level before reporting the rejection, because
+            // the core uses that level to choose when to retry the snapshot.
             self.check_disk_space();
         }
         let moved = done.moved.clone();

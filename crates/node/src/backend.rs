@@ -20,7 +20,8 @@ use std::time::{Duration, Instant};
 /// How long a read waits for the local replica before it is also sent through the embedded client.
 const LOCAL_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// Returns how long to try only the local replica. Half of the remaining time is left for other replicas.
+/// Returns how long a read waits for the local replica before it also tries other replicas. At least half of the time
+/// until `deadline` is left for those replicas.
 fn local_timeout(deadline: Instant) -> Duration {
     LOCAL_TIMEOUT.min(deadline.saturating_duration_since(Instant::now()) / 2)
 }
@@ -82,8 +83,8 @@ impl Backend for NodeBackend {
                 Some(local) => local,
                 None => return routed(request).await,
             },
-            // Also send the read through the embedded client, but keep the local read running. If the leader is far
-            // away, the local read can still finish first.
+            // The local replica appears to be stalled, so also send the read to the leader through the embedded client.
+            // Keep the local read running, because it can still finish first if the leader is far away.
             () = self.service.stalled(&key, within, deadline) => tokio::select! {
                 Some(local) = local => local,
                 reply = routed(request) => return reply,

@@ -1,7 +1,8 @@
 //! Batches the items that async tasks send to another thread.
 //!
-//! Waking a thread costs more than most requests. The first item therefore waits until the runtime has polled all ready
-//! tasks, and their items join the batch. There is no timer: a single item waits for only one scheduler pass.
+//! Waking a thread costs more than handling a typical request. The first item of a batch therefore waits until the
+//! runtime has polled all ready tasks, so that those tasks can add their items. There is no timer: a single item waits
+//! for only one scheduler pass.
 
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -15,7 +16,8 @@ type Deliver<T> = Box<dyn Fn(std::vec::Drain<'_, T>) + Send + Sync>;
 
 /// Collects items and delivers them in the order in which they were sent.
 pub(crate) struct Batcher<T> {
-    /// The current batch, with at most one item per in-flight request, and the time of its first item.
+    /// The current batch, and the time at which its first item was added. A batch has at most one item per in-flight
+    /// request.
     collected: Mutex<(Vec<T>, Instant)>,
     deliver: Deliver<T>,
 }
@@ -47,8 +49,8 @@ impl<T: Send + 'static> Batcher<T> {
     }
 }
 
-/// Delivers the batch when dropped, even if the delivering task is cancelled because its runtime shuts down. The batch
-/// may hold items from other runtimes that are still running.
+/// A guard that delivers the batch on drop, even if the delivering task is cancelled because its runtime shuts down.
+/// Delivery still matters then, because the batch may hold items from other runtimes that are still running.
 struct DeliverOnDrop<T>(Arc<Batcher<T>>);
 
 impl<T> Drop for DeliverOnDrop<T> {
@@ -77,7 +79,8 @@ mod tests {
             let batcher = batcher.clone();
             tokio::spawn(async move {
                 batcher.send(number);
-                // Prevent the batch from becoming overdue on a slow host.
+                // Move the batch's start time into the future, so that a slow host cannot make the batch reach
+                // `MAX_BATCH_AGE`.
                 batcher.collected.lock().1 += Duration::from_secs(3600);
             });
         }

@@ -127,7 +127,7 @@ fn loses_identity(error: &BootError) -> bool {
         BootError::Log(LogError::Corrupt(_))
         | BootError::Store(StoreError::Corrupt(_))
         | BootError::Recover(RecoverError::GivenUp(_) | RecoverError::Corrupt { .. }) => true,
-        // A full or temporarily unreadable disk may recover with its data intact.
+        // Keep the node ID, because a full or temporarily unreadable disk may recover with its data intact.
         BootError::Log(_)
         | BootError::Store(StoreError::Failed(_) | StoreError::NoSpace)
         | BootError::Recover(RecoverError::TooNew { .. })
@@ -233,8 +233,8 @@ fn persist_boot(log: &mut SegmentLog, node: &mut Node, effects: &mut Effects) ->
     let noted = log.append_reserved(&effects.writes).and_then(|()| log.sync());
     match noted {
         Ok(()) => {}
-        // The log has no space, so leave writing the boot counter to the log thread, which can free space. The node
-        // does not talk to peers until the counter is durable.
+        // The log has no space. The log thread can free space, so it writes the boot counter later. The node does not
+        // talk to peers until the counter is durable.
         Err(error) if error.is_rejection() => return Ok(()),
         Err(error) => return Err(error),
     }
@@ -416,7 +416,7 @@ mod tests {
         assert_eq!(list_set_aside(directory).unwrap(), [(1, directory.join("set-aside-1"))]);
     }
 
-    /// The log may need the disk space that the trash files occupy.
+    /// The log may need the disk space that the store's `.trash` files occupy while they await deletion.
     #[test]
     fn trash_is_deleted_before_log_is_opened() {
         let scratch = tempfile::tempdir().unwrap();

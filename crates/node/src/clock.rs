@@ -3,7 +3,7 @@
 use scatter_core::time::{Instant, Now, Wall};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// Reads `CLOCK_BOOTTIME`, which is monotonic and includes suspended time. Leases use this clock.
+/// Reads `CLOCK_BOOTTIME`, which is monotonic and keeps counting while the host is suspended. Leases use this clock.
 #[must_use]
 pub fn instant() -> Instant {
     Instant(nanos(libc::CLOCK_BOOTTIME))

@@ -1,8 +1,8 @@
 //! An adaptive thread pool for reads that may block on disk I/O.
 //!
 //! Most reads hit the page cache and take less time than waking a thread. One thread therefore runs them sequentially,
-//! and more threads are added only while reads wait for I/O. CPU-bound reads get no extra threads, which would take CPU
-//! from consensus and cause elections.
+//! and more threads are added only while reads wait for I/O. CPU-bound reads get no extra threads, because those
+//! threads would take CPU time from consensus and cause elections.
 
 use crate::batcher::Batcher;
 use parking_lot::Mutex;
@@ -14,7 +14,7 @@ use tokio::runtime::Handle;
 /// A read that takes longer than this may have waited for the disk.
 const SLOW_READ: Duration = Duration::from_micros(80);
 
-/// How long reads queued behind a blocked read wait before a thread is added.
+/// The delay before the pool adds a thread for reads that are queued behind a blocked read.
 const WATCH_INTERVAL: Duration = Duration::from_millis(2);
 
 /// The maximum number of reader threads.

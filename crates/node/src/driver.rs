@@ -7,8 +7,8 @@
 //! ```
 //!
 //! The driver shares the consensus thread with the transport. Peer frames go to the core as soon as they are read, and
-//! all other events arrive through the inbox. Each iteration ends with one flush of the core, so its inputs share
-//! entries, messages and an fsync. The loop waits only on its inbox, its timer and its sockets.
+//! all other events arrive through the inbox. Each iteration ends with one flush of the core, so all inputs of the
+//! iteration share entries, messages and an fsync. The loop waits only on its inbox, its timer and its sockets.
 
 mod backpressure;
 mod deferred_apply;
@@ -75,7 +75,7 @@ struct QueuedCommand {
 pub struct DriverParts {
     /// The protocol core.
     pub node: Node,
-    /// The effects of recovery, which the driver executes first.
+    /// The effects that the core produced when it recovered its state at startup. The driver executes them first.
     pub effects: Effects,
     /// The log thread.
     pub log: LogHandle,
@@ -258,7 +258,7 @@ impl Driver {
         Rc::new(RefCell::new(driver))
     }
 
-    /// Sets the transport and executes the effects of recovery.
+    /// Sets the transport, and executes the effects that the core produced when it recovered its state at startup.
     pub fn attach_transport(&mut self, transport: Transport) {
         self.transport = Some(transport);
         self.finish_iteration();

@@ -250,7 +250,7 @@ pub enum Event {
         /// The address.
         address: String,
     },
-    /// The disk space level of the data store has changed.
+    /// The free space on the data store's disk has reached a different `DiskSpace` level.
     StoreSpace(DiskSpace),
     /// Starts a graceful shutdown: the node transfers its leaderships and keeps serving.
     BeginShutdown,
@@ -297,7 +297,7 @@ impl Inbox {
         self.put(more, false);
     }
 
-    /// Adds events for the driver's next iteration. Does not wake the driver, unless the driver has enabled that with
+    /// Adds events for the driver's next iteration. Wakes the driver only if it has requested such wakeups with
     /// [`Self::set_eager`].
     pub fn extend_quietly(&self, more: impl IntoIterator<Item = Event>) {
         self.put(more, true);
@@ -386,7 +386,7 @@ mod tests {
         let inbox = Inbox::new();
         inbox.extend_quietly([Event::FinishShutdown]);
         assert!(!woken(&inbox));
-        // An event that was queued without waking the driver must not keep a later `push` from waking it.
+        // A `push` must wake the driver even if an earlier event was queued without a wakeup.
         inbox.push(Event::FinishShutdown);
         assert!(woken(&inbox));
         assert_eq!(inbox.take(Vec::new()).len(), 2);

@@ -144,7 +144,8 @@ async fn run(mut settings: NodeSettings, process: Process) -> Result<(), Failure
     handler.open(Api::new(backend, &settings.api(), &settings.http, api_metrics, site));
     scatter_service::notify::ready();
     let outcome = wait_for_exit(async { drop(http.await) }, ended, &inbox, &process.shutdown).await;
-    // Join on a blocking thread, so that a hung disk cannot prevent process exit.
+    // Wait for the consensus thread inside `spawn_blocking`, so that a hung disk cannot prevent the process from
+    // exiting.
     let is_healthy = outcome.is_ok();
     let joined = tokio::task::spawn_blocking(move || {
         let joined = consensus.join();
@@ -179,8 +180,8 @@ async fn resolve_addresses(
     Ok(sockets)
 }
 
-/// Waits for shutdown or a fatal error. On shutdown, leadership transfers start immediately while the HTTP server
-/// drains. In-flight requests are forwarded to the new leaders.
+/// Waits for shutdown or a fatal error. On shutdown, the node starts to transfer leadership at once, and the HTTP
+/// server drains in parallel. In-flight requests are forwarded to the new leaders.
 async fn wait_for_exit(
     http: impl Future<Output = ()>,
     mut ended: oneshot::Receiver<ExitReason>,

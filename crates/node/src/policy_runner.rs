@@ -229,7 +229,7 @@ impl PolicyRunner {
     }
 }
 
-/// Executes a policy command like an admin operation. Returns the outcome and its description.
+/// Executes a policy command in the same way as an admin operation. Returns the outcome and its description.
 pub async fn execute(serving: &Arc<ServingState>, inbox: &Inbox, command: GroupCommand) -> (Outcome, String) {
     let is_change = matches!(command.command, Command::ChangeMembers { .. });
     let (reply, answer) = tokio::sync::oneshot::channel();

@@ -145,8 +145,8 @@ impl UnsyncedTraces {
         self.requests.push((request, group, None));
     }
 
-    /// Records `write` as the log write of each traced command that has none yet, if `has` returns true for the
-    /// command's group.
+    /// Records `write` as the log write of each traced command for which `has(group)` is true. Skips commands whose log
+    /// write is already known.
     pub(crate) fn written(&mut self, write: WriteId, has: impl Fn(GroupId) -> bool) {
         for (_, group, place) in &mut self.requests {
             if place.is_none() && has(*group) {

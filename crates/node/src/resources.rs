@@ -20,7 +20,7 @@ const LIMIT_INTERVAL: Duration = Duration::from_secs(3);
 /// The size of a log write for which moving the data to the disk takes about as long as the fixed latency of an fsync.
 const LATENCY_BYTES: f64 = (128 << 10) as f64;
 
-/// Accumulates the time for which log writes occupy the disk.
+/// Accumulates the time that the disk spends on writes to the log.
 ///
 /// With group commit, the log thread is nearly always in an fsync even under light load. More writes could share those
 /// fsyncs at no cost. So only the estimated transfer time of a write is counted, not the fixed fsync latency.

@@ -44,7 +44,7 @@ const MAX_MIDPOINT_SEARCHES: usize = 2;
 pub struct NodeService {
     serving: Arc<ServingState>,
     inbox: Arc<Inbox>,
-    /// Batches the reads and writes of local tasks into the inbox.
+    /// Collects the reads and writes from tasks in this process, and passes them to the inbox in batches.
     batcher: Arc<Batcher<Event>>,
     identity: Arc<Identity>,
     /// Persists the draining state across restarts.

@@ -1,4 +1,5 @@
-//! The state shared between the node's threads, and the store reads that use this state without involving the driver.
+//! The state shared between the node's threads, and functions that use this state to read the store without involving
+//! the driver.
 //!
 //! The apply thread publishes a new table of the local replicas whenever a replica's tablets (storage locations), range
 //! or members change. The driver publishes each group's leader. A reading thread loads the current table and reads the
@@ -272,9 +273,9 @@ pub struct NodeView {
     /// A description of the node's current problem, if any: it has no cluster, cannot reach its cluster, or has
     /// leaderless groups.
     pub problem: Option<String>,
-    /// The number of commands, read batches and admin operations waiting for the core.
+    /// The number of client commands, batches of reads, and admin operations waiting for the core's reply.
     pub waiting: usize,
-    /// The number of commands waiting for the core.
+    /// The number of client commands waiting for the core's reply.
     pub proposals: usize,
     /// The sizes of the log and peer queues.
     pub queues: Queues,
@@ -397,8 +398,8 @@ impl ServingState {
 
     /// Performs a linearizable read that the core has confirmed.
     ///
-    /// A majority has confirmed the leader since the read arrived, and all writes acknowledged by then are applied. A
-    /// delay after the confirmation is safe, because the read then only sees newer data.
+    /// A majority confirmed the leader after the read arrived, and all writes acknowledged before the read arrived are
+    /// applied. A delay after the confirmation is safe, because it can only make the read see newer data.
     pub fn read_confirmed(
         &self,
         replica: &ReplicaView,

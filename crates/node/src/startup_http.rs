@@ -43,7 +43,7 @@ pub(crate) struct StartupHandler<B> {
 }
 
 impl<B: Backend> StartupHandler<B> {
-    /// Creates a handler that serves `starting` until [`Self::open`] is called.
+    /// Creates a handler that serves the routes of the `starting` handler until [`Self::open`] is called.
     pub(crate) fn new(starting: CommonHandler, status: StartupStatus) -> Self {
         Self { starting, status, api: OnceLock::new() }
     }

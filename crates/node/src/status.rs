@@ -18,7 +18,8 @@ use serde_json::{Value, json};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-/// Only replicas with at least this load are searched for a hot spot, which bounds the cost of a status request.
+/// The minimum load of a replica that is searched for a hot spot, in thousandths of the node's capacity. Skipping the
+/// other replicas bounds the cost of a status request.
 const HOT_SPOT_FROM_PERMILLE: u64 = 100;
 
 /// Checks that the node belongs to a cluster and is ready by the rule in [`scatter_core::readiness`].

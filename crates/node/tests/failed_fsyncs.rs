@@ -1,6 +1,6 @@
 //! Tests with failing fsyncs.
 //!
-//! After a failed manifest fsync, the store must reopen with all flushed data, whenever the process exits. A log
+//! After a failed manifest fsync, the store must reopen with all flushed data, no matter when the process exits. A log
 //! recovery that cannot fsync must not lose durable records. This binary overrides libc's `fdatasync` and `write` to
 //! inject the errors.
 
@@ -89,7 +89,7 @@ fn put(store: &RocksStore, key: &str) {
     store.write(batch).unwrap();
 }
 
-/// Returns true if the flushed key would survive a kill of the process at this moment.
+/// Returns true if the key `a` would survive if the process were killed now.
 fn survives_a_kill(path: &Path) -> bool {
     let copy = tempfile::tempdir().unwrap();
     let store = copy.path().join("store");

@@ -3,7 +3,8 @@
 //!
 //! A program's `main` calls [`process::run`] with a [`Program`] and a [`Settings`] type, and then serves an
 //! [`http::Handler`]. [`http::CommonHandler`] handles the common routes (`/livez`, `/readyz`, `/metrics`, `/version`,
-//! `/openapi.json`, `/v1/auth`) and optional [`http::Routes`]. The data API wraps it with a faster handler for keys.
+//! `/openapi.json`, `/v1/auth`) and optional [`http::Routes`]. The data API wraps `CommonHandler` in a faster handler
+//! for key-value requests.
 
 pub mod address;
 pub mod check;

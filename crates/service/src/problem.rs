@@ -58,7 +58,7 @@ kinds! {
     Malformed = "malformed", BAD_REQUEST, "The request is malformed", false;
     /// The credentials are missing or invalid.
     Unauthenticated = "unauthenticated", UNAUTHORIZED, "Authentication is required", false;
-    /// The user's roles do not allow the request, or its origin or host name is not allowed.
+    /// The user's roles do not allow the request, or the request's origin or host name is not allowed.
     Forbidden = "forbidden", FORBIDDEN, "The request is not allowed", false;
     /// No route matches the path.
     UnknownPath = "unknown-path", NOT_FOUND, "There is nothing at this path", false;
@@ -236,7 +236,7 @@ impl Problem {
         headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(MEDIA_TYPE));
         headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
         if let Some(wait) = self.retry_after {
-            // Round up to at least one second, because `Retry-After` takes whole seconds.
+            // `Retry-After` takes whole seconds, so round up. The result is between one second and one hour.
             headers
                 .insert(header::RETRY_AFTER, HeaderValue::from(wait.as_millis().div_ceil(1000).clamp(1, 3600) as u64));
         }

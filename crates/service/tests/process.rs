@@ -1,5 +1,5 @@
-//! Tests the exit codes, output and signal handling of a real process. The binary starts itself with
-//! `PROCESS_TEST_CHILD` set, and then acts as the program under test.
+//! Tests the exit codes, output and signal handling of a real process. The test binary starts a copy of itself with
+//! `PROCESS_TEST_CHILD` set, and that copy acts as the program under test.
 
 use scatter_service::http::{CommonHandler, HttpSettings, Routes, ServerMetrics, bind, serve};
 use scatter_service::{InvalidSetting, LogSettings, Process, Program, Settings, TraceSettings, metrics, process};

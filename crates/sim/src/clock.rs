@@ -74,7 +74,7 @@ impl Clock {
         at
     }
 
-    /// Returns the first true time at which the boot clock showed the past reading `instant`.
+    /// Returns the earliest true time at which the boot clock showed `instant`, which is a reading from the past.
     #[must_use]
     pub fn showed(&self, instant: Instant) -> Time {
         let later = self.former.iter().skip(1).chain([&self.segment]);
@@ -88,8 +88,9 @@ impl Clock {
     /// clock reading T such that the replica has applied every write acknowledged before T.
     ///
     /// A leader that sends several times at the same clock reading records the send times one nanosecond apart, so a
-    /// timestamp can be slightly ahead of its clock. If the clock freezes at that moment, it reaches the timestamp only
-    /// when it resumes. Without the margin, the result would then be too late by the whole duration of the freeze.
+    /// timestamp can be slightly ahead of the leader's clock. A clock that freezes at that moment reaches the timestamp
+    /// only after the freeze. Without the margin, the result would then be too late by the whole duration of the
+    /// freeze.
     #[must_use]
     pub fn freshness_time(&self, fresh: Instant) -> Time {
         const MAX_AHEAD_NANOS: u64 = 1_000;

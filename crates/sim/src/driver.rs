@@ -1,7 +1,8 @@
 //! The simulated I/O layer of a node: runs the event loop and executes the core's effects.
 //!
-//! The driver follows the same contract as the real node. It steps a burst of inputs, flushes the core once, and then
-//! executes the effects. It writes batches to the log in order and reports `Synced` once they are durable.
+//! The driver follows the same contract as the real node. It passes a burst of inputs to the core, flushes the core
+//! once, and then executes the effects. It writes batches to the log in order and reports `Synced` once they are
+//! durable.
 
 mod applier;
 mod process;
@@ -20,8 +21,8 @@ use scatter_core::message::{Message, PeerMessage};
 use scatter_core::node::{Node, ReplicaStatus};
 use scatter_core::types::{Ballot, ConfigurationVersion, GroupId};
 
-/// The maximum number of consecutive ticks that may leave the core's next deadline in the past. If a node exceeds it,
-/// the run fails and reports a busy loop.
+/// The maximum number of consecutive ticks that may leave the core's next deadline in the past. If a node exceeds this
+/// limit, the run fails and reports a busy loop.
 const MAX_IDLE_TICKS: u32 = 200;
 
 impl World {

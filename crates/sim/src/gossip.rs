@@ -14,14 +14,14 @@ use scatter_core::ring::routing::RoutingTable;
 use scatter_core::types::{GroupId, NodeId};
 use scatter_gossip::{Flags, Gossip, Identity, Profile, ZoneRoundTrip};
 
-/// The interval at which a process without a cluster checks whether it can start gossip.
+/// The interval at which a node that has not yet joined a cluster checks whether it can start gossip.
 const START_INTERVAL: Time = 100 * MILLISECOND;
 
 /// The capacity of a host's routing table, in groups.
 const MAX_ROUTES: usize = 10_000;
 
 impl World {
-    /// Returns the description of itself, such as its draining flag, that a host spreads by gossip.
+    /// Returns the profile that a host gossips about itself, which includes its draining flag.
     fn profile(&self, host: usize) -> Profile {
         let Some(rules) = &self.plan.policies else { return Profile::default() };
         let mut flags = Flags::USAGE;

@@ -71,15 +71,15 @@ pub enum PendingRequest {
         /// The ring position of the write's first key.
         position: Option<Position>,
     },
-    /// A read that the replica's read gate did not allow to be served directly, so it went to the event loop.
+    /// A read that went to the event loop because the replica's read gate did not allow a direct read.
     Read {
         /// The reader's number.
         reader: u64,
         /// The time of submission to the event loop.
         since: Time,
     },
-    /// A request for a scan page that the replica's read gate did not allow to be served directly, so it went to the
-    /// event loop.
+    /// A request for a scan page. It went to the event loop because the replica's read gate did not allow a direct
+    /// read.
     Page {
         /// The page's number.
         page: u64,
@@ -91,8 +91,8 @@ pub enum PendingRequest {
         /// The time of submission to the event loop.
         since: Time,
     },
-    /// A write after whose acknowledgement the simulator reads from every replica of the group, to check that no
-    /// replica serves the read without that write.
+    /// A write that tests for stale reads. Once the write is acknowledged, the simulator reads from every replica of
+    /// the group and checks that no served read misses the write.
     ProbedWrite,
     /// A write that acquires a lock after a long poll.
     Lock(ReplyTo),
@@ -287,8 +287,8 @@ pub struct Host {
     /// The host's own, permanent address. It differs from `address` while an injected fault has swapped the addresses
     /// of two hosts.
     pub home: String,
-    /// Counts the hosts that have occupied this index. It increases each time churn replaces a permanently failed host
-    /// with a new one.
+    /// Counts the hosts that have occupied this position in the list of hosts. The count increases each time churn
+    /// replaces a permanently failed host with a new one.
     pub generation: u64,
     /// True if the host is being drained.
     pub draining: bool,

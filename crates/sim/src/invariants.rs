@@ -36,8 +36,8 @@ pub fn require(number: u32, holds: bool, text: impl FnOnce() -> String) -> Check
     if holds { Ok(()) } else { Err(InvariantViolation { number, text: text() }) }
 }
 
-/// Returns true if a group remembers this outcome in order to deduplicate retries. Outcomes are remembered per lane,
-/// which is one of a client's sequences of numbered writes.
+/// Returns true if a group remembers this outcome in order to deduplicate retries. Outcomes are remembered per lane. A
+/// lane is a sequence of numbered writes from one client, and a client can have several lanes.
 #[must_use]
 pub fn is_recorded(outcome: &Outcome) -> bool {
     match outcome {

@@ -1,4 +1,5 @@
-//! Checks of linearizable reads that pass through the event loop, and probe reads issued right after writes.
+//! Checks the linearizable reads that pass through the event loop, and issues extra reads, called probes, right after
+//! writes.
 
 use crate::driver::status_of;
 use crate::history::Time;
@@ -41,8 +42,8 @@ impl Reads {
     }
 }
 
-/// Enables probe reads, which the simulator issues after writes to check invariants, in a third of the plans with
-/// follower reads. The other plans have none, so that their groups can become idle.
+/// Enables probe reads in a third of the plans that use follower reads. The simulator issues probe reads after writes
+/// to check invariants. The other plans have no probe reads, so that their groups can become idle.
 pub(crate) fn draw(plan: &mut Plan) {
     let mut random = Random::new(plan.seed ^ SALT);
     plan.probe_slot_interval = (plan.reads == Reads::AtVoters && random.permille(333)).then(|| random.between(1, 8));
@@ -57,7 +58,7 @@ pub(crate) fn is_read_index_message(message: &PeerMessage) -> bool {
 /// The read-related messages seen so far, for the checks of I76 and I77.
 #[derive(Debug, Default)]
 pub struct ReadMessages {
-    /// The number of each replica's last ReadIndex request.
+    /// The sequence number of each replica's last ReadIndex request.
     last_requests: BTreeMap<ReplicaName, u64>,
     /// The proposed heartbeat sets, by proposing node and proposal number. A heartbeat set lists the groups that one
     /// node-to-node heartbeat covers.

@@ -43,13 +43,14 @@ pub struct Nemesis {
     gap: Time,
     /// True once random fault injection has ended.
     pub stopped: bool,
-    /// The initial members that were wiped during bootstrap, with the time. Bootstrap may then never complete.
+    /// The initial members whose disks were wiped during bootstrap, each with the time of the wipe. After such a wipe,
+    /// bootstrap may never complete.
     pub wiped_in_bootstrap: Vec<(NodeId, Time)>,
     /// The nodes that lost their disk, each with its former host.
     pub replaced: Vec<(usize, NodeId)>,
     /// The voter sets of the membership changes requested so far. A recently requested change can still take effect.
     requested: Vec<RequestedVoters>,
-    /// The newest boot of each node, with its nonce.
+    /// The boot counter and the boot nonce of each node's newest boot.
     boots: BTreeMap<NodeId, (u64, u64)>,
     /// The fault that waits for a specific step of a group operation.
     armed: Option<steps::ArmedFault>,
@@ -80,7 +81,7 @@ pub struct Nemesis {
     pub(crate) drop_replication: Option<(GroupId, usize)>,
     /// For each (group, host), drops all of the group's replica messages to the host.
     pub(crate) drop_group: BTreeSet<(GroupId, usize)>,
-    /// Buffers a group's replica messages to this host for later delivery.
+    /// A group and a host, with a buffer that holds back the group's replica messages to that host for later delivery.
     pub(crate) withheld: Option<(GroupId, usize, Withheld)>,
     /// Stops replication to this host after the group's next Resolve entry. The host accepts the entry but never learns
     /// that it is decided.
@@ -93,12 +94,12 @@ pub struct Nemesis {
     /// True if Accept messages are dropped when they carry a `TransferPrepare` entry, which seals (freezes) a key range
     /// for a transfer.
     pub(crate) drop_seals: bool,
-    /// For each (sender, receiver) pair of hosts, the last packet that proposed a heartbeat set: the groups that one
-    /// node-to-node heartbeat covers.
+    /// For each (sender, receiver) pair of hosts, the last packet that proposed a heartbeat set. A heartbeat set lists
+    /// the groups that one node-to-node heartbeat covers.
     proposals: BTreeMap<(usize, usize), Packet>,
     /// The hosts that are powered off and must not be restarted.
     powered_off: BTreeSet<usize>,
-    /// The membership change whose decision triggers a fault.
+    /// The membership change that triggers a fault as soon as the change is decided.
     armed_change: Option<membership::ArmedChange>,
     /// The last configuration of each group that was confirmed to the operator.
     confirmed: BTreeMap<GroupId, ConfigurationVersion>,
@@ -110,7 +111,8 @@ pub struct Nemesis {
     pub(crate) drop_heartbeat_sets: bool,
     /// Drops all peer messages to and from this host, except ReadIndex requests and replies.
     pub(crate) read_index_only: Option<usize>,
-    /// If set, buffers the results of key counts with their hosts, to simulate slow counting.
+    /// If set, holds back the result of each background count of a group's keys, to simulate slow counting. Each result
+    /// is stored with the host that produced it.
     pub(crate) counts: Option<Vec<(usize, Input)>>,
     /// The highest feature level that all nodes have supported at the same time.
     pub(crate) common_level: FeatureLevel,

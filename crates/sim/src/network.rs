@@ -47,8 +47,8 @@ struct Link {
 pub enum Delivery {
     /// The packet is dropped.
     Lost,
-    /// The packet arrives at the time in the first field. If the second field is set, a duplicate can arrive at that
-    /// time.
+    /// The packet arrives at the time in the first field. The second field, if set, is the time at which a duplicate
+    /// can arrive.
     Arrives(Time, Option<Time>),
     /// The packet waits until the link is restored.
     Held,

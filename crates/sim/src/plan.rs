@@ -77,11 +77,11 @@ profiles! {
     HandOver => "hand-over",
     /// Logs are so short that a lagging member needs a snapshot.
     Snapshots => "snapshots",
-    /// Disks are slow, hang, fail, fill up, are wiped, rolled back and cloned.
+    /// Disks slow down, hang, fail and fill up. They are also wiped, rolled back and cloned.
     Disks => "disks",
     /// Groups split, merge and repartition during membership changes.
     Ring => "ring",
-    /// Large rings with automatic policies, whose hosts keep failing permanently and being replaced.
+    /// Large rings with the automatic policies enabled. Hosts keep failing permanently and being replaced.
     Churn => "churn",
     /// Groups permanently lose their majority and undergo unsafe recovery.
     Disaster => "disaster",
@@ -176,7 +176,7 @@ pub enum Fault {
     Rollback,
     /// A disk is wiped. The host returns as a new node and replaces the old node.
     Wipe,
-    /// A group changes to a random set of members.
+    /// A group's membership changes to a random set of nodes.
     Members,
     /// A member is removed and immediately added again.
     RemoveAndAdd,
@@ -200,19 +200,20 @@ pub enum Fault {
     Disaster,
     /// Two hosts swap their addresses for a while.
     SwapAddresses,
-    /// A leader has a bare majority for longer than a lease. Then one follower in that majority is cut off from the
-    /// leader, and either restarts or has a fast clock.
+    /// A leader can reach only a bare majority for longer than the lease duration. Then one follower in that majority
+    /// is cut off from the leader, and either restarts or has a fast clock.
     ChallengeLease,
-    /// An initial member is wiped during bootstrap, which may then never complete.
+    /// An initial member's disk is wiped during bootstrap. Bootstrap may then never complete.
     WipeInBootstrap,
     /// An isolated leader and its successor each receive a membership change. The successor crashes when the old leader
     /// reconnects.
     StaleProposals,
-    /// A host that leads several groups is isolated until they elect new leaders. Then a peer receives one of the
-    /// host's old proposals to coalesce the heartbeats of its groups (a heartbeat set) again.
+    /// A host that leads several groups is isolated until those groups elect new leaders. Then one of the host's old
+    /// messages is delivered to a peer again. That message proposes a heartbeat set: a list of groups that share one
+    /// heartbeat.
     StaleHeartbeatSet,
-    /// A host becomes the leader of all its groups, with a lease duration longer than its peers have recorded on disk.
-    /// The peers' disks are slow meanwhile.
+    /// A host becomes the leader of all its groups, and requests leases longer than the lease duration that its peers
+    /// have recorded on disk. The peers' disks are slow during this fault.
     LongerLease,
 }
 
@@ -260,8 +261,8 @@ pub struct Plan {
     pub fault_gap: Time,
     /// The faults to draw from.
     pub faults: Vec<Fault>,
-    /// Extra faults, drawn from a separate random stream. If the list is not empty, the faults injected at exact steps
-    /// of group operations include partitions as well as crashes.
+    /// Extra faults, drawn from a separate random stream. A non-empty list also affects the faults that target a
+    /// specific step of a group operation: those faults then include partitions as well as crashes.
     pub extra: Vec<Fault>,
     /// The seed of the random stream for extra faults.
     pub extra_seed: u64,
@@ -271,9 +272,9 @@ pub struct Plan {
     pub quality: Quality,
     /// The speed of disks and appliers.
     pub speed: Speed,
-    /// The maximum drift of boot clocks, in parts per million.
+    /// The maximum drift of a host's monotonic clock, in parts per million.
     pub rate_ppm: i64,
-    /// The probability that a reader pauses between two steps, in thousandths.
+    /// The probability that a reader thread pauses between two steps of serving a read, in thousandths.
     pub reader_pause_permille: u32,
     /// The maximum padding of a value, in bytes.
     pub value_bytes: usize,
@@ -314,8 +315,9 @@ impl Plan {
         Self { counts_absences: true, scenario: plan.scenario.or(fits.then_some(Scenario::OnlyLeftover)), ..plan }
     }
 
-    /// Returns the plan used to search for planted bugs. Unlike [`Self::draw`], it adds neither absence tracking nor
-    /// the `OnlyLeftover` scenario. Those would change the runs of the seeds that are recorded as catching each bug.
+    /// Returns the plan used to search for planted bugs. Unlike [`Self::draw`], this function adds neither absence
+    /// tracking nor the `OnlyLeftover` scenario. Each bug has recorded seeds that catch it, and these additions would
+    /// change how those seeds run.
     #[must_use]
     pub fn draw_with(seed: u64, profile: Option<Profile>, reads: Reads) -> Self {
         let mut random = Random::new(seed);
@@ -393,7 +395,7 @@ impl Plan {
             probe_slot_interval: None,
             counts_absences: false,
         };
-        // Derived from the seed directly, because another draw would shift all later draws.
+        // Derive the limit directly from the seed, because an extra random draw would change all later draws.
         plan.config.max_incoming = 1 + usize::try_from(seed % 4).unwrap_or_default();
         crate::churn::draw(&mut plan);
         plan.draw_probes();
@@ -415,9 +417,9 @@ impl Plan {
         self.config.probe_interval = Duration::from_nanos(random.spread(150 * MILLISECOND, most));
     }
 
-    /// Returns the longest time that an operation may queue behind those of all other workers. The estimate assumes a
-    /// few attempts per operation and one log entry per attempt. If the client timeout were shorter than this time,
-    /// clients would fill the queue with abandoned requests.
+    /// Returns the longest time that an operation may wait behind the operations of all other workers. The estimate
+    /// assumes a few attempts per operation and one log entry per attempt. If the client timeout were shorter than this
+    /// time, clients would fill the queue with abandoned requests.
     fn longest_queue(&self) -> Time {
         let round = 2 * (self.quality.min_delay + self.quality.delay_jitter);
         let entry = round + self.speed.min_fsync + self.speed.fsync_jitter;

@@ -25,8 +25,8 @@ fn profile_for(bug: Bug) -> Option<Profile> {
         | Bug::RecoveredSplitsEarly
         | Bug::RecoveredMergesEarly
         | Bug::DryRunRecovers => Some(Profile::Disaster),
-        // These bugs need a configuration entry that follows an overwritten log slot, or one that few members know to
-        // be decided.
+        // These bugs need a configuration entry that either follows an overwritten log slot or is known to be decided
+        // by only a few members.
         Bug::AdoptsStaleConfiguration
         | Bug::LeaseAfterAdoption
         | Bug::RemovalSentBeforeSync
@@ -135,7 +135,7 @@ fn profile_for(bug: Bug) -> Option<Profile> {
     }
 }
 
-/// Returns the plan with which `seed` searches for `bug`.
+/// Returns the plan for a run that tries to expose `bug` with `seed`.
 fn plan(bug: Bug, seed: u64) -> Plan {
     let reads = match bug {
         Bug::ReadJoinsSentRequest
@@ -228,7 +228,7 @@ pub(crate) fn run_all(arguments: &PlantedArguments) -> Result<bool, String> {
     Ok(survivors.is_empty())
 }
 
-/// Returns true if the seed passes with the bug disabled. Otherwise its failure proves nothing about the bug.
+/// Returns true if the seed passes with the bug disabled. A seed that fails even then proves nothing about the bug.
 fn passes_without(bug: Bug, seed: u64) -> bool {
     plant(None);
     let passes = run_plan(plan(bug, seed), false).failure.is_none();

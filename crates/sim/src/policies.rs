@@ -23,11 +23,11 @@ use scatter_gossip::Load;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// The maximum number of keys read to find the middle of a group's data, as a split point.
+/// The maximum number of keys to read when looking for the split point in the middle of a group's data.
 const MAX_KEYS: usize = 1_000;
 
-/// The units of work per operation. Multiplied by [`PolicyPlan::capacity`], it gives the work that saturates a
-/// single-core host.
+/// The number of work units per operation. A single-core host is saturated when its work reaches this number times
+/// [`PolicyPlan::capacity`].
 const WORK_PER_OPERATION: u64 = 50;
 
 /// The policy and gossip settings of a plan.
@@ -48,8 +48,8 @@ pub struct PolicyPlan {
 }
 
 impl PolicyPlan {
-    /// Draws policy settings. Their delays are short enough to elapse within a run, and their thresholds are low enough
-    /// for the workload to reach.
+    /// Chooses random policy settings. The delays are short enough to elapse within a run, and the thresholds are low
+    /// enough for the workload to reach.
     pub(crate) fn draw(random: &mut Random, plan: &Plan) -> Self {
         let span = |random: &mut Random, min, max| Duration::from_millis(random.spread(min, max));
         let target_size = if plan.hosts >= 6 && random.permille(250) { 5 } else { 3 };

@@ -1,5 +1,5 @@
 //! The simulator's random number generator: xoshiro256++, seeded through splitmix64. It is implemented here so that no
-//! dependency update can change the run of a seed.
+//! dependency update can change the run that a seed produces.
 
 /// A stream of random numbers.
 #[derive(Clone, Debug)]
@@ -24,7 +24,8 @@ impl Random {
         Self { state: std::array::from_fn(|_| splitmix(&mut state)) }
     }
 
-    /// Returns an independent stream, so that extra draws in one component do not affect another.
+    /// Returns an independent generator, so that a component that draws extra numbers does not change the numbers that
+    /// other components get.
     #[must_use]
     pub fn fork(&mut self) -> Self {
         Self::new(self.next())

@@ -70,8 +70,8 @@ pub(crate) fn draw(plan: &mut Plan) {
         plan.faults.extend([Fault::Upgrade; 3]);
     }
     if plan.releases.oldest < FeatureLevel::APPLY_FIXES {
-        // Avoid delayed writes and evictions of lanes (deduplication records). At the first feature level, a group that
-        // has evicted a write's lane can apply a delayed copy of that write again.
+        // Do not delay writes, and allow enough lanes (deduplication records) to avoid evictions. At the first feature
+        // level, a group that has evicted a write's lane can apply a delayed copy of that write again.
         (plan.max_lanes, plan.late_permille) = (10_000, 0);
     }
 }
@@ -80,8 +80,8 @@ impl World {
     /// Draws the feature level of a new host.
     pub(crate) fn any_release(&mut self) -> FeatureLevel {
         let Releases { oldest, newest, .. } = self.plan.releases;
-        // Once the faults have ended, always use the newest release. No more upgrades happen then, so a host could
-        // otherwise stay too old for a group while the operator keeps trying to add it.
+        // Once the faults have ended, always use the newest release, because hosts are no longer upgraded. A host with
+        // an old release could stay too old to join a group, and the operator would keep trying to add that host.
         if oldest == newest || self.random.permille(500) || self.nemesis.stopped { newest } else { oldest }
     }
 

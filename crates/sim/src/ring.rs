@@ -87,7 +87,7 @@ impl World {
         self.request_operation(group, AdminOperation::Transfer { from, boundary })
     }
 
-    /// I20: returns true if every client has completed a write in every group that has workload keys.
+    /// Checks invariant I20. Returns true if every client has completed a write in every group that has workload keys.
     #[must_use]
     pub fn has_progressed(&self) -> bool {
         self.groups().into_iter().filter_map(|group| self.observer.newest(group)).all(|state| {
@@ -97,15 +97,16 @@ impl World {
         })
     }
 
-    /// Returns true if the host's replica, left over from a removal or merge, can never learn that deleting it is safe.
-    /// Either the members that could inform it have lost their disks, or it waits for a majority that is lost.
+    /// Returns true if the host's replica, left over from a removal or merge, can never learn that it may delete its
+    /// data. Either the members that could inform the replica have lost their disks, or the replica waits for replies
+    /// from a majority that no longer exists.
     fn is_stranded(&self, host: usize, group: GroupId) -> bool {
         let was_replaced = |node: NodeId| self.nemesis.replaced.iter().any(|(_, replaced)| *replaced == node);
         let tells = |log: &crate::disk::Log| {
             let mut gone = log.tombstones.iter().filter(|gone| gone.replica.group == group);
-            // Another host's tombstone (its record of a deleted replica) can inform the leftover replica only if it
-            // records a merge or a configuration. The tombstone of a member that was excluded from a recovery records
-            // neither.
+            // A tombstone is a host's record of a deleted replica. Another host can tell the leftover replica that
+            // deletion is safe only if that host's tombstone records a merge or a configuration. The tombstone of a
+            // member that was excluded from a recovery records neither.
             gone.any(|gone| gone.merged.is_some() || gone.configuration.is_some())
         };
         let others = self.hosts.iter().enumerate().filter(|(other, _)| *other != host);
@@ -136,7 +137,7 @@ impl World {
         })
     }
 
-    /// Returns the groups whose record of a neighbouring group's range and members (their link to it) is outdated.
+    /// Returns the groups that have an outdated link. A link is a group's record of a neighbour's range and members.
     #[must_use]
     pub fn groups_with_stale_links(&self) -> Vec<GroupId> {
         let groups = self.groups();
@@ -161,8 +162,8 @@ impl World {
         known.iter().any(has) && !known.last().is_some_and(has)
     }
 
-    /// I34: returns true if no pending operation, undelivered range transfer decision or leftover replica remains, and
-    /// every group's record of its neighbours is current.
+    /// Checks invariant I34. Returns true if every group's record of its neighbours is current, and none of the
+    /// following remains: a pending operation, an undelivered decision on a range transfer, or a leftover replica.
     #[must_use]
     pub fn is_settled(&self) -> bool {
         let groups = self.groups();
@@ -181,7 +182,8 @@ impl World {
         at_rest && linked && is_tombstoned
     }
 
-    /// Returns the group that owns `position` and has not stopped serving (sealed) it for a range transfer.
+    /// Returns the group that owns `position`, unless that group has sealed the position. A group seals (stops serving)
+    /// a key range during a range transfer.
     pub(crate) fn server_of(&self, position: &Position) -> Option<GroupId> {
         let serves = |state: &&GroupState| {
             let sealed = state.pending.as_ref().and_then(Pending::sealed);

@@ -194,7 +194,8 @@ fn converge(world: &mut World) -> CheckResult {
         if world.groups().iter().all(|group| equal_slot(world, *group).is_some()) && world.is_settled() {
             return Ok(());
         }
-        // An earlier merge request may have added a lost node as a learner after all lost nodes were replaced.
+        // Repair again if necessary. A merge that was requested before the last repair may since have added a lost node
+        // as a learner.
         if world.plan.policies.is_none() && !world.is_repaired() {
             world.repair()?;
         }

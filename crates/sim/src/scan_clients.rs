@@ -267,7 +267,7 @@ impl World {
         self.send(self.hosts.len(), self.scan_clients.all[client].host, packet, false);
     }
 
-    /// I67: a scan returns each key once and in order, and every page advances it.
+    /// I67: a scan returns each key once and in order, and every page advances the scan.
     ///
     /// Every key in the range that the page covers, present or absent, is also recorded as a read for the
     /// linearizability check.

@@ -84,9 +84,9 @@ pub enum Scenario {
     LateDuplicate,
     /// A member of idle groups restarts and replays its log slowly, and the leader does not notice the restart.
     SlowReplay,
-    /// A requested configuration has no majority without a member whose log writes hang.
+    /// A member's log writes hang, and a configuration is requested whose majority needs that member.
     HungLog,
-    /// A requested configuration has no majority without a member that has not applied a split.
+    /// A member has not applied a split, and a configuration is requested whose majority needs that member.
     HungStore,
     /// A split is requested for a range that the group has just received from a neighbour. Only the leader has taken
     /// over the range's data.
@@ -95,15 +95,16 @@ pub enum Scenario {
     Congested,
     /// A member has missed a split, and the child has moved to an unreachable host.
     LostChild,
-    /// While a member is down, two groups split and each absorbs the other's child group. The other original members
-    /// are gone when it returns.
+    /// While a member is down, two groups split and each absorbs the other's child group. By the time that member
+    /// returns, the other original members are gone.
     CrossedChildren,
     /// A removed node has leftover replicas of two groups. Each replica has seen the start of a merge of the other
     /// group, but not the outcome.
     Leftovers,
     /// A group's only member crashes before its store has flushed the effects of two consecutive range transfers.
     TwoUnflushedTransfers,
-    /// A member has missed the creation of a child and of a grandchild, and gets no snapshot of the grandchild.
+    /// A member has missed a split and a further split of the resulting child group. The member gets no snapshot of the
+    /// grandchild group.
     Grandchild,
     /// A member sees only the entries that start two range transfers, not their outcomes, and is removed from one of
     /// the groups.
@@ -123,8 +124,8 @@ pub enum Scenario {
     /// The source group of a repartition moves to hosts that the target group does not know. The target is still
     /// waiting for the source to acknowledge the commit decision.
     UnreachableSource,
-    /// A group that has just split is to be merged into another group, while only its leader has created a replica of
-    /// the child group.
+    /// A group splits, and only its leader has created a replica of the child group so far. A merge of the parent group
+    /// into another group is then requested.
     EarlyMerge,
     /// A leader's store hangs, possibly during a membership change.
     HungLeader,
@@ -141,18 +142,20 @@ pub enum Scenario {
     /// A node that already hosts its maximum number of replicas misses a split and receives no messages from the parent
     /// group.
     FullMember,
-    /// Removed members miss their removal and elect a leader. The new voter receives messages only from them.
+    /// Removed members do not learn of their removal, and elect a leader. The new voter receives messages only from the
+    /// removed members.
     UnawareFormerMembers,
     /// The replacement of a dead member is requested while another member has not applied a split.
     HungOldMajority,
-    /// A former leader returns with more decided entries than the new leader. The new leader needs it for a majority,
-    /// because the third voter's disk hangs.
+    /// A former leader returns with more decided entries than the new leader. The new leader needs the former leader
+    /// for a majority, because the third voter's disk hangs.
     LaggingLeader,
     /// A membership change would leave only a member whose store has hung for a long time.
     ShrinkToHung,
-    /// A member's store hangs just as a configuration that needs it is decided. The operator then replaces the member.
+    /// A member's store hangs just as the group decides a configuration whose majority needs that member. The operator
+    /// then replaces the member.
     HungAtDecision,
-    /// The store of a sole voter hangs just as its replacement is decided.
+    /// The store of a sole voter hangs just as the group decides the membership change that replaces this voter.
     HungSoleVoter,
     /// A member's store hangs just as it becomes the sole voter.
     HungSuccessor,
@@ -160,10 +163,11 @@ pub enum Scenario {
     EndlessQueue,
     /// A leader's store hangs, and no reachable voter has applied more than the leader.
     HungWithoutTransferee,
-    /// An empty learner is connected both to the new leader and to removed members that hold their own elections.
+    /// A learner that has no data yet is connected both to the new leader and to removed members that hold their own
+    /// elections.
     BallotRelay,
-    /// A leader's only reachable follower never receives the snapshot that it needs. The follower also preempts the
-    /// leader with ballots from removed members that hold their own elections.
+    /// A leader's only reachable follower needs a snapshot but never receives one. Meanwhile, removed members hold
+    /// their own elections. The follower relays their ballots, which preempt the leader.
     RelayToStuckLeader,
     /// Election timeouts are long, and the first candidate cannot catch up.
     StuckCandidate,
@@ -176,27 +180,29 @@ pub enum Scenario {
     /// The source group of a range transfer must acknowledge the commit decision even though its store is always one
     /// entry behind its log.
     BusySource,
-    /// A repartition's commit entry cannot hold all lanes (the deduplication records of client writes), and then a
-    /// duplicate write in the oldest lane arrives.
+    /// A repartition's commit entry has no room for all the lanes, which are the deduplication records of client
+    /// writes. A duplicate of a write in the oldest lane then arrives.
     LeftOutLane,
-    /// All scans finish, and then several clients queue for a lock across a leader failure.
+    /// After all scans have finished, several clients queue for a lock. The leader fails while they wait.
     LockQueue,
     /// A deposed leader exchanges only ReadIndex messages with the members that have elected its successor.
     ReadAfterPromise,
     /// A leader and a learner are partitioned from the other voters, and the learner receives reads.
     ReadAtLearner,
-    /// Removed members miss their removal, elect a leader and receive reads, while the new voter decides writes.
+    /// Removed members do not learn of their removal, elect a leader and receive reads. Meanwhile, the new voter
+    /// decides writes.
     ReadAtFormerMembers,
     /// A leader and one follower are partitioned from the other three voters, and the follower receives reads.
     ReadInMinority,
     /// A member receives reads while its new leader cannot decide its barrier entry, the equivalent of a new Raft
     /// leader's no-op.
     ReadBeforeBarrier,
-    /// A read waits at a member that has not applied a split, while the child has already written the key.
+    /// A read waits at a member that has not applied a split. The child group has already written the requested key.
     ReadAcrossSplit,
     /// Two groups share their heartbeat messages. One changes its leader while the other serves reads.
     PromiseBetweenRounds,
-    /// A node has only a leftover replica of a merged group, and a voter of the group that absorbed it is down.
+    /// One group has absorbed another in a merge. A node has only a leftover replica of the absorbed group, and a voter
+    /// of the surviving group is down.
     OnlyLeftover,
 }
 

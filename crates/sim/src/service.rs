@@ -60,8 +60,8 @@ impl World {
         }
     }
 
-    /// Delivers the client writes that the simulator has deliberately delayed to a leader that has just applied a range
-    /// transfer.
+    /// Releases the client writes that the simulator has held back. They go to `host`, a leader that has just applied a
+    /// range transfer.
     pub(crate) fn deliver_late_writes(&mut self, host: usize) {
         for (endpoint, packet) in std::mem::take(&mut self.late_writes) {
             let at = self.now + self.random.spread(MICROSECOND, 50 * MILLISECOND);

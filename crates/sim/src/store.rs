@@ -73,7 +73,8 @@ impl Read for HostStore {
         self.store.get(key)
     }
 
-    /// Reports a cache miss while injected errors remain to be returned, so that the caller makes a read that can fail.
+    /// Reports a cache miss as long as injected errors are pending, so that the applier falls back to a store read,
+    /// which can fail.
     fn cached_summary(&self, key: &[u8]) -> Option<Summary> {
         self.store.cached_summary(key).filter(|_| self.failures().bad == 0)
     }

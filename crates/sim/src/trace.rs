@@ -12,7 +12,7 @@ pub struct Trace {
 }
 
 impl Trace {
-    /// Creates a trace that keeps its text if `text` is true.
+    /// Creates a trace. The trace stores the text of its events only if `text` is true.
     #[must_use]
     pub fn new(text: bool) -> Self {
         Self { digest: 0xcbf2_9ce4_8422_2325, events: 0, text: text.then(String::new) }
@@ -42,7 +42,7 @@ impl Trace {
         self.events
     }
 
-    /// Returns the trace's text, which is empty unless it is kept.
+    /// Returns the text of the events, or an empty string if this trace does not store text.
     #[must_use]
     pub fn text(&self) -> &str {
         self.text.as_deref().unwrap_or("")

@@ -253,8 +253,8 @@ impl World {
                 self.input(to, Input::Message { from: node, message: message.clone() })
             }
             Packet::Identify { address, by, epoch } => {
-                // Ignore a request from a crashed process. It could not complete a connection, and its address may be
-                // outdated.
+                // Ignore the request if the process that sent it has since crashed. A crashed process could not
+                // complete a real connection, and its address may be outdated.
                 if self.hosts[from].epoch == epoch
                     && let Some(process) = &mut self.hosts[to].process
                 {
@@ -300,8 +300,8 @@ impl World {
     fn on_hello(&mut self, from: usize, to: usize, hello: &Hello, address: String, from_epoch: u64) -> CheckResult {
         let epoch = self.hosts[to].epoch;
         let mut effects = Effects::default();
-        // This host detects a rollback of the sender's disk by comparing the hello with the sender's last recorded
-        // boot. That works only if the recorded boot did not already use the rolled-back disk.
+        // This host detects a rollback of the sender's disk by comparing the hello with its record of the sender's last
+        // boot. Detection works only if that boot happened before the rollback.
         let seen = self.hosts[to].disk.log.peers.get(&hello.from).map(|peer| peer.nonce);
         let Some(process) = &mut self.hosts[to].process else { return Ok(()) };
         let own = process.node.id();
@@ -393,7 +393,7 @@ impl World {
         }
     }
 
-    /// Checks for a random sample of messages that encoding and decoding returns the same message.
+    /// Checks that a message is unchanged after encoding and decoding. Only a random sample of messages is checked.
     fn check_codec(&mut self, message: &PeerMessage) -> CheckResult {
         if !self.random.next().is_multiple_of(CODEC_CHECK) {
             return Ok(());

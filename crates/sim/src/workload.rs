@@ -81,8 +81,8 @@ struct ActiveOperation {
     was_sent: bool,
 }
 
-/// A sequential stream of a client's operations. Its writes share one lane, within which groups deduplicate them by
-/// sequence number.
+/// A sequential stream of a client's operations. A worker's writes share one lane, and groups deduplicate the writes in
+/// a lane by sequence number.
 #[derive(Debug)]
 struct Worker {
     client: usize,
@@ -145,8 +145,8 @@ pub struct Workload {
     workers: Vec<Worker>,
     clients: Vec<Client>,
     idempotent_writes: Vec<IdempotentWrite>,
-    /// The history indexes of resent idempotent writes. Such a write is never recorded as not applied, because another
-    /// worker's copy of it may succeed.
+    /// The indexes in the history of the idempotent writes that were sent more than once. The history never marks such
+    /// a write as "not applied", because another worker's copy of the write may succeed.
     resent: BTreeSet<usize>,
     /// The description of a reply that a correct cluster could not have sent.
     pub invalid_reply: Option<String>,

@@ -35,7 +35,7 @@ use scatter_core::types::{
 use std::cmp::{Ordering, Reverse};
 use std::collections::{BTreeMap, BinaryHeap};
 
-/// The number of events at which a run fails as a livelock.
+/// A run that reaches this number of events is assumed to be in a livelock, and fails.
 const MAX_EVENTS: u64 = 3_000_000;
 
 /// A scheduled event. If the event belongs to a process, its first two fields are the host index and the process's
@@ -63,8 +63,8 @@ pub enum Event {
     LogRead(usize, u64, LogRead),
     /// A process begins to flush its store.
     FlushBegin(usize, u64),
-    /// A flush of the data store completes. The last two fields give the number of store writes and each group's
-    /// applied slot that are now durable.
+    /// A flush of the data store completes. The third field is the number of store writes that are now durable. The
+    /// fourth field lists each group's durable applied slot.
     FlushEnd(usize, u64, u64, Vec<(GroupId, Slot)>),
     /// A paused reader resumes.
     Reader(usize, u64, u64),
@@ -76,8 +76,8 @@ pub enum Event {
     Policies(usize, u64),
     /// Leaders that have lost contact with a neighbour receive routing hints.
     Neighbours(usize, u64),
-    /// A host fails permanently. The second field is its generation, which distinguishes it from replacement hosts with
-    /// the same index.
+    /// A host fails permanently. The second field is the host's generation, which distinguishes the host from
+    /// replacements with the same index.
     HostFails(usize, u64),
     /// A client worker wakes.
     Worker(usize, u64),
@@ -177,7 +177,8 @@ pub struct World {
     pub applied_puts: Vec<Applied>,
     /// The writes held back beyond their client's timeout, each with its sending endpoint.
     pub late_writes: Vec<(usize, Packet)>,
-    /// The ReadIndex requests and heartbeat sets (lists of groups that share a heartbeat message) sent so far.
+    /// Counts the ReadIndex requests and heartbeat sets sent so far. A heartbeat set lists the groups that share a
+    /// heartbeat message.
     pub read_messages: ReadMessages,
     /// The fault injector.
     pub nemesis: Nemesis,
@@ -198,7 +199,7 @@ impl World {
         let endpoints = plan.hosts + workload.clients();
         let network = Network::new(endpoints, plan.quality, random.fork());
         let nemesis = Nemesis::new(&plan, random.fork());
-        // A small buffer makes snapshots load in several parts.
+        // Use a small buffer, so that snapshots are loaded in several parts.
         let snapshot_buffer = BufferLimits { max_bytes: 2 << 10, min_load_bytes: 256 };
         // Half of the seeds use a tiny key cache. If all keys fitted into the cache, no write would read from the
         // store.
@@ -265,7 +266,7 @@ impl World {
         });
     }
 
-    /// Draws the drift of a boot clock within the plan's bound, in parts per million.
+    /// Draws the drift of a host's monotonic clock, in parts per million. The drift stays within the plan's bound.
     pub fn draw_rate(&mut self) -> i64 {
         let bound = self.plan.rate_ppm;
         match self.random.below(4) {
@@ -333,7 +334,8 @@ impl World {
         for (index, state) in states.iter_mut().enumerate() {
             state.feature_level = self.plan.releases.oldest;
             if self.plan.late_permille > 0 {
-                // Give the groups different revisions, as if earlier leaders had skewed clocks.
+                // Give the groups different revisions, as if earlier leaders had skewed clocks. Revisions are
+                // timestamps in microseconds.
                 state.revision = Version(log_time.0 + self.random.below(60_000_000));
             }
             if count > 1 {

@@ -51,7 +51,7 @@ pub fn cause(error: &(dyn Error + 'static), roots: &str) -> String {
         "tls handshake eof" => {
             "the other side closed the connection during the TLS handshake; check that the port serves HTTPS"
         }
-        // hyper discards a TLS alert that arrives before it has sent the request.
+        // These errors can hide a TLS alert, because hyper discards an alert that arrives before the request is sent.
         "connection was not ready" | "connection closed" | "channel closed" => {
             "the other side closed the connection before the request, for example because it rejects the client \
              certificate; see its log"

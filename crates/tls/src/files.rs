@@ -111,8 +111,8 @@ impl File {
         self.bytes.windows(text.len()).any(|part| part == text.as_bytes())
     }
 
-    /// Builds the error for a file without the `expected` PEM block. `command` is the openssl subcommand that converts
-    /// such blocks.
+    /// Builds the error for a file without the `expected` PEM block. `command` is the `openssl` subcommand that the
+    /// error suggests for converting the file from DER to PEM.
     fn missing_block(&self, expected: &str, command: &str) -> FileError {
         let other = OTHER_CONTENTS.iter().find(|(label, _)| self.contains(label));
         let reason = match (other, self.bytes.trim_ascii()) {

@@ -47,7 +47,8 @@ impl Handshakes {
         if let Some(permits) = by_address.get(&from).and_then(Weak::upgrade) {
             return permits;
         }
-        // Prune unused entries before the map grows, so that the number of open connections bounds its size.
+        // Prune unused entries before the map grows, so that the map's size is bounded by the number of open
+        // connections.
         if by_address.len() == by_address.capacity() {
             by_address.retain(|_, permits| permits.strong_count() > 0);
         }

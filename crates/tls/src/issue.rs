@@ -198,8 +198,9 @@ impl Authority {
     }
 }
 
-/// Returns true if the subject repeats an attribute, as in `DC=com, DC=example`. rcgen keeps one value per attribute.
-/// It would write a different issuer name, and the revocation list would silently match no certificate.
+/// Returns true if the subject repeats an attribute, as in `DC=com, DC=example`. Such a root is unsupported, because
+/// the `rcgen` crate keeps only one value per attribute. `rcgen` would write an issuer name that differs from the
+/// root's subject, and the revocation list would silently match no certificate.
 fn repeats_an_attribute(der: &[u8]) -> bool {
     let Ok((_, root)) = X509Certificate::from_der(der) else { return false };
     let mut seen = HashSet::new();

@@ -29,7 +29,8 @@ impl Program {
         }
     }
 
-    /// Returns the DNS name that identifies the program in `cluster`. Public CAs do not sign `.internal` names.
+    /// Returns the DNS name that identifies the program in `cluster`. The name ends in `.internal`, so no public CA
+    /// issues a certificate for it.
     #[must_use]
     pub fn name(self, cluster: &str) -> String {
         format!("{}.{}.scatter.internal", self.label(), cluster.to_ascii_lowercase())

@@ -15,8 +15,8 @@ use std::time::SystemTime;
 pub(crate) struct PeerChain {
     pub(crate) side: Side,
     pub(crate) chain: Vec<CertificateDer<'static>>,
-    /// The time of the handshake. The chain is verified again as of this time, so expiry alone does not close a
-    /// connection.
+    /// The time of the handshake. A reload verifies the certificate chain as of this time, so a connection is not
+    /// closed merely because a certificate has since expired.
     pub(crate) at: SystemTime,
     pub(crate) is_distrusted: AtomicBool,
 }
@@ -54,7 +54,8 @@ impl Registry {
         if let Some((socket, _)) = registry.iter().find(|(_, known)| Arc::ptr_eq(known, peer_chain)) {
             // SAFETY: a socket stays open while it is registered, and the registry is locked.
             let socket = unsafe { BorrowedFd::borrow_raw(*socket) };
-            // The shutdown wakes the connection's task. It fails harmlessly if the peer has already disconnected.
+            // Shutting down the socket wakes the connection's task. The call fails harmlessly if the peer has already
+            // disconnected.
             drop(SockRef::from(&socket).shutdown(Shutdown::Both));
         }
         true

@@ -63,7 +63,7 @@ impl<V: ?Sized> AllLists<V> {
     }
 }
 
-/// Forwards to the inner verifier the methods that the client and server certificate verifier traits have in common.
+/// Implements the methods that the client and server certificate verifier traits share, by calling the inner verifier.
 macro_rules! delegate_signatures {
     () => {
         fn verify_tls12_signature(

@@ -22,8 +22,8 @@ use tokio::net::TcpStream;
 const READ_BYTES: usize = 64 << 10;
 
 thread_local! {
-    /// The read buffer for TLS records, because rustls alone reads only 4 KiB at a time. The buffer is per thread, so
-    /// idle connections do not pay for it.
+    /// The read buffer for TLS records. Without it, rustls would read only 4 KiB at a time. The buffer is per thread,
+    /// so it adds no memory to idle connections.
     static RECORDS: RefCell<Vec<u8>> = RefCell::new(vec![0; READ_BYTES]);
 }
 
@@ -41,8 +41,8 @@ pub struct Detached {
 }
 
 enum Kind {
-    /// A plaintext connection. Each inbound one holds a clone of its port's `Arc`, whose reference count thus tracks
-    /// the number of open plaintext connections.
+    /// A plaintext connection. All inbound plaintext connections of a port hold clones of one `Arc`, so its reference
+    /// count tracks how many of them are open.
     Plain(Option<Arc<()>>),
     Tls(Box<Session>),
 }
@@ -106,7 +106,8 @@ impl Stream {
 
     /// Detaches the connection from its tokio runtime.
     pub fn detach(self) -> io::Result<Detached> {
-        // Duplicate the descriptor. A failing `into_std` would close the socket while it is still in the registry.
+        // Duplicate the file descriptor instead of calling `into_std`. If `into_std` failed, it would close a socket
+        // that is still listed in the registry of authenticated connections.
         let duplicate = socket2::SockRef::from(&self.socket).try_clone()?;
         let Self { mut kind, socket } = self;
         kind.move_to(&duplicate);

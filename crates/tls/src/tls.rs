@@ -47,7 +47,8 @@ struct Inner {
     registry: Registry,
     /// The handshake threads, indexed by [`Port`].
     handshakes: [Handshakes; 2],
-    /// Counters of accepted plaintext connections, indexed by [`Port`]. Each connection holds a clone of the `Arc`.
+    /// Counters of open plaintext connections, indexed by [`Port`]. Each accepted connection holds a clone of the
+    /// `Arc`, so the reference count serves as the counter.
     plain: [Arc<()>; 2],
 }
 
@@ -66,8 +67,8 @@ impl Tls {
         Ok(Self(Arc::new(Inner { settings, cluster, is_node, material, ..Inner::default() })))
     }
 
-    /// Reloads the files. Returns `None` if they are unchanged, or else the number of connections closed as no longer
-    /// trusted. On error the previous files stay active.
+    /// Reloads the TLS files, and closes the connections whose certificates are no longer trusted. Returns the number
+    /// of closed connections, or `None` if the files are unchanged. On error the previous files stay active.
     pub fn reload(&self) -> Result<Option<usize>, FileError> {
         let (files, before) = (Files::read(&self.0.settings)?, self.0.material.load_full());
         if files == before.files {
@@ -147,7 +148,8 @@ impl Tls {
         let handshake = async move |socket| {
             let hello = LazyConfigAcceptor::new(Acceptor::default(), socket).await?;
             let permit = tls.0.handshakes[port as usize].acquire(from).await?;
-            // Yield so that other handshakes make progress and other addresses can queue for a permit.
+            // Yield so that other handshakes make progress, and connections from other IP addresses can queue for a
+            // permit.
             tokio::task::yield_now().await;
             let rest = hello.into_stream(config).into_fallible();
             drop(permit);
@@ -205,8 +207,8 @@ impl Tls {
             let peer_chain =
                 PeerChain { side, chain: chain.to_vec(), at: SystemTime::now(), is_distrusted: false.into() };
             let registration = self.0.registry.register(socket.as_raw_fd(), peer_chain);
-            // A reload during the handshake could not check this connection, because it was not registered yet. If
-            // there was such a reload, verify the connection against the new files now.
+            // If the certificates were reloaded during the handshake, the reload skipped this connection, which was not
+            // registered yet. In that case, verify the connection against the new files now.
             let material = self.0.material.load();
             if !Arc::ptr_eq(&material, by) {
                 registration.verify(&material);

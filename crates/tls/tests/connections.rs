@@ -193,7 +193,8 @@ async fn blocked_writes_return_immediately_and_lose_no_data() {
         sent += taken;
     }
     assert!(writer.has_unsent() && sent < bytes.len(), "{sent}");
-    // Detach and attach both ends in the middle of a record, as a node does with connections for bulk transfers.
+    // Detach both ends from the tokio runtime in the middle of a TLS record, and attach them again. A node also
+    // detaches and reattaches its connections for bulk transfers.
     let mut received = BytesMut::with_capacity(1000);
     reader.receive(&mut received).await.unwrap();
     let (mut writer, reader) = (writer.detach().unwrap().attach().unwrap(), reader.detach().unwrap().attach().unwrap());

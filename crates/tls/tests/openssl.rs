@@ -22,7 +22,8 @@ list() {
 root one; key a; leaf; : >list.pem
 "#;
 
-/// The shell commands of each case and a substring of the expected error, or `None` if the files must load.
+/// The test cases. Each has its shell commands and a substring of the expected error. The substring is `None` if the
+/// files must load.
 const CASES: &[(&str, Option<&str>)] = &[
     ("key a secp521r1; leaf; list crlnumber=number", None),
     ("printf %s \"$(cat a.key)\" \"$(cat a.pem)\" >new; mv new a.pem", None),

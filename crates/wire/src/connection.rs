@@ -153,7 +153,7 @@ pub enum CallError {
     /// The connection closed before any byte of the request was written.
     #[error("the connection closed before the request was sent: {0}")]
     NotSent(String),
-    /// The connection closed after the request may have been sent, so the outcome is unknown.
+    /// The connection closed before a reply arrived. The request may have been sent, so its outcome is unknown.
     #[error("the connection was lost: {0}")]
     Lost(String),
 }
@@ -415,8 +415,8 @@ impl Shared {
             count(&self.options.metrics.busy, 1);
             return Err(CallError::Busy);
         }
-        // If many requests were in flight at once before the connection became idle, more requests will probably follow
-        // and can share one write.
+        // Skip the direct write if many requests were in flight at once before the connection became idle. More
+        // requests will then probably follow, and they can share one write.
         let is_idle = state.waiters.len() == 0 && state.peak_in_flight <= DIRECT_WRITE_MAX_CONCURRENCY;
         let (sender, receiver) = oneshot::channel();
         state.peak_in_flight =

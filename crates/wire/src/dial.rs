@@ -25,8 +25,8 @@ use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout, timeout_at};
 
-/// The timeout for resolving a name without cached addresses. The value allows for the seconds that the system resolver
-/// takes to fail over to another name server.
+/// The timeout for resolving a name that has no cached addresses. The timeout is long because the system resolver takes
+/// several seconds to fail over to another name server.
 pub const DNS_LOOKUP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How long to wait for a DNS lookup before using the cached addresses.

@@ -83,8 +83,8 @@ impl Pool {
         }
     }
 
-    /// Removes the connection to `address` from the pool. When its last clone is dropped, the connection closes and its
-    /// pending calls fail.
+    /// Removes the connection to `address` from the pool. Once the last clone of the connection is dropped, the
+    /// connection closes and its pending calls fail.
     pub fn forget(&self, address: &str) {
         self.inner.addresses.lock().remove(address);
     }

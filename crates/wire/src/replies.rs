@@ -40,7 +40,7 @@ impl ReplyQueue {
         self.earlier.bytes() + self.batch.len()
     }
 
-    /// Adds a reply. If the reply alone exceeds the limit, returns an error and leaves the queue unchanged.
+    /// Adds a reply. If the reply alone exceeds the frame size limit, returns an error and leaves the queue unchanged.
     pub fn push(&mut self, mut reply: ClientReply) -> Result<(), FrameError> {
         let (large, at) = match &mut reply.body {
             ReplyBody::Page { page, .. } if page.rows.bytes() >= LARGE_BYTES => (page.rows.take_packed(), ROWS_OFFSET),

@@ -58,8 +58,8 @@ pub enum ReadSource {
     Quorum,
     /// A replica served the read from its local state, which may be stale.
     Stale,
-    /// Like [`ReadSource::Lease`], but the group is hot (receives many reads), so the client should spread its reads
-    /// over all voters.
+    /// Like [`ReadSource::Lease`], but the group is hot (receives many reads), so the client should spread the group's
+    /// reads over all voters.
     HotLease,
     /// Like [`ReadSource::Quorum`], but the group is hot.
     HotQuorum,
@@ -75,7 +75,8 @@ codec_enum!(ReadSource {
 });
 
 impl ReadSource {
-    /// The first wire version with follower reads and the hint that a group is hot (receives many reads).
+    /// The first wire version that supports both follower reads and the hint that marks a group as hot (receiving many
+    /// reads).
     pub const HINTS_SINCE: u16 = 4;
 
     /// Returns the read path without the routing hints.
@@ -381,7 +382,7 @@ pub enum ReplicaRole {
     /// The replica has no state yet.
     Joining,
     /// The group was merged into another. The replica is kept until all members of the absorbing group have taken over
-    /// its data.
+    /// the merged group's data.
     Merged,
 }
 

@@ -133,7 +133,8 @@ impl ClientBody {
         }
     }
 
-    /// Returns the first wire version that supports this request. An older node would close the connection.
+    /// Returns the first wire version that supports this request. A node with an older version closes the connection if
+    /// it receives the request.
     #[must_use]
     pub fn since(&self) -> u16 {
         match self {
@@ -257,7 +258,8 @@ pub enum AdminRequest {
         /// If true, only reports what would happen.
         dry_run: bool,
     },
-    /// Transfers part (repartition) or all (merge) of a neighbour's range to a group.
+    /// Transfers a key range to a group from its neighbour. A repartition moves part of the neighbour's range, and a
+    /// merge moves all of it.
     TakeOver {
         /// The target group.
         group: GroupId,
@@ -270,7 +272,8 @@ pub enum AdminRequest {
         /// If true, only reports what would happen.
         dry_run: bool,
     },
-    /// Drains the node. Leaderships move immediately, and replicas move as other nodes have capacity.
+    /// Drains the node. The node transfers leadership of its groups immediately, and its replicas move when other nodes
+    /// have capacity for them.
     Drain {
         /// True to start draining, false to cancel.
         on: bool,
@@ -286,9 +289,9 @@ pub enum AdminRequest {
         /// The surviving voters, including the node that receives this request.
         survivors: Vec<NodeId>,
     },
-    /// Like [`AdminRequest::Recover`], but also carries the key ranges that other nodes know. The recovered group does
-    /// not take a range that another group has claimed with a newer range version. Older nodes do not support this
-    /// request; see [`AdminRequest::DrainUntilRestart`].
+    /// Like [`AdminRequest::Recover`], but also carries other nodes' information on which group owns which key range.
+    /// The recovered group does not take a range that another group has claimed with a newer range version. Older nodes
+    /// do not support this request; see [`AdminRequest::DrainUntilRestart`].
     RecoverBeside {
         /// The group to recover.
         group: GroupId,

@@ -112,8 +112,8 @@ impl Decode for Box<Traced> {
 pub struct Times {
     /// The time until the request reached the consensus layer. For writes this includes backpressure from the log.
     pub queue: Duration,
-    /// The time until the node had fsynced the entry, or zero if other nodes accepted the entry first and formed a
-    /// quorum.
+    /// The time until the node had fsynced the request's log entry. It is zero if a quorum of other nodes accepted the
+    /// entry before that fsync finished.
     pub sync: Duration,
     /// The time until a majority had accepted the entry or, for reads, confirmed the leader.
     pub agree: Duration,

@@ -177,7 +177,7 @@ async fn unresponsive_address_is_retried_last() {
     let silent = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let addresses = [silent.local_addr().expect("bound"), byte_server(b'b').await];
     let (_, dialler) = fake_dns(&addresses, Semaphore::MAX_PERMITS, Duration::ZERO);
-    // The caller cancels the attempt before the connect timeout.
+    // The test cancels each dial attempt after 50 ms, long before the connect timeout.
     let dial_briefly = || tokio::time::timeout(Duration::from_millis(50), dial_and_read(&dialler, LONG_TIMEOUT));
     dial_briefly().await.expect_err("the first address does not reply");
     while dial_briefly().await.is_err() {}

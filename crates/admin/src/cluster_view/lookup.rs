@@ -10,7 +10,7 @@ use scatter_core::types::NodeId;
 use scatter_wire::Description;
 
 impl ClusterView {
-    /// Returns the position and owner of a key.
+    /// Returns a key's ring position and the group that owns the key.
     #[must_use]
     pub fn lookup(&self, key: &Key) -> Lookup {
         let position = key.position();

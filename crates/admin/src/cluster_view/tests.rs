@@ -128,8 +128,9 @@ fn adjacent_groups_cover_the_ring() {
     assert_eq!(order, ["", "64", "c8"]);
 }
 
-/// Plans a recovery of group 1, whose only survivor, node 3, has range 0..200 at version 5. Returns the group ID and
-/// range version of each resulting claim (record of range ownership) whose `lives` flag is set.
+/// Plans a recovery of group 1, whose only survivor, node 3, has range 0..200 at version 5. The plan lists the claims
+/// that other groups have on key ranges. Returns the group ID and range version of each claim whose group is believed
+/// to have a live majority.
 fn recovery_claims(reachable: &[u64], descriptors: &[Descriptor]) -> Result<Vec<(u64, u64)>, GroupId> {
     let range = KeyRange { start: position(0), end: position(200) };
     let view = view(reachable, descriptors);

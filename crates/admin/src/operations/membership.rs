@@ -38,8 +38,8 @@ pub(crate) async fn members(
     let remove = body.remove.iter().map(|id| node_id(id)).collect::<Result<Vec<_>, _>>()?;
     admin.invalidate_view().await;
     let view = admin.view().await;
-    // Make the change conditional on the polled configuration version, so that only one of two concurrent requests
-    // succeeds.
+    // Make the change conditional on the configuration version that the nodes have just reported, so that only one of
+    // two concurrent requests succeeds.
     let version = available_group(&view, group)?.configuration.version;
     if let Some(wanted) = body.configuration_version.filter(|wanted| *wanted != version.0) {
         return Err(conflict(format!("the configuration of group {group} has version {version}, not {wanted}")));
@@ -193,8 +193,9 @@ async fn first_with_full_disk(client: &Client, nodes: &[NodeId]) -> Option<NodeI
     None
 }
 
-/// Extends the error of a failed membership change to say that the new member `full` has a full disk. The leader cannot
-/// report this cause, because it only knows that the new member did not catch up.
+/// Extends the error of a failed membership change to say that a new member has a full disk. `full` identifies that
+/// member, if there is one. The leader cannot report this cause, because it only knows that the new member did not
+/// catch up.
 fn mention_full_disk(error: AdminError, full: Option<NodeId>) -> AdminError {
     let Some(node) = full else { return error };
     let with = |reason: Reason| Reason::Conflict(format!("{reason}; the disk of node {node} is full"));

@@ -27,8 +27,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// How long after a restart of the whole cluster a node without a gossip entry is assumed to be still starting. During
-/// this time, a recovery does not treat such a node as lost.
+/// The grace period after a restart of the whole cluster. During this period, a recovery treats a node without a gossip
+/// entry as still starting, not as lost.
 const STARTUP_GRACE: Duration = Duration::from_secs(60);
 
 /// The retry delay while the base (the survivor that creates the new group) is fetching missing log entries.
@@ -58,8 +58,8 @@ struct Plan {
     base: NodeId,
     /// The reachable nodes. Each of them is told to fence (ban) the lost voters.
     reachable_nodes: Vec<NodeId>,
-    /// Records of which groups have owned key ranges that overlap this group's range, or the range of another replica
-    /// on the `base` node.
+    /// Records of which groups have owned which key ranges. Each of these ranges overlaps either this group's range or
+    /// the range of another replica on the `base` node.
     claims: Vec<Claim>,
     /// The version of the newest known configuration. `voters` comes from that configuration.
     configuration_version: ConfigurationVersion,
@@ -186,8 +186,8 @@ fn check_safe_to_fence(view: &ClusterView, plan: &Plan) -> Result<(), Problem> {
     Ok(())
 }
 
-/// Fetches the status of `plan.base`, the surviving node that will create the new group. Then adds to the plan the
-/// claims (records of range ownership) that affect the range of that node's replica.
+/// Fetches the status of `plan.base`, the surviving node that will create the new group. Then finds the claims (records
+/// of range ownership) that affect the range of that node's replica, and adds them to the plan.
 async fn query_base(admin: &Admin, view: &ClusterView, plan: &mut Plan) -> Result<(), Problem> {
     let status = NodeStatus::fetch(&admin.client, plan.base, admin.poll_timeout).await;
     let status = status.ok_or_else(|| retryable_conflict(format!("node {} is unreachable", plan.base)))?;
@@ -258,8 +258,8 @@ impl Plan {
 
 async fn fence_and_recover(client: &Client, plan: Plan, timeout: Duration) -> Result<String, AdminError> {
     if plan.supports_claims {
-        // Before fencing any node, ask `plan.base`, which will create the new group, whether it accepts the recovery.
-        // Otherwise nodes could be fenced for a recovery that is then rejected.
+        // Before fencing any node, check that `plan.base`, the node that will create the new group, accepts the
+        // recovery. Otherwise nodes could be fenced for a recovery that is then rejected.
         let until = Instant::now() + timeout / 2;
         let ask = || {
             let request = plan.request(Some(plan.fenced.clone()));

@@ -23,7 +23,8 @@ use std::time::Duration;
 /// success.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The initial delay between two checks of the groups. The delay doubles up to `MAX_SETTLE_PAUSE`.
+/// The initial delay between two checks of whether both groups have applied a range transfer. The delay doubles up to
+/// `MAX_SETTLE_PAUSE`.
 const SETTLE_PAUSE: Duration = Duration::from_millis(5);
 const MAX_SETTLE_PAUSE: Duration = Duration::from_millis(200);
 
@@ -31,7 +32,8 @@ const MAX_SETTLE_PAUSE: Duration = Duration::from_millis(200);
 #[derive(Deserialize, Default)]
 #[serde(deny_unknown_fields, default)]
 pub(crate) struct SplitBody {
-    /// The first position of the new group, in hexadecimal. Without `at` and `key`, the group's data is split in half.
+    /// The first ring position of the new group, in hexadecimal. If neither `at` nor `key` is set, the group's data is
+    /// split in half.
     at: Option<String>,
     /// The first key of the new group, as an alternative to `at`.
     key: Option<String>,

@@ -30,7 +30,7 @@ async fn history_includes_policy_decisions() {
         assert_eq!(shown, expected);
         assert_eq!(entry["detail"]["action"]["remove"], json!(["2"]));
     }
-    // A malformed decision must not fail the request.
+    // The request must succeed even if a node reports a malformed policy decision.
     admin.cluster.decisions.lock().insert(NodeId(2), r#"[{"group":7}]"#.into());
     assert_eq!(admin.get("/v1/operations").await.0, StatusCode::OK);
     // Admin operations are attributed to the operator.
@@ -114,7 +114,8 @@ async fn streams_changes_and_resumes_after_reconnect() {
     };
     assert_eq!(rejected.status(), StatusCode::SERVICE_UNAVAILABLE);
     assert!(rejected.headers().contains_key("retry-after"));
-    // A browser must get an empty stream, because `EventSource` does not reconnect after an error.
+    // At the stream limit, a browser must get an empty stream instead of a 503, because `EventSource` does not
+    // reconnect after an error status.
     let browser = admin.http.get(format!("{}/v1/events", admin.base)).header("Accept", "text/event-stream");
     let later = browser.send().await.expect("a reply");
     assert_eq!(

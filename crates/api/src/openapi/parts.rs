@@ -89,8 +89,8 @@ pub(super) fn duration_schema() -> Value {
     json!({ "type": "string", "pattern": "^[0-9]+(ms|s|m|h|d)$" })
 }
 
-/// Describes `Request-Timeout`. The schema has no default, because generated clients would send it and cut long polls
-/// short.
+/// Describes the `Request-Timeout` header. The schema has no default value, because generated clients would always send
+/// that value, and long polls would then time out early.
 pub(super) fn request_timeout() -> Value {
     let description = "The timeout for the whole request, such as 2s or 500ms. The default is \
         api.default_timeout_ms plus any `wait`.";

@@ -34,14 +34,14 @@ impl<W: Work> RetryLoop<'_, W> {
         true
     }
 
-    /// Sends a read that first went to a follower to the leader, unless that has already been done. The attempt at the
-    /// follower is not cancelled and can still succeed. For a while, later reads of the group `avoid_in` avoid that
-    /// follower. If `avoid_in` is `None`, the reads of all groups avoid it.
+    /// Falls back to the leader for a read that first went to a follower. Does nothing if the read has already fallen
+    /// back. The attempt at the follower is not cancelled and can still succeed. For a while, later reads avoid that
+    /// follower: only reads of the group in `avoid_in`, or reads of all groups if `avoid_in` is `None`.
     pub(super) fn fall_back_to_leader(&mut self, avoid_in: Option<GroupId>) {
         let Some(member) = self.member.take() else { return };
         self.shared.reads.avoid(member.node, avoid_in);
         self.shared.metrics.member_fallbacks.add();
-        // Connecting to a distant follower can take longer than a read waits before it falls back to the leader. Finish
+        // A read can fall back to the leader before its connection to a distant follower is established. Finish
         // connecting in the background, so that later reads can use the connection.
         if let Some((_, dial)) = self.connecting.take() {
             tokio::spawn(dial);

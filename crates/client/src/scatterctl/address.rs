@@ -28,8 +28,8 @@ impl Address {
         if !["http", "https"].contains(&url.scheme()) || url.query().is_some() || url.fragment().is_some() {
             return Err(format!("`{text}` is not of the form http://host:port or https://host:port"));
         }
-        // Reject a URL that already contains an API path. If it ended in `/v1/kv`, the server would read the path that
-        // `scatterctl` appends as part of the key.
+        // Reject a URL that already contains an API path. `scatterctl` appends its own API path, and if the URL ended
+        // in `/v1/kv`, the server would mistake the appended path for part of the key.
         if url.path_segments().is_some_and(|mut segments| segments.any(|segment| segment == FIRST_SEGMENT)) {
             return Err(format!("`{text}` contains an API path; remove /{FIRST_SEGMENT} and everything after it"));
         }

@@ -16,8 +16,8 @@ use std::os::unix::ffi::OsStringExt as _;
 use std::path::Path;
 use std::time::Duration;
 
-/// The maximum size of a value read from a file or standard input. The server enforces its own lower limit, with an
-/// error that names the setting.
+/// The maximum size of a value read from a file or standard input. The server enforces a smaller maximum, and its error
+/// names the setting for that maximum.
 const MAX_VALUE_BYTES: u64 = 64 << 20;
 
 pub(crate) async fn put(remote: &Remote, output: &Output, put: Put) -> Result<(), Failure> {

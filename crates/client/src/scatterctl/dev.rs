@@ -30,8 +30,8 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The interval for checking whether the cluster is still running, once all child processes have exited and only nodes
-/// that the user restarted by hand remain.
+/// The interval for checking whether the cluster is still running after all child processes have exited. At that point,
+/// only nodes that the user restarted by hand can remain.
 const SLOW_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(crate) async fn dev(output: &Output, arguments: Dev) -> Result<(), Failure> {

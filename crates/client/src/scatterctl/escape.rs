@@ -13,8 +13,8 @@ pub(crate) fn multiline(text: &str) -> String {
     replace(text, &['\n', '\t'])
 }
 
-/// Escapes control characters in serialized JSON without changing its value. The serializer escapes only the characters
-/// below U+0020.
+/// Escapes control characters in serialized JSON without changing the value that the JSON represents. This step is
+/// needed because the serializer escapes only the control characters below U+0020.
 pub(crate) fn json(text: &str) -> Cow<'_, str> {
     if text.is_ascii() && !text.contains('\x7f') {
         return text.into();

@@ -81,7 +81,7 @@ fn body<const COUNT: usize>(order: &ReshapeOptions, members: [(&str, Option<Valu
     Value::Object(given.collect())
 }
 
-/// Describes the effect of a dry run's plan.
+/// Describes the changes that `plan` would make. The plan is the result of a dry run.
 fn describe(plan: &Value) -> String {
     let result = &plan["result"];
     let group = |name: &str| cell(&result[name]);

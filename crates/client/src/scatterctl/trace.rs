@@ -97,7 +97,8 @@ impl Timings {
         })
     }
 
-    /// Returns the name, milliseconds and description of each reported step. An older server reports no steps.
+    /// Returns the name, duration in milliseconds and description of each step that the server reported. An older
+    /// server version reports no steps.
     fn steps(&self) -> Vec<(&'static str, f64, &'static str)> {
         let Some(server) = self.took("total") else { return Vec::new() };
         let beyond: f64 = STEPS.iter().filter_map(|(name, _)| self.took(name)).sum();

@@ -19,7 +19,7 @@ fn mode(path: &Path) -> u32 {
 }
 
 impl Server {
-    /// Queues a page with one key for each character.
+    /// Queues a scan page as a response. Each character of `keys` becomes one key in the page.
     fn page(&self, keys: &str, cursor: Option<&str>) {
         let rows: Vec<_> = keys.chars().map(row).collect();
         let body = format!(r#"{{"keys":[{}],"cursor":{}}}"#, rows.join(","), json!(cursor));
@@ -69,7 +69,7 @@ async fn bulk_commands_survive_rate_limits_and_empty_pages() {
     server.next(204, "", "");
     server.page("", None);
     assert_eq!(server.expect(0, &["delete", "--prefix", "a", "--yes"], "").await.0, "deleted 1 key\n");
-    // Each 429 lowers the concurrency limit. The import must still finish after 70 of them.
+    // Each 429 response lowers the concurrency limit. The import must still finish after 70 such responses.
     server.reject(429, "0", 70);
     server.accept(10);
     let lines: Vec<_> = ('0'..='9').map(row).collect();

@@ -113,7 +113,8 @@ struct RunningNode {
 }
 
 pub(crate) struct Cluster {
-    /// A loopback address unique to this cluster, so that no other test takes a port while its node restarts.
+    /// A loopback address unique to this cluster, so that no other test can take a node's port while that node
+    /// restarts.
     pub(crate) host: String,
     pub(crate) group: Mutex<Group>,
     nodes: Mutex<Vec<RunningNode>>,
@@ -238,7 +239,7 @@ impl Cluster {
         members.iter_mut().find(|member| member.node == NodeId(id)).expect("a member").address = address.to_owned();
     }
 
-    /// Adds a node that is not a member to all descriptions.
+    /// Adds a non-member node to every reply to `Describe`.
     pub(crate) fn add_non_member(&self, id: u64, address: &str) {
         self.non_members.lock().push((NodeId(id), address.to_owned()));
     }
@@ -366,7 +367,7 @@ impl Cluster {
             ClientBody::Locate { .. } => Some(ReplyBody::Located { descriptors: vec![self.descriptor()] }),
             ClientBody::Traced { request: traced } => {
                 if self.wire_version.load(Ordering::Relaxed) < trace::SINCE {
-                    // An old node cannot decode the request and closes the connection.
+                    // A node with an older wire version cannot decode the request, so it closes the connection.
                     return None;
                 }
                 self.traces.lock().push(traced.trace.clone());
@@ -450,7 +451,7 @@ impl Cluster {
     fn member_read(&self, id: NodeId, body: &ClientBody) -> Option<ReplyBody> {
         self.group.lock().member_reads.push(id);
         if self.wire_version.load(Ordering::Relaxed) < body.since() {
-            // An old node cannot decode the request and closes the connection.
+            // A node with an older wire version cannot decode the request, so it closes the connection.
             return None;
         }
         if self.group.lock().partitioned.contains(&id) {

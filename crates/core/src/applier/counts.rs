@@ -14,10 +14,10 @@ use std::time::Duration;
 /// open. Further groups wait for their turn.
 const MAX_RECOUNTS: usize = 4;
 
-/// The maximum number of records that a recount scans in one step. The limit bounds how long a recount delays the
-/// applying of entries.
+/// The maximum number of records that a recount scans in one call of `advance`. The limit bounds how long a recount
+/// keeps the applier from applying entries.
 const SLICE_RECORDS: usize = 1_000;
-/// The limit on the bytes that a recount scans in one step.
+/// The limit on the bytes that a recount scans in one call of `advance`.
 const SLICE_BYTES: usize = 1 << 20;
 
 struct Count<V: Read> {
@@ -51,7 +51,7 @@ impl<V: Read> Recounts<V> {
         self.active.remove(&group);
     }
 
-    /// Counts the next slice of recount `number`, or starts a new recount if `number` is zero.
+    /// Counts the next batch of records for the recount whose ID is `number`. Starts a new recount if `number` is zero.
     pub(super) fn advance<S: Store<View = V>>(
         &mut self,
         group: GroupId,

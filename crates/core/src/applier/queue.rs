@@ -34,7 +34,8 @@ impl Queue {
 }
 
 impl<S: Store> Applier<S> {
-    /// Applies decided entries until the state machine stalls. After an error the caller must retry with the same work.
+    /// Applies decided entries until none are left or the state machine stalls. After an error, this method must be
+    /// called again with the same `apply`.
     pub fn apply(&mut self, apply: &Apply) -> Result<ApplyOutput, StoreError> {
         self.enqueue(apply);
         let mut output = std::mem::take(&mut self.unfinished);

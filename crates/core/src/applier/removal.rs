@@ -35,14 +35,15 @@ impl<S: Store> Applier<S> {
         self.removals.merged.insert(group, merger);
     }
 
-    /// Requests a flush of the store before a merge or recovery is reported to the node, if replaying its log entry
-    /// after a crash could stall.
+    /// Requests a flush of the store if the log entry of a merge or recovery could stall when replayed after a crash.
+    /// The flush happens before the merge or recovery is reported to the node. It makes the entry's effects durable, so
+    /// the entry is never replayed.
     ///
-    /// Such an entry removes a group. The entry therefore waits while that group retains a range, that is, keeps
-    /// transferred data for a target group on this node to import. A replay can retain a range that the first run did
-    /// not, for two reasons. First, the restarted node has forgotten which target groups need no import. Second, it
-    /// assumes that a replica without a state machine is about to be recreated by a split, and keeps data for that
-    /// replica. The flush makes the entry's effects durable, so the entry is never replayed.
+    /// Such an entry removes a group. The entry therefore waits as long as that group retains a range, that is, keeps
+    /// transferred data for a target group on this node to import. During a replay, the group can retain a range that
+    /// it did not retain before the crash, for two reasons. First, the restarted node has forgotten which target groups
+    /// need no import. Second, the node assumes that a replica without a state machine is about to be recreated by a
+    /// split, and keeps data for that replica.
     pub(super) fn flush_before_removal(&mut self) {
         self.removals.must_flush |= self
             .removals
@@ -51,10 +52,12 @@ impl<S: Store> Applier<S> {
             .or_bug(Bug::MergeUnflushed, || false);
     }
 
-    /// Requests a flush of the store if `target`, the group that absorbs another group in a merge, had to wait before
-    /// it could apply the merge. The local replica of `target` could have been removed during that wait, in which case
-    /// the absorbed group's log is deleted immediately. Groups that earlier split off the absorbed group could then not
-    /// be recreated from that log after a crash, so their state must be durable first.
+    /// Requests a flush of the store if `target` had to wait before it could apply a merge. `target` is the group that
+    /// absorbs the other group.
+    ///
+    /// The local replica of `target` could have been removed during that wait, in which case the absorbed group's log
+    /// is deleted immediately. After a crash, log replay could then no longer recreate the child groups from earlier
+    /// splits of the absorbed group. The children's state must therefore be durable first.
     pub(super) fn flush_if_target_stalled(&mut self, target: GroupId) {
         let was_stalled = self.queues.get(&target).is_some_and(|queue| queue.stalled.is_some());
         self.removals.must_flush |= was_stalled.or_bug(Bug::LateMergeUnflushed, || false);
@@ -127,9 +130,9 @@ impl<S: Store> Applier<S> {
                 output.inputs.push(Input::Merged { source, into: merger.into, at: merger.at });
             }
             if !self.machines.contains_key(&merger.into) {
-                // If this node has no replica of the group that absorbed the removed group, the removed group's log is
-                // deleted immediately. Groups that earlier split off the removed group could then not be recreated from
-                // that log after a crash, so flush their state first.
+                // This node has no replica of the group that absorbed `group`, so the log of `group` is deleted
+                // immediately. After a crash, log replay could then no longer recreate the child groups from earlier
+                // splits of `group`. Flush the children's state first.
                 self.store.flush()?;
             }
             self.removals.merged.remove(&group);
@@ -158,7 +161,8 @@ impl<S: Store> Applier<S> {
         Ok(())
     }
 
-    /// Takes a state machine out of memory in order to delete it. After a failed deletion, reopens it from the store.
+    /// Takes a state machine out of memory in order to delete it. If an earlier, failed deletion already took the state
+    /// machine out, reopens it from the store.
     fn take_for_removal(&mut self, group: GroupId) -> Result<Option<StateMachine<S>>, StoreError> {
         let machine = self.machines.remove(&group);
         self.drop_machine(group);

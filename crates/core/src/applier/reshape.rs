@@ -33,7 +33,7 @@ impl<S: Store> Applier<S> {
             }
             EntryKind::Recover => {
                 // A recovery removes this state machine. If the state machine still holds ranges that it transferred to
-                // other groups, wait until their replicas on this node have imported the data.
+                // other groups, wait until the local replicas of those groups have imported the data.
                 if self.machines.get(&group).is_some_and(|machine| self.has_unimported_range(machine)) {
                     return Ok(false);
                 }
@@ -45,8 +45,8 @@ impl<S: Store> Applier<S> {
                 if let Some(TransferSource { source: group, seal, merge }) = transfer_source(&state, entry) {
                     let ready = self.machines.get(&group).is_some_and(|source| {
                         // A merge removes the source group's state machine. If that state machine still holds ranges
-                        // that it transferred to other groups earlier, their replicas on this node must import the data
-                        // first.
+                        // that it transferred to other groups earlier, the local replicas of those groups must import
+                        // the data first.
                         let has_unimported_range = merge && self.has_unimported_range(source);
                         let can_export = |pending: &Pending| source.can_export(pending.operation(), seal);
                         !has_unimported_range && state.pending.as_ref().is_some_and(can_export)
@@ -141,8 +141,8 @@ impl<S: Store> Applier<S> {
 /// The group that gives up a key range in the range transfer that a `TransferDecide` entry commits.
 struct TransferSource {
     source: GroupId,
-    /// The slot of the seal, the entry in the source group's log with which that group stopped serving the range. The
-    /// source group's local replica must apply this slot before the data can move.
+    /// The slot of the seal. The seal is the log entry that made the source group stop serving the range. The source
+    /// group's local replica must apply this slot before the data can move.
     seal: Slot,
     /// True if the transfer is a merge, which removes the group that gives up its range.
     merge: bool,

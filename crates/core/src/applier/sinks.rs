@@ -90,8 +90,8 @@ impl<S: Store> Sinks<S> {
     }
 
     fn begin(&mut self, store: S, name: ReplicaName, tablet: TabletId) -> Result<(), StoreError> {
-        // Drop the writer of the group's previous incoming snapshot first. Dropping it waits for its bulk load into the
-        // store, which must finish before that snapshot's data is deleted.
+        // Drop the writer of the group's previous incoming snapshot first. The drop blocks until the writer has
+        // finished its bulk load into the store. Only then may that snapshot's data be deleted.
         self.active.remove(&name.group);
         self.abandoned.remove(&name.group);
         self.active.insert(name.group, SnapshotSink::begin(store, name, tablet)?);
@@ -200,8 +200,8 @@ impl<S: Store> Applier<S> {
         Ok(())
     }
 
-    /// Adds a chunk, and marks the snapshot for installation after the last chunk. Returns the input for the node, or
-    /// `None` if the chunk was the last or was deferred.
+    /// Adds a chunk to an incoming snapshot. If the chunk is the last one, marks the snapshot for installation. Returns
+    /// the `Input` that reports the result to the node, or `None` if the chunk was the last or was deferred.
     fn add_chunk(&mut self, name: ReplicaName, snapshot: u64, chunk: &Chunk) -> Result<Option<Input>, StoreError> {
         let group = name.group;
         if chunk.header.is_some() {
@@ -260,8 +260,8 @@ impl<S: Store> Applier<S> {
                 Err(_) => {
                     self.sinks.installing.remove(&group);
                     self.sinks.abandoned.insert(group);
-                    // The snapshot was not installed, so reads must resume on the existing data. Listing the group in
-                    // `moved` makes the caller reopen its read gate.
+                    // The snapshot was not installed, so reads must resume on the existing data. The group's read gate,
+                    // which blocks reader threads, is reopened when the group is listed in `moved`.
                     output.moved.push(group);
                     return Ok(false);
                 }

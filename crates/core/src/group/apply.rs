@@ -156,9 +156,9 @@ impl<S: Store> ApplyContext<'_, S> {
         Ok(outcome)
     }
 
-    /// Checks an attempt against its lane. Returns `None` if the operation is new and must be applied. Otherwise
-    /// returns the reply to send: the attempt is a duplicate, may be a duplicate, or has a revision that is too far
-    /// ahead.
+    /// Checks a write attempt against its lane in the deduplication table. Returns `None` if the operation is new and
+    /// must be applied. Returns the reply to send if the attempt is a duplicate, may be a duplicate, or has a revision
+    /// too far ahead of the group's revision and clock.
     fn deduplicate(&self, attempt: &LaneUse) -> Option<Outcome> {
         let current = self.state.revision.max(self.clock);
         let acceptable = current.max(self.state.evicted_revision.next());

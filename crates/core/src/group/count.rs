@@ -100,7 +100,7 @@ pub struct Recount<V: Read> {
 }
 
 impl<S: Store> StateMachine<S> {
-    /// Pins the current state and starts a recount.
+    /// Starts a recount on a point-in-time view of the current state.
     pub fn start_recount(&self) -> Recount<S::View> {
         let state = self.state();
         let difference = Correction {

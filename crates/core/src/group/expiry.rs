@@ -33,8 +33,8 @@ use bytes::Bytes;
 /// replica's range or are sealed (frozen) for a range transfer.
 pub(super) const MAX_SKIPPED: usize = 4_000;
 
-/// The number of deadline index entries that one sweep checks. A sweep takes entries that expiry scans skipped, and
-/// deletes those that belong to no replica.
+/// The number of deadline index entries that one sweep checks. A sweep examines the entries that an expiry scan has
+/// skipped, and deletes those that belong to no replica.
 const SWEEP_BATCH: usize = 500;
 
 /// The maximum number of sweeps omitted in a row. A sweep deletes deadline index entries that belong to no replica.
@@ -42,7 +42,7 @@ const SWEEP_BATCH: usize = 500;
 const MAX_SWEEP_BACKOFF: u32 = 1 << 12;
 
 impl<S: Store> ApplyContext<'_, S> {
-    /// Applies an `Expire` entry. Skips items that were overwritten, are not due or are no longer owned.
+    /// Applies an `Expire` entry. Skips items that were overwritten, are not due, or no longer belong to this group.
     pub(super) fn expire(&mut self, body: Bytes) -> Result<(), StoreError> {
         let Ok(due) = Vec::<Expiry>::from_all(body) else { return Ok(()) };
         self.expired = true;
@@ -227,8 +227,8 @@ impl SweepBackoff {
     }
 }
 
-/// Parses the key suffix of a deadline index entry. Returns the stored deadline, which still needs the tablet's clock
-/// offset to become the group's log time.
+/// Parses the key suffix of a deadline index entry. Returns the deadline as it is stored. To convert it to the group's
+/// log time, add the tablet's clock offset.
 pub(super) fn parse(space: Keyspace, suffix: &[u8]) -> Option<(LogTime, Position, Expiry)> {
     let ((deadline, version), due) = layout::parse_deadline(suffix)?;
     if space == Keyspace::Deadlines {

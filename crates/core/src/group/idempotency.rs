@@ -36,8 +36,8 @@ const MAX_EVICTED: usize = 16;
 pub(super) struct Record {
     /// The version of the operation that created the record. It identifies the record in an [`super::Expiry`].
     pub(super) version: Version,
-    /// The expiry time. In memory, it is in the group's log time. On disk, the tablet's clock offset is subtracted from
-    /// it.
+    /// The expiry time. The value in memory is in the group's log time. The value on disk is that time minus the
+    /// tablet's clock offset.
     pub(super) deadline: LogTime,
     /// The digest of the request.
     pub(super) digest: u128,
@@ -185,7 +185,7 @@ impl<S: Store> ApplyContext<'_, S> {
         Ok(outcome)
     }
 
-    /// Deletes a record if it still has the given version and is due.
+    /// Deletes a record if it still has the given version and its deadline has been reached.
     pub(super) fn expire_record(
         &mut self,
         key: &Key,

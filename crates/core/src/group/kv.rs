@@ -18,7 +18,8 @@ use xxhash_rust::xxh3::xxh3_64;
 
 /// The format byte of a value record with the fields version, modification time and value.
 const FORMAT: u8 = 1;
-/// The format byte of a value record that also has a deadline, between the modification time and the value.
+/// The format byte of a value record that also has a deadline field. That field is stored between the modification time
+/// and the value.
 const FORMAT_WITH_DEADLINE: u8 = 2;
 
 /// The header length of a [`FORMAT`] record, in bytes.
@@ -28,7 +29,8 @@ const HEADER_BYTES: usize = 17;
 /// cache holds fewer keys.
 const RECENT_KEY_BYTES: usize = 64;
 
-/// The header of a value record. Its times are as stored, without the tablet's clock offset.
+/// The header of a value record. It holds the timestamps as stored. Adding the tablet's clock offset converts them to
+/// the group's log time.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct ValueHeader {
     pub(super) version: Version,
@@ -60,8 +62,8 @@ impl ValueHeader {
     }
 }
 
-/// Copies a record to `out` with its times shifted by `offset_micros`. A corrupt record is copied unchanged, so that
-/// its reader reports the error.
+/// Copies a record to `out` with its timestamps shifted by `offset_micros`. A corrupt record is copied unchanged, so
+/// that a later read of the copy reports the corruption.
 pub(super) fn shift_record(record: &[u8], offset_micros: i64, out: &mut Vec<u8>) {
     out.clear();
     let Some((head, value_at)) = ValueHeader::parse(record) else { return out.extend_from_slice(record) };

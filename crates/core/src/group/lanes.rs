@@ -23,7 +23,7 @@ const LANE_BYTES: usize = 128;
 /// The base number of lanes that a running compaction copies into each new record of the lane log. If the record
 /// already holds N lane changes, the compaction copies up to `COMPACTION_STEP + N` lanes.
 const COMPACTION_STEP: usize = 32;
-/// The maximum number of obsolete records that one batch deletes.
+/// The maximum number of lane log records that one batch deletes after a compaction has superseded them.
 const DELETE_STEP: usize = 64;
 /// The null index in the LRU list.
 const NONE: u32 = u32::MAX;
@@ -147,8 +147,8 @@ impl Lanes {
         self.index.range((from, std::ops::Bound::Unbounded)).map(|(_, at)| &self.nodes[*at as usize].lane)
     }
 
-    /// Records an applied operation and makes its lane the most recently used. Returns the highest revision of the
-    /// lanes that this evicted, if any.
+    /// Records an applied operation and makes its lane the most recently used. If lanes are evicted to make room,
+    /// returns the highest revision among them.
     pub(super) fn record(
         &mut self,
         lane: &LaneUse,
@@ -183,7 +183,7 @@ impl Lanes {
         evicted
     }
 
-    /// Writes the changes since the last call into `batch`, if there are any, as the record of `slot`.
+    /// Writes any lane changes since the last call into `batch`, as the record at `slot` in the lane log.
     pub(super) fn save(&mut self, batch: &mut impl Batch, group: GroupId, slot: Slot, limits: &Limits) {
         if self.unsaved_count == 0 {
             return;
@@ -254,7 +254,8 @@ impl Lanes {
         }
     }
 
-    /// Builds the lanes from the parts of a snapshot, and writes the parts into `batch` as the records of `slot`.
+    /// Builds the lanes from the parts of a snapshot. Also writes each part into `batch`, as a record at `slot` in the
+    /// lane log.
     pub(super) fn from_snapshot(
         parts: Vec<Bytes>,
         batch: &mut impl Batch,
@@ -280,7 +281,8 @@ impl Lanes {
         out.freeze()
     }
 
-    /// Copies the lanes for another group, and writes them into `batch` as that group's record of `slot`.
+    /// Returns a copy of the lanes for `group`. Also writes the lanes into `batch`, as the record at `slot` in that
+    /// group's lane log.
     pub(super) fn copy(&self, batch: &mut impl Batch, group: GroupId, slot: Slot) -> Self {
         let mut record = begin_record();
         let mut count = 0;

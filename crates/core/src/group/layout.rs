@@ -306,7 +306,8 @@ pub(super) fn positions(
     (bound(from), to.map_or_else(|| keyspace_end(tablet, space), bound))
 }
 
-/// Returns the key spans that hold a replica's range in a keyspace, in ring order, each with its clock offset.
+/// Returns the key spans that hold a replica's range in a keyspace, in ring order. Each span comes with the offset, in
+/// microseconds, that converts its stored timestamps to the group's log time.
 pub(super) fn ring_spans(tablets: &TabletMap, space: Keyspace) -> Vec<(Vec<u8>, Vec<u8>, i64)> {
     let mut spans = Vec::new();
     for piece in &tablets.0 {

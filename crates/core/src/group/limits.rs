@@ -4,13 +4,13 @@
 /// and must be equal on all replicas. Only tests and the simulator change the defaults.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Limits {
-    /// The maximum number of lanes in a group.
+    /// The maximum number of lanes (entries in the deduplication table) in a group.
     pub max_lanes: usize,
     /// The maximum memory size of a group's deduplication table (its lanes), in bytes. The encoded table is smaller
     /// than this size, and must fit in one log entry of a range transfer.
     pub max_lane_bytes: usize,
-    /// Revisions are microsecond timestamps. A write is rejected if its revision is more than this far ahead of the
-    /// group's.
+    /// The maximum amount by which the revision in a write request may exceed the group's revision. A write that is
+    /// further ahead is rejected. The unit is microseconds, because revisions are timestamps.
     pub max_revision_ahead_micros: u64,
     /// The lifetime of an idempotency record, in microseconds of log time.
     pub idempotency_ttl_micros: u64,

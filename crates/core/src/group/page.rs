@@ -13,7 +13,8 @@ use crate::store::{RangeScan, StoreError, Visit};
 use crate::time::LogTime;
 use bytes::Bytes;
 
-/// Once a page has this many rows, it is assumed to fill up, and its whole buffer is reserved to avoid reallocations.
+/// A page that reaches this many rows is expected to become full, so its whole buffer is then reserved to avoid
+/// reallocations.
 const SAMPLE_ROWS: usize = 32;
 
 /// Reads the next page of `scan` from `view`. Returns `None` if the scan's next position is outside `tablets`.

@@ -38,7 +38,8 @@ pub struct ReadPermit {
 }
 
 impl ReadPermit {
-    /// Returns true if the lease is still valid (step 2). `now` must have been read after the read request began.
+    /// Returns true if the lease is still valid (step 2 in the module documentation). `now` must be a clock reading
+    /// taken after the request began.
     #[must_use]
     pub fn is_lease_valid(&self, now: Instant) -> bool {
         (now < self.deadline).or_bug(Bug::ReadWithoutLease, || self.deadline != Instant(0))

@@ -35,8 +35,8 @@ pub(super) struct ReplicaMeta {
     /// Ranges that this group has transferred away, but whose data the target group's replica on this node has not
     /// taken over yet.
     pub(super) retained: Vec<RetainedRange>,
-    /// The range transfer for which this replica has exported its sealed (frozen) range, meaning that the target
-    /// group's replica on this node has imported the range. The target group could have changed that data since.
+    /// The range transfer whose sealed range this replica has exported. A range counts as exported once the target
+    /// group's replica on this node has imported it. The target group may have changed the range's data since then.
     pub(super) exported: Option<OperationId>,
     pub(super) state: GroupState,
 }

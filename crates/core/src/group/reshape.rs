@@ -128,8 +128,8 @@ impl<S: Store> StateMachine<S> {
         }
     }
 
-    /// Creates the child group of a split or recovery. The child gets the pieces in its range, and `records` as its
-    /// estimated number of idempotency records.
+    /// Creates the child group of a split or recovery. The child gets the tablet pieces in its range. `records` is the
+    /// estimated number of idempotency records in that range.
     fn create_child(
         &mut self,
         child: GroupState,
@@ -161,7 +161,8 @@ impl<S: Store> StateMachine<S> {
         Ok(TabletChange { tablets: outside, retained: None, created, removes_source: false, exported: None })
     }
 
-    /// Releases the pieces that a recovery does not pass to the child, because other groups own their ranges.
+    /// Releases the tablet pieces whose ranges other groups own. A recovery does not pass these pieces to the child
+    /// group that it creates.
     fn release_rest(&self, change: &mut TabletChange<S>, batch: &mut S::Batch) -> Result<(), StoreError> {
         let rest = std::mem::take(&mut change.tablets);
         if rest.0.is_empty() {
@@ -216,9 +217,9 @@ impl<S: Store> StateMachine<S> {
             batch.put(&layout::merge_marker(transfer.source), &merge_marker(source.name(), merger));
         } else {
             let mut meta = source.meta();
-            // The source replica's `exported` field records that the range of its pending transfer has been imported. A
-            // retained range belongs to an older transfer, so importing it must not overwrite the field. Another target
-            // group on this node may already have set the field for the pending transfer.
+            // `exported` records that this node has imported the range of the source's pending transfer. A retained
+            // range belongs to an older transfer, so its import must leave `exported` unchanged: another target group
+            // on this node may already have set the field for the pending transfer.
             if retained.is_none() {
                 meta.exported = Some(operation);
             }
@@ -261,7 +262,8 @@ impl<S: Store> StateMachine<S> {
         Ok(TabletChange { tablets: outside, retained, created: None, removes_source: false, exported: None })
     }
 
-    /// Returns the target groups of committed range transfers whose data this replica still keeps for them to import.
+    /// Returns the target groups for which this replica still keeps the data of a committed range transfer, so that
+    /// they can import that data.
     #[must_use]
     pub fn retained_for(&self) -> Vec<GroupId> {
         self.retained().iter().map(|retained| retained.operation.coordinator).collect()

@@ -1,4 +1,4 @@
-//! Snapshots: transfer a replica's whole state in chunks to a replica that is too far behind for the log.
+//! A snapshot carries a replica's whole state, in chunks, to a replica that is too far behind to catch up from the log.
 //!
 //! ```text
 //! receiver                                   sender
@@ -10,11 +10,11 @@
 //! finish(): one batch installs the tablet, replaces the records and lanes, and releases the old tablets
 //! ```
 //!
-//! The receiver pulls the chunks, and the sender keeps only the pinned view. Cursors refer to positions, not tablets. A
-//! snapshot's content depends only on its group, its slot, and whether a sealed range is omitted. The receiver rebuilds
-//! the indexes. All times are sent in the group's log time ([`super::tablets`]).
+//! The receiver pulls the chunks, and the sender keeps only the pinned view. Cursors refer to ring positions, not
+//! tablets. A snapshot's content depends only on its group, its slot, and whether a sealed range is omitted. The
+//! receiver rebuilds the indexes. All times are sent in the group's log time ([`super::tablets`]).
 //!
-//! Values arrive sorted, and the new tablet has no other writer, so they can be bulk-loaded
+//! Values arrive sorted, and the new tablet has no other writer, so the values can be bulk-loaded
 //! ([`crate::store::Store::load`]). The cursor is saved only after the load. Resuming from an older cursor is safe,
 //! because it rewrites the same pairs.
 

@@ -232,13 +232,14 @@ pub struct GroupState {
     /// The last [`crate::ops::MAX_RECOVERED`] lost groups that this group replaced through unsafe recovery, oldest
     /// first.
     pub recovered: Vec<RecoveryRecord>,
-    /// The slot of the last range change. A replica that has not applied this slot may not have the data of the whole
+    /// The slot of the last range change. A replica that has not applied this slot might lack the data for part of the
     /// current range.
     pub range_changed_at: Slot,
     /// The group's revision: the version of the last operation applied.
     pub revision: Version,
     /// The lane eviction watermark: an upper bound on the revisions of all lanes evicted from the deduplication table.
-    /// A write whose client revision is at or below the watermark could be an undetectable retry.
+    /// If a client sends a write with a revision at or below the watermark, the group cannot tell whether the write is
+    /// a retry.
     pub evicted_revision: Version,
     /// The replicated clock.
     pub log_time: LogTime,

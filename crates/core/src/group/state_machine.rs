@@ -1,8 +1,9 @@
-//! A replica's state machine: the group state, the data in its tablets, and the lanes.
+//! A replica's state machine: the group state, the data in its tablets, and the deduplication table (the lanes).
 //!
 //! The state machine applies decided entries deterministically, so replicas at the same slot have the same state.
-//! [`StateMachine::fingerprint`] checks this cheaply, and [`StateMachine::full_fingerprint`] by a full scan. The
-//! in-memory state always matches the store, because the data, the applied slot and the lanes are written in one batch.
+//! [`StateMachine::fingerprint`] allows a cheap comparison of replicas, and [`StateMachine::full_fingerprint`] allows
+//! one based on a full scan. The in-memory state always matches the store, because the data, the applied slot and the
+//! lanes are written in one batch.
 
 mod audit;
 
@@ -143,7 +144,7 @@ impl<S: Store> StateMachine<S> {
         }
     }
 
-    /// Replaces the limits. All replicas must use the same limits from the same slot on.
+    /// Replaces the limits. All replicas must switch to the same limits at the same slot.
     #[must_use]
     pub fn with_limits(mut self, limits: Limits) -> Self {
         self.limits = limits;

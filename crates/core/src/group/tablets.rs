@@ -22,8 +22,8 @@ use bytes::{Bytes, BytesMut};
 /// The cap on deadlines (the year 148,000). It keeps a clock offset from wrapping a distant deadline into the past.
 pub(super) const MAX_DEADLINE: LogTime = LogTime(1 << 62);
 
-/// The location of a part of a replica's range: its tablet, and the offset that converts its stored timestamps to the
-/// group's log time.
+/// The place where one part of a replica's range is stored: a tablet, and the offset that converts the tablet's stored
+/// timestamps to the group's log time.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub(super) struct Location {
     pub(super) tablet: TabletId,
@@ -41,8 +41,9 @@ impl Location {
         shifted(group, self.offset_micros.wrapping_neg())
     }
 
-    /// Returns a lower bound on the stored timestamps of deadlines at or after the log time `group`. Unlike
-    /// [`Location::stored_time`] it saturates, so it is valid for any time, including zero.
+    /// Converts `group`, a time on the group's log clock, to a stored timestamp that is a lower bound for all deadlines
+    /// at or after that time. Unlike [`Location::stored_time`], this conversion saturates, so it is valid for any time,
+    /// including zero.
     pub(super) fn stored_bound(self, group: LogTime) -> LogTime {
         LogTime(group.0.saturating_add_signed(self.offset_micros.saturating_neg()))
     }
@@ -213,7 +214,8 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    /// Maps an index to a test position: the first position, a single byte, or a position between two single bytes.
+    /// Maps an index to a ring position for tests: the start of the ring, a one-byte position, or a two-byte position
+    /// that lies between two one-byte positions.
     fn position(index: u8) -> Position {
         match index {
             0 => Position::first(),
@@ -315,7 +317,8 @@ mod tests {
             let location = map.0[0].location();
             prop_assert_eq!(location.offset_micros, there.wrapping_add(back));
             prop_assert_eq!(location.group_time(location.stored_time(LogTime(time))), LogTime(time));
-            // A scan from the lower bound misses no later deadline, unless adding the offset overflows.
+            // A scan that starts at `stored_bound(from)` misses no deadline at or after `from`, unless adding the clock
+            // offset overflows.
             let stored = LogTime(time);
             if let Some(shown) = time.checked_add_signed(location.offset_micros) && shown >= from {
                 prop_assert!(location.stored_bound(LogTime(from)) <= stored);

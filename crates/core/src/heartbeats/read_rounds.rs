@@ -10,10 +10,12 @@
 //! ```
 //!
 //! Neither node visits the whole heartbeat set, so the cost depends only on the groups with reads. Heartbeats for reads
-//! have odd send times, and periodic heartbeats even ones. The reply must not count for the other groups in the set: it
-//! would confirm reads that arrived after the heartbeat was sent.
+//! have an odd-numbered send time, and periodic heartbeats have an even-numbered one. A reply counts only for the
+//! groups that were waiting when the heartbeat was sent. For any other group in the set, the reply would wrongly
+//! confirm reads that arrived later.
 //!
-//! A lost heartbeat needs no timer here. Each group widens its own round after [`widen_timeout`].
+//! This module needs no timer for lost heartbeats, because each group sends its own round to all members after
+//! [`widen_timeout`].
 
 use super::{HeartbeatGroup, Heartbeats, NodeHeartbeat, send_to_peer};
 use crate::config::ReadMode;
@@ -51,8 +53,8 @@ pub(super) fn periodic_send_time(now: Instant) -> Instant {
 }
 
 impl Heartbeats {
-    /// Records that a local replica has promised a ballot. At the next heartbeat of each incoming set, this node must
-    /// check again that all groups in the set still follow the sender.
+    /// Records that a local replica has promised a ballot. When a peer next sends a heartbeat for a set of groups, this
+    /// node must check again that all those groups still follow the peer.
     pub(crate) fn on_promise(&mut self) {
         if !planted::on(Bug::ReadRoundIgnoresPromise) {
             self.incoming.values_mut().for_each(|held| held.checked_at = None);
@@ -101,9 +103,9 @@ impl Node {
         self.heartbeats.awaited = waiting;
     }
 
-    /// Acknowledges a batched ReadIndex round without delivering it to each group. This requires a recent check that
-    /// all groups in the set follow the sender, and that no local replica has promised a ballot since that check.
-    /// Returns true if the round was acknowledged.
+    /// Acknowledges a batched ReadIndex round without delivering the heartbeat to each group. This shortcut has two
+    /// conditions. A recent check must have shown that all groups in the set follow the sender, and no local replica
+    /// may have promised a ballot since that check. Returns true if the round was acknowledged.
     pub(super) fn answer_read_round(
         &self,
         now: Now,
@@ -115,9 +117,9 @@ impl Node {
         let Some(held) = self.heartbeats.incoming.get(&from).filter(|held| held.generation == generation) else {
             return false;
         };
-        // An odd send time marks a ReadIndex round, but older releases also use odd send times for periodic heartbeats.
-        // Those heartbeats must still reach the groups to reset their election timeouts. The groups are therefore
-        // skipped only if a heartbeat reached them recently.
+        // An odd-numbered `sent_at` marks a ReadIndex round, but older releases also use odd numbers in periodic
+        // heartbeats. Those heartbeats must still reach the groups to reset the election timeouts. The node therefore
+        // replies without consulting the groups only if a heartbeat reached them recently.
         let is_checked = held.checked_at.is_some_and(|at| now.instant.since(at) < self.config.heartbeat / 2);
         let answers = is_checked && is_read_round(sent_at) && lease_nanos == 0 && freshness_reply == 0;
         if answers {
@@ -151,7 +153,8 @@ impl Node {
 }
 
 impl Leading<'_> {
-    /// Adds this group to the next batched round with `node`. Returns false if it must send its own heartbeat.
+    /// Adds this group to the next batched round with `node`. Returns false if the group must send its own heartbeat
+    /// instead.
     pub(crate) fn join_read_round(&self, node: NodeId, cx: &mut Context<'_>) -> bool {
         let Some(peer) = self.leader.peers.get(&node) else { return false };
         // Batch only with a nearby peer whose release supports follower reads. An older release would process every

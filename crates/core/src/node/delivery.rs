@@ -99,8 +99,9 @@ impl Node {
                 return;
             }
             Some(_) => {
-                // The sender addresses an earlier incarnation, so its member list is outdated. Answer its membership
-                // query anyway, because it may be unable to reach any other member.
+                // The message is for an earlier incarnation of the local replica, so the sender's member list is
+                // outdated. Answer a membership query anyway, because the sender may be unable to reach any other
+                // member.
                 if let Message::AskMembership { configuration } = message {
                     self.with_replica(now, to.group, effects, |replica, cx| {
                         replica.on_ask_membership(from, configuration, cx);

@@ -19,8 +19,8 @@ struct Indexed {
     leadership: Option<(Option<NodeId>, Ballot)>,
 }
 
-/// The indexes. A node can host thousands of mostly idle replicas, so each step updates only the changed properties of
-/// one replica.
+/// The indexes over a node's replicas. A node can host thousands of mostly idle replicas, so the indexes are maintained
+/// incrementally: an update touches only the changed properties of one replica.
 #[derive(Debug, Default)]
 pub(crate) struct Index {
     of: BTreeMap<GroupId, Indexed>,

@@ -14,8 +14,8 @@ use crate::time::Now;
 use crate::types::{Ballot, GroupId, Incarnation, NodeId, ReplicaName, Slot};
 
 impl Node {
-    /// Creates the replica of a child group after a split has created its state machine. If an empty replica already
-    /// exists, it receives the state machine.
+    /// Creates the replica of a child group after a split has created the child's state machine. If this node already
+    /// has an empty replica of the child, that replica takes over the state machine.
     pub(super) fn on_child_created(
         &mut self,
         now: Now,
@@ -52,7 +52,8 @@ impl Node {
                     }
                 });
             }
-            // This replica of the child was already removed before the local parent applied the split.
+            // This node's replica of the child group was removed before its replica of the parent group applied the
+            // split.
             Some(_) | None => effects.tasks.push(ApplierTask::Destroy { replica: child }),
         }
     }
@@ -107,8 +108,8 @@ impl Node {
     /// the target group have imported the data. `to` is kept only if the target group's replica on this node still
     /// needs it.
     pub(super) fn on_gone(&mut self, now: Now, to: ReplicaName, merger: MergeTarget, effects: &mut Effects) {
-        // Do not keep `to` for a local replica of the merge's target group that is not yet, or no longer, a member of
-        // that group. The merge itself did not wait for such a replica either.
+        // The local replica of the merge's target group may not be a member of that group yet, or may have been
+        // removed. Such a replica is no reason to keep `to`, because the merge did not wait for it either.
         let awaited = |target: &Replica| !target.state.is_excluded() && !matches!(target.role, Role::Retired(_));
         let waits =
             self.replicas.get(&merger.into).is_some_and(|target| awaited(target) && target.state.flushed < merger.at);
@@ -132,11 +133,12 @@ impl Node {
         let configuration = replica.state.configuration.clone();
         let tombstone =
             Tombstone { replica: replica.state.name, removed_by: replica.state.ruled_out(), merged, configuration };
-        // Only a group's latest tombstone is kept, as in the log after a restart.
+        // Keep only the latest tombstone of each group. Recovery from the log after a restart does the same.
         self.tombstones.insert(tombstone);
     }
 
-    /// Returns the group that `group` was ultimately merged into, as far as this node knows; otherwise `group`.
+    /// Returns the group that `group` was ultimately merged into. Returns `group` itself if this node knows of no such
+    /// merge.
     #[must_use]
     pub fn merge_target_of(&self, group: GroupId) -> GroupId {
         let mut merge_target = group;
@@ -169,9 +171,9 @@ impl Node {
         })
     }
 
-    /// Creates an empty replica, which asks `inviter` for its state. The caller checks the node's replica limits. The
-    /// limits do not apply to the child group of a split if the parent group's replica on this node is waiting for that
-    /// child.
+    /// Creates an empty replica, which asks `inviter` for the group's state. Check the node's replica limits before
+    /// calling this method. The limits do not apply to the child group of a split if the parent group's replica on this
+    /// node is waiting for that child.
     pub(super) fn invite(&mut self, now: Now, name: ReplicaName, inviter: ReplicaName, effects: &mut Effects) {
         if let Some(waiting) = self.replicas.get_mut(&name.group) {
             // The previous inviter may not know the group, so try the new one.
@@ -202,8 +204,8 @@ impl Node {
         self.record.cluster.is_some() && !self.is_tombstoned(name)
     }
 
-    /// Returns true if the replica limits allow an invited replica. An initial member is always allowed, because its
-    /// group already counts it as a voter.
+    /// Returns true if this node's replica limits let it create the replica `name` on invitation. A replica that is an
+    /// initial member of its group is always allowed, because the group already counts it as a voter.
     pub(super) fn has_capacity_for(&self, name: ReplicaName) -> bool {
         let is_child = name.incarnation == Incarnation(1);
         let fits = !self.is_full() && (is_child || self.incoming() < self.config.max_incoming);
@@ -270,9 +272,9 @@ impl Node {
         }
     }
 
-    /// Sends `Merged` to `to` on behalf of `gone`, a replica of a merged group that no longer exists on this node.
-    /// Unlike `Gone`, the message is sent even before all voters of the absorbing group have imported the data. The
-    /// import on the node of `to` may depend on this reply.
+    /// Sends `Merged` to the replica `to` on behalf of the replica `gone`. The group of `gone` was merged, and this
+    /// node no longer hosts that replica. Unlike `Gone`, `Merged` is sent even before all voters of the absorbing group
+    /// have imported the data, because the recipient's node may need this reply for its own import.
     pub(super) fn send_merged(&self, to: ReplicaName, gone: ReplicaName, effects: &mut Effects) {
         let merger = self.tombstones.get(gone.group).and_then(|tombstone| tombstone.merged);
         if merger.or_else(|| self.absorber_of(gone.group)).is_some().or_bug(Bug::MergedNotSent, || false) {

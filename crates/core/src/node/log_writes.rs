@@ -1,4 +1,4 @@
-//! Tracks the node's write batches until their fsync, and then releases the actions that waited for it.
+//! Tracks each of the node's write batches until it is fsynced, and then runs the actions that waited for that fsync.
 
 use super::{AfterSync, Node};
 use crate::durable::Write;
@@ -45,9 +45,9 @@ impl Node {
         }
     }
 
-    /// Lets the batches that await their fsync use the space reserved for a full disk. It does so by queuing the node
-    /// record behind them, because that record may always use the reserve. Otherwise a batch that hit the full disk
-    /// would block the log for all groups until space is freed.
+    /// Allows the batches that are not yet fsynced to use the space reserved for a full disk. To unlock that space,
+    /// this method queues a write of the node record behind them, because that record may always use the reserve.
+    /// Without this write, a batch that hit the full disk would block the log for all groups until space is freed.
     pub(super) fn unblock_outstanding(&mut self, effects: &mut Effects) {
         let bytes: usize = self.outstanding.iter().map(|batch| batch.bytes).sum();
         if bytes > 0 && crate::paxos::disk_space::fits_reserve(bytes).or_bug(Bug::FullDiskBlocksLog, || false) {
@@ -56,7 +56,8 @@ impl Node {
         }
     }
 
-    /// Resets the reserve usage once the disk has free space again and all batches are fsynced.
+    /// Resets the count of bytes used from the log's reserved space, once the disk has free space again and all batches
+    /// are fsynced.
     pub(super) fn reset_reserve(&mut self) {
         if self.disk_space > DiskSpace::Reserve && self.outstanding.is_empty() {
             self.reserve_used = 0;
@@ -67,7 +68,7 @@ impl Node {
         effects.writes.push(Write::Node { record: self.record.clone() });
     }
 
-    /// Ensures that the current batch is not empty, so that an action can wait for its fsync.
+    /// Ensures that the current batch is not empty, so that there is an fsync for an action to wait for.
     pub(crate) fn force_write(&self, effects: &mut Effects) {
         if effects.writes.is_empty() {
             self.write_record(effects);

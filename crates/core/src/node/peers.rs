@@ -54,8 +54,8 @@ impl Node {
         Ok(())
     }
 
-    /// Returns true if `node` is fenced. The I/O layer must close its connections; the node learns the reason from its
-    /// next handshake.
+    /// Returns true if `node` is fenced. The I/O layer must then close all connections with `node`, which learns the
+    /// reason when its next handshake is rejected.
     #[must_use]
     pub fn is_fenced(&self, node: NodeId) -> bool {
         self.peers.get(&node).is_some_and(|peer| peer.fenced).or_bug(Bug::FencingIgnored, || false)

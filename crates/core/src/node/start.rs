@@ -77,7 +77,7 @@ impl Node {
             node.recover_replica(replica, &machines, &mut effects)?;
         }
         node.settle_merged(now, None, &mut effects);
-        // Persist the configured lease length now, so that grants need no further fsync.
+        // Persist the configured lease length now, so that granting a lease needs no further fsync.
         let lease = crate::time::nanos(node.config.lease);
         node.record.longest_lease_nanos = node.record.longest_lease_nanos.max(lease);
         node.write_record(&mut effects);
@@ -85,9 +85,11 @@ impl Node {
         Ok((node, effects))
     }
 
-    /// Handles each state machine that has no replica in the log, by recreating the replica or deleting the data. Two
-    /// kinds of crash leave such a state machine: one after a split is applied but before the child's `Create` record
-    /// is written, and one after a tombstone is written but before the data is deleted.
+    /// Handles each state machine that has no replica in the log, by recreating the replica or deleting the data. A
+    /// crash leaves such a state machine in two cases:
+    ///
+    /// - A split was applied, but the child's `Create` record was not yet written.
+    /// - A tombstone was written, but the data was not yet deleted.
     fn recover_orphans(
         &mut self,
         replicas: &[RecoveredReplica],
@@ -97,7 +99,7 @@ impl Node {
         let is_in_log = |name: &ReplicaName| replicas.iter().any(|replica| replica.replica.group == name.group);
         for (name, report) in machines.live.iter().filter(|(name, _)| !is_in_log(name)) {
             // `may_host` is false for a founder that has not persisted its cluster id. Deleting that founder's state
-            // machine is safe, because it creates the first group again when bootstrap completes.
+            // machine is safe, because the founder creates the first group again when bootstrap completes.
             if name.incarnation == Incarnation(1) && self.may_host(*name) {
                 let inviter = another_member(*name, None, &report.state.configuration);
                 effects.writes.push(Write::Create { replica: *name, after: Slot(1), inviter });

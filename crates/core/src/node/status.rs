@@ -107,7 +107,7 @@ impl Node {
     }
 
     /// Returns the reported loads of the predecessor and successor of a group that this node leads. A load is `None` if
-    /// the report is too old or refers to another range.
+    /// the report is too old or does not refer to the neighbour's current range.
     #[must_use]
     pub fn neighbour_loads(&self, group: GroupId, now: Instant) -> [Option<GroupLoad>; 2] {
         let span = self.config.probe_interval;
@@ -127,8 +127,9 @@ impl Node {
     }
 
     /// Returns the groups that this node leads and that repeatedly get no reply from a ring neighbour or from the
-    /// source group of a range transfer. All known members of the unresponsive group may have left it. For each
-    /// returned group, the caller should pass the result of [`Node::hints`] back as [`crate::Input::RoutingHints`].
+    /// source group of a range transfer. A possible cause is that all known members of the unresponsive group have left
+    /// that group. For each returned group, the I/O layer should pass the result of [`Node::hints`] back as
+    /// [`crate::Input::RoutingHints`].
     pub fn seeking_neighbours(&self) -> impl Iterator<Item = GroupId> + '_ {
         let seeks = |replica: &Replica| {
             replica.as_leader().is_some_and(|leader| {
@@ -140,7 +141,8 @@ impl Node {
     }
 
     /// Selects the routes to groups that are adjacent to `group` on the ring. If the source group of a range transfer
-    /// does not respond, also selects the routes to that group and to the groups at both ends of its last known range.
+    /// does not respond, the result also has the routes to the source group and to the groups at both ends of the
+    /// source group's last known range.
     #[must_use]
     pub fn hints(&self, group: GroupId, routes: &RoutingTable) -> Vec<Link> {
         let Some((replica, report)) = self.replicas.get(&group).and_then(|it| Some((it, it.state.report.as_ref()?)))
@@ -169,8 +171,8 @@ impl Node {
         })
     }
 
-    /// Returns the best target for a leadership transfer: the voter with the longest log, preferring `able` nodes.
-    /// Returns `None` unless this node leads the group.
+    /// Returns the best target for a leadership transfer: the voter with the longest log, preferring nodes for which
+    /// `able` returns true. Returns `None` unless this node leads the group.
     #[must_use]
     pub fn successor(&self, group: GroupId, able: impl Fn(NodeId) -> bool) -> Option<NodeId> {
         let replica = self.replicas.get(&group)?;
@@ -181,7 +183,8 @@ impl Node {
         best.map(|peer| peer.name.node)
     }
 
-    /// Returns true if a replica waits for its state machine, so that [`crate::Input::Applied`] must not be delayed.
+    /// Returns true if a replica is waiting for its state machine. In that case, [`crate::Input::Applied`] must not be
+    /// delayed.
     #[must_use]
     pub fn waits_for_apply(&self) -> bool {
         !self.awaiting_apply.is_empty()

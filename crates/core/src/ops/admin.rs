@@ -298,7 +298,8 @@ impl Leading<'_> {
         }
     }
 
-    /// Schedules a retry with randomized exponential backoff, which resolves conflicts between two groups.
+    /// Schedules a retry with randomized exponential backoff, so that two groups with conflicting operations are
+    /// unlikely to retry at the same time.
     fn back_off(&mut self, reason: &str, cx: &mut Context<'_>) {
         let Some(order) = &mut self.leader.operations.admin_task else { return };
         let most = cx.config.group_resend * (2 << order.pauses.min(5));
@@ -438,8 +439,8 @@ fn begin_of(
     })
 }
 
-/// Returns true if the leader and all voters have applied `slot`. Learners do not count: they joined after the transfer
-/// began, and get its data from a voter's snapshot.
+/// Returns true if the leader and all voters have applied `slot`. Learners do not count: they joined after the range
+/// transfer began, and get the transferred data from a voter's snapshot.
 pub(crate) fn all_applied(leader: &Leader, members: Option<&Configuration>, own: Slot, slot: Slot) -> bool {
     let learns = |peer: &Peer| members.is_some_and(|members| members.has(peer.name) && !members.is_voter(peer.name));
     own >= slot && leader.peers.values().all(|peer| peer.applied >= slot || learns(peer))

@@ -1,4 +1,4 @@
-//! Range claims: keeps a recovery from taking back ranges that moved without the survivors' knowledge.
+//! Range claims, which prevent a recovery from taking back ranges that moved without the survivors' knowledge.
 //!
 //! ```text
 //! survivors know   G  v5  [a ................. d)
@@ -6,8 +6,8 @@
 //! the new group      >v6  [a ........ b)
 //! ```
 //!
-//! The range version of a position's owner only increases. A claim whose version is at least the survivors' version is
-//! therefore newer than their state.
+//! For any ring position, the range version of the owning group only increases. A claim whose version is at least the
+//! survivors' version is therefore newer than what the survivors know.
 
 use crate::codec::{Decode, DecodeError, Encode};
 use crate::codec_struct;
@@ -103,9 +103,9 @@ pub(super) enum Unclaimed {
     Parts(Position),
 }
 
-/// Returns the part of `range` that no other live group claims to own, or an error if nothing remains. If `group`
-/// itself claims a smaller range at a newer version, the result does not shrink. The group that took the rest of the
-/// range may be lost too.
+/// Returns the part of `range` that no other live group claims to own, or an error if nothing remains. A newer claim by
+/// `group` itself to a smaller range does not shrink the result, because the group that took the rest of the range may
+/// have lost its majority too.
 pub(super) fn unclaimed_range(
     group: GroupId,
     (range, known): (&KeyRange, RangeVersion),

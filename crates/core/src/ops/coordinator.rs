@@ -39,10 +39,10 @@ pub(crate) struct Operations {
     /// Other groups' configurations, learned from `Moved` redirects. They may be newer than the member lists in this
     /// group's replicated state.
     pub(crate) moved: BTreeMap<GroupId, Configuration>,
-    /// The number of outcome messages sent since the outbox last had no outcome to deliver.
+    /// The number of `Resolve` messages sent. The count is reset whenever the outbox has no outcome to deliver.
     deliveries: u32,
-    /// Nodes taken from routing hints, which also receive a transfer's outcome if its source group does not reply. They
-    /// may know that group's current members.
+    /// Additional recipients of a transfer's outcome, used if the source group does not reply. These nodes come from
+    /// routing hints, and may know the source group's current members.
     hinted: Vec<Member>,
     /// The reason for the last negative vote.
     pub(crate) no_reason: Option<String>,
@@ -52,8 +52,8 @@ pub(crate) struct Operations {
     pub(crate) voting: Option<(OperationId, NodeId)>,
     /// The operation whose `TransferResolve` this leader has proposed, and the node that waits for the reply.
     pub(crate) resolving: Option<(OperationId, NodeId)>,
-    /// Queries about the outcome of operations that are neither pending nor in the outbox. Each value records two
-    /// things as of the query's first arrival: the send time of this leader's latest message, and its decided slot.
+    /// Queries about the outcome of operations that are neither pending nor in the outbox. Each value holds the time of
+    /// this leader's latest message and this leader's decided slot. Both are recorded when the query first arrives.
     queries: BTreeMap<OperationId, (Instant, Slot)>,
     /// The time at which unanswered messages are resent.
     resend_at: Instant,
@@ -61,9 +61,9 @@ pub(crate) struct Operations {
     outstanding: bool,
     /// True if an event, such as the arrival of a vote, may let an operation advance before `resend_at`.
     pub(crate) woken: bool,
-    /// The applied state at the last step, to detect changes.
+    /// The applied group state that `advance_operations` last saw. Used to detect state changes.
     seen: Option<Arc<GroupState>>,
-    /// The progress of link updates to the neighbours.
+    /// The progress of announcing this group's range and members to its ring neighbours.
     pub(crate) link_updates: super::links::LinkUpdates,
     /// The results of neighbour probes.
     pub(crate) probes: super::neighbour_probes::NeighbourProbes,
@@ -288,8 +288,9 @@ impl Leading<'_> {
         }
     }
 
-    /// Makes the members listed in `links` additional recipients of unacknowledged transfer outcomes. A wrong hint is
-    /// harmless: an outcome is acknowledged only by the source group, or by a node that knows which group absorbed it.
+    /// Adds the members listed in `links` to the recipients of unacknowledged transfer outcomes. A wrong link is
+    /// harmless: an outcome is acknowledged only by the source group, or by a node that knows which group absorbed the
+    /// source group.
     pub(crate) fn add_source_hints(&mut self, links: &[Link]) {
         if self.leader.operations.silent_sources(self.state).next().is_some() {
             self.leader.operations.hinted = links.iter().flat_map(|link| link.members.iter().cloned()).collect();
@@ -359,7 +360,7 @@ impl Leading<'_> {
     }
 
     /// Returns true if this leader has applied every entry decided before the first query about `operation`. The check
-    /// works like a ReadIndex read, and the sender retries until it succeeds.
+    /// works like a ReadIndex read. The query's sender retries until the check succeeds.
     pub(super) fn is_current_for(&mut self, operation: OperationId, cx: &Context<'_>) -> bool {
         let is_leased = cx.now.instant < self.lease_deadline(cx);
         let (round, decided, applied) = (self.confirmed_at(), self.state.decided, self.state.applied);

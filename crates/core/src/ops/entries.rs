@@ -94,8 +94,8 @@ pub struct Recover {
     pub survivors: Vec<NodeId>,
     /// The range version that the lost group must have.
     pub range_version: RangeVersion,
-    /// The part of the lost group's range that the new group keeps. With `None`, it keeps the whole range and
-    /// increments the range version. Older releases support only `None`.
+    /// The part of the lost group's range that the new group keeps. With `None`, the new group keeps the whole range
+    /// and increments the range version. Older releases support only `None`.
     pub kept: Option<KeptRange>,
     /// Voters that were removed before the group lost its majority. Unlike the lost voters, they are not fenced (banned
     /// from the cluster). Must be empty if `kept` is `None`.
@@ -153,7 +153,7 @@ pub struct RecoveryRecord {
     pub fenced: Vec<NodeId>,
     /// The lost group's recent committed transfers, each with its commit slot.
     pub transfers_in: Vec<(OperationId, Slot)>,
-    /// The outcomes of operations that began up to this slot are no longer known.
+    /// The outcome of an operation is no longer known if the operation began at or before this slot.
     pub transfers_pruned_through: Slot,
 }
 
@@ -255,13 +255,13 @@ codec_struct!(SealedRange {
 pub struct Decide {
     /// The operation's id.
     pub operation: OperationId,
-    /// The source's yes vote for a commit; `None` for an abort.
+    /// The source group's yes vote if the transfer commits, or `None` if it aborts.
     pub commit: Option<SealedRange>,
 }
 
 codec_struct!(Decide { operation, commit });
 
-/// Body of a `TransferResolve` entry, at the participant.
+/// Body of a `TransferResolve` entry, in the source group's log.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Resolve {
     /// The operation's id.
@@ -272,7 +272,7 @@ pub struct Resolve {
 
 codec_struct!(Resolve { operation, committed });
 
-/// A group's pending range transfer. It excludes other group operations and membership changes.
+/// A group's pending range transfer. Until it ends, the group cannot start another operation or a membership change.
 #[expect(clippy::large_enum_variant, reason = "there are few of them at any time")]
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Pending {
@@ -339,8 +339,8 @@ impl Pending {
     }
 }
 
-/// The record of a range transfer into this group that has been applied. If the node crashes before the data store is
-/// flushed, it must take the data from its replica of the source group again.
+/// The record of an applied range transfer into this group. A node that crashes before flushing its data store must
+/// import the data again from its replica of the source group.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Import {
     /// The operation's id.
@@ -368,7 +368,7 @@ pub enum OutboxItem {
         /// The slot of the range transfer's commit entry; `None` if the transfer was aborted.
         committed: Option<Slot>,
     },
-    /// The merged source must be tombstoned once every voter has imported its data.
+    /// The source group of a merge must be tombstoned once every voter has imported that group's data.
     Tombstone {
         /// The operation's id.
         operation: OperationId,

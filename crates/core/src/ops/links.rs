@@ -33,7 +33,7 @@ const SEEK_ROUNDS: u32 = 8;
 /// A link update: the recipient, and the sender's range and configuration versions.
 type LinkUpdate = (GroupId, RangeVersion, ConfigurationVersion);
 
-/// The progress of link updates. A new leader sends them again.
+/// A leader's progress in sending link updates to its neighbours. A new leader sends the updates again.
 #[derive(Debug, Default)]
 pub(crate) struct LinkUpdates {
     /// The link update that each neighbour must acknowledge: first the predecessor's, then the successor's. `known`
@@ -65,7 +65,8 @@ impl LinkUpdates {
     }
 }
 
-/// Returns the updates that the predecessor and the successor should have.
+/// Returns the link updates that the predecessor and the successor need in order to know this group's current range and
+/// members.
 fn wanted(state: &GroupState) -> [Option<LinkUpdate>; 2] {
     let (range, configuration) = (state.range_version, state.configuration.version);
     let neighbours = [&state.links.predecessor, &state.links.successor];
@@ -80,9 +81,10 @@ impl Leading<'_> {
         wanted(state).iter().zip(known).all(|(wanted, known)| wanted.is_none() || wanted == known)
     }
 
-    /// Returns the reason why a recovered group must not split or be merged yet. A sealed neighbour may still need the
-    /// outcome of a transfer with the lost group. Only the recovered group can supply that outcome. The group must
-    /// therefore stay next to both neighbours until each has acknowledged it as a neighbour.
+    /// Returns the reason why a recovered group must not split or be merged yet. A neighbour may have sealed a range
+    /// for a transfer to the lost group, and may still need that transfer's outcome. Only the recovered group, which
+    /// replaces the lost group, can supply the outcome. The recovered group must therefore stay next to both neighbours
+    /// until each has acknowledged its link.
     pub(crate) fn awaited_by_neighbour(&self, state: &GroupState) -> Option<&'static str> {
         let awaited = !state.recovered.is_empty() && !self.is_known_to_neighbours(state);
         awaited.then_some("the group was recovered, and a neighbour has not confirmed yet")
@@ -150,7 +152,7 @@ impl Leading<'_> {
         let news = state.is_link_update(&link, false) || state.is_link_update(&link, true);
         let sides = [&state.links.predecessor, &state.links.successor];
         let adjacent = link.range.start == state.range.end || link.range.end == state.range.start;
-        // If the received link would not change this group's state, then that link or a newer one is already stored.
+        // If an adjacent link would not change this group's state, then that link or a newer one is already stored.
         let old = sides.iter().any(|known| known.group == link.group && !is_newer(&link, known));
         let known = (!ends && !news && (adjacent || old)).or_bug(Bug::LinkAckedUnapplied, || true);
         if news && !ends {

@@ -1,8 +1,8 @@
 //! The messages between groups.
 //!
-//! A request goes to all known members of the other group, and a reply to the requester. Only the leader handles
-//! it. Messages may be lost, duplicated and delayed, so each is self-contained and is checked against the applied
-//! state.
+//! A request goes to all known members of the other group, but only that group's leader handles it. The reply goes to
+//! the requester. Messages may be lost, duplicated and delayed, so each is self-contained and is checked against the
+//! receiver's applied state.
 
 use super::{OperationId, Prepare, SealedRange};
 use crate::group::{Configuration, Descriptor, Link};
@@ -117,7 +117,7 @@ pub enum GroupMessage {
         /// The operation's status.
         status: TransferStatus,
     },
-    /// Sends a link update to a ring neighbour.
+    /// Asks a neighbouring group on the ring to update its `Link`, the record that it keeps about the sending group.
     Neighbour {
         /// The sender's current link.
         link: Link,
@@ -142,7 +142,7 @@ pub enum GroupMessage {
     Probe {
         /// The level of the requested far link.
         level: u8,
-        /// The sender's range version, to which its load refers.
+        /// The sender's range version, which identifies the key range that `load` describes.
         range_version: RangeVersion,
         /// The sender's load, if known.
         load: Option<GroupLoad>,

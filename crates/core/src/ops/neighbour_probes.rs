@@ -32,8 +32,8 @@ const LOAD_VALID_INTERVALS: u32 = 4;
 /// groups in the same slice are sent in one batch.
 const PHASES: u64 = 16;
 
-/// The number of far link levels that stay current if only the successor is probed: the successor itself, and the group
-/// after it.
+/// The number of far-link levels that stay up to date if only the successor is probed. These levels point to the
+/// successor and to the group after it.
 const NEAR_LEVELS: usize = 2;
 
 /// A node's settings and counters for neighbour probes.
@@ -91,7 +91,7 @@ pub(crate) struct NeighbourProbes {
     loads: [Option<LoadReport>; 2],
     /// True if the ring has other groups.
     has_neighbours: bool,
-    /// The time of the next probe; `None` until the barrier is applied.
+    /// The time of the next probe. It is `None` until the leader has applied its barrier entry after the election.
     probe_at: Option<Instant>,
 }
 
@@ -108,7 +108,7 @@ impl NeighbourProbes {
         &self.links
     }
 
-    /// Sets level 0 to the successor in the replicated state.
+    /// Points the far link at level 0 to the successor that the replicated state names.
     fn set_successor(&mut self, state: &GroupState) {
         self.links.set_successor(&state.range, Arc::new(state.links.successor.descriptor()));
     }
@@ -125,14 +125,15 @@ impl NeighbourProbes {
             questions.extend(self.next_far_probe(probing));
         } else {
             self.further = None;
-            // Links that are no longer probed would become stale.
+            // Drop the more distant links, which would become stale without probes.
             self.links.truncate(NEAR_LEVELS);
         }
         probing.counts.sent += questions.len() as u64;
         questions
     }
 
-    /// Returns a retry of the unanswered far probe, or else the probe of the next level.
+    /// Returns the next probe of a group beyond the successor. Retries the previous such probe once if it got no reply,
+    /// and otherwise probes the far link at the next level.
     fn next_far_probe(&mut self, probing: &mut Probing) -> Option<(LinkQuery, bool)> {
         if let Some(open) = self.further.take() {
             probing.counts.unanswered += 1;
@@ -162,14 +163,15 @@ impl NeighbourProbes {
         }
     }
 
-    /// Closes the matching open probe. Returns false if there is none.
+    /// Marks the pending probe of group `by` at `level` as answered. Returns false if no such probe is pending.
     fn is_answered(&mut self, by: GroupId, level: usize) -> bool {
         let near = level == 0 && self.near.take_if(|group| *group == by).is_some();
         near || self.further.take_if(|open| open.group == by && open.level == level).is_some()
     }
 }
 
-/// Returns the time of a group's next probe. The phase depends on the group id, to spread a node's probes.
+/// Returns the time of a group's next probe. The offset within the probe interval depends on the group id, so that a
+/// node's groups do not all probe at once.
 fn next_probe_time(now: Instant, group: GroupId, every: Duration) -> Instant {
     let part = (nanos(every) / PHASES).max(1);
     let (here, own) = (now.0 / part, group.0.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 60);
@@ -211,7 +213,8 @@ impl Leading<'_> {
         }
     }
 
-    /// Sends a probe to another group's leader if known, and otherwise to all its members.
+    /// Sends a probe to the leader of another group. If that leader is unknown or `to_all` is true, sends the probe to
+    /// all members of the group.
     fn send_probe(&self, group: &Descriptor, to_all: bool, message: GroupMessage, cx: &mut Context<'_>) {
         let leader = group.leader.filter(|_| !to_all).and_then(|node| group.configuration.member(node));
         match leader {

@@ -1,5 +1,5 @@
-//! The participant of a range transfer's two-phase commit: the source group's leader votes and applies the outcome.
-//! This file also dispatches all messages between groups.
+//! The participant's side of a range transfer's two-phase commit. The leader of the source group casts the group's vote
+//! and applies the outcome. This file also dispatches all messages between groups.
 
 use super::messages::{GroupMessage, TransferStatus, Vote};
 use super::{OperationId, Pending, Prepare, Resolve, SealedRange};
@@ -12,7 +12,8 @@ use crate::replica::{Context, ReplicaState};
 use crate::types::{GroupId, NodeId, Slot};
 
 impl Leading<'_> {
-    /// Dispatches a message from another group's leader to this group, or to a group that was merged into it.
+    /// Dispatches a message from another group's leader. The message is addressed either to this group or to a group
+    /// that this group has absorbed in a merge.
     pub(crate) fn on_group_message(
         &mut self,
         node: NodeId,
@@ -22,7 +23,7 @@ impl Leading<'_> {
     ) {
         let behind = self.is_busy_with(&[Activity::Barrier]).or_bug(Bug::NoRecordIsAbort, || false);
         if behind || self.state.report.is_none() {
-            // The applied state may be stale. The sender retries.
+            // Ignore the message, because this leader's applied state may be stale. The sender will retry.
             return;
         }
         match message {
@@ -68,7 +69,8 @@ impl Leading<'_> {
         }
     }
 
-    /// Adopts the members and leader of the group `by`, which prepares a range transfer from this group.
+    /// Starts changing this group's members and leader to match those of the group `by`, which is preparing to take a
+    /// range from this group.
     fn on_align(&mut self, by: GroupId, members: &[(NodeId, String)], leader: NodeId, cx: &mut Context<'_>) {
         if self.is_busy_for(by) || self.has_pending_operation() || members.is_empty() {
             return;
@@ -83,7 +85,7 @@ impl Leading<'_> {
         self.is_busy_with(Activity::EXCLUSIVE) || own.is_some_and(|own| !own.yields(self.state.name.group, target))
     }
 
-    /// Replies with this group's link, its leader, and whether it is busy.
+    /// Replies with this group's `Link` (its range, members and versions), its leader, and whether the group is busy.
     fn on_inspect(&mut self, node: NodeId, from: GroupId, cx: &mut Context<'_>) {
         let Some(state) = self.state.report.as_ref().map(|report| report.state.clone()) else { return };
         let locked = self.has_pending_operation().or_bug(Bug::TwoPendingOperations, || false);
@@ -92,7 +94,8 @@ impl Leading<'_> {
         self.state.send_to_node(node, None, from, GroupMessage::Inspected { link, operations, leader, busy }, cx);
     }
 
-    /// Handles a vote request: proposes the seal, repeats an earlier yes, or votes no.
+    /// Handles the coordinator's request to vote on a range transfer. The leader proposes an entry that seals the
+    /// range, repeats its earlier yes vote, or votes no.
     fn on_group_prepare(&mut self, node: NodeId, from: GroupId, prepare: Prepare, cx: &mut Context<'_>) {
         let Some(state) = self.state.report.as_ref().map(|report| report.state.clone()) else { return };
         let operation = prepare.operation;
@@ -111,8 +114,8 @@ impl Leading<'_> {
             // coordinator repeats its request.
             return;
         }
-        // An admin operation that this leader is running causes a no vote only once that operation has proposed an
-        // entry.
+        // If this leader is running an admin operation of its own, that operation is a reason to vote no only after it
+        // has proposed an entry.
         let busy = self.is_busy_with(Activity::EXCLUSIVE) || self.is_operation_in_flight();
         let ends = prepare.transfer.merge.or_bug(Bug::RecoveredMergesEarly, || false);
         let refusal = if busy {
@@ -140,8 +143,8 @@ impl Leading<'_> {
         last.is_none_or(|(_, at)| self.majority_has_applied(&state.configuration, *at, cx))
     }
 
-    /// Returns a yes vote that carries the current log time instead of the time at which the range was sealed. The TTLs
-    /// of the moving keys have kept counting down in between.
+    /// Returns a yes vote that carries the current log time instead of the time at which the range was sealed. The
+    /// current time is needed because the TTLs of the range's keys keep counting down after the seal.
     fn vote_yes(&self, sealed_range: &SealedRange, cx: &Context<'_>) -> Vote {
         let now = self.log_time_now(cx).or_bug(Bug::SealPausesTtl, || None);
         let log_time = now.unwrap_or(sealed_range.log_time);
@@ -194,9 +197,9 @@ impl Leading<'_> {
             // group's replica on the same node takes over its data.
             Some(Pending::Source { transfer, .. }) if transfer.merge && committed.is_some() => return,
             Some(_) => {}
-            // The transfer is not pending here, which normally means that this group has already applied its outcome.
-            // However, this replica could be a deposed leader that never saw the `TransferPrepare` entry, so confirm
-            // its leadership before acknowledging.
+            // The transfer is not pending on this replica, which normally means that the group has already applied the
+            // transfer's outcome. However, this replica could be a deposed leader that never saw the `TransferPrepare`
+            // entry, so confirm that it still leads before acknowledging.
             None if committed.is_some() => {
                 if self.is_current_for(operation, cx) {
                     self.state.send_to_node(
@@ -209,8 +212,9 @@ impl Leading<'_> {
                 }
                 return;
             }
-            // The aborted operation's vote request may still be in flight. Propose the abort anyway: it raises the
-            // operation counter, which invalidates that request.
+            // The aborted operation's vote request may still be in flight. Propose the abort although the operation is
+            // not pending in this group. The abort raises the group's operation counter, which invalidates that
+            // request.
             None => {}
         }
         if self.is_in_flight(EntryKind::TransferResolve) || self.is_operation_in_flight() {
@@ -221,7 +225,7 @@ impl Leading<'_> {
         self.leader.queue_internal(EntryKind::TransferResolve, Resolve { operation, committed }.to_bytes());
     }
 
-    /// Acknowledges an outcome as soon as it is applied.
+    /// Acknowledges a transfer's outcome to the coordinator as soon as the `TransferResolve` entry is applied.
     pub(crate) fn answer_resolved(&mut self, cx: &mut Context<'_>) {
         if self.is_in_flight(EntryKind::TransferResolve) {
             return;
@@ -232,7 +236,8 @@ impl Leading<'_> {
 }
 
 impl ReplicaState {
-    /// Replies from a non-leader with the current members, because the sender may not know the leader's node.
+    /// Answers another group's message when this replica is not the leader. The reply lists the current members,
+    /// because the sender may not know the leader's node.
     pub(crate) fn redirect(
         &self,
         node: NodeId,

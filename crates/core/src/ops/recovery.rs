@@ -42,9 +42,10 @@ pub(crate) struct Recovery {
     request: Option<RequestId>,
     /// The surviving voters, sorted by id.
     survivors: Vec<NodeId>,
-    /// The nodes that were fenced when the recovery started.
+    /// The nodes that had already been fenced before the recovery started.
     fenced: BTreeSet<NodeId>,
-    /// Voters that were removed before the loss, although some survivors missed the removal. They are not fenced.
+    /// Voters that were removed from the group before it lost its majority, but that some survivors still list as
+    /// members. These voters are not fenced.
     already_removed: Vec<NodeId>,
     /// The key ranges that other groups are reported to own. These reports may be newer than the survivors' state.
     claims: Vec<Claim>,
@@ -67,7 +68,7 @@ enum Awaited {
 }
 
 impl Recovery {
-    /// Returns the nodes that must all promise and accept.
+    /// Returns the recovery's quorum. Every one of these nodes must promise the ballot and accept each entry.
     pub(crate) fn quorum(&self, own: NodeId) -> impl Iterator<Item = NodeId> + '_ {
         let only = None.or_bug(Bug::RecoveryIgnoresSurvivors, || Some(own));
         self.survivors.iter().copied().filter(move |node| only.is_none_or(|only| only == *node))
@@ -78,8 +79,8 @@ impl Recovery {
         member.role == MemberRole::Voter && !self.survivors.contains(&member.node)
     }
 
-    /// Returns true if the survivors may act as the quorum of `configuration`. They must not if it is newer than the
-    /// configuration that lost its majority, because a newer one may have a live majority.
+    /// Returns true if the survivors may act as the quorum of `configuration`. Returns false if `configuration` is
+    /// newer than the one that lost its majority, because the newer configuration may have a live majority.
     pub(crate) fn replaces_majority_of(&self, configuration: &Configuration) -> bool {
         configuration.version <= self.lost
     }
@@ -90,9 +91,10 @@ impl Recovery {
 
     /// Returns true if an undecided entry from a survivor's log may be decided now. Two kinds of entry can be rejected.
     ///
-    /// A `Split` is rejected if no claim names its child and another group owns the child's range, because such a split
-    /// cannot have been decided. The `Recover` entry of an earlier attempt is rejected if it conflicts with the current
-    /// claims, or if too few of its survivors remain.
+    /// A `Split` is rejected if the group that it would create appears in no ownership claim, and another group owns
+    /// the range that it would split off. Such a split cannot have been decided. The `Recover` entry of an earlier
+    /// attempt is rejected if it conflicts with the current claims, or if less than a majority of the survivors that it
+    /// lists remain.
     fn may_adopt(&self, entry: &Entry, state: &GroupState) -> bool {
         match entry.kind {
             EntryKind::Recover => Recover::from_all(entry.body.clone()).is_ok_and(|found| {
@@ -102,8 +104,8 @@ impl Recovery {
                     // The group that this entry creates would have no live majority either.
                     return false;
                 }
-                // Other groups may have reported higher range versions since the entry was proposed. Adopt it only if
-                // it still keeps the right range, with a high enough version.
+                // Other groups may have reported higher range versions since the entry was proposed. Adopt the entry
+                // only if it gives the new group the range that is unclaimed now, with a high enough range version.
                 found.kept.map_or_else(
                     || kept.range == state.range,
                     |found| found.range == kept.range && found.range_version >= kept.range_version,
@@ -135,8 +137,8 @@ impl Recovery {
         Err(why.to_owned())
     }
 
-    /// Returns true if all survivors support a recovery that changes the range. Older releases can only recover the
-    /// whole range under the next version.
+    /// Returns true if all survivors support a recovery that changes the range. Older releases always recover the whole
+    /// range, and raise its range version by one.
     fn supports_partial_range(&self, state: &GroupState) -> bool {
         self.survivors.len() == 1 || state.has_apply_fixes()
     }
@@ -168,7 +170,8 @@ impl Replica {
         } else if let Some((from, _)) =
             order.ahead.filter(|(_, slot)| (*slot > self.state.decided).or_bug(Bug::RecoverySkipsCatchUp, || false))
         {
-            // Fetch decided entries that only a learner has, so that the survivors do not adopt superseded ones.
+            // Fetch decided entries that only a learner has. Otherwise the survivors could adopt older, superseded
+            // proposals for the same slots.
             self.state.send(from, Message::CatchUp { first: self.state.decided.next() }, cx);
             let why = format!("node {} has more decided entries, which are being fetched first", from.node);
             cx.reply(request, Reply::Refused(Refused::Later(why)));
@@ -248,20 +251,21 @@ impl Replica {
         } else if self.has_active_leader(None, cx) {
             Some("the group has a leader".to_owned())
         } else {
-            // Every other voter must be fenced or removed already. If the request is based on an outdated member list,
-            // the `Recover` entry would otherwise fence nodes that are alive.
+            // Every voter that is not a survivor must already be fenced or removed. Without this check, a request based
+            // on an outdated member list would make the `Recover` entry fence nodes that are alive.
             let member = configuration.voters().find(is_unaccounted)?;
             Some(format!("node {} is neither a survivor nor fenced: fence (condemn) the lost nodes first", member.node))
         }
     }
 
-    /// Abandons a recovery that has timed out, and reports the obstacle.
+    /// Abandons a recovery that has timed out, and reports why it could not finish.
     pub(crate) fn tick_recovery(&mut self, cx: &mut Context<'_>) {
         if self.state.recovery.is_none() {
             self.reseal_for_target(cx);
         }
         if let Some(recovery) = self.state.recovery.take_if(|recovery| cx.now.instant >= recovery.deadline) {
-            // A proposed `Recover` entry may already be decided, so the outcome is unknown.
+            // The recovery has timed out. If a `Recover` entry was proposed, it may already be decided, so report the
+            // outcome as unknown.
             let is_queued = self.as_leader().is_some_and(|leader| leader.has_queued(EntryKind::Recover));
             let ends = is_queued || self.state.has_unapplied(EntryKind::Recover);
             let reply = if ends { Reply::Lost } else { Reply::Refused(Refused::GivenUp(recovery.reason)) };
@@ -293,9 +297,9 @@ impl Leading<'_> {
         }
         match awaited {
             Some(Awaited::Seal(prepare, seal)) => {
-                // Repeat the `TransferPrepare` entry only if the transfer's target group is being recovered too,
-                // because this replica's data may be too old. If the target group has a live majority, its local
-                // replica gets the data from a snapshot instead.
+                // This replica's data may be too old, so repeat the `TransferPrepare` entry only if the transfer's
+                // target group is being recovered too. If the target group has a live majority, its replica on this
+                // node gets the data from a snapshot instead.
                 let target = prepare.target.group;
                 if cx.local_replicas.get(&target).is_some_and(|target| target.state.recovery.is_some()) {
                     self.seal_again(&prepare, seal);
@@ -324,7 +328,8 @@ impl Leading<'_> {
         let state = &report.state;
         let (leader, range_version) = (self.state.name.node, state.range_version);
         let next = recovery.unclaimed_range(state).and_then(|left| match left {
-            // The split-off part needs a separate recovery request.
+            // The unclaimed range is not contiguous, so split the group first. The part that is split off needs a
+            // separate recovery request.
             Unclaimed::Parts(at) => {
                 let split = Split { at, child: recovery.child, leader, range_version, keeps_version: true };
                 let refusal = state.split_refusal(&split).map(str::to_owned);
@@ -377,16 +382,16 @@ impl ReplicaState {
         let begun = || Begin::from_all(self.log.get(operation.slot)?.1.body.clone()).ok().map(|begin| begin.transfer);
         let pending = report.state.pending.as_ref().filter(|pending| pending.operation() == operation);
         let Some(transfer) = pending.map(|pending| pending.transfer().clone()).or_else(begun) else { return true };
-        // After voting yes, the source group has the same members as this group and cannot change them. If it were
-        // still waiting for the outcome, it would have lost its majority too. The transfer was therefore aborted if the
-        // source group is alive and owns the moving range, or if another live group owns that range under a newer
-        // version.
+        // After voting yes on the transfer, the source group has the same members as this group and cannot change its
+        // membership. If the source group were still waiting for the outcome, it would have lost its majority too. The
+        // transfer was therefore aborted if the source group is alive and owns the moving range, or if another live
+        // group owns that range under a newer range version.
         let later = |claim: &Claim| claim.group != report.state.group && claim.range_version > transfer.range_version;
         let owns = |claim: &Claim| claim.group == transfer.source || later(claim);
         !recovery.claims.iter().any(|claim| claim.lives && claim.range.overlaps(&transfer.moving) && owns(claim))
     }
 
-    /// Returns the transfer from this group that a local target replica waits for, if any.
+    /// Returns a range transfer out of this group for which the target group's replica on this node is waiting, if any.
     fn awaited_by_target(&self, cx: &Context<'_>) -> Option<Awaited> {
         let state = &self.report.as_ref().filter(|report| report.state.pending.is_none())?.state;
         let own = |transfer: &RangeTransfer| transfer.source == state.group;
@@ -404,8 +409,8 @@ impl ReplicaState {
                     && *open == operation
                 {
                     // Replace the versions that the transfer expects with this replica's own, so that the repeated
-                    // entry is valid. They can differ because lost entries may have raised them. Only the key range has
-                    // to match.
+                    // entry is valid. The expected versions can be higher, because entries that are now lost may have
+                    // raised them. Only the key range has to match.
                     let transfer = RangeTransfer {
                         range_version: state.range_version,
                         configuration_version: state.configuration.version,
@@ -423,12 +428,14 @@ impl ReplicaState {
         })
     }
 
-    /// Returns the quorum that elects and decides: a majority, or all survivors during an unsafe recovery.
+    /// Returns the quorum needed to elect a leader or decide an entry: a majority, or all survivors during an unsafe
+    /// recovery.
     pub(crate) fn quorum<'a>(&'a self, configuration: &'a Configuration) -> Quorum<'a> {
         Quorum::majority(configuration).recovering(self.recovery.as_ref(), self.name.node)
     }
 
-    /// Cancels the recovery if it has decided a new configuration. The new members may have a live majority.
+    /// Cancels the recovery if a new configuration was decided while the recovery was running. A majority of the new
+    /// members may be alive, which would make the recovery unnecessary.
     pub(crate) fn reconsider_recovery(&mut self, cx: &mut Context<'_>) {
         let changed = |recovery: &mut Recovery| {
             self.configuration.as_ref().is_some_and(|configuration| !recovery.replaces_majority_of(configuration))
@@ -439,7 +446,8 @@ impl ReplicaState {
         }
     }
 
-    /// Replies to the recovery request after the group has ended, by the recovery itself or by an earlier merge.
+    /// Replies to the recovery request once the group no longer exists, either because the recovery replaced it or
+    /// because an earlier merge absorbed it.
     pub(crate) fn conclude_recovery(&mut self, merger: MergeTarget, cx: &mut Context<'_>) {
         let Some(recovery) = self.recovery.take() else { return };
         let reply = if is_recovery(merger) {
@@ -450,11 +458,11 @@ impl ReplicaState {
         cx.reply_to(recovery.request, reply);
     }
 
-    /// Returns the outcome of an operation that is neither pending nor in the outbox, if it can be inferred. `current`
-    /// is true if this leader has applied every decided entry.
+    /// Tries to infer the outcome of an operation that is neither pending nor in the outbox. `current` is true if this
+    /// leader has applied every decided entry.
     ///
-    /// Such a query comes after a recovery of the source or of the coordinator. The group remembers its recent commits,
-    /// so a recent operation that is not among them was aborted.
+    /// A group is asked about such an operation after the operation's source group or coordinator has been recovered.
+    /// The group remembers its recent commits, so a recent operation that is not among them was aborted.
     pub(crate) fn infer_status(&self, operation: OperationId, current: bool) -> Option<TransferStatus> {
         let state = &self.report.as_ref()?.state;
         if let Some(recovered) = state.recovered.iter().find(|recovered| recovered.group == operation.coordinator) {
@@ -479,8 +487,8 @@ pub(crate) fn is_recovery(merger: MergeTarget) -> bool {
     merger.at == Slot(1)
 }
 
-/// Translates the commit slot of an operation into this group's log. An operation from before a recovery maps to
-/// slot 1.
+/// Returns the slot in the log of group `own` that corresponds to an operation's commit slot `at`. A recovery starts a
+/// new log, so an operation from before the recovery maps to slot 1.
 pub(crate) fn local_commit_slot(own: GroupId, operation: &OperationId, at: Slot) -> Slot {
     if operation.coordinator == own { at } else { Slot(1) }
 }

@@ -8,7 +8,7 @@ use crate::paxos::leader::Leading;
 use crate::replica::{Context, ReplicaState};
 use crate::types::{GroupId, NodeId};
 
-/// The limit on other groups whose new members a leader remembers.
+/// The maximum number of other groups for which a leader remembers a configuration learned from a redirect.
 const MAX_MOVED: usize = 16;
 
 impl Leading<'_> {

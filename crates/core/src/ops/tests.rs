@@ -45,7 +45,7 @@ fn group(id: u64, start: u8, end: u8) -> GroupState {
     state
 }
 
-/// Groups with these boundaries, in ring order; each knows its neighbours.
+/// Returns groups with the given range boundaries, in ring order. Each group knows its neighbours.
 fn ring(boundaries: &[u8]) -> Vec<GroupState> {
     let ends = boundaries.iter().cycle().skip(1);
     let arcs = (1u64..).zip(boundaries.iter().zip(ends));
@@ -59,7 +59,7 @@ fn ring(boundaries: &[u8]) -> Vec<GroupState> {
     groups
 }
 
-/// Returns the transfer of `moving` at the source's current versions.
+/// Returns a `RangeTransfer` for the range `moving`, with the source's current range and configuration versions.
 fn transfer_of(source: &GroupState, moving: KeyRange) -> RangeTransfer {
     RangeTransfer {
         source: source.group,
@@ -139,7 +139,7 @@ fn joined_and_remainder_handle_edge_cases() {
 }
 
 proptest! {
-    /// `joined` and `remainder` are inverses, and neither adds a position.
+    /// `joined` and `remainder` are inverses. Neither returns a range with a ring position that is outside its inputs.
     #[test]
     fn joined_and_remainder_are_inverses(a in 0u8..12, b in 0u8..12, c in 0u8..12, d in 0u8..12) {
         let (one, other) = (range(a, b), range(c, d));
@@ -287,7 +287,8 @@ fn invalid_begin_has_no_effect() {
     refused(&mut target, &with(&|begin| begin.source.members = members(&[1, 2, 4])));
     refused(&mut target, &with(&|begin| begin.source.members = members(&[1, 2])));
     refused(&mut target, &with(&|begin| begin.source.members[2].role = Role::Learner));
-    // The merge flag must match the moving range, which must touch an end of the source's range.
+    // The `merge` flag must be set exactly if the source's whole range moves. The moving range must touch an end of the
+    // source's range.
     refused(&mut target, &with(&|begin| begin.transfer.merge = false));
     refused(&mut target, &with(&|begin| begin.transfer.moving = range(20, 30)));
     for moving in [range(30, 200), range(21, 30), range(20, 201), range(20, 20)] {
@@ -379,8 +380,8 @@ fn yes_vote_describes_the_moving_range() {
     }
     assert_eq!((part.keys, part.bytes, part.idempotency_records), (8, 80, 3));
     assert_eq!((part.outer, part.absorbed.len(), &part.lanes[..]), (None, 0, &b"lanes"[..]));
-    // The vote for a merge carries no lanes (write deduplication records), because each member has them on its own
-    // node.
+    // The vote for a merge carries no lanes (write deduplication records), because each member of the target group
+    // finds the source's lanes on its own node.
     assert_eq!((all.keys, all.bytes, all.idempotency_records), (16, 160, 6));
     assert_eq!(
         (all.outer, all.absorbed, &all.lanes[..]),
@@ -557,7 +558,8 @@ fn a_decision_on_another_operation_does_nothing() {
     // A decision entry has no effect at the source.
     assert_eq!(source.decide(&Decide { operation, commit: None }, Slot(9)), None);
     assert_eq!(source.pending, before.1.pending);
-    // The outcome of a committed merge does not end the source group; the target group's replicas do that.
+    // A `Resolve` entry for a committed merge does not end the source group. The source group is ended by the target
+    // group's replicas.
     assert_eq!(source.resolve(&Resolve { operation, committed: Some(Slot(6)) }, Slot(10)), None);
     assert_eq!((source.range, source.pending), (before.1.range, before.1.pending));
 }
@@ -589,8 +591,8 @@ fn duplicate_resolve_has_no_effect() {
     assert_eq!(GroupState { operations: before.operations, ..source }, before);
 }
 
-/// The second of four groups has an outdated predecessor link to the fourth. A merge that makes the fourth its
-/// successor must not refresh that outdated link.
+/// In a ring of four groups, the second has an outdated link that names the fourth as its predecessor. A merge then
+/// makes the fourth group the second's successor. The merge must not refresh the outdated predecessor link.
 #[test]
 fn transfer_does_not_refresh_the_opposite_link() {
     for merge in [true, false] {
@@ -614,12 +616,12 @@ fn transfer_does_not_refresh_the_opposite_link() {
     }
 }
 
-/// A merge can inherit an outdated link that names the target or the source itself. The version of such a link must not
-/// block later updates.
+/// In a merge, the target group can inherit an outdated link that names the target or the source group. The version of
+/// such a link must not block later updates.
 #[test]
 fn adjacent_link_replaces_a_wrong_inherited_link() {
     let [first, mut second, mut third, mut fourth] = ring(&[10, 20, 100, 200]).try_into().unwrap();
-    // The second group still names the third as its predecessor, as it was before the first group existed.
+    // The second group still names the third as its predecessor, which was correct before the first group existed.
     second.links.predecessor = Link { range: range(20, 10), range_version: RangeVersion(5), ..third.link() };
     let moving = second.range.clone();
     take(&mut third, &mut second, moving);
@@ -655,8 +657,8 @@ fn link_update_must_be_newer_and_adjacent() {
     assert_eq!(news(&second, &link), (true, false));
     link.range_version.0 -= 1;
     assert_eq!(news(&second, &link), (false, false), "the range is an older one");
-    // A link to a different group replaces the stored link only if it has a higher range version. Its configuration
-    // version is irrelevant.
+    // A new link that names a different group than the stored link is accepted only if the new link has a higher range
+    // version. The configuration versions are irrelevant.
     let other = |range_version: u64, end: u8| Link {
         group: GroupId(77),
         range_version: RangeVersion(range_version),

@@ -22,11 +22,11 @@ const CLOCK_STEP_MICROS: i64 = 1_000_000;
 /// just the time that the range transfer took.
 pub(crate) const TRANSFER_MICROS: i64 = 250_000;
 
-/// Rounds the offset between two groups' log times, which is added to imported TTL deadlines.
+/// Rounds the offset between two groups' log times. A range transfer adds this offset to imported TTL deadlines.
 ///
-/// A small offset is mostly the time that has passed since the source's vote. It is rounded to zero or to
-/// `CLOCK_STEP_MICROS`, because tablet pieces can be joined only if their offsets are equal. Rounding down moves
-/// deadlines earlier, but the expiry grace period keeps the keys from expiring early.
+/// A small offset consists mostly of the time that has passed since the source group's vote. Such an offset is rounded
+/// to zero or to `CLOCK_STEP_MICROS`, because tablet pieces can be joined only if their offsets are equal. Rounding
+/// down moves deadlines earlier, but the expiry grace period keeps the keys from expiring early.
 fn round_offset(offset_micros: i64) -> i64 {
     match offset_micros {
         offset if offset.abs() >= CLOCK_STEP_MICROS => offset,
@@ -65,7 +65,8 @@ pub enum RangeChange {
     },
 }
 
-/// Returns the union of two adjacent, disjoint ranges. If together they cover the ring, the result starts at `inner`.
+/// Returns the union of two adjacent, disjoint ranges. If together they cover the ring, the result starts at
+/// `inner.start`.
 #[must_use]
 pub fn joined(inner: &KeyRange, outer: &KeyRange) -> Option<KeyRange> {
     // The second range must not wrap around into the first.
@@ -209,8 +210,9 @@ impl GroupState {
         }
     }
 
-    /// Applies a `Recover` entry, which ends this group. Returns the new group's initial state; `None` if the entry is
-    /// invalid. The new group inherits the undelivered outcomes.
+    /// Applies a `Recover` entry, which ends this group and replaces it with a new one. Returns the new group's initial
+    /// state; `None` if the entry is invalid. The new group inherits the operation outcomes that this group has not yet
+    /// delivered.
     pub fn recover(&mut self, recover: &Recover, slot: Slot) -> Option<GroupState> {
         if self.recover_refusal(recover).is_some() {
             return None;
@@ -336,8 +338,8 @@ impl GroupState {
         }
     }
 
-    /// Applies a `TransferPrepare` entry, and returns true if it seals (stops serving) the moving range. For a
-    /// repartition, `lanes` supplies the group's encoded write deduplication records.
+    /// Applies a `TransferPrepare` entry, and returns true if the group seals (stops serving) the moving range as a
+    /// result. For a repartition, `lanes` supplies the group's deduplication records in encoded form.
     pub fn prepare(
         &mut self,
         prepare: &Prepare,
@@ -379,7 +381,8 @@ impl GroupState {
         true
     }
 
-    /// Applies a `TransferDecide` entry, and returns the range to import after a commit. The first decision wins.
+    /// Applies a `TransferDecide` entry, and returns the range to import if the entry commits the transfer. Only the
+    /// first decision for a transfer takes effect.
     pub fn decide(&mut self, decide: &Decide, slot: Slot) -> Option<RangeChange> {
         let Some(Pending::Target { operation, transfer, source }) = &self.pending else {
             return None;
@@ -411,7 +414,8 @@ impl GroupState {
         let too_many = self.transfers_in.len().saturating_sub(MAX_TRANSFERS_IN);
         let corrected = self.has_apply_fixes();
         for gain in self.transfers_in.drain(..too_many) {
-            // Skip operations from before a recovery: their slots refer to the lost group's log, not to this one.
+            // Skip operations from before a recovery. Their slots refer to the log of the group that the recovery
+            // replaced, not to this group's log.
             if gain.operation.coordinator == self.group || (!corrected).or_bug(Bug::EvictionUsesOldSlots, || true) {
                 self.transfers_pruned_through = self.transfers_pruned_through.max(gain.operation.slot);
             }
@@ -484,8 +488,8 @@ impl GroupState {
             return None;
         };
         if transfer.merge {
-            // This entry does not end a merged group. Each of its replicas ends when the target group's replica on the
-            // same node takes over the data.
+            // In a merge, this entry does not end the source group. Each source replica ends when the target group's
+            // replica on the same node takes over the data.
             return None;
         }
         let range = remainder(&self.range, &transfer.moving)?;
@@ -527,8 +531,9 @@ impl GroupState {
         let adjacent = |link: &Link| {
             if successor { link.range.start == self.range.end } else { link.range.end == self.range.start }
         };
-        // A stored link that is not adjacent, or names this group itself, was inherited from a group with outdated
-        // links. An adjacent group's link therefore replaces it, regardless of version.
+        // The stored link is invalid if it names a group that is not adjacent, or this group itself. Such a link was
+        // inherited from a group with outdated links. Any link to an adjacent group replaces an invalid link,
+        // regardless of version.
         let is_valid = adjacent(known) && known.group != self.group;
         adjacent(link) && link.group != self.group && (!is_valid || is_newer(link, known))
     }

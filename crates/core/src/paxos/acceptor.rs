@@ -32,7 +32,7 @@ pub(crate) struct Cursor {
 /// A write whose fsync triggers an action.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Unsynced {
-    /// Marks the entries accepted in this ballot as durable, up to this slot.
+    /// A write of accepted entries. After its fsync, the entries of the given ballot are durable up to the given slot.
     Stream(Ballot, Slot),
     /// A promise to a candidate.
     Promise(ReplicaName, Ballot),
@@ -46,7 +46,7 @@ pub(crate) enum Unsynced {
     Created,
 }
 
-/// The lease this replica granted last: it promises no other ballot before `until`, on its own clock.
+/// The last lease that this replica granted. The replica promises no other ballot until its own clock reaches `until`.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Grant {
     pub(crate) ballot: Ballot,
@@ -93,7 +93,8 @@ impl Replica {
             return;
         }
         if ballot == self.state.promised && self.state.cursor.ballot == ballot && ballot.node == from.node {
-            // A repeated prepare of the promised ballot: the promise may have been lost.
+            // The candidate has repeated its `Prepare` for the promised ballot. Resend the promise, which may have been
+            // lost.
             self.state.unsynced.push_back((cx.write, Unsynced::Promise(from, ballot)));
             return;
         }
@@ -112,7 +113,8 @@ impl Replica {
         }
     }
 
-    /// Returns true if `from` is eligible as a candidate. Sends a rejection if its configuration is outdated.
+    /// Returns true if `from` is eligible as a candidate. Sends a rejection if the candidate's configuration is
+    /// outdated.
     pub(crate) fn may_elect(
         &mut self,
         from: ReplicaName,
@@ -161,8 +163,9 @@ impl Replica {
             return;
         }
         if accept.ballot > self.state.promised && self.state.has_missed_configuration(from, accept.decided) {
-            // The sender has missed a membership change; former members that missed their removal can still elect one
-            // of themselves. Send it the current configuration instead of following it.
+            // The sender has missed a membership change. Such a leader can exist because former members that missed
+            // their removal can still elect one of themselves. Reply with the current configuration instead of
+            // following the sender.
             return self.on_ask_membership(from, ConfigurationVersion(0), cx);
         }
         if self.state.too_new {
@@ -172,7 +175,8 @@ impl Replica {
             return;
         }
         if accept.ballot > self.state.promised {
-            // A leader's ballot needs no lease check: a majority has already checked its leases in phase 1.
+            // A leader's ballot needs no lease check. In phase 1, each voter of a majority has already checked the
+            // ballot against the lease that the voter had granted.
             self.step_down(Some(from), cx);
             self.state.promise(accept.ballot, cx);
         }
@@ -207,7 +211,8 @@ impl Replica {
         }
     }
 
-    /// Runs the action that waited for an fsync. From this point on, an entry counts towards its quorum.
+    /// Runs the action that waited for an fsync. This replica's copy of an entry counts towards a quorum only after
+    /// that fsync.
     pub(crate) fn on_durable(&mut self, unsynced: Unsynced, cx: &mut Context<'_>) {
         match unsynced {
             Unsynced::Stream(ballot, through) => {
@@ -349,7 +354,7 @@ impl ReplicaState {
         true
     }
 
-    /// Appends entries of the promised ballot to the in-memory log and to this step's write batch.
+    /// Appends entries of the promised ballot to the in-memory log, and adds them to the current batch of disk writes.
     pub(crate) fn append(&mut self, ballot: Ballot, first: Slot, entries: Vec<Entry>, cx: &mut Context<'_>) {
         assert_eq!(first, self.cursor.through.next(), "the stream has no gap (invariant I5)");
         assert_eq!(ballot, self.promised, "entries are accepted in the promised ballot (invariant I3)");

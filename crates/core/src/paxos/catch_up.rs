@@ -70,8 +70,8 @@ impl Replica {
         let differs =
             |(slot, entry): (u64, &Entry)| self.state.log.get(Slot(slot)).is_some_and(|(_, own)| own != entry);
         if self.is_leader() && (next.0..).zip(&fresh).any(differs) {
-            // A higher ballot has decided different entries. Step down, because announcing these slots as decided would
-            // make followers apply this leader's conflicting entries.
+            // A leader with a higher ballot has decided different entries. Step down, because announcing these slots as
+            // decided would make followers apply the conflicting entries that this replica proposed.
             self.step_down(None, cx);
         }
         cx.effects.uses_reserve |= campaigns;
@@ -121,9 +121,9 @@ impl Replica {
 }
 
 impl ReplicaState {
-    /// Requests the group's state from `from` if this replica has no state machine. The leader may not notice that it
-    /// is missing: a replica created by a split can acknowledge entries and then lose its unflushed state machine in a
-    /// crash.
+    /// Requests the group's state from `from` if this replica has no state machine. The leader may not notice that the
+    /// state machine is missing: a replica created by a split can acknowledge entries and then lose its unflushed state
+    /// machine in a crash.
     pub(crate) fn ask_for_state(&mut self, from: ReplicaName, cx: &mut Context<'_>) {
         if self.report.is_none() && self.fetch.is_none() && cx.now.instant >= self.state_asked_at {
             self.state_asked_at = cx.now.instant.after(cx.config.group_resend);

@@ -1,7 +1,8 @@
 //! Recounts a group's keys and bytes after a range change has turned the counters into estimates.
 //!
-//! The leader requests the count in slices and proposes a correction. `group/count.rs` explains why the correction is
-//! valid at any later slot. After a failure the count restarts; a duplicate or late correction has no effect.
+//! The leader asks the applier to count the keys, one slice at a time, and then proposes an entry that corrects the
+//! counters. `group/count.rs` explains why the correction is valid at any later slot. After a failure the count
+//! restarts; a duplicate or late correction has no effect.
 
 use crate::effects::ApplierTask;
 use crate::entry::EntryKind;
@@ -25,7 +26,7 @@ pub(crate) enum Count {
 }
 
 impl Leading<'_> {
-    /// Starts a recount of the group's keys and bytes if their counters are only estimates and the leader is not busy.
+    /// Starts a recount if the group's key and byte counters are only estimates and the leader is not busy.
     pub(crate) fn request_count(&mut self, cx: &mut Context<'_>) {
         let unlocked = |state: &crate::group::GroupState| state.pending.is_none();
         let estimated =

@@ -27,7 +27,7 @@ const MAX_RESERVE_BYTES: usize = 1 << 20;
 /// `MAX_RESERVE_BYTES`. The log needs the rest of the reserve for its own records.
 const MAX_RESERVE_ENTRY_BYTES: usize = 7 << 18;
 
-/// The time after which a leader steps down if full disks keep rejecting an entry that blocks the log.
+/// The time after which a leader steps down if members with full disks keep rejecting an entry that blocks the log.
 const REJECTED_ENTRY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Returns true if outstanding writes of this size may use the disk reserve.
@@ -56,15 +56,16 @@ impl Context<'_> {
 }
 
 impl Leading<'_> {
-    /// Recomputes the free space of a quorum, and rejects queued commands that no longer fit. Once proposed, such a
-    /// command could only end with an unknown outcome.
+    /// Recomputes the level of free disk space that a quorum has, and rejects queued commands that no longer fit. If
+    /// the leader proposed such a command, the client would get an unknown outcome instead of a definite rejection.
     pub(super) fn update_disk_space(&mut self, cx: &mut Context<'_>) {
         let least = self.leader.peers.values().map(|peer| peer.disk_space).fold(cx.disk_space, DiskSpace::min);
         if least == DiskSpace::Enough && self.leader.queue_disk_space == DiskSpace::Enough {
             self.leader.disk_space = DiskSpace::Enough;
             return;
         }
-        // Without a live quorum, use each member's last report, so that an outage is not reported as a full disk.
+        // Without a live quorum, use the free space that each member last reported. Silent members would otherwise
+        // count as full, and an outage would be reported as a full disk.
         let window = cx.config.election_max * 2;
         let has_quorum = self.leader.has_active_quorum(self.state, window, cx);
         let (Some(configuration), own) = (&self.state.configuration, self.state.name.node) else { return };
@@ -104,8 +105,8 @@ impl Leading<'_> {
         self.reserve_slot_with(node, Slot(0), &[], cx)
     }
 
-    /// Like `reserve_slot_for`, but also considers `read`: the entries from slot `first` on that were read from the
-    /// disk for this member.
+    /// Like `reserve_slot_for`, but also considers the entries in `read`. These entries start at slot `first`, and the
+    /// leader has loaded them from its disk to send them to this member.
     pub(super) fn reserve_slot_with(&self, node: NodeId, first: Slot, read: &[Entry], cx: &Context<'_>) -> Slot {
         let Some(peer) = self.leader.peers.get(&node) else { return Slot(0) };
         // During a membership change, consider this member's own free space too. The new configuration's quorum may
@@ -132,7 +133,8 @@ impl Leading<'_> {
             // Undecided entries do not count towards `MAX_RESERVE_BACKLOG`. The limit on proposals in flight already
             // bounds their size, and the whole group waits for them.
             bytes += if slot <= self.state.decided { entry.weight() } else { 0 };
-            // A disk read may end before the cached entries begin. The next read closes the gap.
+            // Allow a gap between the entries loaded from disk (`read`) and the entries cached in memory. The next load
+            // from disk closes the gap.
             let follows = slot == next || !read.is_empty();
             if !follows || bytes > MAX_RESERVE_BACKLOG {
                 return Slot(0);
@@ -149,16 +151,16 @@ impl Leading<'_> {
         if is_blocked && waits { self.state.cursor.through } else { use_reserve_through }
     }
 
-    /// Nominates a successor if an entry that blocks the log is too large for the members' disk reserves. Returns true
-    /// if this leader must step down.
+    /// Nominates another member as the next leader if an entry that blocks the log is too large for the members' disk
+    /// reserves. Returns true if this leader must step down.
     ///
     /// This replica then does not vote for a while, so that the members without the entry can elect a leader that drops
-    /// it. If another member that holds the entry votes, the new leader adopts the entry regardless of disk space. Each
-    /// such election copies the entry to one more member, until a majority holds it.
+    /// the entry. If the votes include one from another member that holds the entry, the new leader adopts the entry
+    /// regardless of disk space. Each such election copies the entry to one more member, until a majority holds it.
     #[must_use]
     pub(super) fn nominate_if_disks_full(&mut self, cx: &mut Context<'_>) -> bool {
         let Some(configuration) = &self.state.configuration else { return false };
-        // Only the replica that started a recovery can finish it.
+        // Do not step down during a recovery, because only the replica that started the recovery can finish it.
         if self.leader.disk_space == DiskSpace::Enough || self.state.recovery.is_some() {
             return false;
         }
@@ -170,13 +172,14 @@ impl Leading<'_> {
         let Some(held) = self.leader.peers.values().filter(|peer| refuses(peer)).map(|peer| peer.through).max() else {
             return false;
         };
-        // A member with less space than the quorum is never sent the entry, so it never rejects it.
+        // The leader never sends the entry to a member whose free space is below the level that a quorum has. Such a
+        // member therefore lacks the entry without ever rejecting it.
         let is_skipped = |peer: &Peer| {
             peer.disk_space < self.leader.disk_space && peer.through <= held && now.since(peer.replied_at) <= window
         };
         let lacks = |peer: &Peer| refuses(peer) || is_skipped(peer).or_bug(Bug::FullestNotCounted, || false);
-        // Check whether the other voters can still form a majority. With an even number of voters, half of them are
-        // enough to keep the entry undecided.
+        // Check whether the voters that can store the entry still form a majority. With an even number of voters, the
+        // entry stays undecided even if only half of the voters cannot store it.
         let is_refused =
             !Quorum::majority(configuration).is_met(|node| !self.leader.peers.get(&node).is_some_and(lacks));
         if is_refused {

@@ -86,7 +86,7 @@ pub(crate) struct Candidate {
     timeout: Duration,
     /// Voters that granted a pre-vote but would need a snapshot from this candidate.
     behind: BTreeSet<NodeId>,
-    /// The number of consecutive pre-vote rounds that failed without the votes in `behind`.
+    /// The number of consecutive pre-vote rounds that failed although lagging voters (`behind`) had granted pre-votes.
     rounds_without_laggards: u32,
 }
 
@@ -95,9 +95,10 @@ pub(crate) struct Candidate {
 const MAX_ROUNDS_WITHOUT_LAGGARDS: u32 = 8;
 
 impl Candidate {
-    /// Returns true if the pre-votes of lagging voters (`behind`) count. They never count in the first round. If the
-    /// lagging voters form a majority, their votes are ignored for more rounds. This gives them time to elect one of
-    /// themselves, which can serve without first sending snapshots.
+    /// Returns true if the pre-votes of lagging voters (`behind`) count. Those pre-votes never count in the first
+    /// round. If the lagging voters form a majority, their pre-votes are ignored for `MAX_ROUNDS_WITHOUT_LAGGARDS`
+    /// rounds. The delay lets the lagging voters elect one of themselves, and such a leader can serve without first
+    /// sending snapshots.
     fn counts_laggards(&self, configuration: &Configuration) -> bool {
         let without = Quorum::majority(configuration).is_met(|node| self.behind.contains(&node));
         let enough = if without { MAX_ROUNDS_WITHOUT_LAGGARDS } else { 1 };
@@ -131,8 +132,8 @@ impl Replica {
         }
     }
 
-    /// Restarts a campaign that has timed out. A candidate that could not catch up pauses first, because each of its
-    /// ballots delays the campaigns of better candidates.
+    /// Restarts a campaign that has timed out. If the candidate still lacks decided entries, it pauses before the
+    /// restart, because each of its ballots delays the campaigns of more up-to-date candidates.
     pub(crate) fn end_candidacy(&mut self, cx: &mut Context<'_>) {
         let decided = self.state.decided;
         let is_behind = |stage: &_| matches!(stage, CampaignStage::Preparing(promises) if promises.decided.0 > decided);
@@ -175,8 +176,8 @@ impl Replica {
         if !votes || cx.now.instant < follower.election_at {
             return;
         }
-        // A replica with a hung state machine would give up leadership again. It still campaigns occasionally, in case
-        // no other member can.
+        // A replica with a hung state machine usually skips its campaign, because it would only give up leadership
+        // again. It still campaigns occasionally, in case no other member can.
         if self.state.is_apply_hung(cx)
             && self.state.stalled.is_none()
             && !cx.rng.next().is_multiple_of(HUNG_CAMPAIGN_ODDS)
@@ -192,20 +193,21 @@ impl Replica {
         if cx.now.instant < self.state.membership_query_at {
             return;
         }
-        // After a first report of its removal, the replica seeks confirmation more often.
+        // Once a peer has reported that this replica was removed, query the membership more often to confirm the
+        // removal.
         let timeout = cx.config.membership_timeout;
         self.state.membership_query_at =
             cx.now.instant.after(if self.state.removal.is_some() { timeout / 3 } else { timeout });
         let waits = match &self.role {
             Role::Follower(_) | Role::Candidate(_) => true,
-            // This replica's group was absorbed by another group. That group's replica on this node normally reports
-            // when all voters have imported the data. If that replica is not a member of its group, this replica must
-            // ask its own peers instead.
+            // This replica's group was absorbed by another group. The absorbing group's replica on this node normally
+            // tells this replica once all voters have imported the data. If that replica is not a member of the
+            // absorbing group, this replica must ask its own peers instead.
             Role::Merged(merger) => {
                 cx.local_replicas.get(&merger.into).is_some_and(|target| target.state.is_excluded())
             }
-            // A leader asks too while a configuration entry that it found in phase 1 appears undecided. That entry may
-            // have been decided long ago, by members that have all left since.
+            // A leader also asks whether it is still a member, as long as a configuration entry that it found in phase
+            // 1 appears undecided. That entry may have been decided long ago, by members that have all left since.
             Role::Leader(leader) => leader.awaits_adopted_configuration().or_bug(Bug::AdopterSkipsQuery, || false),
             Role::Retired(_) => false,
         };
@@ -213,8 +215,8 @@ impl Replica {
             return;
         }
         match self.state.inviter {
-            // Without a configuration, this replica knows only two peers: its inviter, which usually asked this node to
-            // create it, and the owner of the promised ballot.
+            // Without a configuration, this replica knows only two peers: the owner of the promised ballot, and the
+            // inviter. The inviter is usually the peer that asked this node to create the replica.
             Some(inviter) if self.state.configuration.is_none() => {
                 self.state.ask_membership_of(inviter, cx);
                 self.state.ask_successors(cx);
@@ -223,8 +225,8 @@ impl Replica {
                 if self.state.promised > Ballot::default() && promised != inviter {
                     self.state.ask_membership_of(promised, cx);
                 }
-                // Both peers asked above may be dead. Also ask a random member of
-                // another group on this node, which may know that this group has ended.
+                // Both peers asked above may be dead. Also ask a random node that shares another group with this node.
+                // That node may know that this group no longer exists.
                 let near: Vec<NodeId> =
                     cx.local_replicas.values().flat_map(|local| local.state.others()).map(|other| other.node).collect();
                 if let Some(most) = near.len().checked_sub(1) {
@@ -288,17 +290,19 @@ impl Replica {
         cx: &mut Context<'_>,
     ) {
         if self.state.report.is_none() {
-            // The candidate has the state that this replica lacks, and may need this replica's vote.
+            // This replica has no state machine yet, so it cannot vote. The candidate has one and may need the vote, so
+            // ask the candidate for the group's state.
             return self.state.ask_for_state(from, cx);
         }
         if !self.may_elect(from, configuration, cx) {
             return;
         }
-        // A candidate with a newer configuration takes precedence: the current leader may depend on former members.
+        // Do not reject a candidate with a newer configuration just because a leader is active. That leader's quorum
+        // may depend on former members.
         let later = self.state.configuration.as_ref().is_some_and(|known| configuration > known.version);
         let active = (!later && self.has_active_leader(ticket, cx)).then_some(Refusal::Lease);
-        // A candidate that is far behind would block better candidates while it catches up. This rule never rejects the
-        // most advanced replica.
+        // Reject a candidate that is far behind, because it would block more up-to-date candidates while it catches up.
+        // This rule never rejects the most advanced replica.
         let lags =
             decided < self.state.log.truncated() || decided.0.saturating_add(MAX_CANDIDATE_LAG) < self.state.decided.0;
         let lags = (lags && self.state.is_voter().or_bug(Bug::LaggardElected, || false)).then_some(Refusal::Promised);
@@ -307,9 +311,11 @@ impl Replica {
         self.state.send(from, answer, cx);
     }
 
-    /// Returns true if a leader is active and has not released its ballot with `ticket`. Voters then reject pre-votes.
-    /// If leases are disabled, only this check keeps two replicas that cannot reach each other from deposing each other
-    /// endlessly.
+    /// Returns true if a leader is active, unless `ticket` shows that the leader gave up its ballot in a leadership
+    /// transfer. A voter rejects pre-votes while the result is true.
+    ///
+    /// Two replicas that cannot reach each other could otherwise take turns deposing each other forever. If leases are
+    /// disabled, this check is the only protection against that.
     pub(crate) fn has_active_leader(&self, ticket: Option<Ticket>, cx: &Context<'_>) -> bool {
         let window = cx.config.heartbeat * 3;
         let released = ticket.is_some_and(|ticket| ticket.ballot == self.state.promised);
@@ -428,9 +434,9 @@ impl Replica {
 impl Leading<'_> {
     /// Handles a member's report that it has promised a ballot above this leader's.
     fn on_preempted(self, promised: Ballot, cx: &Context<'_>) -> Option<StepDown> {
-        // A member that cannot learn the current configuration may keep promising ballots of former members, and then
-        // reject this leader each time. A leader with a live quorum therefore ignores a rejection that comes soon after
-        // the previous preemption.
+        // A member that cannot learn the current configuration may keep making promises to former members, and reject
+        // this leader after each promise. A leader that still hears from a quorum therefore ignores a rejection that
+        // comes soon after the previous preemption.
         let pause = self.state.quorum_timeout(cx) * PREEMPTION_TIMEOUTS;
         let is_repeat = self.state.preempted_at.is_some_and(|(at, _)| cx.now.instant.since(at) < pause);
         if is_repeat

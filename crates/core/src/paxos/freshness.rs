@@ -35,8 +35,8 @@ pub(crate) struct Freshness {
 }
 
 impl Freshness {
-    /// Returns the number of the freshness request to attach to the next `Accepted` message. New numbers are
-    /// rate-limited, because each costs the leader a lease check.
+    /// Returns the number that identifies the freshness request in the next `Accepted` message. New requests are
+    /// rate-limited, because each one makes the leader check its lease.
     pub(crate) fn next_request(&mut self, cx: &Context<'_>) -> u64 {
         let now = cx.now.instant;
         if let Some((ask, at)) = self.requests.back()
@@ -93,8 +93,9 @@ impl Freshness {
 }
 
 impl Leading<'_> {
-    /// Records the freshness of the leader's own data. The data is current until the end of the lease, or the send time
-    /// of the last message that a quorum has confirmed.
+    /// Records the latest time, up to now, at which the leader's own data is known to be current. The data is current
+    /// until the later of two times: the end of the lease, and the send time of the last message that a quorum has
+    /// confirmed.
     pub(crate) fn record_own_freshness(&mut self, cx: &Context<'_>) {
         if self.is_busy_with(&[Activity::Barrier, Activity::StructuralEntry]) {
             return;
@@ -116,8 +117,9 @@ impl Leading<'_> {
         settled && leads()
     }
 
-    /// Returns the number of the member's waiting freshness request, and marks it as answered by the next message.
-    /// Returns zero if no request waits, or if this leader cannot confirm it yet.
+    /// Returns the number that identifies `node`'s unanswered freshness request, for use in the next message to `node`,
+    /// and marks the request as answered. Returns zero if there is no such request, or if this leader cannot confirm
+    /// freshness yet.
     pub(crate) fn take_freshness_reply(&mut self, node: crate::types::NodeId, cx: &Context<'_>) -> u64 {
         let waiting = self.leader.peers.get(&node).filter(|peer| peer.freshness_request != peer.freshness_reply);
         if waiting.is_none_or(|peer| !self.can_confirm_freshness(peer.freshness_requested_at, cx)) {
@@ -131,8 +133,8 @@ impl Leading<'_> {
 }
 
 impl ReplicaState {
-    /// Publishes the time as of which the applied data is known to be current. Other threads get it from the read gate
-    /// to serve bounded-staleness reads.
+    /// Publishes the time as of which the applied data is known to be current. Other threads get this time from
+    /// `read_gate` when they serve bounded-staleness reads.
     pub(crate) fn publish_freshness(&mut self) {
         if let Some(at) = self.freshness.take_applied(self.applied) {
             self.read_gate.set_fresh(at);

@@ -50,8 +50,8 @@ const COMMAND_OVERHEAD: usize = 4;
 /// A replica that is known to lead. Every leader duty is a method of this handle; see [`Replica::leading`].
 ///
 /// The handle borrows the replica's role, so the role cannot change while the handle exists. A duty that ends the
-/// leadership returns a [`StepDown`]. Deciding a slot can also end it, so [`Replica::try_decide`] needs the whole
-/// replica.
+/// leadership returns a [`StepDown`]. Deciding a slot can also end the leadership, so [`Replica::try_decide`] is a
+/// method of the replica and not of this handle.
 pub(crate) struct Leading<'a> {
     pub(crate) leader: &'a mut Leader,
     pub(crate) state: &'a mut ReplicaState,
@@ -75,7 +75,7 @@ pub(crate) enum StepDown {
 pub(crate) struct Leader {
     pub(crate) ballot: Ballot,
     pub(crate) peers: BTreeMap<NodeId, Peer>,
-    /// The first new entry of this ballot. The leader serves no read before it is applied.
+    /// The slot of the first new entry of this ballot. The leader serves no read until that entry is applied.
     pub(crate) barrier: Slot,
     /// The undecided entry that changes the members or the key range. Nothing is proposed after it.
     pub(crate) structural: Option<Structural>,
@@ -86,7 +86,7 @@ pub(crate) struct Leader {
     pub(super) queue_bytes: usize,
     /// The highest level of free disk space that every member of some quorum has.
     pub(super) disk_space: DiskSpace,
-    /// The disk space against which the queued commands were last checked.
+    /// The disk space level (such as `DiskSpace::Enough`) against which the queued commands were last checked.
     pub(super) queue_disk_space: DiskSpace,
     /// The number of commands in the last entry.
     last_batch: usize,
@@ -102,21 +102,21 @@ pub(crate) struct Leader {
     pub(crate) lease_after: Instant,
     pub(crate) heartbeat_at: Instant,
     pub(crate) rounds: Rounds,
-    /// The local instant up to which proposed entries have added elapsed time to log time (the group's replicated
-    /// clock).
+    /// Each proposed entry adds elapsed time to log time, the group's replicated clock. This field is the local instant
+    /// up to which the elapsed time has been added.
     clocked_at: Option<Instant>,
     /// For each unapplied slot, the total log time that this ballot has added up to that slot, in microseconds.
     advances: VecDeque<(Slot, u64)>,
     advanced_micros: u64,
-    /// Log time at the beginning of this ballot; known once the barrier is applied.
+    /// The log time at the beginning of this ballot. It is `None` until the leader has applied its barrier entry.
     log_time_base: Option<u64>,
     /// True if the applied state has a key with a TTL.
     expires: bool,
     expiry_asked: bool,
     pub(crate) count: Count,
     pub(crate) change: Option<MembershipChange>,
-    /// A replica that was created for a configuration entry that was never decided, and the time at which it last asked
-    /// whether it is a member.
+    /// A replica that was invited to the group but whose addition was never decided. The `Instant` is the time at which
+    /// that replica last asked whether it is a member.
     pub(super) never_added: Option<(ReplicaName, Instant)>,
     pub(crate) leader_transfer: Option<LeaderTransfer>,
     /// The time at which the leader's own state machine last applied an entry.
@@ -186,8 +186,8 @@ impl Leader {
         others.into_iter().flatten().fold(self.heartbeat_at, Instant::min)
     }
 
-    /// Returns true if a read, or leader work such as a membership change, waits for the state machine to apply
-    /// entries.
+    /// Returns true if a read or one of the leader's tasks, such as a membership change, is waiting for the state
+    /// machine to apply entries.
     pub(crate) fn waits_for_apply(&self, state: &ReplicaState) -> bool {
         self.is_busy_with(
             state,
@@ -251,7 +251,7 @@ impl Leader {
         !self.reads.is_empty() || self.has_read_requests()
     }
 
-    /// Discards all lease grants. Only replies to later messages count.
+    /// Discards all lease grants. Only replies to messages sent after this call count towards a new lease.
     pub(crate) fn discard_lease(&mut self) {
         self.lease_after = self.last_sent_at;
         for peer in self.peers.values_mut() {
@@ -303,8 +303,8 @@ impl Replica {
         }
     }
 
-    /// Updates a leader after its state machine has applied entries. A pending configuration entry may now become
-    /// decided, because the leader must first apply all entries before it.
+    /// Updates a leader after its state machine has applied entries. The leader decides a configuration entry only
+    /// after applying all earlier entries, so a pending configuration entry may now become decided.
     pub(crate) fn after_apply(&mut self, cx: &mut Context<'_>) {
         let Some(mut leading) = self.leading() else { return };
         leading.on_applied(cx);
@@ -359,7 +359,7 @@ impl Leading<'_> {
 
     /// Updates log time and key expiry after the state machine has advanced.
     pub(crate) fn on_applied(&mut self, cx: &mut Context<'_>) {
-        // Expired keys are listed in batches, so more may be due.
+        // Request the expired keys again. They are listed in batches, so the last batch may not have held all of them.
         self.request_expired(cx);
         let applied = self.state.applied;
         let log_time = self.state.report.as_ref().map(|report| report.log_time);
@@ -417,7 +417,8 @@ impl Leading<'_> {
             self.stream_to(node, due || is_asked, is_asked, cx);
         }
         if (due || round.is_some()) && self.leader.peers.is_empty() {
-            // In a group of one, the leader's own grant is the majority.
+            // A group of one sends no messages, but must still advance the send time: the lease that the leader grants
+            // itself counts as a majority.
             self.leader.next_send_time(cx.now.instant);
         }
         self.renew_own_grant(cx);

@@ -9,8 +9,8 @@ use crate::replica::{Context, ReplicaState};
 use crate::time::Instant;
 use crate::types::{NodeId, RequestId};
 
-/// A state machine counts as hung after this multiple of [`crate::Config::disk_stall`] without progress. A flush of the
-/// store can take longer than an fsync.
+/// A state machine counts as hung after this multiple of [`crate::Config::disk_stall`] without progress. The state
+/// machine gets more time than the log, because a flush of the store can take longer than an fsync.
 const HUNG_STALL_FACTOR: u32 = 5;
 
 /// A leader steps down after this many quorum timeouts without a decision.
@@ -26,7 +26,8 @@ pub(crate) struct LeaderTransfer {
 }
 
 impl Leading<'_> {
-    /// Instructs the most advanced voter that satisfies `fits` to campaign. The caller must then step down.
+    /// Instructs a voter that satisfies `fits` to campaign. Prefers voters that have replied recently, and then the one
+    /// that has acknowledged the most slots. This leader must step down after the call.
     pub(super) fn nominate_successor(&mut self, fits: impl Fn(&Peer) -> bool, cx: &mut Context<'_>) {
         let Some(configuration) = self.state.configuration.clone() else { return };
 
@@ -54,7 +55,8 @@ impl Leading<'_> {
             cx.reply(request, Reply::Done);
         } else if !votes || self.is_busy_with(Activity::EXCLUSIVE) {
             // A running split, merge or repartition does not block a leadership transfer, because a node that is
-            // shutting down cannot wait for it. The next leader finishes that operation if it has reached the log.
+            // shutting down cannot wait for the operation to end. If the operation is already in the log, the next
+            // leader finishes it.
             let why =
                 if votes { "the group is busy with another change" } else { "the node is not a voter of the group" };
             cx.reply(request, Reply::Refused(Refused::Invalid(why.to_owned())));
@@ -64,8 +66,8 @@ impl Leading<'_> {
         }
     }
 
-    /// Transfers leadership to a voter that is further ahead if the local state machine has been stalled for longer
-    /// than an election timeout. A stalled leader decides entries but cannot reply to clients.
+    /// Transfers leadership if the local state machine has been stalled at a slot for longer than an election timeout.
+    /// The target is a voter that has applied that slot. A stalled leader decides entries but cannot reply to clients.
     pub(crate) fn transfer_if_stalled(&mut self, cx: &Context<'_>) {
         let (stalled, configuration) = (self.state.stalled, &self.state.configuration);
         let Some((slot, _)) = stalled else {
@@ -112,7 +114,7 @@ impl Leading<'_> {
         let can_serve = |peer: &Peer| peer.applied > applied && peer.has_replied_recently(cx);
         let has_successor =
             || self.leader.peers.values().any(|peer| configuration.is_voter(peer.name) && can_serve(peer));
-        // Only the replica that started a recovery can finish it.
+        // Remain leader during a recovery, because only the replica that started the recovery can finish it.
         if !hangs || self.state.recovery.is_some().or_bug(Bug::HungStoreLeads, || true) {
             return None;
         }
@@ -128,9 +130,9 @@ impl Leading<'_> {
         yields.then_some(StepDown::Yield)
     }
 
-    /// Returns true if a quorum replies but has accepted nothing for a long time. A member's disk may hang, or this
-    /// leader may be unable to reach the members of a proposed configuration. The leader then steps down, because
-    /// another leader may reach more members.
+    /// Returns true if a quorum replies but has accepted nothing for a long time. Possible causes are that a member's
+    /// disk hangs, or that this leader cannot reach the members of a proposed configuration. The leader then steps
+    /// down, because another leader may reach more members.
     pub(crate) fn check_undecided_timeout(&mut self, cx: &mut Context<'_>) -> bool {
         let (now, first) = (cx.now.instant, self.state.decided.next());
         let waits = first <= self.state.cursor.through && self.state.recovery.is_none() && !self.is_accepted(first, cx);
@@ -171,8 +173,8 @@ impl Leading<'_> {
         // log.
         let ready = |peer: &&Peer| peer.through == through && peer.has_replied_recently(cx);
         let peer = self.leader.peers.get(&transfer.to).filter(ready)?;
-        // Wait until all entries are decided, unless full disks prevent that. The new leader may reach other members
-        // that have space.
+        // Wait until all entries are decided. If full disks prevent that, transfer leadership anyway, because the new
+        // leader may reach other members that have space.
         if decided != through && self.leader.disk_space == DiskSpace::Enough {
             return None;
         }

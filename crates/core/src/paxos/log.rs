@@ -73,8 +73,8 @@ impl Log {
         self.above(slot).map(|(_, _, entry)| entry.weight()).sum()
     }
 
-    /// Returns contiguous entries from `first` to at most `last`, limited to `bytes` but at least one entry. The result
-    /// is empty if `first` is not in memory.
+    /// Returns contiguous entries from `first` to at most `last`. Their total size is limited to `bytes`, but the first
+    /// entry is included even if it is larger. The result is empty if `first` is not in memory.
     #[must_use]
     pub fn run(&self, first: Slot, last: Slot, bytes: usize) -> Vec<Entry> {
         let mut run = Vec::new();
@@ -107,7 +107,8 @@ impl Log {
         }
     }
 
-    /// Returns the slot at which to truncate so that about `bytes` remain on disk; zero if the log is smaller.
+    /// Returns the slot at which to truncate so that about `bytes` bytes remain on disk. Returns slot 0 if the log
+    /// already fits in that size.
     #[must_use]
     pub fn truncation_slot(&self, bytes: usize) -> Slot {
         let mut left = bytes;

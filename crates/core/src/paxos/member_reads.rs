@@ -20,7 +20,7 @@ use crate::types::{Ballot, FeatureLevel, ReplicaName, RequestId, Slot};
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// The limit on one member's open ReadIndex requests, at the member and at the leader.
+/// The maximum number of unanswered ReadIndex requests per member. Both the member and the leader enforce the limit.
 pub(crate) const MAX_OPEN_READ_REQUESTS: usize = 32;
 
 /// New reads wait at most this long for the previous reply before the member sends another request.
@@ -89,7 +89,8 @@ impl MemberReads {
         base + self.requests_sent
     }
 
-    /// Returns the time of the next request to `leader`; `None` if no read needs one or too many are open.
+    /// Returns the time at which the next ReadIndex request to `leader` is due. Returns `None` if no read needs a
+    /// request, or if too many requests are unanswered.
     fn request_due(&self, leader: (ReplicaName, Ballot), cx: &Context<'_>) -> Option<Instant> {
         let (oldest, newest) = (self.awaiting_index.front()?, self.awaiting_index.back()?);
         let last = self.last_number(cx);
@@ -134,8 +135,8 @@ impl Replica {
             return None;
         }
 
-        // The known leader must own the promised ballot. After a leadership transfer, the former leader knows its
-        // successor before it has promised the successor's ballot.
+        // Ask the known leader only if it owns the promised ballot. That is not always so: after a leadership transfer,
+        // the former leader knows its successor before it has promised the successor's ballot.
         let leader = follower.leader.filter(|leader| leader.node == self.state.promised.node);
         let current = leader.map(|leader| (leader, self.state.promised));
         current.or_bug(Bug::ReadIndexAfterPromise, || self.state.member_reads.asked.or(current))

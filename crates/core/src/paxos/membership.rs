@@ -40,7 +40,8 @@ use std::time::Duration;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Structural {
     pub(crate) slot: Slot,
-    /// True if the entry was found in phase 1. Phase 1 must then run again with the new members.
+    /// True if this leader found the entry in Paxos phase 1 and adopted it. Phase 1 must then run again with the new
+    /// members.
     pub(crate) adopted: bool,
     /// True if the entry changes the members; false if it changes only the key range.
     pub(crate) members: bool,
@@ -53,7 +54,7 @@ pub(crate) struct MembershipChange {
     pub(crate) request: Option<RequestId>,
     add: Vec<(NodeId, String)>,
     remove: Vec<NodeId>,
-    /// The time at which the change is abandoned. Progress of the new learners extends it.
+    /// The time at which the change is abandoned. This deadline moves later when the new learners make progress.
     deadline: Instant,
     /// The upper limit for `deadline`.
     limit: Instant,
@@ -95,7 +96,8 @@ impl MembershipChange {
         }
     }
 
-    /// Returns true if writes are paused, so that the next configuration directly follows the decided slot.
+    /// Returns true if writes are paused. The pause lets all earlier entries be decided before the next configuration
+    /// is proposed.
     pub(crate) fn waits_for_decisions(&self) -> bool {
         self.pauses_writes
     }
@@ -105,17 +107,19 @@ impl MembershipChange {
         matches!(self.stage, ChangeStage::Inviting | ChangeStage::Learning) && self.needed.contains(&node)
     }
 
-    /// Resumes writes and stops using disk reserves, because no configuration is about to be proposed.
+    /// Resumes writes, and stops members with full disks from catching up into their disk reserves. The pause and the
+    /// reserves are needed only when the leader is about to propose a configuration.
     fn resume_writes(&mut self) {
         self.pauses_writes = false;
         self.needed.clear();
     }
 
-    /// Pauses writes and returns true if the next configuration must wait for undecided entries.
+    /// Returns true if the next configuration must wait for undecided entries, and pauses writes in that case.
     ///
-    /// If a configuration were proposed after undecided entries, it could remain in a member's log after those entries
-    /// were replaced. A much later leader could then adopt the configuration, although its members are gone. During the
-    /// pause, members with full disks use their reserve ([`super::disk_space`]).
+    /// If a configuration were proposed while earlier entries were undecided, it could remain in a member's log after
+    /// those entries were replaced. A much later leader could then adopt the configuration, although the members that
+    /// it lists are gone. During the pause, members with full disks write into their disk reserve
+    /// ([`super::disk_space`]).
     fn must_wait(&mut self, undecided: bool) -> bool {
         self.pauses_writes = undecided
             .or_bug(Bug::ConfigurationAfterUndecided, || false)
@@ -132,13 +136,13 @@ enum ChangeStage {
     Learning,
     /// The final configuration is proposed.
     Switching,
-    /// The final configuration is decided at this slot, and is being announced. Until a majority knows it, an election
-    /// would still need the old members.
+    /// The final configuration is decided at this slot, and is being announced. Until a majority has learned of the
+    /// decision, an election would still need the old members.
     Announcing(Slot),
 }
 
 impl MembershipChange {
-    /// Returns the reply to the operator if this leader steps down.
+    /// Returns the reply that the operator receives if this leader steps down.
     pub(crate) fn reply_on_step_down(&self) -> Reply {
         match self.stage {
             ChangeStage::Inviting => Reply::Refused(Refused::NotLeader { leader: None }),
@@ -149,8 +153,9 @@ impl MembershipChange {
         }
     }
 
-    /// Returns a new learner that has stopped replying. The change must not keep waiting for it. A node receives only a
-    /// limited number of new replicas at once, so this change's other learners would block other groups' changes.
+    /// Returns a new learner that has stopped replying. The change must not keep waiting for that learner, because a
+    /// node receives only a limited number of new replicas at once. During the wait, the other new learners would count
+    /// towards their nodes' limits and block other groups' changes.
     fn silent_learner(&self, peers: &BTreeMap<NodeId, Peer>, cx: &Context<'_>) -> Option<NodeId> {
         let timeout = (cx.config.change_timeout / 4).max(cx.config.election_max * 2);
         let is_silent = |peer: &Peer| cx.now.instant.since(peer.replied_at) > timeout;
@@ -161,9 +166,9 @@ impl MembershipChange {
 
     /// Returns the slot that a learner must hold to count as caught up.
     ///
-    /// The slot lies four times `pipeline_entries` behind the decided slot. If the decided slot of a short while ago is
-    /// lower, that slot is used instead, so that a learner on a slow link can qualify under load. The result is at
-    /// least 1, so that an empty learner never counts.
+    /// The result is the lower of two slots: the decided slot minus `4 * pipeline_entries`, and `previous_sample`,
+    /// which was the decided slot a short while ago. The sample lets a learner on a slow link qualify under load. The
+    /// result is at least 1, so that an empty learner never counts as caught up.
     fn caught_up_slot(&mut self, decided: Slot, cx: &Context<'_>) -> Slot {
         let now = cx.now.instant;
         if now.since(self.sample.0) >= cx.config.election_min {
@@ -245,13 +250,14 @@ impl Leading<'_> {
         }
     }
 
-    /// Returns the pending structural entry if it is now decided, and updates the lease and the peers for it.
+    /// Returns the pending entry that changes the members or the key range, if that entry is now decided. Also updates
+    /// the lease and the peers to match the change.
     fn finish_structural(&mut self, cx: &mut Context<'_>) -> Option<Structural> {
         let structural = self.leader.structural.take_if(|structural| structural.slot <= self.state.decided)?;
         if !structural.members {
             self.leader.operations.woken = true;
-            // Announce the decision before the next heartbeat: clients of the moved range wait until the other members
-            // have applied the entry.
+            // Announce the decision without waiting for the next heartbeat, because clients of the moved range must
+            // wait until the other members have applied the entry.
             self.leader.rounds.wanted = true;
             return Some(structural);
         }
@@ -300,8 +306,9 @@ impl Leading<'_> {
         }
     }
 
-    /// Proposes the current members under a new version to exclude `from`. Returns true if the only obstacle is that
-    /// the members have not yet shown that their disks work.
+    /// Proposes the current members under a new configuration version, which proves to `from` that it is not a member.
+    /// Returns true if the proposal was not made, and the only reason is that the members have not yet shown that their
+    /// disks work.
     fn rule_out(&mut self, from: ReplicaName, cx: &mut Context<'_>) -> bool {
         let Some(configuration) = self.state.configuration.clone() else { return false };
         let is_idle = !self.is_unsettled(&configuration, cx) && !self.has_pending_operation();
@@ -325,8 +332,8 @@ impl ReplicaState {
         let (_, entry) = self.log.get(slot)?;
         match entry.kind {
             EntryKind::Configuration => Configuration::from_all(entry.body.clone()).ok(),
-            // A `Recover` entry needs no joint quorum, so return the current configuration. During a recovery, its
-            // quorum already consists of the survivors.
+            // A `Recover` entry needs no joint quorum, so return the current configuration. During a recovery, the
+            // quorum of that configuration already consists of the surviving members.
             EntryKind::Recover => self.configuration.clone(),
             EntryKind::Noop
             | EntryKind::Commands

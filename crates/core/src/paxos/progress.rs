@@ -43,8 +43,8 @@ impl Progress {
     }
 
     /// Returns the time at which the member last made progress or had to wait for a snapshot. Membership changes use
-    /// this time to extend their deadline. The timeout of a leader that cannot decide entries uses `at`, which ignores
-    /// waits.
+    /// this time to extend their deadline. In contrast, `check_undecided_timeout` uses the field `at`, which waiting
+    /// for a snapshot does not update.
     pub(super) fn last_activity(&self) -> Instant {
         self.at.max(self.waited_at)
     }

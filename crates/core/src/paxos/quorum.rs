@@ -1,6 +1,7 @@
 //! Quorum arithmetic: majorities, joint majorities, and the survivors of an unsafe recovery.
 //!
-//! Elections, the decided slot, leases, ReadIndex rounds and the disk space of a group are all computed here.
+//! This module evaluates the quorums for elections, the decided slot, leases, ReadIndex rounds and a group's disk space
+//! level.
 
 use crate::group::{Configuration, Member, Role};
 use crate::ops::recovery::Recovery;
@@ -23,7 +24,7 @@ pub(crate) struct Quorum<'a> {
     miscount: Option<Miscount>,
 }
 
-/// A wrong way to count a majority, for planted bugs.
+/// A deliberately wrong way to count a majority. Only the bugs that are planted to check the tests use it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Miscount {
     WithLearners,
@@ -41,8 +42,8 @@ impl<'a> Quorum<'a> {
         Self { next, ..self }
     }
 
-    /// Requires all survivors in place of the lost majority, if `recovery` is given. For a configuration newer than the
-    /// lost one, either all survivors or its own majority suffice.
+    /// If `recovery` is given, requires all survivors in place of the lost majority. A configuration that is newer than
+    /// the lost one needs either all survivors or a majority of its own voters.
     pub(crate) fn recovering(self, recovery: Option<&'a Recovery>, own: NodeId) -> Self {
         Self { recovery: recovery.map(|recovery| (recovery, own)), ..self }
     }
@@ -51,8 +52,8 @@ impl<'a> Quorum<'a> {
         Self { miscount: Some(miscount), ..self }
     }
 
-    /// Returns the highest value that a whole quorum has reached, where `of` gives each member's value. With three
-    /// voters, this is the median. Returns `None` if no quorum exists.
+    /// Returns the highest value that every member of some quorum has reached. The closure `of` returns a member's
+    /// value. With three voters, the result is the median. Returns `None` if no quorum exists.
     pub(crate) fn value<T: Ord + Copy>(&self, of: impl Fn(&Member) -> T) -> Option<T> {
         self.combine(&of, |configuration| {
             let mut values: Vec<T> = self.voters(configuration).map(&of).collect();
@@ -69,9 +70,9 @@ impl<'a> Quorum<'a> {
         self.combine(|member| counts(member.node), majority) == Some(true)
     }
 
-    /// Computes the value that this quorum has reached, given `majority`, which computes it for a simple majority of
-    /// one configuration. A joint quorum takes the lower value of its two configurations. An unsafe recovery counts the
-    /// survivors as `recovering` describes.
+    /// Computes the value that this quorum has reached. The closure `majority` returns the value that a simple majority
+    /// of one configuration has reached. A joint quorum takes the lower value of its two configurations. During an
+    /// unsafe recovery, the survivors count as described on the `recovering` method.
     fn combine<T: Ord>(
         &self,
         of: impl Fn(&Member) -> T,

@@ -14,15 +14,16 @@ use std::collections::BTreeMap;
 
 /// Unconfirmed reports that this replica was removed.
 ///
-/// The replica keeps voting until a majority of the new configuration confirms the removal. A single reporter could
-/// fail before the others learn of the change, and they would then need this replica's vote.
+/// The replica keeps voting until a majority of the new configuration confirms the removal. One report is not enough:
+/// its sender could fail before the other members learn of the change, and those members would then need this replica's
+/// vote.
 #[derive(Clone, Debug)]
 pub(crate) struct Removal {
     /// The version of the first reported configuration.
     removed_by: ConfigurationVersion,
     /// The newest reported configuration.
     newest: Configuration,
-    /// The members that have confirmed the removal, with their applied versions.
+    /// The members that have confirmed the removal, each with the configuration version that it has applied.
     confirmed_by: BTreeMap<NodeId, ConfigurationVersion>,
 }
 
@@ -31,11 +32,12 @@ pub(crate) struct Removal {
 pub(crate) struct Retired {
     /// The version of the configuration that removed the replica.
     removed_by: ConfigurationVersion,
-    /// The members that have confirmed the removal, with their applied versions.
+    /// The members that have confirmed the removal, each with the configuration version that it has applied.
     confirmed_by: BTreeMap<NodeId, ConfigurationVersion>,
     pub(crate) since: Instant,
     pub(crate) ask_at: Instant,
-    /// The request with which this replica, as leader, removed itself. It succeeds once a majority confirms.
+    /// The request with which this replica, as leader, removed itself. The request succeeds once a majority confirms
+    /// the removal.
     pub(super) request: Option<RequestId>,
 }
 
@@ -84,9 +86,9 @@ impl Replica {
         self.catch_up_from_peer(from, version, cx);
         let Some(report) = &self.state.report else { return };
         let configuration = report.state.configuration.clone();
-        // A removed replica deletes its data because of this reply, so confirm a removal only once it is persisted as
-        // decided. After a crash, this replica could otherwise see the configuration as undecided, and need votes from
-        // replicas that no longer exist.
+        // This reply makes a removed replica delete its data, so confirm a removal only after persisting that the
+        // removal is decided. Otherwise, after a crash, the local replica could see the configuration as undecided and
+        // need votes from replicas that no longer exist.
         let newest = self.state.configuration.as_ref().is_some_and(|known| known.version == configuration.version);
         let has_imported = self.state.durably_applied(cx) >= report.applied;
         let confirmed = newest && self.state.is_configuration_durable() && has_imported;
@@ -100,8 +102,8 @@ impl Replica {
         }
     }
 
-    /// Catches up from a peer that has a newer configuration, if no leader supplies it within an election timeout. The
-    /// peer may be the only replica that knows the configuration.
+    /// Catches up from a peer that has a newer configuration, if no leader supplies that configuration within an
+    /// election timeout. The peer may be the only replica that knows the configuration.
     fn catch_up_from_peer(&mut self, from: ReplicaName, version: ConfigurationVersion, cx: &mut Context<'_>) {
         let Some(known) = self.state.configuration.as_ref().map(|known| known.version).filter(|known| *known < version)
         else {
@@ -117,7 +119,8 @@ impl Replica {
         }
     }
 
-    /// Sends the configuration to `from` if either replica was removed. Returns true if this replica is retired.
+    /// Sends the configuration to `from` if `from` or this replica was removed. Returns true if this replica is
+    /// retired.
     pub(crate) fn send_membership_if_removed(&mut self, from: ReplicaName, cx: &mut Context<'_>) -> bool {
         let retired = matches!(self.role, Role::Retired(_));
         let Some(report) = &self.state.report else { return false };
@@ -167,7 +170,7 @@ impl Replica {
                 }
             }
             if let Role::Leader(leader) = &mut self.role {
-                // Grants from the old members do not count in the new configuration.
+                // Lease grants from the old members do not count in the new configuration.
                 leader.discard_lease();
             }
             // This replica receives no more entries. From now on it polls the members of the newer configuration.
@@ -225,8 +228,8 @@ impl Replica {
         }
     }
 
-    /// Enters the merged role. Another group has absorbed this group, and its replica on this node has taken over the
-    /// data.
+    /// Enters the merged role. Another group has absorbed this group, and the absorbing group's replica on this node
+    /// has taken over the data.
     pub(crate) fn on_merged(&mut self, merger: MergeTarget, cx: &mut Context<'_>) {
         self.state.read_gate.revoke();
         self.state.persist_decided(cx);
@@ -246,7 +249,8 @@ impl Replica {
         self.write_tombstone(Some(merger), cx);
     }
 
-    /// Handles a report that the group's merge is complete. A replica that is still needed locally asks again later.
+    /// Handles a report that the group's merge is complete. If another group on this node still needs this replica, the
+    /// replica stays and asks about the merge again later.
     pub(crate) fn on_gone(&mut self, merger: MergeTarget, cx: &mut Context<'_>) {
         self.state.dismissed = true;
         if !self.state.is_needed_here(cx) {
@@ -350,8 +354,8 @@ impl ReplicaState {
         }
     }
 
-    /// Requests the entries up to a newer configuration that includes this replica. A reporter that is no longer a
-    /// member may have deleted them, so in that case all members are asked too.
+    /// Asks `reporter` for the entries up to a newer configuration that includes this replica. If `reporter` is no
+    /// longer a member, it may have deleted those entries, so all members are asked too.
     fn catch_up_with(&self, reporter: ReplicaName, configuration: &Configuration, cx: &mut Context<'_>) {
         let first = self.decided.next();
         self.send(reporter, Message::CatchUp { first }, cx);
@@ -364,7 +368,8 @@ impl ReplicaState {
         }
     }
 
-    /// Returns true if `configuration` excludes this replica. Configurations from before its addition do not count.
+    /// Returns true if `configuration` excludes this replica. Configurations from before the replica was added do not
+    /// count.
     pub(crate) fn is_removed_by(&self, configuration: &Configuration) -> bool {
         configuration.version.0 >= self.name.incarnation.0 && !configuration.has(self.name)
     }

@@ -24,7 +24,7 @@ pub(crate) fn widen_timeout(config: &Config) -> Duration {
     config.heartbeat / 8
 }
 
-/// The current round, and the demand for the next one.
+/// The state of the current round, and whether another round is needed.
 #[derive(Clone, Copy, Default, Debug)]
 pub(crate) struct Rounds {
     /// True if the leader needs a round that contacts all members.
@@ -44,7 +44,7 @@ pub(crate) struct Rounds {
 pub(super) struct Due {
     /// True if the group's periodic heartbeat is due.
     pub(super) heartbeat: bool,
-    /// True if the current round has reached its timeout.
+    /// True if the current round has timed out, and must now contact all members instead of only the fastest majority.
     pub(super) widens: bool,
 }
 
@@ -63,8 +63,8 @@ impl Leading<'_> {
         let widens = due.widens && !has_ended;
         let may_end = !has_ended && !widens && now < rounds.began.after(cx.config.heartbeat);
         let is_wanted = rounds.wanted || rounds.wanted_by_reads || widens;
-        // Only reads wait for the current round to end. A round to all members starts at once, because it may announce
-        // a decision.
+        // A round on behalf of read requests waits for the current round to end. A round to all members starts at
+        // once, because it may announce a decision.
         if !is_wanted || may_end && !rounds.wanted {
             return None;
         }

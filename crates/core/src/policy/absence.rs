@@ -1,8 +1,9 @@
-//! Tracks how long the members of a node's groups have been absent, and whether a new node has taken their address.
+//! Tracks how long each member of a node's groups has been absent, and whether a new node has taken the member's
+//! address.
 //!
-//! Every replica tracks absences, so they survive a leader change. The caller persists [`Absences::records`], so they
-//! survive a restart too. Time counts only while this node is running and one of the member's groups has a leader. A
-//! cluster that was shut down or lacks its majority therefore replaces no members.
+//! Every replica tracks absences, so the records survive a leader change. The node's policy runner persists
+//! [`Absences::records`], so the records survive a restart too. Time counts only while this node is running and one of
+//! the member's groups has a leader. A cluster that was shut down or lacks its majority therefore replaces no members.
 
 use super::nodes::{Health, NodeHint};
 use super::settings::Settings;
@@ -19,8 +20,8 @@ const MAX_STEP: Duration = Duration::from_secs(2);
 /// another address.
 const SUCCESSOR_GRACE: Duration = Duration::from_secs(5);
 
-/// After this node restarts, it waits at least `replace_dead_after / RESTART_GRACE_DIVISOR` before an absent member is
-/// overdue. The member may have returned while this node was down.
+/// After this node restarts, it waits at least `replace_dead_after / RESTART_GRACE_DIVISOR` before it considers a
+/// member absent for too long. The member may have returned while this node was down.
 const RESTART_GRACE_DIVISOR: u32 = 10;
 
 /// The absence of one member.
@@ -57,8 +58,8 @@ impl Absences {
         Self { members: members.collect(), observed_at: None }
     }
 
-    /// Returns the records to persist, in whole seconds. A record stops changing once its member is due for
-    /// replacement.
+    /// Returns the records to persist, with durations rounded down to whole seconds. A record stops changing once its
+    /// member is due for replacement.
     #[must_use]
     pub fn records(&self, settings: &Settings) -> AbsenceRecords {
         let records = self.members.iter().map(|(node, Tracked { absence, .. })| {
@@ -73,8 +74,9 @@ impl Absences {
     pub fn observe<'a>(&mut self, now: Instant, members: impl Iterator<Item = (&'a Member, bool)>, hints: &[NodeHint]) {
         let step = self.observed_at.replace(now).map_or(Duration::ZERO, |before| now.since(before).min(MAX_STEP));
         let by_id: BTreeMap<NodeId, &NodeHint> = hints.iter().map(|hint| (hint.node, hint)).collect();
-        // A member's successor is a new node that has taken over its address. Only nodes in their first boot qualify.
-        // This excludes existing nodes that swapped addresses, because they restarted to do so.
+        // A member's successor is a new node that has taken over the member's address. Only nodes that have never
+        // restarted qualify. This rule excludes existing nodes that swapped addresses, because a swap requires a
+        // restart.
         let mut new_nodes: BTreeMap<&str, Vec<NodeId>> = BTreeMap::new();
         for hint in hints.iter().filter(|hint| hint.is_first_boot && hint.health == Health::Alive) {
             new_nodes.entry(&hint.address).or_default().push(hint.node);
@@ -89,14 +91,15 @@ impl Absences {
             let health = hint.map(|hint| hint.health);
             let earlier = match health {
                 Some(Health::Alive) if successor.is_none() => continue,
-                // Record the successor even though the member still appears alive. By the time gossip notices the
-                // member's death, the successor may have restarted and no longer be in its first boot.
+                // Record the successor (a new node at the member's address) even though the member still appears alive.
+                // A node counts as new only until its first restart, which may happen before gossip notices the
+                // member's death.
                 Some(Health::Alive) => Tracked::default(),
                 _ => before.get(&member.node).copied().unwrap_or_default(),
             };
             let tracked = self.members.entry(member.node).or_insert(earlier);
-            // Forget a recorded successor if gossip now shows it at a different address than the member. It had matched
-            // only an outdated address of the member.
+            // Forget a recorded successor if gossip now shows different addresses for the successor and the member. The
+            // earlier match was based on an outdated address of the member.
             let is_elsewhere =
                 |node: &NodeId| hint.is_some() && by_id.get(node).is_some_and(|it| it.address != address);
             tracked.absence.successor = successor.or(tracked.absence.successor.filter(|node| !is_elsewhere(node)));
@@ -112,8 +115,8 @@ impl Absences {
         let limit = settings.replace_dead_after;
         let is_alive = |node: &NodeId| hints.iter().any(|hint| hint.node == *node && hint.health == Health::Alive);
         let lost = self.members.iter().filter_map(|(node, &Tracked { absence, observed })| {
-            // The new node at the member's address justifies replacing the member only while that node is alive. An
-            // operator may have stopped it in order to mount the member's original disk.
+            // The new node at the member's address justifies replacing the member only as long as the new node is
+            // alive. An operator may have stopped the new node in order to mount the member's original disk.
             let successor = absence.successor.filter(|node| observed >= SUCCESSOR_GRACE && is_alive(node));
             let is_overdue = absence.duration >= limit && observed >= limit / RESTART_GRACE_DIVISOR;
             (successor.is_some() || is_overdue).then_some((*node, Absence { successor, ..absence }))

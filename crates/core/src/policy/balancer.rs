@@ -4,8 +4,8 @@
 //! idle --a plan exists--> holding --for long enough--> moving --all pieces placed--> settling --> idle
 //! ```
 //!
-//! A plan lives only in memory. If the node crashes or a step fails, ordinary groups remain and the next plan starts
-//! from them.
+//! A plan lives only in memory. If the node crashes or a step fails, no cleanup is needed: the completed steps have
+//! left ordinary groups, and the next plan starts from those groups.
 
 use super::capacity::{estimate, leadership_weight};
 use super::host::{Host, LedGroup};
@@ -28,20 +28,22 @@ const PLAN_INTERVAL: Duration = Duration::from_secs(1);
 /// of load.
 const URGENT_DAMPING: Duration = Duration::from_secs(4);
 
-/// How long after a plan ends until the measured request rates and the gossiped loads show its effect.
+/// The delay between the end of a plan and the time at which the measured request rates and the gossiped loads show its
+/// effect.
 const SETTLE: Duration = Duration::from_secs(6);
 
-/// Leaders that saw the same imbalance start their plans within this time of each other. A leader that is already
-/// timing an imbalance therefore ignores other nodes' moves for this long.
+/// Leaders that saw the same imbalance start their plans within this time of each other. If a leader is already waiting
+/// to see whether an imbalance persists, it therefore ignores other nodes' load moves for this long.
 const START_SKEW: Duration = Duration::from_secs(3);
 
 /// The number of consecutive plans that may split groups without backoff. Each further plan doubles the pause before
 /// the next.
 const QUICK_PLANS: u32 = 3;
 
-/// The number of damping periods for which the placement of replicas must stay unchanged under load before the balancer
-/// accepts it as good enough. From then on, a new plan needs an imbalance that exceeds the thresholds by the factor
-/// [`ACCEPTED_MARGIN`]. Without this margin, noise would eventually push a borderline imbalance over a threshold.
+/// The balancer accepts the placement of replicas as good enough once it has stayed unchanged under load for this
+/// multiple of the `damping` setting. From then on, a new plan needs an imbalance that exceeds the thresholds by the
+/// factor [`ACCEPTED_MARGIN`]. Without this margin, noise would eventually push a borderline imbalance over a
+/// threshold.
 const ACCEPTED_AFTER_DAMPINGS: u32 = 3;
 const ACCEPTED_MARGIN: f64 = 1.3;
 
@@ -56,7 +58,7 @@ const RETRY_PAUSE: Duration = Duration::from_secs(2);
 /// The reason why a busy node is not shedding load.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Blocked {
-    /// Load is being moved, or will be once the damping time has passed.
+    /// Load is being moved, or will be moved once the imbalance has lasted long enough.
     InProgress,
     /// A policy that would be needed is switched off.
     PolicyOff,
@@ -66,7 +68,7 @@ pub enum Blocked {
     NoIdleNode,
     /// Some node is less busy, but cannot take the load.
     NoEligibleNode,
-    /// One key takes most operations of a group.
+    /// Most of a group's operations go to a single key.
     HotKey(GroupId),
     /// The node leads no group with load.
     Follower,
@@ -115,7 +117,7 @@ impl fmt::Display for Blocked {
 pub(super) struct Step {
     pub(super) state: LedGroup,
     pub(super) proposal: Proposal,
-    /// The boundary, if the step is a split.
+    /// The ring position at which to split the group, if the step is a split.
     pub(super) at: Option<Position>,
 }
 
@@ -147,7 +149,8 @@ pub(super) struct Balancer {
     plan_at: Instant,
     /// The start of the current imbalance: every planning round since this time has found load to move.
     held_since: Option<Instant>,
-    /// The time since which every round has found an urgent plan.
+    /// The start of the current urgent imbalance: every planning round since this time has produced an urgent
+    /// assignment.
     urgent_since: Option<Instant>,
     /// The time since which some other node in the plan has been moving or receiving load. That node's gossiped load is
     /// unreliable meanwhile.
@@ -194,7 +197,8 @@ impl Balancer {
         self.plan_at = now.after(PLAN_INTERVAL);
         let node_count = nodes.hints().iter().filter(|hint| hint.usable() && hint.usage.is_some()).count();
         if std::mem::replace(&mut self.node_count, node_count) != node_count {
-            // Restart the damping, so that one plan covers all nodes that join at about the same time.
+            // Restart the timers that measure how long the imbalance has lasted, so that one plan covers all nodes that
+            // join at about the same time.
             (self.held_since, self.urgent_since, self.streak) = (None, None, 0);
             self.changed_at = now;
         }
@@ -246,8 +250,8 @@ impl Balancer {
         self.open.len()
     }
 
-    /// Returns true if the imbalance has lasted for its damping time. Moves by other nodes in the plan can restart that
-    /// time, because they make the gossiped loads unreliable.
+    /// Returns true if the imbalance has lasted long enough to act on (the damping time). The timer can restart if
+    /// another node involved in the plan is moving load, because such moves make the gossiped loads unreliable.
     fn has_held(&mut self, round: &Round<'_>, assignments: &[Assignment]) -> bool {
         let Round { now, own, nodes, settings, .. } = *round;
         let is_unsettled = |node: NodeId| {
@@ -258,8 +262,8 @@ impl Balancer {
         self.disturbed_since = disturbed.then(|| self.disturbed_since.unwrap_or(now));
         if let Some(disturbed_for) = self.disturbed_since.map(|since| now.since(since)) {
             let starts_together = self.held_since.is_some() && disturbed_for <= START_SKEW;
-            // Wait for the other nodes' moves to end, but at most for `cool_down`. In a large cluster some node is
-            // always moving load.
+            // Wait for the other nodes' moves to end. The wait is limited to `cool_down`, because in a large cluster
+            // some node is always moving load.
             if !starts_together && disturbed_for < settings.cool_down {
                 (self.held_since, self.urgent_since) = (None, None);
                 return false;

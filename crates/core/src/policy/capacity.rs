@@ -15,11 +15,12 @@ use super::nodes::{NodeHint, Nodes, Usage};
 use crate::types::NodeId;
 use std::collections::BTreeMap;
 
-/// Below this load a measurement says little about capacity: fixed costs dominate.
+/// The lowest load at which a measurement is trusted. At lower loads, fixed costs dominate, so the measurement says
+/// little about the node's capacity.
 const TRUSTED_FROM_PERMILLE: u32 = 500;
 
-/// A node's measured load may exceed the load predicted from its work by this factor. Beyond that, the estimate of the
-/// node's capacity is lowered.
+/// The tolerated ratio of a node's measured load to the load predicted from its work. Above this ratio, the estimate of
+/// the node's capacity is lowered.
 const SLACK: f64 = 1.15;
 
 /// The maximum factor by which measurements may raise the assumed cost of leading.

@@ -31,7 +31,7 @@ pub enum Condition {
     Idle,
     /// This node leads more groups than another member's node.
     TopHeavy,
-    /// Another member has a shorter round trip to a majority.
+    /// Another member has a shorter round trip to a majority than the leader has.
     DistantLeader,
 }
 
@@ -40,7 +40,7 @@ pub enum Condition {
 pub enum Outcome {
     /// The operation succeeded.
     Done,
-    /// A node rejected a new replica at once, because it is already receiving too many.
+    /// A node rejected a new replica at once, because the node is already receiving too many new replicas.
     Rejected,
     /// The operation was abandoned.
     Failed,
@@ -84,9 +84,9 @@ impl Damping {
         now.since(held.since) >= held.wait
     }
 
-    /// Limits a group to one random draw per gossip report when it decides whether to transfer leadership to `node`.
-    /// Records that the report from `reported_at` was used, and returns false if the previous draw already used that
-    /// report.
+    /// A leader decides by a random draw whether to transfer leadership to `node`, and may draw only once per gossip
+    /// report about that node. This method records a draw for the report dated `reported_at`, and returns false if the
+    /// previous draw used the same report.
     pub(super) fn is_first_draw(&mut self, node: NodeId, reported_at: Instant) -> bool {
         self.drawn_for.replace((node, reported_at)) != Some((node, reported_at))
     }
@@ -108,8 +108,9 @@ impl Damping {
 
     /// Records that an operation on the group ended at `now`, which starts the cool-down.
     ///
-    /// A failure causes exponential backoff with jitter, so that two conflicting neighbours do not collide again. A
-    /// rejection does not increase the backoff, because the next attempt picks another node.
+    /// A failure causes exponential backoff with jitter, so that two neighbouring groups whose operations conflicted do
+    /// not collide again. If a node rejected a new replica, the backoff does not increase, because the next attempt
+    /// picks another node.
     pub fn ended(&mut self, outcome: Outcome, settings: &Settings, now: Instant, rng: &mut Rng) {
         let wait = match outcome {
             Outcome::Done => {
@@ -151,7 +152,7 @@ impl Damping {
     }
 }
 
-/// A sliding-window limit on the operations that the leaders on one node start.
+/// Limits how many operations the leaders on one node may start within a sliding time window.
 #[derive(Clone, Default, Debug)]
 pub struct Budget {
     started: VecDeque<Instant>,

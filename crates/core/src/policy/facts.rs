@@ -52,8 +52,8 @@ pub enum Busy {
     TransferringLeadership,
 }
 
-/// An adjacent group on the ring, as known from this group's stored record of it (the link) and from its leader's
-/// latest report.
+/// An adjacent group on the ring. The information comes from this group's stored link to the neighbour, and from the
+/// latest report of the neighbour's leader.
 #[derive(Clone, Copy, Debug)]
 pub struct Neighbour<'a> {
     /// The neighbour's ID. If the ring has only one group, that group is its own neighbour.
@@ -62,7 +62,7 @@ pub struct Neighbour<'a> {
     pub members: &'a [Member],
     /// The neighbour's load, if it was reported.
     pub load: Option<GroupLoad>,
-    /// True if this node leads the neighbour too, and therefore has a sample of its operations.
+    /// True if this node leads the neighbour too, and therefore has a sample of the neighbour's client requests.
     pub led_here: bool,
 }
 

@@ -6,7 +6,7 @@ use crate::group::{Descriptor, Links};
 use crate::ring::Position;
 use crate::types::{GroupId, NodeId};
 
-/// The applied state of a group that is led here.
+/// The applied state of a group that this node leads.
 #[derive(Clone, Debug)]
 pub struct LedGroup {
     /// The group's members and range.
@@ -17,7 +17,7 @@ pub struct LedGroup {
     pub keys: u64,
     /// Bytes of user keys and values.
     pub bytes: u64,
-    /// The operation that occupies the group, if any.
+    /// The operation that the group is busy with, if any.
     pub busy: Option<Busy>,
     /// The loads that the leaders of the predecessor and the successor reported.
     pub neighbour_loads: [Option<GroupLoad>; 2],
@@ -35,6 +35,6 @@ pub trait Host {
     fn owner(&self, position: &Position) -> Option<GroupId>;
     /// Returns a sample of the positions of recent operations on a group.
     fn sample(&self, group: GroupId) -> Sampler;
-    /// Returns the member sets of groups anywhere in the cluster, at most [`super::MAX_MEMBER_SETS`].
+    /// Returns up to [`super::MAX_MEMBER_SETS`] member sets. They can belong to any group in the cluster.
     fn member_sets(&self) -> Vec<Vec<NodeId>>;
 }

@@ -1,9 +1,10 @@
 //! The latency policy: moves leadership to the member with the shortest round trip to a majority.
 //!
-//! Apart from disk time, this round trip determines the write latency. The policy compares it for every member that
-//! could lead. It uses this node's own measurements, and the gossiped times between zones for other pairs of nodes.
-//! Leadership moves only for a clear gain. [`super::load`] never moves leadership to a member that is slower by the
-//! same margin, so the two policies do not undo each other.
+//! Apart from disk time, this round trip determines the write latency. The policy compares the round trips of all
+//! members that could lead. Round-trip times from this node are measured locally. For other pairs of nodes, the policy
+//! uses the gossiped times between their zones. Leadership moves only if the gain reaches a configured margin.
+//! [`super::load`] never moves leadership to a member that is slower by that margin, so the two policies do not undo
+//! each other's moves.
 
 use super::damping::{Condition, Damping};
 use super::roster::{Roster, Voter};

@@ -16,12 +16,12 @@ use super::spread::{migrate, spread_leaders};
 use super::{Action, Proposal, Reason, Situation};
 use crate::rng::Rng;
 
-/// The minimum ratio of a neighbour's load to this group's load for moving their boundary.
+/// This group takes over part of a neighbour's range only if the neighbour has at least this many times its load.
 const UNEQUAL_RATIO: u64 = 4;
 
-/// A group that causes less than this share of its leader node's work, in thousandths, may be merged even if the node
-/// is under load. The balancer never splits off a subrange this small, so such a merge does not undo one of the
-/// balancer's splits.
+/// A group may be merged despite load on its leader's node if it causes less than this share of that node's work. The
+/// share is in thousandths. The balancer never splits off a subrange this small, so such a merge does not undo one of
+/// the balancer's splits.
 const MINOR_WORK_PERMILLE: u64 = 25;
 
 /// Returns the load policy's proposals, most urgent first.
@@ -45,7 +45,8 @@ pub(super) fn propose(
     if switches.repartition {
         proposals.extend(repartition(situation, roster, memory, rng));
     }
-    // With one group per node, the nodes freed by a merge would rejoin the group and split it again.
+    // Do not merge if each node hosts only one group. The nodes freed by a merge would join the merged group, which
+    // would then split again.
     if switches.merge && !situation.settings.one_group_per_node() {
         proposals.extend(merge(situation, roster, memory, rng));
     }
@@ -68,8 +69,8 @@ fn split(situation: &Situation<'_>, roster: &Roster<'_>, memory: &mut Damping, r
         Measure::Operations => (group.load.operations_per_second, settings.split_operations_per_second),
         Measure::Bytes => (group.load.bytes, settings.split_bytes),
     };
-    // With one group per node, each half of the split gets half of the members, so there must be enough for two groups.
-    // Otherwise every member hosts both halves and needs capacity for one more replica.
+    // If each node hosts only one group, the split divides the members, so there must be enough members for two groups.
+    // If nodes can host several groups, every member hosts both halves and needs capacity for one more replica.
     let has_capacity = if settings.one_group_per_node() {
         roster.size() >= 2 * settings.min_size
     } else {
@@ -83,7 +84,7 @@ fn split(situation: &Situation<'_>, roster: &Roster<'_>, memory: &mut Damping, r
 }
 
 /// Proposes a merge with the successor if the two groups together are below the merge thresholds. The merged group
-/// keeps this group's members. This group must therefore have the minimum size, or at least as many voters as the
+/// keeps this group's members. This group must therefore have at least `min_size` voters, or at least as many as the
 /// successor.
 fn merge(situation: &Situation<'_>, roster: &Roster<'_>, memory: &mut Damping, rng: &mut Rng) -> Option<Proposal> {
     let Situation { group, nodes, settings, now, .. } = *situation;
@@ -94,8 +95,8 @@ fn merge(situation: &Situation<'_>, roster: &Roster<'_>, memory: &mut Damping, r
     let operations = theirs.map(|theirs| mine.operations_per_second.saturating_add(theirs.operations_per_second));
     // A merge first moves the successor's replicas to this group's nodes, so all of these nodes must be alive.
     let alive = roster.voters.iter().all(Voter::is_alive);
-    // Check the nodes' measured load too, because even a low request rate can cause high load, for example with large
-    // values. The balancer would then split the merged group again.
+    // Check the nodes' measured load too, because the balancer would split the merged group again on busy nodes. Even a
+    // low request rate can cause high load, for example with large values.
     let members = roster.voters.iter().map(Voter::node).chain(successor.iter().flat_map(|known| known.voters()));
     let is_light = members.filter_map(|node| situation.hint(node)).all(|hint| {
         let is_minor = operations.is_some_and(|operations| operations.saturating_mul(10) <= hint.operations_per_second);

@@ -9,8 +9,8 @@ use std::time::Duration;
 /// failure to the end of its repair.
 ///
 /// Real failures are correlated (a rack, a bad release), and young nodes fail sooner. The result is therefore only a
-/// lower bound for comparing group sizes and repair times. The Scatter paper (Glendenning et al., SOSP 2011) chooses
-/// its group size by such a probability.
+/// lower bound, but it is useful for comparing group sizes and repair times. The Scatter paper (Glendenning et al.,
+/// SOSP 2011) chooses its group size by such a probability.
 #[must_use]
 pub fn loss_probability(size: usize, median_lifetime: Duration, repair_time: Duration) -> f64 {
     if size == 0 {

@@ -20,12 +20,13 @@
 //! 3. [`latency`] moves leadership to a member with short round trips.
 //!
 //! Measured load is balanced per node, not per group: `plan.rs` divides the node's groups among less busy nodes, and
-//! `balancer.rs` decides when to do so. [`Runner`] drives both kinds of policy, in the node and in the simulator.
+//! `balancer.rs` decides when to do so. [`Runner`] drives both the per-group policies and this per-node balancing, in
+//! the real node and in the simulator.
 //!
 //! Four mechanisms prevent flapping and conflicts between groups:
 //!
 //! - *Damping*: a condition must hold for some time, with jitter so that leaders do not all act at once.
-//! - *Hysteresis*: an action leaves its measure far from the threshold of the opposite action.
+//! - *Hysteresis*: after an action, the value that triggered it is far from the threshold of the opposite action.
 //! - *Cool-down*: a group pauses after each operation.
 //! - *Budget*: the leaders on one node share a [`Budget`], half of which is reserved for repairs.
 
@@ -74,9 +75,10 @@ use roster::Roster;
 /// Returns the proposals for a group, most urgent first. The caller executes at most one, and reports it with
 /// [`Damping::started`], [`Damping::ended`] and [`Budget::take`].
 ///
-/// A group that is already running an operation proposes nothing, and its damping timers are reset because the
-/// operation will change its load. There is one exception. Before a range transfer, the two groups are moved onto the
-/// same nodes. Dead members are still replaced during that phase, because it might otherwise never finish.
+/// A group that is already running an operation normally proposes nothing. Its damping timers are reset, because the
+/// operation will change the group's load. The one exception is the phase before a range transfer that moves the two
+/// groups onto the same nodes. During that phase a group still proposes to replace dead members, which could otherwise
+/// block the move forever.
 #[must_use]
 pub fn decide(situation: &Situation<'_>, memory: &mut Damping, rng: &mut Rng) -> Vec<Proposal> {
     let Situation { group, settings, budget, now, .. } = *situation;
@@ -98,12 +100,12 @@ pub fn decide(situation: &Situation<'_>, memory: &mut Damping, rng: &mut Rng) ->
     if settings.switches.resilience {
         proposals.extend(resilience::repair(situation, &roster, rng));
     }
-    // If a repair can start, propose nothing else. The repair changes the members or the leader, on which the other
-    // proposals would be based.
+    // If a repair can start, propose nothing else. Other proposals would assume the current members and leader, which
+    // the repair is about to change.
     let repairing = proposals.iter().any(|proposal| proposal.action.is_actionable());
     // Make no optional changes while gossip knows nothing about one of the voters. A change could pass leadership to a
-    // new member or to a node that runs the older release 53e02bc. Neither knows how long the voter has been absent, so
-    // the wait before replacing the voter would start again.
+    // new member or to a node that runs the older release 53e02bc. Such a leader would not know how long the voter has
+    // been absent, so it would restart the wait before replacing the voter.
     let stays = roster.has_unknown_voter();
     if repairing
         || stays

@@ -25,7 +25,7 @@ pub enum Health {
 /// The load at which a node counts as busy. Only the groups of busy nodes are split to balance load.
 pub const BUSY_PERMILLE: u32 = 700;
 
-/// A node's measurements of itself, as gossip spreads them.
+/// A node's measurements of its own resource usage, which gossip spreads to other nodes.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Usage {
     /// The utilization of the CPU or the disk, whichever is higher, in thousandths.
@@ -34,11 +34,12 @@ pub struct Usage {
     pub disk_space_permille: u32,
     /// The node's CPU limit, in thousandths of a core.
     pub cpu_millicores: u32,
-    /// The work per second of all the node's replicas; see [`super::Traffic`].
+    /// The work per second of all the node's replicas. Work is a weighted sum of the counts in [`super::Traffic`].
     pub work: u64,
     /// The part of `work` that leadership transfers would move to other nodes.
     pub leadership_work: u64,
-    /// True if the node is moving load to other nodes, so that the measurements of all these nodes are about to change.
+    /// True if the node is moving load to other nodes. The measurements of this node and of the receiving nodes are
+    /// then about to change.
     pub unsettled: bool,
 }
 
@@ -51,7 +52,8 @@ pub struct NodeHint {
     pub node: NodeId,
     /// The node's peer address.
     pub address: String,
-    /// The node's failure domain, such as a rack or a region. A node with an empty zone shares it with no other node.
+    /// The node's failure domain, such as a rack or a region. If the string is empty, the node counts as a failure
+    /// domain of its own.
     pub zone: String,
     /// Pairs of a zone name and the mean round-trip time from this node to that zone's nodes. Only zones for which the
     /// node has reported a measurement are listed.
@@ -97,8 +99,8 @@ impl NodeHint {
         }
     }
 
-    /// Estimates the round-trip time to `other` from the time that each node reports for the other's zone. Times to an
-    /// unnamed zone are ignored.
+    /// Estimates the round-trip time to `other`. The estimate uses the round-trip time that each of the two nodes
+    /// reports for the other node's zone. Measurements for an unnamed zone are ignored.
     #[must_use]
     pub fn round_trip(&self, other: &Self) -> Option<Duration> {
         let to = |from: &Self, to: &Self| {
@@ -142,7 +144,7 @@ impl Nodes {
         nodes
     }
 
-    /// Adds the members that are due for replacement according to [`super::Absences`].
+    /// Records which members are due for replacement according to [`super::Absences`].
     pub(super) fn with_lost(self, lost: AbsenceRecords) -> Self {
         Self { lost, ..self }
     }
@@ -197,8 +199,9 @@ impl Nodes {
         self.load_spread_permille
     }
 
-    /// Estimates the median node lifetime, or returns `None` if no node is dead. For exponential lifetimes, the most
-    /// likely failure rate is the number of deaths divided by the total uptime. The median is `ln 2` over that rate.
+    /// Estimates the median node lifetime, or returns `None` if no node is dead. For exponentially distributed
+    /// lifetimes, the most likely failure rate is the number of deaths divided by the total uptime. The median is `ln
+    /// 2` divided by that rate.
     #[must_use]
     pub fn median_lifetime(&self) -> Option<Duration> {
         self.median_lifetime

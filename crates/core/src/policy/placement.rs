@@ -1,8 +1,9 @@
 //! Replica placement: chooses the node for a new replica.
 //!
-//! A few candidates are drawn at random, and those in the zones with the fewest other members are kept. The better of
-//! two random candidates then wins (*the power of two choices*, Mitzenmacher 2001). Always taking the best node would
-//! send every group's replica to it, because all leaders use the same slightly stale hints.
+//! Placement draws a few candidate nodes at random, and keeps those whose zones contain the fewest other members of the
+//! group. It then picks two of the remaining candidates at random and takes the better one (*the power of two choices*,
+//! Mitzenmacher 2001). Always taking the best node would send every group's replica to that node, because all leaders
+//! use the same slightly stale hints about the nodes.
 
 use super::nodes::{NodeHint, random_below};
 use super::roster::Roster;
@@ -25,7 +26,7 @@ pub(super) struct Placement<'a> {
 }
 
 impl Placement<'_> {
-    /// Returns the number of other members in the zone of `hint`.
+    /// Returns the number of other members in the same zone as the node that `hint` describes.
     pub(super) fn zone_peers(&self, hint: &NodeHint) -> usize {
         self.others.iter().filter(|other| other.shares_zone(hint)).count()
     }
@@ -112,9 +113,9 @@ pub(super) fn pick_many<'a>(
     picked
 }
 
-/// Picks a member of another group to join a group that is below the minimum size. This applies only with one group per
-/// node, where no idle node is left to pick. Members of a neighbour above the minimum size are preferred, because that
-/// neighbour can then remove the shared member.
+/// Picks a member of another group to join a group that is below the minimum size. Borrowing happens only if the
+/// settings limit each node to one group and no idle node is left. Members of a neighbour above the minimum size are
+/// preferred, because that neighbour can then remove the borrowed member.
 fn borrow<'a>(
     situation: &Situation<'a>,
     roster: &Roster<'_>,

@@ -28,8 +28,8 @@ use std::collections::BTreeMap;
 /// Replicas move only from a node whose utilization exceeds the cluster's mean by this factor.
 const OVERLOAD_FACTOR: f64 = 1.1;
 
-/// When a move replaces an overloaded member, it can also replace other members of the group. Their utilization must
-/// exceed the mean by this lower factor.
+/// A move that replaces an overloaded member can also replace other members of the group. The utilization of those
+/// members must exceed the mean by this factor, which is lower than `OVERLOAD_FACTOR`.
 const COMPANION_OVERLOAD_FACTOR: f64 = 1.02;
 
 /// One move can replace several members, starting with the member that has the most excess work. Each further member
@@ -42,10 +42,10 @@ const MIN_PAIR_SHARE: f64 = 0.33;
 /// groups.
 const MIN_PIECE: f64 = 0.05;
 
-/// The maximum number of member sets to which one plan moves load.
+/// The maximum number of member sets (sets of nodes that host a group together) to which one plan moves load.
 const MAX_TARGET_SETS: usize = 4;
 
-/// A group led here that may be moved or split.
+/// A group that this node leads and may move or split.
 #[derive(Clone, Debug)]
 pub(super) struct Movable {
     pub(super) group: GroupId,
@@ -69,7 +69,8 @@ pub(super) struct Assignment {
     pub(super) action: Action,
     pub(super) reason: Reason,
     pub(super) splits: bool,
-    /// True if the node is busy and the move will clearly help, so a shorter damping time applies.
+    /// True if the move takes work from a busy node and will clearly help. Such a move starts after a shorter damping
+    /// time.
     pub(super) urgent: bool,
 }
 
@@ -113,13 +114,13 @@ struct Quotas {
 
 /// A possible destination for a subrange of one group.
 struct Route<'a> {
-    /// Pairs of a node that loses work and the node that gains it.
+    /// Pairs of nodes, in which the first node passes work to the second.
     pairs: Vec<(&'a Estimate<'a>, &'a Estimate<'a>)>,
     /// The work that the first node of each pair would pass to the second node if the whole group moved.
     cost: f64,
     excess: f64,
     headroom: f64,
-    /// True if a node that loses work is busy. Only then is a group split.
+    /// True if the route takes work from a busy node. A group is split only for such a route.
     busy: bool,
     urgent: bool,
 }
@@ -207,7 +208,7 @@ impl<'a> Planner<'a> {
         let size = self.settings.target_size;
         if targets.len() > MAX_TARGET_SETS * size {
             // Take a random slice of the sorted nodes, starting at a multiple of the group size. Different leaders then
-            // choose different slices, but agree on which nodes together form a member set.
+            // choose different slices, but agree on which nodes host a group together.
             targets.sort_by_key(|to| rank(to));
             let first = random_below(rng, targets.len().div_ceil(size) - MAX_TARGET_SETS + 1) * size;
             targets = targets.into_iter().skip(first).take(MAX_TARGET_SETS * size).collect();
@@ -358,8 +359,8 @@ fn level<'a>(nodes: impl Iterator<Item = &'a Estimate<'a>>, work: impl Fn(&Estim
 }
 
 impl Quotas {
-    /// Creates the quotas. This leader may fill the same fraction of every node's headroom: the excess work that it has
-    /// to move, divided by the total headroom.
+    /// Creates the quotas. This leader may fill the same fraction of every node's headroom. That fraction is the excess
+    /// work that this leader must move, divided by the total headroom of all nodes.
     fn new(excess: BTreeMap<NodeId, f64>, mut total_headroom: BTreeMap<NodeId, f64>) -> Self {
         total_headroom.retain(|_, headroom| *headroom > 0.0);
         let share = (excess.values().sum::<f64>() / total_headroom.values().sum::<f64>()).min(1.0);
@@ -367,8 +368,8 @@ impl Quotas {
         Self { excess, headroom, total_headroom }
     }
 
-    /// Returns the work that this leader may move onto `node`. A quota below `min_piece` is raised to that value, as
-    /// far as the node's total headroom allows.
+    /// Returns this leader's quota for `node`: the work that it may move onto that node. A quota below `min_piece` is
+    /// raised to `min_piece`, as far as the node's total headroom allows.
     fn headroom_on(&self, node: NodeId, min_piece: f64) -> f64 {
         self.headroom[&node].max(self.total_headroom[&node].min(min_piece))
     }
@@ -408,8 +409,8 @@ fn assignment(kind: Kind, group: &Movable, route: &Route<'_>, range: KeyRange) -
             (Action::TransferLeader { to: to.node }, reason)
         }
     };
-    // A split that only spreads leadership is never urgent. It permanently makes write batches smaller, and serving
-    // reads from followers may relieve the leader without a split.
+    // A split that only spreads leadership is never urgent, for two reasons. The split permanently makes write batches
+    // smaller, and follower reads may relieve the leader without it.
     let urgent = route.urgent && !(splits && kind == Kind::Leadership);
     Assignment { range, voters: group.voters.clone(), action, reason, splits, urgent }
 }

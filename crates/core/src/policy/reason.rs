@@ -27,7 +27,7 @@ pub enum Reason {
     /// The group has too many members.
     Surplus { size: usize, target: usize },
     /// The two groups that resulted from a split still share members, although each node should host only one group.
-    /// Each group must remove the members that the other keeps.
+    /// Each group must remove the members that will stay in the other group.
     Twin { neighbour: GroupId },
     /// A member's node hosts more replicas than the limit allows.
     Shared { node: NodeId, replicas: u32, limit: u32 },
@@ -59,7 +59,7 @@ pub enum Reason {
     Share { here_permille: u32, there_permille: u32 },
     /// Blocked: no boundary divides the group's operations.
     Indivisible,
-    /// Another member has a shorter round trip to a majority.
+    /// Another member has a shorter round trip to a majority than the leader has.
     Nearer { here: Duration, there: Duration },
     /// Blocked: no node is eligible.
     NoCandidate { wanted: usize },

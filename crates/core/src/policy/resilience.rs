@@ -1,7 +1,7 @@
 //! The resilience policy: keeps enough live members in each group, in distinct zones and off draining nodes.
 //!
-//! `repair` makes the urgent proposals, which come first and may use the whole budget. `improve` makes the optional
-//! proposals, which are damped.
+//! `repair` makes the urgent proposals, which come first and may use the node's whole operation budget. `improve` makes
+//! the optional proposals, which are rate-limited (damped).
 //!
 //! | condition | action |
 //! | --- | --- |
@@ -52,8 +52,8 @@ pub(super) fn improve(
         .or_else(|| merge_thin(situation, roster, memory, rng))
 }
 
-/// Returns the probability that a group of `size` voters loses its majority before a repair finishes. It uses the
-/// observed median node lifetime, or the configured one if no node has died.
+/// Returns the probability that a group of `size` voters loses its majority before a repair finishes. The estimate uses
+/// the observed median node lifetime, or the configured lifetime if no node has died.
 fn loss(situation: &Situation<'_>, size: usize) -> Loss {
     let Situation { group, nodes, settings, .. } = *situation;
     let catch_up = Duration::from_secs(group.load.bytes / CATCH_UP_BYTES_PER_SECOND);
@@ -87,7 +87,8 @@ pub(super) fn replace_lost(situation: &Situation<'_>, roster: &Roster<'_>, rng: 
     let zone = first.hint.map(|hint| hint.zone.as_str()).filter(|zone| !zone.is_empty());
     let added =
         pick_many(situation, roster, Placement { others: roster.staying(&nodes), zone, needed: true }, wanted, rng);
-    // Remove as many dead members as possible. Without replacements, do so only if it improves fault tolerance.
+    // Remove as many dead members as possible. If replacements are needed but none is available, remove members only if
+    // the removal improves fault tolerance.
     let now = roster.tolerance(0, &[]);
     let action = (1..=nodes.len())
         .rev()
@@ -154,7 +155,7 @@ fn remove_learners(roster: &Roster<'_>) -> Option<Proposal> {
     Some(Proposal { action, reason: Reason::LeftoverLearner { node } })
 }
 
-/// Proposes to move a member that shares its zone to a zone with fewer members.
+/// If several members share a zone, proposes to move one of them to a zone with fewer members.
 fn spread_zones(
     situation: &Situation<'_>,
     roster: &Roster<'_>,
@@ -166,7 +167,8 @@ fn spread_zones(
         Placement { others: roster.staying(&[hint.node]), zone: None, needed: false }.zone_peers(hint)
     };
     let crowded = roster.voters.iter().filter_map(|voter| voter.hint).filter(|hint| zone_peers(hint) > 0);
-    // Prefer a follower over the leader, and then the node with the most replicas.
+    // Choose the member to move from the most crowded zone. Prefer a follower over the leader, and break ties by
+    // choosing the node with the most replicas.
     let leaves = crowded.max_by_key(|hint| (zone_peers(hint), hint.node != own.node, hint.replicas, hint.node));
     let holds = leaves.is_some() && settings.switches.zones;
     if !memory.has_held(Condition::ZoneShared, holds, settings.damping, now, rng) {
@@ -215,8 +217,8 @@ fn release(situation: &Situation<'_>, roster: &Roster<'_>, memory: &mut Damping,
     let Situation { own, group, settings, now, .. } = *situation;
     let members = roster.voters.iter().filter_map(|voter| voter.hint);
     let limit = settings.max_replicas_per_node;
-    // Only one of the two groups may remove a shared node. If both did, the node would become idle and both would add
-    // it again. The group with the lower ID removes it, if that group has a member to spare.
+    // If two groups share a node, only one of them may remove it. If both did, the node would become idle and both
+    // would add it again. The group with the lower ID removes the node, if that group has a member to spare.
     let neighbour_removes = |node: NodeId| {
         let neighbours = [Side::Successor, Side::Predecessor].into_iter().filter_map(|side| group.neighbour(side));
         let lower = neighbours.filter(|neighbour| neighbour.group < group.descriptor.group);
@@ -261,7 +263,8 @@ fn divide_split_members(
     })
 }
 
-/// Returns true if this group precedes its neighbour on `side`. On a ring of two groups, the group IDs decide.
+/// Returns true if this group precedes its neighbour on `side`. On a ring of two groups, the group with the lower ID
+/// counts as the first.
 fn is_below(situation: &Situation<'_>, side: Side) -> bool {
     let Situation { group, .. } = situation;
     if group.predecessor.group == group.successor.group {
@@ -299,14 +302,15 @@ fn split_at_maximum(
     can_split.then_some(Proposal { action: Action::Split { by }, reason: Reason::AtMaximum { size, maximum } })
 }
 
-/// Proposes a merge with a successor that has stayed below the minimum size because no node could join it.
+/// Proposes a merge with the successor group if that group has stayed below the minimum number of voters because no
+/// node could join it.
 fn merge_thin(situation: &Situation<'_>, roster: &Roster<'_>, memory: &mut Damping, rng: &mut Rng) -> Option<Proposal> {
     let Situation { group, nodes, settings, now, .. } = *situation;
     let minimum = settings.min_size;
     let thin = group.neighbour(Side::Successor).filter(|successor| {
         let theirs: Vec<NodeId> = successor.voters().collect();
-        // The merged group keeps this group's members. A merge therefore helps only if this group has the minimum size,
-        // or if the merge frees nodes of the successor that can then join this group.
+        // The merged group keeps this group's members. A merge therefore helps only if this group has at least the
+        // minimum size, or if the merge frees nodes of the successor that can then join this group.
         let frees = theirs.iter().any(|node| !roster.has(*node) && situation.hint(*node).is_some_and(NodeHint::usable));
         theirs.len() < minimum
             && successor.has_live_majority(nodes)

@@ -33,12 +33,13 @@ const MAX_BALANCED_GROUPS: usize = 32;
 pub enum Boundary {
     /// The given position.
     At(Position),
-    /// The middle of the given group's data. The caller finds it by reading the store.
+    /// The middle of the given group's data. The code that executes the command finds this position by reading the
+    /// store.
     Middle(GroupId),
 }
 
-/// An operation for the caller to carry out. A version field makes the operation fail if the group's members or range
-/// have changed since the policy decided.
+/// An operation that the node or the simulator carries out for the runner. The `version` and `range_version` fields
+/// make the operation fail if the group's members or range have changed since the policy made its decision.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[allow(missing_docs, reason = "the fields are those of the core's inputs of the same names")]
 pub enum Command {
@@ -93,7 +94,7 @@ pub struct Runner {
     pub settings: Settings,
     /// The request rates of the node's replicas.
     pub meter: Meter,
-    /// The absent members of the node's groups. The caller updates it before each poll.
+    /// The absent members of the node's groups. The node or the simulator updates this field before each poll.
     pub absences: Absences,
     /// The mean time between two decisions about a group.
     interval: Duration,
@@ -118,7 +119,7 @@ impl Runner {
         Usage { work: self.meter.work(), leadership_work, unsettled: self.balancer.is_unsettled(now), ..measured }
     }
 
-    /// Returns the reason why the node is not shedding load, if it is busy or has a plan.
+    /// Returns the reason why the node is not moving load to other nodes even though it is busy or has a plan to do so.
     #[must_use]
     pub fn blocked(&self) -> Option<Blocked> {
         self.balancer.blocked()
@@ -136,7 +137,7 @@ impl Runner {
         GroupLoad { keys, bytes, operations_per_second: self.meter.operations(group) }
     }
 
-    /// Makes the decisions that are due. `hints` includes the node itself.
+    /// Makes the decisions that are due. `hints` must include a hint about this node itself.
     pub fn poll(
         &mut self,
         now: Instant,
@@ -146,8 +147,8 @@ impl Runner {
     ) -> Vec<Decision> {
         self.track(now, host.led());
         let Some(own) = hints.iter_mut().find(|hint| hint.node == host.id()) else { return Vec::new() };
-        // Subtract the replicas that are already moving away. They stay on this node while they are copied, and
-        // counting them would make the node move away too many.
+        // Subtract the replicas that are already moving to other nodes. They stay on this node until they have been
+        // copied, and counting them would make the node give up too many replicas.
         for bytes in self.led.values().filter_map(|led| led.leaves) {
             (own.replicas, own.bytes) = (own.replicas.saturating_sub(1), own.bytes.saturating_sub(bytes));
         }
@@ -171,8 +172,8 @@ impl Runner {
         }
     }
 
-    /// Creates policy state for the groups that this node has started to lead, and drops it for those that it no longer
-    /// leads.
+    /// Creates policy state for the groups that this node has started to lead, and drops the state of the groups that
+    /// the node no longer leads.
     fn track(&mut self, now: Instant, groups: Vec<GroupId>) {
         let mut before = std::mem::take(&mut self.led);
         for group in groups {

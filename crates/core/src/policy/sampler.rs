@@ -19,7 +19,7 @@ pub const fn is_leader_sample(number: u32) -> bool {
     number.wrapping_mul(0x9e37_79b9) < u32::MAX / 128
 }
 
-/// A range needs at least this many samples before they are used to divide it into subranges or to report a hot spot.
+/// The minimum number of samples needed to divide a range into subranges or to report a hot spot in the range.
 const MIN_SAMPLES: usize = 32;
 
 /// The factor by which a subrange's load may exceed the wanted load. A hot key can make a closer match impossible.
@@ -101,8 +101,8 @@ impl Sampler {
         self.cut(range, permille, 3)
     }
 
-    /// Returns the boundary nearest to the quantile that leaves at least `1 / parts` of the load on each side. If
-    /// `parts` is zero, there is no such minimum.
+    /// Returns the boundary nearest to the quantile `permille`, among the boundaries that leave at least `1 / parts` of
+    /// the load on each side. If `parts` is zero, there is no such minimum.
     fn cut(&self, range: &KeyRange, permille: u16, parts: usize) -> Option<Position> {
         let inside = self.sorted(range);
         let wanted = inside.len() * usize::from(permille.min(1000));
@@ -125,8 +125,8 @@ impl Sampler {
     #[must_use]
     pub fn hot_spot(&self, range: &KeyRange) -> Option<HotSpot> {
         let inside = self.sorted(range);
-        // Only the middle sample needs checking: a key or partition with more than half of the sorted samples must
-        // include it.
+        // Only the middle sample needs checking. The samples are sorted, so if more than half of them belong to one key
+        // or partition, the middle sample does too.
         let middle = inside.get(inside.len() / 2).filter(|_| inside.len() >= MIN_SAMPLES)?;
         let share = |count: usize| u32::try_from(count * 1000 / inside.len()).ok().filter(|share| *share > 500);
         let key = middle.key()?;
@@ -146,7 +146,7 @@ impl Sampler {
     }
 }
 
-/// Cuts subranges off both ends of a range, sized by a sample of its load.
+/// Cuts subranges off both ends of a range. A sample of the range's load determines the size of each subrange.
 #[derive(Debug)]
 pub(super) struct Pieces {
     rest: KeyRange,

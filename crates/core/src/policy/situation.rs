@@ -20,7 +20,7 @@ pub struct Situation<'a> {
     pub settings: &'a Settings,
     /// This node's operation budget.
     pub budget: &'a Budget,
-    /// The current time on the node's boot clock, which the times in the hints also use.
+    /// The current time on the node's boot clock. The times in the node hints use the same clock.
     pub now: Instant,
 }
 

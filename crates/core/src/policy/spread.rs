@@ -2,13 +2,13 @@
 //!
 //! | condition on this node | action | why it does not flap |
 //! | --- | --- | --- |
-//! | the disk is 70 % full and much fuller than another | move a replica | the replica is at most half of the difference |
-//! | clearly more bytes than another node | move a replica | the replica is at most half of the difference |
+//! | the disk is 70 % full and much fuller than another | move a replica | at most half of the difference is moved |
+//! | clearly more bytes than another node | move a replica | at most half of the difference is moved |
 //! | clearly more replicas than another node | move a replica | the difference was at least 2 and falls by 2 |
 //! | 2 more leaders than another member's node | transfer leadership | the difference falls by 2 |
 //!
-//! The rules are listed by priority, and balancing measured load ranks above all of them. No move may create an
-//! imbalance that a higher rule would undo.
+//! The rules are listed by priority. The policy that balances the nodes' measured load ranks above all of them. No move
+//! may create an imbalance that a higher rule would undo.
 
 use super::damping::{Condition, Damping};
 use super::facts::GroupLoad;
@@ -19,11 +19,11 @@ use super::roster::{Roster, Voter};
 use super::{Action, Proposal, Reason, Settings, Situation};
 use crate::rng::Rng;
 
-/// The rules in this module move no load to a node if that would raise its utilization above this value, in
-/// thousandths. The value leaves a margin below [`BUSY_PERMILLE`].
+/// The highest utilization, in thousandths, to which the rules in this module may raise a node by moving load to it.
+/// The value leaves a margin below [`BUSY_PERMILLE`].
 const WARM_PERMILLE: u32 = 600;
 
-/// The disk space use at which a node starts to shed data to emptier disks.
+/// The disk usage, in thousandths of the capacity, at which a node starts to move data to nodes with emptier disks.
 const FILLING_PERMILLE: u32 = 700;
 
 /// Returns true if a group's load can move between two nodes without causing the balancer to move it back.
@@ -106,9 +106,9 @@ fn reason_to_move(situation: &Situation<'_>, from: &NodeHint, to: &NodeHint) -> 
     }
 }
 
-/// Proposes to move a replica off this node. Each node moves its own replicas away, because only it knows which moves
-/// it has already started. If the leaders on other nodes did so, they would all act on the same stale hint and empty
-/// the node.
+/// Proposes to move a replica off this node. Each node moves its own replicas away, because no other node knows which
+/// moves are already under way. If leaders on other nodes moved these replicas, they would all act on the same stale
+/// gossip hint and leave this node empty.
 pub(super) fn migrate<'a>(
     situation: &Situation<'a>,
     roster: &Roster<'a>,
@@ -141,8 +141,8 @@ pub(super) fn migrate<'a>(
     Some(Proposal { action, reason })
 }
 
-/// Returns true if `from` exceeds `to` by at least 2 replicas and by at least a tenth. The relative threshold keeps
-/// large nodes from moving replicas over insignificant differences.
+/// Returns true if the replica count `from` exceeds `to` by at least 2 and by at least a tenth of `from`. The relative
+/// threshold keeps nodes with many replicas from reacting to insignificant differences.
 fn fuller(from: u32, to: u32) -> bool {
     from.saturating_sub(to) >= (from / 10).max(2)
 }
@@ -161,7 +161,7 @@ fn target<'a>(
     pick(situation, roster, &place, rng, |to| fits(to) && (!zones || place.zone_peers(to) <= zone_peers))
 }
 
-/// Transfers leadership to a member whose node leads at least two groups fewer.
+/// Proposes to transfer leadership to a member whose node leads at least two fewer groups than this node does.
 pub(super) fn spread_leaders(
     situation: &Situation<'_>,
     roster: &Roster<'_>,

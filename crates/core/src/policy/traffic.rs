@@ -1,8 +1,8 @@
-//! Request rates of the replicas on a node, and the work that they cause.
+//! Request rates of the replicas on a node, and the work that the requests cause.
 //!
-//! A node measures its load as a whole ([`Usage`](super::Usage)). *Work* divides that load among its replicas by
-//! weighting writes, bytes and reads with their relative CPU cost. Only ratios of work matter, so the weights need no
-//! calibration per host.
+//! A node measures only its total load ([`Usage`](super::Usage)), and attributes that load to its replicas in
+//! proportion to their *work*. A replica's work is the sum of its writes, bytes and reads, each weighted by its
+//! relative CPU cost. Only ratios of work matter, so the weights need no calibration per host.
 
 use crate::time::Instant;
 use crate::types::GroupId;
@@ -11,7 +11,8 @@ use std::time::Duration;
 
 /// The work of logging and applying one write, at every replica.
 const WRITE_WORK: u64 = 100;
-/// The additional work of one write at the leader, which receives, sends and answers it.
+/// The additional work of one write at the leader, which receives the request, replicates the write and answers the
+/// client.
 const LEADER_WRITE_WORK: u64 = 30;
 /// The work of answering one read.
 const READ_WORK: u64 = 40;
@@ -33,7 +34,7 @@ pub struct Traffic {
     pub write_bytes: u64,
     /// The number of reads that this replica answered.
     pub reads: u64,
-    /// Rows in the pages of scans that this replica answered. Each page also counts as a read.
+    /// The number of rows in the scan pages that this replica returned. Each page also counts as a read.
     pub rows: u64,
     /// The number of follower reads that the other voters have reported. Only the leader counts these.
     pub member_reads: u64,
@@ -86,7 +87,7 @@ impl Traffic {
 pub(super) struct GroupWork {
     /// The work at every voter.
     pub(super) follower: u64,
-    /// The additional work at the leader, which a leadership transfer moves.
+    /// The additional work at the leader. A leadership transfer moves this work to the new leader.
     pub(super) leadership: u64,
 }
 
@@ -164,7 +165,7 @@ impl Meter {
         self.replicas.get(&group).map_or(0, answered)
     }
 
-    /// Returns the client operations per second of a group led here, including the reads at other voters.
+    /// Returns the client operations per second of a group that this node leads, including the reads at other voters.
     #[must_use]
     pub fn operations(&self, group: GroupId) -> u64 {
         self.answered(group) + self.replicas.get(&group).map_or(0, |metered| metered.last.member_reads)
@@ -182,7 +183,7 @@ impl Meter {
         self.work
     }
 
-    /// Returns the groups led here that have work.
+    /// Returns the groups that this node leads, each with its work. Omits groups whose work is zero.
     pub(super) fn led(&self) -> impl Iterator<Item = (GroupId, GroupWork)> {
         let led = self.replicas.iter().filter(|(_, metered)| metered.counters.leads);
         led.map(|(group, metered)| (*group, self.traffic(*group).group_work(metered.counters.voters)))

@@ -10,8 +10,8 @@ use crate::types::{GroupId, Slot};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// How long to wait for the other groups' leaders after the first leader is seen. A group without a leader by then is
-/// ignored, because the node can serve its other groups.
+/// Once the node has seen the leader of one group, it waits this long for the leaders of its other groups. A group that
+/// still has no leader then stops delaying readiness, because the node can serve the remaining groups.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// For this long after a leader's first message, its later messages can raise the slot that the replica must apply to
@@ -22,8 +22,8 @@ const TARGET_WINDOW: Duration = Duration::from_millis(250);
 /// The slot that a replica must apply to be caught up, and the time at which its leader was first seen.
 type Target = Option<(Slot, Instant)>;
 
-/// The catch-up targets of the replicas that existed at startup. Entries decided later do not count, or a busy node
-/// would never become ready.
+/// Tracks the slot that each replica must apply to be caught up, for the replicas that existed at startup. Entries
+/// decided later do not count, because a busy node would otherwise never become ready.
 #[derive(Debug)]
 pub struct CatchUpTracker {
     /// The groups that have not caught up yet, each with its target if known.

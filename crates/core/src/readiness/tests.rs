@@ -28,7 +28,7 @@ fn at(seconds: u64) -> Instant {
 fn waits_only_for_entries_decided_at_startup() {
     let mut node = CatchUpTracker::new([GroupId(1)].into_iter());
     assert!(node.lag(&[status(1, "candidate", 3, 3)], at(100)).is_some(), "the group has no leader");
-    // A message that was queued for the previous process arrives first.
+    // A stale message, queued for this node before it restarted, arrives first.
     node.record_decided(GroupId(1), Slot(2), at(100));
     assert!(node.lag(&[status(1, "follower", 3, 3)], at(100)).is_some());
     node.record_decided(GroupId(1), Slot(9), at(100));
@@ -37,7 +37,7 @@ fn waits_only_for_entries_decided_at_startup() {
     assert!(text.contains("3 of the 9 entries"), "{text}");
     assert!(node.lag(&[status(1, "follower", 8, 8)], at(200)).is_some());
     assert_eq!(node.lag(&[status(1, "follower", 9, 9)], at(201)), None);
-    // New lag and replicas added after the start do not affect readiness.
+    // The node stays ready if it falls behind again, or if it gains a replica after startup.
     node.record_decided(GroupId(1), Slot(90), at(202));
     assert_eq!(node.lag(&[status(1, "follower", 9, 9), status(2, "joining", 0, 0)], at(202)), None);
 }

@@ -15,22 +15,23 @@ use std::collections::BTreeMap;
 /// The minimum size of a replica's cache of applied entries, in bytes, however many replicas share the node.
 const MIN_LOG_CACHE_BYTES: usize = 64 << 10;
 
-/// The node's resources, lent to a replica for one step.
+/// The node's resources, which a replica borrows while it handles one event.
 pub(crate) struct Context<'a> {
     pub(crate) now: Now,
     pub(crate) config: &'a Config,
     pub(crate) effects: &'a mut Effects,
     pub(crate) rng: &'a mut Rng,
-    /// The id of the batch in which this step's writes will be fsynced.
+    /// The id of the log batch that will hold the writes made while handling the current input. The batch is fsynced as
+    /// a whole.
     pub(crate) write: WriteId,
     /// True if an fsync has been outstanding for longer than [`Config::disk_stall`].
     pub(crate) disk_stalled: bool,
     /// The free space of this node's disk.
     pub(crate) disk_space: DiskSpace,
-    /// True if disk space is low, so that logs retain few entries for lagging members.
+    /// True if disk space is low. Logs then retain few entries for lagging members.
     pub(crate) low_disk_space: bool,
-    /// The number of bytes that this node's replicas have used of the space that is set aside for essential log writes
-    /// on a full disk.
+    /// The number of reserved bytes that this node's replicas have used. The reserve is space set aside for essential
+    /// log writes on a full disk.
     pub(crate) reserve_used: &'a mut usize,
     pub(crate) record: &'a mut NodeRecord,
     /// The duration of the longest lease that this node has granted to any leader, as recorded on disk, in nanoseconds.
@@ -41,7 +42,8 @@ pub(crate) struct Context<'a> {
     pub(crate) local_replicas: &'a BTreeMap<GroupId, Box<Replica>>,
     /// The tombstones of this node's deleted replicas.
     pub(crate) tombstones: &'a Tombstones,
-    /// Replicas that the node must create after this step, each with a peer that can supply its state.
+    /// Replicas that the node must create once the current event is handled. Each is paired with a peer that can supply
+    /// the new replica's state.
     pub(crate) invitations: &'a mut Vec<(ReplicaName, ReplicaName)>,
     /// The node's settings and counters for neighbour probes.
     pub(crate) probing: &'a mut Probing,
@@ -50,7 +52,7 @@ pub(crate) struct Context<'a> {
 }
 
 impl Context<'_> {
-    /// Adds a write to this step's batch, and returns the batch's id.
+    /// Adds a write to the current log batch, and returns the batch's id.
     pub(crate) fn write(&mut self, write: Write) -> WriteId {
         self.effects.writes.push(write);
         self.write

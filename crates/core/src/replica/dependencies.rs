@@ -11,9 +11,9 @@ use crate::planted::{self, Bug, OrBug};
 use crate::types::{GroupId, Slot};
 
 impl ReplicaState {
-    /// Returns true if another replica on this node needs this replica to recover from a crash, because it takes a key
-    /// range from this group by a split or transfer. Also returns true while logs are replayed after a restart, because
-    /// such dependencies are not yet known then.
+    /// Returns true if another replica on this node would need this replica's data after a crash. That is the case when
+    /// the other replica takes a key range from this group by a split or transfer. Also returns true during the log
+    /// replay after a restart, because such dependencies are unknown until the replay ends.
     pub(crate) fn is_needed_here(&self, cx: &Context<'_>) -> bool {
         let reshaped = self.report.as_ref().map(|report| report.state.range_changed_at).unwrap_or_default();
         let has_unflushed_child = (self.flushed < reshaped).or_bug(Bug::ParentDeletedUnflushed, || false);
@@ -31,9 +31,9 @@ impl ReplicaState {
 
     /// Returns the last applied slot whose effects this node could restore after a crash without help from peers.
     ///
-    /// An incoming range transfer that is not yet flushed can be restored only by repeating it from the local replica
-    /// of the source group. That replica must have recorded on disk that its seal, the entry that froze the range, is
-    /// decided.
+    /// An incoming range transfer that is not yet flushed can be restored only by repeating the transfer from the local
+    /// replica of the source group. That replica must have recorded on disk that the seal is decided. The seal is the
+    /// source group's entry that froze the range.
     pub(crate) fn durably_applied(&self, cx: &Context<'_>) -> Slot {
         let Some(report) = &self.report else { return Slot(0) };
         let gained = &report.state.transfers_in;
@@ -67,8 +67,8 @@ impl ReplicaState {
     }
 
     /// Returns true while the state machine replays entries decided before the restart. Returns false if the state
-    /// machine is stalled or missing. In that case this replica is waiting for data from another replica, which
-    /// `awaits_replay` checks separately.
+    /// machine is stalled or missing, because this replica is then waiting for data from another replica.
+    /// `awaits_replay` checks the node's other replicas separately.
     fn is_replaying(&self) -> bool {
         let moves = self.report.is_some() && self.stalled.is_none();
         moves && (self.applied < self.replays_through).or_bug(Bug::DeletedBeforeReplay, || false)
@@ -85,9 +85,9 @@ impl Replica {
     /// transfer or to repeat one after a crash.
     fn may_import_from(&self, source: GroupId, cx: &Context<'_>) -> bool {
         if let Some(merger) = self.merged_into().or_bug(Bug::SourceDeletedUnflushed, || None) {
-            // This replica's group was merged into another, so it has no state machine to tell which groups it received
-            // ranges from. Assume that it needs `source` until the surviving group has flushed the merge. Until then, a
-            // crash could require rebuilding this replica.
+            // This replica's group was merged into another, so the replica has no state machine that lists the groups
+            // from which it received ranges. Assume that the replica needs `source` until the surviving group has
+            // flushed the merge. Until then, a crash could require rebuilding this replica.
             return cx.local_replicas.get(&merger.into).is_some_and(|merge_target| {
                 merge_target.state.report.is_some() && merge_target.state.flushed < merger.at
             });

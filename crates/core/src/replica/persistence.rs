@@ -37,8 +37,8 @@ impl ReplicaState {
         let piggybacks = !cx.effects.writes.is_empty() && state.decided > self.hard_state.decided;
         let lags = state.decided.0 > self.hard_state.decided.0 + 64;
         let awaited = cx.effects.writes.is_empty() && self.waits_for(cx.write);
-        // Persist the decided slot at once if it covers a new configuration, because other members are waiting for
-        // that.
+        // Persist the decided slot at once if it has reached a new configuration entry, because other members wait
+        // until this replica has durably recorded that decision.
         let configured = self.hard_state.decided < self.configuration_slot && self.configuration_slot <= state.decided;
         // Persist the decided slot at once if it covers a split, a range transfer, or a seal (the entry that freezes a
         // range for a transfer). This node must be able to reapply such an entry by itself after a crash, because peers
@@ -104,7 +104,7 @@ impl ReplicaState {
 
     pub(crate) fn truncate(&mut self, cx: &mut Context<'_>) {
         let few = Slot(self.decided.0.saturating_sub(cx.config.log_retain_slots));
-        // When disk space is low, members that lag far behind must use a snapshot instead.
+        // When disk space is low, keep less of the log. Members that lag far behind must then catch up from a snapshot.
         let most = if cx.low_disk_space { LOW_SPACE_RETAIN_BYTES } else { usize::MAX };
         let kept = few.max(self.log.truncation_slot(cx.config.log_retain_bytes.min(most)));
         let kept = kept.or_bug(Bug::LowSpaceRetainsNothing, || if cx.low_disk_space { self.flushed } else { kept });

@@ -22,8 +22,8 @@ impl Replica {
             name,
             log: Log::new(after),
             promised: Ballot::ZERO,
-            // Elections start above round 1. That round is reserved for the first leader of a group created by a split,
-            // which is appointed without an election.
+            // Elections start above round 1. A split appoints the new group's first leader without an election, and
+            // round 1 is reserved for that leader.
             seen_round: 1,
             failed_elections: 0,
             ballots_without_decision: 0,

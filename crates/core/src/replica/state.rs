@@ -27,7 +27,7 @@ pub(crate) struct ReplicaState {
     pub(crate) log: Log,
     /// The highest promised ballot. The replica accepts and promises no lower one.
     pub(crate) promised: Ballot,
-    /// The highest round that any member has reported. The next campaign uses a higher round.
+    /// The highest ballot round that any member has reported. The next campaign uses a higher round.
     pub(crate) seen_round: u64,
     /// The number of consecutive ballots that this replica has promised without seeing a leader elected. It determines
     /// the election backoff.
@@ -38,8 +38,8 @@ pub(crate) struct ReplicaState {
     pub(crate) hard_state: HardState,
     /// The decided slot as of the last fsync.
     pub(crate) decided_on_disk: Slot,
-    /// The decided slot at process start. The applied state may be older than before the restart until replay reaches
-    /// this slot.
+    /// The decided slot at process start. Until log replay reaches this slot, the applied state may be older than it
+    /// was before the restart.
     pub(super) replays_through: Slot,
     /// Every slot up to this one is decided (Raft's commit index).
     pub(crate) decided: Slot,
@@ -47,7 +47,7 @@ pub(crate) struct ReplicaState {
     pub(crate) leader_decided: Slot,
     /// The time at which the newest entry arrived.
     pub(crate) last_entry_at: Instant,
-    /// True if the group has become idle, so that the next flush persists the decided slot.
+    /// True if the group has become idle. The replica then persists its decided slot with the next batch of log writes.
     pub(crate) became_idle: bool,
     /// The last slot passed to the state machine. `applied` is the last slot that it has applied, and `flushed` is the
     /// last slot that is durable in the store.
@@ -71,14 +71,15 @@ pub(crate) struct ReplicaState {
     pub(crate) cursor: Cursor,
     /// The actions that wait for an fsync, in batch order.
     pub(crate) unsynced: VecDeque<(WriteId, Unsynced)>,
-    /// The lease granted to the leader of a ballot.
+    /// The lease that this replica has granted to a leader. The leader is identified by its ballot.
     pub(crate) grant: Grant,
     /// The replica promises no ballot before this time, because leases granted before a restart may still be valid.
     pub(crate) no_promise_before: Instant,
     /// The next acknowledgement to send to the leader.
     pub(crate) pending_ack: Option<Acknowledgement>,
 
-    /// The leadership transfer for which this replica has stepped down, until a new leader is known.
+    /// The leadership transfer for which this replica has stepped down. The field stays set until a new leader is
+    /// known.
     pub(crate) outgoing_transfer: Option<LeaderTransfer>,
     pub(crate) fetch: Option<Fetch>,
     /// A group on this node that is receiving a key range from this replica. No snapshot may replace this replica's
@@ -91,9 +92,11 @@ pub(crate) struct ReplicaState {
     pub(crate) too_new: bool,
     /// True if another member has reported that the group was merged.
     pub(crate) reported_merged: bool,
-    /// True if no other node needs this replica. It stays only while a local replica depends on it.
+    /// True if no other node needs this replica. The replica is then kept only as long as another replica on this node
+    /// depends on it.
     pub(crate) dismissed: bool,
-    /// For each member that fetches a snapshot: the slot after which the log is retained, and when that pin expires.
+    /// The log retention for each member that is fetching a snapshot: entries after the given slot are kept until the
+    /// given time.
     pub(crate) pins: BTreeMap<ReplicaName, (Slot, Instant)>,
     pub(crate) report: Option<ApplyReport>,
     pub(crate) read_gate: Arc<ReadGate>,
@@ -111,8 +114,8 @@ pub(crate) struct ReplicaState {
     pub(crate) state_asked_at: Instant,
     /// The earliest time for the next snapshot request, after a snapshot did not fit on the disk.
     pub(crate) fetch_at: Instant,
-    /// The time at which this replica next asks its peers whether it is still a member. Messages from a leader postpone
-    /// it.
+    /// The time of this replica's next query to its peers about whether it is still a member. Messages from a leader
+    /// postpone the query.
     pub(crate) membership_query_at: Instant,
     /// Set while the state machine cannot apply a range transfer, because this node lacks the source group's data. It
     /// holds the slot at which applying stopped, and the time at which to stop waiting and request a snapshot.
@@ -121,7 +124,7 @@ pub(crate) struct ReplicaState {
     pub(crate) recovery: Option<Recovery>,
     /// The group into which this replica's group was merged, to be recorded in the replica's tombstone.
     pub(crate) merger: Option<MergeTarget>,
-    /// Set when the replica is tombstoned: the node drops it.
+    /// True once the replica is tombstoned. The node then drops the replica.
     pub(crate) tombstoned: bool,
 }
 
@@ -132,7 +135,7 @@ impl ReplicaState {
         Some(ReplicaName { group: self.name.group, node, incarnation: member.incarnation })
     }
 
-    /// Returns true if this replica, with its incarnation, is a voter in the newest known configuration.
+    /// Returns true if the newest known configuration lists this incarnation of the replica as a voter.
     pub(crate) fn is_voter(&self) -> bool {
         self.configuration.as_ref().is_some_and(|configuration| configuration.is_voter(self.name))
     }
@@ -154,7 +157,8 @@ impl ReplicaState {
             .collect()
     }
 
-    /// Returns the members that a leader replicates to: all others, except the lost voters during a recovery.
+    /// Returns the members that a leader replicates to. These are all other members, except any voters that an ongoing
+    /// unsafe recovery treats as lost.
     pub(crate) fn followers(&self) -> Vec<ReplicaName> {
         let mut others = self.others();
         if let (Some(recovery), Some(configuration)) = (&self.recovery, &self.configuration) {

@@ -98,7 +98,7 @@ impl Position {
         Self(Bytes::new())
     }
 
-    /// Returns the key at this position, or `None` if no key maps to it, as with most range boundaries.
+    /// Returns the key at this position, or `None` if no key maps to the position. Most range boundaries have no key.
     #[must_use]
     pub fn key(&self) -> Option<Key> {
         let key = Key::new(self.0.get(HASH_BYTES..).map(|_| self.0.slice(HASH_BYTES..))?).ok()?;

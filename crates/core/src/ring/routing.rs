@@ -44,8 +44,8 @@ pub fn distance_from<'a>(origin: &Position, position: &'a Position) -> (bool, &'
     (position < origin, position)
 }
 
-/// Returns a sort key for a range's `start`. The key is greatest for the first start that one meets when walking
-/// backward around the ring from `goal`, inclusive. The range with that start contains `goal`.
+/// Returns a sort key for a range's `start`. The key is greatest for the nearest start at or before `goal`, wrapping
+/// around the ring if necessary. The range with that start contains `goal`.
 #[must_use]
 pub fn closeness<'a>(goal: &Position, start: &'a Position) -> (bool, &'a Position) {
     (start <= goal, start)

@@ -131,7 +131,8 @@ impl RowsBuilder {
         Self { packed: vec![0; PADDING_BYTES], keys_only, count: 0 }
     }
 
-    /// Reserves capacity for a page with the limits `rows` and `bytes`, assuming the average row size so far.
+    /// Reserves capacity for a page that is limited to `rows` rows and `bytes` bytes. Assumes that further rows have
+    /// the same average size as the rows added so far.
     pub fn reserve(&mut self, rows: usize, bytes: usize) {
         let each = self.content_bytes().div_ceil(self.count.max(1)).max(1);
         let more = rows.min(bytes.div_ceil(each)).saturating_sub(self.count);

@@ -228,7 +228,8 @@ impl Shared {
         value_as_of(self.keys.get(key)?, written)
     }
 
-    /// Returns up to [`SCAN_STEP`] pairs from `start`, and the key to resume after if there may be more.
+    /// Returns up to [`SCAN_STEP`] pairs, beginning at `start`. If there may be more pairs, also returns the last key
+    /// examined, so that the scan can resume after that key.
     fn step(&self, start: Bound<&[u8]>, end: &[u8], written: u64) -> (Vec<(Bytes, Bytes)>, Option<Bytes>) {
         let mut pairs = Vec::new();
         for (examined, (key, versions)) in self.keys.range::<[u8], _>((start, Bound::Excluded(end))).enumerate() {
@@ -332,8 +333,8 @@ impl Read for MapStore {
         Ok(shared.get(key, shared.written))
     }
 
-    /// Alternates with each batch written between returning a summary and returning `None`. This mimics the real store,
-    /// which has summaries of only some values.
+    /// Returns a summary only if the number of batches written is even, and `None` otherwise. This mimics the real
+    /// store, which has summaries of only some values.
     fn cached_summary(&self, key: &[u8]) -> Option<Summary> {
         let shared = lock(&self.shared);
         shared.check_read().ok()?;

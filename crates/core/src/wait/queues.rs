@@ -21,8 +21,8 @@ use std::time::Duration;
 /// The maximum number of waiters on one node.
 pub const MAX_WAITERS: usize = 1 << 16;
 
-/// How long a writer keeps its queue position after its poll is answered. If the answer told it to write, the other
-/// writers wait for it for at most this long.
+/// How long a writer keeps its queue position after its poll is answered. If the answer gave this writer its turn to
+/// write, the turn blocks the other writers for at most this long.
 const WRITER_GRACE: Duration = Duration::from_millis(500);
 
 /// The reason why a request cannot wait on this node.
@@ -115,8 +115,8 @@ impl<W> WaitQueues<W> {
         let earlier = self.remove(waiter);
         let kept = earlier.as_ref().map(|entry| entry.ticket).or(ticket).or_bug(Bug::TicketForgotten, || None);
         let stamp = applier.state(group).map(|state| state.revision).unwrap_or_default();
-        // A new ticket (queue position) is at least the wall-clock time. A later leader then issues higher tickets even
-        // if no write has advanced the group's revision.
+        // A ticket is a number that orders the queue. A new ticket is never lower than the wall-clock time in
+        // microseconds, so a later leader issues higher tickets even if no write has advanced the group's revision.
         let ticket = kept.unwrap_or(Version(self.last_ticket.0.saturating_add(1).max(stamp.0).max(now.wall.0)));
         self.last_ticket = self.last_ticket.max(ticket);
         if is_recorded || !until.writes() && until.is_met(current) {
@@ -145,7 +145,8 @@ impl<W> WaitQueues<W> {
         self.tick(now.instant);
     }
 
-    /// Checks that the request may wait. Returns the key's version, and whether its write has an idempotency record.
+    /// Checks that the request may wait. Returns the key's version, and whether the request is a write that already has
+    /// an idempotency record.
     fn admit<S: Store>(
         &self,
         applier: &Applier<S>,
@@ -161,7 +162,7 @@ impl<W> WaitQueues<W> {
         Ok((current, machine.has_idempotency_record(&ask.key, idempotency).map_err(WaitError::Failed)?))
     }
 
-    /// Removes a waiter, and wakes the next writer if its condition holds.
+    /// Removes a waiter, and wakes the next writer whose condition holds.
     pub fn leave(&mut self, waiter: u64, now: Instant) {
         if let Some(entry) = self.remove(waiter) {
             self.wake_next_writer(entry.group, &entry.key, now);
@@ -254,7 +255,7 @@ impl<W> WaitQueues<W> {
         }
     }
 
-    /// Replies to a writer, which keeps its queue position for [`WRITER_GRACE`].
+    /// Replies to a writer. The writer then keeps its queue position for [`WRITER_GRACE`].
     fn reply_to_writer(&mut self, waiter: u64, may_hold: bool, now: Instant) {
         let Some(entry) = self.waiters.get_mut(&waiter) else { return };
         self.replies

@@ -32,7 +32,7 @@ impl Cluster {
         }
     }
 
-    /// Performs the handshake if the connection is new. Returns false if it fails or the receiver is down.
+    /// Performs the handshake if the connection is new. Returns false if the handshake fails or the receiver is down.
     fn handshake(&mut self, from: char, to: char) -> bool {
         let Some(sender) = self.hosts.get(&from).and_then(|host| host.process.as_ref()) else { return true };
         let Some(receiver) = self.hosts[&to].process.as_ref() else { return false };

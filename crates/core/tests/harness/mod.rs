@@ -69,7 +69,7 @@ pub(crate) struct Process {
     summary: BTreeMap<GroupId, ReplicaSummary>,
 }
 
-/// The replica state that the trace reports when it changes.
+/// The parts of a replica's state whose changes appear in the trace.
 #[derive(Clone, PartialEq, Eq, Default)]
 struct ReplicaSummary {
     role: String,

@@ -83,8 +83,8 @@ pub(crate) fn range(range: &KeyRange) -> String {
     format!("[{} {})", position(&range.start), position(&range.end))
 }
 
-/// Formats a group's key range, its pending operation, and the number of transfer outcomes in its outbox. Each is
-/// omitted while it has its initial value.
+/// Formats a group's key range, its pending operation, and the number of transfer outcomes in its outbox. Omits any of
+/// the three that has its initial value.
 pub(crate) fn shape(names: &Names, state: &GroupState) -> String {
     let mut words = String::new();
     if !state.range.is_whole() || state.range_version.0 > 1 {

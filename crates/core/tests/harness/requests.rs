@@ -68,7 +68,7 @@ impl Cluster {
         self.input(letter, Input::MemberRead { request, group, reads: 1 });
     }
 
-    /// Traces the local value of a key, and the node's bound on its staleness.
+    /// Records in the trace a node's local value of a key, and the upper bound on that value's staleness.
     pub(crate) fn bounded_read(&mut self, letter: char, group: GroupId, key: &str) {
         let now = self.clock(letter).instant;
         let parsed = Key::new(key.as_bytes().to_vec()).unwrap();

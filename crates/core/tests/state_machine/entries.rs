@@ -89,12 +89,13 @@ impl Model {
             EntrySpec::Expire(wrong) => {
                 let mut due = due;
                 due.extend(wrong.map(|index| Expiry::Key { key: key(index), version: Version(START) }));
-                // Add a key that may have no TTL or may not be due yet.
+                // Add an expiry for an existing key, even if the key has no TTL or has not reached its deadline.
                 due.extend(wrong.and_then(|index| {
                     let version = self.keys.get(&key(index).bytes()[..])?.version;
                     Some(Expiry::Key { key: key(index), version })
                 }));
-                // Add all idempotency records, due or not. Every second record gets a wrong version.
+                // Add an expiry for every idempotency record, even before its deadline. Half of these expiries get a
+                // wrong version.
                 for (index, record) in wrong.iter().flat_map(|_| self.records.iter()).enumerate() {
                     let ((at, method, idempotency_key), (version, ..)) = record;
                     due.push(Expiry::Idempotency {

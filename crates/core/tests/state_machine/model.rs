@@ -23,7 +23,7 @@ pub(crate) struct Stored {
 type RecordName = (Vec<u8>, u8, Vec<u8>);
 type Record = (Version, LogTime, u128, Outcome);
 
-/// The group's pending range transfer, and the key range that the group has frozen (sealed) for it, if any.
+/// The group's pending range transfer, and any key range that the group has frozen (sealed) for the transfer.
 #[derive(Clone, Debug)]
 pub(crate) struct PendingTransfer {
     pub(crate) operation: OperationId,

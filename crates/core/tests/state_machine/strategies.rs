@@ -53,7 +53,8 @@ pub(crate) struct LinkSpec {
 pub(crate) enum EntrySpec {
     Noop,
     Commands(Vec<CommandSpec>),
-    /// Expires the due keys. With a key index, the entry also names items that must not expire.
+    /// Expires the due keys. If the field holds the index of a test key, the entry also lists that key and all
+    /// idempotency records, even those that must not expire.
     Expire(Option<usize>),
     Configuration(u64),
     FeatureLevel(u16),

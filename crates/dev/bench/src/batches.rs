@@ -25,7 +25,8 @@ pub fn fill(node: SocketAddr, keys: u64, pair: impl Fn(u64) -> (String, Bytes)) 
             let put = |(key, value): (String, Bytes)| Ok(Write::Put { key: Key::new(key)?, value, ttl_ms: None });
             let writes = (first..keys.min(first + BATCH)).map(&pair).map(put).collect::<Result<Vec<_>, BoxError>>()?;
             if client.batch(Vec::new(), writes.clone(), WriteOptions::default()).await.is_err() {
-                // After a split, the batch can span several groups. Write its keys one by one.
+                // The batch may have failed because a split has spread its keys over several groups. Write the keys one
+                // by one.
                 for write in writes {
                     client.batch(Vec::new(), vec![write], WriteOptions::default()).await?;
                 }

@@ -114,7 +114,7 @@ pub fn cases(systems: &[System], operations: &[Op], connections: &[usize], round
 fn routes(system: System, connections: usize) -> &'static [Route] {
     match (system, connections) {
         (System::Floor, _) => &[Route::Leader],
-        // A single connection goes to the leader, because a follower would add a forwarding hop.
+        // A case with only one connection never connects to a follower, which would add a forwarding hop to the leader.
         (System::Etcd, 1) => &[Route::Leader],
         (System::Scatter | System::ScatterLease, 1) => &[Route::Leader, Route::Gateway],
         (System::Etcd, _) => &[Route::Leader, Route::All],

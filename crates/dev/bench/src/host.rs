@@ -42,7 +42,8 @@ impl Provenance {
             date: output_of("date", &["-u", "+%Y-%m-%d %H:%M UTC"]),
             commit: output_of("git", &["describe", "--always", "--dirty"]),
             machine: machine(),
-            // `df` reports the mount type. The magic number from `statfs` does not distinguish ext4 from ext2.
+            // Use `df` to get the file system type, because the magic number from `statfs` does not distinguish ext4
+            // from ext2.
             file_system: last_line(output_of("df", &["--output=fstype", &dir.to_string_lossy()])),
             synced_append_ms: synced_append(dir)?,
             etcd: etcd.map(|etcd| {

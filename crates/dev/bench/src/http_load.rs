@@ -187,7 +187,8 @@ impl<'a> Worker<'a> {
             return Ok(());
         }
         let mut stream = TcpStream::connect(self.endpoints[self.endpoint]).map_err(|_| Failure::Connect)?;
-        // Nagle's algorithm would delay the second segment of a request. A failure here only costs time.
+        // Disable Nagle's algorithm, which would delay the second TCP segment of a request. If `set_nodelay` fails,
+        // requests are only slower.
         let _ = stream.set_nodelay(true);
         registry
             .register(&mut stream, Token(self.slot), Interest::READABLE | Interest::WRITABLE)
@@ -248,7 +249,8 @@ impl<'a> Worker<'a> {
     /// Handles a readiness event of the connection.
     fn progress(&mut self, event: &Event, registry: &Registry, tally: &mut Tally) {
         let State::InFlight { op, sent_at, written } = self.state else {
-            // No request is in flight, so the server has closed the connection or sent unsolicited data.
+            // No request is in flight, so a read event means that the server has closed the connection or sent
+            // unsolicited data.
             if event.is_readable() || event.is_read_closed() {
                 self.stream = None;
             }

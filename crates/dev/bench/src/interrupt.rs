@@ -11,7 +11,7 @@ const SLICE: Duration = Duration::from_millis(50);
 #[error("interrupted")]
 pub struct Interrupted;
 
-/// Starts a background thread that sets the flag on SIGINT or SIGTERM.
+/// Starts a background thread that marks the program as interrupted on SIGINT or SIGTERM.
 pub fn listen() -> std::io::Result<()> {
     use tokio::signal::unix::{SignalKind, signal};
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;

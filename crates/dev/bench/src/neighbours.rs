@@ -64,8 +64,8 @@ fn row(cluster: &Cluster, neighbour: Neighbour, duration: Duration) -> Result<St
     let gateway = cluster.gateway.as_ref().ok_or("there is no gateway")?;
     let own = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     own.block_on(neighbour.prepare(gateway.endpoint))?;
-    // This unmeasured run gives flushes and compactions of the values that were written for the noisy neighbour time to
-    // finish.
+    // This run is not measured. It gives the nodes time to flush and compact the values that `prepare` wrote for the
+    // noisy neighbour.
     own.block_on(steady(gateway.endpoint, duration / 2))?;
     let (alone, failed_alone) = own.block_on(steady(gateway.endpoint, duration))?;
     let ballots =

@@ -34,8 +34,8 @@ pub struct Server {
 impl Server {
     /// Starts `command` and appends its output to `log`.
     ///
-    /// The kernel kills the child when the calling thread exits, even after a crash. That thread must therefore outlive
-    /// the server.
+    /// The kernel kills the server when the calling thread exits, including when this program crashes. That thread must
+    /// therefore outlive the server.
     pub fn start(name: &str, mut command: Command, log: &Path) -> io::Result<Self> {
         let output = File::options().create(true).append(true).open(log)?;
         command.stdin(Stdio::null()).stdout(output.try_clone()?).stderr(output);

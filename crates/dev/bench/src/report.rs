@@ -72,7 +72,7 @@ pub struct Run {
     pub case: Case,
     /// Latencies and rate.
     pub latency: Latency,
-    /// User and system time of all servers the requests passed through, in microseconds per operation.
+    /// The user and system CPU time of all servers on the request path, in microseconds per operation.
     pub server_cpu_us: f64,
     /// CPU time of the load generator, in microseconds per operation.
     pub generator_cpu_us: f64,
@@ -289,7 +289,7 @@ mod tests {
     #[test]
     fn ratios_compare_the_fastest_routes_within_a_round() {
         let mut runs = Vec::new();
-        // The host's speed halves in each round, but the ratio stays at five.
+        // The host's speed halves in each round, but Scatter stays five times as fast as etcd.
         for (round, speed) in [(0, 1.0), (1, 0.5), (2, 0.25)] {
             runs.push(run(round, System::Etcd, Route::Leader, Op::Put, 64, 10_000.0 * speed));
             runs.push(run(round, System::Etcd, Route::All, Op::Put, 64, 7_000.0 * speed));

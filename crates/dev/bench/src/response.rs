@@ -143,7 +143,7 @@ impl ResponseReader {
         Self { buffer: vec![0; MAX_HEAD_BYTES].into_boxed_slice(), filled: 0, body: None }
     }
 
-    /// Returns the unfilled part of the buffer, which is never empty.
+    /// Returns the unfilled part of the buffer. The returned slice is never empty.
     pub fn space(&mut self) -> &mut [u8] {
         &mut self.buffer[self.filled..]
     }

@@ -26,7 +26,8 @@ use results::Results;
 /// Name of the generated section in the benchmarks page.
 const SECTION: &str = "growth";
 
-/// Measures the requested parts with their data in `dir`, then renders all results of the JSON file.
+/// Runs the requested parts of the benchmark, which keep their data in `dir`. Then renders the new results together
+/// with those already in the JSON file.
 pub fn run(options: &ScaleOptions, programs: &Programs, dir: &Path) -> Result<(), BoxError> {
     options.check()?;
     let mut results = Results::load(options.json.as_deref())?;

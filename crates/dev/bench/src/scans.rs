@@ -1,4 +1,5 @@
-//! `scatter-bench scans`: compares scan pages with etcd's range reads, and measures the side effects of one long scan.
+//! `scatter-bench scans`: compares paged scans with etcd's range reads, and measures how one long scan affects memory
+//! use and single-key requests.
 
 pub mod long;
 pub mod pages;

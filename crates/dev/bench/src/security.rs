@@ -21,8 +21,8 @@ pub const SECTION: &str = "security";
 
 const KEYS: u64 = 10_000;
 
-/// Settings that enable each feature. For HTTP, `allow` costs the same as `require`, and lets plain HTTP probes find
-/// the leader.
+/// Settings that enable each security feature. `tls.http=allow` has the same performance cost as `tls.http=require`,
+/// but lets the benchmark find the leader over plain HTTP.
 const AUTH: &str = "auth.mode=on";
 const PEER_TLS: &str = "tls.peers=require";
 const HTTP_TLS: &str = "tls.http=allow";

@@ -94,7 +94,7 @@ impl OpSource {
         value
     }
 
-    /// Refills `value` with random bytes, so that successive values do not compress together.
+    /// Refills `value` with random bytes, so that compression cannot exploit repetition between successive values.
     pub fn vary(&mut self, value: &mut [u8]) {
         self.rng.fill_bytes(value);
     }

@@ -38,8 +38,8 @@ pub(crate) struct AdminOps<'a> {
     stop: AtomicBool,
 }
 
-/// Records since when a condition, such as being a learner, has held for each group member. The key is the group ID and
-/// the node ID.
+/// The time at which a condition, such as being a learner, became true for each group member. The key is the group ID
+/// and the node ID.
 #[derive(Default)]
 struct ConditionTimes(BTreeMap<(String, String), Instant>);
 
@@ -133,8 +133,8 @@ impl<'a> AdminOps<'a> {
         }
     }
 
-    /// Takes one step towards an even placement of the members and the leader of group `number`. Returns true if the
-    /// group is already in place.
+    /// Changes either the members or the leader of group `number`, to spread replicas and leaders evenly over the
+    /// nodes. Returns true if the group needs no change.
     fn spread(&self, ring: &Ring, number: usize) -> bool {
         let Some(group) = ring.groups.get(number) else { return false };
         let nodes: Vec<String> = self.events.alive().into_iter().collect();

@@ -122,8 +122,8 @@ impl<'a> Client<'a> {
         }
     }
 
-    /// Reads a key that the clients have finished using, checks its history and retires it. If there are too many
-    /// retired keys, also reads, checks and deletes the oldest of them.
+    /// Reads a key that the clients have finished using, and checks its history. Then retires the key, which sets it
+    /// aside for a later check. If there are too many retired keys, also reads, checks and deletes the oldest of them.
     fn close(&mut self, slot: usize, key: KeyIndex) {
         let histories = &self.shared.histories;
         match self.read_until_answered(key, |client| client.shared.stopped()) {
@@ -276,7 +276,7 @@ pub(crate) fn read_everything(shared: &Shared, timeout: Duration, mut meanwhile:
     let began = Instant::now();
     let mut client = Client::last(shared);
     let mut left = shared.histories.drain();
-    // Retry failed keys only after trying all others, so that one unavailable group cannot use up the time limit.
+    // Try all other keys before retrying a failed read, so that one unavailable group cannot use up the time limit.
     while !left.is_empty() && began.elapsed() < timeout {
         left.retain(|retired| {
             if began.elapsed() >= timeout {

@@ -53,8 +53,9 @@ fn prefix() -> String {
     format!("judge-{}", now.as_millis())
 }
 
-/// Reads a number N from each input line, waits until N more reads and N more writes have succeeded, and prints the
-/// counts. Returns an error message if it stops before the end of the input.
+/// For each input line, parses a number N, waits until N more reads and N more writes have succeeded, and prints the
+/// outcome counts since the previous line. Returns an error message if a line is invalid, the wait times out or stdout
+/// is closed.
 fn serve_checkpoints(options: &JudgeOptions, timeline: &Timeline, lines: impl BufRead) -> Option<String> {
     let mut before = OutcomeCounts::default();
     for line in lines.lines() {

@@ -1,7 +1,7 @@
 //! Kills nodes at the end of their lifetimes, and starts replacements with empty disks.
 //!
-//! All processes are started from the main thread, because the kernel kills a child when the thread that started it
-//! exits.
+//! All processes are started from the main thread. They use `PR_SET_PDEATHSIG`, so the kernel kills a process as soon
+//! as its parent thread exits.
 
 use crate::dead_voters::DeadVoters;
 use crate::events::Events;
@@ -29,7 +29,7 @@ const MAX_DEAD: usize = 200;
 /// Number of log bytes reported for a process that exited unexpectedly.
 const LOG_TAIL_BYTES: usize = 3_000;
 
-/// The running cluster and its schedule of kills and starts.
+/// The running cluster, and the schedule for killing and starting its nodes.
 pub(crate) struct Fleet<'a> {
     pub cluster: Cluster,
     options: &'a Options,
@@ -72,7 +72,7 @@ pub(crate) struct Counts {
     pub waited: Duration,
     /// Lifetimes of the killed nodes in seconds, unsorted.
     pub lived: Vec<f64>,
-    /// Reports of unexpected process exits, each with the end of the log.
+    /// Reports of unexpected process exits, each with the last lines that the process logged.
     pub ended: Vec<String>,
     /// Dead voters and their replacement times.
     pub dead_voters: DeadVoters,
@@ -137,7 +137,8 @@ impl<'a> Fleet<'a> {
         self.operator().try_ring(RING_TIMEOUT).map(|document| Ring::parse(&document))
     }
 
-    /// Fetches the ring, and records replaced voters and groups without a live majority. Call this once a second.
+    /// Fetches the ring. Records which voters were replaced, and whether any group lacks a live majority. Call this
+    /// once a second.
     pub(crate) fn observe(&mut self) -> Option<Ring> {
         let ring = self.ring()?;
         self.counts.dead_voters.observe(&ring);
@@ -150,7 +151,7 @@ impl<'a> Fleet<'a> {
         Some(ring)
     }
 
-    /// Draws a lifetime for each node, starting now.
+    /// Draws a lifetime for each node. The lifetimes are counted from now.
     pub(crate) fn schedule_kills(&mut self) {
         let now = Instant::now();
         for state in &mut self.states {
@@ -175,7 +176,7 @@ impl<'a> Fleet<'a> {
         self.arrivals.is_empty() && self.states.iter().all(|state| state.ready)
     }
 
-    /// Polls the processes, and performs the starts and kills that are due.
+    /// Polls the processes, then starts and kills nodes as scheduled.
     pub(crate) fn tick(&mut self, timeline: &Timeline) {
         self.detect_exits();
         self.poll_new_nodes();
@@ -254,8 +255,8 @@ impl<'a> Fleet<'a> {
             return;
         };
         let ring = self.ring();
-        // With `--mercy`, never kill the last running node either, because the next new node needs its address to join
-        // the cluster.
+        // With `--mercy`, also spare the last running node, because a new node needs the address of a running node to
+        // join the cluster.
         let postponed = self.options.mercy && (self.states.len() < 2 || !self.is_safe_to_kill(index, ring.as_ref()));
         let state = &mut self.states[index];
         if postponed {

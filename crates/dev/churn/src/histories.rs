@@ -39,7 +39,7 @@ struct ActiveKey {
     left: u32,
     /// Turns in progress.
     in_progress: u32,
-    /// True while a client closes (retires) the key, by performing the read after which the key's history is checked.
+    /// True while a client performs the read that retires the key. The key's history is checked after that read.
     closing: bool,
     /// Highest version that any client has observed.
     latest: Option<VersionNumber>,
@@ -154,7 +154,8 @@ impl Histories {
         self.slot(slot).in_progress -= 1;
     }
 
-    /// Lets another client retire the key, after this client's read failed.
+    /// Lets another client retire the key. Called when a client fails to make the final read that ends the key's
+    /// history.
     pub(crate) fn give_up(&self, slot: usize) {
         self.slot(slot).closing = false;
     }
@@ -212,7 +213,8 @@ impl Histories {
     }
 }
 
-/// Returns the part of a history that is still observable after its last operation, `read`.
+/// Returns the part of a history that later reads can still observe: the value that the final `read` returned, and the
+/// writes of unknown outcome that may yet take effect.
 fn remaining(operations: &[Operation], read: &Operation) -> Vec<Operation> {
     let mut seen: BTreeSet<ValueId> = operations.iter().filter_map(value_seen).collect();
     seen.extend(value_seen(read));
@@ -241,7 +243,7 @@ fn remaining(operations: &[Operation], read: &Operation) -> Vec<Operation> {
     rest
 }
 
-/// Returns the value that the operation's response proves to have been written.
+/// Returns the value that must have been written, given the operation's response.
 fn value_seen(operation: &Operation) -> Option<ValueId> {
     match (operation.response()?, &operation.request) {
         (Response::Value { value, .. }, _) => Some(*value),

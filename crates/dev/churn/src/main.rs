@@ -151,7 +151,7 @@ fn programs(options: &Options) -> Result<PathBuf, Error> {
     }
 }
 
-/// Prepares the ring, runs the clients, kills and admin operations, and collects the results.
+/// Prepares the ring, runs the clients while killing nodes and performing admin operations, and collects the results.
 fn churn(options: &Options, events: &Events, fleet: &mut Fleet<'_>, random: &mut Random) -> Results {
     let admin_ops = AdminOps::new(fleet.operator(), options, events);
     admin_ops.prepare();

@@ -25,8 +25,8 @@ pub(crate) enum Mode {
     /// Run only the clients and the checker, against an external cluster.
     ///
     /// Each line of standard input is a number N. After N more reads and N more writes have succeeded, the program
-    /// prints a line of JSON. That line counts the requests since the previous line: `answered` (succeeded), `rejected`
-    /// (not applied) and `unknown` (unknown outcome). At the end of the input, the clients stop and every key is read
+    /// prints a line of JSON. That line counts the requests since the previous line: `answered` (succeeded), `refused`
+    /// (not applied) and `unheard` (unknown outcome). At the end of the input, the clients stop and every key is read
     /// once more.
     Judge(JudgeOptions),
 }

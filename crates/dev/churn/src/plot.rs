@@ -189,7 +189,7 @@ mod tests {
         {
             assert!(figure.contains(title), "{title}");
         }
-        // Each of the four panels has one mark, and the legend has another.
+        // The mark for a killed node appears once in each of the four panels, and once in the legend.
         assert_eq!(figure.matches(KILL).count(), 5);
         assert!(!figure.contains("NaN") && !figure.contains("inf"), "{figure}");
     }

@@ -136,7 +136,7 @@ pub struct Request<'a> {
     pub body: &'a [u8],
     /// Timeout for each read from and write to the socket.
     pub timeout: Duration,
-    /// Credentials that override the default for the server's address.
+    /// Credentials to use instead of the default credentials, which are looked up by server address.
     pub credentials: Option<&'a Credentials>,
 }
 

@@ -9,7 +9,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::Command;
 
-/// The number of writes and of reads that must succeed after each change.
+/// The number of writes and of reads that must succeed after each change to the cluster, such as a restart or a split.
 const PROGRESS: u64 = 20;
 /// The number of keys that are written before the upgrade and never changed.
 const FIXED_KEYS: usize = 20;
@@ -135,7 +135,8 @@ impl Upgrade {
         }
     }
 
-    /// Waits until the groups use the current formats. A follower read proves this, because it needs feature level 3.
+    /// Waits until the groups use the current formats. A read served by a follower proves that they do, because such
+    /// reads need feature level 3.
     fn wait_for_new_formats(&self) {
         wait::until_true("a follower serves a linearizable read", || {
             let reads = |node: &Member| http::metric(node.http, "scatter_replica_reads_total{path=\"member\"}");
@@ -169,8 +170,8 @@ fn a_rolling_upgrade_with_kills_is_linearizable() {
     let mut upgrade = Upgrade::start();
     upgrade.send_snapshot_to(CURRENT);
 
-    // One of three voters is upgraded. A node of each version in turn becomes leader, splits and merges groups, and is
-    // killed.
+    // One of three voters is upgraded. The upgraded node becomes leader, splits and merges groups, and is killed and
+    // restarted. A node that runs the last release then goes through the same steps.
     replace_node(&mut upgrade.cluster.nodes[0], CURRENT);
     for (node, version) in [(0, CURRENT), (1, RELEASED)] {
         upgrade.lead_from(node);

@@ -5,7 +5,8 @@ use std::path::Path;
 
 const DOCUMENT: &str = "reference/benchmarks.md";
 
-/// The text between `<!-- name:begin -->` and `<!-- name:end -->`, and the plot `docs/figures/name.svg`.
+/// A generated section of a document. It consists of the text between `<!-- name:begin -->` and `<!-- name:end -->`,
+/// and of the plot `docs/figures/name.svg`.
 #[derive(Clone, Copy, Debug)]
 pub struct Section<'a> {
     /// The name in the section's begin and end markers. It is also the name of the plot's file.
@@ -45,7 +46,7 @@ impl Section<'_> {
         Ok(std::fs::rename(temporary, document)?)
     }
 
-    /// Writes the plot to the path under which `document` links to it.
+    /// Writes the plot to the file that `document` links to.
     pub fn write_figure(self, document: &Path, svg: &str) -> io::Result<()> {
         let path = document.with_file_name(self.figure());
         path.parent().map_or(Ok(()), std::fs::create_dir_all)?;

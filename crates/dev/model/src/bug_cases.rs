@@ -13,7 +13,7 @@ pub struct BugCase {
     pub mistake: Mistake,
     /// The smallest scenario that exposes the bug.
     pub scenario: Scenario,
-    /// The expected violation. `None` if the rule that the planted bug breaks is only an optimization that avoids
+    /// The expected violation. `None` if the planted bug breaks only an optimization, that is, a rule that avoids
     /// snapshots or waiting.
     pub expected: Option<Violation>,
 }

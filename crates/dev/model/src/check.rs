@@ -168,7 +168,8 @@ pub struct Counterexample {
 }
 
 impl Counterexample {
-    /// Replays a path with stable node names. Symmetry reduction may permute the nodes between two explored states.
+    /// Replays a path so that each node keeps the same name throughout. In `states`, symmetry reduction may have
+    /// permuted the nodes from one state to the next.
     fn new(exploration: Exploration, states: impl Iterator<Item = State>) -> Counterexample {
         let ledger_of = |state: &State| Ledger::of(&state.groups, exploration.rules);
         let mut states = states;

@@ -28,8 +28,8 @@ pub enum Violation {
     StoreDiffers,
     /// Some majority of a group's members could not recover all acknowledged writes on its own.
     Lost,
-    /// No progress is possible, but a pending operation, undelivered decision, lagging member or obsolete replica
-    /// remains.
+    /// No progress is possible, but work remains: a pending operation, an undelivered decision, a lagging member, or a
+    /// replica of a removed member or merged-away group.
     Stuck,
 }
 
@@ -143,8 +143,8 @@ fn stores_agree(ledger: &Ledger, state: &State) -> bool {
     GroupId::BOTH.into_iter().all(|group| {
         state.live(group).all(|node| {
             let store = state.replica(group, node).store;
-            // A replica of a merged group is empty once the absorbing group's replica on the same node has taken over
-            // its data.
+            // If a group was merged into another group, its replica is empty once the absorbing group's replica on the
+            // same node has taken over the data.
             let imported = ledger.merged_away(group).is_some() && store.data == Data::NONE;
             let expected_data = ledger.expected_data(group, store.applied);
             // A replica of a transfer's source group is allowed to lack the data that the target group has already
@@ -177,7 +177,8 @@ pub fn is_quiescent(ledger: &Ledger, state: &State) -> bool {
     actions.is_empty()
 }
 
-/// True if all operations are finished, all members are up to date, and all obsolete replicas are destroyed.
+/// True if all operations are finished, all members are up to date, and no replica of a removed member or a merged-away
+/// group remains.
 fn all_is_done(ledger: &Ledger, state: &State) -> bool {
     GroupId::BOTH.into_iter().all(|group| {
         if ledger.merged_away(group).is_some() {

@@ -24,7 +24,7 @@ pub enum PendingOperation {
     Participates(Operation, Slot),
 }
 
-/// A decision to commit or abort a range transfer, which the transfer's source group has not acknowledged yet.
+/// A decision to commit or abort a range transfer. It is kept until the transfer's source group acknowledges it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Decision {
     /// The slot of the operation's `Begin` entry.
@@ -152,9 +152,9 @@ impl Ledger {
                 ledger.machines[group.index()][usize::from(slot) + 1] = machine;
             }
         }
-        // After a range transfer, the target group's expected data depends on the data that the source group had when
-        // it voted yes. That data can in turn depend on an earlier transfer, so each pass resolves one more committed
-        // transfer.
+        // After a range transfer, the target group's expected data depends on the source group's data at the time of
+        // its yes vote. The source's data can in turn depend on an earlier transfer. Each pass of this loop resolves
+        // one more committed transfer in that chain.
         let commits = ledger.commits.iter().flatten().flatten().count();
         for _ in 0..=commits {
             GroupId::BOTH.into_iter().for_each(|group| ledger.compute_expected_data(group));
@@ -315,8 +315,8 @@ impl Ledger {
             let began = self.begin(Operation { coordinator: group, begin });
             machine.range = machine.range.and(began.moves);
             machine.version = version_after(&began);
-            // Drop the earlier decisions for the merged group, which no longer needs them and can never acknowledge
-            // them.
+            // Drop the undelivered decisions for the group that was merged away. That group no longer needs them and
+            // can never acknowledge them.
             if began.kind == Kind::Merge && !self.has_bug(Mistake::OutboxKeepsMergedGroup) {
                 machine.outbox = [None; OUTBOX_CAPACITY];
             }
@@ -361,8 +361,8 @@ fn initial_machine(groups: &[Group; 2], group: GroupId) -> StateMachine {
     }
 }
 
-/// Returns the range version of both groups after a range transfer commits. The version is higher than that of any
-/// previous owner of their positions.
+/// Returns the range version that both groups have after a range transfer commits. It exceeds the version of every
+/// group that previously owned a part of either range.
 fn version_after(begin: &Begin) -> u8 {
     begin.own.version.max(begin.theirs.version) + 1
 }

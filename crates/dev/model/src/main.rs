@@ -84,7 +84,8 @@ fn explore(scenarios: &[Scenario], threads: usize) -> io::Result<bool> {
     Ok(good)
 }
 
-/// Checks every planted bug. Returns true if each bug has its expected result.
+/// Checks every planted bug. Returns true if each bug causes the expected violation, or causes none when none is
+/// expected.
 fn planted(threads: usize) -> io::Result<bool> {
     let mut out = io::stdout().lock();
     let mut good = true;
@@ -105,7 +106,8 @@ fn planted(threads: usize) -> io::Result<bool> {
     Ok(good)
 }
 
-/// Prints a shortest counterexample for a planted bug. Returns true if the bug has its expected result.
+/// Prints a shortest counterexample for a planted bug. Returns true if the search finds the expected violation, or
+/// finds none when none is expected.
 fn show(mistake: Mistake, threads: usize) -> io::Result<bool> {
     let planted = mistake.planted();
     let report = planted.search(threads);

@@ -19,7 +19,7 @@ struct ActiveLeader<'a> {
 /// Adds an action for each possible proposal and each quorum that can decide it.
 pub fn proposals(ledger: &Ledger, state: &State, action_set: ActionSet, actions: &mut Vec<Action>) {
     for group in GroupId::BOTH {
-        // A group that was merged into the other group votes yes for no further range transfer, and no message can
+        // A group that was merged into the other group never again votes yes on a range transfer, and no message can
         // change its state.
         if ledger.merged_away(group).is_some() {
             continue;
@@ -80,8 +80,8 @@ impl ActiveLeader<'_> {
         }
     }
 
-    /// Proposes a `Prepare` entry, which is this group's vote, for any range transfer that the other group has ever
-    /// begun, because messages can be delayed indefinitely.
+    /// Proposes `Prepare` entries, which are this group's yes votes on range transfers. Considers every transfer that
+    /// the other group has ever begun, because a request for a vote can be delayed indefinitely.
     fn votes(&self, action_set: ActionSet, entries: &mut Vec<Entry>) {
         for operation in self.ledger.began(self.group.other()) {
             let is_sent =
@@ -126,10 +126,10 @@ impl ActiveLeader<'_> {
         }
     }
 
-    /// True if the source group of the transfer `operation` cannot learn yet that it committed, because a member of the
-    /// coordinating group has not imported the data. With `ActionSet::All`, the wait also ends once all nodes that were
-    /// members when the transfer committed have imported the data. The reason is that a message sent before a
-    /// membership change can still arrive.
+    /// True if the source group cannot learn yet that the transfer `operation` committed, because a member of the
+    /// coordinating group has not imported the data. With `ActionSet::All`, the source group can also learn of the
+    /// commit once the members at the time of the commit have all imported the data. The reason is that a message sent
+    /// before a membership change can still arrive.
     fn waits_for_members(&self, action_set: ActionSet, operation: Operation) -> bool {
         let coordinator = operation.coordinator;
         let all_imported = |members: Members| members.iter().all(|node| self.state.nodes[node].reported_import);
@@ -241,7 +241,8 @@ impl ActiveLeader<'_> {
         }
     }
 
-    /// Proposes membership changes in which a learner is added or replaces a member.
+    /// Proposes membership changes in which a learner becomes a member, either as an additional member or as a
+    /// replacement.
     fn changes(&self, entries: &mut Vec<Entry>) {
         let has_pending = self.machine.pending.is_some() && !self.ledger.has_bug(Mistake::ChangeWhilePending);
         let behind = self.applied < self.ledger.len(self.group) && !self.ledger.has_bug(Mistake::ChangeBeforeApplied);

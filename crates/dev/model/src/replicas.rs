@@ -210,9 +210,9 @@ impl Ledger {
         needed && !self.snapshot_discards_import(nodes, group, node, from)
     }
 
-    /// Returns a committed transfer if the target group has already imported its range, but this source replica still
-    /// has the range sealed. The replica's snapshots omit that range, because the target group now writes to the
-    /// storage (tablets) that the two replicas share.
+    /// Returns a committed transfer if the target group has already imported the transferred range, but this source
+    /// replica still has the range sealed. The replica's snapshots omit that range, because the target group now writes
+    /// to the storage (tablets) that the two replicas share.
     pub fn imported_while_sealed(&self, nodes: &Nodes, group: GroupId, node: NodeIndex) -> Option<Commit> {
         let own = replica(nodes, group, node).store;
         let Some(PendingOperation::Participates(operation, _)) = self.machine(group, own.applied).pending else {

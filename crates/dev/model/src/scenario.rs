@@ -213,8 +213,8 @@ impl Scenario {
         SCENARIOS.iter().find(|scenario| scenario.name == name).copied()
     }
 
-    /// Returns two initial states: with both leaders on the same node, and on different nodes. Every replica starts
-    /// with its group's data flushed.
+    /// Returns two initial states: one with both leaders on the same node, and one with the leaders on different nodes.
+    /// Every replica starts with its group's data flushed.
     pub fn initial_states(&self) -> Vec<State> {
         let [target, source_group] = self.members;
         let leader = target.iter().next().unwrap_or_default();

@@ -184,7 +184,8 @@ impl Data {
         Positions::EACH.into_iter().find(|p| p.all_data().holds(self)).unwrap_or(Positions::NONE)
     }
 
-    /// Returns the bit for write `number` at `position`, or `None` if the position has too few bits.
+    /// Returns the bit that stands for a client write at `position`, where `number` counts that position's writes from
+    /// zero. Returns `None` if the position's mask has no bit left for the write.
     pub fn write(position: Positions, number: u8) -> Option<Data> {
         let lowest = position.initial_data().0;
         let bit = Data(lowest.checked_shl(u32::from(number) + 1)?);

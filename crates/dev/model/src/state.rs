@@ -115,8 +115,8 @@ pub enum Entry {
         begin: Slot,
         /// The outcome of the operation.
         outcome: Outcome,
-        /// If the range transfer commits, the slot at which the source group voted yes in its own log. That vote sealed
-        /// the transferred range against writes.
+        /// The slot of the source group's yes vote, in that group's own log. The vote sealed the transferred range
+        /// against writes. The field is meaningful only if the range transfer commits.
         seal: Slot,
     },
     /// The source group records the outcome of an operation.
@@ -295,7 +295,7 @@ pub struct Budget {
     pub merges: [u8; 2],
     /// For each group, how many more times it may begin a repartition that takes a position from the other group.
     pub repartitions: [u8; 2],
-    /// The number of membership changes left for each group.
+    /// For each group, how many more membership changes it may make.
     pub changes: [u8; 2],
     /// The number of client writes left: index 0 for `Positions::BOUNDARY`, and index 1 for `Positions::LAST`.
     pub writes: [u8; 2],

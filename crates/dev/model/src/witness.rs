@@ -40,8 +40,8 @@ pub enum Witness {
     CommitsAfterChange,
     /// A removed replica has been destroyed.
     DestroysRemoved,
-    /// A replica of the source group cannot install a snapshot or be destroyed yet, because the target group has still
-    /// to import the transferred data from it.
+    /// A replica of the source group cannot install a snapshot or be destroyed yet, because the target group still
+    /// needs to import the transferred data from that replica.
     WaitsForImport,
     /// A log was truncated.
     Truncates,

@@ -11,7 +11,8 @@ use scatter_model::witness::Witness;
 
 const THREADS: usize = 2;
 
-/// Explores the correct protocol. Asserts that no invariant is violated and that all expected witnesses are reached.
+/// Explores the protocol without planted bugs. Asserts that no invariant is violated and that each situation in
+/// `expects` occurs in at least one state.
 #[track_caller]
 fn assert_safe(budget: Budget, nodes: usize, expects: &'static [Witness]) {
     let scenario = Scenario { name: "test", nodes, budget, expects, ..BASE };
@@ -78,8 +79,8 @@ fn planted_bugs_are_detected() {
     }
 }
 
-/// Replays a sequence of actions. Returns the violation in the final state, or fails with the first action that is not
-/// enabled.
+/// Replays a sequence of actions, and returns the violation in the final state, if any. If an action is not enabled
+/// when its turn comes, returns that action as the error.
 fn replay(exploration: &Exploration, steps: &[&'static str]) -> Result<Option<Violation>, &'static str> {
     let mut state = exploration.scenario.initial_states()[0];
     let ledger_of = |state: &State| Ledger::of(&state.groups, exploration.rules);
@@ -167,8 +168,8 @@ fn destroying_source_before_import_loses_data() {
     assert_eq!(replay(&planted.scenario.with(None), &steps), Err(steps[13]));
 }
 
-/// The scenarios of the planted bugs must pass with the bugs disabled. `make model` covers the largest of these
-/// scenarios.
+/// Each scenario that exposes a planted bug must pass when that bug is disabled. The largest of these scenarios are
+/// left to `make model`.
 #[test]
 fn bug_scenarios_pass_without_the_bug() {
     for mistake in [Mistake::LatePrepareLocks, Mistake::TombstoneAtDecision, Mistake::OutboxKeepsMergedGroup] {

@@ -105,7 +105,7 @@ struct Cluster<'a> {
     links: &'a [FarLinks],
     /// The groups in ring order.
     order: Vec<usize>,
-    /// For each node, the ascending indices into `order` of the groups that it hosts.
+    /// For each node, the groups that the node hosts, as ascending indices into `order`.
     hosted: Vec<Vec<usize>>,
     /// For each node, the groups that it leads.
     led: Vec<Vec<usize>>,
@@ -178,7 +178,7 @@ impl<'a> Cluster<'a> {
         unreachable!("every group here knows its successor, so a search ends at the owner")
     }
 
-    /// Measures lookups that start at a node which leads some group. The node itself is not counted.
+    /// Measures lookups that start at a node which leads some group. The starting node does not count as a hop.
     fn hops_from_nodes(&self, rng: &mut Rng) -> Distribution {
         let leaders: Vec<usize> = (0..self.led.len()).filter(|node| !self.led[*node].is_empty()).collect();
         let hops = (0..LOOKUPS).map(|_| {
@@ -243,8 +243,8 @@ fn middle(range: &KeyRange) -> Option<Position> {
 
 /// Measures the lookups of a gateway whose routing cache has a bounded size.
 ///
-/// The shipped cache evicts at random. The table here evicts the oldest entry, which has the same hit rate for
-/// independent requests.
+/// The real gateway's cache evicts at random, whereas this model evicts the oldest entry. Both policies have the same
+/// hit rate if requests are statistically independent.
 fn cached(shape: &Shape) -> Vec<CacheResult> {
     let groups = ring(shape, shape.groups, shape.size.min(3));
     let (links, _) = fill(&groups);

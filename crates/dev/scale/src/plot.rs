@@ -1,4 +1,5 @@
-//! Plots hops by ring size, and the share of under-replicated groups over time.
+//! Draws two plots: the number of hops per lookup against the ring size, and the share of under-replicated groups over
+//! time.
 
 use crate::report::Results;
 use scatter_figure::{COLOURS, Figure, Panel};

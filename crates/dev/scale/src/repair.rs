@@ -58,7 +58,7 @@ pub(crate) struct Repair {
     pub(crate) without_majority: usize,
     pub(crate) under_replicated: usize,
     pub(crate) replicas_rebuilt: usize,
-    /// Pairs of seconds since the failure and number of under-replicated groups.
+    /// The number of under-replicated groups over time, as `(seconds since the failure, groups)`.
     pub(crate) curve: Vec<(f64, usize)>,
     /// Times at which 50 %, 99 % and all of the under-replicated groups were repaired.
     pub(crate) p50_seconds: f64,
@@ -427,8 +427,8 @@ fn will_fail(shape: &Shape) -> Vec<bool> {
     failed
 }
 
-/// Compares the probability that a group loses its majority, as the policies' formula predicts it, with the share of
-/// randomly placed groups that do. Covers several group sizes.
+/// Compares the predicted and the observed share of groups that lose their majority, for several group sizes. The
+/// prediction uses the policies' formula, and the observation uses randomly placed groups.
 fn losses(shape: &Shape) -> Vec<MajorityLoss> {
     let failed = will_fail(shape);
     let lifetime = Duration::from_secs(1_000_000);

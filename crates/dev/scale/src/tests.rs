@@ -24,8 +24,9 @@ fn small_ring_meets_lookup_and_repair_bounds() {
     let results = results();
     for ring in &results.lookups.rings {
         let levels = ring.groups.next_power_of_two().ilog2() as usize;
-        // The maximum allows for extra hops. A group does not record which nodes lead its neighbours, so some lookups
-        // pass through followers, which know no routes to distant groups.
+        // The bound on the longest lookup is twice the p99 bound, because some lookups need extra hops. A group does
+        // not record which nodes lead its neighbours, so a lookup may pass through followers, which know no routes to
+        // distant groups.
         assert!(ring.new_client.p99 <= levels + 1 && ring.new_client.max <= 2 * (levels + 1), "{ring:?}");
         assert!(ring.rounds <= levels + 1 && ring.links_per_group <= levels as f64, "{ring:?}");
     }

@@ -1,7 +1,7 @@
-//! Estimates the background traffic that a node sends to keep routes and hints up to date.
+//! Estimates the background traffic that a node sends to keep routes and gossiped load reports (hints) up to date.
 //!
 //! Message sizes come from the core's encodings, plus [`ENVELOPE_BYTES`] each. The change rates and the gossip fan-out
-//! are assumptions, which the report states.
+//! are assumptions, which this program's report states.
 
 use crate::world::{Shape, ring};
 use scatter_core::codec::Encode;
@@ -11,8 +11,8 @@ use scatter_core::policy::GroupLoad;
 
 /// Overhead per message: framing, sender and receiver IDs, checksum, and a share of the IP and TCP headers.
 pub(crate) const ENVELOPE_BYTES: f64 = 64.0;
-/// Interval at which each group probes its successor on the ring and one of the distant groups to which it keeps a
-/// route.
+/// Interval at which each group probes two other groups: its successor on the ring, and one of the distant groups to
+/// which it keeps a route.
 pub(crate) const LINK_INTERVAL_SECONDS: f64 = 10.0;
 /// Interval between changes of a group's members, leader or key range. Each change is sent to both neighbours.
 pub(crate) const CHANGE_INTERVAL_SECONDS: f64 = 600.0;

@@ -42,7 +42,8 @@ impl Worker {
         }
     }
 
-    /// Starts a manual compaction if one is due, so that client deletes free disk space. At most one runs at a time.
+    /// Starts a manual compaction if one is due, to reclaim the disk space of keys that clients have deleted. At most
+    /// one compaction runs at a time.
     fn compact_removed(&mut self) {
         // Retry even without new deletes: files that were in use last time may be compactable now.
         let interval = if self.has_uncompacted_deletes { COMPACT_INTERVAL } else { COMPACT_RETRY_INTERVAL };

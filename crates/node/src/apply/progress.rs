@@ -3,7 +3,8 @@
 use parking_lot::Mutex;
 use std::time::{Duration, Instant};
 
-/// The node reports itself as not ready once one step of the apply thread has taken this long, including retries.
+/// The node reports itself as not ready once the apply thread has spent this long on one step, such as a job or a store
+/// operation with all its retries.
 pub(super) const STALL_LIMIT: Duration = Duration::from_secs(5);
 
 /// The start of the thread's current step, or `None` while it waits for work.

@@ -25,8 +25,8 @@ impl SnapshotReader {
     ) -> std::io::Result<Self> {
         let (readings, work) = channel();
         let limit = RateLimiter { bytes_per_second, next_at: Instant::now() };
-        // Hold only a weak reference. With the last strong reference, this thread could be closing the store while the
-        // process exits.
+        // Hold only a weak reference. Dropping the last strong reference closes the store. If this thread held that
+        // reference, it could still be closing the store when the process exits.
         let serving = Arc::downgrade(serving);
         std::thread::Builder::new().name("snapshot".to_owned()).spawn(move || run(&work, &serving, &inbox, limit))?;
         Ok(Self { readings })

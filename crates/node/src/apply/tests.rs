@@ -47,7 +47,8 @@ impl Fixture {
         Self::failing(&(0..0))
     }
 
-    /// Creates a fixture whose store numbers its calls from 0 and fails those in the range `calls`.
+    /// Creates a fixture with a faulty store. Calls to the store are numbered from 0, and those in the range `calls`
+    /// fail.
     fn failing(calls: &std::ops::Range<u64>) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let store = RocksStore::open(directory.path(), &RocksSettings::default()).unwrap();
@@ -127,7 +128,8 @@ impl Fixture {
     }
 }
 
-/// Returns `entries`, starting at slot `first`, followed by a write that has a waiter.
+/// Builds an `Apply` that holds `entries`, starting at slot `first`, and then one write. Also returns the write's
+/// waiter and the receiver for the reply.
 fn with_waiter(
     group: GroupId,
     first: Slot,
@@ -234,8 +236,8 @@ fn write_applied_just_before_merge_gets_unknown_outcome() {
     assert!(matches!(answered(answer), ReplyBody::Refused { refusal: Refusal::Unknown, .. }));
 }
 
-/// Merges two groups while both have waiting writes, and then destroys the replica. Returns the replies, the
-/// fingerprints of the remaining state machines and the number of store calls.
+/// Merges two groups while both have waiting writes, and then destroys the target group's replica. Returns the replies,
+/// the fingerprints of the state machines that remained after the merge, and the number of store calls.
 fn run_merge(fails: &std::ops::Range<u64>) -> (Vec<ReplyBody>, Vec<(GroupId, u64)>, u64) {
     let mut fixture = Fixture::failing(fails);
     let (first, target_waiter, one) = with_waiter(TARGET, fixture.state(TARGET).applied.next(), Vec::new(), 1);
@@ -298,7 +300,7 @@ fn lag_weights_entries_and_has_hysteresis() {
         let apply = Apply { group: GroupId(9), entries: large_entries(count), waiting };
         handle.push(Job::Apply(vec![apply], Vec::new()));
     };
-    // Entries with waiting clients count at a quarter of their size.
+    // If clients are waiting for the entries, only a quarter of the entries' size counts towards the apply lag.
     submit(100, vec![(Slot(1), vec![RequestId(1)])]);
     assert!(!handle.lags(128 << 20, true));
     submit(100, Vec::new());
@@ -357,8 +359,8 @@ fn backlog_is_applied_in_bounded_batches() {
     assert_eq!(super::split_into_batches(&one).len(), 1, "an entry is never split");
 }
 
-/// The core truncates the log only when a flush is reported. Repeated reports let it truncate the entries that it had
-/// retained for a snapshot.
+/// The core truncates the log only when a flush is reported. The flusher therefore repeats its reports, so that the
+/// core can later truncate entries that were retained for a snapshot.
 #[test]
 fn flusher_reports_unchanged_slots_again() {
     let Fixture { worker, _directory } = Fixture::new();

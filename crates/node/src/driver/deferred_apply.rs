@@ -13,7 +13,8 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::time::Duration;
 
-/// The interval between batches while few groups receive writes. It is also the maximum delay of an entry.
+/// The interval between batches when only a few groups receive writes. In that case, no entry is deferred for longer
+/// than this.
 const INTERVAL: Duration = Duration::from_millis(10);
 
 /// Each group in a batch adds this much to the interval until the next batch, up to `MAX_INTERVAL`. The reason is that
@@ -34,8 +35,8 @@ pub(super) struct DeferredApplies {
 }
 
 impl DeferredApplies {
-    /// Accepts decided entries and returns those to apply now, in order. `may_defer` must be true only for groups
-    /// without local waiters.
+    /// Takes decided entries and returns the ones to apply now, in order. `may_defer` must return false for a group if
+    /// anything on this node is waiting for that group's entries to be applied.
     pub(super) fn schedule(
         &mut self,
         applies: Vec<Apply>,

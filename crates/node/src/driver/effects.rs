@@ -124,8 +124,8 @@ impl Driver {
         }
     }
 
-    /// Sends each new replica's `ReadGate`, which decides whether the replica may serve reads, to the apply thread. The
-    /// gate must reach that thread before the replica's first entries.
+    /// Sends each new replica's `ReadGate` to the apply thread. The gate decides whether the replica may serve reads,
+    /// and must reach that thread before the replica's first entries do.
     fn attach_read_gates(&mut self) {
         self.changed = self.node.take_changed();
         for group in self.changed.clone() {

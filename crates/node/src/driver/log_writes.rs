@@ -77,7 +77,7 @@ impl Driver {
         self.backpressure.holds(waiting, is_urgent, crate::clock::instant())
     }
 
-    /// Returns the time at which held commands and batches must be checked again.
+    /// Returns the time at which to recheck the commands and batches that write pacing or backpressure has delayed.
     pub(super) fn write_deadline(&self) -> Option<Instant> {
         self.is_paced.then(|| self.write_pacer.due()).into_iter().chain(self.backpressure.deadline()).min()
     }

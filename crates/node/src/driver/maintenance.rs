@@ -71,8 +71,8 @@ impl Driver {
             u32::try_from(found).unwrap_or(u32::MAX)
         };
         let own = LocalStatus {
-            // A shutdown does not count as draining during its first phase, in which the node transfers its
-            // leaderships. If it did, the policies would move replicas off a node that might only be restarting.
+            // The node does not report the first phase of a shutdown, the leadership transfers, as draining. Otherwise
+            // the policies would move replicas off a node that might only be restarting.
             draining: self.draining || is_failing || self.phase == Phase::Stopping,
             full,
             incoming: u32::try_from(self.node.incoming()).unwrap_or(u32::MAX),
@@ -107,9 +107,8 @@ impl Driver {
         }
     }
 
-    /// Gives routing hints from gossip to each local leader that cannot reach a group that it needs to contact. The
-    /// unreachable group is either a neighbour on the ring, or the group that gives up a range in a merge or
-    /// repartition.
+    /// Gives routing hints from gossip to each local leader that is failing to reach another group. That group is
+    /// either a neighbour on the ring, or the group that gives up a range in a merge or repartition.
     fn suggest_neighbours(&mut self) {
         for group in self.node.seeking_neighbours().collect::<Vec<_>>() {
             let links = self.serving.with_routes(|routes| self.node.hints(group, routes));

@@ -32,7 +32,7 @@ impl Driver {
         self.node.is_recorded()
     }
 
-    /// Validates a peer's handshake with the core, and records the peer's identity.
+    /// Asks the core to validate a peer's handshake, and records the peer's identity.
     pub fn check_hello(&mut self, theirs: &Identity, to: Option<NodeId>) -> Result<(), HelloError> {
         let Identity { cluster, node: from, boot, nonce, ref earlier, .. } = *theirs;
         let hello = Hello { cluster, from, to, boot, nonce, earlier: earlier.clone() };

@@ -9,8 +9,9 @@
 //!   | reads the store        |
 //! ```
 //!
-//! All reads of a group in one iteration form a single request to the core. After confirmation, local tasks read the
-//! store themselves. For clients on the peer port, the driver reads cached values up to [`MAX_ITERATION_BYTES`].
+//! All reads of a group in one event loop iteration form a single request to the core. After confirmation, tasks in
+//! this process, such as HTTP workers, read the store themselves. For clients on the peer port, the driver reads cached
+//! values, up to [`MAX_ITERATION_BYTES`] per iteration.
 //!
 //! Follower reads take the same path at a voting follower. The core then sends a ReadIndex request to the leader.
 
@@ -33,7 +34,7 @@ use std::sync::Arc;
 /// The maximum number of bytes that the driver reads in one iteration. Reader threads serve the remaining reads.
 const MAX_ITERATION_BYTES: usize = 4 << 20;
 
-/// The bytes that each lookup counts towards `MAX_ITERATION_BYTES` in addition to the size of its value.
+/// The fixed cost of a lookup, in bytes. This cost and the size of the value both count towards `MAX_ITERATION_BYTES`.
 const LOOKUP_BYTES: usize = 2 << 10;
 
 /// The reads that are waiting for confirmation.

@@ -17,7 +17,7 @@ use std::time::Duration;
 /// How long a stopping node waits for its leadership transfers after it has begun to reject writes.
 pub(super) const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The time left for the final writes of the log and the store.
+/// The part of the shutdown grace period that is set aside for the final writes to the log and the store.
 const FINAL_WRITES_TIME: Duration = Duration::from_secs(1);
 
 const _: () = assert!(TRANSFER_TIMEOUT.as_millis() + FINAL_WRITES_TIME.as_millis() < EXIT_GRACE_PERIOD.as_millis());
@@ -26,8 +26,8 @@ const _: () = assert!(TRANSFER_TIMEOUT.as_millis() + FINAL_WRITES_TIME.as_millis
 /// leadership around continuously.
 const TRANSFER_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The interval between leadership transfers of an unhealthy node. It is long, because the new leader may be unhealthy
-/// too and transfer leadership straight back.
+/// The interval at which an unhealthy node tries to transfer its leaderships. The interval is long, because the new
+/// leader may be unhealthy too and transfer leadership straight back.
 const UNHEALTHY_TRANSFER_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The progress of a graceful shutdown.

@@ -126,7 +126,7 @@ fn describe_awaited(founders: &[String], seeds: &[String]) -> Option<String> {
     (!addresses.is_empty()).then(|| format!("{waits} {}", addresses.join(", ")))
 }
 
-/// Describes the problem that `cluster.founders` does not list this node.
+/// Returns the warning for a node that is not listed in `cluster.founders`.
 fn describe_unlisted(own: &str, awaited: Option<&str>) -> String {
     let rest = awaited.map_or_else(String::new, |awaited| format!("; {awaited}"));
     format!("`cluster.founders` does not list this node ({own}), so it will only join an existing cluster{rest}")

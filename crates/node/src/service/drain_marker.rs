@@ -14,9 +14,9 @@ impl DrainMarker {
         Self(Mutex::new(path))
     }
 
-    /// Durably creates or removes the marker file, and passes the result to `then` while the marker's lock is still
-    /// held. `Refusal::Unknown` means that the change might or might not be durable. Any other error means that the
-    /// marker is unchanged.
+    /// Durably creates or removes the marker file. Calls the `then` callback with the result before releasing the
+    /// marker's lock. `Refusal::Unknown` means that the change might or might not be durable. Any other error means
+    /// that the marker is unchanged.
     pub(super) fn set(&self, marked: bool, then: impl FnOnce(Result<(), Refusal>)) {
         let path = self.0.lock();
         let change = || -> io::Result<(File, Option<File>)> {

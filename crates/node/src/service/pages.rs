@@ -19,7 +19,7 @@ use tokio::sync::{Semaphore, oneshot};
 /// The maximum number of pages that are being read or queued.
 pub(crate) const MAX_PAGES: usize = 1024;
 
-/// The maximum number of scan threads. Below this limit there is one thread per CPU.
+/// The maximum number of scan threads. The pool has one thread per CPU, up to this limit.
 const MAX_THREADS: usize = 4;
 
 type Reading = Box<dyn FnOnce() + Send>;

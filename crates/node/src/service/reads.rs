@@ -89,8 +89,8 @@ impl NodeService {
                     Err(ReadError::Failed(_) | ReadError::NotInMemory) => return None,
                 }
             }
-            // The store error can be discarded here. The caller repeats the read through the node's embedded client,
-            // which reports the error.
+            // The store error can be discarded here. Returning `None` causes a retry of the read through the node's
+            // embedded client, and that retry reports the error.
             Err(ReadError::Failed(_)) => return None,
         }
         let (at, source) = if self.serving.leads(self.node(), replica.group) {
@@ -115,11 +115,11 @@ impl NodeService {
         Some(LocalRead::confirmed(replica, found.ok()?, source))
     }
 
-    /// Sleeps until the local replica that owns `key` appears to be stalled. The caller then also sends its read to
-    /// another node.
+    /// Sleeps until the local replica that owns `key` appears to be stalled. A read that is still pending on that
+    /// replica should then also be sent to another node.
     ///
-    /// Sleeps in steps of `within`, and returns after a step in which the replica served no read. Also returns after
-    /// `MAX_EXTENSIONS` extra steps, or once `deadline` is at most three steps away.
+    /// Checks the replica at intervals of `within`, and returns after an interval in which the replica served no read.
+    /// Also returns after `MAX_EXTENSIONS` extra intervals, or once `deadline` is at most three intervals away.
     pub async fn stalled(&self, key: &Key, within: Duration, deadline: Instant) {
         let replica = self.serving.find(key);
         let answered = || replica.as_ref().map(|replica| replica.stats.reads());
@@ -173,7 +173,7 @@ impl NodeService {
     }
 
     /// Handles a read request. With `ReadDepth::Memory`, a read that needs disk I/O moves to a reader thread, because
-    /// the caller is often the consensus thread and must not block.
+    /// this method often runs on the consensus thread, which must not block.
     pub(super) fn read(&self, key: Key, consistency: Consistency, at: ReadAt, depth: ReadDepth, mut waiter: Waiter) {
         let Some(replica) = self.serving.find(&key) else { return waiter.answer(self.not_owner(Some(&key))) };
         let again = |key, depth| {

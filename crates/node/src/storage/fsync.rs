@@ -62,7 +62,8 @@ pub struct LogThreadSettings {
     pub max_batches: usize,
     /// The maximum size of the queued entries in bytes. An empty queue accepts a batch of any size.
     pub max_bytes: usize,
-    /// The maximum size of the entries in one fsync, so that a batch does not wait for the whole queue.
+    /// The maximum total size of the entries in one fsync. Without this limit, the first batch would not become durable
+    /// until the whole queue was written.
     pub sync_bytes: usize,
     /// The idle time after which [`Log::on_idle`] is called.
     pub idle_after: Duration,
@@ -126,7 +127,7 @@ pub struct LogHandle {
 }
 
 impl LogHandle {
-    /// Starts the thread. `notify` runs on that thread and must not block, because it delays the next fsync.
+    /// Starts the thread. `notify` runs on that thread and must not block, because blocking would delay the next fsync.
     pub fn start<L: Log, O: LogObserver>(
         log: L,
         settings: LogThreadSettings,
@@ -167,7 +168,7 @@ impl LogHandle {
     /// Queues a batch. IDs must increase.
     ///
     /// With `may_use_reserve`, this batch and all earlier ones may use the space that the log reserves for when the
-    /// disk is full. Set it for configuration entries, truncations and tombstones.
+    /// disk is full. Set this flag for configuration entries, truncations and tombstones.
     pub fn submit(&self, id: WriteId, writes: Vec<Write>, may_use_reserve: bool) -> Result<(), SubmitError> {
         let bytes = writes.iter().map(Write::weight).sum();
         let settings = &self.shared.settings;
@@ -371,8 +372,8 @@ impl<L: Log, O: LogObserver, T: FnMut(LogEvent)> Worker<L, O, T> {
         if has_freed && unless_full(self.log.append(&batch.writes))? {
             return Ok(true);
         }
-        // If any dequeued batch is allowed to use the log's reserved disk space, this batch is too. Batches are written
-        // in order, so this batch would otherwise block the later batch.
+        // If any dequeued batch may use the log's reserved disk space, let this batch use that space too. Batches are
+        // written in order, so this batch would otherwise block the one that is entitled to the reserve.
         Ok(self.reserved > 0 && unless_full(self.log.append_reserved(&batch.writes))?)
     }
 
@@ -397,8 +398,8 @@ impl<L: Log, O: LogObserver, T: FnMut(LogEvent)> Worker<L, O, T> {
     ///
     /// A failed fsync of a segment ends the process, because the kernel may have discarded the unwritten data. The log
     /// never reports that failure as `NoSpace` or `Transient`. These two errors come from writing the buffered records
-    /// before the fsync, or from updating the mark file after it. Both steps can safely be repeated from memory, so the
-    /// batches stay unacknowledged and a later call retries.
+    /// before the fsync, or from updating the mark file after the fsync. Both steps can safely be repeated from memory.
+    /// After either error, the batches therefore stay unacknowledged and a later call retries.
     fn fsync(&mut self) -> Result<(), LogError> {
         let Some(id) = self.unsynced else { return Ok(()) };
         let started = Instant::now();

@@ -64,7 +64,7 @@ pub(crate) const MAX_MEMTABLES: usize = 3;
 const ROW_CACHE_DIVISOR: usize = 8;
 /// The interval at which a running flush is polled if RocksDB reports no event.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// The delay before a failed flush is retried. RocksDB's flush thread sleeps equally long.
+/// The delay before a failed flush is retried. RocksDB's flush thread sleeps for the same time after a failure.
 const FLUSH_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// The store's sizes and limits. Memory is allocated only on use.
@@ -74,7 +74,7 @@ pub struct RocksSettings {
     pub cache_bytes: usize,
     /// The maximum size of the key index in bytes.
     pub index_bytes: usize,
-    /// The size of one memtable. Up to three memtables fill up while flushes lag.
+    /// The size of one memtable. If flushes fall behind, the store holds up to three memtables.
     pub memtables: Memtables,
     /// The maximum number of open SST files.
     pub max_open_files: i32,
@@ -350,7 +350,7 @@ impl Inner {
 
 impl Drop for Inner {
     fn drop(&mut self) {
-        // RocksDB's own flush on shutdown is disabled, because it would hang on a failing disk.
+        // Flush explicitly. RocksDB's own flush on shutdown is disabled, because it would hang on a failing disk.
         let _ = self.flush();
     }
 }

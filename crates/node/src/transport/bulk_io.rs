@@ -41,7 +41,7 @@ enum Task {
 }
 
 impl BulkThread {
-    /// Starts the thread. `stall` is how long a write may make no progress.
+    /// Starts the thread. A socket write fails if it makes no progress for the duration `stall`.
     pub(super) fn start(metrics: Arc<TransportMetrics>, stall: Duration) -> io::Result<Self> {
         let (tasks, received) = mpsc::unbounded_channel();
         let (ready, started) = std::sync::mpsc::channel();
@@ -60,8 +60,8 @@ impl BulkThread {
         Ok(Self { tasks })
     }
 
-    /// Reads frames from `buffer` and then from `stream`, until the connection ends or the receiver is dropped. An
-    /// error is always the last item.
+    /// Reads frames from `buffer` and then from `stream`, until the connection ends or the returned receiver is
+    /// dropped. The receiver gets no further items after an error.
     pub(super) fn read(&self, stream: Stream, buffer: FrameBuffer) -> io::Result<mpsc::Receiver<io::Result<Bytes>>> {
         let (frames, received) = mpsc::channel(READ_BUFFER_FRAMES);
         self.submit(Task::Read(stream.detach()?, buffer, frames))?;

@@ -45,8 +45,8 @@ pub(super) async fn serve(
         .await
 }
 
-/// Counts a client connection as open in the metrics. Dropping the guard ends that count and closes the `Client`, which
-/// holds the connection's unsent replies.
+/// Counts a client connection as open in the metrics. Dropping the guard decrements the gauge and closes the `Client`,
+/// which holds the connection's unsent replies.
 struct OpenGuard<'a> {
     client: &'a Client,
     inner: &'a Inner,

@@ -147,8 +147,8 @@ async fn reject_http(stream: &mut Stream) -> io::Result<()> {
 /// Checks the connection's certificate. A peer needs a node certificate, and a client needs a certificate with at least
 /// one role. A plaintext connection is accepted unless TLS is required.
 ///
-/// A rejection always has the reason `Malformed`. All releases understand that reason, and it never makes a node
-/// abandon its ID.
+/// A rejection always has the reason `Malformed`. That reason is known to all releases, and never makes the rejected
+/// node abandon its ID.
 fn check_certificate(inner: &Inner, stream: &Stream, hello: &Hello, from: SocketAddr) -> Result<(), Refused> {
     let (guard, from) = (&inner.config.guard, Some(from.ip()));
     let refused = |text: &str| Refused::new(RefusedReason::Malformed, text);

@@ -42,7 +42,7 @@ pub struct Pressure {
     pub cpu_permille: u32,
     /// The CPU limit, in thousandths of a core.
     pub cpu_millicores: u32,
-    /// The share of time in which the consensus thread was runnable but had no core, in thousandths.
+    /// The share of time in which the consensus thread was runnable but waited for a CPU core, in thousandths.
     pub cpu_wait_permille: u32,
     /// The peak number of in-flight reads and writes.
     pub peak_requests: usize,

@@ -1,7 +1,8 @@
 //! An outgoing connection to a peer, with its send queue and reconnect loop.
 //!
-//! The sender writes frames directly while the socket accepts them. The link's task takes over only when the socket
-//! blocks or fails. Bulk frames are passed to the [bulk thread](super::bulk_io) in the same way.
+//! The code that sends a frame writes directly to the socket, as long as the socket accepts data. The link's background
+//! task takes over only when the socket blocks or fails. Bulk frames are handled in the same way, but go to the [bulk
+//! thread](super::bulk_io) instead of a socket.
 
 use super::Inner;
 use super::bulk_io::BulkWriter;
@@ -18,8 +19,8 @@ use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{Notify, mpsc};
 use tokio::task::AbortHandle;
 
-/// The node stops reconnecting to an unreachable peer, and removes its `Link`, after this long without a frame for that
-/// peer.
+/// If the node has had no new frame to send to an unreachable peer for this long, it stops reconnecting and removes the
+/// peer's `Link`.
 const UNUSED_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// The result of passing a frame to the transport.
@@ -41,13 +42,13 @@ pub(super) struct Link {
     /// True while the socket or the bulk thread accepts no more data. Senders then only queue their frames, and this
     /// connection's background task writes them later.
     blocked: Cell<bool>,
-    /// Notifies the task that the socket is blocked or broken.
+    /// Notifies the connection's background task that the socket is blocked or broken.
     wake: Notify,
     /// True if the last connection attempt failed or reached the wrong node.
     failed: Cell<bool>,
     /// The time of the last attempt to send a frame.
     last_send: Cell<Instant>,
-    /// Ends the backoff before the next connection attempt.
+    /// Cuts the backoff short, so that the next connection attempt starts immediately.
     skip_backoff: Notify,
     /// Cancels a connection attempt to an outdated address.
     address_changed: Notify,
@@ -289,7 +290,8 @@ impl Link {
         }
     }
 
-    /// Splits a connection into a writer and a close watcher. A bulk connection moves to the bulk thread.
+    /// Splits a connection into a writer and a watcher that detects when the connection closes. A bulk connection moves
+    /// to the bulk thread.
     fn split(&self, stream: Stream) -> io::Result<(Rc<Writer>, CloseWatcher)> {
         Ok(match self.channel {
             Channel::Control => {

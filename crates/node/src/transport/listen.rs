@@ -22,7 +22,7 @@ pub(super) fn listen(addresses: &[SocketAddr]) -> io::Result<Vec<TcpListener>> {
         }
         match listen_on(address) {
             Ok(listener) => listeners.push(listener),
-            // A host name may also resolve to addresses that are not available on this host.
+            // Skip this address: a host name may resolve to several addresses, of which only some exist on this host.
             Err(error) if error.kind() == io::ErrorKind::AddrNotAvailable => failure = explained(address, &error),
             Err(error) => return Err(explained(address, &error)),
         }

@@ -15,7 +15,7 @@ pub(super) struct LogLimiter {
 }
 
 impl LogLimiter {
-    /// Returns true if the message should be logged now, and records it.
+    /// Returns true if the message should be logged now. If so, records the message in order to suppress repeats.
     pub(super) fn should_log(&mut self, message: String, now: Instant) -> bool {
         self.logged.retain(|_, at| now.saturating_duration_since(*at) < SUPPRESS_FOR);
         let should_log = self.logged.len() < MAX_MESSAGES && !self.logged.contains_key(&message);

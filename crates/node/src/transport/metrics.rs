@@ -29,7 +29,7 @@ pub struct TransportMetrics {
     pub frames_sent: Counter,
     /// Bytes written to peers.
     pub bytes_sent: Counter,
-    /// Socket writes to peers. Frames divided by writes is the mean batch size.
+    /// The number of socket writes to peers. The number of frames sent, divided by this count, is the mean batch size.
     pub writes: Counter,
     /// Frames read from peers.
     pub frames_received: Counter,
@@ -71,7 +71,7 @@ pub struct TransportMetrics {
     pub client_requests: Counter,
     /// Replies written to clients.
     pub client_replies: Counter,
-    /// Socket writes to clients. Replies divided by writes is the mean batch size.
+    /// The number of socket writes to clients. The number of replies divided by this count is the mean batch size.
     pub client_writes: Counter,
     /// Bytes read from clients.
     pub client_bytes_received: Counter,

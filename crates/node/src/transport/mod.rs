@@ -92,7 +92,8 @@ pub struct TransportConfig {
     pub max_connections: usize,
     /// The maximum number of client connections.
     pub max_clients: usize,
-    /// The maximum number of in-flight requests per client connection. At the limit, reading pauses.
+    /// The maximum number of in-flight requests per client connection. At the limit, the node stops reading from the
+    /// connection.
     pub max_client_requests: usize,
     /// The maximum size of the in-flight requests per client connection, in bytes.
     pub max_client_request_bytes: usize,
@@ -231,8 +232,8 @@ impl Transport {
 
     /// Sets a node's address only if none is known or the known address has failed.
     pub fn suggest_address(&self, node: NodeId, address: impl Into<String>) {
-        // A failed connection attempt on either channel is enough. The other channel may still have an older connection
-        // open, which does not prove that the address is still valid.
+        // The address counts as failed if a connection attempt has failed on either channel. An older connection that
+        // is still open on the other channel does not prove that the address is valid.
         let has_failed =
             |channel| self.inner.links.borrow().get(&(node, channel)).is_some_and(|link| link.has_failed());
         if has_failed(Channel::Control) || has_failed(Channel::Bulk) || self.address(node).is_none() {
@@ -240,7 +241,7 @@ impl Transport {
         }
     }
 
-    /// Returns a node's last known address, from the driver or from the node's own handshake.
+    /// Returns a peer's last known address, which either the driver set or the peer announced in its handshake.
     #[must_use]
     pub fn address(&self, node: NodeId) -> Option<String> {
         self.inner.addresses.borrow().get(&node).cloned()
@@ -358,8 +359,9 @@ impl Inner {
         if let Some((node, socket)) = hint {
             match dialler.connect_with_hint(address, Some(socket), limit, greet).await {
                 Ok((stream, identity)) if identity.node == node => {
-                    // The hint, `socket`, is the address at which the peer was last seen. If the peer was reached at an
-                    // address from DNS instead, discard the hint, because trying it would only delay later attempts.
+                    // `socket` is a hint: the address at which the peer was last seen. Discard the hint if the peer was
+                    // reached at an address from DNS instead. Trying the hint again would only delay later connection
+                    // attempts.
                     if stream.socket().peer_addr().is_ok_and(|reached| reached != socket) {
                         self.sources.borrow_mut().discard(node, socket);
                     }
@@ -398,8 +400,8 @@ impl Inner {
             }
             refuse(error)
         })?;
-        // Reject the connection if it was meant for any peer but reached this node itself. That happens when one host
-        // name resolves to the addresses of all nodes, often with this node's address first.
+        // Reject the connection if it expected no particular peer and reached this node itself. That happens when one
+        // host name resolves to the addresses of all nodes, often with this node's address first.
         if to.is_none() && welcomed.identity.node == own {
             let refused = Refused::new(RefusedReason::OtherNode, "the address leads to this node itself");
             return Err(refuse(HandshakeError::Refused(refused)));

@@ -1,5 +1,5 @@
-//! The permissions that requests on the peer port require. They are checked against the connection's certificate,
-//! because nodes do not know a gateway's users.
+//! The permissions required for requests on the peer port. A node checks these permissions against the connection's
+//! certificate, because it does not know a gateway's users.
 
 use scatter_auth::{AdminOperation, Permission, RequiresPermissions};
 use scatter_core::codec::Decode as _;
@@ -30,8 +30,8 @@ fn needs<E>(body: &ClientBody, need: &mut impl FnMut(Permission<'_>) -> Result<(
             // An undecodable command needs no key permissions, because the service will reject it as malformed.
             Err(_) => need(Permission::Authenticated),
         },
-        // Any certificate with a role may see routing data, including range boundaries. It may also cancel long polls.
-        // Their IDs are random, so a client cannot guess the ID of another client's poll.
+        // Any client whose certificate has a role may see routing data, including range boundaries, and may cancel long
+        // polls. Poll IDs are random, so a client cannot guess the ID of another client's poll.
         ClientBody::Describe | ClientBody::Locate { position: _ } | ClientBody::Leave { waiter: _ } => {
             need(Permission::Authenticated)
         }

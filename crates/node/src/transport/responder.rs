@@ -19,8 +19,7 @@ const SMALL_VALUE_BYTES: usize = 4 << 10;
 /// Values up to this size use a separate flow control window, so that they do not queue behind larger values.
 const MEDIUM_VALUE_BYTES: usize = 64 << 10;
 
-/// The size of one flow control window: the maximum total size of the values that it admits and that have not been sent
-/// yet.
+/// The size of one flow control window, which limits the total size of the unsent values in that window.
 const WINDOW_BYTES: usize = 2 << 20;
 
 /// The node stops reading a client's requests once the unsent replies to that client exceed this many bytes. The limit
@@ -118,10 +117,11 @@ pub(super) struct Client {
     /// The flow control windows for medium and for large values, with one permit for each free byte. The semaphores are
     /// closed when the connection closes.
     windows: [Arc<Semaphore>; 2],
-    /// Limits how many reads may wait for the window of large values. The limit is half of `max_client_requests`.
+    /// Limits how many reads may wait for space in the flow control window for large values. The limit is half of
+    /// `max_client_requests`.
     large_waiters: Semaphore,
-    /// Limit how many scan pages (`pages`) and long polls (`waits`) this connection may have in flight. Each limit is
-    /// half of the corresponding limit for the whole node.
+    /// These semaphores limit how many scan pages (`pages`) and long polls (`waits`) this connection may have in
+    /// flight. Each limit is half of the corresponding limit for the whole node.
     pages: Arc<Semaphore>,
     waits: Arc<Semaphore>,
     /// The wire version of the connection.
@@ -229,7 +229,8 @@ impl Client {
         state.awake.then_some(unsent)
     }
 
-    /// Returns true if more requests may be read. `left` is the number of unsent bytes in the current write.
+    /// Returns true if more requests may be read from the socket. `left` is the number of reply bytes that the current
+    /// socket write has not sent yet.
     pub(super) fn may_read(&self, left: usize, config: &TransportConfig) -> bool {
         let mut state = self.state.lock();
         state.writing = left;

@@ -1,7 +1,7 @@
 //! Bounds the time for which client connections occupy the consensus thread.
 //!
-//! All connections share one time slice. Once it is spent, they queue in order of arrival, and the driver and the
-//! peers' connections run before the next slice begins.
+//! All client connections share one time slice. Once the slice is used up, they queue in order of arrival. The driver
+//! and the connections to other nodes then run before the next slice begins.
 
 use std::cell::Cell;
 use std::time::{Duration, Instant};
@@ -18,7 +18,8 @@ pub(super) struct TimeSlices {
     queue: Mutex<()>,
 }
 
-/// One connection's work between two awaits. Dropping it adds its duration to the time spent in the current slice.
+/// A guard that times one connection's work between two awaits. When the guard is dropped, the elapsed time counts
+/// towards the current time slice.
 pub(super) struct Turn<'a> {
     time_slices: &'a TimeSlices,
     begun: Instant,

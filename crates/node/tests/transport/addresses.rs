@@ -50,7 +50,7 @@ fn unresponsive_peer_is_retried() {
         alice.transport.set_address(BOB, listener.local_addr().expect("bound").to_string());
         alice.transport.send(BOB, Channel::Control, payload(1, 1));
         let (_silent, _) = listener.accept().await.expect("a connection");
-        // Keep accepting, so that one attempt succeeds even on a slow host.
+        // Keep accepting connections, so that one of Alice's connection attempts succeeds even on a slow host.
         let peer = async {
             let mut connections = Vec::new();
             loop {

@@ -134,8 +134,9 @@ fn a_busy_node_answers_all_requests_that_it_holds() {
         // The large frames span several socket reads.
         join_all([0, 100, 300 << 10].map(client)).await;
 
-        // Requests are dispatched once every 20 ms. A request skips this wait only after 20 ms without any request. Any
-        // two consecutive requests therefore span at least one of these dispatch times.
+        // The node holds requests and dispatches them once every 20 ms. It dispatches a request immediately only after
+        // 20 ms without any request. Any two consecutive requests therefore span at least one periodic dispatch, so ten
+        // requests take at least 80 ms.
         let connection = Connection::connect(&node.address(), client_options()).await.expect("connected");
         let begun = std::time::Instant::now();
         for _ in 0..10 {

@@ -90,7 +90,7 @@ pub(crate) fn bytes(id: u64, length: usize) -> ClientRequest {
     ClientRequest { id: RequestId(id), budget_ms: 1000, hops: 0, body: ClientBody::Write { command } }
 }
 
-/// Replies to a write with its own command bytes.
+/// Replies to a write request with the command bytes from that request.
 pub(crate) fn echo(incoming: IncomingRequest) {
     let ClientBody::Write { command } = incoming.request.into_inner().0.body else { panic!("tests only write") };
     let json = String::from_utf8(command.to_vec()).expect("text");

@@ -1,11 +1,13 @@
 //! Fair sharing of a limited resource, such as memory or request slots, among the clients of an HTTP port.
 //!
-//! A client is a user, or an IP address for anonymous requests. One client may use the whole budget while there is no
-//! contention. When the budget is exhausted:
+//! A client is a user, or an IP address for anonymous requests. One client may use the whole budget as long as there is
+//! no contention. When the budget is exhausted:
 //!
-//! 1. Requests queue. The client that holds the least is served first, starting with its smallest request.
-//! 2. Leases of stalled transfers are revoked. This needs no client identity, so it also works behind a proxy.
-//! 3. A request that has queued for [`GRACE`] preempts the client that holds the most, down to an equal share.
+//! 1. Requests wait in a queue. The client that holds the least is served first, starting with its smallest request.
+//! 2. Stalled transfers lose their leases (reservations). This rule needs no client identity, so it also works behind a
+//!    proxy.
+//! 3. A request that has waited for [`GRACE`] revokes leases of the client that holds the most. That client keeps at
+//!    least as much as the requesting client will hold.
 
 mod ledger;
 #[cfg(test)]
@@ -51,7 +53,7 @@ impl Budget {
         Self(Arc::new(Shared { ledger: Mutex::new(Ledger::new(capacity, gauge)), hasher: RandomState::new(), detail }))
     }
 
-    /// Returns a lease, that is, a reservation in this budget, for one request of `caller`. It initially holds zero
+    /// Returns a lease (a reservation in this budget) for one request of `caller`. The lease initially holds zero
     /// units.
     #[must_use]
     pub fn lease(&self, caller: &Caller) -> Lease {
@@ -72,8 +74,9 @@ impl Budget {
 /// One request's reservation in a [`Budget`], released on drop. A request for more than the budget's capacity reserves
 /// exactly the capacity.
 ///
-/// The holder must free the resource when the lease is [revoked](Self::revoked). For a reply, put an `Arc<Lease>` into
-/// its extensions: the server then reports progress, and closes the connection on revocation.
+/// The holder must free the resource when the lease is [revoked](Self::revoked). If the lease covers an HTTP response,
+/// put an `Arc<Lease>` into the response's extensions. The server then records the transfer's progress in the lease,
+/// and closes the connection if the lease is revoked.
 pub struct Lease {
     budget: Budget,
     id: u64,
@@ -142,11 +145,11 @@ impl Lease {
         self.ledger().record_progress(self.id, bytes);
     }
 
-    /// Lets a reply to `caller` share this lease, because it sends the same buffer that the lease already accounts for.
+    /// Shares this lease with a reply to `caller`. The reply sends the buffer that the lease already accounts for.
     /// Returns false if the lease is revoked.
     ///
-    /// A lease that serves several clients is never revoked for exceeding a client's fair share. It counts as stalled
-    /// only if all the replies that share it stall.
+    /// A lease that serves several clients is never revoked for exceeding a client's fair share. Such a lease counts as
+    /// stalled only if all its replies stall.
     #[must_use]
     pub fn join(&self, caller: &Caller) -> bool {
         let mut ledger = self.ledger();

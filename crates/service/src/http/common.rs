@@ -77,7 +77,7 @@ impl CommonHandler {
         Self { router: routes.finish(), ..self }
     }
 
-    /// Sets the maximum pause within a request body for the program-specific routes.
+    /// Sets how long a client may pause while sending a request body. The limit applies to the program-specific routes.
     #[must_use]
     pub const fn with_body_idle(mut self, idle: Duration) -> Self {
         self.body_idle = idle;
@@ -120,8 +120,8 @@ impl CommonHandler {
         response
     }
 
-    /// Reserves memory for a large reply in the reply budget, unless the handler has already attached a reservation
-    /// (`Lease`) from its own budget.
+    /// Charges a large reply to the memory budget for replies. Does nothing if the handler has already charged a budget
+    /// of its own and attached that reservation (`Lease`) to the response.
     fn charge(&self, response: &mut Response<Body>, caller: &Caller) -> Result<(), Problem> {
         let bytes = usize::try_from(http_body::Body::size_hint(response.body()).lower()).unwrap_or(usize::MAX);
         if bytes > SMALL_REPLY_BYTES && response.extensions().get::<Arc<Lease>>().is_none() {

@@ -1,4 +1,5 @@
-//! The task that serves one HTTP connection: TLS handshake, request dispatch, parking while idle, and closing.
+//! The task that serves one HTTP connection. It performs the TLS handshake, dispatches requests, parks the connection
+//! (frees its buffers) when idle, and closes it.
 
 use super::admission::Admission;
 use super::body::OnEnd;

@@ -1,5 +1,5 @@
-//! Limits concurrent large socket writes. Without the limit, thousands of large replies fill the runtime's queue and
-//! delay every step of a small request.
+//! Limits concurrent large socket writes. Without the limit, thousands of large replies fill the runtime's task queue,
+//! and a small request waits behind them every time its task is woken.
 
 use std::pin::Pin;
 use std::sync::Arc;

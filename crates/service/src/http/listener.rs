@@ -36,7 +36,7 @@ fn explain(error: &io::Error) -> String {
 /// The bound sockets of an HTTP server.
 #[derive(Debug)]
 pub struct Listener {
-    /// One socket for each local address that the host resolves to. Never empty.
+    /// One socket for each local address that the configured host name resolves to. Never empty.
     pub(super) listeners: Vec<TcpListener>,
     /// The address of the first socket.
     pub(super) local: SocketAddr,

@@ -48,7 +48,7 @@ fn connection_capacity(files: u64, reserved_files: u64) -> usize {
 }
 
 /// The first bytes of a liveness probe request. A server at its connection limit still answers the probe with 200,
-/// because failing it would cause a restart that does not help.
+/// because a failed probe would cause a restart, which does not relieve the overload.
 const LIVENESS_REQUEST: &[u8] = b"GET /livez ";
 
 const LIVENESS_RESPONSE: &[u8] =
@@ -98,7 +98,8 @@ async fn reply_and_close(mut stream: TcpStream, cancel: CancellationToken) {
     let _ =
         if is_liveness_probe { stream.try_write(LIVENESS_RESPONSE) } else { stream.try_write(&overloaded_response()) };
     tokio::select! {
-        // Drain received input even if cancelled. Otherwise the kernel sends a reset that can destroy the reply.
+        // Drain the received input even if this task is cancelled. Closing a socket with unread input makes the kernel
+        // send a TCP reset, which can destroy the reply.
         biased;
         () = connection::linger(&mut stream) => {}
         () = cancel.cancelled() => {}

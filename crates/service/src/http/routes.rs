@@ -141,7 +141,8 @@ async fn authorize_and_audit(
     Response::from_parts(head, Body::from(body))
 }
 
-/// A drop guard that audits the end of an admin operation's request, even if the request is cancelled.
+/// A drop guard that writes an audit record when a request for an admin operation ends, even if the request is
+/// cancelled.
 struct AuditOnDrop {
     caller: Caller,
     fields: Value,

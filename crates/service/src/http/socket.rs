@@ -65,8 +65,8 @@ impl TrackedStream {
     }
 
     /// Makes the kernel send a TCP reset if the socket closes during a reply that uses neither `Content-Length` nor
-    /// chunked encoding. This works even if the process is killed. Only a normal close marks the end of such a reply,
-    /// so without the reset the client would mistake a truncated reply for a complete one.
+    /// chunked encoding. The reset is sent even if the process is killed. Such a reply has no end marker except a
+    /// normal close, so without the reset the client would mistake a truncated reply for a complete one.
     fn guard_unframed_reply(&mut self) -> io::Result<()> {
         self.reset_on_close(self.state.is_unframed.load(Ordering::Relaxed))
     }
@@ -79,8 +79,8 @@ impl TrackedStream {
         Ok(())
     }
 
-    /// Waits until the socket is writable, and then for one of the permits that limit concurrent large writes. The wait
-    /// for the permit is the server's delay, so it does not make the client count as stalled.
+    /// Waits until the socket is writable, and then waits for one of the permits that limit concurrent large writes.
+    /// The client does not count as stalled during the second wait, because the server causes that delay.
     fn poll_permit(&mut self, cx: &mut Context<'_>) -> Poll<impl Sized + use<>> {
         let writable = self.stream.socket().poll_write_ready(cx);
         if self.record_blocking(writable).is_pending() {

@@ -30,11 +30,12 @@ pub(super) enum Phase {
 /// Connection state that the connection's task shares with the server's periodic timeout sweep.
 #[derive(Default)]
 pub(super) struct ConnectionState {
-    /// The [`Phase`] in the low byte, and the tick at which the phase began in the other bytes.
+    /// The [`Phase`] in the low byte, and the phase's start time in the other bytes. Times are counted in ticks of 100
+    /// ms since the server started.
     phase: AtomicU64,
-    /// The tick at which writes to the client blocked, or zero if they are not blocked.
+    /// The tick at which writing to the client became blocked, or zero if writing is not blocked.
     pub(super) blocked_since: AtomicU64,
-    /// Set by the sweep to ask the task to park, that is, to free hyper's buffers.
+    /// True if the periodic timeout sweep has asked the connection's task to park, that is, to free hyper's buffers.
     pub(super) park: AtomicBool,
     /// Wakes the connection's task after `park` was set, so that the task frees its buffers.
     pub(super) waker: OnceLock<Waker>,
@@ -48,8 +49,8 @@ pub(super) struct ConnectionState {
     pub(super) meter: Mutex<Option<BandwidthMeter>>,
     /// The reservation in a memory budget for the reply that is being sent.
     pub(super) reply_lease: Mutex<Option<Arc<Lease>>>,
-    /// True if the reply uses neither `Content-Length` nor chunked encoding. Only closing the connection then marks its
-    /// end (HTTP/1.0).
+    /// True if the reply uses neither `Content-Length` nor chunked encoding. The server can then mark the end of the
+    /// reply only by closing the connection (HTTP/1.0).
     pub(super) is_unframed: AtomicBool,
 }
 
@@ -70,7 +71,7 @@ impl ConnectionState {
         self.phase.store(phase as u64 | tick << 8, Ordering::Relaxed);
     }
 
-    /// Returns the tick at which writes blocked because the client stopped reading.
+    /// Returns the tick at which writing became blocked because the client stopped reading.
     pub(super) fn blocked_since(&self) -> Option<u64> {
         Some(self.blocked_since.load(Ordering::Relaxed)).filter(|tick| *tick != 0)
     }
@@ -96,8 +97,8 @@ impl ConnectionState {
         }
     }
 
-    /// Returns true if the client has never started a request. An unset `waker` shows this, because the first request
-    /// sets it.
+    /// Returns true if the client has never started a request. The first request sets `waker`, so an unset `waker`
+    /// means that there has been no request.
     pub(super) fn is_unused(&self) -> bool {
         self.waker.get().is_none()
     }

@@ -193,11 +193,11 @@ impl ServerState {
 
     /// Closes one connection to make room for a new one. Returns false if all connections are busy.
     ///
-    /// The first choice is a long-idle connection, the second a stalled one, and the third a recently idle one. Within
-    /// each category, the connection that has waited longest is closed.
+    /// The first choice is a long-idle connection, the second a stalled one, and the third a connection that became
+    /// idle recently. Within each category, the connection that has waited longest is closed.
     ///
-    /// If connections that have never sent a request take up more than half of the limit, idle connections that have
-    /// sent one are spared. This keeps a connection flood from evicting real clients.
+    /// If more than half of the connection limit is taken by connections that have never sent a request, idle
+    /// connections that have sent a request are not closed. This keeps a connection flood from evicting real clients.
     pub(super) fn evict_one(&self) -> bool {
         let mut connections = self.connections.lock();
         let candidates = || connections.open.iter().filter(|(_, open)| !open.is_closing);

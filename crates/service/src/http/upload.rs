@@ -39,7 +39,7 @@ impl BodyLimits {
 pub const SMALL_REQUEST_BYTES: usize = 8 << 10;
 
 /// Reads a whole request body, without a copy if it arrives in one piece. A body above [`SMALL_REQUEST_BYTES`] is
-/// charged to `budget` as it arrives, and is returned with its lease.
+/// charged to `budget` as it arrives, and is returned with the `Lease` that reserves its memory.
 pub async fn read_body<B>(
     body: &mut B,
     limits: BodyLimits,
@@ -68,8 +68,8 @@ where
     Ok((buffer.finish(), None))
 }
 
-/// Adds the received chunk `piece` and the rest of the body to `buffer`, and grows the memory reservation `lease` to
-/// cover the whole body.
+/// Appends `piece`, a chunk that has already arrived, to `buffer`, followed by the rest of the body. Grows the memory
+/// reservation in `lease` to cover the whole body.
 async fn read_large<B>(
     body: &mut B,
     limits: BodyLimits,
@@ -84,8 +84,8 @@ where
     let mut next = Some(piece);
     while let Some(piece) = next {
         if !lease.try_reserve_part(buffer.length_with(&piece, limits)?, buffer.max) {
-            // The memory budget is too full to reserve this body chunk by chunk. Reserve its full length before reading
-            // more.
+            // Too little of the memory budget is left to reserve memory chunk by chunk. Reserve the body's full length
+            // before reading more.
             lease.reserve(buffer.max, limits.deadline).await?;
             lease.start_transfer();
         }

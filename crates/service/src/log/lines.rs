@@ -204,7 +204,7 @@ impl<W: Write> Sink<W> {
                     self.is_torn = !bytes.is_empty();
                 }
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                // Another process that shares the terminal or pipe has made it non-blocking.
+                // The output is a terminal or pipe that another process shares and has switched to non-blocking mode.
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => std::thread::sleep(WRITE_RETRY_DELAY),
                 Err(error) => return Err(error),
             }

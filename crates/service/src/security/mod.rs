@@ -104,7 +104,7 @@ impl SecurityContext {
         Ok(guard)
     }
 
-    /// Wraps existing state without starting background tasks. The caller is responsible for reloading.
+    /// Wraps `tls` and `auth` without starting background tasks, so their files are not reloaded automatically.
     #[must_use]
     pub fn from_parts(tls: Tls, auth: Auth) -> Self {
         Self(Arc::new(Inner { tls, auth, ..Inner::default() }))

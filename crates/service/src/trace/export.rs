@@ -24,8 +24,8 @@ const BATCH_DELAY: Duration = Duration::from_secs(1);
 /// How long an exiting program waits for queued spans to be sent.
 const FLUSH_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// The span of a call to another program that is in progress. The span is recorded when dropped, even if the call was
-/// cancelled. The called program's spans therefore still have their parent.
+/// The span of an ongoing call to another program. The span is recorded when dropped, even if the call was cancelled.
+/// The called program's spans therefore still have their parent.
 #[derive(Debug)]
 pub struct ClientSpan(Span);
 

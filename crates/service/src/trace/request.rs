@@ -121,7 +121,7 @@ impl RequestTrace {
     }
 
     /// Sets the annotation `name`, replacing any earlier value. Annotations appear in `Server-Timing` if the client
-    /// requested timings. Attribute values are also added to the span.
+    /// requested timings. An `Annotation::Attribute` is also added to the span.
     pub fn annotate(&self, name: &'static str, note: Annotation) {
         let mut annotations = self.annotations.lock();
         annotations.retain(|(known, _)| *known != name);
@@ -129,8 +129,8 @@ impl RequestTrace {
     }
 
     /// Returns true if the request is known to have passed authorization. Other requests are logged at `debug`, so that
-    /// anonymous clients cannot fill the log. The status alone is not enough: probes, preflights and 400 replies need
-    /// no credentials.
+    /// anonymous clients cannot fill the log. The status alone does not prove authorization, because a client without
+    /// credentials can pass a health check or a CORS preflight, or get a 400 reply.
     fn was_authorized(&self, status: StatusCode, reached_backend: bool) -> bool {
         let is_api_success = status.is_success() && self.path.starts_with(API_PREFIX) && self.method != Method::OPTIONS;
         is_api_success || (reached_backend && !matches!(status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN))

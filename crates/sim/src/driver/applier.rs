@@ -23,8 +23,9 @@ impl World {
         let target = &mut self.hosts[host];
         let Some(process) = &mut target.process else { return };
         match work {
-            // `Publish` tells readers where moved data now is. It goes to the front of the queue, because no other
-            // applier work may run between the move and its publication. Readers can still run in between.
+            // `Publish` tells readers the new location of data that has moved. This work item goes to the front of the
+            // queue, because no other applier work may run between the move and its publication. Readers can still run
+            // in between.
             Work::Publish(..) => process.work.push_front(work),
             _ => process.work.push_back(work),
         }

@@ -1,7 +1,7 @@
 //! Invariants of state machines that depend on each other on one host.
 //!
-//! Log replay after a crash must reach the slots applied before it (I70). The applier may treat a state machine as
-//! obsolete only if no group needs it (I71).
+//! Log replay must reach the slots that were applied before the crash (I70). The applier may treat a state machine as
+//! obsolete, meaning that it need not import transferred ranges, only if no group needs that state machine (I71).
 
 use crate::host::Host;
 use crate::invariants::{CheckResult, require};
@@ -33,8 +33,8 @@ impl Host {
     }
 
     /// Records the applied slots just before a crash, as the slots that log replay must reach again. Slots are recorded
-    /// only if the host is idle and all its log writes are durable, because such a host may already have reported them
-    /// to peers as applied.
+    /// only if the host is idle and all its log writes are durable, because such a host may already have told its peers
+    /// that these slots are applied.
     pub(crate) fn note_reached(&mut self) {
         let Some(process) = &self.process else { return };
         let is_at_rest = self.is_idle() && self.disk.waiting.is_empty() && self.disk.syncing.is_empty();

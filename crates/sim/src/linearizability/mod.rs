@@ -80,11 +80,12 @@ pub enum Violation {
         keys: Vec<KeyIndex>,
         /// The length of the longest sequence of operations that could be linearized.
         done: usize,
-        /// The state of the keys after the longest sequence that could be linearized, followed by the operations on
-        /// nearby versions, one per line.
+        /// The state of the keys after the longest sequence that could be linearized. The following lines each show one
+        /// operation whose version is close to the versions in that state.
         stuck: String,
     },
-    /// The search exceeded its limit. This counts as a failure, because correct histories need few states.
+    /// The search exceeded its limit. This counts as a failure, because the search visits few states if the history is
+    /// correct.
     #[error("the search over keys {keys:?} was aborted after {limit} states; last stuck at:\n{stuck}")]
     GivenUp {
         /// The keys of the component.
@@ -225,7 +226,8 @@ impl Facts {
     }
 }
 
-/// Groups the keys into components connected by batches. Each component is sorted.
+/// Partitions the keys into connected components, where two keys are connected if one batch accesses both. Each
+/// component is sorted.
 fn components(history: &[Operation]) -> Vec<Vec<KeyIndex>> {
     let mut root: BTreeMap<KeyIndex, KeyIndex> = BTreeMap::new();
     fn find(root: &mut BTreeMap<KeyIndex, KeyIndex>, key: KeyIndex) -> KeyIndex {

@@ -9,7 +9,7 @@ pub(super) struct Cell {
     pub present: bool,
     /// True if the key may expire.
     pub expires: bool,
-    /// The version of the key's last write, or 0 if it was never observed.
+    /// The version of the key's last write, or 0 if no response has revealed that version.
     pub version: VersionNumber,
     /// A lower bound on the version of the key's last change.
     pub floor: VersionNumber,
@@ -45,8 +45,8 @@ impl Cell {
         }
     }
 
-    /// Returns this key state, refined by the knowledge that the precondition `guard` failed and the response reported
-    /// version `current`. Returns `None` if this state cannot produce that response.
+    /// Returns this key state, updated with the information in a response that reported a failed precondition `guard`
+    /// and the key's version `current`. Returns `None` if this state cannot produce that response.
     fn refuse(self, guard: Guard, current: Option<VersionNumber>) -> Option<Self> {
         let cell = match current {
             None if self.present => return None,
@@ -70,7 +70,7 @@ pub(super) type State = Vec<Cell>;
 /// An operation on the keys of one component (a set of keys connected by batch writes).
 #[derive(Clone, Debug)]
 pub(super) struct Step {
-    /// The request, with key indexes local to the component.
+    /// The request. It identifies each key by its index in the component (a set of keys connected by batch writes).
     pub request: Request,
     /// The response, if the client received one.
     pub response: Option<Response>,
@@ -84,10 +84,11 @@ impl Step {
         self.request.is_read() || matches!(self.response, Some(Response::Absent | Response::ConditionFailed { .. }))
     }
 
-    /// Returns every state that the operation can produce from `state` and that is consistent with its response.
+    /// Returns every state that the operation can produce from `state` and that is consistent with the operation's
+    /// response.
     ///
-    /// An unanswered operation yields only states in which it took full effect. The search covers the possibility that
-    /// it had no effect by leaving it out of the linearization.
+    /// An unanswered operation yields only states in which it took full effect. Such an operation may also have had no
+    /// effect. The linearizability search covers that case by leaving the operation out.
     pub(super) fn outcomes(&self, state: &State) -> Vec<State> {
         let mut found = Vec::new();
         for start in self.with_expiries(state) {
@@ -180,7 +181,8 @@ impl Step {
     }
 }
 
-/// Applies `change` to `before`. `version` is the resulting version, or 0 if it was never observed.
+/// Applies `change` to the key state `before`. `version` is the resulting version, or 0 if no response revealed that
+/// version.
 fn changed(before: Cell, change: Change, version: VersionNumber) -> Option<Cell> {
     if version != 0 && version <= before.last() {
         return None;

@@ -1,7 +1,7 @@
-//! The search for a linearization of one component's operations.
+//! The search for a linearization of the operations on one component, which is a set of keys connected by batch writes.
 //!
-//! The search is depth-first over pairs of (placed operations, key states) and visits each pair once. Three rules prune
-//! it:
+//! The search *places* operations in the linearization one at a time. It runs depth-first over pairs of (placed
+//! operations, key states) and visits each pair once. Three rules prune the search:
 //! - A read-only operation that matches the current state is placed immediately. Placing it later cannot help any other
 //!   operation.
 //! - Changes with a known version are placed in version order, after all operations that observed the previous version.
@@ -127,7 +127,7 @@ impl Search {
         }
     }
 
-    /// Returns whether a linearization exists, or `None` if the search reached `limit`.
+    /// Returns whether a linearization exists, or `None` if the search gave up after visiting more than `limit` states.
     fn run(&mut self, keys: usize, limit: usize, best: &mut (usize, State)) -> Option<bool> {
         let mut state = vec![Cell::default(); keys];
         let mut stack: Vec<Frame> = Vec::new();

@@ -293,7 +293,7 @@ fn mutate(random: &mut Random, history: &mut [Operation]) {
     }
 }
 
-/// The reference checker: tries every order of every subset that contains the required operations.
+/// The reference checker: tries every order of every subset of `history` that contains all answered operations.
 fn brute_force(history: &[Operation]) -> bool {
     let Ok(facts) = Facts::gather(history) else { return false };
     let steps: Vec<(bool, Time, Time, model::Step)> = history

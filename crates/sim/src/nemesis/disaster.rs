@@ -118,10 +118,11 @@ impl World {
         !belongs || lost || self.nemesis.lost.fenced.iter().all(knows)
     }
 
-    /// Fences the lost nodes and requests recovery from the survivors. Reschedules itself until both are complete.
+    /// Fences the lost nodes and asks the survivors to recover their groups. Reschedules itself until fencing and
+    /// recovery are complete.
     pub(super) fn recover_lost(&mut self) -> CheckResult {
-        // A group needs recovery as long as any disk still has its log. A split in progress can also create children
-        // without a majority.
+        // A lost group needs recovery as long as its log remains on any disk. A split in progress can also create child
+        // groups that lack a majority.
         let hosts = &self.hosts;
         self.nemesis.lost.groups.retain(|group, _| hosts.iter().any(|host| host.disk.log.replicas.contains_key(group)));
         // A membership change in progress may have restored a group's majority.

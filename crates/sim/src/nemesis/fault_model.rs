@@ -31,8 +31,8 @@ impl World {
     pub(crate) fn may_lose(&self, node: NodeId) -> bool {
         let groups = self.groups();
         let current = groups.iter().flat_map(|group| self.in_force(*group, Some(node))).map(voters);
-        // Ignore requests for groups that have been merged away: the members of the absorbing group already have the
-        // data.
+        // Ignore the requested membership changes of a group that has been merged into another: the members of the
+        // absorbing group already have the data.
         let requested = self.nemesis.requested.iter().filter(|requested| groups.contains(&requested.group));
         let requested = requested.filter(|requested| self.may_be_decided(requested));
         let requested = requested.map(|requested| requested.set.clone());
@@ -41,10 +41,11 @@ impl World {
         !groups.is_empty() && is_expendable && groups.iter().all(|group| self.has_begun_without(*group, node))
     }
 
-    /// Returns the configurations whose majority the group may still need, disregarding node `without`.
+    /// Returns the configurations whose majority the group may still need, assuming that the node named by `without` is
+    /// lost.
     ///
-    /// The newest configuration always counts. The previous one counts until a majority of the new voters has persisted
-    /// the decision, or the change has been confirmed to the operator.
+    /// The result always includes the newest configuration. It also includes the previous one until a majority of the
+    /// new voters has persisted the decision, or the change has been confirmed to the operator.
     pub(super) fn in_force(&self, group: GroupId, without: Option<NodeId>) -> Vec<&Configuration> {
         let known = self.observer.configurations(group);
         let Some((slot, newest)) = known.last() else { return Vec::new() };
@@ -94,8 +95,9 @@ impl World {
         set.iter().filter(lost).count() <= set.len().saturating_sub(1) / 2 && !set.is_empty()
     }
 
-    /// Returns true if the node was ever the only voter of a group in its disk image, even a group that has since
-    /// ended. A sole voter needs no peer to serve requests, so nothing would stop it from serving rolled-back data.
+    /// Returns true if `node` was ever the only voter of any group in the saved copy of the host's disk. Groups that no
+    /// longer exist count too. A sole voter needs no peer to serve requests, so nothing would stop it from serving old
+    /// data after a rollback to that copy.
     pub(super) fn was_alone(&self, host: usize, node: NodeId) -> bool {
         let groups = self.hosts[host].copy.iter().flat_map(crate::disk::DiskCopy::groups);
         let mut known = groups.flat_map(|group| self.observer.configurations(group));

@@ -56,7 +56,8 @@ impl World {
                 let until = self.now + self.random_duration(SECOND, 8 * SECOND);
                 self.nemesis.stall_on_start = (BTreeSet::from([host]), until);
                 if self.nemesis.random.permille(500) {
-                    // Pause the clients: in an idle group the leader assumes that every member is up to date.
+                    // Pause the clients so that the groups become idle. The leader of an idle group assumes that every
+                    // member is up to date, which is not true of a host that is still replaying its log.
                     self.workload.paused_until = until;
                 }
                 // Draw from a separate random stream, so that this choice does not shift the run's other random draws.
@@ -140,7 +141,8 @@ impl World {
                 }
             }
         }
-        // Clients can usually still reach all hosts, in particular a deposed leader.
+        // Only a quarter of the partitions also cut off the clients. In the others, clients still reach all hosts,
+        // including a deposed leader.
         if self.nemesis.random.permille(250) {
             for host in (0..hosts).filter(|host| side[*host]) {
                 for client in hosts..hosts + self.workload.clients() {
@@ -251,8 +253,8 @@ impl World {
         let config = &mut self.hosts[host].config;
         let term = self.nemesis.random.between(lease / 3, lease * 4);
         config.lease = Duration::from_nanos(term);
-        // Raise `lease_limit` only on this host. Its peers keep their limits, so they might grant shorter leases than
-        // it requests.
+        // Raise `lease_limit` only on this host. The peers keep their limits, so they might grant shorter leases than
+        // this host requests.
         config.lease_limit = config.lease_limit.max(config.lease);
         config.election_min = Duration::from_nanos(term + term / 20);
         config.election_max = Duration::from_nanos(term + term / 2);

@@ -60,7 +60,7 @@ impl World {
         }
     }
 
-    /// Returns true if the group's replica messages to `host` are currently dropped.
+    /// Returns true if the messages that the group's replicas send to `host` are currently dropped.
     fn drops_group_messages(&self, host: usize, group: GroupId) -> bool {
         self.nemesis.drop_group_until.is_some_and(|(of, who, until)| of == group && who == host && self.now < until)
     }

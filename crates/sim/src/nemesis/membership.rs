@@ -20,13 +20,15 @@ const TIMEOUT: Time = 10 * SECOND;
 enum DecisionFault {
     /// Partition the leader from the old members, but not from the new member.
     CutOffOldMembers,
-    /// Briefly partition the leader from the removed members. The remaining members' disks hang until they all restart.
+    /// Briefly partition the leader from the removed members. Make the remaining members' disks hang, and later restart
+    /// all remaining members at once.
     RestartRemaining,
     /// Isolate the leader, which has removed itself.
     IsolateRemovedLeader,
     /// Power the removed members off until all members that know of the removal have been replaced.
     PowerOffRemoved,
-    /// Restart the removed members with stalled appliers, connected only to the leader. Then wipe the leader's disk.
+    /// Restart the removed members with stalled appliers, and partition these members and the leader from all other
+    /// hosts. Then wipe the leader's disk.
     RestartRemoved,
 }
 
@@ -243,8 +245,8 @@ impl World {
         if gone.is_empty() { Ok(()) } else { self.change_members(group, available, gone) }
     }
 
-    /// Handles the confirmation of a membership change to the operator. At random, wipes the removed nodes immediately
-    /// and restarts the remaining voters.
+    /// Runs when the operator is told that a membership change has succeeded. May, at random, wipe the removed nodes
+    /// immediately and restart the remaining voters.
     pub(crate) fn on_members_changed(
         &mut self,
         group: GroupId,

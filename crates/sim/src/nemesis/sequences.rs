@@ -12,7 +12,8 @@ use scatter_core::message::PeerMessage;
 use scatter_core::types::{GroupId, NodeId};
 
 impl World {
-    /// Leaves a leader with a bare majority, then disturbs one follower in that majority.
+    /// Partitions voters from a leader until it reaches only a bare majority, then injects a fault at one follower in
+    /// that majority.
     ///
     /// The partitioned voters campaign once the leases that they granted to the leader expire. To win, they need only
     /// that follower's vote in addition to their own. The leader's lease is safe only if the follower refuses to vote
@@ -55,8 +56,9 @@ impl World {
         self.at(at, Event::Action(Action::CutOffGrantor(leader, victim, hazard, until)));
     }
 
-    /// Wipes an initial member during bootstrap. It returns as a new node and may propose a different cluster. Members
-    /// that have durably promised to bootstrap the original cluster must reject that proposal.
+    /// Wipes the disk of an initial member during bootstrap. The member restarts as a new node and may propose a
+    /// different cluster. Members that have durably promised to bootstrap the original cluster must reject that
+    /// proposal.
     pub(super) fn wipe_in_bootstrap(&mut self) {
         let in_bootstrap = self.groups().is_empty()
             && self.hosts.iter().all(|host| host.disk.log.node.as_ref().is_none_or(|record| record.cluster.is_none()));
@@ -92,7 +94,7 @@ impl World {
         })
     }
 
-    /// Leaves undecided proposals in an old leader's log, at slots beyond those that its successor decides.
+    /// Leaves undecided proposals in an old leader's log, at slots beyond those that the next leader decides.
     pub(super) fn leave_stale_proposals(&mut self) {
         let Some(group) = self.any_group() else { return };
         let Some(leader) = (0..self.hosts.len()).find(|host| self.leads(*host, group)) else { return };
@@ -145,7 +147,7 @@ impl World {
         let back = until + self.random_duration(timeout, timeout * 3);
         self.at(until, Event::Action(Action::Isolate(lagger, back)));
         if self.nemesis.random.permille(600) {
-            // A slow disk delays overwriting the old leader's stale entries, so a crash may come first.
+            // With a slow disk, the old leader may crash before it has durably overwritten its stale entries.
             let slow = self.now + self.random_duration(MILLISECOND, timeout);
             self.at(slow, Event::Action(Action::SlowDisk(leader)));
             let crash = until + self.random_duration(10 * MILLISECOND, 2 * SECOND);
@@ -156,8 +158,8 @@ impl World {
         }
     }
 
-    /// Isolates a leader's host, then redelivers one of its old heartbeat set proposals. Such a proposal asks a peer to
-    /// let one message carry the heartbeats of several groups.
+    /// Isolates a leader's host, then redelivers an old message in which that host proposed a heartbeat set. Such a
+    /// proposal asks a peer to let one message carry the heartbeats of several groups.
     pub(super) fn replay_heartbeat_set(&mut self) {
         let told: Vec<(usize, usize)> =
             self.nemesis.proposals.keys().copied().filter(|(sender, _)| self.leads_any(*sender)).collect();
@@ -192,7 +194,7 @@ impl World {
         }
     }
 
-    /// Restarts a host with a longer lease than its peers have granted so far, then makes it a leader.
+    /// Restarts a host with a longer lease duration than its peers have granted so far, then makes that host a leader.
     pub(super) fn lengthen_lease(&mut self) {
         let host = self.any_host();
         let usual = self.plan.config.lease;

@@ -1,7 +1,7 @@
-//! Crashes and partitions at an exact step of a group operation.
+//! Injects crashes and network partitions at an exact step of a group operation.
 //!
-//! The nemesis draws a kind of step and waits until any group takes it. The fault then hits the host that took the
-//! step, or the leader or all voters of either group in the operation.
+//! The nemesis picks a random kind of step and waits until any group takes such a step. The fault then hits either the
+//! host that took the step or one of the groups in the operation. In a group, the fault hits the leader or all voters.
 
 use super::Action;
 use crate::history::Time;

@@ -244,7 +244,8 @@ impl World {
         are(&hosts)
     }
 
-    /// Isolates or crashes a follower, then makes it the only holder of the group's data.
+    /// Isolates or crashes a follower, then makes it the only holder of the group's data by removing the other voters
+    /// and wiping their disks.
     fn shrink_to_follower(&mut self, trigger: Trigger) {
         let Some(host) = self.follower_of(trigger.group) else { return };
         let lease = self.lease();
@@ -252,8 +253,8 @@ impl World {
         if trigger.fault == TriggeredFault::ShrinkToLagging {
             let others: Vec<usize> = (0..self.hosts.len()).filter(|other| *other != host).collect();
             self.partition(host, &others, self.now + back);
-            // Drop the messages of the transfer's source group to this follower for 3 s beyond the partition. The
-            // follower then has the target group's log, but lacks the data that the transfer moves.
+            // Until 3 s after the partition heals, drop the messages that the transfer's source group sends to this
+            // follower. The follower then has the target group's log, but lacks the data that the transfer moves.
             self.nemesis.drop_group_until = Some((trigger.other, host, self.now + back + 3 * SECOND));
         } else {
             self.crash(host);
@@ -291,8 +292,8 @@ impl World {
         }
     }
 
-    /// Stalls a follower of a range transfer's target group before it applies the transfer. Arms a trigger that makes
-    /// this follower the leader once the group's range has changed.
+    /// Stalls a follower in a range transfer's target group, before that follower applies the transfer. Arms a trigger
+    /// that makes the follower the leader once the group's range has changed.
     fn stall_next_leader(&mut self, trigger: Trigger) {
         let Some(host) = self.follower_of(trigger.group) else { return };
         if let Some(process) = &mut self.hosts[host].process {

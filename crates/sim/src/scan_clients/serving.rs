@@ -23,7 +23,7 @@ use scatter_core::types::GroupId;
 use scatter_core::wait::{Ask, Until, WaitQueues};
 use std::collections::BTreeMap;
 
-/// The interval at which a host with waiters checks timeouts and leadership.
+/// The interval at which a host with open long polls checks for timeouts and lost leadership.
 const TICK: Time = 25 * MILLISECOND;
 
 /// A scan client's index and attempt number.

@@ -29,8 +29,8 @@ impl World {
         self.power_on(host)
     }
 
-    /// I42: the source group of a repartition does not keep the range sealed to wait for a member of the
-    /// target group that was down before the repartition began.
+    /// I42: if a member of the target group was already down when a repartition began, the source group does not keep
+    /// the range sealed to wait for that member.
     pub(super) fn transfer_with_member_down(&mut self) -> CheckResult {
         let Some((target, source, side)) = self.neighbours() else { return Ok(()) };
         let Some(host) = self.expendable_follower(target) else { return Ok(()) };
@@ -38,8 +38,8 @@ impl World {
         let timeout = u64::try_from(self.plan.config.election_max.as_nanos()).unwrap_or(SECOND);
         self.run_until(self.now + 4 * timeout)?;
         if self.is_sealed(source) {
-            // Skip the check: a transfer that began before the member's failure could be detected is allowed to wait
-            // for that member.
+            // Skip the check, because a transfer began before the member's failure could be detected. Such a transfer
+            // is allowed to wait for that member.
             return self.power_on(host);
         }
         self.request_transfer_from(target, side, false)?;
@@ -108,7 +108,8 @@ impl World {
                 let status = crate::run::describe(self);
                 return Err(self.stuck(format!("clients make no progress without host {host}\n{status}")));
             }
-            // Remove the think time eventually. A slow client might otherwise never pick a key of a small group.
+            // After `pauses_end`, clients no longer pause between operations. A slow client might otherwise never pick
+            // a key of a small group.
             self.workload.continuous = self.now > pauses_end;
             self.run_until(self.now + SECOND / 2)?;
         }

@@ -1,5 +1,6 @@
-//! Scenarios in which removed members miss their removal and hold their own elections. A member that is connected to
-//! both sides relays their ballots, which preempt the real leader.
+//! Scenarios in which removed members do not learn of their removal and hold their own elections. One member is
+//! connected to both the removed members and the real leader. It relays the removed members' ballots, which preempt
+//! that leader.
 
 use super::PROGRESS_TIMEOUT;
 use super::trio::Trio;
@@ -49,8 +50,8 @@ impl World {
         })
     }
 
-    /// I72: a leader that decides nothing backs off, even if each of its ballots is preempted before it detects the
-    /// lack of progress.
+    /// I72: a leader that cannot decide entries must back off. This holds even if a higher ballot always preempts the
+    /// leader before the leader notices its lack of progress.
     pub(super) fn relay_to_stuck_leader(&mut self, trio: &Trio) -> CheckResult {
         let Trio { group, hosts: [leader, ref former @ ..], ref keys } = *trio;
         let &[new_voter, starved, ..] = &self.spare_hosts(&trio.hosts)[..] else { return Ok(()) };

@@ -11,12 +11,12 @@ use scatter_core::ops::admin::{AdminOperation, Side};
 use scatter_core::ring::Key;
 use scatter_core::types::ClientId;
 
-/// The largest limit on a group's lanes (deduplication records) at which the scenario can quickly force the group to
-/// evict one.
+/// The highest `max_lanes` limit that the scenario supports. With a higher limit, it would take too long to make a
+/// group evict a lane (deduplication record).
 pub(super) const MAX_LANES: usize = 16;
 
-/// The largest entry size limit at which the scenario can quickly fill a range transfer's commit entry with lanes
-/// (deduplication records).
+/// The highest entry size limit that the scenario supports. With a higher limit, it would take too long to fill a range
+/// transfer's commit entry with lanes (deduplication records).
 pub(super) const MAX_ENTRY_BYTES: usize = 2_000;
 
 /// A lower bound on the encoded size of a lane.
@@ -35,7 +35,7 @@ impl World {
         for lane in (1..).take(self.plan.max_lanes) {
             self.use_lane(&stays, session, lane, 1)?;
         }
-        // The first write arrives long after the client gave up on it.
+        // The lane's first write reaches the neighbour long after the client gave up on that write.
         self.use_lane(&moves, session, 0, 1)?;
         self.request_operation(target, AdminOperation::Transfer { from: Side::Successor, boundary: None })?;
         self.await_settled()?;

@@ -38,7 +38,7 @@ const LOAD_DURATION: Time = 8 * SECOND;
 
 impl World {
     /// I63: a leader proposes a large advance of log time (the replicated clock for key expiry) only in the slot right
-    /// after the decided slot. If an undecided slot came first, another leader could fill that slot with its own
+    /// after the last decided slot. If an undecided slot came first, another leader could fill that slot with its own
     /// advance for the same period. Both entries could then be decided, and the period would count twice.
     pub(crate) fn check_advances(&self, host: usize, writes: &[Write]) -> CheckResult {
         let target = &self.hosts[host];
@@ -71,8 +71,8 @@ impl World {
         self.workload.continuous = true;
         let hosts = self.hosts.len();
         let others = (0..hosts).filter(|other| *other != leader);
-        // Cut only the links to the leader. The followers accept its proposals, but no host learns that they are
-        // decided.
+        // Drop only the packets sent to the leader. The followers accept the leader's proposals, but no host learns
+        // that those proposals are decided.
         others.for_each(|other| self.network.cut(other, leader, Cut::Drop));
         self.run_until(self.now + (2 * nanos(self.plan.config.heartbeat)).max(100 * MILLISECOND))?;
         self.cut_all();
@@ -113,7 +113,8 @@ impl World {
         Ok(())
     }
 
-    /// Returns true if the host lacks entries that may set a deadline, has conflicting entries, or needs a snapshot.
+    /// Returns true if the host lacks entries that may set a key's expiry time, has entries that conflict with another
+    /// host's log, or needs a snapshot.
     fn cannot_tell_time(&self, host: usize, group: GroupId) -> bool {
         let Some(own) = self.hosts[host].disk.log.replicas.get(&group) else { return true };
         let last = own.entries.keys().next_back().copied().unwrap_or(own.truncated);
@@ -176,7 +177,7 @@ impl World {
         require(41, !is_early, || format!("{long:?} expired too early"))
     }
 
-    /// I41: a key does not expire early because of an idle period before it was written. Two members restart and lose
+    /// I41: an idle period before a key was written must not make the key expire early. Two members restart and lose
     /// track of the idle period. The third member misses both the restart and the write, and then the leader crashes.
     pub(super) fn miss_a_restart(&mut self, trio: &Trio) -> CheckResult {
         let (&Trio { group, hosts: [first, second, absent], .. }, key) = (trio, &trio.keys[0]);
@@ -210,7 +211,8 @@ impl World {
     pub(super) fn expire_under_load(&mut self) -> CheckResult {
         self.workload.continuous = true;
         for only_reads in [false, true] {
-            // Every applied entry makes the leader check for expired keys. Without writes, only its timer does.
+            // Every applied entry makes the leader check for expired keys. Without writes, only the leader's timer
+            // triggers that check.
             self.workload.only_reads = only_reads;
             let end = self.now + LOAD_DURATION;
             while self.now < end {

@@ -14,7 +14,7 @@ use scatter_core::ops::Decide;
 use scatter_core::ops::admin::{AdminOperation, Side};
 use scatter_core::types::{FeatureLevel, GroupId};
 
-/// A value size that fits into the log space reserved for a full disk once but not twice.
+/// The log space reserved for a full disk can hold one value of this size, but not two.
 const FITS_ONCE: usize = 600 << 10;
 
 /// A value size that exceeds the reserve.
@@ -63,8 +63,8 @@ impl World {
         progress(self)
     }
 
-    /// I53: an entry too large for the log space reserved for a full disk does not block a delete for which a majority
-    /// has space.
+    /// I53: an oversized entry does not block a delete for which a majority has space. The entry is larger than the log
+    /// space that a node reserves for when its disk is full.
     pub(super) fn delete_after_oversized_put(&mut self) -> CheckResult {
         let Some((group, [small, large])) = self.group_with_unused_keys()? else { return Ok(()) };
         if !self.put(&small, 1, None)? {
@@ -101,7 +101,7 @@ impl World {
         )?;
         let has_moved = |world: &Self| world.server_of(&keys[1].position()) == Some(target);
         let has_begun = self.idle_until(STEP_TIMEOUT, |world| world.is_sealed(source) || has_moved(world))?;
-        // The scheduled end of an earlier fault may have freed the disk.
+        // The disk may no longer be full, because an earlier fault can reach its scheduled end and free the space.
         let is_full = self.hosts[full].disk_space == DiskSpace::Reserve;
         require(42, !(has_begun && is_full), || {
             format!("group {source} is sealed for group {target}, whose leader's disk is full")
@@ -109,8 +109,8 @@ impl World {
         self.set_disk_space(full, DiskSpace::Enough)
     }
 
-    /// Transfers leadership away from a leader with a full disk, which rejects all writes. In a real node the I/O layer
-    /// does this.
+    /// Transfers the group's leadership if its leader has a full disk, because such a leader rejects all writes. In a
+    /// real node, the I/O layer starts this transfer.
     fn relieve_full_leader(&mut self, group: GroupId) -> CheckResult {
         let is_full = self.leader_of(group).is_some_and(|host| self.hosts[host].disk_space == DiskSpace::Reserve);
         let transferee = self.followers_of(group).into_iter().max_by_key(|host| self.hosts[*host].disk_space);

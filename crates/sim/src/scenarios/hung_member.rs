@@ -22,7 +22,8 @@ use scatter_core::types::GroupId;
 pub(super) const HANG_DURATION: Time = 3_600 * SECOND;
 
 impl World {
-    /// I59: a leader proposes no configuration that depends on a member with a hung log, including itself.
+    /// I59: a leader proposes no configuration whose majority needs a member with a hung log, even if that member is
+    /// the leader itself.
     pub(super) fn change_with_hung_log(&mut self, trio: &Trio) -> CheckResult {
         let hung = trio.hosts[self.random.index(2)];
         self.idle_for(SECOND)?;
@@ -31,7 +32,7 @@ impl World {
         self.change_depending_on(trio, hung)
     }
 
-    /// I59: a leader proposes no configuration that depends on a member that has not applied a split.
+    /// I59: a leader proposes no configuration whose majority needs a member that has yet to apply a split.
     pub(super) fn change_with_hung_store(&mut self, trio: &Trio) -> CheckResult {
         let hung = trio.hosts[1];
         self.hang_store(hung);
@@ -42,7 +43,8 @@ impl World {
         Ok(())
     }
 
-    /// I59: a leader proposes no configuration if the old majority depends on a member that has not applied a split.
+    /// I59: a leader proposes no configuration if the current voters can form a majority only with a member that has
+    /// yet to apply a split.
     pub(super) fn replace_with_hung_store(&mut self, trio: &Trio) -> CheckResult {
         let Trio { group, hosts: [_, hung, away], ref keys } = *trio;
         let Some(&new_member) = self.spare_hosts(&trio.hosts).first() else { return Ok(()) };
@@ -83,14 +85,14 @@ impl World {
         Ok(())
     }
 
-    /// Returns enough time for any leader to detect a hung disk. The detection time depends on the leader's own
-    /// election timeout.
+    /// Returns a duration that is long enough for any leader to detect a hung disk. The detection time depends on the
+    /// leader's own election timeout.
     fn hang_detection_time(&self) -> Time {
         5 * nanos(self.hosts.iter().map(|host| host.config.election_max).max().unwrap_or_default())
     }
 
-    /// I59: a leader proposes no configuration that depends on a member whose store has hung for a long time, even in
-    /// an idle group.
+    /// I59: even in an idle group, a leader proposes no configuration whose majority needs a member with a store that
+    /// has hung for a long time.
     pub(super) fn shrink_to_hung_store(&mut self, trio: &Trio) -> CheckResult {
         let Trio { group, hosts: [leader, follower, hung], ref keys } = *trio;
         self.hang_store(hung);
@@ -119,8 +121,8 @@ impl World {
         Ok(())
     }
 
-    /// I72: the replacement of a sole voter takes over, although the old voter's store hangs and its message that the
-    /// membership change is decided is lost.
+    /// I72: a node that replaces a group's only voter takes over despite two faults. The old voter's store hangs, and
+    /// the network drops the old voter's announcement that the membership change is decided.
     pub(super) fn succeed_a_hung_voter(&mut self, trio: &Trio) -> CheckResult {
         let Trio { group, hosts: [leader, ref followers @ ..], ref keys } = *trio;
         let Some(&successor) = self.spare_hosts(&trio.hosts).first() else { return Ok(()) };
@@ -164,8 +166,8 @@ impl World {
         statuses.any(|status| status.replica.group == group && status.role == "retired")
     }
 
-    /// I50: a successful split is not reported as rejected, even if the leader applies it together with the news that
-    /// the child was merged.
+    /// I50: a successful split is not reported as rejected, even if the leader applies the split together with a later
+    /// entry that shows that the child was merged.
     pub(super) fn apply_a_split_late(&mut self, trio: &Trio) -> CheckResult {
         let Trio { group, hosts: [leader, other, _], ref keys } = *trio;
         let Some(target) = self.split_at(group, &keys[2])? else { return Ok(()) };
@@ -213,7 +215,8 @@ impl World {
         require(60, !is_split, || format!("group {group} splits off a range that only its leader has imported"))
     }
 
-    /// I66: a parent is not merged into another group while only the leader has created its child.
+    /// I66: after a split, the parent group is not merged into another group as long as only the leader's node has
+    /// created a replica of the child.
     pub(super) fn merge_a_parent(&mut self, trio: &Trio) -> CheckResult {
         let (group, keys, followers) = (trio.group, &trio.keys, &trio.hosts[1..]);
         let Some(parent) = self.split_at(group, &keys[1])? else { return Ok(()) };
@@ -224,7 +227,7 @@ impl World {
         require(66, !is_merged, || format!("group {parent} is merged while only its leader has created its child"))
     }
 
-    /// I66: a group keeps its record of a child that only the leader has created.
+    /// I66: a group keeps its record of a child as long as only the leader's node has created a replica of that child.
     pub(super) fn split_repeatedly(&mut self, trio: &Trio) -> CheckResult {
         let (group, followers) = (trio.group, &trio.hosts[1..]);
         let mut splits = 0;

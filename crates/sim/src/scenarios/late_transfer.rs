@@ -1,5 +1,5 @@
 //! Scenarios in which a host imports the data of a repartition late or never. The host's replica of the source group
-//! retains the moved data until its replica of the target group has imported it.
+//! retains the moved data until the same host's replica of the target group has imported that data.
 
 use super::PROGRESS_TIMEOUT;
 use super::setup::STEP_TIMEOUT;
@@ -13,7 +13,7 @@ use scatter_core::ring::Key;
 use scatter_core::types::GroupId;
 
 impl World {
-    /// I62, I70: a group can be merged while it retains data for the target of an earlier repartition, if that target
+    /// I62, I70: a group that still retains data for the target of an earlier repartition can be merged if that target
     /// no longer exists. The merge also succeeds during log replay.
     pub(super) fn merge_retaining_source(&mut self, trio: &Trio) -> CheckResult {
         let Trio { group: source, hosts: [.., host], ref keys } = *trio;
@@ -49,8 +49,8 @@ impl World {
         if self.leads(host, source) {
             return Ok(());
         }
-        // The host misses the entry in which `source` seals (stops serving) the range, so its replica of `target` must
-        // catch up by snapshot.
+        // The host misses the seal entry, with which `source` stops serving the range. The host's replica of `target`
+        // therefore cannot import the range locally, and must catch up by snapshot.
         self.nemesis.drop_replication = Some((source, host));
         if !self.repartition_by_snapshot((target, source), &keys[1])? {
             return Ok(());
@@ -70,15 +70,16 @@ impl World {
 
     /// I62, I71: a host is removed from `target` during a repartition from `source`. The host keeps its state machine
     /// of `target`, which retains data from an earlier repartition to `third`. That state machine must not block a
-    /// snapshot of `source`. When the host rejoins `target`, its new state machine must not be marked as obsolete.
+    /// snapshot of `source`. The removed replica is marked as obsolete, which means that it will import no more ranges.
+    /// When the host rejoins `target`, its new state machine must not inherit that mark.
     pub(super) fn remove_retaining_source(&mut self, trio: &Trio) -> CheckResult {
         let Trio { group: source, hosts: [leader, follower, host], ref keys } = *trio;
         let Some(&new_member) = self.spare_hosts(&trio.hosts).first() else { return Ok(()) };
         let Some(target) = self.split_at(source, &keys[1])? else { return Ok(()) };
         let Some(third) = self.split_at(target, &keys[3])? else { return Ok(()) };
-        // Test one of two orders. Either the host records its replica of `target` as deleted (a tombstone) before the
-        // snapshot of `source` arrives. Or the replica is only marked as obsolete by then, because the tombstone waits
-        // for a store flush.
+        // Test one of two orders of events. In the first, the host writes the tombstone that deletes its replica of
+        // `target` before the snapshot of `source` arrives. In the second, the tombstone still waits for a store flush
+        // when the snapshot arrives, and the applier knows only that the replica will import no more ranges.
         let tombstones_first = self.random.permille(500);
         self.nemesis.unflushed = (!tombstones_first).then_some(host);
         if !self.make_source_retain_data(host, new_member, (third, target), &keys[2])? {
@@ -110,9 +111,9 @@ impl World {
     /// I70: log replay after a crash must not stall at a merge that the host had already applied.
     ///
     /// A range first moves from `source` to `target`. The host's replica of `target` is an empty learner, so the host
-    /// does not retain the moved data for it. `source` is then merged into `successor`, and the host crashes. After the
-    /// restart, the empty replica could be mistaken for a child group that replay has yet to create and that still
-    /// needs the data.
+    /// does not retain the moved data for that replica. `source` is then merged into `successor`, and the host crashes.
+    /// After the restart, the host could mistake the empty replica for the child of a split that has not been replayed
+    /// yet. Such a child would still need the data.
     pub(super) fn merge_with_empty_target(&mut self, trio: &Trio) -> CheckResult {
         let Trio { group: successor, hosts: [.., host], ref keys } = *trio;
         let Some(source) = self.split_at(successor, &keys[0])? else { return Ok(()) };
@@ -130,8 +131,8 @@ impl World {
         self.merge_and_replay(host, successor, Side::Successor, source)
     }
 
-    /// I66: a host does not lose an unflushed child group in a crash. Before the crash, the host merges the child's
-    /// parent into a replica that it has already marked as deleted (tombstoned).
+    /// I66: a crash must not make a host lose the child group of a split that the host's store has not flushed. Before
+    /// the crash, the host merges the child's parent into a replica that is already marked as deleted (tombstoned).
     pub(super) fn merge_into_tombstoned_target(&mut self, trio: &Trio) -> CheckResult {
         let Trio { group: target, hosts: [.., host], ref keys } = *trio;
         let Some(&new_member) = self.spare_hosts(&trio.hosts).first() else { return Ok(()) };
@@ -161,8 +162,9 @@ impl World {
         require(66, has_child, || format!("host {host} lost child group {child} in a crash\n{}", describe(self)))
     }
 
-    /// Moves a range from `source` to `target` and replaces `host` as a member of `target`. Meanwhile `host` receives
-    /// no messages of `target`. Returns true if the host's replica of `source` still keeps the moved data.
+    /// Moves a range from `source` to `target`, and then replaces `host` with `new_member` in `target`. Meanwhile, all
+    /// messages to `host` for the group `target` are dropped. Returns true if the host's replica of `source` still
+    /// keeps the moved data.
     fn make_source_retain_data(
         &mut self,
         host: usize,

@@ -1,4 +1,5 @@
-//! A scenario in which a node returns with only a leftover replica. Its group removed the node and was then merged.
+//! A scenario in which a node returns with only a leftover replica. The replica's group removed the node and was then
+//! merged into another group.
 
 use super::trio::Trio;
 use crate::invariants::CheckResult;

@@ -13,7 +13,7 @@ use scatter_core::ring::Key;
 const LOCKERS: usize = 4;
 
 impl World {
-    /// I20: every scan and long poll in progress finishes.
+    /// I20: all scans and long polls that are in progress eventually finish.
     pub(super) fn finish_scans(&mut self) -> CheckResult {
         let before = self.scan_clients.done();
         let is_done = |world: &Self| world.scan_clients.done().iter().zip(&before).all(|(now, before)| now > before);

@@ -30,7 +30,8 @@ impl World {
         let Some((group, [first, second])) = self.group_with_unused_keys()? else { return Ok(()) };
         let Some(quiet) = self.split_at(group, &first)? else { return Ok(()) };
         let Some(handed) = self.split_at(quiet, &second)? else { return Ok(()) };
-        // A node tries to form heartbeat sets every ten heartbeats.
+        // Wait until the nodes have put their idle groups into heartbeat sets. Each node tries to do so once every ten
+        // heartbeats.
         self.idle_for(8 * SECOND)?;
         let (Some(leader), Some(next)) = (self.leader_of(quiet), self.followers_of(handed).pop()) else {
             return Ok(());

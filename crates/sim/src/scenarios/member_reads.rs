@@ -1,4 +1,5 @@
-//! Scenarios for follower reads and batched ReadIndex rounds, while a leader or a member lacks an acknowledged write.
+//! Scenarios that test follower reads and batched ReadIndex rounds when a leader or another member is missing an
+//! acknowledged write.
 
 use super::setup::STEP_TIMEOUT;
 use super::trio::Trio;
@@ -18,8 +19,8 @@ use scatter_core::types::GroupId;
 const WRITES: usize = 20;
 
 impl World {
-    /// I74: a member that has promised a new ballot no longer trusts the old leader, which still receives ReadIndex
-    /// requests.
+    /// I74: a member that has promised a new ballot must not use a read index from the old leader, even though
+    /// ReadIndex requests still reach that leader.
     pub(super) fn read_after_promise(&mut self, trio: &Trio) -> CheckResult {
         let [leader, others @ ..] = trio.hosts;
         others.iter().try_for_each(|host| self.probe(*host, trio.group))?;
@@ -45,7 +46,7 @@ impl World {
         Ok(())
     }
 
-    /// I74: removed members that missed their removal elect a leader, which must not confirm reads.
+    /// I74: removed members that have not learned of their removal elect a leader. That leader must not confirm reads.
     pub(super) fn read_at_former_members(&mut self, trio: &Trio) -> CheckResult {
         let [leader, former @ ..] = trio.hosts;
         let Some(&new_voter) = self.spare_hosts(&trio.hosts).first() else { return Ok(()) };
@@ -84,8 +85,8 @@ impl World {
         self.probe_for(follower, group, SECOND / 10)
     }
 
-    /// I74: a read index of the parent group does not allow a read from the child. Here a member applies the split
-    /// while its read waits for that index.
+    /// I74: after a split, a read index of the parent group does not allow a read from the child group. In this
+    /// scenario, a member applies the split while a read is waiting for the member to reach the parent's read index.
     pub(super) fn read_across_split(&mut self, trio: &Trio) -> CheckResult {
         let Trio { group, hosts: [_, _, member], ref keys } = *trio;
         let resumes_at = self.now + 4 * SECOND;

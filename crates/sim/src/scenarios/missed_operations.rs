@@ -45,8 +45,8 @@ impl World {
         self.check_catch_up(&[trio.group], away, &[successor])
     }
 
-    /// I62: a node at its replica limit still creates a replica of a child group of which it is a member. Its replica
-    /// of the parent never applies the split.
+    /// I62: a node at its replica limit still creates a replica of a child group of which it is a member. The node gets
+    /// no messages from the parent group, so it never applies the split.
     pub(super) fn miss_a_child_while_full(&mut self, trio: &Trio) -> CheckResult {
         let away = trio.hosts[2];
         self.power_off(away);
@@ -81,11 +81,12 @@ impl World {
         })
     }
 
-    /// I62: a member catches up although two groups have split, each has absorbed the other's child group, and both
-    /// have replaced all other members.
+    /// I62: a member of two groups catches up after an absence. Meanwhile, each group has split, absorbed the other
+    /// group's child, and replaced all its other members.
     pub(super) fn miss_crossed_children(&mut self, trio: &Trio) -> CheckResult {
         let Trio { group: first, hosts: [leader, follower, away], ref keys } = *trio;
-        // Each group is adjacent to the other's child only on a ring of two groups.
+        // Each group must be adjacent to the other group's child, so the ring may contain no third group. The scenario
+        // therefore starts from a single group and splits it in two.
         let (&[one, other, ..], 1) = (&self.spare_hosts(&trio.hosts)[..], self.groups().len()) else { return Ok(()) };
         let Some(second) = self.split_at(first, &keys[2])? else { return Ok(()) };
         self.idle_for(self.flush_bound())?;
@@ -99,8 +100,8 @@ impl World {
         if is_staged { self.check_catch_up(&[first, second], away, &[leader, follower]) } else { Ok(()) }
     }
 
-    /// Waits until `groups` have truncated the entries that `host` needs. Then powers `going` off and `host` on, and
-    /// checks that `host` catches up (I62).
+    /// Waits until `groups` have truncated the entries that `host` needs. Then powers off the hosts in `going`, powers
+    /// on `host`, and checks that `host` catches up (I62).
     pub(super) fn check_catch_up(&mut self, groups: &[GroupId], host: usize, going: &[usize]) -> CheckResult {
         self.idle_until(TRUNCATION_TIMEOUT, |world| groups.iter().all(|group| world.has_truncated_past(*group, host)))?;
         self.idle_for(self.flush_bound())?;
@@ -115,8 +116,8 @@ impl World {
         Ok(())
     }
 
-    /// I20: a removed node deletes its leftover replicas of two groups. Each replica has seen the start of a merge of
-    /// the other group, but not the outcome.
+    /// I20: a removed node deletes its leftover replicas of two groups. Each replica has seen its group begin to absorb
+    /// the other group, but has not seen the outcome of that merge.
     pub(super) fn miss_both_outcomes(&mut self, trio: &Trio) -> CheckResult {
         let Trio { group: first, hosts: [.., host], ref keys } = *trio;
         let Some(second) = self.split_at(first, &keys[1])? else { return Ok(()) };
@@ -138,9 +139,9 @@ impl World {
         self.idle_for(self.flush_bound())
     }
 
-    /// I62: a member catches up with the source group of a repartition, whose range is still sealed, after being
-    /// removed from the target group. Each of its two replicas has seen the start of a transfer from the other group,
-    /// but not the outcome.
+    /// I62: a member that was removed from a repartition's target group catches up with the source group, in which the
+    /// moving range is still sealed. Each of the member's two replicas has seen its group begin to take a range from
+    /// the other group, but has not seen the outcome.
     pub(super) fn miss_abort_and_repartition(&mut self, trio: &Trio) -> CheckResult {
         let Trio { group: source, hosts: [leader, follower, host], ref keys } = *trio;
         let Some(&new_member) = self.spare_hosts(&trio.hosts).first() else { return Ok(()) };
@@ -169,9 +170,9 @@ impl World {
         self.check_catch_up(&[source], host, &[])
     }
 
-    /// I62: a member catches up with the source group of a repartition, in which the moved range is still sealed. This
-    /// holds although the member's replica of the target group never took over the range's data, and that group no
-    /// longer exists.
+    /// I62: a member catches up with the source group of a repartition while the moved range is still sealed in that
+    /// group. The member must succeed although its replica of the target group never imported the range's data, and the
+    /// target group no longer exists.
     pub(super) fn miss_repartition_and_merge(&mut self, trio: &Trio) -> CheckResult {
         let Trio { group: source, hosts: [leader, follower, host], ref keys } = *trio;
         let Some(&new_member) = self.spare_hosts(&trio.hosts).first() else { return Ok(()) };
@@ -232,8 +233,8 @@ impl World {
         self.idle_until(STEP_TIMEOUT, |world| matches!(world.pending_at(host, target), Some(Pending::Target { .. })))
     }
 
-    /// I20: a group survives a crash of its only member with two range transfers unflushed. A range first moves from
-    /// `source` to `target`, and `target` is then merged into the surviving group.
+    /// I20: the group `successor` survives when its only member crashes before flushing two range transfers. The first
+    /// transfer moves a range from `source` to `target`, and the second merges `target` into `successor`.
     pub(super) fn crash_after_two_transfers(&mut self, trio: &Trio) -> CheckResult {
         let Trio { group: successor, hosts: [leader, follower, host], ref keys } = *trio;
         let Some(target) = self.split_at(successor, &keys[1])? else { return Ok(()) };

@@ -17,7 +17,7 @@ const STAGED_SALT: u64 = 0x7e1a_3000;
 /// The salt of the random stream that selects follower read scenarios.
 const READS_SALT: u64 = 0x7e1a_4000;
 
-/// Selects the plan's scenario, if any, and adjusts the settings that it depends on.
+/// Selects the plan's scenario, if any, and adjusts the settings that the scenario depends on.
 pub(crate) fn draw(plan: &mut Plan) {
     let mut random = Random::new(plan.seed ^ SALT);
     plan.scenario = match plan.profile {

@@ -95,7 +95,7 @@ impl World {
         self.idle_until(SECOND, |world| world.key_exists(key) == Some(true))
     }
 
-    /// Retries a delete of `key`. Returns false if it does not succeed within the given time.
+    /// Deletes `key`, retrying until the key is gone. Returns false if that takes longer than `within`.
     pub(super) fn delete(&mut self, key: &Key, within: Time) -> Result<bool, InvariantViolation> {
         let end = self.now + within;
         while self.now < end {
@@ -146,7 +146,7 @@ impl World {
         self.observer.newest(group).is_some_and(|state| matches!(state.pending, Some(Pending::Source { .. })))
     }
 
-    /// Returns the host of a follower of `group` whose loss leaves every group a majority.
+    /// Returns a host that has a follower of `group` and can be lost without any group losing its majority.
     pub(super) fn expendable_follower(&self, group: GroupId) -> Option<usize> {
         let members = voters(self.observer.configuration(group)?);
         let hosts = members.iter().filter_map(|node| self.directory.get(node).copied());

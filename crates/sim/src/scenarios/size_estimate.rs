@@ -5,8 +5,8 @@ use crate::invariants::{CheckResult, require};
 use crate::world::World;
 use scatter_core::ops::admin::{AdminOperation, Side};
 
-/// A value size larger than all client data together. A split gives each group half of the byte count, so the size
-/// estimate of the child that holds this value is too low.
+/// A value size larger than all client data together. A split estimates each resulting group at half of the parent's
+/// bytes, so the estimate is too low for the child that holds this value.
 const LARGE: usize = 64 << 10;
 
 /// An upper bound on the bytes that any run writes.

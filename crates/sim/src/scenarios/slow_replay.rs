@@ -5,13 +5,13 @@ use crate::invariants::{CheckResult, require};
 use crate::plan::SECOND;
 use crate::world::World;
 
-/// The number of tries. A crash does not always lose the write from the store, and a leader forms heartbeat sets only
-/// periodically.
+/// The number of attempts to set up the scenario. One attempt may not be enough: a crash does not always lose the write
+/// from the store, and a leader forms heartbeat sets only periodically.
 const TRIES: usize = 4;
 
 impl World {
-    /// I23: while a member replays its log, it does not claim to be up to date as of a time later than any write that
-    /// it still lacks.
+    /// I23: a member that is replaying its log must not overstate its freshness. If the member claims to be up to date
+    /// as of some time, it must have applied every write that completed before that time.
     pub(super) fn replay_slowly(&mut self) -> CheckResult {
         let Some((parent, keys)) = self.group_with_unused_keys::<TRIES>()? else { return Ok(()) };
         let Some(group) = self.split_at(parent, &keys[0])? else { return Ok(()) };

@@ -44,8 +44,8 @@ impl World {
         Ok(())
     }
 
-    /// I72: a leader steps down if its only reachable follower waits indefinitely for a snapshot. All chunks are lost,
-    /// so the follower's requests queue behind the snapshot transfers that it has abandoned.
+    /// I72: a leader steps down if its only reachable follower waits indefinitely for a snapshot. The scenario drops
+    /// all snapshot chunks, so the follower abandons its transfers, and its new requests queue behind those transfers.
     pub(super) fn block_follower_snapshots(&mut self, trio: &Trio) -> CheckResult {
         let Trio { group, hosts: [leader, other, starved], ref keys } = *trio;
         let mut groups = vec![group];
@@ -73,7 +73,7 @@ impl World {
         })
     }
 
-    /// I72: a leader steps down if it cannot reach a majority of its proposed configuration while another member can.
+    /// I72: a leader steps down if it cannot reach a majority of its proposed configuration, but another member can.
     pub(super) fn propose_out_of_reach(&mut self, trio: &Trio) -> CheckResult {
         let Trio { group, hosts: [leader, follower, third], ref keys } = *trio;
         let Some(&new_member) = self.spare_hosts(&trio.hosts).first() else { return Ok(()) };
@@ -134,7 +134,8 @@ impl World {
         self.idle_for(nanos(self.hosts[trio.hosts[0]].config.change_timeout) + 2 * SECOND)
     }
 
-    /// I72: a returning member follows a leader that knows fewer decided slots and needs the member for a majority.
+    /// I72: a returning member follows the leader even if that leader knows of fewer decided slots than the member
+    /// does. In this scenario, the leader needs the member for a majority.
     pub(super) fn return_to_a_lagging_leader(&mut self, trio: &Trio) -> CheckResult {
         let Trio { group, hosts: [former, one, other], ref keys } = *trio;
         let applied = |world: &Self| world.state_at(former, group).map(|state| state.applied);
@@ -153,15 +154,16 @@ impl World {
         let hung = if leader == one { other } else { one };
         self.hosts[hung].disk_hangs_until = self.now + HANG_DURATION;
         self.power_on(former)?;
-        // Keep the timeout short. A leader without progress would eventually step down and hide the bug.
+        // Keep the timeout short. A leader that makes no progress eventually steps down, which would hide the member's
+        // failure to follow it.
         let proceeds = self.delete(&keys[0], 5 * SECOND)?;
         require(72, proceeds, || format!("host {former} does not follow host {leader}\n{}", describe(self)))?;
         self.crash(hung);
         Ok(())
     }
 
-    /// I72: a candidate that cannot catch up does not stop other members from campaigning, however long their timeouts
-    /// are.
+    /// I72: a candidate that cannot catch up does not stop other members from campaigning, even if their election
+    /// timeouts are longer than its own.
     pub(super) fn campaign_without_catching_up(&mut self, trio: &Trio) -> CheckResult {
         let Trio { group, hosts: [_, _, laggard], ref keys } = *trio;
         self.crash(laggard);

@@ -22,8 +22,8 @@ pub(super) struct Trio {
 }
 
 impl World {
-    /// Runs a scenario on a group of three voters. Afterwards, ends its faults and checks that clients make progress
-    /// (I20).
+    /// Runs a scenario on a group of three voters. Then ends the faults that the scenario injected, and checks that
+    /// clients make progress (I20).
     pub(super) fn with_trio(&mut self, scenario: impl FnOnce(&mut Self, &Trio) -> CheckResult) -> CheckResult {
         self.grow_to_three()?;
         let Some((group, keys)) = self.group_with_unused_keys()? else { return Ok(()) };
@@ -85,7 +85,7 @@ impl World {
         })
     }
 
-    /// Splits a group at `key` and returns the child, without waiting for every member.
+    /// Splits a group at `key` and returns the child, without waiting for every member to apply the split.
     pub(super) fn split_off(&mut self, group: GroupId, key: &Key) -> Result<Option<GroupId>, InvariantViolation> {
         let at = key.position();
         self.request_operation(group, AdminOperation::Split { at: at.clone() })?;
@@ -94,7 +94,8 @@ impl World {
         Ok(child(self))
     }
 
-    /// Merges the neighbour that owns `key` into `target`, without waiting for every member. Returns true on success.
+    /// Merges the neighbour that owns `key` into `target`, without waiting for every member to apply the merge. Returns
+    /// true on success.
     pub(super) fn merge_in(&mut self, target: GroupId, from: Side, key: &Key) -> Result<bool, InvariantViolation> {
         self.request_operation(target, AdminOperation::Transfer { from, boundary: None })?;
         self.await_step(|world| world.server_of(&key.position()) == Some(target))

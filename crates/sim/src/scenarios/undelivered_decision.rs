@@ -19,8 +19,9 @@ use scatter_core::types::{GroupId, NodeId};
 const WRITE_INTERVAL: Time = 50 * MILLISECOND;
 
 impl World {
-    /// I47: while `source` has sealed a range and awaits the transfer's decision, a live member of `target` that has
-    /// the moved data cannot be removed, but a dead member can. `away` is the host that lacks the data.
+    /// Checks I47 in the period after `source` has sealed a range and before it learns the transfer's decision. In this
+    /// period, a live member of `target` that has the moved data cannot be removed, but a dead member can. `away` is
+    /// the host that lacks the data.
     pub(super) fn remove_member_while_sealed(&mut self, target: GroupId, source: GroupId, away: usize) -> CheckResult {
         self.run_until(self.now + SECOND)?;
         let Some(configuration) = self.observer.configuration(target).cloned() else { return Ok(()) };
@@ -89,7 +90,8 @@ impl World {
         Ok(())
     }
 
-    /// Runs a host's applier until only the group's last batch of entries is left, then stalls it until the next call.
+    /// Runs a host's applier until only the group's last batch of entries is left, then stalls the applier until this
+    /// function is called again.
     fn apply_all_but_last(&mut self, host: usize, group: GroupId) -> CheckResult {
         let is_applied = |work: &&Work| matches!(work, Work::Apply(apply) if apply.group == group);
         while let Some(process) = &mut self.hosts[host].process {
@@ -103,8 +105,8 @@ impl World {
         Ok(())
     }
 
-    /// Moves a range to the target from its predecessor and drops the source's acknowledgements. Returns true if the
-    /// source has applied the outcome.
+    /// Moves a range to `target` from its predecessor `source`, and drops the source's acknowledgements of the
+    /// decision. Returns true if the source has applied the outcome.
     fn repartition_without_ack(
         &mut self,
         (target, source): (GroupId, GroupId),
@@ -121,7 +123,8 @@ impl World {
         while self.server_of(&boundary) != Some(target) && self.now < end {
             self.run_until(self.now + MILLISECOND / 10)?;
         }
-        // Messages between two leaders on the same host cannot be dropped, so force new elections.
+        // The simulator cannot drop messages between the two groups' leaders while they share a host. Crash that host
+        // to force new elections.
         self.crash(leader);
         self.idle_for(3 * SECOND)?;
         self.start(leader)?;

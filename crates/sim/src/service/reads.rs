@@ -144,8 +144,8 @@ impl World {
             self.queue_work(host, Work::Read(number));
             return Ok(Progress::Stop);
         }
-        // The read gate did not allow this read outside the event loop, so pass the read to the event loop. There, only
-        // the leader serves a read that allows stale data.
+        // The read gate did not allow this read outside the event loop, so pass the read to the event loop. If the read
+        // allows stale data, the event loop serves it only if this replica is the leader.
         let is_stale = reader.since.is_none();
         let pending = PendingRequest::Read { reader: number, since: self.now };
         let Some(request) = self.register_request(host, pending) else { return Ok(Progress::Stop) };

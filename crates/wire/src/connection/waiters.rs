@@ -46,7 +46,7 @@ impl Waiters {
     }
 
     /// Registers the reply channel of the request with sequence number `number`, and returns the ticket that identifies
-    /// it.
+    /// the channel.
     pub(super) fn insert(&mut self, number: u64, sender: Reply) -> Ticket {
         let index = self.free.pop().unwrap_or_else(|| {
             self.entries.push(Entry::default());

@@ -68,8 +68,9 @@ impl DnsCache {
         Self { resolver, known: Mutex::default(), permits: Arc::new(Semaphore::new(MAX_CONCURRENT_LOOKUPS)) }
     }
 
-    /// Starts a lookup unless one is running for this name. The receiver is notified when the lookup completes. The
-    /// lookup continues if the caller is cancelled, so later callers can use its result.
+    /// Starts a lookup unless one is running for this name. The returned `watch::Receiver` is notified when the lookup
+    /// completes. The lookup runs in its own task and continues even if nobody waits for it, so later connection
+    /// attempts can use its result.
     pub(super) fn look_up(&self, address: &str) -> (Arc<DnsEntry>, watch::Receiver<()>) {
         let name = self.name(address);
         let mut state = name.state.lock();
@@ -133,8 +134,8 @@ impl DnsEntry {
         self.state.lock().set_rank(socket, Rank::LastSuccessful);
     }
 
-    /// Stores the result of a lookup. Known addresses keep their rank. After a failed or empty lookup the cached
-    /// addresses stay, because they may still be valid.
+    /// Stores the result of a lookup. Addresses that were already cached keep their `Rank`, which orders the connection
+    /// attempts. After a failed or empty lookup the cached addresses stay, because they may still be valid.
     fn store_lookup(&self, found: io::Result<Vec<SocketAddr>>) {
         let mut state = self.state.lock();
         match found {

@@ -53,7 +53,8 @@ impl ClusterDir {
         self.try_lock(RUN_LOCK)?.ok_or_else(taken)
     }
 
-    /// Locks a file in the directory until the result is dropped. Returns `None` if another process holds the lock.
+    /// Locks a file in the directory until the returned `File` is dropped. Returns `None` if another process holds the
+    /// lock.
     pub(super) fn try_lock(&self, name: &str) -> std::io::Result<Option<File>> {
         let file = File::options().create(true).append(true).open(self.path(name))?;
         match file.try_lock() {

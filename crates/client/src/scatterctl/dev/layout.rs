@@ -30,12 +30,12 @@ const PLANNED_NODES: u16 = 6;
 /// and other programs.
 const MILLICORES_PER_CORE: usize = 375;
 
-/// The largest CPU share of a node. A node measures its load relative to its share, so with a larger share, a default
-/// run of `scatterctl bench` would not make any node count as busy.
+/// The maximum CPU share of a node, in millicores. A node measures its load relative to its share. With a larger share,
+/// no node would count as busy during a default run of `scatterctl bench`.
 const MAX_MILLICORES: usize = 500;
 
-/// The smallest CPU share of a node. A node measures its load relative to its share, so with a smaller share, even an
-/// idle node could count as busy.
+/// The minimum CPU share of a node, in millicores. A node measures its load relative to its share. With a smaller
+/// share, even an idle node could count as busy.
 const MIN_MILLICORES: usize = 100;
 
 /// The number of nodes, the number of initial members and the port offset.
@@ -73,8 +73,8 @@ fn cpu_millicores(cores: usize, nodes: u16) -> usize {
 }
 
 impl Layout {
-    /// Returns the layout for `wanted` nodes, or for the nodes found in the directory. For a new cluster, also stores
-    /// the number of initial members.
+    /// Returns a layout with `wanted` nodes. If `wanted` is `None`, the node count comes from the directory. For a new
+    /// cluster, also stores the number of initial members.
     pub(super) fn load_or_create(dir: &ClusterDir, wanted: Option<u16>, offset: u16) -> Result<Self, Failure> {
         let known = Self::load(dir, offset)?;
         let layout = Self { nodes: wanted.unwrap_or(known.nodes), ..known };

@@ -7,7 +7,7 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
-/// The mode of files that contain keys or values.
+/// The Unix permissions of files that contain keys or values.
 pub(super) const PRIVATE: u32 = 0o600;
 
 /// A checkpoint. The data file has been processed up to `offset`.

@@ -55,7 +55,8 @@ async fn to_standard_output(mut pages: Pages<'_>, output: &Output) -> Result<Opt
     Ok(output.write_if_open(&framing::ending(keys))?.then_some(keys))
 }
 
-/// Writes `FILE.partial` with a checkpoint after each page, and renames it at the end. Returns the number of keys.
+/// Writes `FILE.partial`, and renames it to `FILE` at the end. Saves a checkpoint after each page. Returns the number
+/// of keys.
 async fn into_file(mut pages: Pages<'_>, file: &Path, work: String, resumes: bool) -> Result<u64, Failure> {
     let target = export_file::resolve(file)?;
     let checkpoint_path = with_suffix(&target, ".partial.resume");

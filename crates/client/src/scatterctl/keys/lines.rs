@@ -13,7 +13,7 @@ use std::fs::File;
 use std::io::{BufRead, BufReader, Read as _};
 use std::path::Path;
 
-/// The maximum length of a line, which fits the largest allowed value with every byte escaped.
+/// The maximum length of a line. It is enough for the largest allowed value with every byte escaped.
 const MAX_LINE_BYTES: u64 = 64 << 20;
 
 /// The last line of a scan that was requested with `end_marker`.
@@ -97,8 +97,8 @@ impl Lines {
         }
     }
 
-    /// Returns the error for an invalid line. The error names the input's format if recognised, and otherwise gives
-    /// `why`.
+    /// Returns the error for an invalid line. If the input is recognised as another format, the message names that
+    /// format. Otherwise the message is `why`.
     fn explain(&mut self, line: &[u8], why: &str) -> Failure {
         let mut sample = line[..line.len().min(detect_format::SAMPLE_BYTES)].to_vec();
         if matches!(line, b"[" | b"{") {

@@ -9,7 +9,7 @@ use crate::remote::Remote;
 /// The maximum number of characters of a value that a table shows.
 const MAX_VALUE_CHARS: usize = 60;
 
-/// The number of rows that are buffered to compute column widths before they are printed.
+/// The number of rows that are buffered before printing, so that column widths can be computed.
 const ROWS_ALIGNED: usize = 1_000;
 
 pub(crate) async fn scan(remote: &Remote, output: &Output, scan: Scan) -> Result<(), Failure> {

@@ -75,7 +75,7 @@ pub struct Chunk {
     pub id: SnapshotId,
     /// The header, in the first chunk only.
     pub header: Option<SnapshotHeader>,
-    /// The cursor that requested this chunk; `None` for the first chunk.
+    /// The cursor with which the receiver requested this chunk; `None` for the first chunk.
     pub from: Option<Bytes>,
     /// The cursor for the next chunk.
     pub after: Bytes,

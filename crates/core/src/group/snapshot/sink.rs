@@ -72,7 +72,7 @@ impl Progress {
     }
 }
 
-/// A bulk load in progress, with the progress to save when it finishes.
+/// A running bulk load, with the snapshot's progress record to save when the load finishes.
 struct PendingLoad {
     runs: Vec<Run>,
     progress: Progress,
@@ -219,7 +219,8 @@ impl<S: Store> SnapshotSink<S> {
         // last one, so the last load is synchronous.
         let loads_in_background = is_worth_a_load && !chunk.done;
         if must_write {
-            // Only one load runs at a time, because the progress must be saved in order after each load.
+            // Only one bulk load runs at a time, because each load ends by saving the progress, and these saves must
+            // not be reordered.
             self.await_loaded()?;
             if is_worth_a_load {
                 self.flush_tablet_id()?;
@@ -256,8 +257,8 @@ impl<S: Store> SnapshotSink<S> {
         loading.any(BulkLoad::is_running) && self.must_write(chunk.items.len(), chunk.done, limits)
     }
 
-    /// Flushes the record that allocates the new tablet's ID. Without the flush, bulk-loaded data could survive a crash
-    /// while that record is lost, and the ID would be reused.
+    /// Flushes the record that allocates the new tablet's ID. Without the flush, a crash could lose that record but
+    /// keep the bulk-loaded data, and the ID would be reused.
     fn flush_tablet_id(&mut self) -> Result<(), StoreError> {
         if !self.durable {
             self.store.flush()?;
@@ -350,8 +351,8 @@ impl<S: Store> SnapshotSink<S> {
         self.store.write(batch)?;
         let mut machine = StateMachine::from_records(self.store, meta, &apply_state, lanes);
         if machine.find_next_expiry().is_err() {
-            // The snapshot is already installed, so a failed search for the next expiry must not fail the call. Time
-            // zero is a safe lower bound on the next expiry.
+            // The snapshot is already installed, so return success even though the next expiry time could not be read.
+            // Time zero is a safe lower bound on the next expiry.
             machine.set_next_expiry(Some(LogTime(0)));
         }
         Ok(machine)

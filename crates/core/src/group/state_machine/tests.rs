@@ -118,7 +118,7 @@ fn two_replicas_share_a_tablet_without_seeing_each_other() {
     assert_eq!(expire_all(&mut low).len() as u64, in_low + in_low.min(20));
     assert_eq!(fill(&mut low, 40), in_low);
     low.destroy().unwrap();
-    // The tablet stays while `high` uses it. Only the data of `low` is deleted.
+    // The tablet is kept because `high` still uses it. Only the data of `low` is deleted.
     assert_eq!(stored(&store, 3, Keyspace::Values), in_high);
     assert_eq!(stored(&store, 3, Keyspace::Idempotency), in_high.min(20));
     assert_eq!(high.full_fingerprint().unwrap(), before);
@@ -356,7 +356,7 @@ fn stored(store: &MapStore, tablet: u64, space: Keyspace) -> u64 {
     count
 }
 
-/// Writes `count` keys with a TTL of `ttl_ms`, in entries of 100 keys that are 10 µs apart.
+/// Writes `count` keys with a TTL of `ttl_ms`. Each log entry holds 100 keys and advances the log time by 10 µs.
 fn fill_expiring(machine: &mut StateMachine<MapStore>, count: u32, ttl_ms: u64) {
     for first in (0..count).step_by(100) {
         let command = |index| {

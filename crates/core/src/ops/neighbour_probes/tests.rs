@@ -64,8 +64,8 @@ fn probes_successor_always_and_levels_round_robin() {
     answer(&mut probes, &ring, (2, 1), 4);
     assert_eq!(turn(&mut probes, &mut probing, &ring), [(2, 0, false), (5, 2, false)]);
     answer(&mut probes, &ring, (1, 0), 2);
-    // The fifth group's link points four groups ahead. On a ring of six it wraps past the first group, and so adds no
-    // level.
+    // The fifth group's link points four groups ahead. On a ring of six, that link wraps around past the probing group
+    // (the first), so the probing group gains no new level of links.
     answer(&mut probes, &ring, (4, 2), 8);
     assert_eq!(probes.links.links().map(|link| link.group.0).collect::<Vec<_>>(), [2, 3, 5]);
     assert_eq!(probing.counts, ProbeCounts { sent: 5, unanswered: 0 });
@@ -83,7 +83,7 @@ fn silent_far_link_is_retried_then_dropped() {
     assert_eq!(probes.links.links().map(|link| link.group.0).collect::<Vec<_>>(), [2]);
     assert!(!probes.is_answered(GroupId(3), 1), "that is too late");
     assert_eq!(probing.counts, ProbeCounts { sent: 6, unanswered: 4 });
-    // The first probe of a new successor is not a retry.
+    // The first probe of a new successor is not a retry, so it is not sent to all members.
     let mut changed = ring.clone();
     changed[0].links.successor = ring[2].link();
     assert_eq!(turn(&mut probes, &mut probing, &changed), [(3, 0, false)]);

@@ -32,7 +32,7 @@ pub(crate) struct Fetch {
 }
 
 impl Replica {
-    /// Starts a snapshot transfer, because `from` has truncated entries that this replica lacks.
+    /// Starts a snapshot transfer, because this replica lacks entries that `from` has already truncated from its log.
     pub(crate) fn on_truncated(&mut self, from: ReplicaName, through: Slot, cx: &mut Context<'_>) {
         let barred = self.ignores_catch_up();
         // A transfer switches to a new sender only after the current sender has timed out.
@@ -138,8 +138,8 @@ impl Replica {
         let from = self.state.fetch.as_ref().map(|fetch| fetch.from);
         self.install(report, true, cx);
         let leader = self.followed_leader();
-        // Request the entries after the snapshot from its sender, which has retained them. The current leader may have
-        // truncated them.
+        // Ask the snapshot's sender for the entries that follow the snapshot. The sender has retained those entries,
+        // whereas the current leader may have truncated them.
         if let Some(from) = from.filter(|from| leader.is_some_and(|leader| leader != *from)) {
             self.state.send(from, Message::CatchUp { first: self.state.decided.next() }, cx);
         }
@@ -189,15 +189,17 @@ impl Replica {
             crate::paxos::acceptor::Unsynced::Stream(self.state.cursor.ballot, self.state.cursor.through.min(through));
         self.state.unsynced.push_back((cx.write, stream));
         if waited {
-            // A child that is recreated after a restart already has later entries in its log.
+            // If this is a child group whose state machine was recreated after a restart, its log already has later
+            // entries.
             let decided = self.state.hard_state.decided;
             self.advance_decided(decided, cx);
             self.state.resume_stream(cx);
         }
-        // The snapshot may cover the first new entry of this leader's ballot (the barrier). Update the leader now,
-        // because there may be no later entry whose application would do so.
+        // The snapshot may cover the first new entry of this leader's ballot (the barrier). A leader normally notices
+        // that the barrier is applied when it applies an entry. Run that check now, because no further entry may
+        // follow.
         self.after_apply(cx);
-        // The snapshot may contain the configuration that this leader adopted.
+        // The snapshot may cover a configuration entry that this leader found in phase 1 and is still waiting for.
         self.after_structural(cx);
         self.restart_candidacy(version, cx);
         if self.state.is_removed() && !matches!(self.role, Role::Retired(_) | Role::Merged(_)) {
@@ -208,8 +210,9 @@ impl Replica {
 
 impl ReplicaState {
     fn begin_fetch(&mut self, from: ReplicaName, cx: &mut Context<'_>) {
-        // After a restart, fetch no snapshot until the log is replayed. The snapshot would discard data that another
-        // replica on this node may still need, to repeat a split or a range transfer from this group.
+        // After a restart, fetch no snapshot until the log is replayed. During the replay, another replica on this node
+        // may need this group's data to repeat a split or a range transfer. Installing a snapshot would discard that
+        // data.
         if self.awaits_replay(cx).or_bug(Bug::FetchesBeforeReplay, || false) || cx.now.instant < self.fetch_at {
             return;
         }
@@ -260,7 +263,8 @@ impl ReplicaState {
         }
     }
 
-    /// Returns true if the snapshot must wait for child groups, and has the node create their replicas.
+    /// Returns true if the snapshot must wait for child groups. In that case, also asks the node to create replicas of
+    /// those groups.
     ///
     /// The snapshot would skip a split that this replica has not applied, and so discard data that now belongs to a
     /// child. This node may be one of few that hold the data. The snapshot therefore waits until the child's local
@@ -272,12 +276,13 @@ impl ReplicaState {
         children: &[(GroupId, Slot)],
         cx: &mut Context<'_>,
     ) -> bool {
-        // The children that a replica without a state machine must wait for depend on its history:
+        // If this replica has no state machine, its history determines which child groups it must wait for:
         // - A new learner waits for none. It holds no data of a child, and votes only after a majority has applied the
         //   split.
-        // - An initial member votes as soon as it has a state, so it must hold the children too.
-        // - A replica that lost its state machine in a crash waits for the children of all splits that its log records
-        //   as decided.
+        // - An initial member of the group votes as soon as it has a state machine, so its node must hold the children
+        //   too.
+        // - A replica that lost its state machine in a crash waits for the children of all splits that are marked as
+        //   decided in its log.
         let counts = (self.name.incarnation == Incarnation(1)).or_bug(Bug::EmptyReplicaSkipsChild, || false);
         let had =
             |at: Slot| self.report.is_some() || self.log.truncated() < at && (counts || at <= self.hard_state.decided);
@@ -301,7 +306,8 @@ impl ReplicaState {
         };
         let awaited: Vec<GroupId> =
             children.iter().filter(|(child, at)| ahead(*at) && missing(*child)).map(|(child, _)| *child).collect();
-        // The sender may have joined after the split, so also ask the earlier members, which know the child.
+        // The snapshot's sender may have joined after the split, and then may not know the child group. So also ask the
+        // members of this replica's older configuration, which do know the child.
         let configuration = self.configuration.as_ref();
         let members = configuration.into_iter().flat_map(|known| &known.members).map(|member| member.node);
         let known: Vec<NodeId> = members.filter(|node| *node != self.name.node).chain([from.node]).collect();
@@ -362,15 +368,16 @@ impl ReplicaState {
             return;
         }
         if piece.snapshot == 0 || piece.slot <= held {
-            // The snapshot is no longer available, or the log has caught up with it.
+            // The snapshot is no longer available, or this replica has meanwhile caught up to the snapshot's slot.
             self.fetch = None;
             return;
         }
         let begins = self.report.is_none() && fetch.cursor.is_none();
         let level = if begins { Chunk::feature_level(&piece.chunk) } else { None };
         if level.is_some_and(|level| level > cx.config.feature_level).or_bug(Bug::UnsupportedLevelInstalled, || false) {
-            // This release does not support the snapshot's feature level. The group does not rely on this replica yet,
-            // so the replica rejects the next `Accept` and the leader removes it.
+            // This release does not support the snapshot's feature level. The replica will reject the next `Accept`,
+            // which makes the leader remove the replica. That is safe because the group does not rely on this replica
+            // yet.
             self.too_new = true;
             self.fetch = None;
             return;

@@ -60,8 +60,9 @@ impl Replica {
         }
     }
 
-    /// Makes this replica the leader of round 1 of a new child group; the `Split` entry has named this node as the
-    /// first leader. The promise is fsynced first, so that a restarted replica cannot lead this round again.
+    /// Makes this replica the leader of a new child group, with a ballot of round 1. The `Split` entry has named this
+    /// node as the first leader. The promise is fsynced first, so that a restarted replica cannot lead this round
+    /// again.
     pub(crate) fn lead_first_ballot(&mut self, cx: &mut Context<'_>) {
         let ballot = Ballot { round: 1, node: self.state.name.node, incarnation: self.state.name.incarnation };
         if self.state.promise_refusal(ballot, None, cx).is_none() && self.state.is_voter() {
@@ -89,7 +90,8 @@ impl Replica {
             return self.become_leader(ballot, BTreeMap::new(), cx);
         }
         candidate.stage = CampaignStage::Preparing(promises);
-        // Restart the timeout, because the voters need an fsync too.
+        // Restart the campaign's timeout. The candidate's own fsync has used up part of it, and the voters still have
+        // to fsync their promises.
         candidate.deadline = cx.now.instant.after(candidate.timeout);
         let ticket = candidate.ticket;
         for other in self.state.others() {
@@ -138,9 +140,10 @@ impl Replica {
         if !enough {
             return;
         }
-        // A promise omits the entries up to the voter's decided slot, so only voters that are not ahead report all
-        // their entries that the candidate may lack. A quorum of such voters is enough, because it overlaps the
-        // majority that accepted each decided entry. Without such a quorum, the candidate must catch up first.
+        // A promise omits the entries up to the voter's decided slot. If that slot is above the candidate's decided
+        // slot, the promise may therefore omit entries that the candidate lacks. A quorum of voters that are not ahead
+        // of the candidate is enough, because it overlaps the majority that accepted each decided entry. Without such a
+        // quorum, the candidate must catch up first.
         let no_further = |node| promises.from.get(&node).is_some_and(|decided| *decided <= self.state.decided);
         let others = self.state.quorum(&configuration).is_met(no_further);
         let (known, ahead) = promises.decided;
@@ -183,14 +186,15 @@ impl Replica {
             let adopted = entries.iter().filter(|entry| !cx.disk_space.admits(entry)).map(Entry::weight);
             *cx.reserve_used += adopted.sum::<usize>();
             self.state.append(ballot, first, entries, cx);
-            // Appending the adopted entries must not reset `last_entry_at` to now. No entry has recorded the time since
-            // `entered_at`, so the next entry must still add it to log time (the group's replicated clock).
+            // Appending the adopted entries must not reset `last_entry_at` to now. No entry has recorded the interval
+            // since `entered_at`, so the next entry must still advance the group's replicated clock (log time) by that
+            // interval.
             self.state.last_entry_at = entered_at;
         }
         self.state.failed_elections = 0;
         self.state.conclude_leader_transfer(Some(self.state.name.node), cx);
         if self.state.stalled.is_none() {
-            // The promises have supplied the missing entries, so the snapshot is unnecessary.
+            // Cancel any snapshot fetch, because the promises have supplied the missing entries.
             self.state.fetch = None;
         }
         let leader = Leader::new(ballot, self.state.followers(), first, adopted, entered_at, cx);
@@ -218,24 +222,26 @@ impl ReplicaState {
         proposed.is_ok_and(|proposed| current.is_some_and(|current| proposed.version == current.next()))
     }
 
-    /// Returns the local instant T such that the time elapsed before T is already included in log time (the group's
-    /// replicated clock). Assumes that `entries` are stored directly after the decided slot.
+    /// Returns the local instant up to which the group's replicated clock (log time) has counted elapsed time. Assumes
+    /// that `entries` are stored directly after the decided slot.
     ///
-    /// Time without a leader must count towards log time too, so T is usually in the past. It is the arrival time of
-    /// this replica's last entry, plus the clock advances of those `entries` that the replica did not have yet.
+    /// Time without a leader must count towards log time too, so the result is usually in the past. The result starts
+    /// as the arrival time of this replica's last entry. Each of the `entries` that the replica did not have yet then
+    /// adds the amount by which it advances log time.
     pub(crate) fn log_time_accounted_until(&self, entries: &[Entry], cx: &Context<'_>) -> Instant {
         let own = self.log.above(self.decided).map(|(_, _, entry)| entry);
         let had = own.zip(entries).take_while(|(own, entry)| own == entry).count();
         let next = Slot(self.decided.0 + had as u64 + 1);
         if had < entries.len() && self.log.get(next).is_some() {
-            // The replica held a different entry in that slot, so its arrival time says nothing about the new entry.
+            // The replica held a different entry in slot `next`. The arrival time of that old entry says nothing about
+            // the new entry.
             return cx.now.instant;
         }
         let lacked = &entries[had..];
         if lacked.iter().any(Entry::may_set_deadline).or_bug(Bug::DroppedTimeCounted, || false) {
-            // If an entry that this replica lacked may set a TTL, count elapsed time only from now. Some earlier time
-            // may be missing from log time, because of a restart or because a leader's first entry was replaced. Adding
-            // that time after the entry would shorten its TTL.
+            // If one of the entries that this replica lacked might set a TTL, count elapsed time only from now. Log
+            // time may have missed an earlier interval, because of a restart or because a leader's first entry was
+            // replaced. Adding that interval after the TTL was set would make the key expire early.
             return cx.now.instant;
         }
         let advanced = lacked.iter().fold(0_u64, |sum, entry| sum.saturating_add(entry.clock.advance_micros));

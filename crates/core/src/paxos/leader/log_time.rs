@@ -19,16 +19,17 @@ const MAX_WALL_MICROS: u64 = 253_402_300_799_000_000;
 /// To approach the wall clock, log time runs faster or slower than real time by at most the fraction `1 / SLEW`.
 const SLEW: u64 = 20;
 
-/// Replaces `SLEW` while any key has a TTL. Adjusting log time then lengthens or shortens a TTL by at most one part in
-/// this many.
+/// Replaces `SLEW` as long as any key has a TTL. Adjusting log time then lengthens or shortens a TTL by at most the
+/// fraction `1 / SLEW_WITH_DEADLINES`.
 const SLEW_WITH_DEADLINES: u64 = 2_000;
 
-/// The most log time that an entry adds while earlier entries are undecided. After a leader change, such an entry can
-/// end up behind another leader's entry that covers the same interval. The interval then counts twice, and this limit
-/// bounds the error.
+/// The maximum amount that an entry adds to log time while earlier entries are undecided. After a leader change, such
+/// an entry can follow another leader's entry that accounts for the same period of time. That period then counts twice,
+/// and this limit bounds the error.
 const MAX_PIPELINED_ADVANCE: Duration = Duration::from_secs(2);
 
-/// The time that a key outlives its deadline. A range transfer can move a deadline earlier by this much.
+/// How long a key is kept after its TTL deadline. This grace period is needed because a range transfer can move a
+/// deadline earlier by the same amount.
 const EXPIRY_GRACE_MICROS: u64 = crate::ops::transitions::TRANSFER_MICROS.unsigned_abs();
 
 /// The interval at which an idle group logs a no-op to advance log time. A restart loses the elapsed time that no entry
@@ -64,7 +65,7 @@ impl Leader {
         if behind_undecided && self.has_large_advance(cx) {
             // An entry must not add a large amount to log time while earlier entries are undecided. A new leader's
             // first entry (the barrier) cannot wait until they are decided. The barrier therefore adds no time, and a
-            // later no-op adds it instead.
+            // later no-op adds the elapsed time instead.
             self.queue_internal(EntryKind::Noop, Bytes::new());
         } else {
             (advance_micros, _) = self.advance(cx);
@@ -87,8 +88,8 @@ impl Leading<'_> {
         let expires = self.state.report.as_ref().is_some_and(|report| report.next_expiry.is_some());
         let every = if expires { CLOCK_ENTRY_INTERVAL } else { IDLE_CLOCK_ENTRY_INTERVAL };
         let late = self.leader.clocked_at.is_some_and(|at| cx.now.instant.since(at) >= every);
-        // Without TTLs, skip the no-op while any member's disk is full. The no-ops of many idle groups would use up the
-        // disk reserve.
+        // If no key in the group has a TTL, skip the no-op as long as any member's disk is full. The no-ops of many
+        // idle groups would use up the disk reserve.
         let fits = || {
             self.leader.peers.values().map(|peer| peer.disk_space).fold(cx.disk_space, DiskSpace::min)
                 > DiskSpace::Reserve
@@ -126,7 +127,7 @@ impl Leading<'_> {
             // Remember the next deadline, so that an empty result does not trigger another request.
             report.next_expiry = next_expiry;
         }
-        // An encoded empty list consists of its length alone.
+        // Propose nothing if the list of keys is empty. An encoded empty list contains only its length prefix.
         if body.len() > COMMAND_OVERHEAD {
             self.leader.queue_internal(EntryKind::Expire, body);
         }

@@ -48,8 +48,8 @@ pub(crate) struct Peer {
     /// The last slot and the size of each unacknowledged message.
     in_flight: VecDeque<(Slot, usize)>,
     pub(super) in_flight_bytes: usize,
-    /// The leader's send time when it last moved `next` back to resend entries. Gaps reported in replies to earlier
-    /// messages are ignored, because that resend covers them.
+    /// The send time of the leader's last message before `next` was last moved back to resend entries. The leader
+    /// ignores gaps reported in replies to that message or earlier ones, because the resend covers those gaps.
     pub(super) rewound: Instant,
     /// True while old entries are being read from disk for the member.
     pub(super) reading: bool,
@@ -57,9 +57,11 @@ pub(crate) struct Peer {
     pub(super) failed_reads: u32,
     /// The earliest time to resend entries that did not fit on the member's disk.
     pub(in crate::paxos) retry_at: Instant,
-    /// The first unacknowledged slot that the member was instructed to write into its disk reserve.
+    /// The first unacknowledged slot that the member was instructed to write into its disk reserve (emergency log
+    /// space).
     pub(super) reserve_from: Slot,
-    /// The last slot that did not fit into the member's reserve, and the time of its first rejection.
+    /// The last slot that did not fit into the member's disk reserve, and the time at which the member first rejected
+    /// that slot.
     pub(super) refused: (Slot, Instant),
     /// The round-trip time of the member's newest reply.
     pub(crate) round_trip: Duration,
@@ -121,8 +123,9 @@ impl Peer {
         cx.now.instant.since(self.replied_at) <= cx.config.election_min
     }
 
-    /// Records a freshness request. Without leases, a new request is ignored while an older one waits for a round to
-    /// confirm the leader. If each request replaced the previous one, none might ever be answered.
+    /// Records a freshness request, which a follower sends to learn how stale its data can be. Without leases, a new
+    /// request is ignored as long as an older one waits for a majority to confirm the leader. If each request replaced
+    /// the previous one, the leader might never answer any of them.
     pub(super) fn on_freshness_request(&mut self, ask: u64, last_stamp: Instant, cx: &Context<'_>) {
         let waits = self.freshness_request != self.freshness_reply && cx.config.read_mode == ReadMode::Quorum;
         if self.freshness_request != ask && !waits {

@@ -10,7 +10,8 @@ use crate::replica::Context;
 use crate::types::{RequestId, Slot};
 use bytes::{BufMut, Bytes, BytesMut};
 
-/// The leader waits for a larger batch only if the last entry had at least this many commands.
+/// On a node with many replicas, the leader waits for a larger batch only if the last entry had at least this many
+/// commands.
 const MIN_LINGER_BATCH: usize = 8;
 
 /// With this many other replicas on the node, small entries are cheap, because groups share messages and fsyncs.
@@ -34,8 +35,8 @@ impl Leading<'_> {
         }
         let bytes = self.leader.queue_bytes + command.len();
         let refused = if !self.leader.disk_space.min(cx.disk_space).admits_command(&command) {
-            // If the followers' disks are the obstacle, request a heartbeat round. Only their replies can show that
-            // they have free space again.
+            // If the followers have less disk space than the leader, request a heartbeat round. The leader learns only
+            // from their replies that they have free space again.
             self.leader.rounds.wanted |= self.leader.disk_space < cx.disk_space;
             Some(Refused::DiskFull)
         } else if self.leader.queue.len() >= cx.config.queue_commands || bytes > cx.config.queue_bytes {
@@ -66,7 +67,8 @@ impl Leading<'_> {
             if closed || self.is_busy_with(&[Activity::LeaderTransfer]) || in_flight >= window {
                 return;
             }
-            // A promise carries all undecided entries in one message, which must fit into a frame.
+            // Limit the bytes of undecided entries. In the next election, a voter sends all of them in one `Promise`
+            // message, which must fit into a network frame.
             let undecided = self.state.log.bytes_above(self.state.decided);
             let next = match self.leader.internal_queue.front() {
                 Some((EntryKind::Expire | EntryKind::TransferDecide, body)) => body.len(),
@@ -81,7 +83,8 @@ impl Leading<'_> {
                 continue;
             }
             // While entries are in flight, wait for a batch as large as the last one, because each entry costs messages
-            // and an fsync. Small batches need not wait on a node with many groups, which share those costs.
+            // and an fsync. Skip the wait if the last batch was small and the node hosts many groups, because those
+            // groups share messages and fsyncs.
             let alone = cx.local_replicas.len() < MIN_SHARING_REPLICAS || self.leader.last_batch >= MIN_LINGER_BATCH;
             let small = alone
                 && self.leader.queue.len() < self.leader.last_batch
@@ -145,7 +148,8 @@ impl Leading<'_> {
         slot
     }
 
-    /// Raises the group's feature level once all members, and all nodes that could become members, support it.
+    /// Raises the group's feature level once all members, and all nodes that could become members, support a higher
+    /// level.
     pub(super) fn propose_level(&mut self, cx: &mut Context<'_>) {
         let Some(report) = &self.state.report else { return };
         let level = report.feature_level;
@@ -156,9 +160,9 @@ impl Leading<'_> {
         } else if !self.leader.level_proposed
             && !self.is_busy_with(&[Activity::StructuralEntry, Activity::MembershipChange])
         {
-            // The `FeatureLevel` entry need not wait for other work, such as a leadership transfer or an unsafe
-            // recovery. Only a new member could lower the supported level, and a recovery may even need the higher
-            // level.
+            // The `FeatureLevel` entry need not wait for a leadership transfer, an unsafe recovery or other work that
+            // is not checked above. Only adding a member could lower the level that all members support. A recovery may
+            // even need the higher level.
             self.leader.level_proposed = true;
             self.leader.queue_internal(EntryKind::FeatureLevel, crate::codec::Encode::to_bytes(&least));
         }

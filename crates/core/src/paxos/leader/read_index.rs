@@ -56,7 +56,8 @@ impl Leading<'_> {
             self.leader.last_sent_at = Instant(self.leader.last_sent_at.0 + 1);
             peer.echoed = self.leader.last_sent_at;
         }
-        // A duplicate or reordered request needs no reply: the reply to a later request serves its reads.
+        // A duplicate or reordered request needs no reply, because the reply to a later request also covers this
+        // request's reads.
         if (number <= peer.last_read_request).or_bug(Bug::ReadIndexNumbersRepeat, || false) {
             return;
         }

@@ -17,7 +17,7 @@ pub(super) struct PendingRead {
     pub(super) request: RequestId,
     /// Without a lease, the read waits until a majority has replied to a message sent after this time.
     after: Instant,
-    /// The read index: the slot that must be applied first.
+    /// The read index: the slot that must be applied before the read is served.
     pub(super) index: Slot,
     confirmed: bool,
 }
@@ -44,7 +44,8 @@ impl Leading<'_> {
         self.leader.rounds.wanted_by_reads = true;
     }
 
-    /// Releases the reads that are confirmed and whose index is applied, and answers members' ReadIndex requests.
+    /// Lets each queued read proceed once leadership is confirmed for it and its read index is applied. Also answers
+    /// members' ReadIndex requests.
     pub(crate) fn release_reads(&mut self, cx: &mut Context<'_>) {
         self.answer_read_requests(cx);
         if self.leader.reads.is_empty() {
@@ -56,9 +57,9 @@ impl Leading<'_> {
         let barrier = self.leader.barrier;
         let mut kept = VecDeque::new();
         for mut read in std::mem::take(&mut self.leader.reads) {
-            // The read arrived before this leader could propose its first new entry (the barrier), because a
-            // configuration entry from phase 1 had to be decided first. Use the barrier's slot as the read index once
-            // it is known.
+            // An index of `u64::MAX` marks a read that arrived before this leader proposed its first new entry (the
+            // barrier). The barrier was delayed because a configuration entry adopted in phase 1 had to be decided
+            // first. Once the barrier's slot is known, use it as the read index.
             if read.index == Slot(u64::MAX) {
                 read.index = barrier;
             }

@@ -77,8 +77,8 @@ impl Leading<'_> {
             self.send_accept(name, first, entries, cx);
             sent = true;
         }
-        // If reads wait for this round, send an empty `Accept` even if entries were just sent. The member acknowledges
-        // entries only after an fsync, which would delay the reads.
+        // If reads are waiting for this ReadIndex round, send an empty `Accept` even if entries were just sent. The
+        // member acknowledges entries only after an fsync, which would delay the reads.
         let read_for = round && self.leader.has_readers();
         if heartbeat && !sent || read_for {
             let Some(peer) = self.leader.peers.get(&node) else { return };
@@ -95,8 +95,8 @@ impl Leading<'_> {
         self.send_accept_with_reserve(to, first, entries, use_reserve_through, cx);
     }
 
-    /// Sends an `Accept`. If the member's disk is full, it must write the entries up to `use_reserve_through` into its
-    /// disk reserve.
+    /// Sends an `Accept`. A member whose disk is full must write the entries up to `use_reserve_through` into its disk
+    /// reserve.
     fn send_accept_with_reserve(
         &mut self,
         to: ReplicaName,
@@ -164,12 +164,14 @@ impl Leading<'_> {
             return false;
         }
         let Some(peer) = self.leader.peers.get_mut(&from.node).filter(|peer| peer.name == from) else { return false };
-        // After a long silence, the reported progress may be old, and does not prove that the disk still works.
+        // If the member was silent for a long time, the progress that it now reports may be old. Such progress does not
+        // prove that the member's disk still works.
         let was_responsive = cx.now.instant.since(peer.replied_at) <= cx.health_window();
         peer.level = accepted.level;
         peer.disk_space = accepted.disk_space;
         let process = peer.boot_of(accepted.freshness_request);
-        // A restarted member may have to apply entries again.
+        // If the member has restarted, ignore the applied slot that it reported before, because it may have to apply
+        // entries again.
         let since = if peer.boot == process { peer.applied } else { Slot(0) };
         let has_applied = was_responsive && accepted.applied > since && accepted.applied >= self.leader.barrier;
         if has_applied.or_bug(Bug::IdleStoreCounts, || has_applied || accepted.applied >= decided.min(accepted.through))

@@ -8,7 +8,8 @@ use crate::replica::{Context, Replica, ReplicaState};
 use crate::types::{NodeId, Slot};
 
 impl Replica {
-    /// Decides the slots that a quorum has fsynced, if this replica leads. A decided configuration can depose it.
+    /// Decides the slots that a quorum has fsynced, if this replica leads. Deciding a configuration entry can end this
+    /// replica's leadership.
     pub(crate) fn try_decide(&mut self, cx: &mut Context<'_>) {
         if let Some(decided) = self.leading().and_then(|leading| leading.decidable(cx)) {
             self.advance_decided(decided, cx);
@@ -37,8 +38,8 @@ impl Leading<'_> {
                 let next = self.state.proposed_configuration(structural.slot);
                 let held = |next| self.tally_with_data(quorum.joint(Some(next)), cx) >= structural.slot;
                 // Only members that have applied the last split or range transfer count towards a configuration's
-                // quorum. The leader knows which one was last only after it has applied every entry before the
-                // configuration.
+                // quorum. The leader can identify the last split or range transfer only after applying every entry
+                // before the configuration.
                 let knows = (self.state.applied >= before).or_bug(Bug::VoteWithoutDataCounts, || true);
                 let both = knows && next.as_ref().is_some_and(held);
                 if both { structural.slot } else { tally.min(before) }

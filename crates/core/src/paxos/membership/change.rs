@@ -236,7 +236,7 @@ impl Leading<'_> {
         })
     }
 
-    /// Returns the slot of the last committed repartition that its source group has not acknowledged.
+    /// Returns the commit slot of the last repartition whose source group has not yet acknowledged the commit.
     fn undelivered_commit(&self) -> Option<Slot> {
         let undelivered = self.state.report.as_ref()?.state.outbox.iter().filter_map(|undelivered| match undelivered {
             OutboxItem::Deliver { operation, committed, .. } => {
@@ -247,15 +247,17 @@ impl Leading<'_> {
         undelivered.max()
     }
 
-    /// Returns true if both ring neighbours know a member of the final configuration. Also returns true after half the
-    /// timeout, because a dead neighbour must not block the change.
+    /// Returns true if both ring neighbours know a member of the final configuration. Also returns true once less than
+    /// half of `change_timeout` remains until the change's deadline, because a dead neighbour must not block the
+    /// change.
     fn stays_reachable(&self, change: &MembershipChange, configuration: &Configuration, cx: &Context<'_>) -> bool {
         let is_late = change.deadline.since(cx.now.instant) < cx.config.change_timeout / 2;
         is_late.or_bug(Bug::RemovalNeverTimesOut, || false)
             || self.is_reachable_with(&with_voters(configuration, &change.add, &change.remove))
     }
 
-    /// Proposes a no-op entry at intervals. In an idle group, its acknowledgements show whose disks still work.
+    /// Proposes a no-op entry at intervals. In an idle group, the acknowledgements of this entry show which members
+    /// still have working disks.
     pub(super) fn probe_disks(&mut self, change: &mut MembershipChange, cx: &Context<'_>) {
         let is_due = change.probed.is_none_or(|at| cx.now.instant.since(at) > cx.health_window() / 2);
         if is_due && !self.leader.has_queued(EntryKind::Noop) {
@@ -278,7 +280,7 @@ impl Leading<'_> {
         }
     }
 
-    /// Records that a new learner's node has rejected the replica.
+    /// Records that a new learner's node has refused to host a replica of this group.
     pub(crate) fn on_replica_rejected(&mut self, node: NodeId) {
         let change = self.leader.change.as_mut().filter(|change| change.stage == ChangeStage::Learning);
         if let Some(change) = change.filter(|change| change.add.iter().any(|(learner, _)| *learner == node)) {
@@ -286,8 +288,8 @@ impl Leading<'_> {
         }
     }
 
-    /// Abandons the change because `node` has rejected its replica. The new learners are removed; otherwise the node
-    /// would create an unwanted replica as soon as it has capacity.
+    /// Abandons the change because `node` has refused to host a replica of this group. The new learners are removed;
+    /// otherwise the node would create an unwanted replica as soon as it has capacity.
     fn roll_back_change(
         &mut self,
         change: &MembershipChange,

@@ -1,8 +1,10 @@
-//! Checks that the current members could decide a configuration entry, which blocks all writes while undecided.
+//! Checks that the current members could decide a configuration entry, because such an entry blocks all writes until it
+//! is decided.
 //!
 //! Any majority can decide a write, but a configuration needs a majority that has applied the last split or range
-//! transfer. If a voter has not applied it, successful writes may depend on that voter, and so do not prove that a
-//! configuration could be decided. The other voters must then show that their disks work.
+//! transfer. A voter that has not applied that range change thus counts for writes, but not for a configuration. If
+//! such a voter exists, successful writes do not prove that a configuration could be decided, so the other voters must
+//! show that their disks work.
 
 use crate::entry::DiskSpace;
 use crate::group::Configuration;
@@ -40,7 +42,7 @@ impl Leading<'_> {
         Quorum::majority(configuration).is_met(counts).or_bug(Bug::OldQuorumLacksData, || true)
     }
 
-    /// Returns the voters with full disks that could catch up by using their reserve.
+    /// Returns the voters that have a full disk but could catch up by using their disk reserve.
     pub(super) fn full_laggards(&self, configuration: &Configuration) -> Vec<NodeId> {
         let lags = |peer: &Peer| {
             peer.disk_space < DiskSpace::Enough && backlog_fits_reserve(peer, &self.state.log, self.state.decided)
@@ -49,8 +51,8 @@ impl Leading<'_> {
         voters.filter(|node| self.leader.peers.get(node).is_some_and(lags)).collect()
     }
 
-    /// Returns true if a configuration must wait: earlier entries are undecided, or the leader's own fsync is needed
-    /// and still outstanding.
+    /// Returns true if the leader must wait before it proposes a configuration: earlier entries are undecided, or the
+    /// quorum may need the leader's own fsync, which is still outstanding.
     pub(super) fn is_unsettled(&self, configuration: &Configuration, cx: &Context<'_>) -> bool {
         let lags = (self.state.cursor.durable < Some(self.state.decided)).or_bug(Bug::OldQuorumUnchecked, || false);
         self.state.decided < self.state.cursor.through || lags && !self.all_have_whole_range(configuration, cx)

@@ -26,7 +26,8 @@ impl Leading<'_> {
         cx: &mut Context<'_>,
     ) {
         let next = with_voters(configuration, &change.add, &change.remove);
-        // A member that replied a moment ago may have died since, so only replies to a new round count.
+        // A member that replied a moment ago may be dead by now, so start a new heartbeat round and ignore replies to
+        // earlier rounds.
         let asked = *change.asked.get_or_insert_with(|| {
             self.leader.rounds.wanted = true;
             self.leader.last_sent_at
@@ -67,8 +68,9 @@ struct Readiness<'a> {
 }
 
 impl Readiness<'_> {
-    /// Returns true if majorities of both the current and the final configuration reply. Without the current majority,
-    /// the configuration entry would stay undecided. A later leader might then adopt it after the new members are gone.
+    /// Returns true if majorities of both the current and the final configuration are responding. Without a majority of
+    /// the current configuration, the configuration entry would stay undecided. A later leader might then adopt that
+    /// entry after the new members are gone.
     fn are_reachable(&self, current: &Configuration) -> bool {
         let replies =
             |node| node == self.state.name.node || self.peers.get(&node).is_some_and(|peer| self.replies(peer));
@@ -86,7 +88,7 @@ impl Readiness<'_> {
         self.next.voters().map(|voter| voter.node).filter(|node| self.peers.get(node).is_some_and(is_full))
     }
 
-    /// Returns true if enough members are expected to hold the whole log soon after writes pause.
+    /// Returns true if enough members are expected to hold the whole log soon after the leader pauses client writes.
     fn will_hold_log(&self, leader_applied_at: Option<Instant>, needs_full: bool) -> bool {
         let uses_reserve = |peer: &Peer| {
             needs_full
@@ -99,8 +101,9 @@ impl Readiness<'_> {
         })
     }
 
-    /// Returns true if enough healthy members have fsynced every decided entry. For a member with a full disk, it is
-    /// not enough that the entries should fit into the reserve: other groups on its node may have used the reserve up.
+    /// Returns true if enough healthy members have fsynced every decided entry. This also applies to a member with a
+    /// full disk, even if its missing entries are small enough for the reserved disk space. Other groups on that
+    /// member's node may have used up the reserve.
     fn hold_log(&self) -> bool {
         let leader_holds = self.state.cursor.durable >= Some(self.state.decided);
         self.enough(leader_holds.or_bug(Bug::HungLeaderCounts, || true), |peer| {
@@ -130,13 +133,14 @@ impl Readiness<'_> {
         peer.echoed > self.asked && peer.has_replied_recently(self.cx)
     }
 
-    /// Returns true if a member at the slot `applied` has applied the group's last split or range transfer.
+    /// Returns true if a member that has applied the log through slot `applied` has applied the group's last split or
+    /// range transfer.
     fn has_data(&self, applied: Slot) -> bool {
         (applied >= self.state.last_range_change()).or_bug(Bug::NewQuorumLacksData, || true)
     }
 
-    /// Returns true if the member has recently written and applied an entry. A member whose log or store hangs still
-    /// replies to heartbeats.
+    /// Returns true if the member has recently written and applied an entry. Heartbeat replies do not prove this,
+    /// because a member sends them even when its log or store hangs.
     fn is_healthy(&self, peer: &Peer) -> bool {
         self.has_data(peer.applied) && self.writes(peer) && self.applies(peer.applied_at)
     }

@@ -28,7 +28,7 @@ const HINT_AGE: usize = 5;
 struct Node {
     runner: Runner,
     millicores: u32,
-    /// The factor by which requests cost more on this node.
+    /// A multiplier for the CPU cost of each request on this node.
     slowness: f64,
     zone: String,
     is_old_release: bool,
@@ -355,8 +355,8 @@ const SEEDS: std::ops::Range<u64> = 0..8;
 fn new_nodes_take_an_even_part_in_disjoint_member_sets() {
     for (seed, count) in SEEDS.flat_map(|seed| [(seed, 6), (seed, 9), (seed, 12)]) {
         let mut cluster = Cluster::new(seed);
-        // Odd seeds make leadership expensive, so the first three nodes start to split the group before the new nodes
-        // join.
+        // With an odd seed, each write costs the leader more CPU, so the first three nodes start to split the group
+        // before the new nodes join.
         cluster.leader_write = if seed % 2 == 0 { LEADER_WRITE } else { 30.0 };
         cluster.run(60);
         cluster.grow_to(count);

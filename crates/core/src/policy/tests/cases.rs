@@ -219,7 +219,8 @@ fn where_nodes_serve_one_group_idle_nodes_join_and_full_groups_split() {
     fixture.node(8).replicas = 0;
     fixture.members = (1..=7).map(member).collect();
     assert_eq!(fixture.first(1), Some((Action::Split { by: Measure::Operations }, "at_maximum")));
-    // After the split, each half removes the other half's members.
+    // After the split, both groups have all seven members. Each group then removes the members that the other group
+    // keeps.
     fixture.node(8).replicas = 1;
     fixture.successor.1 = fixture.members.clone();
     assert_eq!(fixture.change(1), Some((vec![], vec![4, 5, 6, 7], "twin")));
@@ -385,7 +386,8 @@ fn leaders_spread() {
     assert_eq!(fixture.drawn(), None);
 }
 
-/// A node with a full disk gives up its leaderships, so it has the fewest leaders and looks like the best target.
+/// A node with a full disk gives up its leaderships. It then leads the fewest groups, so it looks like the best target
+/// for a leadership transfer.
 #[test]
 fn full_node_gets_no_leadership() {
     let mut fixture = Fixture::new(3).only(|on| on.leaders = true);
@@ -425,7 +427,8 @@ fn the_leader_moves_nearer_only_for_a_clear_gain() {
     assert_eq!(fixture.first(1), Some((Action::TransferLeader { to: NodeId(2) }, "nearer")));
 }
 
-/// A leader measures only its own round trips. Times between other members come from their per-zone reports.
+/// A leader measures only its own round-trip times. For the time between two other members, it uses the round-trip
+/// times that those members report for each zone.
 #[test]
 fn zone_reports_give_round_trips_between_followers() {
     let mut fixture = Fixture::new(3);
@@ -436,12 +439,12 @@ fn zone_reports_give_round_trips_between_followers() {
     fixture.round_trips.set_between(NodeId(1), NodeId(2), millis(40));
     fixture.round_trips.set_between(NodeId(1), NodeId(3), millis(40));
     assert_eq!(fixture.first(1), None);
-    // A report from one of the two nodes is enough.
+    // The leader learns the round-trip time between nodes 2 and 3 even if only one of them reports it.
     fixture.node(3).round_trips = vec![("zone-1".to_owned(), millis(40)), ("zone-2".to_owned(), millis(2))];
     assert_eq!(fixture.first(1), Some((Action::TransferLeader { to: NodeId(2) }, "nearer")));
     fixture.node(2).round_trips = vec![("zone-3".to_owned(), millis(76))];
     assert_eq!(fixture.first(1), None, "a mean of 39 ms is no clear gain");
-    // Nodes without a zone may be anywhere, so a time reported for the unnamed zone is ignored.
+    // Nodes without a zone may be anywhere, so a round-trip time reported for the empty zone name is ignored.
     fixture.node(2).zone = String::new();
     fixture.node(3).zone = String::new();
     fixture.node(2).round_trips = vec![(String::new(), millis(2))];

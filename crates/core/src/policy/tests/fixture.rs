@@ -142,7 +142,8 @@ impl Fixture {
         self.decide_at(LATER, seed)
     }
 
-    /// Returns the action and the reason's name of the first proposal after damping.
+    /// Takes the first proposal that is made after all damping periods have passed. Returns its action and the name of
+    /// its reason.
     pub(super) fn first(&mut self, seed: u64) -> Option<(Action, &'static str)> {
         self.settled(seed).into_iter().next().map(|proposal| (proposal.action, proposal.reason.name()))
     }

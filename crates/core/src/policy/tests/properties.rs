@@ -75,7 +75,8 @@ fn check_placed(model: &Model) -> Result<(), TestCaseError> {
     Ok(())
 }
 
-/// Checks that no leader's node leads two or more groups more than another member's node.
+/// Checks that leadership is balanced: in each group, the leader's node leads at most one more group than any other
+/// usable member's node does.
 fn check_leaders(model: &Model) -> Result<(), TestCaseError> {
     for group in served(model) {
         for node in group.members.iter().filter(|node| model.nodes[node].is_usable()) {
@@ -166,8 +167,8 @@ proptest! {
             prop_assert!(group.load.bytes <= model.settings.split_bytes, "{:?}", group);
             prop_assert!(group.load.operations_per_second <= model.settings.split_operations_per_second, "{:?}", group);
         }
-        // A split is never undone by a merge, or the reverse. Concurrent merges of neighbours conflict and are retried,
-        // so count the completed merges and not the proposals.
+        // A merge never undoes a split, and a split never undoes a merge. Concurrent merges of neighbours conflict and
+        // are retried, so count the completed merges and not the proposals.
         let splits = model.history.iter().filter(|order| matches!(order.2, Action::Split { .. })).count();
         let merged = operations.len() + splits - model.ring.len();
         prop_assert!(merged < operations.len().max(1), "{merged} merges after {splits} splits");

@@ -69,7 +69,7 @@ pub fn active_claims<T: Borrow<Descriptor>>(claims: impl IntoIterator<Item = T>)
         let start = range.start.clone();
         let before = active.range(..=&start).next_back().or_else(|| active.last_key_value());
         let covered = before.is_some_and(|(_, route)| route.borrow().range.contains(&start));
-        // This range also overlaps an already selected range if the next selected range on the ring starts inside it.
+        // The other way to overlap is that the next selected range on the ring starts inside `range`.
         let next = active.range(&start..).next().or_else(|| active.first_key_value());
         let covers = next.is_some_and(|(next, _)| range.contains(next));
         if !covered && !covers {

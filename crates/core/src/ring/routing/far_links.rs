@@ -1,12 +1,13 @@
 //! Far links: a finger table of groups at exponentially growing distances, for crossing a large ring in few hops.
 //!
 //! Level `i` is the group about `2^i` groups ahead; level 0 is the successor. A leader learns level `i + 1` by asking
-//! the group at level `i` for *its* level `i` (pointer doubling, as in Chord). Levels are refreshed round-robin, so
-//! maintenance costs one small request and reply per group and interval on a ring of any size.
+//! the group at level `i` for that group's own level `i` (pointer doubling, as in Chord). Levels are refreshed
+//! round-robin, so each group needs only one small request and reply per refresh interval, on a ring of any size.
 //! [`crate::ops::neighbour_probes`] sends the requests.
 //!
-//! A distant split or merge is noticed at the level's next refresh. Until then the link is a few groups off. This is
-//! harmless, because a link is used only if its group starts before the position being looked up.
+//! A leader notices a distant split or merge when it next refreshes the affected level. Until then the link points a
+//! few groups too near or too far. This is harmless, because a link is used only if its group starts before the
+//! position being looked up.
 
 use super::{closeness, distance_from, merge_descriptors};
 use crate::group::Descriptor;
@@ -137,7 +138,8 @@ impl FarLinks {
         }
     }
 
-    /// Drops the links to an unresponsive group. The successor is kept, because only the replicated state changes it.
+    /// Drops the links to an unresponsive group. The link to this group's successor is kept, because that link changes
+    /// only with the replicated state.
     pub fn forget(&mut self, group: GroupId) {
         for level in self.levels.iter_mut().skip(1) {
             level.take_if(|link| link.group == group);

@@ -16,8 +16,9 @@ pub const HINTS_PER_SIDE: usize = 2;
 
 /// Returns a node's lookup reply for `position`: at most [`MAX_HINTS`] descriptors, the likeliest owner first.
 ///
-/// `hosted` are the node's groups [`around`] the position, each with both neighbours. `routes` are the node's routes,
-/// including far links, beginning with the route that starts closest before the position.
+/// `hosted` yields the node's groups [`around`] the position, each with both neighbours. `routes` yields the node's
+/// routes, including far links (routes to distant groups). The first route is the one whose range starts closest before
+/// the position.
 pub fn best_hints<T: Borrow<Descriptor>>(
     position: &Position,
     hosted: impl IntoIterator<Item = T>,

@@ -14,10 +14,11 @@ pub const MAX_CANDIDATES: usize = 16;
 
 /// The search for the owner of a position.
 ///
-/// The caller keeps the routes and adds every answer to them. The search picks a member of the group that starts
-/// closest before the position, and falls back to other members and earlier groups when nodes are silent. No node is
-/// asked twice, so a search ends whatever the answers say. It makes progress because a member of a group that does not
-/// own the position names the group's successor, which starts closer.
+/// The caller maintains the routing cache and adds every answer to that cache. The search picks a member of the group
+/// whose range start most closely precedes the position. If nodes do not reply, the search falls back to other members
+/// and then to groups earlier on the ring. No node is asked twice, so a search ends regardless of the answers. Each
+/// answer brings progress: if a member's group does not own the position, the member names the group's successor, whose
+/// range starts closer to the position.
 #[derive(Clone, Debug)]
 pub struct Search {
     position: Position,

@@ -8,9 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
 
-/// The maximum number of shadowed descriptors, whose key range is overlapped by a descriptor of higher rank. They are
-/// kept because their groups' members may still help to find the owner. They are also used for routing again if the
-/// overlapping descriptor is removed.
+/// The maximum number of shadowed descriptors. A descriptor is shadowed if one of higher rank overlaps its key range. A
+/// shadowed descriptor is kept because the members that it lists may still help to find the range's owner. It is also
+/// used for routing again if the overlapping descriptor is removed.
 pub const MAX_SHADOWED: usize = 256;
 
 #[derive(Clone, Debug)]
@@ -140,8 +140,8 @@ impl RoutingTable {
         }
     }
 
-    /// Clears the cached leader of `group` if it is `node` and its ballot is at most `ballot`. Called when the node
-    /// reports that it no longer leads or hosts the group.
+    /// Clears the cached leader of `group` if that leader is `node` and the cached ballot is at most `ballot`. Called
+    /// when `node` reports that it no longer leads or hosts the group.
     pub fn clear_leader(&mut self, group: GroupId, node: NodeId, ballot: Ballot) {
         let trusted = |known: &&Arc<Descriptor>| known.leader == Some(node) && known.ballot <= ballot;
         if let Some(known) = self.group(group).filter(trusted) {
@@ -171,7 +171,7 @@ impl RoutingTable {
         self.activate_shadowed();
     }
 
-    /// Removes a group's claim from `routes` or `shadowed`.
+    /// Removes a group from `routes` or `shadowed`, but keeps its descriptor in `groups`.
     fn remove_claim(&mut self, group: GroupId) {
         let Some(known) = self.group(group).cloned() else { return };
         let is_active = self.routes.get(&known.range.start).is_some_and(|route| route.group == group);
@@ -192,8 +192,8 @@ impl RoutingTable {
     /// Moves every descriptor from `shadowed` to `routes`, unless a route of higher rank overlaps its key range.
     ///
     /// One pass in descending rank is enough. When a descriptor is visited, the outcome for all higher ranks is final.
-    /// The descriptor may displace a lower route, which may in turn have shadowed other descriptors. Those rank lower
-    /// still, so they are visited later.
+    /// The descriptor may displace a route of lower rank, which may in turn have shadowed other descriptors. Those
+    /// descriptors have an even lower rank, so they are visited later.
     fn activate_shadowed(&mut self) {
         let waiting: Vec<Rank> = self.shadowed.iter().rev().copied().collect();
         for rank_of_claim in waiting {
@@ -220,8 +220,9 @@ impl RoutingTable {
             let inside = self.routes.range::<Position, _>((Bound::Included(&from), to));
             found.extend(inside.map(|(_, route)| Arc::clone(route)));
         }
-        // Remove a duplicate. The route that contains the start of `range` was found twice if its own start also lies
-        // in `range`, because it wraps around the ring or starts at the same position.
+        // Remove a duplicate. The route that contains `range.start` was found twice if the route's own start also lies
+        // in `range`. This happens if both start at the same position, or if they overlap at both ends by wrapping
+        // around the ring.
         found.sort_by_key(|route| route.group);
         found.dedup_by_key(|route| route.group);
         found

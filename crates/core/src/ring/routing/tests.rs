@@ -270,8 +270,9 @@ proptest! {
         forward(&groups, &links, 0, &position(goal));
     }
 
-    /// All boundaries have changed. The client's routes and the far links describe the old ring, with outdated ranges
-    /// and some groups that no longer exist. Both rings are small enough for the bounds of one search.
+    /// All range boundaries have changed. The client's routes and the far links describe the old ring, with outdated
+    /// ranges and some groups that no longer exist. Both rings are small enough that a search stays within
+    /// `MAX_CANDIDATES` and `MAX_HOPS`.
     #[test]
     fn a_search_ends_at_the_owner_whatever_the_hints_say(
         old in starts(), new in starts(), goal in any::<u16>(), seed in any::<u64>(),
@@ -314,7 +315,7 @@ fn ask(search: &mut Search, routes: &RoutingTable) -> Option<NodeId> {
     search.next_node(closest.iter().map(Arc::as_ref))
 }
 
-/// Returns the nodes that a search for `goal` asks if none of them answers.
+/// Runs a search for `goal` in which no node answers, and returns the nodes that were asked.
 fn asked_without_replies(known: impl IntoIterator<Item = Descriptor>, goal: u16) -> Vec<u64> {
     let routes = table(&known.into_iter().map(Arc::new).collect::<Vec<_>>());
     let mut search = Search::new(position(goal));

@@ -15,7 +15,7 @@ use crate::workload::{Op, Values, Workload, key_text};
 use crate::{batches, etcd, interrupt, probe, process};
 
 const CONNECTIONS: usize = 64;
-/// Time allowed for an election after the nodes resume.
+/// Time allowed for an election after the suspended node processes are resumed.
 const ELECTION_WAIT: Duration = Duration::from_millis(500);
 const WARM_UP: Duration = Duration::from_secs(1);
 /// The nodes count as idle if they use less than this much CPU time per second. They are then assumed to have finished
@@ -104,7 +104,7 @@ impl Contender {
         Ok(this)
     }
 
-    /// Resumes the cluster until its background work is done, such as recounting keys after a split.
+    /// Lets the suspended cluster run until it has finished its background work, such as recounting keys after a split.
     pub(super) fn finish_background_work(&mut self) -> Result<(), BoxError> {
         self.signal(Signal::Continue)?;
         interrupt::sleep(ELECTION_WAIT)?;

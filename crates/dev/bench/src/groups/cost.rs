@@ -151,7 +151,8 @@ impl Many {
         self.runs.iter().filter(matches)
     }
 
-    /// Returns, for each round, the CPU time per operation with many groups divided by that with one group.
+    /// Returns one ratio per round: the CPU time per operation with many groups, divided by the CPU time per operation
+    /// with one group.
     pub fn ratios(&self, connections: usize, op: Op) -> Vec<f64> {
         let of = |round, groups| {
             let mut runs = self.of(connections, op, groups);

@@ -30,7 +30,7 @@ const LOAD_MARGIN: Duration = Duration::from_secs(2);
 const AFTERMATH: Duration = Duration::from_millis(500);
 /// Time limit for a split or merge.
 const OPERATION_TIMEOUT: Duration = Duration::from_secs(60);
-/// Pause before disk usage is read. The pause exceeds the time for which the store keeps writes in memory.
+/// The delay before disk usage is measured. The delay is longer than the store keeps writes in memory.
 const FLUSH_WAIT: Duration = Duration::from_secs(15);
 
 /// Results of the splits and merges.

@@ -21,7 +21,7 @@ const VALUE_BYTES: usize = 16 * 1024;
 const CONNECTIONS: usize = 4;
 /// Duration of the load before the member is killed.
 const BASELINE: Duration = Duration::from_secs(10);
-/// Time limit for the replacement, in addition to the configured delay.
+/// Time limit for the replacement, not counting the configured delay before a dead member is replaced.
 const REPLACE_TIMEOUT: Duration = Duration::from_secs(180);
 /// Pause after the bulk load, so that compactions can finish.
 const SETTLE: Duration = Duration::from_secs(15);

@@ -71,7 +71,7 @@ impl Settings {
     }
 }
 
-/// Returns settings that turn off the policies that change groups or move leaders.
+/// Returns the settings for disabling the policies that change groups or move leaders.
 pub(super) fn policies_off() -> impl Iterator<Item = String> {
     let policies = ["split", "merge", "repartition", "leaders", "latency", "migrate"];
     policies.into_iter().map(|policy| format!("policy.{policy}=false"))

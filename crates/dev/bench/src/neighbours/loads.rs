@@ -15,7 +15,7 @@ use crate::workload::Values;
 /// The number of distinct keys with large values. The noisy neighbours that access several keys choose among these.
 const VALUES: usize = 168;
 
-/// The time between two changes of the value that long polls wait for.
+/// The interval at which the value that the long polls watch is changed.
 const CHANGE_INTERVAL: Duration = Duration::from_secs(2);
 
 static VALUE: LazyLock<bytes::Bytes> = LazyLock::new(|| Values::Binary.value(1 << 20));
@@ -115,7 +115,8 @@ impl Neighbour {
                     std::future::pending().await
                 }
                 Self::UnreadReplies => {
-                    // Send several requests, because the socket buffers absorb the first few replies.
+                    // Send several requests, because unread replies pile up in the gateway only after the first few
+                    // have filled the socket buffers.
                     for _ in 0..8 {
                         connection.send(&get, "", 0, &[]).await?;
                     }

@@ -48,7 +48,8 @@ pub fn utilization(samples: &[Sample], quotas: &[u32]) -> Vec<f64> {
     quotas.iter().enumerate().map(|(node, quota)| cores(node) * 100.0 / f64::from(*quota)).collect()
 }
 
-/// Returns true if the last `count` samples have a constant rate and no layout change.
+/// Returns true if, during the last `count` samples, the request rate was nearly constant and the layout of the groups
+/// did not change.
 pub fn is_steady(samples: &[Sample], count: usize) -> bool {
     let recent = tail(samples, count);
     let (first, second) = recent.split_at(recent.len() / 2);

@@ -17,7 +17,7 @@ pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const MEMORY: &str = "node.memory_bytes=1073741824";
 /// The quota outside measurements: one full core.
 const UNTHROTTLED: u32 = 100;
-/// A load duration longer than any run. The recorder stops the load.
+/// The load generator's time limit. No run reaches it, because the `Recorder` stops the load first.
 const LOAD_LIMIT: Duration = Duration::from_secs(7 * 86_400);
 const ZIPF_DRAWS: usize = 200_000;
 const FILL_CONNECTIONS: usize = 256;

@@ -183,7 +183,8 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    /// Returns a node's status from (group, decided slot, start, configuration version, leader).
+    /// Builds a node's status document. Each tuple describes one replica: its group, decided slot, range start,
+    /// configuration version and leader.
     fn node(replicas: &[(&str, u64, &str, u64, Option<&str>)]) -> Option<Value> {
         let replicas = replicas.iter().map(|(group, decided, start, version, leader)| {
             json!({

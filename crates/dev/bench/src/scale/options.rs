@@ -122,9 +122,9 @@ impl ScaleOptions {
         }
     }
 
-    /// Returns `--quota`, or by default the largest quota at which twelve nodes and the generator fit on two cores.
-    /// Much smaller quotas stall a node for longer than the election timeout, because the kernel charges CPU time only
-    /// at each tick.
+    /// Returns `--quota`, or by default the largest CPU quota at which twelve nodes and the load generator fit on two
+    /// cores. Much smaller quotas stall a node for longer than the election timeout. The kernel charges CPU time only
+    /// at each scheduler tick, so a node overruns its quota and is then paused to make up for the excess.
     pub(super) fn quota_for(&self, work: Work) -> u32 {
         self.quota.unwrap_or(match work {
             Work::Put | Work::HotGet | Work::HotMix => 10,

@@ -16,7 +16,7 @@ use crate::quota::Quota;
 
 const SCENARIO_NODES: usize = 6;
 const SCENARIO_HOLD: Duration = Duration::from_secs(30);
-/// Seconds that a new load gets to open its connections before its rate is measured.
+/// The time in seconds that a newly started workload has to open its connections before its request rate is measured.
 const RAMP: usize = 2;
 const SMALL_CLIENTS: usize = 256;
 const OPEN_FILES: u64 = 65_536;
@@ -24,7 +24,7 @@ const NO_SPLITS: &str = "policy.split=false";
 /// Settings that make groups merge sooner. With the defaults, the first merge would take ten minutes.
 const QUICK_MERGES: [&str; 2] = ["policy.merge_damping_ms=10000", "policy.cool_down_ms=5000"];
 
-/// Runs the requested parts, and saves `results` after every run.
+/// Runs the requested parts of the benchmark, and saves `results` after every run.
 pub(super) fn measure(
     options: &ScaleOptions,
     programs: &Programs,
@@ -72,8 +72,8 @@ fn seconds(time: Duration) -> usize {
 }
 
 impl Bench<'_> {
-    /// Saturates three nodes, then starts more nodes under the same load. If `part` is a scenario, it adds one
-    /// disturbance, such as a halved CPU quota.
+    /// Saturates three nodes, then starts more nodes under the same load. If `part` is a scenario, the run also
+    /// includes one disturbance, such as a halved CPU quota.
     fn growth(&mut self, part: Part, work: Work, counts: &[usize]) -> Result<(), BoxError> {
         let options = self.options;
         let case = self.case(part, work, counts.last().copied().unwrap_or(NODES));
@@ -89,7 +89,7 @@ impl Bench<'_> {
         if part == Part::Unequal {
             halve(fleet.spare[0].quota())?;
         }
-        // Start the extra writer, whose keys are later read back to detect lost writes, only if the workload has
+        // The extra writer's keys are later read back to detect lost writes. Start this writer only if the workload has
         // writes. In a read-only run, even a few writes would use a noticeable part of a small CPU quota.
         let gateway = fleet.clusters[0].gateway.as_ref().filter(|_| work.put_percent() > 0);
         let writer = gateway.map(|gateway| Writer::start(gateway.endpoint));
@@ -127,7 +127,8 @@ impl Bench<'_> {
         let mut fleet = self.fleet(&name(Part::Control));
         let quota = options.workloads.iter().map(|work| options.quota_for(*work)).max().unwrap_or(100);
         for index in 0..options.nodes.last().map_or(0, |nodes| nodes / NODES) {
-            // The n-th cluster always shares the load with all earlier clusters, so it needs at most 1/n of the keys.
+            // A run that uses the n-th cluster also uses all earlier clusters and divides the load among them. The n-th
+            // cluster therefore needs at most 1/n of the keys.
             let keys = options.keys.div_ceil(index as u64 + 1);
             fleet.add_scatter(self.programs, setup(NODES, quota, &settings), keys)?;
         }

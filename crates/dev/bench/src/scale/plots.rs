@@ -22,7 +22,7 @@ pub(super) struct Plot {
 
 /// Returns both plots, or none if no growth run has a valid stage.
 pub(super) fn draw(results: &Results) -> Vec<Plot> {
-    // For each workload, plot the run with the most connections and then the most steps.
+    // For each workload, plot the run with the most connections. In a tie, prefer the run with the most growth stages.
     let mut runs: Vec<&Run> =
         results.of(&GROWTH).filter(|run| run.steps().iter().any(|stage| stage.rate().is_some())).collect();
     runs.sort_by_key(|run| (run.case.load.work, std::cmp::Reverse((run.case.load.connections, run.steps().len()))));

@@ -1,6 +1,7 @@
 //! Checks that no acknowledged write is lost while groups move.
 //!
-//! The load's values are random, so only their size can be checked. A separate slow writer therefore adds known values.
+//! The load generator writes random values, so only their size can be checked. A separate slow writer therefore adds
+//! known values.
 
 use std::net::SocketAddr;
 use std::sync::mpsc::{self, RecvTimeoutError, Sender};
@@ -19,7 +20,7 @@ use crate::{client_load, interrupt, probe};
 const WRITE_INTERVAL: Duration = Duration::from_millis(100);
 const READS_IN_FLIGHT: usize = 256;
 
-/// Writes new keys through a gateway, each with its own name as the value.
+/// Writes new keys through a gateway. Each value equals its key.
 pub(super) struct Writer {
     stop: Sender<()>,
     /// The writing thread, which returns the acknowledged keys and the number of failed writes.
@@ -43,8 +44,8 @@ impl Writer {
         Self { stop, thread }
     }
 
-    /// Stops writing, then reads back this writer's keys and the first `keys` keys of the load. Also returns the number
-    /// of failed writes.
+    /// Stops writing, then reads back this writer's keys and the load generator's first `keys` keys. Returns the result
+    /// and the number of failed writes.
     pub(super) fn verify(self, seeds: &[SocketAddr], keys: u64) -> Result<(ReadBack, u64), BoxError> {
         drop(self.stop);
         let (known, failed) = self.thread.join().map_err(|_| "the writer of known values panicked")?;

@@ -20,7 +20,7 @@ const PROGRESS_INTERVAL: usize = 5;
 pub struct StageEnd {
     /// Minimum duration.
     pub min: usize,
-    /// Minimum duration of the stage as long as no move has been seen. A move is a layout change, such as a split or a
+    /// The stage waits at least this many seconds for the first move. A move is a layout change, such as a split or a
     /// leader change.
     pub first_move: usize,
     /// The stage ends once the request rate and the layout (groups, members and leaders) have been steady for this
@@ -70,7 +70,7 @@ pub struct Recorder {
 }
 
 impl Recorder {
-    /// Starts the loads. Rates are averaged over `window` seconds.
+    /// Starts the load generators. Rates are averaged over `window` seconds.
     pub fn start(label: String, window: usize, clusters: &[Cluster], plans: Vec<Plan>) -> Result<Self, BoxError> {
         let watcher = Watcher::start(scatter_nodes(clusters));
         let mut recorder =
@@ -81,8 +81,8 @@ impl Recorder {
         Ok(recorder)
     }
 
-    /// Records one stage of the run. `clusters` are the clusters that the recorder was started with, but they can have
-    /// gained nodes since.
+    /// Records one stage of the run. `clusters` must be the clusters that the recorder was started with, although they
+    /// may have gained nodes since then.
     pub fn stage(&mut self, clusters: &mut [Cluster], phase: Phase, until: StageEnd) -> Result<(), BoxError> {
         self.watcher.follow(scatter_nodes(clusters));
         let nodes = clusters.iter().flat_map(|cluster| &cluster.nodes);
@@ -205,8 +205,8 @@ fn scatter_nodes(clusters: &[Cluster]) -> Vec<Vec<SocketAddr>> {
     clusters.iter().filter(|cluster| cluster.system == System::Scatter).map(Cluster::endpoints).collect()
 }
 
-/// Returns the idle and the total ticks in `/proc/stat`. Waiting for a disk is idle time; time stolen by the host is
-/// not.
+/// Returns the idle and the total ticks in `/proc/stat`. I/O wait counts as idle time, but time stolen by the
+/// hypervisor does not.
 fn ticks(stat: &str) -> Option<(u64, u64)> {
     let fields = stat.lines().next()?.split_whitespace().skip(1).take(8);
     let ticks: Vec<u64> = fields.map(|field| field.parse().ok()).collect::<Option<_>>()?;

@@ -37,11 +37,12 @@ pub enum Part {
     Stop,
 }
 
-/// The parts that measure the throughput of a growing cluster.
+/// The experiments that measure the throughput of a growing cluster.
 pub(super) const GROWTH: [Part; 2] = [Part::Steps, Part::Direct];
 
 impl Part {
-    /// Returns true if the part checks stability and correctness under a disturbance, rather than throughput.
+    /// Returns true if the experiment checks stability and correctness under a disturbance instead of measuring
+    /// throughput.
     pub fn is_scenario(self) -> bool {
         matches!(self, Self::Unequal | Self::Requota | Self::Mixed | Self::OneKey | Self::Stop)
     }
@@ -96,7 +97,7 @@ pub enum Generator {
     Client,
 }
 
-/// Returns the name of a value on the command line.
+/// Returns the command-line name of an enum value.
 pub(super) fn name(value: impl ValueEnum) -> String {
     value.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default()
 }
@@ -258,7 +259,7 @@ impl Results {
         self.runs.iter().filter(|run| parts.contains(&run.case.part))
     }
 
-    /// Returns the final rate of a case, if it was measured and is valid.
+    /// Returns the rate in the last stage of a case, if the case was run and that rate is valid.
     pub fn rate(&self, case: Case) -> Option<f64> {
         self.runs.iter().find(|run| run.case == case)?.stages.last()?.rate()
     }

@@ -68,8 +68,8 @@ pub fn measure(programs: &Programs, dir: &Path, keys: u64) -> Result<String, Box
     Ok(text + &memory)
 }
 
-/// Samples the resident memory of every process during a scan. No other load runs, because it would fill the nodes'
-/// caches.
+/// Samples the resident memory of every process during a scan. The scan runs alone, because other requests would fill
+/// the nodes' caches.
 fn watch_memory(cluster: &Cluster, gateway: SocketAddr, keys: u64) -> Result<String, BoxError> {
     let members: Vec<_> = cluster.nodes.iter().chain(&cluster.gateway).collect();
     let sample = || -> Result<Vec<u64>, BoxError> {

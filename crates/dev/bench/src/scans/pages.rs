@@ -1,4 +1,5 @@
-//! Compares scan pages of 1,000 keys from a random start key with etcd's `Range` over the same keys.
+//! Compares Scatter's scans with etcd's `Range` requests over the same keys. Each request reads one page of 1,000 keys,
+//! starting at a random key.
 
 use std::fmt::Write as _;
 use std::io::{Read, Write};
@@ -20,7 +21,7 @@ use crate::{batches, etcd, interrupt, process};
 
 /// Keys per page.
 const PAGE: u64 = 1_000;
-/// Number of keys for each kind of value.
+/// Number of keys with text values. The same number of keys have binary values.
 const KEYS: u64 = 50_000;
 const VALUE_BYTES: usize = 256;
 
@@ -39,8 +40,8 @@ enum Format {
     Json,
 }
 
-/// The measured request routes, each with its labels in the result table. etcd comes first, because the other routes
-/// are reported relative to it.
+/// The combinations of server and response format to measure, each with its labels in the result table. etcd comes
+/// first, because the other results are reported relative to etcd's.
 const ROUTES: [(Route, &str); 5] = [
     (Route::Etcd, "etcd, leader | protobuf"),
     (Route::Leader(Format::Protobuf), "scatter, leader | protobuf"),
@@ -65,7 +66,8 @@ pub fn measure(options: &ScansOptions, programs: &Programs, dir: &Path) -> Resul
     Ok(table)
 }
 
-/// Measures all routes in interleaved rounds. Returns one table row per route.
+/// Measures each combination of server and response format in `ROUTES`, taking turns within each round. Returns one
+/// table row per combination.
 fn compare(options: &ScansOptions, (peer, scatter): (&Cluster, &Cluster), values: Values) -> Result<String, BoxError> {
     let ScansOptions { connections, rounds, duration, .. } = *options;
     let mut table = String::new();

@@ -52,7 +52,8 @@ impl Files {
         Ok(Self { dir: dir.to_owned(), tls: Arc::new(tls), token, jwt, greedy: [free, limited] })
     }
 
-    /// Returns the settings for every program: the paths of these files, followed by `modes`.
+    /// Returns the settings that all programs share: the paths of these files, followed by the settings in `modes`,
+    /// such as `auth.mode=on`.
     pub(super) fn settings(&self, modes: &[&str]) -> Vec<String> {
         let dir = self.dir.display();
         let files = [

@@ -1,4 +1,5 @@
-//! Measures many idle connections, a user who floods the gateway, and a flood of TLS handshakes.
+//! Measures the effects of three kinds of load: many idle connections, a user who floods the gateway, and a flood of
+//! TLS handshakes.
 
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
@@ -48,7 +49,7 @@ pub(super) fn connections(cluster: &Cluster, credentials: &Credentials) -> Resul
     Ok((used.as_secs_f64() * 1e6 / IDLE as f64, more as f64 / f64::from(1 << 20)))
 }
 
-/// Measures the writes of a user with 4 connections, alone and beside another user with 256 connections.
+/// Measures the writes of a user with 4 connections, with and without a competing user who has 256 connections.
 pub(super) fn competing_user(
     cluster: &Cluster,
     files: &Files,
@@ -81,7 +82,7 @@ pub(super) fn competing_user(
     Ok(text)
 }
 
-/// Measures the failover gap without and with a flood of TLS handshakes at the peer ports.
+/// Measures the failover time with and without a flood of TLS handshakes at the peer ports.
 pub(super) fn handshake_flood(cluster: &mut Cluster, files: &Files) -> Result<String, BoxError> {
     let peer_port = |node: SocketAddr| -> Result<SocketAddr, BoxError> {
         let status = probe::status(node)?;

@@ -18,7 +18,7 @@ use crate::{interrupt, process};
 const CONNECTIONS: usize = 64;
 /// The key count is small, because every pair of clusters must be filled with the keys before it is measured.
 const KEYS: u64 = 2_000;
-/// The warm-up covers all handshakes and loads the keys into the cache.
+/// The duration of the warm-up, during which all handshakes complete and the keys are loaded into the cache.
 const WARM_UP: Duration = Duration::from_millis(400);
 /// Maximum number of cluster pairs measured in parallel. Each pair needs a CPU, and all pairs share the disk.
 const MAX_PAIRS: usize = 2;
@@ -90,8 +90,8 @@ fn table(plain: &Case, cases: &[Case], found: &[(usize, Costs)]) -> String {
     text
 }
 
-/// Formats the relative increase from the first to the second value of the pairs: the geometric mean, and twice its
-/// standard error.
+/// Formats the percentage by which the pairs' second values exceed their first values. The result is based on the
+/// geometric mean of the ratios, with a margin of twice the standard error.
 fn difference(pairs: &[[f64; 2]]) -> String {
     let logarithms = Vec::from_iter(pairs.iter().map(|[first, second]| (second / first).ln()));
     let count = logarithms.len() as f64;
@@ -130,8 +130,8 @@ fn few_keys(mut plan: Plan) -> Plan {
     plan
 }
 
-/// Returns CPU microseconds per request. Flushes and compactions are excluded, because they are bursty and equal in all
-/// cases.
+/// Returns CPU microseconds per request. Flushes and compactions are excluded, because they are bursty and cost the
+/// same in every security setup.
 fn cost(plan: Plan, pids: &[u32]) -> Result<f64, BoxError> {
     let running = load::start(plan)?;
     let used_at = |moment: Instant| -> Result<(Duration, u64), BoxError> {

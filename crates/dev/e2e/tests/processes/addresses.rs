@@ -240,7 +240,7 @@ fn node_warns_about_unreachable_address() {
     }
     let mut cluster = Cluster::prepare(1, &[]);
     let node = &mut cluster.nodes[0];
-    // This is a documentation address, and no packet leaves the network namespace.
+    // The address 192.0.2.1 is reserved for documentation, and no packet leaves the test's network namespace.
     node.set("cluster.founders", &format!("{},192.0.2.1:7000", node.peer));
     node.start();
     node.wait_for_log("others cannot reach this node");

@@ -15,7 +15,8 @@ const VALUE_BYTES: usize = 512 << 10;
 /// node rejects writes.
 const MAX_WRITES: usize = 40;
 
-/// Blocks the next flush indefinitely by creating an unread FIFO at each possible SST file name. Returns the FIFOs.
+/// Makes the store's next flush hang, by creating a FIFO with no reader under each name that the next SST file could
+/// have. Returns the paths of the FIFOs.
 fn hang_store(node: &Member) -> Vec<PathBuf> {
     let mut tables: Vec<_> = (1..200).map(|number| node.data.join(format!("store/{number:06}.sst"))).collect();
     // Ignore the exit status: `mkfifo` fails for the SST files that already exist.

@@ -88,8 +88,9 @@ fn node_omitted_by_other_initial_members_joins() {
         node.wait_ready();
     }
     put_with_retries(cluster.nodes[0].http, "a", b"1");
-    // The third node normally discovers the cluster and joins. If its random ID is the smallest, it might already have
-    // promised to bootstrap with its own list of initial members, and must be wiped first.
+    // The third node normally discovers the cluster and joins. If that node's random ID is the smallest, the node might
+    // already have promised to bootstrap with its own list of initial members. It can then join only after its data is
+    // wiped.
     let third = &mut cluster.nodes[2];
     let needs_wipe = wait::until("the third node joins or reports that it must be wiped", || {
         let is_stuck = problem(third).contains("start this node on an empty data directory");

@@ -40,7 +40,8 @@ fn fill(node: &Member) {
     }
     let mut fillers = 0;
     wait::until_true("a store with many tables in several levels", || {
-        // A follower may apply several values in one batch, so the number of writes needed varies.
+        // Keep writing until there are enough SST files. The number of writes needed varies, because a follower may
+        // apply several values in one batch.
         fillers += 1;
         put_with_retries(node.http, &format!("filler/{fillers}"), &value(KEYS + fillers));
         let metrics = http::get(node.http, "/metrics").map(|reply| reply.text()).unwrap_or_default();
@@ -261,7 +262,7 @@ fn torn_manifest_is_recovered_from_log() {
     let node = &cluster.nodes[victim];
     assert_eq!(node.id(), id, "the node must keep its ID, because no data was lost");
     assert!(!node.data.join("set-aside-1").exists(), "{}", node.output());
-    // With another node down, a majority needs the restarted node.
+    // Kill another node, so that the group has a majority only with the restarted node.
     cluster.nodes[(victim + 1) % 3].kill();
     for index in [victim, (victim + 2) % 3] {
         expect_all(cluster.nodes[index].http);

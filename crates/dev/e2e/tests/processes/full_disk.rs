@@ -14,7 +14,7 @@ fn value(number: usize) -> Vec<u8> {
     small_disk::random_bytes(number, VALUE_BYTES)
 }
 
-/// Writes until a write is rejected for lack of space. Returns the numbers of the acknowledged writes.
+/// Writes numbered keys until a write is rejected for lack of space. Returns the key number of each acknowledged write.
 ///
 /// The write that fills the disk may have an unknown outcome: it is in the log, but the store cannot apply it yet.
 fn fill(to: SocketAddr, from: usize) -> Vec<usize> {

@@ -34,7 +34,7 @@ fn expect_clean_exits(cluster: &mut Cluster) {
     }
 }
 
-/// Pauses the leader until another node is elected, which makes every node write log lines.
+/// Pauses the leader until another node is elected. The election causes log output on every node.
 fn force_election(cluster: &mut Cluster) {
     let old = cluster.leader();
     cluster.nodes[old].process().pause();

@@ -79,7 +79,7 @@ fn server_without_cluster_lists_its_seeds() {
 
 /// Starts a request that stays in flight until the returned connection is dropped.
 fn start_slow_request(member: &Member) -> TcpStream {
-    // Retry, because the server may not have noticed yet that an earlier connection has closed.
+    // Retry, because the server may still count an earlier, closed connection towards its connection limit.
     wait::until("the server asks for the body", || {
         let mut stream = TcpStream::connect(member.http).expect("a connection");
         let head = "PUT /v1/kv/slow HTTP/1.1\r\nHost: a\r\nExpect: 100-continue\r\nContent-Length: 2\r\n\r\n";

@@ -111,7 +111,8 @@ fn follower_serves_stale_reads_and_reports_staleness() {
     assert_eq!(old.header("scatter-consistency"), Some("bounded"));
     let any = read("consistency=any");
     assert_eq!((any.status, any.header("scatter-staleness").is_some()), (200, true));
-    // No leader confirms any longer that the follower is up to date, and no other node can serve the read.
+    // The follower's staleness grows, because no leader is left to confirm that the follower is up to date. No other
+    // node can serve the read.
     wait::until_true("the replica exceeds the staleness bound", || {
         read("consistency=bounded&max_staleness=1ms").status >= 500
     });

@@ -138,8 +138,8 @@ fn unwritable_data_directory_is_reported() {
     let file = dir.path().join("a-file");
     std::fs::write(&file, "in the way").expect("a file");
     let mut cluster = Cluster::prepare(0, &[]);
-    // The data directory is unusable in three ways: the path is a file, its parent is a file, and its file system
-    // allows no new files. All three also fail for the root user.
+    // Try three unusable data directories: a path that is a file, a path whose parent is a file, and a path on a file
+    // system that allows no new files. All three are unusable even for the root user.
     for place in [file.clone(), file.join("below"), "/proc/scatter".into()] {
         let index = cluster.push_node(&[]);
         let place = place.display().to_string();

@@ -74,8 +74,8 @@ fn wiped_node_replaces_old_member_without_delay() {
 
 #[test]
 fn absence_timer_survives_cluster_restart() {
-    // The delay before a dead member is replaced exceeds the test's timeout. The test therefore fails if a restart
-    // resets the record of how long the dead member has been absent.
+    // A dead member is replaced only after a delay that is longer than the test's timeout. The test therefore fails if
+    // a restart resets the record of how long the dead member has been absent.
     let limit = wait::TIMEOUT + std::time::Duration::from_secs(5);
     let mut cluster = Cluster::start_with(3, &[("policy.replace_dead_after_ms", &limit.as_millis().to_string())]);
     let dead = cluster.nodes[2].id();
@@ -93,7 +93,7 @@ fn absence_timer_survives_cluster_restart() {
     expect_three_voters(&cluster, &dead, &cluster.nodes[spare].id());
 }
 
-/// Checks that no write is acknowledged while node `down` is stopped, because node `wiped` must not vote.
+/// Stops node `down` and checks that no write is acknowledged. Node `wiped` must not vote, so no majority remains.
 fn expect_no_majority(cluster: &mut Cluster, down: usize, wiped: usize) {
     cluster.nodes[down].kill();
     for index in (0..3).filter(|index| *index != down) {

@@ -20,8 +20,8 @@ const UNFINISHED_SUFFIX: &str = ".unfinished";
 /// The distance in bytes between the two copies of the durable mark in the mark file. The copies are in different disk
 /// blocks, so one torn write cannot corrupt both.
 const MARK_SPACING: u64 = 4096;
-/// New files are zero-filled one page at a time. A larger write would create a large page cache folio, and every later
-/// fsync of one byte would process the whole folio.
+/// New files are zero-filled one page at a time. A larger write would make Linux cache many pages as one unit (a
+/// folio). Every later fsync would then process the whole folio, even if only one byte had changed.
 pub(super) const PAGE_BYTES: usize = 4096;
 /// A new file is fsynced each time this many bytes have been zero-filled. An fsync of the log then never waits for the
 /// disk to write a whole new file.

@@ -37,8 +37,9 @@ pub(super) enum RecordKind {
     Writes,
     /// All log state except the entries. Every segment starts with a checkpoint.
     Checkpoint,
-    /// Written whenever the log is opened. Each record stores the checksum of its predecessor, and a random nonce makes
-    /// this record's checksum new. Leftover records from before a crash therefore cannot pass as its successors.
+    /// Written whenever the log is opened. A random nonce gives this record a checksum that differs from those of
+    /// earlier records. Each record stores the checksum of its predecessor, so leftover records from before a crash
+    /// cannot pass as this record's successors.
     Opening,
 }
 

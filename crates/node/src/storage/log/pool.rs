@@ -14,8 +14,8 @@ const RETRY_AFTER: Duration = Duration::from_secs(1);
 /// as truncations. The second file stores the next checkpoint, without which the truncated segments cannot be freed.
 const RESERVES: usize = 2;
 
-/// Specifies which reserve files (files kept for when the disk is full) a new segment may use if no other file is
-/// available.
+/// Reserve files are kept for when the disk is full. This type specifies which of them a new segment may use if no
+/// other file is available.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum ReserveAccess {
     /// No reserves.
@@ -71,8 +71,8 @@ impl Pool {
         pool
     }
 
-    /// Returns a file that is no longer needed to the pool. If the pool needs another reserve file and `file` is large
-    /// enough, `file` becomes a reserve.
+    /// Puts a file that is no longer needed back into the pool. If the pool needs another reserve file and `file` is
+    /// large enough, `file` becomes a reserve.
     pub(super) fn release(&mut self, file: Arc<SegmentFile>) {
         if Arc::strong_count(&file) > 1 {
             self.pinned.push(file);
@@ -80,8 +80,8 @@ impl Pool {
             self.remove(file);
         } else if self.lacks_reserve() && file.capacity >= self.reserve_bytes {
             self.reserves.push(file);
-            // A reserve file that has become too small is kept until a larger file replaces it. If that has just
-            // happened, release the smallest reserve file.
+            // A reserve file that has become too small is kept until a larger file replaces it. If the larger file has
+            // just been added, release the smallest reserve file.
             if self.reserves.len() > RESERVES {
                 let small = self.smallest_reserve(0).map(|smallest| self.reserves.swap_remove(smallest));
                 small.into_iter().for_each(|small| self.release(small));
@@ -258,7 +258,7 @@ impl Pool {
                 self.on_allocated(&file);
                 self.release(Arc::new(file));
             }
-            // Treat any error as a failed allocation. If it is fatal, `take` reports it when a file is needed.
+            // Treat any error as a failed allocation. A fatal error is reported later, when `take` needs a file.
             Some(Err(error)) => self.record_failure(&error, 0),
             None => self.last_failure = Some((Instant::now(), 0)),
         }

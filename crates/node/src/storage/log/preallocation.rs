@@ -50,7 +50,7 @@ impl Preallocation {
         self.throttle = None;
     }
 
-    /// Ends the pauses and waits for the file. Returns `None` if the thread panicked.
+    /// Removes the throttle and waits until the file is filled. Returns `None` if the thread panicked.
     pub(super) fn finish(mut self) -> Option<Result<SegmentFile, LogError>> {
         self.unthrottle();
         self.thread.join().ok()

@@ -44,7 +44,7 @@ impl LogReader {
         Ok(found)
     }
 
-    /// Reads the entries that `group` needs at startup if its state machine has applied through `applied`. See
+    /// Reads the entries that `group` needs at startup, given that `applied` is its last applied slot. See
     /// [`scatter_core::durable::RecoveredReplica::entries`].
     pub fn unapplied(&self, group: GroupId, applied: Slot) -> Result<Vec<(Slot, Ballot, Entry)>, LogError> {
         let runs: Vec<(Run, Arc<SegmentFile>)> = {

@@ -68,7 +68,7 @@ pub(super) fn recover(
     reopen(settings, directory, mark, head, candidates, free, proven, last_id, progress)
 }
 
-/// Separates the files with a valid header, keyed by segment ID, from the free files.
+/// Returns the files that have a valid header, keyed by segment ID, and the files that are free for reuse.
 fn sort_files(
     files: Vec<SegmentFile>,
     mark: Option<&MarkFile>,
@@ -180,9 +180,9 @@ fn reopen(
     })?;
     check_end(&head.bytes, &head.header, &end, proven)?;
     if let Some(from) = unproven {
-        // Write again, and then fsync, the records that are not known to be durable. An fsync alone is not enough: if
-        // an earlier fsync failed, the kernel might treat unwritten pages as clean. These records can declare older
-        // segments free, so they must be durable before those segments are reused.
+        // Rewrite and fsync the records that are not known to be durable. An fsync alone is not enough: if an earlier
+        // fsync failed, the kernel might treat unwritten pages as clean. These records can mark older segments as free,
+        // so the records must be durable before those segments are reused.
         file.write_at(&head.bytes[from..end.offset], from as u64)?;
         file.fsync()?;
     }

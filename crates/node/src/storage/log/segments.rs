@@ -69,13 +69,13 @@ pub struct SegmentLog {
 }
 
 impl SegmentLog {
-    /// Opens or creates the log in `path`, and returns its recovered state, all of which is durable. The state has no
-    /// entries; read those with [`LogReader::unapplied`].
+    /// Opens or creates the log in `path`, and returns its recovered state, all of which is durable. The returned state
+    /// does not include the log entries; read those with [`LogReader::unapplied`].
     pub fn recover(path: &Path, settings: LogSettings) -> Result<(Self, Recovered), LogError> {
         Self::recover_with_progress(path, settings, |_, _| {})
     }
 
-    /// Like [`Self::recover`], but passes the number of files read and their total to `progress`.
+    /// Like [`Self::recover`], but calls `progress` with the number of files read so far and the total number of files.
     pub fn recover_with_progress(
         path: &Path,
         settings: LogSettings,
@@ -208,8 +208,8 @@ impl SegmentLog {
         }
     }
 
-    /// Assigns a position to the record at `start` of the pending buffer and writes its header. Starts a new segment if
-    /// the record does not fit. Returns the record's offset in its segment.
+    /// Assigns a place in the log to the record that begins at offset `start` of the pending buffer, and writes the
+    /// record's header. Starts a new segment if the record does not fit. Returns the record's offset in its segment.
     fn place(&mut self, start: usize, may_use_reserve: bool) -> Result<usize, LogError> {
         let payload = self.pending.len() - start - RECORD_HEADER_BYTES;
         let length = aligned(RECORD_HEADER_BYTES + payload);
@@ -282,7 +282,7 @@ impl SegmentLog {
     }
 
     /// Fsyncs and closes the active segment, and starts a new one with space for `length` bytes after its checkpoint. A
-    /// rejection leaves the log unchanged.
+    /// non-fatal error, such as `NoSpace`, leaves the log unchanged.
     pub(super) fn begin_segment(&mut self, length: usize, may_use_reserve: bool) -> Result<(), LogError> {
         let (mut record, some_are_dead) = {
             let state = self.state.lock();
@@ -341,8 +341,8 @@ impl SegmentLog {
         Ok(())
     }
 
-    /// Writes and fsyncs the active segment's buffered records, and notes where the segment ends, for later
-    /// checkpoints.
+    /// Writes and fsyncs the active segment's buffered records. Also stores the segment's end position, which later
+    /// checkpoints need.
     fn close_active(&mut self) -> Result<(), LogError> {
         self.write_pending()?;
         let Some(active) = &self.active else { return Ok(()) };
@@ -517,7 +517,7 @@ fn encode_plain(buffer: &mut BytesMut, kind: RecordKind, body: &[u8]) {
     buffer.put_slice(body);
 }
 
-/// Converts an offset or length within a segment. Segments are smaller than 4 GiB.
+/// Converts an offset or length within a segment to `u32`. The value fits, because segments are smaller than 4 GiB.
 fn to_u32(number: usize) -> u32 {
     u32::try_from(number).unwrap_or(u32::MAX)
 }

@@ -57,8 +57,8 @@ pub(super) struct Replica {
 
 impl Replica {
     /// Returns the file locations of the entries after slot `applied`. The entry at `applied` is included too if the
-    /// log contains every slot from its truncation point through `applied`. Its presence tells the caller that the log
-    /// has no gap before that slot.
+    /// log contains every slot from its truncation point through `applied`. If the result includes that entry, the log
+    /// therefore has no gap before `applied`.
     pub(super) fn unapplied(&self, applied: Slot) -> impl Iterator<Item = Run> {
         let mut next = self.truncated.0.saturating_add(1);
         for run in self.runs.iter().take_while(|run| run.first <= applied.0) {
@@ -68,7 +68,8 @@ impl Replica {
         self.runs.iter().filter_map(move |run| run.part(from, u64::MAX))
     }
 
-    /// Returns the slot through which to truncate to keep at most `bytes`, or `None` if all runs fit.
+    /// Returns the last slot that must be truncated so that the remaining entries take at most `bytes`. Returns `None`
+    /// if all entries already fit.
     pub(super) fn truncation_point(&self, bytes: u64) -> Option<Slot> {
         let mut left = bytes;
         for run in self.runs.iter().rev() {
@@ -117,7 +118,8 @@ pub(super) struct CheckpointReplica {
 
 codec_struct!(CheckpointReplica { name, inviter, hard, truncated, created_at });
 
-/// A list that is exempt from the codec's length limit. A node must be able to decode any checkpoint that it wrote.
+/// A list that is exempt from the codec's length limit, because a node must be able to decode any checkpoint that it
+/// wrote, however large.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct UnboundedList<T>(Vec<T>);
 
@@ -134,7 +136,7 @@ impl<T: Decode> Decode for UnboundedList<T> {
     }
 }
 
-/// All log state except the entries. It is the first record of each segment.
+/// All log state except the entries. A checkpoint is the first record of each segment.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Checkpoint {
     node: Option<NodeRecord>,
@@ -380,7 +382,7 @@ impl State {
         self.replicas.iter().flat_map(of).collect()
     }
 
-    /// Returns true if the run has been written to its file.
+    /// Returns true if the entries of `run` have been written to their segment file.
     pub(super) fn is_written(&self, run: &Run) -> bool {
         run.segment < self.written.0 || (run.segment == self.written.0 && run.offset < self.written.1)
     }

@@ -19,15 +19,15 @@
 //!
 //! # The manifest
 //!
-//! The manifest lists the live SST files, and recovery relies only on it. After a failed manifest fsync, it may or may
-//! not list the newest files. RocksDB assumes that it does not, and may delete those files. The error is therefore
-//! fatal and disables file deletion, so that every listed file still exists after a restart.
+//! The manifest lists the live SST files, and recovery relies only on it. After a failed manifest fsync, the manifest
+//! may or may not list the newest files. RocksDB assumes that those files are not listed, and may delete them. The
+//! error is therefore fatal and disables file deletion, so that every listed file still exists after a restart.
 //!
-//! A file being ingested is the exception, because RocksDB deletes it before the listener runs. A hard link to it
-//! remains, from which [`super::opening`] restores it.
+//! A file being ingested is the exception, because RocksDB deletes it before the listener runs. A hard link to the file
+//! remains, and [`super::opening`] restores the file from that link.
 //!
-//! A manifest write that fails for lack of space or descriptors is not fatal. Its first records may still be complete,
-//! so the hard link is kept until a later manifest write succeeds.
+//! A manifest write that fails for lack of space or descriptors is not fatal. The first records of that write may still
+//! be complete, so the hard link is kept until a later manifest write succeeds.
 
 use super::{corruption, store_error};
 use librocksdb_sys as ffi;
@@ -218,7 +218,7 @@ impl Background {
             let mut error = null_mut();
             // SAFETY: the calling threads finish before the database closes, and none holds the DB mutex here.
             unsafe { ffi::rocksdb_disable_file_deletions(db, &raw mut error) };
-            // The call cannot fail, but any message must be freed.
+            // The call above cannot fail. If RocksDB returns an error string anyway, the string must be freed.
             drop(take_text(error));
         }
     }

@@ -1,7 +1,7 @@
 //! The store's format version, which protects the data during a downgrade.
 //!
-//! RocksDB reports files from a newer version as corrupt, and a corrupt store is set aside. The version is therefore
-//! checked before RocksDB opens the store.
+//! RocksDB reports files from a newer RocksDB release as corrupt, and the node sets a corrupt store aside. The format
+//! version is therefore checked before RocksDB opens the store.
 
 use crate::storage::directories;
 use scatter_core::store::StoreError;

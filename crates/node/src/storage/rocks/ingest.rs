@@ -33,8 +33,8 @@ impl RocksStore {
     }
 }
 
-/// Writes `pairs` to an SST file and ingests it. RocksDB places the file on the deepest level without an overlap, so
-/// the data needs no memtable, flush or compaction.
+/// Writes `pairs` to an SST file and ingests it. RocksDB places the file on the deepest level at which it overlaps no
+/// existing data, so the pairs need no memtable, flush or compaction.
 pub(super) fn ingest_table(
     inner: &Inner,
     dir: &Path,

@@ -159,8 +159,9 @@ impl KeyIndex {
             *known = packed;
             return;
         }
-        // The next insert would make the `HashMap` grow, because it has no unused bucket and is at least half full.
-        // Rebuild it at its maximum size instead. If it is nearly full, evict a random quarter of its entries.
+        // The shard has no unused bucket and holds at least half of `shard_capacity`, so the next insert would make its
+        // `HashMap` grow. Rebuild the shard at its maximum size instead. If the shard is nearly full, evict a random
+        // quarter of its entries.
         if shard.len() == shard.capacity() && shard.len() >= self.shard_capacity / 2 {
             let is_roomy = shard.len() < self.shard_capacity * 3 / 4;
             let mut largest = Shard::with_capacity_and_hasher(self.shard_capacity, BuildHasherDefault::default());
@@ -256,7 +257,7 @@ mod tests {
         let mut index = KeyIndex::new(bytes);
         let key = |number: u64| in_tablet(1, &number.to_be_bytes());
         for number in 0..300_000 {
-            // Removed entries leave tombstones in the hash table, which can also make it grow.
+            // Delete keys too, because removed entries leave tombstones that can also make the hash table grow.
             index.apply(
                 vec![Change::put(&key(number), &[1; 20]), Change::delete(&key(number.wrapping_sub(50_000)))],
                 true,

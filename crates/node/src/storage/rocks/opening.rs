@@ -99,8 +99,9 @@ pub(super) fn options(settings: &RocksSettings, shape: &Shape, cache: &Cache) ->
     // Only the apply thread writes, so concurrent memtable inserts would be pure overhead.
     options.set_allow_concurrent_memtable_write(false);
     options.set_enable_write_thread_adaptive_yield(false);
-    // Allow only one flush at a time. If one of two concurrent flushes failed and the listener cleared the error, data
-    // would be lost. RocksDB would delete the other flush's file but still consider its data stored.
+    // Allow only one flush at a time. If one of two concurrent flushes failed and the store's event listener cleared
+    // the error, data would be lost. RocksDB would delete the other flush's file but still consider that file's data
+    // stored.
     #[expect(deprecated, reason = "no other option limits flushes separately")]
     {
         options.set_max_background_flushes(1);
@@ -124,8 +125,8 @@ pub(super) fn options(settings: &RocksSettings, shape: &Shape, cache: &Cache) ->
     options
 }
 
-/// Fails if the directory has SST files but no `CURRENT` file, because RocksDB would create an empty database there.
-/// Without SST files, the store's creation was merely interrupted.
+/// Fails if the directory has SST files but no `CURRENT` file, because RocksDB would create an empty database there. If
+/// the directory has no SST files, a missing `CURRENT` file only means that the store's creation did not finish.
 fn check_current_file(path: &Path) -> Result<(), StoreError> {
     let failed = |error: std::io::Error| StoreError::Failed(format!("cannot list {}: {error}", path.display()));
     if path.join("CURRENT").exists() {

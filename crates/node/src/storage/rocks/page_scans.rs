@@ -8,8 +8,8 @@ use std::collections::VecDeque;
 /// The number of recent pages whose key ranges are remembered.
 const MAX_RECENT_PAGES: usize = 64;
 
-/// The key ranges of recent pages. A page fills the block cache only if it starts inside one of them. Repeatedly listed
-/// ranges are therefore cached, while a one-off export is not.
+/// The key ranges of recent scan pages. A page's blocks are added to the block cache only if the page starts inside one
+/// of these ranges. Repeatedly listed ranges are therefore cached, but a one-off export is not.
 #[derive(Default)]
 pub(super) struct RecentPages(Mutex<VecDeque<(Vec<u8>, Vec<u8>)>>);
 

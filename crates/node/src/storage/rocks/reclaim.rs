@@ -88,7 +88,7 @@ struct Slice {
     range: usize,
 }
 
-/// Starts the thread that deletes at most `bytes_per_second` of dropped files.
+/// Starts the thread that deletes the files of dropped ranges, at a rate of at most `bytes_per_second`.
 pub fn start(store: RocksStore, bytes_per_second: u64) -> std::io::Result<JoinHandle<()>> {
     std::thread::Builder::new().name("drop".to_owned()).spawn(move || {
         let slice_bytes = bytes_per_second / SLICES_PER_SECOND;
@@ -224,7 +224,7 @@ fn slices(files: Vec<LiveFile>, ranges: &[DroppedRange], slice_bytes: u64) -> Ve
 fn inside(file: LiveFile, ranges: &[DroppedRange]) -> Option<Slice> {
     let (first, last) = (file.start_key?, file.end_key?);
     let range = ranges.partition_point(|range| range.span.0 <= first).checked_sub(1)?;
-    // The range's end is exclusive, while the file's last key is inclusive.
+    // The range's end is exclusive, but the file's last key is inclusive.
     let whole = file.level > 0 && last < ranges[range].span.1;
     whole.then_some(Slice { level: file.level, first, last, bytes: file.size as u64, range })
 }
@@ -266,7 +266,8 @@ mod tests {
             file(6, "d", "dd"),
             file(6, "c", "cc"),
             file(6, "e", "ee"),
-            // These files straddle a range's start, straddle its end, and end exactly at its exclusive end.
+            // The first file straddles a range's start, and the second straddles a range's end. The third file's last
+            // key equals a range's exclusive end.
             file(6, "a", "bb"),
             file(6, "o", "q"),
             file(6, "eee", "f"),

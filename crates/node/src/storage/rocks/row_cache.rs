@@ -26,7 +26,8 @@ use std::sync::{Arc, LazyLock, Weak};
 
 /// The number of lock stripes.
 const STRIPES: u64 = 1 << 12;
-/// The maximum size of a cached value. For larger values, the lookup is a small part of the read's cost.
+/// The maximum size of a cached value. Caching larger values would gain little, because the lookup is a small part of
+/// the cost of reading them.
 const MAX_VALUE_BYTES: usize = 4 << 10;
 /// The memory overhead per entry.
 const ENTRY_BYTES: usize = 96;
@@ -168,14 +169,16 @@ impl RowCache {
         }
         let entry = Entry { bytes: [key, value].concat().into(), key_bytes: key.len() };
         let value = Bytes::from_owner(entry.clone());
-        // Hold the stripe's lock during the insert, so that a starting write finds and evicts the entry.
+        // Hold the stripe's lock during the insert. A concurrent write then begins only after the insert, and evicts
+        // the entry.
         if let Some(_stripe) = self.unchanged_stripe(ticket) {
             self.entries.insert(ticket.hash, entry);
         }
         value
     }
 
-    /// Invalidates the keys of a write. Call this before the write, and hold the guard until it succeeds or fails.
+    /// Invalidates the keys of a write. Call this before the write, and hold the guard until the write succeeds or
+    /// fails.
     pub(super) fn begin(&self, written: WriteSet) -> WriteGuard<'_> {
         for hash in &written.keys {
             let mut stripe = self.stripe(*hash).lock();
@@ -189,7 +192,7 @@ impl RowCache {
         WriteGuard { cache: self, written }
     }
 
-    /// Locks the ticket's stripe if no write has begun there since the ticket was issued.
+    /// Locks the ticket's stripe if no write to that stripe has begun since the ticket was issued.
     fn unchanged_stripe(&self, ticket: &Ticket) -> Option<MutexGuard<'_, Stripe>> {
         let stripe = self.stripe(ticket.hash).lock();
         (stripe.writing == 0 && Some(stripe.changes) == ticket.changes).then_some(stripe)

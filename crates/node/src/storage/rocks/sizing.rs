@@ -75,7 +75,7 @@ impl Shape {
         MAX_MEMTABLES as u64 * self.memtable_bytes + 2 * self.compaction_bytes() + SPARE_BYTES
     }
 
-    /// Applies the shape to the options of a store that is about to be opened.
+    /// Sets these sizes in the options of a store that is about to be opened.
     pub(super) fn set(&self, options: &mut Options) {
         options.set_write_buffer_size(self.memtable_bytes as usize);
         options.set_target_file_size_base(self.file_bytes);
@@ -85,7 +85,7 @@ impl Shape {
         options.set_max_compaction_bytes(self.compaction_bytes());
     }
 
-    /// Returns the shape as dynamic options for an open store.
+    /// Returns these sizes as RocksDB options that can be set while the store is open.
     fn options(&self) -> [(&'static str, String); 6] {
         [
             ("write_buffer_size", self.memtable_bytes),
@@ -98,7 +98,8 @@ impl Shape {
         .map(|(name, value)| (name, value.to_string()))
     }
 
-    /// Returns the soft limit on a compaction's input, which lets compactions fit on a nearly full disk.
+    /// Returns the soft limit on a compaction's input size. The limit keeps compactions small enough for a nearly full
+    /// disk.
     fn compaction_bytes(&self) -> u64 {
         self.level0_memtables * self.memtable_bytes.max(self.file_bytes)
     }

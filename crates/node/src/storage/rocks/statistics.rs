@@ -43,7 +43,7 @@ pub struct RocksStatistics {
     pub reclaimable_bytes: u64,
     /// The total size of the files deleted because their range was dropped.
     pub reclaimed_bytes: u64,
-    /// The rate to which RocksDB limits writes in bytes per second, or zero if there is no limit.
+    /// The write rate limit that RocksDB currently imposes, in bytes per second, or zero if there is no limit.
     pub delayed_write_rate: u64,
     pub is_write_stopped: bool,
     /// Failed flushes and compactions so far.

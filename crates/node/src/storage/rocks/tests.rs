@@ -153,7 +153,7 @@ fn compact_all(store: &RocksStore) {
     store.inner.db.compact_range(None::<&[u8]>, None::<&[u8]>);
 }
 
-/// Waits for running compactions, whose input files cannot be deleted.
+/// Waits until all compactions have finished, because a file cannot be deleted while a compaction uses it.
 fn wait_for_compactions(store: &RocksStore) {
     store.inner.db.wait_for_compact(&rocksdb::WaitForCompactOptions::default()).unwrap();
 }
@@ -414,7 +414,7 @@ fn leftover_hard_link_does_not_corrupt_ingested_table() {
     assert_eq!(store.get(b"t000123").unwrap().unwrap(), noise(123, 1000));
 }
 
-/// Creates directories with the names of the next SST files, so that flushes fail until they are removed.
+/// Creates directories with the names of the next SST files, so that flushes fail until the directories are removed.
 fn block_table_names(path: &Path, numbers: std::ops::Range<u32>) -> Vec<std::path::PathBuf> {
     let names = numbers.map(|number| path.join(format!("{number:06}.sst"))).filter(|table| !table.exists());
     names.inspect(|table| std::fs::create_dir(table).unwrap()).collect()
@@ -463,7 +463,7 @@ fn writes_continue_when_compactions_are_skipped() {
 #[test]
 fn interrupted_store_creation_is_retried() {
     let directory = tempfile::tempdir().unwrap();
-    // Block the temporary file from which RocksDB creates CURRENT.
+    // RocksDB creates `CURRENT` from a temporary file. Put a directory at that file's path, so that the creation fails.
     let in_the_way = directory.path().join("000001.dbtmp");
     std::fs::create_dir(&in_the_way).unwrap();
     RocksStore::open(directory.path(), &small()).map(drop).unwrap_err();
@@ -572,7 +572,7 @@ fn memtables_grow_while_the_store_is_open_but_not_after_a_failed_manifest() {
         store.adapt_sizing_to(1 << 30, 1 << 40);
         std::thread::yield_now();
     }
-    // The new size applies only from the next memtable on.
+    // The current memtable keeps its old size. Flush it to get a memtable of the new size.
     put(&store, &[("a", "2")]);
     store.flush().unwrap();
     let flushed = store.statistics().flushed_bytes;

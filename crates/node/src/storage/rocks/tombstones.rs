@@ -1,8 +1,8 @@
 //! Triggers compactions when many keys were deleted. Tombstones delay the release of disk space and slow down scans.
 //!
 //! RocksDB's own trigger counts the tombstones of each file. It would fire too often, because every flushed file
-//! contains tombstones of old lane (deduplication) records. Each of these compactions would rewrite the whole level
-//! below level 0. This module uses the share of tombstones in the whole store instead.
+//! contains tombstones of old lane records, which deduplicate writes. Each compaction that RocksDB triggered would
+//! rewrite the whole level below level 0. This module uses the share of tombstones in the whole store instead.
 
 use super::RocksStore;
 use super::background::take_text;
@@ -11,7 +11,7 @@ use librocksdb_sys as ffi;
 use rocksdb::{AsRawPtr, LiveFile};
 use std::ptr::{null, null_mut};
 
-/// A compaction is triggered once more than one record in this many is a tombstone.
+/// A compaction is triggered once the share of tombstones among the records exceeds `1 / RECORDS_PER_TOMBSTONE`.
 const RECORDS_PER_TOMBSTONE: f64 = 8.0;
 
 /// Returns true if the estimated share of tombstones calls for a compaction.

@@ -59,15 +59,16 @@ impl Trash {
             manager
         };
         let trash = Self { manager: NonNull::new(manager).expect("RocksDB allocates or throws"), rate: Mutex::new(0) };
-        // RocksDB spawns a thread when a rate limit is first set, and aborts the process if that fails. Set a limit
-        // briefly now, so that the abort can happen only at startup.
+        // RocksDB spawns a thread when a rate limit is first set, and aborts the process if the thread cannot be
+        // spawned. Set a limit briefly now, so that the abort can happen only at startup.
         trash.set_rate(BYTES_PER_SECOND);
         trash.set_rate(0);
         trash
     }
 
-    /// Turns the deletion rate limit on or off. The limit applies only if the store's size, `stored`, is at least
-    /// `MIN_STORED_BYTES` and the surplus disk space, `spare`, is at least twice that size.
+    /// Turns the deletion rate limit on or off. `stored` is the store's size, and `spare` is the free disk space beyond
+    /// the store's needs. The limit applies only if `stored` is at least `MIN_STORED_BYTES` and `spare` is at least
+    /// twice `stored`.
     pub(super) fn adapt_rate(&self, stored: u64, spare: u64) {
         let mut rate = self.rate.lock();
         *rate = if stored >= MIN_STORED_BYTES && spare / 2 >= stored { BYTES_PER_SECOND } else { 0 };

@@ -13,7 +13,8 @@ use scatter_core::store::StoreError;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-/// The number of unflushed memtables at which writes are held back, regardless of size. Each failed flush may add one.
+/// The number of unflushed memtables at which writes are held back, however small the memtables are. Each failed flush
+/// may leave one more unflushed memtable.
 const MAX_UNFLUSHED: u64 = if cfg!(test) { 5 } else { 100 };
 /// The number of level 0 files at which writes are held back.
 const MAX_LEVEL0_FILES: u64 = 36;
@@ -23,7 +24,7 @@ const MAX_FILES_UNCOMPACTED: u64 = 500;
 /// more than `from` files. With `from + even` files, it spends as much time pausing as working.
 const PAUSE_FILES: (u64, u64) = (18, 8);
 /// The writer checks whether to pause each time it has worked for `MIN_WORK`. The pause is proportional to the measured
-/// working time, of which at most `MAX_WORK` counts, because a longer measurement consists mostly of waiting.
+/// working time. That time is capped at `MAX_WORK`, because a writer that took longer was mostly waiting.
 const MIN_WORK: Duration = Duration::from_millis(2);
 const MAX_WORK: Duration = Duration::from_millis(50);
 /// If a writer waits for a compaction and none runs for this long, RocksDB is assumed to have skipped that compaction
@@ -43,7 +44,7 @@ pub(super) struct WriteThrottle {
     unseen_bytes: usize,
     /// The number of failed compactions that the writer has already seen.
     failed_compactions: u64,
-    /// The working time since the last check for a pause.
+    /// The time that the writer has spent working since `pause_after` last decided whether to pause.
     worked: Duration,
 }
 

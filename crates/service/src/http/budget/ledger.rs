@@ -29,8 +29,8 @@ struct Entry {
     held: usize,
     /// The additional units that the lease is queued for, or zero.
     wanted: usize,
-    /// The time at which the upload or download last counted as progressing, and the bytes moved since. `None` while
-    /// stall detection is off.
+    /// The time at which the upload or download started or last completed another `PROGRESS_BYTES`, and the number of
+    /// bytes moved since then. `None` while stall detection is off.
     progress: Option<(Instant, usize)>,
     is_preemptible: bool,
     signal: Arc<Signal>,

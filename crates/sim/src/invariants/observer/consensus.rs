@@ -182,8 +182,9 @@ impl Observer {
             record.acknowledgements.push((now, slot));
         }
         if record.ended || record.outdated {
-            // The group was merged into another group, or lost decided entries together with its majority. Its voters
-            // need not hold the slot, so its writes are left to the final linearizability check.
+            // The group was merged into another group, or it lost a majority of its voters and some decided entries
+            // with them. The voters need not hold the slot, so only the final linearizability check verifies the
+            // group's writes.
             return Ok(());
         }
         let slot = record.acknowledged;
@@ -259,7 +260,7 @@ impl Observer {
             Self::check_lease_grant(log, *lease_nanos)?;
         }
         if let (Message::Accepted { through, .. }, Some(replica)) = (&envelope.message, replica) {
-            // The data store covers all slots up to `floor`, so the log may have gaps there.
+            // The data store covers all slots up to `floor`, so the log need not hold those slots.
             let floor = replica.truncated.max(flushed);
             let count = replica.entries.range(floor.next()..).take_while(|(slot, _)| *slot <= through).count();
             let held = floor.0 + count as u64 >= through.0;

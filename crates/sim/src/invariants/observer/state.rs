@@ -199,7 +199,7 @@ impl Observer {
     /// its range, or sealed (frozen for a transfer to another group).
     pub fn check_ownership(&self, host: usize, group: GroupId, position: &Position, since: Time) -> CheckResult {
         let Some(record) = self.groups.get(&group) else { return Ok(()) };
-        // Consider the range in force when the request arrived, and all later ranges.
+        // Consider the range that the group had when the request arrived, and every range that the group has had since.
         let first = record.range_history.partition_point(|(from, ..)| *from < since).saturating_sub(1);
         let serves = |(_, range, sealed): &(Time, KeyRange, Option<KeyRange>)| {
             range.contains(position) && !sealed.as_ref().is_some_and(|sealed| sealed.contains(position))

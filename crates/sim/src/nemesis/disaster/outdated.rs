@@ -147,15 +147,15 @@ impl World {
                 return Ok(None);
             }
         }
-        // Wait for keys with a time-to-live to expire, so that the survivor does not accidentally miss the log entry
-        // that expires one.
+        // Wait until the keys that have a time-to-live have expired. Otherwise the survivor could accidentally miss a
+        // log entry that expires such a key.
         self.idle_for(5 * SECOND)?;
         Ok(self.pick_roles().filter(|_| self.is_settled()))
     }
 
-    /// Starts a repartition from `source` to `roles.group`. The survivor applies the entry with which `source` seals
-    /// (stops serving) the range, but misses the Begin entry that starts the transfer in `roles.group`. Returns true on
-    /// success.
+    /// Starts a repartition from `source` to `roles.group`. The survivor applies the seal entry, which makes `source`
+    /// stop serving the range. However, the survivor misses the `Begin` entry that starts the transfer in
+    /// `roles.group`. Returns true on success.
     fn seal_without_begin(
         &mut self,
         roles: Roles,
@@ -279,8 +279,8 @@ impl World {
     }
 
     /// Wipes `victims`, schedules recovery and returns true, provided that `roles.survivor` would be the only voter
-    /// left in every lost group. Otherwise does nothing and returns false. `outdates` is true if decided entries are
-    /// lost with the victims.
+    /// left in every group that loses its majority. Otherwise does nothing and returns false. `outdates` is true if
+    /// wiping the victims destroys decided entries that the survivor lacks.
     fn destroy_majority(
         &mut self,
         roles: Roles,

@@ -13,7 +13,7 @@ pub(super) enum Phase {
     Sealed,
     /// The coordinating group's range has changed.
     RangeChanged,
-    /// The coordinating group's range has changed, and it has delivered all its commit or abort decisions to the other
+    /// The coordinating group has changed its range, and has delivered all its commit or abort decisions to the other
     /// groups involved.
     Settled,
     /// The operation is pending in the target group, and different hosts lead the two groups.
@@ -65,8 +65,8 @@ pub(super) enum TriggeredFault {
     /// Partition the two groups' leaders from each other for longer than `seal_timeout`, the time that a range transfer
     /// waits for the source group's vote.
     PartitionLeaders,
-    /// Drop the neighbouring group's two-phase commit votes for longer than `seal_timeout`, after which the range
-    /// transfer aborts.
+    /// Drop the neighbouring group's two-phase commit votes for longer than `seal_timeout`, so that the range transfer
+    /// times out and aborts.
     DropVotes,
     /// Drop the neighbouring group's two-phase commit votes, but for less than the `seal_timeout` that would abort the
     /// range transfer.
@@ -149,7 +149,7 @@ pub(super) const SCRIPTS: &[Script] = {
     use Phase::*;
     use TriggeredFault::*;
     &[
-        // A duplicate of a range transfer's two-phase commit Prepare arrives after the transfer was aborted.
+        // A range transfer is aborted, and then a duplicate of its two-phase commit `Prepare` message arrives.
         Script { kind: Repartition, faults: &[(Requested, DuplicateMessages), (Begun, TransferOtherLeader)] },
         Script {
             kind: AnyTransfer,
@@ -185,7 +185,7 @@ pub(super) const SCRIPTS: &[Script] = {
         Script { kind: AnyTransfer, faults: &[(Settled, CrashAll)] },
         Script { kind: Repartition, faults: &[(RangeChanged, MergeSource)] },
         Script { kind: Repartition, faults: &[(Requested, SuppressFlushes), (RangeChanged, MergeSource)] },
-        // The source group's leader runs on a different host than the target group's leader. It keeps receiving
+        // The leaders of the source and target groups run on different hosts. The source group's leader keeps receiving
         // requests for the range that its group gave up.
         Script { kind: Repartition, faults: &[(Begun, CrashLeader), (SealedApart, StallOther)] },
         Script { kind: AnyTransfer, faults: &[(Begun, CrashLeader), (SealedApart, StallOther)] },

@@ -1,4 +1,5 @@
-//! Tests of splits and range transfers on one node's state machines. `tests/reshaping.rs` runs them in random order.
+//! Tests of splits and range transfers on one node's state machines. `tests/reshaping.rs` tests the same operations in
+//! random order.
 
 use super::*;
 use crate::command::LaneUse;
@@ -125,7 +126,7 @@ fn assert_no_garbage(store: &MapStore) {
         .unwrap();
 }
 
-/// Recounts the state machine, applies the correction and verifies the counters.
+/// Recounts the state machine's data, corrects its counters with the result, and verifies the counters.
 fn count(machine: &mut StateMachine<MapStore>) {
     let mut counting = machine.start_recount();
     let correction = loop {
@@ -161,7 +162,8 @@ fn split(parent: &mut StateMachine<MapStore>, boundary: u8) -> StateMachine<MapS
     colocated.created.unwrap()
 }
 
-/// The two halves of a split in one store, with clocks that have since diverged, and the outcomes of their writes.
+/// The two groups that result from a split, and the outcomes of their writes. The groups share one store, and their
+/// clocks have diverged since the split.
 struct Pair {
     store: MapStore,
     low: StateMachine<MapStore>,
@@ -207,7 +209,7 @@ fn prepare_transfer(
     (operation, sealed_range.clone())
 }
 
-/// Commits the transfer at the target. Returns true if this removed the source.
+/// Commits the transfer at the target. Returns true if the commit removed the source's state machine.
 fn commit(
     target: &mut StateMachine<MapStore>,
     source: &mut StateMachine<MapStore>,
@@ -295,7 +297,7 @@ fn split_shares_tablets_without_copying() {
     }
     low.extend(high);
     assert_eq!(low, before);
-    // Expiring and destroying the parent does not affect the child.
+    // Expiring the parent's items and destroying the parent do not affect the child.
     let before = child.full_fingerprint().unwrap();
     assert!(!expire_all(&mut parent).is_empty());
     assert_eq!(child.full_fingerprint().unwrap(), before);
@@ -422,8 +424,8 @@ fn merge_preserves_remaining_ttls() {
 }
 
 /// Moves the boundary between the two halves of a split. If `lags` is set, the source replica applies the transfer's
-/// outcome before the target replica does, and retains the range. The target then imports the range if `imports` is
-/// set; otherwise the source discards it.
+/// outcome before the target replica does, and retains the data of the transferred range. In that case, `imports`
+/// selects whether the target imports that data or the source discards it.
 fn repartition(low_is_target: bool, lags: bool, imports: bool) {
     let Pair { store, low, high, outcomes } = pair();
     let (mut target, mut source) = if low_is_target { (low, high) } else { (high, low) };
@@ -635,7 +637,8 @@ fn no_idempotency_eviction_during_seal() {
     }
     assert_eq!(held(Keyspace::Idempotency), before + 10);
     assert_eq!(source.idempotency_records(), records + 10);
-    // After an abort, new records evict the oldest records again, including those that were sealed.
+    // After the transfer aborts, new idempotency records again evict the oldest ones, including those in the formerly
+    // sealed range.
     apply(&mut source, EntryKind::TransferResolve, 0, Resolve { operation: prepared.0, committed: None }.to_bytes());
     for sequence in 20..25 {
         let stamp = source.state().revision;

@@ -11,7 +11,7 @@ struct TornLog {
     directory: tempfile::TempDir,
     /// The model after each batch, starting with the empty model.
     models: Vec<Model>,
-    /// The end offset of each batch's record, starting with the end of the opening record.
+    /// The offset at which the newly opened log ended, followed by the end offset of each batch's record.
     ends: Vec<usize>,
     synced: usize,
 }
@@ -116,7 +116,8 @@ fn changed_byte_below_mark_is_corruption() {
     for at in 0..torn.ends[torn.synced] {
         match reopen(torn.directory.path(), |bytes| bytes[at] ^= 0x41) {
             Err(LogError::Corrupt(_)) => detected += 1,
-            // Checksums cover every byte except the padding between records.
+            // Recovery can succeed if the corrupted byte is padding between records, which no checksum covers. The
+            // recovered data must then be intact.
             Ok(recovered) => assert_eq!(recovered, torn.models.last().unwrap().recovered(), "byte {at}"),
             Err(error) => panic!("byte {at}: {error}"),
         }

@@ -521,7 +521,8 @@ fn valid_undecodable_record_means_newer_release() {
 #[test]
 fn read_error_is_not_corruption() {
     let directory = scratch();
-    // Reading a directory is an ordinary I/O error. Reading past the end of a file means that data was lost.
+    // Reading a directory as a file causes an ordinary I/O error. Reading past the end of a file counts as corruption,
+    // because it means that data was lost.
     let segment = |path: &Path| SegmentFile {
         file: std::fs::File::open(path).unwrap(),
         path: path.to_owned(),

@@ -108,8 +108,9 @@ fn append_to_both(log: &mut SegmentLog, model: &mut Model, writes: &[Write]) {
     log.maintain().expect("tidied");
 }
 
-/// Returns the log's files and their contents. An open log renames and deletes free files in the background. Files that
-/// vanish are skipped, which matches a state that a crash could leave.
+/// Returns the log's files and their contents. A file can vanish before it is read, because an open log renames and
+/// deletes free files in the background. Such files are skipped, and the result is still a state that a crash could
+/// leave.
 fn files(directory: &Path) -> impl Iterator<Item = (PathBuf, Vec<u8>)> {
     std::fs::read_dir(directory).unwrap().map(|file| file.unwrap().path()).filter_map(|path| {
         match std::fs::read(&path) {
