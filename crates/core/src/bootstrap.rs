@@ -79,8 +79,7 @@ pub(crate) struct Bootstrap {
     has_reply: bool,
     /// A message that explains why bootstrap cannot proceed.
     problem: Option<String>,
-    /// The error message to show while the node that answers at a founder's address is not the node listed in this
-    /// node's binding.
+    /// The error to show while a founder's address answers with a different node id than the binding records.
     replaced: Option<String>,
 }
 

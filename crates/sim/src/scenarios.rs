@@ -73,7 +73,7 @@ pub enum Scenario {
     /// After a long idle period, a member misses its peers' restart and a write with a time-to-live.
     DroppedTime,
     /// A heartbeat set (groups that share one heartbeat message between two nodes) becomes invalid, and all proposals
-    /// for a new set are lost. The heartbeat interval is long.
+    /// for a new set are lost. The groups must keep their leaders even with a long heartbeat interval.
     LostHeartbeatSet,
     /// Both groups of a range transfer lose their majority, and the target is recovered long before the source.
     HalfRecovered,

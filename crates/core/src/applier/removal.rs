@@ -42,8 +42,8 @@ impl<S: Store> Applier<S> {
     /// Such an entry removes a group. The entry therefore waits as long as that group retains a range, that is, keeps
     /// transferred data for a target group on this node to import. During a replay, the group can retain a range that
     /// it did not retain before the crash, for two reasons. First, the restarted node has forgotten which target groups
-    /// need no import. Second, the node assumes that a replica without a state machine is about to be recreated by a
-    /// split, and keeps data for that replica.
+    /// need no import. Second, if the target's replica has no state machine, the node expects a split to recreate it,
+    /// and so retains the range.
     pub(super) fn flush_before_removal(&mut self) {
         self.removals.must_flush |= self
             .removals

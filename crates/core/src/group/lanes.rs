@@ -514,7 +514,8 @@ mod tests {
         assert_eq!(lanes.get((ClientId(1), 0)).unwrap().sequence, 2);
     }
 
-    /// Two groups with very different clocks have used the same lanes.
+    /// When both groups know a lane, a merge keeps the higher sequence number and the higher revision, even if those
+    /// come from different groups.
     #[test]
     fn merged_lane_keeps_higher_revision() {
         let (mut own, mut theirs, limits) = (Lanes::new(), Lanes::new(), limits(2, 0));

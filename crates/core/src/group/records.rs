@@ -1,4 +1,4 @@
-//! A replica's records in the store: its metadata, its apply state and its merge marker.
+//! A replica's records in the store: its metadata, its apply state and, after a merge, the group that absorbed it.
 
 use super::layout::{self, ReplicaRecord, corrupt, undecodable, unversioned, versioned};
 use super::{GroupState, TabletMap};

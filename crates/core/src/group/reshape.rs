@@ -161,8 +161,7 @@ impl<S: Store> StateMachine<S> {
         Ok(TabletChange { tablets: outside, retained: None, created, removes_source: false, exported: None })
     }
 
-    /// Releases the tablet pieces whose ranges other groups own. A recovery does not pass these pieces to the child
-    /// group that it creates.
+    /// After an unsafe recovery, releases the data that the new group did not inherit because other groups own it.
     fn release_rest(&self, change: &mut TabletChange<S>, batch: &mut S::Batch) -> Result<(), StoreError> {
         let rest = std::mem::take(&mut change.tablets);
         if rest.0.is_empty() {

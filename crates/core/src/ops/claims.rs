@@ -55,7 +55,7 @@ pub struct RecoveryOrder {
     /// The version of the group's newest known configuration.
     pub configuration_version: ConfigurationVersion,
     /// The voters of the configuration with version `configuration_version`, except nodes that report having left the
-    /// group. The recovery can treat only the listed nodes as lost.
+    /// group. A former voter that is missing from this list counts as already removed, not as lost.
     pub voters: Vec<NodeId>,
     /// The reachable replica with the highest decided slot, and that slot. The replica can be a voter or a learner.
     pub ahead: Option<(ReplicaName, Slot)>,

@@ -24,9 +24,9 @@ pub(crate) const TRANSFER_MICROS: i64 = 250_000;
 
 /// Rounds the offset between two groups' log times. A range transfer adds this offset to imported TTL deadlines.
 ///
-/// A small offset consists mostly of the time that has passed since the source group's vote. Such an offset is rounded
-/// to zero or to `CLOCK_STEP_MICROS`, because tablet pieces can be joined only if their offsets are equal. Rounding
-/// down moves deadlines earlier, but the expiry grace period keeps the keys from expiring early.
+/// Imported tablet pieces carry the offset, and only pieces with equal offsets can be joined. A small offset is mostly
+/// the time since the source group's vote, so it is rounded to zero or to `CLOCK_STEP_MICROS`. Rounding down moves
+/// deadlines earlier, but the expiry grace period keeps the keys from expiring early.
 fn round_offset(offset_micros: i64) -> i64 {
     match offset_micros {
         offset if offset.abs() >= CLOCK_STEP_MICROS => offset,

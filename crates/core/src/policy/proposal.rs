@@ -21,7 +21,7 @@ pub enum Action {
     },
     /// Split the group into halves of equal load. The runner chooses the boundary.
     Split {
-        /// The measure to halve.
+        /// The quantity that the split divides evenly: request rate or stored bytes.
         by: Measure,
     },
     /// Merge the successor into this group.

@@ -49,8 +49,8 @@ impl ReplicaState {
             self.hard_state.decided < slot && (slot <= state.decided).or_bug(Bug::ImportNotDurable, || false)
         };
         let sealed = seal.into_iter().chain(reshaped).any(moved);
-        // The persisted decided slot must not stay below the slot that the store has flushed. After a restart, log
-        // entries above the persisted decided slot may differ from the entries that were decided.
+        // The persisted decided slot must not stay below the slot that the store has flushed. Otherwise, after a
+        // restart, the store would have applied slots whose local log entries may differ from the decided ones.
         let flushed = self.hard_state.decided < self.flushed;
         let is_idle = std::mem::take(&mut self.became_idle) && self.hard_state.decided < state.decided;
         let needed = promised || awaited || configured || flushed || sealed || is_idle;

@@ -10,8 +10,7 @@ const TABLE_FILES_DIVISOR: u64 = 4;
 
 /// Returns `wanted`, capped to the store's share of the file descriptor limit.
 pub fn table_files(wanted: i32) -> i32 {
-    // Base the share on the hard limit. The current soft limit may be too low, because the HTTP server raises it at
-    // startup.
+    // Base the share on the hard limit. The HTTP server raises the soft limit at startup, but may not have done so yet.
     let Ok((_, allowed)) = rlimit::Resource::NOFILE.get() else { return wanted };
     let capacity = i32::try_from(allowed / TABLE_FILES_DIVISOR).unwrap_or(i32::MAX);
     if wanted > capacity {

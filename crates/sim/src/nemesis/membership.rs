@@ -1,7 +1,7 @@
 //! Faults injected at the moment when only the leader knows that a membership change is decided.
 //!
-//! Random faults rarely hit this window, because the leader's next message closes it. That message therefore triggers
-//! the fault and is the first one to be lost.
+//! Random faults rarely hit this moment, because the leader's next message announces the decision. That message
+//! therefore triggers the fault and is the first one to be lost.
 
 use super::Action;
 use crate::history::Time;

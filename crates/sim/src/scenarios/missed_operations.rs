@@ -171,8 +171,8 @@ impl World {
     }
 
     /// I62: a member catches up with the source group of a repartition while the moved range is still sealed in that
-    /// group. The member must succeed although its replica of the target group never imported the range's data, and the
-    /// target group no longer exists.
+    /// group. Catch-up must succeed despite two obstacles: the member never imported the range, and the target group no
+    /// longer exists.
     pub(super) fn miss_repartition_and_merge(&mut self, trio: &Trio) -> CheckResult {
         let Trio { group: source, hosts: [leader, follower, host], ref keys } = *trio;
         let Some(&new_member) = self.spare_hosts(&trio.hosts).first() else { return Ok(()) };
