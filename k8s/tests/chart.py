@@ -1,4 +1,4 @@
-"""The chart as Helm renders it, and the sets of values that the tests are for."""
+"""Renders the chart with Helm, and defines the sets of values to test."""
 
 import functools
 import json
@@ -14,21 +14,21 @@ import yaml
 TOP = Path(__file__).resolve().parents[2]
 CHART = TOP / "k8s/chart"
 MANIFESTS = TOP / "k8s/manifests"
-# Compiled where it can be: the same result, ten times as fast.
+# The C loader is ten times as fast, if it is available.
 LOADER = getattr(yaml, "CSafeLoader", yaml.SafeLoader)
 
 NAMESPACE = "data"
-# Where scripts/chart.sh says that each Helm is.
+# The environment variables in which scripts/chart.sh passes the path of each Helm version.
 HELMS = {"4": "HELM", "3": "HELM3"}
 
 
 @dataclass(frozen=True)
 class Values:
-    """One installation: values, and what else it is made from."""
+    """The inputs of one installation."""
 
     values: dict = field(default_factory=dict)
     release: str = "scatter"
-    # What else the cluster's API has.
+    # Extra API versions that the cluster supports.
     apis: tuple[str, ...] = ()
 
     def __hash__(self) -> int:
@@ -38,22 +38,22 @@ class Values:
         return Values(values, self.release, self.apis)
 
 
-LONG = "r" * 53
-# The annotation in which a release keeps its modes.
-RECORD = "scatter.internal/security"
+LONG_RELEASE_NAME = "r" * 53
+# The annotation that records a release's security modes.
+SECURITY_ANNOTATION = "scatter.internal/security"
 
 
-def over(under: dict, values: dict) -> dict:
+def merge_values(base: dict, values: dict) -> dict:
     """Merges values recursively, as Helm does."""
-    shared = [key for key in values if isinstance(under.get(key), dict) and isinstance(values[key], dict)]
-    return {**under, **values, **{key: over(under[key], values[key]) for key in shared}}
+    shared = [key for key in values if isinstance(base.get(key), dict) and isinstance(values[key], dict)]
+    return {**base, **values, **{key: merge_values(base[key], values[key]) for key in shared}}
 
 
 def modes(tls: str, auth: str) -> dict:
     return {"security": {"peers": tls, "http": tls, "auth": auth}}
 
 
-OPEN, BETWEEN, CLOSED = modes("off", "off"), modes("allow", "observe"), modes("require", "on")
+UNPROTECTED, PERMISSIVE, SECURED = modes("off", "off"), modes("allow", "observe"), modes("require", "on")
 
 PRODUCTION = {
     "image": {"registry": "registry.example.com/data", "pullSecrets": ["registry"]},
@@ -100,7 +100,7 @@ EVERYTHING_OFF = {
     "node": {"drain": {"enabled": False}, "spreadHosts": False, "resources": None},
 }
 
-BESIDE = {
+SIDECAR = {
     "name": "beside",
     "image": "beside:1",
     "securityContext": {"allowPrivilegeEscalation": False, "capabilities": {"drop": ["ALL"]}},
@@ -120,7 +120,7 @@ MERGED = {
                                     "env": [{"name": "RUST_BACKTRACE", "value": "1"}],
                                     "volumeMounts": [{"name": "scratch", "mountPath": "/scratch"}],
                                 },
-                                BESIDE,
+                                SIDECAR,
                             ],
                             "volumes": [{"name": "scratch", "emptyDir": {}}],
                             "securityContext": {"fsGroup": None},
@@ -145,7 +145,7 @@ SETS = {
     "openshift": Values(apis=("security.openshift.io/v1",)),
     "everything-on": Values(EVERYTHING_ON),
     "everything-off": Values(EVERYTHING_OFF),
-    "long-name": Values(EVERYTHING_ON, release=LONG),
+    "long-name": Values(EVERYTHING_ON, release=LONG_RELEASE_NAME),
     "odd-name": Values(release="1.st"),
     "merged": Values(MERGED),
     "ipv6": Values(
@@ -170,7 +170,7 @@ SETS = {
             "gateway": {"config": {"client": {"lanes": 64}}},
         }
     ),
-    "open": Values(OPEN),
+    "open": Values(UNPROTECTED),
     "own-secrets": Values(
         {
             "security": {
@@ -189,12 +189,12 @@ SETS = {
 }
 
 
-class RefusedError(Exception):
-    """Helm does not render these values; its words."""
+class RenderError(Exception):
+    """Helm rejected the values. The message is Helm's output."""
 
 
 def helm(version: str, *arguments: str, values: dict | None = None) -> str:
-    """What Helm prints. It reads the values from its standard input."""
+    """Runs Helm with the values on standard input, and returns its output."""
     done = subprocess.run(
         [os.environ[HELMS[version]], *arguments, *(["-f", "-"] if values else [])],
         input=json.dumps(values) if values else None,
@@ -203,25 +203,25 @@ def helm(version: str, *arguments: str, values: dict | None = None) -> str:
         check=False,
     )
     if done.returncode:
-        raise RefusedError(done.stderr + done.stdout)
+        raise RenderError(done.stderr + done.stdout)
     return done.stdout
 
 
 @functools.cache
-def rendered(values: Values, version: str = "4", *further: str) -> str:
-    """The objects as text, hooks too."""
+def rendered(values: Values, version: str = "4", *extra: str) -> str:
+    """Returns the rendered YAML, including hooks."""
     apis = [argument for api in values.apis for argument in ("--api-versions", api)]
-    arguments = ["template", values.release, str(CHART), "--namespace", NAMESPACE, *apis, *further]
+    arguments = ["template", values.release, str(CHART), "--namespace", NAMESPACE, *apis, *extra]
     return helm(version, *arguments, values=values.values)
 
 
-def objects(values: Values, version: str = "4", *further: str) -> list[dict]:
-    """The objects, hooks too."""
-    return [found for found in yaml.load_all(rendered(values, version, *further), LOADER) if found]
+def objects(values: Values, version: str = "4", *extra: str) -> list[dict]:
+    """Returns the rendered objects, including hooks."""
+    return [found for found in yaml.load_all(rendered(values, version, *extra), LOADER) if found]
 
 
 def objects_after(before: list[dict], values: Values, folder: Path) -> list[dict]:
-    """The objects in a cluster that has those from before. A copy of the chart finds them in a file."""
+    """Renders an upgrade of a cluster that holds `before`. A copy of the chart replaces `lookup` with a file."""
     shutil.copytree(CHART, folder, dirs_exist_ok=True)
     (folder / "found.json").write_text(json.dumps({f"{one['kind']}/{one['metadata']['name']}": one for one in before}))
     found = 'get ((index . 0).Files.Get "found.json" | fromJson) (join "/" (rest .)) | default dict | toJson'
@@ -230,8 +230,8 @@ def objects_after(before: list[dict], values: Values, folder: Path) -> list[dict
     return [item for item in yaml.load_all(helm("4", *arguments, values=values.values), LOADER) if item]
 
 
-def steady(found: list[dict]) -> list[dict]:
-    """Objects without the parts that depend on randomness, the date or Helm's version."""
+def normalised(found: list[dict]) -> list[dict]:
+    """Returns the objects without the parts that depend on randomness, the date or Helm's version."""
     found = json.loads(json.dumps(found).replace(",hook-succeeded", ""))
     found = [{**item, "data": sorted(item["data"])} if item["kind"] == "Secret" else item for item in found]
     return json.loads(re.sub(r'\d{4}-\d\d-\d\d( sha256:\w+)?|(?<=made-of": ")\w+', "", json.dumps(found)))
@@ -242,7 +242,7 @@ def of_kind(found: list[dict], kind: str) -> list[dict]:
 
 
 def pod_template(item: dict) -> dict | None:
-    """What an object's pods are made from, if it has any."""
+    """Returns the object's pod template, if it has one."""
     if item["kind"] == "Pod":
         return item
     return item.get("spec", {}).get("template") if item["kind"] in ("StatefulSet", "Deployment", "Job") else None

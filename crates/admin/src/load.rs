@@ -1,6 +1,7 @@
-//! The load that a node reports in its status, as `GET /v1/nodes` shows it.
+//! The load of nodes and replicas, as returned by `GET /v1/nodes`. The values come from each node's status.
 //!
-//! Resources, reasons and kinds are strings, so that values of a later release pass through.
+//! The `resource`, `reason` and `kind` fields are strings rather than enums, so that values added by a later release
+//! pass through unchanged.
 
 use serde::{Deserialize, Deserializer, Serialize, de::DeserializeOwned};
 use serde_json::{Value, json};
@@ -35,7 +36,7 @@ pub struct ReplicaLoad {
     hot_spot: Option<HotSpot>,
 }
 
-/// A key or partition that takes most operations of a group.
+/// A key or partition that receives most of a group's operations.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 struct HotSpot {
     kind: String,
@@ -46,33 +47,33 @@ struct HotSpot {
 #[derive(Debug)]
 pub(crate) struct NodeLoad {
     pub(crate) node: Load,
-    /// By group id.
+    /// The load of each replica, by group ID.
     pub(crate) replicas: BTreeMap<String, ReplicaLoad>,
 }
 
-/// Reads a field of an unexpected shape as unknown, so that the rest of the status stays usable.
+/// Deserializes a malformed field as `None`, so that the rest of the status stays usable.
 pub(crate) fn or_unknown<'de, D: Deserializer<'de>, T: DeserializeOwned>(field: D) -> Result<Option<T>, D::Error> {
     Ok(serde_json::from_value(Value::deserialize(field)?).ok())
 }
 
-/// The OpenAPI schema of `GET /v1/nodes`, as far as it concerns load.
+/// Returns the OpenAPI schema of the load fields in `GET /v1/nodes`.
 pub(crate) fn nodes_schema() -> Value {
-    let figure = |description: &str| json!({ "type": ["integer", "null"], "minimum": 0, "description": description });
+    let number = |description: &str| json!({ "type": ["integer", "null"], "minimum": 0, "description": description });
     let text = |description: &str| json!({ "type": "string", "description": description });
     let load = json!({
         "type": ["object", "null"],
-        "description": "Null if unknown: the node does not answer, or its release does not measure load.",
+        "description": "Null if the node is unreachable or its release does not measure load.",
         "required": ["permille", "resource", "saturated"],
         "properties": {
             "permille": {
                 "type": "integer", "minimum": 0,
-                "description": "Use of the busiest resource, smoothed over a few seconds. May exceed 1000.",
+                "description": "Utilization of the busiest resource, smoothed over a few seconds. May exceed 1000.",
             },
             "resource": text("The busiest resource: `cpu`, `disk_time` or `operations`."),
-            "cpu_permille": figure("Use of the CPU that the node may use."),
-            "disk_time_permille": figure("Use of the disk's time."),
-            "disk_space_permille": figure("Use of the disk's space."),
-            "cpu_millicores": figure("The CPU that the node may use."),
+            "cpu_permille": number("Utilization of the CPU capacity available to the node."),
+            "disk_time_permille": number("The share of time that the disk is busy."),
+            "disk_space_permille": number("The share of disk space in use."),
+            "cpu_millicores": number("The CPU capacity available to the node."),
             "saturated": { "type": "boolean", "description": "`permille` has been 850 or more for several seconds." },
             "blocked": {
                 "type": ["object", "null"],
@@ -85,13 +86,13 @@ pub(crate) fn nodes_schema() -> Value {
         },
     });
     let replica = json!({ "type": "object", "properties": {
-        "load_permille": figure("The replica's share of the node's load, follower work included. Null if unknown."),
+        "load_permille": number("The replica's share of the node's load, follower work included. Null if unknown."),
         "hot_spot": {
             "type": ["object", "null"],
-            "description": "At the leader: one key or partition takes most operations of the group.",
+            "description": "Set on the leader if one key or partition receives most of the group's operations.",
             "properties": {
                 "kind": text("`key` or `partition`."),
-                "share_permille": figure("Its share of the group's operations."),
+                "share_permille": number("The hot spot's share of the group's operations."),
             },
         },
     } });

@@ -1,4 +1,5 @@
-//! Large values that are being sent. All replies with the same value share one allocation and one lease.
+//! Tracks the large values that are being sent to clients. All replies with the same value share one allocation and one
+//! lease (a reservation in the memory budget for replies).
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -9,15 +10,18 @@ use scatter_service::http::{Budget, Lease};
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 
-/// The most bytes that are read again at a time after queuing for the reply budget. That budget can become free all at
-/// once, and so many reads together would delay the small requests on the same connection to a node.
+/// The maximum total size of the values and scan pages that are being read a second time.
+///
+/// If the memory budget for replies is full, a request drops its result, waits for memory, and then reads again. Many
+/// waiting requests can get their memory at the same moment. Without this limit, their large reads would all start
+/// together and delay small requests that use the same connection to a node.
 const REREAD_BYTES: usize = 4 << 20;
 
 pub(crate) fn reread_budget() -> Budget {
     Budget::new(REREAD_BYTES, "too many large replies are queued (`api.maximum_buffered_bytes`)")
 }
 
-/// Version and length. Different values can have the same, so a match is confirmed by comparing the bytes.
+/// A value's version and length. Fingerprints can collide, so a match is confirmed by comparing the bytes.
 type Fingerprint = (Version, usize);
 
 /// The values that at least one reply refers to. Clones share the table.
@@ -35,15 +39,16 @@ struct Value {
 struct Handle(Arc<Value>);
 
 impl Outgoing {
-    /// Replaces the value by a shared copy and returns the lease that covers it. A value that is not being sent yet is
-    /// charged to `own`; `None` means that the budget has no room for it.
+    /// Replaces `found.value` with a reference to a buffer that several replies can share, and returns the lease
+    /// (memory reservation) that covers the buffer. If no other reply is sending the value, the memory is added to this
+    /// request's lease, `own`. Returns `None` if the memory budget for replies is exhausted.
     pub(crate) fn share(&self, found: &mut Found, caller: &Caller, own: &Arc<Lease>) -> Option<Arc<Lease>> {
         let fingerprint = (found.version, found.value.len());
         let known = self.0.lock().get(&fingerprint).and_then(Weak::upgrade);
         let is_same = |bytes: &Bytes| bytes.as_ptr() == found.value.as_ptr() || *bytes == found.value;
         let value = match known {
             Some(value) if is_same(&value.bytes) && value.lease.join(caller) => value,
-            _ if own.try_hold(found.value.len()) => {
+            _ if own.try_reserve(found.value.len()) => {
                 own.start_transfer();
                 let (bytes, lease) = (found.value.clone(), Arc::clone(own));
                 let value = Arc::new(Value { bytes, lease, fingerprint, table: self.clone() });
@@ -67,7 +72,7 @@ impl AsRef<[u8]> for Handle {
 impl Drop for Value {
     fn drop(&mut self) {
         let mut table = self.table.0.lock();
-        // Another value may have taken over the entry.
+        // Keep the entry if it now refers to another live value with the same fingerprint.
         if table.get(&self.fingerprint).is_some_and(|entry| entry.strong_count() == 0) {
             table.remove(&self.fingerprint);
         }

@@ -1,4 +1,4 @@
-//! `?wait=`: how long a request may wait, how many may, and when they are sent away.
+//! Admission of long polls (`?wait=`): limits their duration, number and memory, and ends them at shutdown.
 
 use crate::request::{Headers, malformed};
 use crate::settings::ApiSettings;
@@ -7,47 +7,50 @@ use scatter_service::http::{Budget, HttpSettings, Lease, SMALL_REQUEST_BYTES};
 use scatter_service::{Problem, Shutdown};
 use std::time::{Duration, Instant};
 
-/// The most of a `Request-Timeout` that is kept for the last read or write.
-const LAST_WORD: Duration = Duration::from_secs(1);
+/// The maximum time that a long poll reserves for its final read or write. The poll stops waiting up to this long
+/// before its `Request-Timeout` expires.
+const FINAL_ATTEMPT_TIME: Duration = Duration::from_secs(1);
 
-/// Room for requests that wait.
-pub(crate) struct WaitingRoom {
-    places: Budget,
-    /// Half of what all bodies may take: writes that do not wait have the rest.
+/// The limits shared by all long polls.
+pub(crate) struct LongPollLimits {
+    slots: Budget,
+    /// The memory budget for the bodies of writes that wait in a long poll. This budget is half as large as the one for
+    /// all request bodies, so that ordinary writes can still proceed.
     bodies: Budget,
     settings: ApiSettings,
     shutdown: Shutdown,
     linger: Duration,
 }
 
-/// One request's share of the room.
-pub(crate) struct Seat {
-    /// When the wait ends.
+/// The deadlines of one admitted long poll, and its reservations in the budgets of `LongPollLimits`.
+pub(crate) struct LongPoll {
+    /// The end of the wait.
     pub(crate) until: Instant,
-    /// When the request does.
+    /// The deadline of the whole request.
     pub(crate) deadline: Instant,
-    place: Lease,
+    slot: Lease,
     body: Option<Lease>,
 }
 
-impl Seat {
-    /// Resolves when the seat was given to a client with a smaller share.
+impl LongPoll {
+    /// Waits until one of this long poll's reservations is revoked, and returns the error to send. An exhausted budget
+    /// revokes a reservation to make room for a client that uses less of that budget.
     pub(crate) async fn revoked(&self) -> Problem {
-        let Some(body) = &self.body else { return self.place.revoked().await };
+        let Some(body) = &self.body else { return self.slot.revoked().await };
         tokio::select! {
-            problem = self.place.revoked() => problem,
+            problem = self.slot.revoked() => problem,
             problem = body.revoked() => problem,
         }
     }
 }
 
-impl WaitingRoom {
+impl LongPollLimits {
     pub(crate) fn new(settings: &ApiSettings, http: &HttpSettings, shutdown: Shutdown) -> Self {
         let bodies = (settings.maximum_buffered_bytes / 2).max(settings.maximum_value_bytes);
         Self {
-            places: Budget::new(
+            slots: Budget::new(
                 settings.maximum_waiting_requests,
-                "too many requests wait (`api.maximum_waiting_requests`)",
+                "too many requests are waiting (`api.maximum_waiting_requests`)",
             ),
             bodies: Budget::new(bodies, "waiting writes hold too many bytes (half of `api.maximum_buffered_bytes`)"),
             settings: settings.clone(),
@@ -56,33 +59,37 @@ impl WaitingRoom {
         }
     }
 
-    /// Lets a request wait with a body of so many bytes. The default timeout comes on top of the wait; a `Request-Timeout` bounds both.
-    pub(crate) fn seat(
+    /// Admits a long poll whose body has the size `bytes`, and computes its deadline. Without a `Request-Timeout`
+    /// header, the request may take `wait` plus the default timeout. With the header, the given timeout covers the
+    /// whole request, including the wait.
+    pub(crate) fn admit(
         &self,
         caller: &Caller,
         wait: Duration,
         headers: &Headers,
         started: Instant,
         bytes: usize,
-    ) -> Result<Seat, Problem> {
-        // Else a lock whose header was forgotten would be taken from its holder.
+    ) -> Result<LongPoll, Problem> {
+        // Clients acquire locks with long-polling writes. Without this check, such a write that omitted its
+        // precondition by mistake would overwrite the key of the current lock holder.
         if !headers.has_condition() {
-            return Err(malformed("`wait` needs something to wait for: `If-None-Match` or `If-Match`"));
+            return Err(malformed("`wait` requires a precondition: `If-None-Match` or `If-Match`"));
         }
-        let most = self.settings.maximum_wait_ms;
-        if wait > Duration::from_millis(most) {
-            return Err(malformed(format!("the query parameter `wait` is over {most}ms (`api.maximum_wait_ms`)")));
+        let max = self.settings.maximum_wait_ms;
+        if wait > Duration::from_millis(max) {
+            return Err(malformed(format!("the query parameter `wait` is over {max}ms (`api.maximum_wait_ms`)")));
         }
         let timeout = headers.timeout(&self.settings)?;
         let whole = if headers.has_timeout() { timeout } else { wait + timeout };
-        let wait = wait.min(whole - LAST_WORD.min(timeout / 2));
-        let place = self.places.take_now(caller, 1)?;
-        let body = (bytes > SMALL_REQUEST_BYTES).then(|| self.bodies.take_now(caller, bytes)).transpose()?;
-        Ok(Seat { until: started + wait, deadline: started + whole, place, body })
+        let wait = wait.min(whole - FINAL_ATTEMPT_TIME.min(timeout / 2));
+        let slot = self.slots.acquire_now(caller, 1)?;
+        let body = (bytes > SMALL_REQUEST_BYTES).then(|| self.bodies.acquire_now(caller, bytes)).transpose()?;
+        Ok(LongPoll { until: started + wait, deadline: started + whole, slot, body })
     }
 
-    /// Resolves when the program takes no more connections: those who wait are to come again, and find another.
-    pub(crate) async fn closes(&self) {
+    /// Waits until the server stops accepting connections. Long polls then fail, so that clients retry at another
+    /// server.
+    pub(crate) async fn closed(&self) {
         self.shutdown.after(self.linger).await;
     }
 }

@@ -1,5 +1,5 @@
-//! The compact form of a signed JWT (RFC 7515). `jsonwebtoken` only checks the signature, because its parser rejects
-//! the algorithm name `Ed25519`.
+//! Parses the compact form of a signed JWT (RFC 7515). The `jsonwebtoken` crate is used only to check the signature,
+//! because its own parser rejects the algorithm name `Ed25519`.
 
 use crate::jwk::Key;
 use base64::Engine as _;
@@ -26,12 +26,13 @@ pub(crate) struct Jws<'a> {
 }
 
 impl<'a> Jws<'a> {
-    /// `None` if the JWT is malformed or needs a header extension.
+    /// Parses a JWT. Returns `None` if it is malformed or requires an unsupported header extension.
     pub(crate) fn parse(jwt: &'a [u8]) -> Option<Self> {
         let (message, signature) = std::str::from_utf8(jwt).ok()?.rsplit_once('.')?;
         let (header, claims) = message.split_once('.')?;
         let header: Header = decode(header)?;
-        // `b64: true` (RFC 7797) only restates the default.
+        // The only supported header extension is `b64: true` (RFC 7797). It says that the payload is base64url-encoded,
+        // which is the default anyway.
         let is_supported = match &header.crit {
             Some(critical) => critical == &["b64"] && header.b64 == Some(true),
             None => header.b64 != Some(false),
@@ -43,7 +44,7 @@ impl<'a> Jws<'a> {
         self.claims.get("iss")?.as_str()
     }
 
-    /// The keys with the JWT's `kid`, of which there may be several. A JWT without one also matches an only key.
+    /// Returns all keys that match the JWT's `kid`. If the set has just one key, a JWT without a `kid` also matches it.
     pub(crate) fn candidates<'k>(&self, keys: &'k [Key]) -> Vec<&'k Key> {
         let id = self.header.kid.as_deref();
         keys.iter().filter(|key| key.id() == id || (id.is_none() && keys.len() == 1)).collect()

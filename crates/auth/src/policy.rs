@@ -1,12 +1,13 @@
-//! The auth file, checked and made ready to be asked.
+//! Validates the auth file and indexes its users by token, certificate name and JWT claims.
 
-use crate::caller::Who;
-use crate::file::{self, Written};
+use crate::file::{self, AuthFile};
 use crate::issuer;
 use crate::limits::Limits;
-use crate::need::{Need, Order};
+use crate::permission::{AdminOperation, Permission};
 use crate::role::{Pattern, Role};
+use crate::time;
 use crate::token::{self, Hash};
+use crate::user::{ANYONE, Entry, User};
 use scatter_tls::FileError;
 use serde_json::{Map, Value};
 use std::collections::{BTreeMap, HashMap};
@@ -14,18 +15,7 @@ use std::path::Path;
 use std::sync::Arc;
 use toml::Spanned;
 
-/// The entry for callers without a credential. Its roles are everybody's.
-pub(crate) const ANYONE: &str = "anyone";
-
-/// A `[who.NAME]`.
-#[derive(Debug, Default)]
-pub(crate) struct Entry {
-    pub(crate) name: String,
-    pub(crate) roles: Vec<Arc<Role>>,
-    pub(crate) limits: Limits,
-}
-
-/// The claims that a JWT of an issuer must have for an entry.
+/// The issuer and claims that a JWT must have to match a user entry.
 #[derive(Debug)]
 struct Claims {
     issuer: String,
@@ -38,89 +28,102 @@ struct Claims {
 pub struct Policy {
     pub(crate) hash: Hash,
     entries: BTreeMap<String, Arc<Entry>>,
-    /// With the second at which each ends.
+    /// Maps a token hash to its user and its expiry in Unix seconds.
     pub(crate) tokens: HashMap<Hash, (Arc<Entry>, u64)>,
     certificates: HashMap<String, Arc<Entry>>,
     claims: Vec<Claims>,
     pub(crate) issuers: BTreeMap<String, file::Issuer>,
 }
 
-/// A place in the text, and its fault.
-type Fault = (usize, String);
+/// A byte offset in the auth file and an error message.
+type ParseError = (usize, String);
 
-fn at<T>(place: &Spanned<T>, fault: impl Into<String>) -> Fault {
-    (place.span().start, fault.into())
+fn error_at<T>(place: &Spanned<T>, error: impl Into<String>) -> ParseError {
+    (place.span().start, error.into())
 }
 
 impl Policy {
-    /// Reads and checks a file.
+    /// Reads and validates an auth file.
     pub fn read(setting: Option<&'static str>, path: &Path) -> Result<Self, FileError> {
         let bytes = FileError::read(setting, path)?;
-        let located = |(offset, fault): Fault| {
+        let located = |(offset, error): ParseError| {
             let line = bytes.iter().take(offset).filter(|byte| **byte == b'\n').count() + 1;
-            FileError { line: Some(line), ..FileError::new(setting, path, fault) }
+            FileError { line: Some(line), ..FileError::new(setting, path, error) }
         };
         let text =
             std::str::from_utf8(&bytes).map_err(|error| located((error.valid_up_to(), "it is not UTF-8".into())))?;
         let policy = Self::parse(text).map_err(located)?;
         if policy.entries.is_empty() {
-            // An editor that saves in place leaves it so for a moment.
-            return Err(FileError::new(setting, path, "it has no `[who.NAME]`, so nobody could do anything"));
+            // Reject a file that defines no users. An editor that saves in place briefly leaves the file empty, and
+            // loading it at that moment would lock out all users.
+            return Err(FileError::new(
+                setting,
+                path,
+                "it has no `[who.NAME]` entry, so all requests would be rejected",
+            ));
         }
         Ok(policy)
     }
 
-    fn parse(text: &str) -> Result<Self, Fault> {
-        let written: Written = toml::from_str(text)
-            .map_err(|error| (error.span().map_or(0, |span| span.start), without_quotations(error.message())))?;
+    fn parse(text: &str) -> Result<Self, ParseError> {
+        let raw: AuthFile = toml::from_str(text)
+            .map_err(|error| (error.span().map_or(0, |span| span.start), redact_quoted(error.message())))?;
         let mut policy = Self { hash: token::hash(text.as_bytes()), ..Self::default() };
-        for (name, issuer) in written.issuer {
-            issuer::check(&issuer).map_err(|fault| at(&name, fault))?;
+        for (name, issuer) in raw.issuer {
+            issuer::check(&issuer).map_err(|error| error_at(&name, error))?;
             policy.issuers.insert(name.into_inner(), issuer);
         }
-        let roles = written.role.into_iter().map(|(name, written)| Ok((name.clone(), Arc::new(role(name, written)?))));
-        let roles: BTreeMap<_, _> = roles.collect::<Result<_, Fault>>()?;
-        written.who.into_iter().try_for_each(|(name, who)| policy.add(name, who, &roles))?;
+        let roles = raw.role.into_iter().map(|(name, raw)| Ok((name.clone(), Arc::new(role(name, raw)?))));
+        let roles: BTreeMap<_, _> = roles.collect::<Result<_, ParseError>>()?;
+        raw.who.into_iter().try_for_each(|(name, user)| policy.add(name, user, &roles))?;
         Ok(policy)
     }
 
-    fn add(&mut self, name: Spanned<String>, who: file::Who, roles: &BTreeMap<String, Arc<Role>>) -> Result<(), Fault> {
-        let file::Who { roles: named, tokens, certificate, jwt, requests_per_second, bytes_per_second, connections } =
-            who;
+    fn add(
+        &mut self,
+        name: Spanned<String>,
+        user: file::User,
+        roles: &BTreeMap<String, Arc<Role>>,
+    ) -> Result<(), ParseError> {
+        let file::User { roles: named, tokens, certificate, jwt, requests_per_second, bytes_per_second, connections } =
+            user;
         if name.get_ref().is_empty() || name.get_ref().contains(':') {
-            return Err(at(&name, "a caller's name is not empty, and has no colon: such names are those of JWTs"));
+            return Err(error_at(
+                &name,
+                "a user name must not be empty or contain a colon, which is reserved for JWT users",
+            ));
         }
         if name.get_ref() == ANYONE && !(tokens.is_empty() && certificate.is_none() && jwt.is_none()) {
-            return Err(at(&name, "`anyone` stands for callers without a token, certificate or JWT"));
+            return Err(error_at(&name, "`anyone` is reserved for clients without a token, certificate or JWT"));
         }
         let known = |role: &Spanned<String>| {
             roles
                 .get(role.get_ref())
                 .cloned()
-                .ok_or_else(|| at(role, format!("there is no `[role.{}]`", role.get_ref())))
+                .ok_or_else(|| error_at(role, format!("there is no `[role.{}]`", role.get_ref())))
         };
         let roles = named.iter().map(known).collect::<Result<_, _>>()?;
         let limits = Limits { requests_per_second, bytes_per_second, connections };
         let entry = Arc::new(Entry { name: name.into_inner(), roles, limits });
         for line in &tokens {
-            let shape = "a token stands here as `YYYY-MM-DD sha256:HASH`, as `scatterctl auth token` tells it";
-            let (hash, until) = token::read_line(line.get_ref()).ok_or_else(|| at(line, shape))?;
-            if let Some((other, _)) = self.tokens.insert(hash, (entry.clone(), until)) {
-                return Err(at(line, format!("this hash stands twice, also under `{}`", other.name)));
+            let shape = "a token entry must be `YYYY-MM-DD sha256:HASH`, as printed by `scatterctl auth token`";
+            let (hash, expires_at) = token::parse_line(line.get_ref()).ok_or_else(|| error_at(line, shape))?;
+            if let Some((other, _)) = self.tokens.insert(hash, (entry.clone(), expires_at)) {
+                return Err(error_at(line, format!("this hash appears twice, also under `{}`", other.name)));
             }
         }
         if let Some(name) = &certificate {
             let text = name.get_ref();
             let text = if text.contains("://") { text.clone() } else { text.to_ascii_lowercase() };
             if text.is_empty() || self.certificates.insert(text, entry.clone()).is_some() {
-                return Err(at(name, "this certificate's name is empty, or stands twice"));
+                return Err(error_at(name, "this certificate name is empty or appears twice"));
             }
         }
         if let Some(jwt) = &jwt {
             let mut wanted = jwt.get_ref().clone();
             let issuer = wanted.remove("issuer").and_then(|name| name.as_str().map(str::to_owned));
             let issuer = issuer.filter(|name| self.issuers.contains_key(name));
-            let issuer = issuer.ok_or_else(|| at(jwt, "`jwt` names under `issuer` one of the `[issuer.NAME]`"))?;
+            let issuer = issuer.ok_or_else(|| error_at(jwt, "`jwt.issuer` must name an `[issuer.NAME]` section"))?;
             self.claims.push(Claims { issuer, wanted, entry: entry.clone() });
         }
         self.entries.insert(entry.name.clone(), entry);
@@ -131,7 +134,7 @@ impl Policy {
         self.entries.get(ANYONE)
     }
 
-    /// The entry of the first of a certificate's names that has one.
+    /// Returns the user entry for the first certificate name that matches an entry.
     pub(crate) fn by_names(&self, names: &[String]) -> Option<&Arc<Entry>> {
         names.iter().find_map(|name| self.certificates.get(name))
     }
@@ -143,84 +146,98 @@ impl Policy {
         self.claims.iter().filter(fits).map(|rule| &*rule.entry).collect()
     }
 
-    /// The hash of the file, in hexadecimal.
+    /// Returns the SHA-256 hash of the file in hexadecimal.
     #[must_use]
     pub fn hash(&self) -> String {
         token::hexadecimal(&self.hash)
     }
 
-    /// Each caller's name, its roles, and the last days of its tokens.
+    /// Returns each user's name, roles, and the last valid day of each token.
     #[must_use]
-    pub fn callers(&self) -> Vec<(String, Vec<String>, Vec<String>)> {
+    pub fn users(&self) -> Vec<(String, Vec<String>, Vec<String>)> {
         let describe = |entry: &Arc<Entry>| {
             let own = self.tokens.values().filter(|(holder, _)| Arc::ptr_eq(holder, entry));
-            let mut days: Vec<_> = own.map(|(_, until)| crate::moment(until - 1)[..10].to_owned()).collect();
+            let mut days: Vec<_> =
+                own.map(|(_, expires_at)| time::format_rfc3339(expires_at - 1)[..10].to_owned()).collect();
             days.sort();
             (entry.name.clone(), entry.roles.iter().map(|role| role.name.clone()).collect(), days)
         };
         self.entries.values().map(describe).collect()
     }
 
-    /// The first second at which one of the callers that have tokens has no good one.
+    /// Returns the earliest Unix time at which all the tokens of some user will have expired. Users without tokens are
+    /// ignored. Returns `None` if there are no tokens at all.
     #[must_use]
-    pub fn tokens_end(&self) -> Option<u64> {
+    pub fn earliest_token_expiry(&self) -> Option<u64> {
         let mut ends = HashMap::<&str, u64>::new();
-        for (holder, until) in self.tokens.values() {
+        for (holder, expires_at) in self.tokens.values() {
             let end = ends.entry(&holder.name).or_default();
-            *end = (*end).max(*until);
+            *end = (*end).max(*expires_at);
         }
         ends.into_values().min()
     }
 
-    /// Judges for the caller of an entry, and says by which rule. `None` if there is no such entry.
+    /// Checks a permission for the named user, and explains which rules allow or deny it. Returns `None` for an unknown
+    /// user.
     #[must_use]
-    pub fn explain(&self, caller: &str, need: Need<'_>) -> Option<Result<String, String>> {
+    pub fn explain(&self, caller: &str, permission: Permission<'_>) -> Option<Result<String, String>> {
         let entry = self.entries.get(caller)?;
-        let who = Who::of(&entry.name, &[entry], self.anyone());
-        Some(match who.roles.iter().find(|role| role.allows(need)) {
-            Some(role) => Ok(format!("{caller} may {need}; {}", role.rule(need).unwrap_or_default())),
-            None => Err(who.refusal(need).text),
+        let user = User::from_entries(&entry.name, &[entry], self.anyone());
+        Some(match user.roles.iter().find(|role| role.allows(permission)) {
+            Some(role) => {
+                Ok(format!("{caller} may {permission}; {}", role.describe_rule(permission).unwrap_or_default()))
+            }
+            None => Err(user.rejection(permission).text),
         })
     }
 }
 
-/// Matches one top-level claim. `scope` and `scp` match as a whole, or as a space-separated list (RFC 8693, 4.2).
+/// Returns true if the JWT's top-level claim `name` matches `wanted`. The claims `scope` and `scp` are compared both as
+/// a whole string and as a space-separated list of values (RFC 8693, 4.2).
 fn has_claim(claims: &Map<String, Value>, name: &str, wanted: &Value) -> bool {
     let claim = claims.get(name);
     let scopes = claim.and_then(Value::as_str).filter(|_| matches!(name, "scope" | "scp"));
     let scopes = scopes.map(|text| text.split(' ').filter(|scope| !scope.is_empty()).collect::<Value>());
-    holds(claim, wanted) || holds(scopes.as_ref(), wanted)
+    claim_matches(claim, wanted) || claim_matches(scopes.as_ref(), wanted)
 }
 
-/// Whether a claim has a wanted value. A list must hold it, or all of several; a table must have all that is wanted of it.
-fn holds(claim: Option<&Value>, wanted: &Value) -> bool {
+/// Returns true if `claim` matches `wanted`. An array claim must contain the wanted value. If `wanted` is an array or a
+/// table, all its members must match.
+fn claim_matches(claim: Option<&Value>, wanted: &Value) -> bool {
     match (claim, wanted) {
         (None, _) => false,
-        (Some(claim), Value::Array(all)) => !all.is_empty() && all.iter().all(|wanted| holds(Some(claim), wanted)),
+        (Some(claim), Value::Array(all)) => {
+            !all.is_empty() && all.iter().all(|wanted| claim_matches(Some(claim), wanted))
+        }
         (Some(Value::Array(values)), _) => values.contains(wanted),
         (Some(claim), Value::Object(all)) => {
-            !all.is_empty() && all.iter().all(|(name, wanted)| holds(claim.get(name), wanted))
+            !all.is_empty() && all.iter().all(|(name, wanted)| claim_matches(claim.get(name), wanted))
         }
         (Some(claim), _) => claim == wanted,
     }
 }
 
-/// A parser's message without the strings that it quotes: a token may have been pasted where it does not belong.
-fn without_quotations(message: &str) -> String {
+/// Removes quoted strings from a parser message, because they could contain a token pasted into the wrong field.
+fn redact_quoted(message: &str) -> String {
     message.split('"').step_by(2).collect::<Vec<_>>().join("…")
 }
 
-fn role(name: String, written: file::Role) -> Result<Role, Fault> {
-    let file::Role { read, write, status, metrics, orders: named } = written;
+fn role(name: String, raw: file::Role) -> Result<Role, ParseError> {
+    let file::Role { read, write, status, metrics, orders: named } = raw;
     let patterns = |texts: Vec<Spanned<String>>| {
-        texts.iter().map(|text| Pattern::new(text.get_ref()).map_err(|fault| at(text, fault))).collect::<Result<_, _>>()
+        texts
+            .iter()
+            .map(|text| Pattern::new(text.get_ref()).map_err(|error| error_at(text, error)))
+            .collect::<Result<_, _>>()
     };
     let mut orders = Vec::new();
-    for order in &named {
-        match order.get_ref().as_str() {
-            // It loses data, so it must be named.
-            "*" => orders.extend(Order::ALL.into_iter().filter(|order| *order != Order::Recover)),
-            name => orders.push(Order::named(name).map_err(|fault| at(order, fault))?),
+    for operation in &named {
+        match operation.get_ref().as_str() {
+            // `*` excludes `recover`, which can lose data and must be granted explicitly.
+            "*" => {
+                orders.extend(AdminOperation::ALL.into_iter().filter(|operation| *operation != AdminOperation::Recover))
+            }
+            name => orders.push(AdminOperation::from_name(name).map_err(|error| error_at(operation, error))?),
         }
     }
     Ok(Role { name, read: patterns(read)?, write: patterns(write)?, status, metrics, orders })

@@ -1,9 +1,9 @@
-//! What this process believes about the ring: which group owns a position, who its members are, who leads it.
+//! The routing cache: the key range, members and leader of each known group.
 //!
-//! Everything here is a hint. A node that does not own a position refuses, and its refusal brings the better hint. Which of
-//! two hints is believed is told in [`scatter_core::ring::routing`].
+//! All entries are hints. A node rejects a request for a position that it does not own, and includes newer descriptors
+//! in the rejection. [`scatter_core::ring::routing`] defines which of two conflicting descriptors wins.
 //!
-//! Reading is wait-free: a view is never changed, only replaced.
+//! Reads are wait-free, because views are immutable and replaced atomically.
 
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
@@ -15,138 +15,141 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use tokio::sync::watch;
 
-/// The most groups that are remembered. Past that those go first whose claims do not stand, then any: who is asked for again is
-/// found again.
+/// The maximum number of cached groups. Eviction first removes groups whose range overlaps another group's newer range,
+/// and then random groups. An evicted group is rediscovered on demand.
 pub const MAX_GROUPS: usize = routing::MAX_CLIENT_ROUTES;
-/// When some must go, room is made for so many more, so that not each new group costs a search: one part in this many.
-const ROOM: usize = 16;
+/// Random eviction frees an extra `1 / EVICTION_DIVISOR` of the capacity, so that not every insertion triggers an
+/// eviction.
+const EVICTION_DIVISOR: usize = 16;
 
-/// One consistent picture of the ring.
+/// An immutable snapshot of the routing cache.
 #[derive(Clone, Default, Debug)]
 pub struct RingView {
-    /// Every group heard of, in the newest form heard.
+    /// The newest known descriptor of each group.
     groups: BTreeMap<GroupId, Arc<Descriptor>>,
-    /// The groups whose claim stands, by the start of their arc. No two overlap.
+    /// The groups whose range is not superseded by a newer descriptor, sorted by range start. The ranges are disjoint.
     routes: Vec<Arc<Descriptor>>,
 }
 
 impl RingView {
-    /// The group that owns `position`, as far as is known.
+    /// Returns the cached owner of `position`.
     #[must_use]
     pub fn owner(&self, position: &Position) -> Option<&Arc<Descriptor>> {
         let after = self.routes.partition_point(|route| route.range.start <= *position);
-        // The arc that wraps past the last position is the one that starts last.
+        // Only the last range can wrap around the end of the ring.
         let route = if after == 0 { self.routes.last() } else { self.routes.get(after - 1) };
         route.filter(|route| route.range.contains(position))
     }
 
-    /// The only route, if it is the whole ring: then no position need be computed.
+    /// Returns the group that owns the whole ring, if there is one. Callers can then skip hashing the key.
     #[must_use]
     pub fn whole(&self) -> Option<&Arc<Descriptor>> {
         self.routes.first().filter(|route| route.range.is_whole())
     }
 
-    /// What is known of a group.
+    /// Returns the cached descriptor of a group.
     #[must_use]
     pub fn group(&self, group: GroupId) -> Option<&Arc<Descriptor>> {
         self.groups.get(&group)
     }
 
-    /// Every group heard of, whether its claim stands or not.
+    /// Returns all cached groups, including those that are not used for routing because their range overlaps another
+    /// group's newer range.
     pub fn groups(&self) -> impl Iterator<Item = &Arc<Descriptor>> {
         self.groups.values()
     }
 
-    /// The groups whose claims stand, in ring order.
+    /// Returns the groups that are used for routing, in ring order. A group is left out if its range is superseded,
+    /// which means that it overlaps another group's newer range.
     #[must_use]
     pub fn routes(&self) -> &[Arc<Descriptor>] {
         &self.routes
     }
 
-    /// Every node that some group names as a member, with the address given there.
+    /// Returns the members of all cached groups. A node appears once per group.
     pub fn members(&self) -> impl Iterator<Item = &Member> {
         self.groups.values().flat_map(|descriptor| &descriptor.configuration.members)
     }
 
-    /// What taking in `heard` would change the group to; `None` if it brings no news.
-    fn merged(&self, heard: &Descriptor) -> Option<Descriptor> {
-        match self.groups.get(&heard.group) {
-            Some(known) => routing::merged(known, heard),
-            None => Some(heard.clone()),
+    /// Merges `incoming` with the cached descriptor of its group. Returns `None` if nothing would change.
+    fn merged(&self, incoming: &Descriptor) -> Option<Descriptor> {
+        match self.groups.get(&incoming.group) {
+            Some(known) => routing::merge_descriptors(known, incoming),
+            None => Some(incoming.clone()),
         }
     }
 
-    /// Forgets groups until there are at most `most`, those that `keep` names last.
-    fn make_room(&mut self, most: usize, keep: &BTreeSet<GroupId>) {
-        if self.groups.len() <= most {
+    /// Evicts groups until at most `capacity` remain. The groups in `keep` are evicted last.
+    fn evict(&mut self, capacity: usize, keep: &BTreeSet<GroupId>) {
+        if self.groups.len() <= capacity {
             return;
         }
         let standing: BTreeSet<GroupId> =
-            routing::standing(self.groups.values().cloned()).iter().map(|route| route.group).collect();
+            routing::active_claims(self.groups.values().cloned()).iter().map(|route| route.group).collect();
         self.groups.retain(|group, _| standing.contains(group) || keep.contains(group));
-        let excess = self.groups.len().saturating_sub(most);
+        let excess = self.groups.len().saturating_sub(capacity);
         if excess > 0 {
-            let spared: Vec<GroupId> = self.groups.keys().filter(|group| !keep.contains(group)).copied().collect();
-            for group in spared.choose_multiple(&mut rand::rng(), excess + most / ROOM) {
+            let evictable: Vec<GroupId> = self.groups.keys().filter(|group| !keep.contains(group)).copied().collect();
+            for group in evictable.choose_multiple(&mut rand::rng(), excess + capacity / EVICTION_DIVISOR) {
                 self.groups.remove(group);
             }
         }
-        while self.groups.len() > most {
+        while self.groups.len() > capacity {
             self.groups.pop_last();
         }
     }
 
     fn rebuild(&mut self) {
-        self.routes = routing::standing(self.groups.values().cloned());
+        self.routes = routing::active_claims(self.groups.values().cloned());
     }
 }
 
-/// The current view, and news of changes.
+/// Holds the current [`RingView`] and notifies subscribers of changes.
 #[derive(Debug)]
 pub struct RingCache {
     view: ArcSwap<RingView>,
-    /// Serialises writers; readers never touch it.
+    /// Serialises writers. Readers do not take this lock.
     writer: Mutex<()>,
     changes: watch::Sender<u64>,
-    /// How many groups are remembered at most.
-    most: usize,
+    /// The maximum number of cached groups.
+    capacity: usize,
 }
 
 impl Default for RingCache {
     fn default() -> Self {
         let (view, writer) = (ArcSwap::default(), Mutex::new(()));
-        Self { view, writer, changes: watch::Sender::new(0), most: MAX_GROUPS }
+        Self { view, writer, changes: watch::Sender::new(0), capacity: MAX_GROUPS }
     }
 }
 
 impl RingCache {
-    /// The current view, for a short look.
+    /// Returns the current view. Hold the guard only briefly.
     pub fn view(&self) -> arc_swap::Guard<Arc<RingView>> {
         self.view.load()
     }
 
-    /// Takes in descriptors. Returns whether anything changed.
-    pub fn learn<'a>(&self, heard: impl IntoIterator<Item = &'a Descriptor> + Clone) -> bool {
+    /// Merges descriptors into the cache. Returns true if anything changed.
+    pub fn learn<'a>(&self, incoming: impl IntoIterator<Item = &'a Descriptor> + Clone) -> bool {
         let view = self.view.load();
-        if heard.clone().into_iter().all(|descriptor| view.merged(descriptor).is_none()) {
+        if incoming.clone().into_iter().all(|descriptor| view.merged(descriptor).is_none()) {
             return false;
         }
         drop(view);
         let mut keep = BTreeSet::new();
         self.change(|view| {
-            for descriptor in heard {
+            for descriptor in incoming {
                 if let Some(merged) = view.merged(descriptor) {
                     keep.insert(merged.group);
                     view.groups.insert(merged.group, Arc::new(merged));
                 }
             }
-            view.make_room(self.most, &keep);
+            view.evict(self.capacity, &keep);
         });
         true
     }
 
-    /// Takes a node's own word that it leads a group which nobody else is known to lead, under whatever ballot: a higher
-    /// one that somebody promised need not have come to anything.
+    /// Records a node's own report that it leads `group`, unless a leader is already cached. Ballots are not compared,
+    /// because the cached ballot may belong to a candidate that never won.
     pub fn leader_says(&self, group: GroupId, node: NodeId) {
         let leaderless = |view: &RingView| view.group(group).is_some_and(|known| known.leader.is_none());
         if !leaderless(&self.view.load()) {
@@ -161,7 +164,8 @@ impl RingCache {
         });
     }
 
-    /// Forgets that `node` leads `group` under `ballot`: it said so itself, or hosts the group no more.
+    /// Clears the cached leader of `group` if it is `node` with a ballot of at most `ballot`. Called when the node
+    /// denies leading the group or no longer hosts it.
     pub fn distrust_leader(&self, group: GroupId, node: NodeId, ballot: Ballot) {
         let trusted = |view: &RingView| {
             view.group(group).is_some_and(|known| known.leader == Some(node) && known.ballot <= ballot)
@@ -178,21 +182,26 @@ impl RingCache {
         });
     }
 
-    /// Forgets the claims that hide a group which some node leads, if nobody is known to lead them and that node has not heard of them. Their
-    /// owners may be lost for good, with versions that a later recovery knew nothing of. One that lives is heard of again.
-    pub(crate) fn uncover(&self, led: GroupId, known_there: &[Descriptor]) {
+    /// Evicts the cached leaderless groups that hide `led`, a group that has a leader. A group hides `led` if their
+    /// ranges overlap and the cache routes requests to that group instead. Groups in `known_to_leader`, the descriptors
+    /// that the leader of `led` reported, are kept.
+    ///
+    /// This is needed after an unsafe recovery. A permanently lost group can have a higher range version than its
+    /// replacement, if the recovery did not know that version. The cache would then keep routing to the lost group. A
+    /// live group that is evicted by mistake is rediscovered.
+    pub(crate) fn evict_shadowing_routes(&self, led: GroupId, known_to_leader: &[Descriptor]) {
         let view = Arc::clone(&self.view.load());
         let is_hidden =
             |led: &&Arc<Descriptor>| view.owner(&led.range.start).is_none_or(|owner| owner.group != led.group);
         let Some(led) = view.groups.get(&led).filter(is_hidden) else { return };
         for route in view.routes.iter().filter(|route| route.leader.is_none() && route.range.overlaps(&led.range)) {
-            if known_there.iter().all(|known| known.group != route.group) {
+            if known_to_leader.iter().all(|known| known.group != route.group) {
                 self.forget(route.group);
             }
         }
     }
 
-    /// Forgets a group.
+    /// Removes a group from the cache.
     pub fn forget(&self, group: GroupId) {
         if self.view.load().group(group).is_some() {
             self.change(|view| {
@@ -201,12 +210,11 @@ impl RingCache {
         }
     }
 
-    /// Forgets all groups.
     pub(crate) fn clear(&self) {
         self.change(|view| view.groups.clear());
     }
 
-    /// Tells of every change after this call.
+    /// Subscribes to all changes after this call.
     pub fn changes(&self) -> watch::Receiver<u64> {
         self.changes.subscribe()
     }
@@ -221,7 +229,7 @@ impl RingCache {
     }
 }
 
-/// Who of a group may be asked: the voters first, then the learners.
+/// Returns the members of a group that may receive a request: voters first, then learners.
 pub fn candidates(descriptor: &Descriptor) -> impl Iterator<Item = &Member> {
     let members = &descriptor.configuration.members;
     let voters = members.iter().filter(|member| member.role == Role::Voter);
@@ -279,21 +287,21 @@ mod tests {
     }
 
     #[test]
-    fn claims_that_nobody_leads_or_knows_give_way_to_a_group_that_is_led() {
+    fn evicts_leaderless_route_that_shadows_live_group() {
         let cache = RingCache::default();
         let (led, lost) = (descriptor(1, (0, 0), 1_001), descriptor(2, (50, 100), 1_002));
         cache.learn([&lost, &led]);
-        cache.uncover(led.group, &[]);
-        assert_eq!(owner(&cache, 50), Some(2), "it has a leader");
+        cache.evict_shadowing_routes(led.group, &[]);
+        assert_eq!(owner(&cache, 50), Some(2), "a group with a leader is kept");
         cache.distrust_leader(lost.group, NodeId(1), lost.ballot);
-        cache.uncover(led.group, std::slice::from_ref(&lost));
-        assert_eq!(owner(&cache, 50), Some(2), "the node knows of it");
-        cache.uncover(led.group, &[]);
+        cache.evict_shadowing_routes(led.group, std::slice::from_ref(&lost));
+        assert_eq!(owner(&cache, 50), Some(2), "a group that the leader knows is kept");
+        cache.evict_shadowing_routes(led.group, &[]);
         assert_eq!((owner(&cache, 0), owner(&cache, 50)), (Some(1), Some(1)));
     }
 
     #[test]
-    fn arcs_wrap_and_gaps_stay_gaps() {
+    fn ranges_wrap_and_gaps_have_no_owner() {
         let cache = RingCache::default();
         cache.learn(&[descriptor(1, (200, 50), 1), descriptor(2, (50, 100), 1)]);
         assert_eq!(owner(&cache, 250), Some(1));
@@ -306,29 +314,29 @@ mod tests {
     }
 
     #[test]
-    fn a_split_displaces_the_parent_even_when_its_old_self_is_heard_again() {
+    fn stale_parent_does_not_override_split() {
         let cache = RingCache::default();
         let whole = descriptor(1, (0, 0), 1);
         cache.learn(std::slice::from_ref(&whole));
         cache.learn(&[descriptor(2, (100, 0), 2)]);
         assert_eq!(owner(&cache, 150), Some(2));
-        assert_eq!(owner(&cache, 50), None, "the parent's old claim overlaps and falls");
+        assert_eq!(owner(&cache, 50), None, "the parent's old range is superseded");
         cache.learn(&[descriptor(1, (0, 100), 2)]);
         assert_eq!(owner(&cache, 50), Some(1));
-        assert!(!cache.learn(&[whole]), "an older range is no news");
+        assert!(!cache.learn(&[whole]), "an older range is ignored");
         assert_eq!(owner(&cache, 150), Some(2));
     }
 
     #[test]
-    fn each_part_is_taken_by_its_own_version() {
+    fn merges_each_field_by_its_own_version() {
         let cache = RingCache::default();
         cache.learn(&[descriptor(1, (0, 0), 5)]);
-        let mut heard = descriptor(1, (0, 100), 4);
-        heard.configuration.version = ConfigurationVersion(2);
-        heard.configuration.members.pop();
-        heard.leader = Some(NodeId(2));
-        heard.ballot = ballot(3);
-        assert!(cache.learn(&[heard]));
+        let mut incoming = descriptor(1, (0, 100), 4);
+        incoming.configuration.version = ConfigurationVersion(2);
+        incoming.configuration.members.pop();
+        incoming.leader = Some(NodeId(2));
+        incoming.ballot = ballot(3);
+        assert!(cache.learn(&[incoming]));
         let view = cache.view();
         let known = view.group(GroupId(1)).expect("the group is known");
         assert_eq!(known.range_version, RangeVersion(5));
@@ -338,12 +346,12 @@ mod tests {
     }
 
     #[test]
-    fn a_lower_ballot_is_no_news_and_a_distrusted_leader_is_forgotten() {
+    fn ignores_lower_ballot_and_clears_distrusted_leader() {
         let cache = RingCache::default();
-        let mut heard = descriptor(1, (0, 0), 1);
-        heard.ballot = ballot(4);
-        cache.learn(std::slice::from_ref(&heard));
-        let mut older = heard.clone();
+        let mut incoming = descriptor(1, (0, 0), 1);
+        incoming.ballot = ballot(4);
+        cache.learn(std::slice::from_ref(&incoming));
+        let mut older = incoming.clone();
         older.ballot = ballot(3);
         older.leader = Some(NodeId(3));
         assert!(!cache.learn(&[older]));
@@ -352,43 +360,44 @@ mod tests {
         assert_eq!(cache.view().group(GroupId(1)).and_then(|known| known.leader), Some(NodeId(1)));
         cache.distrust_leader(GroupId(1), NodeId(1), ballot(4));
         assert_eq!(cache.view().group(GroupId(1)).and_then(|known| known.leader), None);
-        assert!(cache.learn(&[heard]), "who names the leader under the same ballot is believed again");
+        assert!(cache.learn(&[incoming]), "a descriptor with the same ballot restores the leader");
     }
 
     #[test]
-    fn a_promise_that_came_to_nothing_does_not_hide_the_leader() {
+    fn failed_candidate_does_not_hide_leader() {
         let cache = RingCache::default();
         let leader = |cache: &RingCache| cache.view().group(GroupId(1)).and_then(|known| known.leader);
         cache.learn(&[descriptor(1, (0, 0), 1)]);
-        // A follower promised node 2 a higher ballot, and node 2 did not win.
+        // This descriptor comes from a follower that promised a higher ballot to node 2. Node 2 did not win that
+        // election.
         let mut promised = descriptor(1, (0, 0), 1);
         promised.ballot = Ballot { node: NodeId(2), ..ballot(7) };
         promised.leader = None;
         cache.learn(std::slice::from_ref(&promised));
         assert_eq!(leader(&cache), None);
-        assert!(!cache.learn(&[descriptor(1, (0, 0), 1)]), "hearsay under the lower ballot is not believed");
+        assert!(!cache.learn(&[descriptor(1, (0, 0), 1)]), "a descriptor with a lower ballot is ignored");
         cache.leader_says(GroupId(1), NodeId(1));
         assert_eq!(leader(&cache), Some(NodeId(1)));
-        assert!(!cache.learn(std::slice::from_ref(&promised)), "the same promise is no news");
-        // It wins after all.
+        assert!(!cache.learn(std::slice::from_ref(&promised)), "a repeated descriptor changes nothing");
+        // Node 2 wins the election after all.
         cache.learn(&[Descriptor { leader: Some(NodeId(2)), ..promised }]);
         assert_eq!(leader(&cache), Some(NodeId(2)));
         cache.leader_says(GroupId(1), NodeId(1));
-        assert_eq!(leader(&cache), Some(NodeId(2)), "who is deposed and does not know it is not believed");
+        assert_eq!(leader(&cache), Some(NodeId(2)), "a deposed leader's report is ignored");
     }
 
     #[test]
-    fn a_full_cache_goes_on_learning() {
-        let cache = RingCache { most: 32, ..RingCache::default() };
-        // The ring is split again and again: the claims that fell are worth nothing.
+    fn full_cache_accepts_new_groups() {
+        let cache = RingCache { capacity: 32, ..RingCache::default() };
+        // Repeated splits fill the cache.
         for byte in 0..32_u8 {
             cache.learn(&[descriptor(u64::from(byte) + 1, (byte * 2, 0), u64::from(byte) + 1)]);
             cache.learn(&[descriptor(u64::from(byte) + 1, (byte * 2, byte * 2 + 2), u64::from(byte) + 2)]);
         }
         cache.learn(&[descriptor(100, (64, 0), 40)]);
         assert!(cache.view().groups().count() <= 32);
-        assert_eq!(owner(&cache, 200), Some(100), "what was heard last is known");
-        // One takes the place of all.
+        assert_eq!(owner(&cache, 200), Some(100), "the newest group is kept");
+        // Each new group owns the whole ring and supersedes all earlier groups.
         cache.learn(&[descriptor(101, (0, 0), 50)]);
         for group in 200..300 {
             cache.learn(&[descriptor(group, (0, 0), 50 + group)]);
@@ -398,30 +407,30 @@ mod tests {
         let many: Vec<Descriptor> =
             (0..100).map(|byte| descriptor(1000 + u64::from(byte), (byte, byte + 1), 900)).collect();
         cache.learn(&many);
-        assert_eq!(cache.view().groups().count(), 32, "also of what comes at once");
+        assert_eq!(cache.view().groups().count(), 32, "the limit also applies to a single update");
     }
 
     #[tokio::test]
-    async fn changes_are_told() {
+    async fn notifies_subscribers_of_changes() {
         let cache = RingCache::default();
         let mut changes = cache.changes();
-        assert!(!changes.has_changed().expect("the sender lives"));
+        assert!(!changes.has_changed().expect("the sender is alive"));
         cache.learn(&[descriptor(1, (0, 0), 1)]);
-        changes.changed().await.expect("the sender lives");
+        changes.changed().await.expect("the sender is alive");
         cache.learn(&[descriptor(1, (0, 0), 1)]);
-        assert!(!changes.has_changed().expect("the sender lives"), "no news, no change");
+        assert!(!changes.has_changed().expect("the sender is alive"), "a repeated descriptor does not notify");
         cache.forget(GroupId(1));
-        assert!(changes.has_changed().expect("the sender lives"));
+        assert!(changes.has_changed().expect("the sender is alive"));
         assert_eq!(owner(&cache, 3), None);
     }
 
     proptest! {
         #[test]
-        fn whatever_is_heard_no_position_has_two_owners_and_the_newest_claim_stands(
-            heard in prop::collection::vec((1_u64..6, 0_u8..8, 0_u8..8, 1_u64..5), 1..12),
+        fn routes_are_disjoint_and_include_newest_range(
+            incoming in prop::collection::vec((1_u64..6, 0_u8..8, 0_u8..8, 1_u64..5), 1..12),
         ) {
             let cache = RingCache::default();
-            for (group, start, end, version) in heard {
+            for (group, start, end, version) in incoming {
                 cache.learn(&[descriptor(group, (start, end), version)]);
             }
             let view = cache.view();

@@ -1,37 +1,36 @@
-//! The lanes of this process's session: each lets one write at a time be repeated without being applied twice.
+//! Lanes: the client's deduplication slots. A lane carries one write at a time and makes its retries idempotent.
 //!
-//! Lanes are handed out last returned first, so that a quiet process uses few of them and the groups remember few.
+//! Free lanes are reused in LIFO order, so a lightly loaded client uses few lanes and groups store few records.
 
 use parking_lot::Mutex;
 use scatter_core::command::LaneUse;
-use scatter_core::types::{SessionId, Version};
+use scatter_core::types::{ClientId, Version};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{SystemTime, UNIX_EPOCH};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// A lane at rest.
 #[derive(Clone, Copy, Debug)]
 struct Lane {
     number: u32,
-    /// The last sequence used.
+    /// The last sequence number used.
     sequence: u64,
 }
 
-/// All lanes of one session.
+/// The pool of lanes (deduplication slots, one per write in flight) for one client ID.
 #[derive(Debug)]
 pub(crate) struct Lanes {
-    session: SessionId,
+    session: ClientId,
     count: u32,
     free: Mutex<Vec<Lane>>,
     permits: Arc<Semaphore>,
-    /// The highest version heard in any reply: what a write's first attempt carries as its stamp.
+    /// The highest group revision seen in any reply. Each new write carries this revision, so that a group can tell
+    /// whether it might already have evicted the write's deduplication record.
     stamp: AtomicU64,
 }
 
 impl Lanes {
-    /// `count` lanes of a session.
-    pub(crate) fn new(session: SessionId, count: u32) -> Self {
+    pub(crate) fn new(session: ClientId, count: u32) -> Self {
         let free = (0..count).rev().map(|number| Lane { number, sequence: 0 }).collect();
         Self {
             session,
@@ -42,52 +41,54 @@ impl Lanes {
         }
     }
 
-    /// Notes a version that a reply carried.
-    pub(crate) fn heard(&self, version: Version) {
-        // Most replies bring a higher version than the last; a plain read first spares the others a contended write.
+    /// Records the revision from a reply.
+    pub(crate) fn observe_revision(&self, version: Version) {
+        // Load first, to avoid a contended write when the revision is not newer.
         if version.0 > self.stamp.load(Ordering::Relaxed) {
             self.stamp.fetch_max(version.0, Ordering::Relaxed);
         }
     }
 
-    /// Opens the next sequence of a free lane, if there is one.
+    /// Acquires a free lane with a new sequence number. Returns `None` if all lanes are in use.
     pub(crate) fn try_open(self: &Arc<Self>) -> Option<OpenLane> {
         let permit = Arc::clone(&self.permits).try_acquire_owned().ok()?;
         Some(self.open_with(permit))
     }
 
-    /// Waits for a free lane and opens its next sequence.
+    /// Waits for a free lane and acquires it with a new sequence number.
     pub(crate) async fn open(self: &Arc<Self>) -> OpenLane {
         let permits = Arc::clone(&self.permits);
         self.open_with(permits.acquire_owned().await.expect("the semaphore is never closed"))
     }
 
     fn open_with(self: &Arc<Self>, permit: OwnedSemaphorePermit) -> OpenLane {
-        let mut lane = self.free.lock().pop().expect("a permit stands for a lane");
-        lane.sequence = next(lane.sequence);
+        let mut lane = self.free.lock().pop().expect("each permit has a free lane");
+        lane.sequence = next_sequence(lane.sequence);
         let stamp = Version(self.stamp.load(Ordering::Relaxed));
         OpenLane { lanes: Arc::clone(self), lane, stamp, _permit: permit }
     }
 
-    /// Whether half of the lanes are in use.
-    pub(crate) fn are_crowded(&self) -> bool {
+    /// Returns true if at least half of the lanes are in use.
+    pub(crate) fn is_half_full(&self) -> bool {
         self.in_use() * 2 >= self.count as usize
     }
 
-    /// How many lanes are in use.
     pub(crate) fn in_use(&self) -> usize {
         (self.count as usize).saturating_sub(self.permits.available_permits())
     }
 }
 
-/// The sequence after `last`. It is the time, so that a process that was put back with its memory, or copied while it ran, does not name another
-/// operation as it did before: a group would take that for a repeat, and answer what came of the first.
-fn next(last: u64) -> u64 {
+/// Returns a sequence number above `last`, based on the wall clock.
+///
+/// With a plain counter, a process that is restored or cloned from a memory snapshot would reuse sequence numbers. The
+/// group would then treat a new write as a retry and return the old outcome.
+fn next_sequence(last: u64) -> u64 {
     let time = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     last.saturating_add(1).max(u64::try_from(time.as_nanos()).unwrap_or_default())
 }
 
-/// A lane with one operation open. Dropping it returns the lane; its sequence is never used again.
+/// A lane (deduplication slot) that one write holds. Dropping this guard frees the lane. The next write on the lane
+/// gets a new sequence number.
 #[derive(Debug)]
 pub(crate) struct OpenLane {
     lanes: Arc<Lanes>,
@@ -97,22 +98,29 @@ pub(crate) struct OpenLane {
 }
 
 impl OpenLane {
-    /// What every attempt of the operation carries.
+    /// Returns the deduplication ID that every attempt of the write carries.
     pub(crate) fn lane_use(&self) -> LaneUse {
-        LaneUse { session: self.lanes.session, lane: self.lane.number, sequence: self.lane.sequence, stamp: self.stamp }
+        LaneUse {
+            client_id: self.lanes.session,
+            lane: self.lane.number,
+            sequence: self.lane.sequence,
+            revision: self.stamp,
+        }
     }
 
-    /// Opens the lane's next sequence with the stamp that a group asked for, for an operation that was not applied so
-    /// far. The stamp may be lower than what was heard elsewhere: groups' clocks differ.
+    /// Gives the write a new sequence number and the revision `stamp`, which the group supplied when it rejected the
+    /// write. Call this only if the write was definitely not applied. `stamp` can be lower than a revision seen from
+    /// another group, because each group derives its revisions from its own clock.
     pub(crate) fn renew(&mut self, stamp: Version) {
-        self.lane.sequence = next(self.lane.sequence);
+        self.lane.sequence = next_sequence(self.lane.sequence);
         self.stamp = stamp;
     }
 }
 
 impl Drop for OpenLane {
     fn drop(&mut self) {
-        // The lane goes back before the permit does, which is dropped after this.
+        // Return the lane to the free list before this guard's semaphore permit is dropped. The write that acquires the
+        // permit next is then sure to find a free lane.
         self.lanes.free.lock().push(self.lane);
     }
 }
@@ -123,8 +131,8 @@ mod tests {
     use std::collections::HashSet;
 
     #[tokio::test]
-    async fn a_lane_is_held_by_one_operation_and_its_sequence_rises() {
-        let lanes = Arc::new(Lanes::new(SessionId(1), 2));
+    async fn lane_is_exclusive_and_sequence_increases() {
+        let lanes = Arc::new(Lanes::new(ClientId(1), 2));
         let (first, second) = (lanes.open().await, lanes.open().await);
         assert_ne!(first.lane_use().lane, second.lane_use().lane);
         assert_eq!(lanes.in_use(), 2);
@@ -142,18 +150,18 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_process_put_back_with_its_memory_names_its_operations_anew() {
-        let before = Arc::new(Lanes::new(SessionId(1), 1));
+    async fn restored_process_does_not_reuse_sequences() {
+        let before = Arc::new(Lanes::new(ClientId(1), 1));
         drop(before.open().await);
-        let copy = Lanes { free: Mutex::new(before.free.lock().clone()), ..Lanes::new(SessionId(1), 1) };
+        let copy = Lanes { free: Mutex::new(before.free.lock().clone()), ..Lanes::new(ClientId(1), 1) };
         let (first, again) = (before.open().await.lane_use(), Arc::new(copy).open().await.lane_use());
-        assert_eq!((first.session, first.lane), (again.session, again.lane));
+        assert_eq!((first.client_id, first.lane), (again.client_id, again.lane));
         assert_ne!(first.sequence, again.sequence);
     }
 
     #[tokio::test]
-    async fn no_lane_use_repeats_under_concurrency() {
-        let lanes = Arc::new(Lanes::new(SessionId(1), 3));
+    async fn concurrent_writes_get_unique_sequences() {
+        let lanes = Arc::new(Lanes::new(ClientId(1), 3));
         let tasks: Vec<_> = (0..200)
             .map(|_| {
                 let lanes = Arc::clone(&lanes);
@@ -166,23 +174,23 @@ mod tests {
             .collect();
         let mut seen = HashSet::new();
         for task in tasks {
-            assert!(seen.insert(task.await.expect("the task ends")), "a lane use was handed out twice");
+            assert!(seen.insert(task.await.expect("the task ends")), "a sequence number was used twice");
         }
         assert_eq!(seen.len(), 200);
     }
 
     #[tokio::test]
-    async fn the_stamp_is_what_was_heard_before_the_first_attempt() {
-        let lanes = Arc::new(Lanes::new(SessionId(1), 1));
-        lanes.heard(Version(5));
-        lanes.heard(Version(3));
+    async fn revision_is_fixed_at_first_attempt() {
+        let lanes = Arc::new(Lanes::new(ClientId(1), 1));
+        lanes.observe_revision(Version(5));
+        lanes.observe_revision(Version(3));
         let mut open = lanes.open().await;
-        assert_eq!(open.lane_use().stamp, Version(5));
-        lanes.heard(Version(9));
-        assert_eq!(open.lane_use().stamp, Version(5), "a repeat carries the same stamp");
+        assert_eq!(open.lane_use().revision, Version(5));
+        lanes.observe_revision(Version(9));
+        assert_eq!(open.lane_use().revision, Version(5), "a retry carries the same revision");
         let before = open.lane_use().sequence;
         open.renew(Version(4));
-        assert_eq!(open.lane_use().stamp, Version(4));
+        assert_eq!(open.lane_use().revision, Version(4));
         assert!(open.lane_use().sequence > before);
     }
 }

@@ -1,5 +1,8 @@
 //! Chooses the voter that serves a linearizable read.
 //!
+//! The candidates depend on whether the client has a zone, and on whether the group is *hot*, which means that its
+//! recent replies reported a high load.
+//!
 //! | client | group | candidates |
 //! | --- | --- | --- |
 //! | no zone | not hot | the leader |
@@ -7,9 +10,10 @@
 //! | zone | not hot | the leader if it is in the zone, otherwise the zone's voters |
 //! | zone | hot | the zone's voters |
 //!
-//! The zone is ignored if it has no usable voter or if the leader reads by lease. The router prefers one candidate,
-//! drawn anew every second, and uses another only if that has fewer full batches of open reads. A small client thus
-//! keeps its reads in one frame, and many small clients still spread evenly.
+//! The zone is ignored if it has no usable voter or if the leader serves lease reads. Every second, the router picks a
+//! preferred candidate at random. Another candidate is used only if it has fewer reads in flight, counted in whole
+//! batches of `BATCH` reads. A lightly loaded client therefore sends its reads to one voter, so they can share a
+//! network frame. The random choice still spreads many such clients evenly over the voters.
 //!
 //! The router is pure: the caller supplies the time and the randomness.
 
@@ -23,41 +27,49 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How long a group stays hot after the last reply that marked it.
-const HOT_FOR: Duration = Duration::from_secs(2);
+/// How long the client treats a group as hot (loaded enough to spread its reads over the voters) after the last reply
+/// that reported the group as hot.
+const HOT_DURATION: Duration = Duration::from_secs(2);
 
-/// How long a member gets no reads after it refused one or did not answer.
-const AVOID_FOR: Duration = Duration::from_secs(1);
+/// How long a follower gets no reads after a rejection or timeout.
+const AVOID_DURATION: Duration = Duration::from_secs(1);
 
-/// The number of reads that are worth a frame of their own. Its socket calls cost a node far more than one read.
+/// The unit in which the router compares the load of voters: each voter's number of reads in flight is divided by this
+/// value and rounded down. A few concurrent reads therefore go to the same voter and can share a network frame. The
+/// system calls for one frame cost a node far more than one read does.
 const BATCH: usize = 16;
 
-/// The maximum size of each table. A full table is cleared, because all entries are hints that replies restore.
+/// The maximum number of entries in each of the router's maps and sets. A collection that reaches this size is cleared.
+/// This is safe because the entries are only hints, which later replies restore.
 const MAX_ENTRIES: usize = 1 << 16;
 
-/// Everything that the choice of a voter depends on.
+/// The state from which the voter for a read is chosen.
 #[derive(Default, Debug)]
 pub(crate) struct ReadRouter {
     zone: Option<String>,
     zones: BTreeMap<NodeId, String>,
-    /// Counts the reads routed by zone, for [`is_leader_sample`].
+    /// The number of reads that were routed according to the client's zone. [`is_leader_sample`] uses this count to
+    /// send an occasional read to the leader instead. To choose split points, the leader needs a sample of the keys
+    /// that clients read.
     zone_reads: u32,
-    /// Open reads per node, across groups. Nodes without open reads have no entry.
+    /// The number of reads in flight at each node, summed over all groups. A node without reads in flight has no entry.
     open: BTreeMap<NodeId, usize>,
     /// Hot groups, and when each mark expires.
     hot: BTreeMap<GroupId, Instant>,
-    /// Groups whose leader reads by lease. Only a client with a zone tracks them.
+    /// Groups whose leader serves lease reads. Tracked only if the client has a zone.
     leased: BTreeSet<GroupId>,
-    /// Members to avoid, in one group or in all (`None`), and until when.
+    /// The nodes that temporarily get no follower reads, each with the time from which it may get them again. An entry
+    /// applies to one group, or to all groups if its group is `None`.
     avoided: BTreeMap<(NodeId, Option<GroupId>), Instant>,
-    /// The index of the preferred candidate, modulo the number of candidates.
+    /// A random number that selects the preferred voter for reads. The voter's index among the eligible voters is this
+    /// number modulo their count.
     preferred: u16,
-    /// When expired entries are removed next, and `preferred` is drawn anew.
+    /// The next time to remove expired entries and to pick a new `preferred`.
     sweep_at: Option<Instant>,
 }
 
 impl ReadRouter {
-    /// True if every read goes to its leader until a reply marks a group hot.
+    /// Returns true if all reads go to leaders, because the client has no zone and no group is hot.
     pub(crate) fn is_idle(&self) -> bool {
         self.zone.is_none() && self.hot.is_empty()
     }
@@ -110,12 +122,12 @@ impl ReadRouter {
         [candidates[first], candidates[second]].into_iter().min_by_key(batches)
     }
 
-    /// Counts a read as open at a node.
+    /// Increments the number of reads in flight at `node`.
     pub(crate) fn open(&mut self, node: NodeId) {
         *self.open.entry(node).or_default() += 1;
     }
 
-    /// Reverts [`Self::open`].
+    /// Decrements the number of reads in flight at `node`, undoing [`Self::open`].
     pub(crate) fn close(&mut self, node: NodeId) {
         match self.open.get_mut(&node) {
             Some(count) if *count > 1 => *count -= 1,
@@ -123,12 +135,13 @@ impl ReadRouter {
         }
     }
 
-    /// Records the hints in a node's reply to a read. A node that timed out and now answers was only slow, and is no
-    /// longer avoided.
+    /// Records two hints from a node's reply to a read: whether the group is hot, and whether its leader serves lease
+    /// reads. If the router was avoiding the node after a timeout, the node gets reads again, because the reply shows
+    /// that the node was only slow.
     pub(crate) fn on_reply(&mut self, node: NodeId, group: GroupId, source: ReadSource, now: Instant) {
         self.avoided.remove(&(node, None));
         if source.is_hot() {
-            insert_bounded(&mut self.hot, group, now + HOT_FOR);
+            insert_bounded(&mut self.hot, group, now + HOT_DURATION);
         }
         match source {
             _ if self.zone.is_none() => {}
@@ -143,9 +156,10 @@ impl ReadRouter {
         }
     }
 
-    /// Avoids a member for [`AVOID_FOR`]: in one group after a refusal, or in all (`None`) after a timeout.
+    /// Stops sending follower reads to `node` for [`AVOID_DURATION`]. After a rejection, pass the affected `group`.
+    /// After a timeout, pass `None`, which applies to all groups.
     pub(crate) fn avoid(&mut self, node: NodeId, group: Option<GroupId>, now: Instant) {
-        insert_bounded(&mut self.avoided, (node, group), now + AVOID_FOR);
+        insert_bounded(&mut self.avoided, (node, group), now + AVOID_DURATION);
     }
 
     fn avoids(&self, node: NodeId, group: GroupId, now: Instant) -> bool {
@@ -154,7 +168,7 @@ impl ReadRouter {
 
     fn sweep(&mut self, now: Instant, rng: &mut impl Rng) {
         if self.sweep_at.is_none_or(|at| at <= now) {
-            self.sweep_at = Some(now + AVOID_FOR);
+            self.sweep_at = Some(now + AVOID_DURATION);
             self.preferred = rng.random();
             self.hot.retain(|_, until| now < *until);
             self.avoided.retain(|_, until| now < *until);
@@ -180,7 +194,7 @@ mod tests {
 
     const GROUP: GroupId = GroupId(7);
 
-    /// Node 1 leads, nodes 2 to 4 vote, and node 5 learns.
+    /// Returns a group with node 1 as leader, nodes 2 to 4 as followers and node 5 as learner.
     fn route() -> Descriptor {
         let member = |node| Member {
             node: NodeId(node),
@@ -207,7 +221,9 @@ mod tests {
         router
     }
 
-    /// All nodes that reads go to over many draws of the preference, without the leader's sample.
+    /// Routes many reads, picking a new random preferred voter for each, and returns the distinct nodes chosen. A
+    /// client with a zone sends one read in 128 to the leader for load sampling. The loop stops before the first such
+    /// read, which would add the leader to the result.
     fn chosen(router: &mut ReadRouter, now: Instant) -> Vec<u64> {
         let mut rng = SmallRng::seed_from_u64(1);
         router.zone_reads = 0;
@@ -226,11 +242,11 @@ mod tests {
         assert_eq!(chosen(&mut router, now), [1]);
         router.on_reply(NodeId(1), GROUP, ReadSource::HotQuorum, now);
         assert_eq!(chosen(&mut router, now), [1, 2, 3, 4]);
-        let renewed = now + HOT_FOR / 2;
+        let renewed = now + HOT_DURATION / 2;
         router.on_reply(NodeId(1), GROUP, ReadSource::HotLease, renewed);
-        router.on_reply(NodeId(1), GROUP, ReadSource::Member, now + HOT_FOR);
-        assert_eq!(chosen(&mut router, now + HOT_FOR), [1, 2, 3, 4]);
-        assert_eq!(chosen(&mut router, renewed + HOT_FOR), [1]);
+        router.on_reply(NodeId(1), GROUP, ReadSource::Member, now + HOT_DURATION);
+        assert_eq!(chosen(&mut router, now + HOT_DURATION), [1, 2, 3, 4]);
+        assert_eq!(chosen(&mut router, renewed + HOT_DURATION), [1]);
         assert!(router.is_idle());
     }
 
@@ -290,13 +306,13 @@ mod tests {
     fn a_failed_member_is_avoided_for_a_second() {
         let (mut router, now) = (in_zone("b"), Instant::now());
         router.avoid(NodeId(3), Some(GroupId(8)), now);
-        assert_eq!(chosen(&mut router, now), [3, 4], "the refusal came from another group");
+        assert_eq!(chosen(&mut router, now), [3, 4], "the rejection came from another group");
         router.avoid(NodeId(3), Some(GROUP), now);
         assert_eq!(chosen(&mut router, now), [4]);
         router.avoid(NodeId(4), None, now);
         router.avoid(NodeId(1), None, now);
         assert_eq!(chosen(&mut router, now), [1], "the leader is never avoided");
-        assert_eq!(chosen(&mut router, now + AVOID_FOR), [3, 4]);
+        assert_eq!(chosen(&mut router, now + AVOID_DURATION), [3, 4]);
     }
 
     #[test]

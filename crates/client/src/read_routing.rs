@@ -1,4 +1,5 @@
-//! Shares one [`ReadRouter`] between a client's requests. Reads take no lock while the router is idle.
+//! Shares one [`ReadRouter`] between a client's requests. As long as the client has no configured zone and no group has
+//! recently reported a high load, all reads go to leaders and do not take the router's lock.
 
 use crate::read_router::ReadRouter;
 use parking_lot::Mutex;
@@ -15,7 +16,7 @@ pub(crate) struct ReadRouting {
     active: AtomicBool,
 }
 
-/// A read that counts as open at a node until this value is dropped.
+/// A guard that counts one read as in flight at `node`, until the guard is dropped.
 #[derive(Debug)]
 pub(crate) struct OpenRead<'a> {
     routing: &'a ReadRouting,
@@ -29,7 +30,8 @@ impl Drop for OpenRead<'_> {
 }
 
 impl ReadRouting {
-    /// False while every read goes to its leader.
+    /// Returns true if reads may go to followers. That is the case if the client is configured with a zone, or if some
+    /// group has recently reported a high load.
     pub(crate) fn is_active(&self) -> bool {
         self.active.load(Ordering::Relaxed)
     }
@@ -45,7 +47,7 @@ impl ReadRouting {
         }
     }
 
-    /// Chooses a voter and counts the read as open there.
+    /// Chooses the voter for a read, and counts the read as in flight at that voter.
     pub(crate) fn begin(&self, route: &Descriptor) -> Option<OpenRead<'_>> {
         let (now, mut rng) = (Instant::now(), rand::rng());
         let node = self.update(|router| router.choose(route, now, &mut rng).inspect(|node| router.open(*node)))?;

@@ -1,8 +1,9 @@
 //! Lets concurrent linearizable reads of one key share a request and its value.
 //!
-//! A read may use only a request that began after the read did: an earlier one can miss a write that was acknowledged
-//! in between. So one request per key is in flight, and all reads that arrive meanwhile share the next. That can double
-//! a read's latency, so it applies only to long polls and to keys whose value was large at their last read.
+//! A read may use only a request that began after the read did, because an earlier request can miss a write that was
+//! acknowledged in between. Each key therefore has one request in flight, and all reads that arrive meanwhile share the
+//! next request. Waiting for the next request can double a read's latency, so sharing is used only for long polls and
+//! for keys whose value was large at their last read.
 
 use crate::error::ReadError;
 use crate::requests::ReadReply;
@@ -14,17 +15,18 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// A value of this size costs more to transfer than a round trip within a zone takes.
+/// Concurrent reads of a key share a request if the key's value has at least this many bytes. Transferring such a value
+/// takes longer than a round trip within a zone, so the saved transfers justify the wait.
 const LARGE_BYTES: usize = 32 << 10;
 
-/// The most keys that are remembered as large.
+/// The maximum number of keys that are tracked as having a large value.
 const LARGE_KEYS: usize = 256;
 
-/// The keys that are being read together. There is at most one entry for each open read.
+/// The keys with shared reads in progress. The number of reads in flight bounds the table's size.
 #[derive(Debug)]
 pub(crate) struct SharedReads {
     queues: Mutex<HashMap<Key, (usize, Arc<Queue>)>>,
-    /// The hashes of keys with large values, each at its hash modulo the length.
+    /// A direct-mapped table of the hashes of keys with large values.
     large: [AtomicU64; LARGE_KEYS],
     hasher: RandomState,
 }
@@ -34,12 +36,13 @@ pub(crate) struct SharedReads {
 struct Queue {
     /// The number of requests that have begun.
     begun: AtomicU64,
-    /// The number and reply of the last successful request. The read that makes a request holds the lock meanwhile.
+    /// The sequence number (see `begun`) and the reply of the last successful request. A read holds this lock while its
+    /// request is in flight.
     last: tokio::sync::Mutex<Option<(u64, ReadReply)>>,
 }
 
 /// Keeps a key's queue in the table.
-struct Joined<'a> {
+struct QueueGuard<'a> {
     reads: &'a SharedReads,
     key: &'a Key,
     queue: Arc<Queue>,
@@ -52,13 +55,14 @@ impl Default for SharedReads {
 }
 
 impl SharedReads {
-    /// Whether the key's value was large at its last read.
+    /// Returns true if the key's value was large at its last read.
     pub(crate) fn is_large(&self, key: &Key) -> bool {
         let hash = self.hasher.hash_one(key);
         self.large[hash as usize % LARGE_KEYS].load(Ordering::Relaxed) == hash
     }
 
-    /// Remembers whether the key's value is large, if that differs from `was_large`.
+    /// Records whether the value in `reply` is large. `was_large` is the earlier result of `is_large` for this key. The
+    /// table is written only if that result has changed.
     pub(crate) fn note_size(&self, key: &Key, was_large: bool, reply: &ReadReply) {
         let is_large = reply.found.as_ref().is_some_and(|found| found.value.len() >= LARGE_BYTES);
         if is_large != was_large {
@@ -67,8 +71,9 @@ impl SharedReads {
         }
     }
 
-    /// Returns the reply of a request that began after this call: another read's, or that of `request`, which must not
-    /// begin before it is polled. Failures are not shared, and after `max_wait` the read stops waiting for others.
+    /// Performs a read that can share the reply to another read's request, provided that the other request began after
+    /// this call. If no such reply is available, or after waiting for `max_wait`, the read sends its own `request`.
+    /// Only successful replies are shared. The `request` future must not send anything before it is polled.
     pub(crate) async fn read(
         &self,
         key: &Key,
@@ -86,15 +91,15 @@ impl SharedReads {
         request.await.inspect(|reply| *last = Some((number, reply.clone())))
     }
 
-    fn join<'a>(&'a self, key: &'a Key) -> Joined<'a> {
+    fn join<'a>(&'a self, key: &'a Key) -> QueueGuard<'a> {
         let mut queues = self.queues.lock();
         let (readers, queue) = queues.entry(key.clone()).or_default();
         *readers += 1;
-        Joined { reads: self, key, queue: queue.clone() }
+        QueueGuard { reads: self, key, queue: queue.clone() }
     }
 }
 
-impl Drop for Joined<'_> {
+impl Drop for QueueGuard<'_> {
     fn drop(&mut self) {
         let mut queues = self.reads.queues.lock();
         match queues.get_mut(self.key) {
@@ -119,7 +124,8 @@ mod tests {
         ReadReply { found: None, served, path: ReadPath::Quorum, staleness: None }
     }
 
-    /// The number of the request that answered each of five concurrent reads, if the request `failing` fails.
+    /// Runs five concurrent reads. For each read, returns the sequence number of the request that served it. The
+    /// request with sequence number `failing` fails.
     async fn five_reads(failing: u64) -> Vec<Option<u64>> {
         let (reads, key, requests) = (SharedReads::default(), Key::new("k").expect("a key"), Cell::new(0));
         let request = async || {

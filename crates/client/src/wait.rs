@@ -1,30 +1,30 @@
-//! Reads and writes that wait for a key: the leader is asked to say when they are worth making, and they are made as
-//! any other ([`scatter_core::wait`]). Dropping one gives its place up, and nothing is written for it afterwards but
-//! what was sent already.
+//! Long polls: reads and writes that wait for a condition on a key ([`scatter_core::wait`]).
+//!
+//! The leader notifies the client when the condition might hold, and the client then sends an ordinary read or write.
+//! Dropping a long poll's future removes the long poll from the leader's wait queue. A write that is cancelled in this
+//! way can still be applied only if the client had already sent it.
 
 use crate::attempts::Certainty;
 use crate::client::{Client, SHED_RETRY_AFTER};
-use crate::drive::{Aim, Drive, Ended, Failure, Place, Verdict, Work};
 use crate::error::{ReadError, Reason, WriteError};
-use crate::limits::{Admitted, backoff};
-use crate::requests::{ReadReply, WriteOptions, WriteReply, Written, odd_reply, put};
+use crate::limits::{InFlightPermit, backoff};
+use crate::requests::{ReadReply, WriteOptions, WriteReply, Written, put};
+use crate::retry::{ReplicaChoice, RetryLoop, RoutingKey};
 use crate::shared::NO_FORWARDING;
+use crate::work::{AttemptResult, Failure, NextStep, Work, unexpected_reply};
 use bytes::Bytes;
 use scatter_core::command::{Idempotency, Operation, Outcome};
 use scatter_core::ring::Key;
 use scatter_core::time::{self, nanos};
 use scatter_core::types::Version;
-use scatter_core::wait::{Ask, Until, Waiting, Woken};
+use scatter_core::wait::{Ask, LongPoll, Until, Wakeup};
 use scatter_wire::{ClientBody, Connection, ReplyBody};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The most requests of one client that wait at a time. They take none of [`ClientConfig::max_in_flight`](crate::ClientConfig) meanwhile.
-pub const MAX_WAITING: usize = 16_384;
-
 impl Client {
-    /// Reads a key as soon as `is_wanted` says so of its version, which is `None` while it is not there, or as it is after `wait`. Either
-    /// way the read is linearizable. `timeout` counts from the end of the wait.
+    /// Waits until `is_wanted` accepts the key's version or `wait` elapses, and returns a linearizable read of the key.
+    /// The version is `None` if the key does not exist. `timeout` counts from the end of the wait.
     pub async fn get_when(
         &self,
         key: &Key,
@@ -32,29 +32,31 @@ impl Client {
         wait: Duration,
         timeout: Option<Duration>,
     ) -> Result<ReadReply, ReadError> {
-        let mut line = InLine::new(self, key, wait, timeout).map_err(|reason| ReadError { reason })?;
-        // The leader ends the wait, so it has already applied the change.
+        let mut poll = PollLoop::new(self, key, wait, timeout).map_err(|reason| ReadError { reason })?;
+        // Read from the leader rather than a follower. The leader sends the notification that the key has changed, so
+        // the leader has already applied that change.
         let leader = self.with_leader_reads();
         loop {
-            let is_last = line.is_over();
+            let is_last = poll.is_expired();
             self.shared.metrics.reads.add();
-            let reply = match leader.get_shared(key, line.deadline).await {
+            let reply = match leader.get_shared(key, poll.deadline).await {
                 Ok(reply) => reply,
-                Err(error) if line.outlasts(&error.reason).await => continue,
+                Err(error) if poll.retry_after_failure(&error.reason).await => continue,
                 Err(error) => return Err(error),
             };
             let seen = reply.found.as_ref().map(|found| found.version);
             if is_last || is_wanted(seen) {
                 return Ok(reply);
             }
-            // No value is held while it waits.
+            // Free the value before waiting.
             drop(reply);
-            line.until(&Until::Differs { seen }).await.map_err(|reason| ReadError { reason })?;
+            poll.until(&Until::Differs { seen }).await.map_err(|reason| ReadError { reason })?;
         }
     }
 
-    /// Sets a key as soon as the condition of `options` holds and all who waited for that before have had their turn. After `wait` it is
-    /// tried a last time; the timeout counts from then.
+    /// Sets a key once the condition in `options` holds. Writes that wait for the same key are served in FIFO order.
+    /// When `wait` has elapsed, the client makes a final attempt. The timeout in `options` counts from the end of
+    /// `wait`.
     pub async fn put_when(
         &self,
         key: Key,
@@ -68,10 +70,14 @@ impl Client {
             .written()
     }
 
-    /// [`Client::put_when`] for a put or a delete, with what the group recorded of it. Under an idempotency key the first attempt is
-    /// the only one, since its outcome is recorded: it fails if another write comes between its turn and itself.
+    /// Like [`Client::put_when`], but accepts a put or a delete and returns the outcome that the group recorded.
     ///
-    /// `stop` ends the wait early, but no attempt that is under way: unlike dropping the call it leaves no doubt of the outcome.
+    /// With an idempotency key the write is tried only once, because a second attempt would just return the recorded
+    /// outcome of the first. The write can therefore fail its condition if another write changes the key after the
+    /// leader has notified this client that the condition holds.
+    ///
+    /// The `stop` future ends the wait early, but does not cancel a write in flight. The caller therefore still learns
+    /// the write's outcome. Dropping this call's future instead would lose the outcome.
     pub async fn execute_when(
         &self,
         operation: Operation,
@@ -82,75 +88,87 @@ impl Client {
     ) -> Result<WriteReply, WriteError> {
         let refused = |reason| WriteError::NotApplied { reason };
         let (Operation::Put { key, condition, .. } | Operation::Delete { key, condition }) = &operation else {
-            return Err(refused(Reason::Malformed("a batch does not wait".into())));
+            return Err(refused(Reason::Malformed("a batch cannot wait for its conditions".into())));
         };
         let until = Until::Holds { condition: *condition, idempotency: idempotency.clone() };
-        let mut line = InLine::new(self, key, wait, timeout).map_err(refused)?;
+        let mut poll = PollLoop::new(self, key, wait, timeout).map_err(refused)?;
         let mut stop = std::pin::pin!(stop);
         loop {
             tokio::select! {
-                turn = line.until(&until) => turn.map_err(refused)?,
-                () = &mut stop => return Err(refused(Reason::Unavailable("it is about to stop".into()))),
+                turn = poll.until(&until) => turn.map_err(refused)?,
+                () = &mut stop => return Err(refused(Reason::Unavailable("the server is shutting down".into()))),
             }
-            let is_last = line.is_over() || idempotency.is_some();
-            match self.execute(operation.clone(), idempotency.clone(), Some(line.left())).await {
+            let is_last = poll.is_expired() || idempotency.is_some();
+            match self.execute(operation.clone(), idempotency.clone(), Some(poll.left())).await {
                 Ok(WriteReply { outcome: Outcome::ConditionFailed { .. }, .. }) if !is_last => {}
-                Err(WriteError::NotApplied { reason }) if line.outlasts(&reason).await => {}
+                Err(WriteError::NotApplied { reason }) if poll.retry_after_failure(&reason).await => {}
                 result => return result,
             }
         }
     }
 }
 
-/// One request that waits.
-struct InLine<'a> {
+/// The state of one long poll.
+struct PollLoop<'a> {
     client: &'a Client,
     key: &'a Key,
-    waiting: Waiting,
+    waiting: LongPoll,
     begun: Instant,
     timeout: Duration,
-    /// When the last attempt must have ended.
+    /// The deadline of the final attempt.
     deadline: Instant,
-    /// The way to the node where it may have a place.
-    asked: Option<Connection>,
-    /// When it was last told to go ahead.
+    /// The connection to the node whose wait queue may contain this request.
+    queued_at: Option<Connection>,
+    /// The time of the last notification from the leader.
     woken: Option<Instant>,
-    /// How often in a row something came to nothing at once.
-    vain: u32,
-    _admitted: Admitted,
+    /// The number of consecutive quick failures or spurious notifications, which determines the backoff.
+    quick_retries: u32,
+    _permit: InFlightPermit,
 }
 
-impl<'a> InLine<'a> {
+impl<'a> PollLoop<'a> {
     fn new(client: &'a Client, key: &'a Key, wait: Duration, timeout: Option<Duration>) -> Result<Self, Reason> {
-        let Some(_admitted) = client.shared.waiting.admit() else {
+        let Some(_permit) = client.shared.waiting.admit() else {
             client.shared.metrics.shed.add();
             return Err(Reason::Overloaded { retry_after: SHED_RETRY_AFTER });
         };
         let (begun, ends) = (Instant::now(), time::Instant(nanos(wait)));
         let (waiting, timeout) =
-            (Waiting::new(rand::random(), key.clone(), ends), timeout.unwrap_or(client.shared.config.timeout));
+            (LongPoll::new(rand::random(), key.clone(), ends), timeout.unwrap_or(client.shared.config.timeout));
         let deadline = begun + Duration::from_nanos(ends.0) + timeout;
-        Ok(Self { client, key, waiting, begun, timeout, deadline, asked: None, woken: None, vain: 0, _admitted })
+        Ok(Self {
+            client,
+            key,
+            waiting,
+            begun,
+            timeout,
+            deadline,
+            queued_at: None,
+            woken: None,
+            quick_retries: 0,
+            _permit,
+        })
     }
 
     fn now(&self) -> time::Instant {
         time::Instant(nanos(self.begun.elapsed()))
     }
 
-    fn is_over(&self) -> bool {
-        self.waiting.left(self.now()).is_zero()
+    fn is_expired(&self) -> bool {
+        self.waiting.remaining(self.now()).is_zero()
     }
 
-    /// The time for a read or write that begins now.
+    /// Returns the timeout for a read or write that starts now.
     fn left(&self) -> Duration {
         self.deadline.saturating_duration_since(Instant::now())
     }
 
-    /// Whether the wait goes on after a refusal; then a moment has passed.
-    async fn outlasts(&mut self, reason: &Reason) -> bool {
-        // Overload is not final: one change wakes many, who all read at once.
+    /// Returns true if the long poll should continue despite this failure. In that case, sleeps for a backoff first.
+    async fn retry_after_failure(&mut self, reason: &Reason) -> bool {
+        // A rejection for overload does not end the long poll. Brief overload is expected, because one change to a key
+        // wakes many long polls, which all read at once.
         let is_final = matches!(reason, Reason::DiskFull | Reason::Unavailable(_));
-        if is_final || !reason.is_retryable() || self.is_over() {
+        if is_final || !reason.is_retryable() || self.is_expired() {
             return false;
         }
         self.pause().await;
@@ -158,32 +176,37 @@ impl<'a> InLine<'a> {
     }
 
     async fn pause(&mut self) {
-        self.vain = self.vain.saturating_add(1);
-        tokio::time::sleep(backoff(self.vain).min(self.waiting.left(self.now()))).await;
+        self.quick_retries = self.quick_retries.saturating_add(1);
+        tokio::time::sleep(backoff(self.quick_retries).min(self.waiting.remaining(self.now()))).await;
     }
 
-    /// Returns when the request is worth making, or the time is over.
+    /// Waits until the leader reports that the condition may now hold, or until the long poll expires.
     async fn until(&mut self, until: &Until) -> Result<(), Reason> {
-        while let Some(ask) = self.waiting.ask(until, self.now()) {
-            let (sent, patience) = (Instant::now(), Duration::from_millis(ask.patience_ms.into()));
-            // A leader that is silent does not keep the last word waiting.
-            let deadline = sent + (patience + self.timeout).min(self.waiting.left(self.now()));
-            let (client, work) = (self.client, AskWork { ask, asked: &mut self.asked });
-            let drive = Drive::new(&client.shared, Place::Key(self.key), Aim::Leader, deadline, work);
-            match drive.run().await {
-                Ok(woken) if self.waiting.hear(woken) => {
-                    // A new leader that has yet to catch up says so again and again.
+        while let Some(ask) = self.waiting.next_poll(until, self.now()) {
+            let (sent, max_wait) = (Instant::now(), Duration::from_millis(ask.patience_ms.into()));
+            // Stop waiting for the leader's notification when the long poll expires, so that an unresponsive leader
+            // cannot delay the final read or write.
+            let deadline = sent + (max_wait + self.timeout).min(self.waiting.remaining(self.now()));
+            let (client, work) = (self.client, WaitWork { ask, queued_at: &mut self.queued_at });
+            let retry =
+                RetryLoop::new(&client.shared, RoutingKey::Key(self.key), ReplicaChoice::Leader, deadline, work);
+            match retry.run().await {
+                Ok(woken) if self.waiting.on_wakeup(woken) => {
+                    // Back off if the leader's notifications arrive in quick succession. A new leader keeps sending
+                    // notifications until it has caught up, which would otherwise cause a busy loop.
                     match self.woken.replace(Instant::now()) {
-                        Some(before) if before.elapsed() < SHED_RETRY_AFTER && self.vain > 1 => self.pause().await,
-                        Some(before) if before.elapsed() < SHED_RETRY_AFTER => self.vain += 1,
-                        Some(_) | None => self.vain = 0,
+                        Some(before) if before.elapsed() < SHED_RETRY_AFTER && self.quick_retries > 1 => {
+                            self.pause().await
+                        }
+                        Some(before) if before.elapsed() < SHED_RETRY_AFTER => self.quick_retries += 1,
+                        Some(_) | None => self.quick_retries = 0,
                     }
                     return Ok(());
                 }
                 Ok(_) => {}
-                // The leader has no place for it.
+                // The leader's wait queue is full.
                 Err(Failure { reason: reason @ Reason::Overloaded { .. }, .. }) => return Err(reason),
-                Err(failure) if self.outlasts(&failure.reason).await || self.is_over() => {}
+                Err(failure) if self.retry_after_failure(&failure.reason).await || self.is_expired() => {}
                 Err(failure) => return Err(failure.reason),
             }
         }
@@ -191,26 +214,27 @@ impl<'a> InLine<'a> {
     }
 }
 
-impl Drop for InLine<'_> {
+impl Drop for PollLoop<'_> {
     fn drop(&mut self) {
-        // Nobody waits for the answer: if this is lost, the place ends by itself.
-        if let Some(link) = self.asked.take() {
-            leave(&link, self.waiting.waiter());
+        // Ask the node to remove this long poll from its wait queue. The message is not retried, because the queue
+        // entry expires anyway.
+        if let Some(connection) = self.queued_at.take() {
+            leave(&connection, self.waiting.waiter());
         }
     }
 }
 
-fn leave(link: &Connection, waiter: u64) {
-    drop(link.call(ClientBody::Leave { waiter }, 0, NO_FORWARDING));
+fn leave(connection: &Connection, waiter: u64) {
+    drop(connection.call(ClientBody::Leave { waiter }, 0, NO_FORWARDING));
 }
 
-struct AskWork<'a> {
+struct WaitWork<'a> {
     ask: Ask,
-    asked: &'a mut Option<Connection>,
+    queued_at: &'a mut Option<Connection>,
 }
 
-impl Work for AskWork<'_> {
-    type Output = Woken;
+impl Work for WaitWork<'_> {
+    type Output = Wakeup;
 
     fn body(&self) -> ClientBody {
         ClientBody::Wait { ask: self.ask.clone() }
@@ -218,26 +242,27 @@ impl Work for AskWork<'_> {
 
     fn sent(&mut self) {}
 
-    fn sent_over(&mut self, link: &Connection) {
-        let before = self.asked.replace(link.clone());
-        if let Some(before) = before.filter(|before| before.identity().node != link.identity().node) {
+    fn on_sent_over(&mut self, connection: &Connection) {
+        let before = self.queued_at.replace(connection.clone());
+        if let Some(before) = before.filter(|before| before.identity().node != connection.identity().node) {
             leave(&before, self.ask.waiter);
         }
     }
 
-    fn held_for(&self) -> Duration {
+    fn long_poll_duration(&self) -> Duration {
         Duration::from_millis(self.ask.patience_ms.into())
     }
 
-    fn ended(&mut self, ended: Ended) -> Verdict<Woken> {
+    fn ended(&mut self, ended: AttemptResult) -> NextStep<Wakeup> {
         match ended {
-            Ended::NotSent | Ended::Lost | Ended::Refused(_) => Verdict::Again,
-            Ended::Reply(ReplyBody::Woken { woken }) => {
-                // Only writers keep a place once they are answered.
-                self.asked.take_if(|_| matches!(self.ask.until, Until::Differs { .. }));
-                Verdict::Done(woken)
+            AttemptResult::NotSent | AttemptResult::Lost | AttemptResult::Refused(_) => NextStep::Retry,
+            AttemptResult::Reply(ReplyBody::Woken { woken }) => {
+                // The leader removes a waiting read (`Until::Differs`) from its wait queue when it replies. A waiting
+                // write stays in the queue, so `queued_at` is kept only for writes.
+                self.queued_at.take_if(|_| matches!(self.ask.until, Until::Differs { .. }));
+                NextStep::Done(woken)
             }
-            Ended::Reply(_) => Verdict::Failed(odd_reply(Certainty::NotApplied)),
+            AttemptResult::Reply(_) => NextStep::Failed(unexpected_reply(Certainty::NotApplied)),
         }
     }
 

@@ -1,7 +1,8 @@
-//! Limits the bytes of large writes that a client has in flight to one group.
+//! Limits the bytes of large writes that a client has in flight to one group. This per-group limit is called a window.
 //!
-//! The connection, the leader's queue and the log are all first in, first out. Large writes therefore wait in the
-//! client, where small ones can overtake them.
+//! The connection, the leader's queue and the log are all first in, first out, so a small write cannot overtake large
+//! writes that have been sent. Large writes beyond the window therefore wait in the client, where small writes can
+//! overtake them.
 
 use parking_lot::Mutex;
 use scatter_core::command::{Operation, Write};
@@ -10,18 +11,21 @@ use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// Writes up to this size bypass the windows.
+/// Writes up to this size do not count towards the per-group limit on bytes in flight, and never wait for it.
 const SMALL_WRITE_BYTES: usize = 16 << 10;
 
-/// The size of a window. A larger write takes all of it.
+/// The maximum number of bytes of large writes in flight to one group. A single write above this size is allowed, but
+/// uses up the whole limit.
 const WINDOW_BYTES: usize = 4 << 20;
 
-/// The windows of the groups that have large writes in flight or waiting.
+/// The windows of the groups that have large writes in flight or waiting. A window is a semaphore that limits the total
+/// size of one group's large writes in flight.
 #[derive(Debug, Default)]
 pub(crate) struct WriteWindows(Mutex<HashMap<Option<GroupId>, Weak<Semaphore>>>);
 
 impl WriteWindows {
-    /// Waits for room for `bytes`, which stays reserved until the result is dropped. `group` is `None` if not known.
+    /// Waits until `bytes` fit into the group's window, and reserves them until the permit is dropped. `group` is
+    /// `None` if the key's owner is unknown.
     pub(crate) async fn reserve(&self, group: Option<GroupId>, bytes: usize) -> Option<OwnedSemaphorePermit> {
         self.window(group).acquire_many_owned(bytes.min(WINDOW_BYTES) as u32).await.ok()
     }
@@ -37,7 +41,7 @@ impl WriteWindows {
     }
 }
 
-/// The bytes of an operation's values, if it needs room in a window.
+/// Returns the total size of an operation's values, or `None` if the operation is small enough to bypass the window.
 pub(crate) fn large_bytes(operation: &Operation) -> Option<usize> {
     let of_write = |write: &Write| match write {
         Write::Put { value, .. } => value.len(),

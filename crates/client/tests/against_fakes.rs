@@ -1,9 +1,9 @@
-//! The client against pretended nodes: leaders that change, refuse, vanish and freeze, connections that break at the worst
-//! moment, addresses that change hands.
+//! Tests the client against fake nodes: leader changes, rejections, crashes, frozen nodes, lost connections and reused
+//! addresses.
 
 mod fake;
 
-use fake::{Cluster, GROUP, Inside, TIMES, Trick};
+use fake::{Cluster, Fault, GROUP, InProcessNode, TIMES};
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use scatter_client::{
@@ -17,11 +17,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-/// Long enough that no healthy run ends by it.
-const PATIENT: Duration = Duration::from_secs(30);
+/// A timeout that a passing test never reaches.
+const LONG_TIMEOUT: Duration = Duration::from_secs(30);
 
 fn config(seeds: Vec<String>) -> ClientConfig {
-    ClientConfig { cluster_name: "fake".into(), seeds, timeout: PATIENT, ..ClientConfig::default() }
+    ClientConfig { cluster_name: "fake".into(), seeds, timeout: LONG_TIMEOUT, ..ClientConfig::default() }
 }
 
 async fn start() -> (Arc<Cluster>, Client) {
@@ -49,7 +49,7 @@ async fn puts_gets_and_deletes() {
     assert!(written.created);
     assert_eq!(written.served.group, GROUP);
     let read = client.get(&key("a"), ReadOptions::default()).await.expect("read");
-    let found = read.found.expect("it exists");
+    let found = read.found.expect("the key exists");
     assert_eq!((found.version, &found.value[..]), (written.version, &b"value"[..]));
     let absent = WriteOptions { condition: Condition::Absent, ..WriteOptions::default() };
     let refused = client.put(key("a"), "other".into(), absent).await;
@@ -65,9 +65,9 @@ fn trace(times: bool) -> Trace {
 }
 
 #[tokio::test]
-async fn a_traced_request_tells_who_it_is_and_learns_of_its_attempts() {
+async fn traced_request_sends_id_and_records_attempts() {
     let (cluster, client) = start().await;
-    // The client still believes that the first one leads.
+    // The client still has node 1 cached as the leader.
     cluster.elect(3);
     let trace = trace(true);
     put(&client.traced(&trace), "a").await.expect("written");
@@ -78,22 +78,22 @@ async fn a_traced_request_tells_who_it_is_and_learns_of_its_attempts() {
     assert!(attempts.iter().all(|attempt| attempt.took.is_some() && attempt.times == Some(TIMES)));
     let ids: Vec<String> = cluster.traces.lock().iter().map(|trace| trace.id.to_string()).collect();
     assert_eq!(ids, ["r-1", "r-1"]);
-    // Others of the same client are none of its business.
+    // The trace does not record the client's other requests.
     put(&client, "a").await.expect("written");
     assert_eq!((trace.attempts().0, cluster.traces.lock().len()), (2, 2));
 }
 
 #[tokio::test]
-async fn nodes_that_know_no_traces_are_asked_without() {
+async fn old_nodes_get_untraced_requests() {
     let cluster = Cluster::start(3).await;
-    cluster.speaks.store(1, Ordering::Relaxed);
+    cluster.wire_version.store(1, Ordering::Relaxed);
     let client = Client::connect(config(vec![cluster.address(2)])).await.expect("a ring");
     let trace = trace(true);
     put(&client.traced(&trace), "a").await.expect("written");
     let read = client.traced(&trace).get(&key("a"), ReadOptions::default()).await.expect("read");
     assert!(read.found.is_some() && cluster.traces.lock().is_empty());
     let (count, attempts) = trace.attempts();
-    assert_eq!(count, 2, "none of them was repeated");
+    assert_eq!(count, 2, "no request was retried");
     assert!(attempts.iter().all(|attempt| attempt.took.is_some() && attempt.times.is_none()));
 }
 
@@ -111,9 +111,10 @@ async fn many_requests_share_lanes_and_each_is_applied_once() {
     assert!(group.applied.iter().all(|(lane, _)| lane.lane < 4));
 }
 
-/// Else a group that has lost its majority would keep all lanes from the others.
+/// If a group has lost its majority, the client must fail writes to it before their deadline. Otherwise those writes
+/// would occupy all of the client's lanes (deduplication slots), and block writes to other groups.
 #[tokio::test]
-async fn requests_to_a_group_that_nobody_leads_give_way_when_places_are_few() {
+async fn sheds_writes_to_leaderless_group() {
     let cluster = Cluster::start(3).await;
     let few = ClientConfig { lanes: 4, ..config(vec![cluster.address(1)]) };
     let client = Client::connect(few).await.expect("a ring");
@@ -123,14 +124,16 @@ async fn requests_to_a_group_that_nobody_leads_give_way_when_places_are_few() {
     for _ in 1..20 {
         assert_eq!(writes.next().await, Some(Err(WriteError::NotApplied { reason: Reason::NoLeader })));
     }
-    // The last one is in nobody's way.
+    // The client keeps retrying the last write, because failing the other writes has freed enough lanes (deduplication
+    // slots).
     cluster.elect(2);
     writes.next().await.expect("one is left").expect("written at the new leader");
 }
 
-/// Its last leader is gone with the majority, and whoever is left goes on naming it.
+/// A majority of the nodes has failed, including the leader. The surviving nodes still report the failed leader as
+/// their leader.
 #[tokio::test]
-async fn requests_to_a_leader_that_is_gone_give_way_too() {
+async fn sheds_writes_to_dead_leader() {
     let cluster = Cluster::start(3).await;
     let few = ClientConfig { lanes: 4, ..config(vec![cluster.address(2)]) };
     let client = Client::connect(few).await.expect("a ring");
@@ -145,7 +148,7 @@ async fn requests_to_a_leader_that_is_gone_give_way_too() {
 }
 
 #[tokio::test]
-async fn follows_a_leader_that_moved() {
+async fn follows_leader_change() {
     let (cluster, client) = start().await;
     put(&client, "a").await.expect("written");
     cluster.elect(3);
@@ -156,7 +159,7 @@ async fn follows_a_leader_that_moved() {
 }
 
 #[tokio::test]
-async fn waits_out_a_time_without_a_leader() {
+async fn waits_for_election() {
     let (cluster, client) = start().await;
     cluster.depose();
     let waiting = tokio::spawn({
@@ -166,83 +169,83 @@ async fn waits_out_a_time_without_a_leader() {
     let failed = client.put(key("b"), "value".into(), short()).await;
     assert_eq!(failed, Err(WriteError::NotApplied { reason: Reason::NoLeader }));
     cluster.elect(2);
-    waiting.await.expect("no panic").expect("written once somebody leads");
+    waiting.await.expect("no panic").expect("written after the election");
     assert_eq!(cluster.group.lock().applied.len(), 1);
 }
 
 #[tokio::test]
-async fn a_lost_answer_is_asked_for_again_and_not_applied_twice() {
+async fn retry_after_lost_reply_is_applied_once() {
     let (cluster, client) = start().await;
-    for trick in [Trick::ApplyThenHangUp, Trick::ApplyThenUnknown, Trick::HangUp] {
-        cluster.trick(trick);
+    for fault in [Fault::ApplyThenDisconnect, Fault::ApplyThenUnknown, Fault::Disconnect] {
+        cluster.inject(fault);
         let before = cluster.group.lock().applied.len();
-        put(&client, "a").await.expect("the repeat hears the recorded outcome");
+        put(&client, "a").await.expect("the retry returns the recorded outcome");
         let group = cluster.group.lock();
         assert_eq!(group.applied.len(), before + 1);
         let [.., first, second] = &group.arrived[..] else { panic!("two attempts") };
-        assert_eq!(first, second, "every attempt carries the same lane use");
+        assert_eq!(first, second, "every attempt carries the same deduplication ID");
     }
 }
 
 #[tokio::test]
-async fn a_lost_attempt_then_a_clean_refusal_is_unknown() {
+async fn rejection_after_lost_attempt_is_unknown() {
     let (cluster, client) = start().await;
-    cluster.trick(Trick::ApplyThenHangUp);
-    cluster.trick(Trick::Refuse(Refusal::DiskFull));
+    cluster.inject(Fault::ApplyThenDisconnect);
+    cluster.inject(Fault::Reject(Refusal::DiskFull));
     let result = put(&client, "a").await;
     assert_eq!(result, Err(WriteError::Unknown { reason: Reason::DiskFull }));
     assert_eq!(client.metrics().value("unknown_outcomes"), Some(1));
 }
 
 #[tokio::test]
-async fn a_clean_refusal_alone_is_not_applied() {
+async fn rejected_write_is_not_applied() {
     let (cluster, client) = start().await;
-    cluster.trick(Trick::Refuse(Refusal::DiskFull));
+    cluster.inject(Fault::Reject(Refusal::DiskFull));
     assert_eq!(put(&client, "a").await, Err(WriteError::NotApplied { reason: Reason::DiskFull }));
-    cluster.trick(Trick::Refuse(Refusal::TooLarge { limit: 9 }));
+    cluster.inject(Fault::Reject(Refusal::TooLarge { limit: 9 }));
     assert_eq!(put(&client, "a").await, Err(WriteError::NotApplied { reason: Reason::TooLarge { limit: 9 } }));
     assert!(cluster.group.lock().applied.is_empty());
 }
 
 #[tokio::test]
-async fn a_forgotten_first_attempt_takes_a_new_stamp_and_sequence() {
+async fn forgotten_first_attempt_renews_revision_and_sequence() {
     let (cluster, client) = start().await;
     let stamp = Version(5_000);
     for outcome in [Outcome::Forgotten { stamp }, Outcome::StampAhead { stamp }] {
-        cluster.trick(Trick::Answer(outcome));
-        put(&client, "a").await.expect("written under the new stamp");
+        cluster.inject(Fault::Answer(outcome));
+        put(&client, "a").await.expect("written with the new revision");
         let group = cluster.group.lock();
         let [.., first, second] = &group.arrived[..] else { panic!("two attempts") };
-        assert_eq!((second.stamp, second.lane), (stamp, first.lane));
+        assert_eq!((second.revision, second.lane), (stamp, first.lane));
         assert!(second.sequence > first.sequence);
     }
     assert_eq!(cluster.group.lock().applied.len(), 2);
 }
 
 #[tokio::test]
-async fn a_forgotten_repeat_is_unknown() {
+async fn forgotten_retry_is_unknown() {
     let (cluster, client) = start().await;
-    cluster.trick(Trick::ApplyThenHangUp);
-    cluster.trick(Trick::Answer(Outcome::Forgotten { stamp: Version(5_000) }));
+    cluster.inject(Fault::ApplyThenDisconnect);
+    cluster.inject(Fault::Answer(Outcome::Forgotten { stamp: Version(5_000) }));
     assert_eq!(put(&client, "a").await, Err(WriteError::Unknown { reason: Reason::Forgotten }));
     assert_eq!(cluster.group.lock().applied.len(), 1);
 }
 
 #[tokio::test]
-async fn an_overloaded_node_is_tried_a_few_times_and_then_left_in_peace() {
+async fn overload_retries_are_bounded() {
     let (cluster, client) = start().await;
-    cluster.trick(Trick::Refuse(Refusal::Overloaded));
-    put(&client, "a").await.expect("the second attempt finds room");
+    cluster.inject(Fault::Reject(Refusal::Overloaded));
+    put(&client, "a").await.expect("the second attempt succeeds");
     for _ in 0..10 {
-        cluster.trick(Trick::Refuse(Refusal::Overloaded));
+        cluster.inject(Fault::Reject(Refusal::Overloaded));
     }
     let result = put(&client, "a").await;
     assert!(matches!(result, Err(WriteError::NotApplied { reason: Reason::Overloaded { .. } })), "{result:?}");
-    assert!(cluster.group.lock().tricks.len() >= 6, "most of the refusals were never asked for");
+    assert!(cluster.group.lock().faults.len() >= 6, "the client stopped after a few retries");
 }
 
 #[tokio::test]
-async fn requests_over_the_bound_are_shed() {
+async fn sheds_requests_over_limit() {
     let cluster = Cluster::start(3).await;
     let tight = ClientConfig { max_in_flight: 1, ..config(vec![cluster.address(1)]) };
     let client = Client::connect(tight).await.expect("a ring");
@@ -259,7 +262,7 @@ async fn requests_over_the_bound_are_shed() {
 }
 
 #[tokio::test]
-async fn leaves_a_dead_leader_for_the_next_one() {
+async fn fails_over_from_dead_leader() {
     let (cluster, client) = start().await;
     put(&client, "a").await.expect("written");
     cluster.kill(1).await;
@@ -270,7 +273,7 @@ async fn leaves_a_dead_leader_for_the_next_one() {
 }
 
 #[tokio::test]
-async fn leaves_a_frozen_leader_soon_after_another_is_elected() {
+async fn fails_over_from_frozen_leader() {
     let (cluster, client) = start().await;
     put(&client, "a").await.expect("written");
     cluster.freeze(1, true);
@@ -278,7 +281,7 @@ async fn leaves_a_frozen_leader_soon_after_another_is_elected() {
         let client = client.clone();
         async move { (put(&client, "a").await, Instant::now()) }
     });
-    // The write sits at the frozen leader; only then does another take over.
+    // Elect a new leader only after the write has been sent to the frozen leader.
     while client.lanes_in_use() == 0 {
         tokio::task::yield_now().await;
     }
@@ -286,19 +289,21 @@ async fn leaves_a_frozen_leader_soon_after_another_is_elected() {
     let elected = Instant::now();
     let (result, moment) = stuck.await.expect("no panic");
     result.expect("written at the new leader");
-    // Far above what it takes and far below the deadline: what is told is that nobody waits for the frozen node.
+    // The 10 s bound is generous, but far below the request's deadline. A write that finishes within the bound did not
+    // wait for the frozen node.
     assert!(moment - elected < Duration::from_secs(10));
-    put(&client, "a").await.expect("later writes go straight there");
+    put(&client, "a").await.expect("later writes go to the new leader");
     cluster.freeze(1, false);
     put(&client, "a").await.expect("written");
-    assert_eq!(cluster.group.lock().applied.len(), 4, "what the frozen node held was refused or a repeat");
+    assert_eq!(cluster.group.lock().applied.len(), 4, "the frozen node's attempt was not applied again");
 }
 
 #[tokio::test]
-async fn requests_in_a_hurry_find_the_next_leader_too() {
+async fn short_timeouts_trigger_leader_search() {
     let cluster = Cluster::start(3).await;
-    // So patient, and so seldom asking by itself, that only the requests' own deadlines can make the client look around.
-    let patient = ClientConfig { patience: PATIENT, refresh: PATIENT, ..config(vec![cluster.address(2)]) };
+    // `patience` and `refresh` are so long that the client searches for a new leader only as a request nears its
+    // deadline.
+    let patient = ClientConfig { patience: LONG_TIMEOUT, refresh: LONG_TIMEOUT, ..config(vec![cluster.address(2)]) };
     let client = Client::connect(patient).await.expect("a ring");
     put(&client, "a").await.expect("written");
     cluster.freeze(1, true);
@@ -308,12 +313,12 @@ async fn requests_in_a_hurry_find_the_next_leader_too() {
     while let Err(error) = client.put(key("a"), "value".into(), hasty.clone()).await {
         assert_eq!(error, WriteError::Unknown { reason: Reason::Deadline });
         failures += 1;
-        assert!(failures < 100, "nobody looks for another leader");
+        assert!(failures < 100, "the client never searched for the new leader");
     }
 }
 
 #[tokio::test]
-async fn a_write_left_at_a_frozen_leader_is_unknown() {
+async fn write_to_frozen_leader_is_unknown() {
     let (cluster, client) = start().await;
     put(&client, "a").await.expect("written");
     cluster.freeze(1, true);
@@ -321,14 +326,14 @@ async fn a_write_left_at_a_frozen_leader_is_unknown() {
     assert_eq!(result, Err(WriteError::Unknown { reason: Reason::Deadline }));
     let hasty = ReadOptions { timeout: Some(Duration::from_millis(50)), ..ReadOptions::default() };
     let read = client.get(&key("a"), hasty).await;
-    assert_eq!(read.expect_err("nobody answers").reason, Reason::Deadline);
+    assert_eq!(read.expect_err("the cluster is unreachable").reason, Reason::Deadline);
 }
 
 #[tokio::test]
 async fn any_member_serves_stale_reads_without_a_leader() {
     let (cluster, client) = start().await;
     put(&client, "a").await.expect("written");
-    cluster.group.lock().bounded_anywhere = true;
+    cluster.group.lock().followers_serve_bounded = true;
     cluster.kill(1).await;
     cluster.depose();
     for consistency in [Consistency::Any, Consistency::Bounded { max_staleness_ms: 1000 }] {
@@ -353,52 +358,52 @@ async fn a_bounded_read_goes_to_the_leader_when_a_follower_cannot_serve_it() {
 }
 
 #[tokio::test]
-async fn an_address_that_changed_hands_reaches_nobody_else() {
+async fn detects_address_reused_by_another_node() {
     let (cluster, client) = start().await;
     put(&client, "a").await.expect("written");
-    // Node 9, which is no member, comes to live where the leader was; the leader comes back elsewhere.
+    // Node 9, which is not a member, takes over the leader's address. The leader restarts at a new address.
     let address = cluster.kill(1).await;
     cluster.run_node(NodeId(9), &address).await;
     let moved = cluster.run_node(NodeId(1), &format!("{}:0", cluster.host)).await;
-    cluster.readdress(1, &moved);
+    cluster.set_address(1, &moved);
     cluster.elect(1);
     put(&client, "a").await.expect("written at the leader's new address");
     let wrong = client.metrics().value("wrong_node");
-    assert!(wrong <= Some(1), "the wrong node is noticed by its hello, once");
+    assert!(wrong <= Some(1), "the handshake detects the wrong node at most once");
     assert_eq!(cluster.group.lock().applied.len(), 2);
     assert_eq!(client.address(NodeId(1)), Some(moved));
 }
 
 #[tokio::test]
-async fn a_node_that_is_not_reached_at_its_own_address_finds_the_ring_through_itself() {
+async fn discovers_ring_through_local_node() {
     let cluster = Cluster::start(1).await;
     let address = cluster.kill(1).await;
-    let client = Client::start(config(vec![address.clone()])).expect("good settings");
-    client.register_local(Arc::new(Inside::new(&cluster, 1, &address)));
+    let client = Client::start(config(vec![address.clone()])).expect("valid settings");
+    client.register_local(Arc::new(InProcessNode::new(&cluster, 1, &address)));
     put(&client, "a").await.expect("written without a socket");
 }
 
 #[tokio::test]
-async fn the_own_node_is_asked_without_a_socket_though_one_was_open_before() {
+async fn local_node_replaces_tcp_connection() {
     let (cluster, client) = start().await;
     put(&client, "a").await.expect("written through a socket");
-    let inside = Arc::new(Inside::new(&cluster, 1, &cluster.address(1)));
-    client.register_local(inside.clone());
+    let local = Arc::new(InProcessNode::new(&cluster, 1, &cluster.address(1)));
+    client.register_local(local.clone());
     put(&client, "b").await.expect("written");
-    assert_eq!(inside.writes(), 1);
+    assert_eq!(local.writes(), 1);
 }
 
 #[tokio::test]
 async fn a_client_that_starts_before_its_cluster_waits_for_it() {
     let cluster = Cluster::start(3).await;
     let address = cluster.kill(2).await;
-    let client = Client::start(config(vec![address.clone()])).expect("good settings");
+    let client = Client::start(config(vec![address.clone()])).expect("valid settings");
     assert!(!client.is_ready());
     let waiting = tokio::spawn({
         let client = client.clone();
         async move { put(&client, "a").await }
     });
-    let error = client.ready(Duration::from_millis(30)).await.expect_err("nobody is there");
+    let error = client.ready(Duration::from_millis(30)).await.expect_err("the node is unreachable");
     assert!(matches!(error, StartError::NoRing { .. }), "{error}");
     cluster.run_node(NodeId(2), &address).await;
     waiting.await.expect("no panic").expect("written");
@@ -406,7 +411,7 @@ async fn a_client_that_starts_before_its_cluster_waits_for_it() {
 }
 
 #[tokio::test]
-async fn settings_that_cannot_work_are_refused() {
+async fn rejects_invalid_config() {
     for bad in [
         ClientConfig::default(),
         ClientConfig { lanes: 0, ..config(vec!["a:1".into()]) },
@@ -417,40 +422,41 @@ async fn settings_that_cannot_work_are_refused() {
 }
 
 #[tokio::test]
-async fn orders_go_to_the_leader_and_are_not_repeated_once_sent() {
+async fn admin_operation_reaches_leader_once() {
     let (cluster, client) = start().await;
     cluster.elect(3);
-    let said = client.transfer_leader(GROUP, Some(NodeId(2)), false, None).await.expect("carried out");
-    assert_eq!(said, "{\"done\":true}");
-    assert_eq!(cluster.group.lock().orders.len(), 1);
+    let message = client.transfer_leader(GROUP, Some(NodeId(2)), false, None).await.expect("executed");
+    assert_eq!(message, "{\"done\":true}");
+    assert_eq!(cluster.group.lock().admin_requests.len(), 1);
 }
 
 #[tokio::test]
-async fn an_order_waits_for_a_leader_that_is_behind() {
+async fn admin_operation_retries_while_sealed() {
     let (cluster, client) = start().await;
-    cluster.group.lock().refusals.extend([Refusal::Sealed, Refusal::Sealed]);
-    client.merge(GROUP, Side::Successor, ReshapeOptions::default()).await.expect("taken in the end");
-    assert_eq!(cluster.group.lock().orders.len(), 1);
+    cluster.group.lock().rejections.extend([Refusal::Sealed, Refusal::Sealed]);
+    client.merge(GROUP, Side::Successor, ReshapeOptions::default()).await.expect("accepted after retries");
+    assert_eq!(cluster.group.lock().admin_requests.len(), 1);
 }
 
-/// Each attempt may cost the group something, and would end as the last one did.
+/// The client must not retry an aborted operation: each attempt may be expensive for the group, and would fail in the
+/// same way.
 #[tokio::test]
-async fn an_order_that_was_tried_and_given_up_is_not_given_again() {
+async fn aborted_admin_operation_is_not_retried() {
     let (cluster, client) = start().await;
     let text = "the target did not catch up in time".to_owned();
-    cluster.group.lock().refusals.extend([Refusal::Unavailable { text: text.clone() }, Refusal::Sealed]);
+    cluster.group.lock().rejections.extend([Refusal::Unavailable { text: text.clone() }, Refusal::Sealed]);
     let refused = client.transfer_leader(GROUP, None, false, None).await;
     assert_eq!(refused, Err(AdminError::Refused { reason: Reason::Unavailable(text) }));
-    assert_eq!(cluster.group.lock().refusals.len(), 1);
+    assert_eq!(cluster.group.lock().rejections.len(), 1);
 }
 
 #[tokio::test]
-async fn what_only_asks_is_asked_again_and_changes_nothing_whatever_happens() {
+async fn dry_run_is_retried_and_never_unknown() {
     let (cluster, client) = start().await;
-    put(&client, "a").await.expect("the connection stands");
-    cluster.group.lock().refusals.push_back(Refusal::Unknown);
-    client.transfer_leader(GROUP, None, true, None).await.expect("the second one is answered");
-    assert_eq!(cluster.group.lock().orders.len(), 1);
+    put(&client, "a").await.expect("the client is connected");
+    cluster.group.lock().rejections.push_back(Refusal::Unknown);
+    client.transfer_leader(GROUP, None, true, None).await.expect("the retry succeeds");
+    assert_eq!(cluster.group.lock().admin_requests.len(), 1);
     cluster.freeze(1, true);
     let limit = Some(Duration::from_millis(300));
     let refused = client.transfer_leader(GROUP, None, true, limit).await;
@@ -458,52 +464,52 @@ async fn what_only_asks_is_asked_again_and_changes_nothing_whatever_happens() {
 }
 
 #[tokio::test]
-async fn a_survey_finds_everybody_and_names_who_is_silent() {
+async fn survey_finds_all_nodes_and_reports_unreachable() {
     let (cluster, client) = start().await;
-    let survey = client.survey(PATIENT).await;
+    let survey = client.survey(LONG_TIMEOUT).await;
     assert_eq!(survey.descriptions.keys().map(|node| node.0).collect::<Vec<_>>(), [1, 2, 3]);
     assert!(survey.unreached.is_empty() && survey.silent_seeds.is_empty() && !survey.incomplete);
     cluster.kill(3).await;
-    let survey = client.survey(PATIENT).await;
+    let survey = client.survey(LONG_TIMEOUT).await;
     assert_eq!(survey.descriptions.len(), 2);
     assert!(survey.unreached.contains_key(&NodeId(3)), "{survey:?}");
     assert!(survey.hearsay.contains_key(&NodeId(3)));
 }
 
 #[tokio::test]
-async fn sealed_positions_are_waited_for_and_not_reported_before_the_time_is_over() {
+async fn write_to_sealed_range_retries_until_timeout() {
     let (cluster, client) = start().await;
     for _ in 0..6 {
-        cluster.trick(Trick::Refuse(Refusal::Sealed));
+        cluster.inject(Fault::Reject(Refusal::Sealed));
     }
     put(&client, "a").await.expect("written once the seal is gone");
     assert_eq!(client.metrics().value("sealed"), Some(6));
     assert_eq!(cluster.group.lock().applied.len(), 1);
     for _ in 0..100 {
-        cluster.trick(Trick::Refuse(Refusal::Sealed));
+        cluster.inject(Fault::Reject(Refusal::Sealed));
     }
     let begun = Instant::now();
     let refused = client.put(key("b"), "value".into(), short()).await;
     assert!(matches!(refused, Err(WriteError::NotApplied { reason: Reason::Sealed { .. } })), "{refused:?}");
-    assert!(begun.elapsed() >= Duration::from_millis(300), "it waits for as long as it may");
+    assert!(begun.elapsed() >= Duration::from_millis(300), "the write waits until its timeout");
 }
 
 #[tokio::test]
-async fn an_order_that_names_the_version_goes_to_the_next_leader_if_the_first_is_frozen() {
+async fn only_versioned_admin_operation_fails_over() {
     let (cluster, client) = start().await;
     put(&client, "a").await.expect("the leader is known");
     cluster.freeze(1, true);
-    let options = ReshapeOptions { range_version: Some(RangeVersion(1)), timeout: Some(PATIENT), dry_run: false };
+    let options = ReshapeOptions { range_version: Some(RangeVersion(1)), timeout: Some(LONG_TIMEOUT), dry_run: false };
     let split = client.split(GROUP, None, options);
     let elected = async {
         tokio::time::sleep(Duration::from_millis(50)).await;
         cluster.elect(2);
     };
     let (done, ()) = tokio::join!(split, elected);
-    done.expect("carried out by the next leader");
-    assert_eq!(cluster.group.lock().orders.len(), 1);
+    done.expect("executed by the next leader");
+    assert_eq!(cluster.group.lock().admin_requests.len(), 1);
 
-    // Without it, it might be carried out twice.
+    // Without an expected version, a retry could execute the split twice.
     cluster.freeze(2, true);
     let options = ReshapeOptions { timeout: Some(Duration::from_millis(600)), ..ReshapeOptions::default() };
     let split = client.split(GROUP, None, options);
@@ -513,18 +519,18 @@ async fn an_order_that_names_the_version_goes_to_the_next_leader_if_the_first_is
     };
     let (unknown, ()) = tokio::join!(split, elected);
     assert!(matches!(unknown, Err(AdminError::Unknown { .. })), "{unknown:?}");
-    assert_eq!(cluster.group.lock().orders.len(), 1);
+    assert_eq!(cluster.group.lock().admin_requests.len(), 1);
 }
 
 #[tokio::test]
-async fn orders_that_reshape_the_ring_say_what_is_wanted() {
+async fn builds_and_validates_reshape_requests() {
     let (cluster, client) = start().await;
     let version = Some(RangeVersion(1));
     let options = ReshapeOptions { range_version: version, ..ReshapeOptions::default() };
     let at = Boundary::of(&key("users/42"));
-    client.split(GROUP, None, ReshapeOptions::default()).await.expect("taken");
-    client.split(GROUP, Some(at.position().clone()), options).await.expect("taken");
-    client.merge(GROUP, Side::Predecessor, ReshapeOptions { dry_run: true, ..options }).await.expect("taken");
+    client.split(GROUP, None, ReshapeOptions::default()).await.expect("accepted");
+    client.split(GROUP, Some(at.position().clone()), options).await.expect("accepted");
+    client.merge(GROUP, Side::Predecessor, ReshapeOptions { dry_run: true, ..options }).await.expect("accepted");
     let expected = [
         AdminRequest::Split { group: GROUP, at: None, range_version: None, dry_run: false },
         AdminRequest::Split { group: GROUP, at: Some(at.clone()), range_version: version, dry_run: false },
@@ -536,20 +542,20 @@ async fn orders_that_reshape_the_ring_say_what_is_wanted() {
             dry_run: true,
         },
     ];
-    assert_eq!(cluster.group.lock().orders, expected);
-    // The whole ring has no boundary that could move, and nobody is asked.
+    assert_eq!(cluster.group.lock().admin_requests, expected);
+    // A group that owns the whole ring has no boundary to move, so the client sends no request.
     let refused = client.repartition(GROUP, at.position().clone(), Side::Successor, ReshapeOptions::default()).await;
     assert!(matches!(refused, Err(AdminError::Refused { reason: Reason::Conflict(_) })), "{refused:?}");
     let long = Position(vec![0; 5000].into());
     let refused = client.split(GROUP, Some(long), ReshapeOptions::default()).await;
     assert!(matches!(refused, Err(AdminError::Refused { reason: Reason::Malformed(_) })), "{refused:?}");
-    assert_eq!(cluster.group.lock().orders.len(), 3);
+    assert_eq!(cluster.group.lock().admin_requests.len(), 3);
 }
 
 #[tokio::test]
-async fn an_order_under_way_is_not_given_to_another_leader_too() {
+async fn admin_operation_in_flight_is_not_hedged() {
     let (cluster, client) = start().await;
-    put(&client, "a").await.expect("the connection stands");
+    put(&client, "a").await.expect("the client is connected");
     cluster.freeze(1, true);
     let options = ReshapeOptions { timeout: Some(Duration::from_millis(700)), ..ReshapeOptions::default() };
     let order = client.merge(GROUP, Side::Successor, options);
@@ -559,14 +565,23 @@ async fn an_order_under_way_is_not_given_to_another_leader_too() {
     };
     let (outcome, ()) = tokio::join!(order, elsewhere);
     assert!(matches!(outcome, Err(AdminError::Unknown { .. })), "{outcome:?}");
-    assert!(cluster.group.lock().orders.is_empty(), "the one that leads by then was not asked");
+    assert!(cluster.group.lock().admin_requests.is_empty(), "the new leader received no retry");
 }
 
 #[tokio::test]
-async fn an_order_to_a_group_that_was_taken_over_meanwhile_ends() {
+async fn admin_operation_on_merged_group_fails() {
     let (cluster, client) = start().await;
     put(&client, "a").await.expect("the group is known");
-    cluster.group.lock().heir = Some(GroupId(0xdef));
+    cluster.group.lock().merge_target = Some(GroupId(0xdef));
     let refused = client.merge(GROUP, Side::Successor, ReshapeOptions::default()).await;
     assert_eq!(refused, Err(AdminError::Refused { reason: Reason::Gone { heir: GroupId(0xdef) } }));
+}
+
+#[tokio::test]
+async fn dry_run_of_merge_with_does_not_merge() {
+    let (cluster, client) = start().await;
+    let options = ReshapeOptions { dry_run: true, ..ReshapeOptions::default() };
+    client.merge_with(GROUP, Side::Successor, (GROUP, RangeVersion(1)), options).await.expect("a plan");
+    let requests = cluster.group.lock().admin_requests.clone();
+    assert!(matches!(requests[..], [AdminRequest::TakeOver { dry_run: true, .. }]), "{requests:?}");
 }

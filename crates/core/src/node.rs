@@ -1,142 +1,116 @@
-//! One node: all its replicas, its own record, and the one place where inputs come in and effects go out.
+//! One node: its replicas, its durable record, and the entry point for all inputs.
 //!
-//! The shell's loop is: take every input that waits, [`Node::step`] each, then [`Node::flush`] once, then carry out the
-//! effects. What one burst brought in shares entries, messages and the sync.
+//! The I/O layer calls [`Node::step`] for each waiting input, then [`Node::flush`] once, and then carries out the
+//! effects. The inputs of one batch share entries, messages and one fsync.
 
+mod delivery;
 mod index;
-mod passing;
+mod lifecycle;
+mod log_writes;
 mod peers;
 mod start;
+mod status;
 
-use crate::birth::{Birth, Origin};
+pub use status::ReplicaStatus;
+
+use crate::bootstrap::{Bootstrap, BootstrapConfig};
 use crate::config::Config;
-use crate::cover::{Beat, Beaten, Covers};
-use crate::durable::{Merger, NodeRecord, PeerRecord, Tombstones, Write};
-use crate::effects::{Effects, MachineOrder, Outgoing, Refused, Reply};
-use crate::entry::Room;
-use crate::group::{Configuration, Link, Member, read_word::ReadWord};
-use crate::input::{Input, MachineReport};
-use crate::message::{Envelope, Message, PeerMessage};
+use crate::durable::{MergeTarget, NodeRecord, PeerRecord, Tombstones, Write};
+use crate::effects::{Effects, Refused, Reply};
+use crate::entry::DiskSpace;
+use crate::heartbeats::Heartbeats;
+use crate::input::{ApplyReport, Input};
 use crate::ops::Pending;
-use crate::ops::messages::{GroupEnvelope, GroupMessage};
-use crate::ops::surroundings::{Looked, Looking};
-use crate::planted::{self, Bug};
-use crate::policy::{Busy, GroupLoad};
-use crate::readiness::Membership;
+use crate::ops::neighbour_probes::Probing;
+use crate::paxos::leader::Leading;
+use crate::planted::{Bug, OrBug};
+use crate::policy::GroupLoad;
 use crate::replica::{Context, Replica, Role};
-use crate::ring::routing::{FarLinks, RoutingTable};
 use crate::rng::Rng;
 use crate::time::{Instant, Now};
-use crate::types::{Ballot, ClusterId, FeatureLevel, GroupId, NodeId, ReplicaName, RequestId, Slot, WriteId};
+use crate::types::{ClusterId, FeatureLevel, GroupId, NodeId, ReplicaName, RequestId, Slot, WriteId};
 use index::Index;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::Arc;
 
-/// Why a node cannot start from what its disk holds.
+/// The reason why a node cannot start from its data directory.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum RecoverError {
-    /// It was refused as rolled back, cloned or condemned in an earlier life.
+    /// The node has abandoned its id, because peers rejected it as rolled back, cloned or fenced.
     #[error(
-        "this node gave up its id {0}: its disk was rolled back or cloned, or a group was recovered without it; start it on an \
-         empty directory"
+        "this node gave up its id {0}: its disk was rolled back or cloned, or a group was recovered without it; \
+         start it on an empty directory"
     )]
     GivenUp(NodeId),
-    /// A later version of the program has raised a group's feature level.
+    /// A newer release has raised a group's feature level above the highest level that this release supports.
     #[error("group {group} is at feature level {level} and this program knows {known}: run the newer version")]
     TooNew {
-        /// The group.
+        /// The affected group.
         group: GroupId,
-        /// Its level.
+        /// The group's feature level.
         level: FeatureLevel,
-        /// The newest level this program understands.
+        /// The highest feature level that this release supports.
         known: FeatureLevel,
     },
-    /// Log and data store do not fit together: something that was on disk is gone.
+    /// The data store has lost entries that the log has already truncated.
     #[error("the data of group {group} is older than its log: applied {applied}, log begins after {truncated}")]
-    Damaged {
-        /// The group.
+    Corrupt {
+        /// The affected group.
         group: GroupId,
-        /// What its machine holds.
+        /// The last slot that the store has applied.
         applied: Slot,
-        /// Where its log begins.
+        /// The last slot that the log has truncated.
         truncated: Slot,
     },
 }
 
-/// What is fresh at every start.
+/// The values that the I/O layer supplies at every start.
 #[derive(Clone, Debug)]
 pub struct Boot {
-    /// The id to take if the disk is empty.
+    /// The node id to use if the data directory is empty.
     pub fresh_id: NodeId,
-    /// A number nobody drew before.
+    /// A random number that identifies this start.
     pub nonce: u64,
-    /// Seeds everything that is left to chance.
+    /// The seed of the core's random number generator.
     pub seed: u64,
-    /// What the settings say about the beginning of the cluster.
-    pub origin: Origin,
+    /// The settings for bootstrapping or joining a cluster.
+    pub origin: BootstrapConfig,
 }
 
-/// What must wait for the node's own record to be on disk.
+/// A node-level action that waits for an fsync.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum AfterSync {
-    /// The node may speak.
+    /// Start communicating: the new boot counter is durable.
     Boot,
-    /// The node's record tells of leases this long, in nanoseconds.
+    /// Allow lease grants up to this length, in nanoseconds.
     Lease(u64),
-    /// Bound itself: asks the others to.
+    /// Send this node's bootstrap binding (the cluster id and the founders' node ids) to the other initial members.
     Bind,
-    /// Bound itself at somebody's request.
+    /// Acknowledge another node's bootstrap binding.
     Bound(NodeId),
-    /// Remembers whom nobody is to listen to, at an operator's request.
-    Condemned(RequestId),
-    /// Buried a replica: its data may go. Without the tombstone it would come back without them.
+    /// Reply to an operator's request to fence nodes.
+    Fenced(RequestId),
+    /// Delete a replica's data, now that its tombstone is durable. If the data were deleted first, a crash could bring
+    /// the replica back without its data.
     Destroy(ReplicaName),
 }
 
-/// What the data store holds when a node starts.
+/// The contents of the data store when a node starts.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
-pub struct Machines {
-    /// The machines.
-    pub live: Vec<(ReplicaName, MachineReport)>,
-    /// Replicas whose machine was taken over by another group's.
-    pub merged: Vec<(ReplicaName, Merger)>,
+pub struct StateMachines {
+    /// The state machines, by replica.
+    pub live: Vec<(ReplicaName, ApplyReport)>,
+    /// The replicas whose state machine was merged into another group's.
+    pub merged: Vec<(ReplicaName, MergeTarget)>,
 }
 
-/// How many mergers one after the other are followed to find who has what a group had.
+/// The longest chain of merges that is followed to find the current owner of a group's range.
 const MAX_MERGERS: usize = 64;
 
-/// How many rounds of messages between two groups led here one burst may take: more than any exchange has that waits for no
-/// log.
+/// The maximum number of rounds in which one `flush` delivers messages between group leaders on this node. The limit is
+/// high enough for any exchange of messages that does not have to wait for a log entry.
 const MAX_LOOPS: usize = 8;
 
-/// How a replica stands, for people and metrics.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct ReplicaStatus {
-    /// Its name.
-    pub replica: ReplicaName,
-    /// `leader`, `follower`, `candidate`, `learner`, `retired`, `merged` or `joining`.
-    pub role: &'static str,
-    /// Whether it belongs to its group.
-    pub membership: Membership,
-    /// Who leads, as far as it knows.
-    pub leader: Option<NodeId>,
-    /// The ballot it has promised.
-    pub ballot: Ballot,
-    /// What it knows decided, has applied, and has durably applied.
-    pub decided: Slot,
-    /// See `decided`.
-    pub applied: Slot,
-    /// See `decided`.
-    pub flushed: Slot,
-    /// The newest configuration it knows.
-    pub configuration: Option<Configuration>,
-    /// Entries proposed and not decided; zero unless it leads.
-    pub pending: u64,
-    /// What is left of the lease; zero unless it leads.
-    pub lease: std::time::Duration,
-}
-
-/// A batch that was handed to the disk.
+/// A write batch that waits for its fsync.
 #[derive(Clone, Copy, Debug)]
 struct Outstanding {
     write: WriteId,
@@ -144,261 +118,117 @@ struct Outstanding {
     bytes: usize,
 }
 
-/// A node.
+/// The protocol state of one node.
 #[derive(Debug)]
 pub struct Node {
     pub(crate) config: Config,
     pub(crate) record: NodeRecord,
     pub(crate) nonce: u64,
     peers: BTreeMap<NodeId, PeerRecord>,
-    /// Boxed, since each is taken out while it acts and many lie in one node of the tree.
+    /// Replicas are boxed, because each is moved out of the map while it handles an input.
     pub(crate) replicas: BTreeMap<GroupId, Box<Replica>>,
     tombstones: Tombstones,
     pub(crate) rng: Rng,
-    pub(crate) birth: Birth,
+    pub(crate) bootstrap: Bootstrap,
     pub(crate) after_sync: VecDeque<(WriteId, AfterSync)>,
     pub(crate) next_write: WriteId,
-    /// Batches handed to the disk.
+    /// The write batches that wait for their fsync, oldest first.
     outstanding: VecDeque<Outstanding>,
-    room: Room,
-    /// A disk runs short: the logs keep little for those that lag.
-    short: bool,
+    disk_space: DiskSpace,
+    /// True if disk space is low, so that logs retain few entries for lagging members.
+    low_disk_space: bool,
     /// See [`Input::Congested`].
     congested: bool,
-    /// Bytes that replicas took for which there was no room.
-    taken: usize,
-    /// The record of this boot is on disk: the node may speak.
+    /// Bytes that replicas have written into the log's disk reserve.
+    reserve_used: usize,
+    /// True once the boot counter of the current boot is fsynced. The node sends nothing before that.
     booted: bool,
-    /// The longest lease that the disk knows was granted, in nanoseconds.
+    /// The duration of the longest lease that this node has granted, in nanoseconds, as recorded on disk.
     pub(crate) lease_on_disk: u64,
-    /// What every node of the cluster understands, as far as is known.
+    /// The highest feature level that all known nodes support.
     pub(crate) cluster_level: FeatureLevel,
     pub(crate) touched: BTreeSet<GroupId>,
-    /// Replicas that are to come to be here, each with whom to ask.
-    wanted: Vec<(ReplicaName, ReplicaName)>,
-    looking: Looking,
+    /// The replicas to create once the current replica has finished handling its input. Each is paired with a peer that
+    /// can supply the new replica's state.
+    invitations: Vec<(ReplicaName, ReplicaName)>,
+    probing: Probing,
     pub(crate) index: Index,
-    pub(crate) covers: Covers,
-    /// Groups that wait for news of their machine.
-    eager: BTreeSet<GroupId>,
-    /// Groups that were merged away here and whose logs are kept for others.
+    pub(crate) heartbeats: Heartbeats,
+    /// The groups that are waiting for entries to be applied, so their next `Input::Applied` must not be delayed.
+    awaiting_apply: BTreeSet<GroupId>,
+    /// The merged groups whose logs this node still keeps for lagging members.
     merged: BTreeSet<GroupId>,
-    /// The clocks of the step under way.
+    /// The clock readings of the current step.
     pub(crate) now: Now,
 }
 
 impl Node {
-    /// Its id.
+    /// Returns the node's id.
     #[must_use]
     pub fn id(&self) -> NodeId {
         self.record.node
     }
 
-    /// Its own durable record.
+    /// Returns the node's durable record.
     #[must_use]
     pub fn record(&self) -> &NodeRecord {
         &self.record
     }
 
-    /// The cluster it belongs to, if any yet.
+    /// Returns the cluster id, once the node has bootstrapped or joined a cluster.
     #[must_use]
     pub fn cluster(&self) -> Option<ClusterId> {
         self.record.cluster
     }
 
-    /// Why no cluster comes to be, for a person; `None` if nothing is wrong.
+    /// Returns a message that explains why bootstrap cannot proceed, if it cannot.
     #[must_use]
-    pub fn birth_problem(&self) -> Option<&str> {
-        self.birth.problem()
+    pub fn bootstrap_problem(&self) -> Option<&str> {
+        self.bootstrap.problem()
     }
 
-    /// The settings.
+    /// Returns the protocol settings.
     #[must_use]
     pub fn config(&self) -> &Config {
         &self.config
     }
 
-    /// The read word of a replica; the same for the replica's life in this process.
-    #[must_use]
-    pub fn read_word(&self, group: GroupId) -> Option<Arc<ReadWord>> {
-        self.replicas.get(&group).map(|replica| replica.word.clone())
-    }
-
-    /// Who leads a group, as far as its replica here knows, and the highest ballot it has promised.
-    #[must_use]
-    pub fn leadership(&self, group: GroupId) -> Option<(Option<NodeId>, Ballot)> {
-        let replica = self.replicas.get(&group)?;
-        let leader = match &replica.role {
-            Role::Leader(_) => Some(replica.name.node),
-            Role::Follower(follower) => follower.leader.map(|name| name.node),
-            Role::Candidate(_) | Role::Retired(_) | Role::Merged(_) => None,
-        };
-        Some((leader, replica.promised))
-    }
-
-    /// What keeps a group that is led here from anything new, if something does.
-    #[must_use]
-    pub fn busy(&self, group: GroupId) -> Option<Busy> {
-        self.replicas.get(&group).and_then(|replica| replica.busy())
-    }
-
-    /// How busy a group that is led here is, for its neighbours to hear.
+    /// Records the load of a group that this node leads. The leader reports this load to the group's ring neighbours.
     pub fn note_load(&mut self, group: GroupId, load: GroupLoad) {
-        if let Some(leader) = self.replicas.get_mut(&group).and_then(|replica| replica.role.leader_mut()) {
-            leader.operations.surroundings.note_load(load);
+        if let Some(leading) = self.replicas.get_mut(&group).and_then(|replica| replica.leading()) {
+            leading.leader.operations.probes.note_load(load);
         }
     }
 
-    /// How busy the ring neighbours of a group that is led here said they are, predecessor and successor: `None` of one whose
-    /// word is too old, or was of another range.
-    #[must_use]
-    pub fn neighbour_loads(&self, group: GroupId, now: Instant) -> [Option<GroupLoad>; 2] {
-        let span = self.config.look_around;
-        self.replicas.get(&group).map(|replica| replica.neighbour_loads(now, span)).unwrap_or_default()
-    }
-
-    /// Whether leaders here look for groups further ahead than their successor: only on a ring larger than what routes are
-    /// otherwise known of.
+    /// Enables or disables far links, which are routing shortcuts to distant groups on the ring. They are needed only
+    /// if the ring is too large for gossip.
     pub fn seek_far_links(&mut self, on: bool) {
-        self.looking.far = on;
+        self.probing.far = on;
     }
 
-    /// What every node of the cluster is known to understand. Groups led here go no further: their next member may be any node.
+    /// Sets the highest feature level that all nodes support. No group raises its level beyond this one, because any
+    /// node could later become a member of the group.
     pub fn note_cluster_level(&mut self, level: FeatureLevel) {
         self.cluster_level = level;
     }
 
-    /// What a group that is led here knows of groups ahead of it.
-    #[must_use]
-    pub fn far_links(&self, group: GroupId) -> Option<&FarLinks> {
-        match &self.replicas.get(&group)?.role {
-            Role::Leader(leader) => Some(leader.operations.surroundings.far_links()),
-            Role::Follower(_) | Role::Candidate(_) | Role::Retired(_) | Role::Merged(_) => None,
-        }
-    }
-
-    /// How often leaders here have asked other groups, and how often nobody answered in time.
-    #[must_use]
-    pub fn looked(&self) -> Looked {
-        self.looking.looked
-    }
-
-    /// The groups led here with a neighbour or a loser whom nobody answers for, although asked several times: all members that are known of it
-    /// may be gone. Whoever has routes should say what [`Node::hints`] makes of them ([`Input::Found`]).
-    pub fn seeking_neighbours(&self) -> impl Iterator<Item = GroupId> + '_ {
-        let seeks = |replica: &Replica| replica.seeks_neighbour() || replica.sought_losers().next().is_some();
-        self.replicas.values().filter(move |replica| seeks(replica)).map(|replica| replica.name.group)
-    }
-
-    /// The groups among these routes that lie next to one that is led here, or where a loser that it seeks has been.
-    #[must_use]
-    pub fn hints(&self, group: GroupId, routes: &RoutingTable) -> Vec<Link> {
-        let Some((replica, report)) = self.replicas.get(&group).and_then(|it| Some((it, it.report.as_ref()?))) else {
-            return Vec::new();
-        };
-        let traces = replica.sought_losers().flat_map(|loser| {
-            let ends = [routes.owner(&loser.range.start), routes.closest_before(&loser.range.end).next()];
-            routes.group(loser.group).into_iter().chain(ends.into_iter().flatten())
-        });
-        routes.beside(&report.state.range).chain(traces).map(|route| route.link()).collect()
-    }
-
-    /// The groups with a replica here.
-    pub fn groups(&self) -> impl Iterator<Item = GroupId> + '_ {
-        self.replicas.keys().copied()
-    }
-
-    /// The members of each group with a replica here, and whether that replica knows a leader.
-    pub fn members(&self) -> impl Iterator<Item = (&Member, bool)> {
-        self.replicas.iter().flat_map(|(group, replica)| {
-            let has_leader = self.leadership(*group).is_some_and(|(leader, _)| leader.is_some());
-            replica.configuration.iter().flat_map(|known| &known.members).map(move |member| (member, has_leader))
-        })
-    }
-
-    /// Who could lead a group instead of this node: of the voters that are `able` to, or of all if none is, the one that has most of
-    /// the log. `None` unless this node leads it.
-    #[must_use]
-    pub fn successor(&self, group: GroupId, able: impl Fn(NodeId) -> bool) -> Option<NodeId> {
-        let replica = self.replicas.get(&group)?;
-        let Role::Leader(leader) = &replica.role else { return None };
-        let configuration = replica.configuration.as_ref()?;
-        let voters = leader.peers.values().filter(|peer| configuration.is_voter(peer.name));
-        let best = voters.max_by_key(|peer| (able(peer.name.node), peer.through, peer.answered_at));
-        best.map(|peer| peer.name.node)
-    }
-
-    /// How the replicas stand, by group.
-    #[must_use]
-    pub fn status(&self, now: Now) -> Vec<ReplicaStatus> {
-        self.replicas.values().map(|replica| self.replica_status(replica, now)).collect()
-    }
-
-    fn replica_status(&self, replica: &Replica, now: Now) -> ReplicaStatus {
-        let learner = replica.configuration.as_ref().is_some_and(|known| known.has(replica.name) && !replica.votes());
-        let role = match &replica.role {
-            Role::Merged(_) => "merged",
-            _ if replica.report.is_none() => "joining",
-            Role::Leader(_) => "leader",
-            Role::Candidate(_) => "candidate",
-            Role::Retired(_) => "retired",
-            Role::Follower(_) if learner => "learner",
-            Role::Follower(_) => "follower",
-        };
-        let leader = self.leadership(replica.name.group).and_then(|(leader, _)| leader);
-        let leads = matches!(replica.role, Role::Leader(_));
-        ReplicaStatus {
-            replica: replica.name,
-            role,
-            membership: Membership::of(replica),
-            leader,
-            ballot: replica.promised,
-            decided: replica.decided,
-            applied: replica.applied,
-            flushed: replica.flushed,
-            configuration: replica.configuration.clone(),
-            pending: if leads { replica.cursor.through.0.saturating_sub(replica.decided.0) } else { 0 },
-            lease: if leads { replica.word.glance().remaining(now.instant) } else { std::time::Duration::ZERO },
-        }
-    }
-
-    /// Whether the record of this start is on disk. Before that nobody may be told its number.
+    /// Returns true once the boot counter is fsynced. The node must not reveal the counter before that.
     #[must_use]
     pub fn is_recorded(&self) -> bool {
         self.booted
     }
 
-    /// When [`Input::Tick`] is due although nothing else happens.
+    /// Returns the time at which the next [`Input::Tick`] is due.
     #[must_use]
     pub fn deadline(&self) -> Option<Instant> {
         if !self.booted || self.record.given_up {
             return None;
         }
         let replicas = self.index.deadlines.first().map(|(at, _)| *at);
-        replicas.into_iter().chain(self.birth_deadline()).chain(self.covers_deadline()).min()
+        replicas.into_iter().chain(self.bootstrap_deadline()).chain(self.heartbeats_deadline()).min()
     }
 
-    /// Whether some replica can go on only once its machine has: [`Input::Applied`] should not wait for other inputs.
-    #[must_use]
-    pub fn waits_for_machines(&self) -> bool {
-        !self.eager.is_empty()
-    }
-
-    /// Whether an [`Input::MemberRead`] waits at this node's follower of the group. While one does, the shell must pass
-    /// the group's decided entries to the state machine at once, including those that it has held back.
-    #[must_use]
-    pub fn awaits_apply_for_read(&self, group: GroupId) -> bool {
-        self.replicas.get(&group).is_some_and(|replica| !replica.member_reads.is_empty())
-    }
-
-    /// How many reads other members have reported to this node's replica while it led the group. The count never falls
-    /// during the replica's life in this process; it is zero without a replica.
-    #[must_use]
-    pub fn member_reads(&self, group: GroupId) -> u64 {
-        self.replicas.get(&group).map_or(0, |replica| replica.reported_reads)
-    }
-
-    /// One thing happened.
+    /// Handles one input, and appends the resulting actions to `effects`.
     pub fn step(&mut self, now: Now, input: Input, effects: &mut Effects) {
         self.now = now;
         if self.record.given_up || !self.booted && from_outside(&input) {
@@ -406,132 +236,146 @@ impl Node {
         }
         match input {
             Input::Tick => self.on_tick(now, effects),
-            // A connection from before it was condemned: the shell ends it.
-            Input::Message { from, .. } if self.is_condemned(from) => {}
+            // Ignore a message from a fenced node. The message arrived on a connection that was opened before the node
+            // was fenced. The I/O layer will close that connection.
+            Input::Message { from, .. } if self.is_fenced(from) => {}
             Input::Message { from, message } => self.on_message(now, from, message, effects),
             Input::Synced { write } => self.on_synced(now, write, effects),
-            Input::Room { room } => {
-                // What this burst wrote before was taken when there was room.
-                effects.presses |= room < self.room && !effects.writes.is_empty();
-                if room < self.room && room == Room::Reserve {
-                    self.press_outstanding(effects);
+            Input::DiskSpace { disk_space } => {
+                // The writes already in this batch were accepted before free space dropped, so they may use the space
+                // reserved for a full disk.
+                effects.uses_reserve |= disk_space < self.disk_space && !effects.writes.is_empty();
+                if disk_space < self.disk_space && disk_space == DiskSpace::Reserve {
+                    self.unblock_outstanding(effects);
                 }
-                self.room = room;
-                self.look_for_reserve();
+                self.disk_space = disk_space;
+                self.reset_reserve();
             }
-            Input::Short { short } => {
-                self.short = short;
-                let groups: Vec<GroupId> = self.replicas.keys().copied().filter(|_| short).collect();
+            Input::LowDiskSpace { is_low } => {
+                self.low_disk_space = is_low;
+                let groups: Vec<GroupId> = self.replicas.keys().copied().filter(|_| is_low).collect();
                 for group in groups {
-                    self.with(now, group, effects, Replica::truncate);
+                    self.with_replica(now, group, effects, |replica, cx| replica.state.truncate(cx));
                 }
             }
             Input::Congested { congested } => self.congested = congested,
-            Input::RolledBack { by: _ } => self.give_up(effects),
-            Input::Answered { address, node, cluster } => self.on_answered(address, node, cluster, now, effects),
+            Input::RolledBack { by: _ } => self.abandon_id(effects),
+            Input::Discovered { address, node, cluster } => self.on_discovered(address, node, cluster, now, effects),
             Input::Propose { request, group, command } => {
-                self.request(now, group, request, effects, |replica, cx| replica.on_propose(request, command, cx));
+                self.leader_request(now, group, request, effects, |leading, cx| {
+                    leading.on_propose(request, command, cx)
+                });
             }
             Input::Read { request, group } => {
-                self.request(now, group, request, effects, |replica, cx| replica.on_read(request, cx));
+                self.leader_request(now, group, request, effects, |leading, cx| leading.on_read(request, cx));
             }
             Input::MemberRead { request, group, reads } => {
                 self.request(now, group, request, effects, |replica, cx| replica.on_member_read(request, reads, cx));
             }
             Input::ChangeMembers { request, group, add, remove, version } => {
-                self.request(now, group, request, effects, |replica, cx| {
-                    replica.on_change_members(request, add, remove, version, cx);
+                self.leader_request(now, group, request, effects, |leading, cx| {
+                    leading.on_change_members(request, add, remove, version, cx);
                 });
             }
-            Input::HandOver { request, group, to } => {
-                self.request(now, group, request, effects, |replica, cx| replica.on_order_hand_over(request, to, cx));
+            Input::TransferLeader { request, group, to } => {
+                self.leader_request(now, group, request, effects, |leading, cx| {
+                    leading.on_transfer_request(request, to, cx)
+                });
             }
             Input::Applied { group, report } | Input::Installed { group, report } if !self.is_own(group, &report) => {
-                // A machine that is to be destroyed told of itself.
+                // The report comes from an earlier incarnation, whose state machine is about to be deleted.
                 drop(report);
             }
             Input::Applied { group, report } => {
                 self.check_level(group, report.feature_level, effects);
-                self.nudge_gainer(&report);
-                self.heed_recoveries(&report, effects);
-                self.with(now, group, effects, |replica, cx| replica.on_applied(report, cx));
+                self.wake_target(&report);
+                self.fence_lost_voters(&report, effects);
+                self.with_replica(now, group, effects, |replica, cx| replica.on_applied(report, cx));
                 self.settle_merged(now, Some(group), effects);
             }
             Input::Installed { group, report } => {
                 self.check_level(group, report.feature_level, effects);
-                self.heed_recoveries(&report, effects);
-                self.with(now, group, effects, |replica, cx| replica.on_installed(report, cx));
+                self.fence_lost_voters(&report, effects);
+                self.with_replica(now, group, effects, |replica, cx| replica.on_installed(report, cx));
                 self.settle_merged(now, Some(group), effects);
             }
             Input::Flushed { group, slot } => {
-                self.with(now, group, effects, |replica, cx| replica.on_flushed(slot, cx));
+                self.with_replica(now, group, effects, |replica, cx| replica.state.on_flushed(slot, cx));
                 self.settle_merged(now, Some(group), effects);
             }
             Input::Stalled { group, slot } => {
-                self.with(now, group, effects, |replica, cx| replica.on_stalled(slot, cx));
+                self.with_replica(now, group, effects, |replica, cx| replica.state.on_stalled(slot, cx));
             }
-            Input::Born { child, leader, report } => self.on_born(now, child, leader, report, effects),
-            Input::Merged { loser, into, at } => self.on_merged(now, loser, Merger { into, at }, effects),
-            Input::Reshape { request, group, order, range_version, loser } => {
-                self.request(now, group, request, effects, |replica, cx| {
-                    replica.on_order(request, order, (range_version, loser), cx);
+            Input::ChildCreated { child, leader, report } => self.on_child_created(now, child, leader, report, effects),
+            Input::Merged { source, into, at } => self.on_merged(now, source, MergeTarget { into, at }, effects),
+            Input::Reshape { request, group, operation: order, range_version, source } => {
+                self.leader_request(now, group, request, effects, |leading, cx| {
+                    leading.on_admin_operation(request, order, (range_version, source), cx);
                 });
             }
             Input::Recover { request, group, order } => {
-                let condemned = self.condemned();
+                let fenced = self.fenced_nodes();
                 self.request(now, group, request, effects, |replica, cx| {
-                    replica.on_recover(request, order, &condemned, cx);
+                    replica.on_recover(request, order, &fenced, cx);
                 });
             }
-            Input::Found { group, links } => {
-                self.with(now, group, effects, |replica, cx| replica.on_found(&links, cx));
+            Input::RoutingHints { group, links } => {
+                self.with_replica(now, group, effects, |replica, cx| {
+                    replica.if_leading(|leading| leading.on_routing_hints(&links, cx))
+                });
             }
-            Input::Condemn { request, nodes } => {
-                self.condemn(&nodes, effects);
+            Input::Fence { request, nodes } => {
+                self.fence(&nodes, effects);
                 self.force_write(effects);
-                self.after_sync.push_back((self.next_write, AfterSync::Condemned(request)));
+                self.after_sync.push_back((self.next_write, AfterSync::Fenced(request)));
             }
             Input::Expired { group, body, next_expiry } => {
-                self.with(now, group, effects, |replica, _| replica.on_expired(body, next_expiry));
+                self.with_replica(now, group, effects, |replica, _| {
+                    replica.if_leading(|leading| leading.on_expired(body, next_expiry))
+                });
             }
             Input::Counted { group, count, correction } => {
-                self.with(now, group, effects, |replica, cx| replica.on_counted(count, correction, cx));
+                self.with_replica(now, group, effects, |replica, cx| {
+                    replica.if_leading(|leading| leading.on_counted(count, correction, cx))
+                });
             }
             Input::SnapshotRead { group, to, piece } => {
-                self.with(now, group, effects, |replica, cx| replica.on_snapshot_read(to, piece, cx));
+                self.with_replica(now, group, effects, |replica, cx| replica.on_snapshot_read(to, piece, cx));
             }
             Input::SnapshotStored { group, snapshot, cursor, awaits } => {
-                self.with(now, group, effects, |replica, cx| replica.on_snapshot_stored(snapshot, cursor, awaits, cx));
+                self.with_replica(now, group, effects, |replica, cx| {
+                    replica.state.on_snapshot_stored(snapshot, cursor, awaits, cx)
+                });
             }
             Input::LogRead { group, to, first, entries } => {
-                self.with(now, group, effects, |replica, cx| replica.on_log_read(to, first, entries, cx));
+                self.with_replica(now, group, effects, |replica, cx| replica.on_log_read(to, first, entries, cx));
             }
         }
     }
 
-    /// Whether a report is of the machine of the replica that is here, or of no replica.
-    fn is_own(&self, group: GroupId, report: &MachineReport) -> bool {
-        self.replicas.get(&group).is_none_or(|replica| replica.name.incarnation == report.incarnation)
+    /// Returns false if the report belongs to a different incarnation than the local replica.
+    fn is_own(&self, group: GroupId, report: &ApplyReport) -> bool {
+        self.replicas.get(&group).is_none_or(|replica| replica.state.name.incarnation == report.incarnation)
     }
 
-    /// A program does not serve a group whose entries it may misunderstand.
+    /// Stops the node if a group uses a feature level that this release does not support.
     fn check_level(&self, group: GroupId, level: FeatureLevel, effects: &mut Effects) {
         if level > self.config.feature_level {
             effects.too_new = Some((group, level));
         }
     }
 
-    /// Brings to disk what saves the next start work. For a process about to end; flush and carry out the effects afterwards.
-    pub fn settle(&mut self, now: Now, effects: &mut Effects) {
+    /// Persists the decided slots before the process exits, to speed up the next start. Call [`Self::flush`] and carry
+    /// out the effects afterwards.
+    pub fn prepare_shutdown(&mut self, now: Now, effects: &mut Effects) {
         self.now = now;
         let groups: Vec<GroupId> = self.groups().collect();
         for group in groups {
-            self.with(now, group, effects, |replica, cx| replica.settle(cx));
+            self.with_replica(now, group, effects, |replica, cx| replica.state.persist_decided(cx));
         }
     }
 
-    /// Ends a burst of steps: entries are formed, messages and writes made. Must be called before the effects are carried
-    /// out.
+    /// Ends a batch of inputs, and creates its entries, messages and writes. Call this before carrying out the effects.
     pub fn flush(&mut self, now: Now, effects: &mut Effects) {
         self.now = now;
         for _ in 0..MAX_LOOPS {
@@ -541,8 +385,9 @@ impl Node {
             }
         }
         self.flush_touched(now, effects);
-        self.send_read_beats(now, effects);
-        // More of them than any exchange takes: whoever waits for an answer asks again.
+        self.send_read_rounds(now, effects);
+        // Drop any messages that this node has addressed to itself and not delivered within `MAX_LOOPS` iterations. The
+        // senders will retry.
         let own = self.record.node;
         effects.messages.retain(|outgoing| outgoing.to != own);
         if !effects.writes.is_empty() && effects.write.is_none() {
@@ -562,49 +407,35 @@ impl Node {
 
     fn flush_touched(&mut self, now: Now, effects: &mut Effects) {
         for group in std::mem::take(&mut self.touched) {
-            self.with(now, group, effects, |replica, cx| replica.flush(cx));
+            self.with_replica(now, group, effects, |replica, cx| replica.flush(cx));
             self.touched.remove(&group);
-            if self.replicas.get(&group).is_some_and(|replica| replica.waits_for_machine()) {
-                self.eager.insert(group);
+            if self.replicas.get(&group).is_some_and(|replica| replica.waits_for_apply()) {
+                self.awaiting_apply.insert(group);
             } else {
-                self.eager.remove(&group);
+                self.awaiting_apply.remove(&group);
             }
-            if self.replicas.get(&group).is_some_and(|replica| replica.gone) {
-                self.bury(group, effects);
+            if self.replicas.get(&group).is_some_and(|replica| replica.state.tombstoned) {
+                self.remove_replica(group, effects);
                 self.settle_merged(now, None, effects);
             }
             self.reindex(group);
         }
     }
 
-    /// Groups that came or went here, or have another leader or ballot, since this was called last.
+    /// Returns the groups that were added or removed, or changed their leader or ballot, since the last call.
     pub fn take_changed(&mut self) -> BTreeSet<GroupId> {
         std::mem::take(&mut self.index.changed)
     }
 
-    /// Messages between two groups that this node leads need no network. They tell only of what is applied, so they need not
-    /// wait for the disk either. True if there were any.
-    fn loop_back(&mut self, now: Now, effects: &mut Effects) -> bool {
-        let own = self.record.node;
-        let (back, out): (Vec<_>, Vec<_>) = std::mem::take(&mut effects.messages)
-            .into_iter()
-            .partition(|outgoing| outgoing.to == own && matches!(outgoing.message, PeerMessage::Group { .. }));
-        effects.messages = out;
-        let any = !back.is_empty();
-        for outgoing in back {
-            self.on_message(now, own, outgoing.message, effects);
-        }
-        any
-    }
-
-    /// The leader that waits for this group's seal to be applied here goes on at once.
-    fn nudge_gainer(&mut self, report: &MachineReport) {
-        if let Some(Pending::Loses { gainer, .. }) = &report.state.pending
-            && let Some(replica) = self.replicas.get_mut(&gainer.group)
+    /// Wakes the leader of a range transfer's target group on this node, if `report` shows that the source group has
+    /// sealed (frozen) the range.
+    fn wake_target(&mut self, report: &ApplyReport) {
+        if let Some(Pending::Source { target, .. }) = &report.state.pending
+            && let Some(replica) = self.replicas.get_mut(&target.group)
             && let Role::Leader(leader) = &mut replica.role
         {
-            leader.operations.nudged = true;
-            self.touched.insert(gainer.group);
+            leader.operations.woken = true;
+            self.touched.insert(target.group);
         }
     }
 
@@ -618,21 +449,21 @@ impl Node {
             rng: &mut self.rng,
             write: self.next_write,
             disk_stalled: stalled,
-            room: self.room,
-            short: self.short,
-            taken: &mut self.taken,
+            disk_space: self.disk_space,
+            low_disk_space: self.low_disk_space,
+            reserve_used: &mut self.reserve_used,
             record: &mut self.record,
             lease_on_disk: self.lease_on_disk,
             cluster_level: self.cluster_level,
-            beside: &self.replicas,
+            local_replicas: &self.replicas,
             tombstones: &self.tombstones,
-            wanted: &mut self.wanted,
-            looking: &mut self.looking,
-            covers: &mut self.covers,
+            invitations: &mut self.invitations,
+            probing: &mut self.probing,
+            heartbeats: &mut self.heartbeats,
         }
     }
 
-    pub(crate) fn with(
+    pub(crate) fn with_replica(
         &mut self,
         now: Now,
         group: GroupId,
@@ -641,19 +472,21 @@ impl Node {
     ) -> bool {
         let Some(mut replica) = self.replicas.remove(&group) else { return false };
         self.touched.insert(group);
-        if replica.gone {
-            // Its tombstone is among the writes: nothing may follow it there.
+        if replica.state.tombstoned {
+            // Do not run `act` on a tombstoned replica. `act` could write to the log, where the tombstone must remain
+            // the replica's last record.
             self.replicas.insert(group, replica);
             return false;
         }
-        let is_braked = self.congested && (replica.stalled.is_some() || planted::on(Bug::CongestionBrakesAll));
+        let has_backpressure =
+            self.congested && (replica.state.stalled.is_some().or_bug(Bug::CongestionThrottlesAll, || true));
         let mut cx = self.context(now, effects);
-        if is_braked {
-            cx.room = cx.room.min(Room::Removals);
+        if has_backpressure {
+            cx.disk_space = cx.disk_space.min(DiskSpace::Removals);
         }
         act(&mut replica, &mut cx);
         self.replicas.insert(group, replica);
-        for (name, inviter) in std::mem::take(&mut self.wanted) {
+        for (name, inviter) in std::mem::take(&mut self.invitations) {
             self.invite(now, name, inviter, effects);
         }
         true
@@ -667,212 +500,65 @@ impl Node {
         effects: &mut Effects,
         act: impl FnOnce(&mut Replica, &mut Context<'_>),
     ) {
-        if !self.with(now, group, effects, act) {
+        if !self.with_replica(now, group, effects, act) {
             effects.replies.push((request, Reply::Refused(Refused::NoReplica)));
         }
     }
 
+    fn leader_request(
+        &mut self,
+        now: Now,
+        group: GroupId,
+        request: RequestId,
+        effects: &mut Effects,
+        act: impl FnOnce(&mut Leading<'_>, &mut Context<'_>),
+    ) {
+        self.request(now, group, request, effects, |replica, cx| replica.serve_as_leader(request, cx, act));
+    }
+
     fn on_tick(&mut self, now: Now, effects: &mut Effects) {
-        self.tick_birth(now, effects);
+        self.tick_bootstrap(now, effects);
         let due: BTreeSet<GroupId> =
             self.index.deadlines.iter().take_while(|(at, _)| *at <= now.instant).map(|(_, group)| *group).collect();
         for group in due {
-            // Beats put deadlines off and leave it to this moment to tell the index.
+            // A coalesced node heartbeat postpones a replica's timer without updating the node's index of deadlines.
+            // Correct the index if the timer is not actually due.
             let deadline = self.replicas.get(&group).and_then(|replica| replica.deadline());
             if deadline.is_some_and(|at| at > now.instant) {
                 self.index.set_deadline(group, deadline);
                 continue;
             }
-            self.with(now, group, effects, |replica, cx| replica.on_tick(cx));
+            self.with_replica(now, group, effects, |replica, cx| replica.on_tick(cx));
         }
-        self.tick_covers(now, effects);
-    }
-
-    /// The log may have found out that it is full by what was handed to it before. No ordinary write follows that, and all groups here would
-    /// wait behind it for as long as the disk is full: so something follows that has a right to the reserve.
-    fn press_outstanding(&mut self, effects: &mut Effects) {
-        let bytes: usize = self.outstanding.iter().map(|batch| batch.bytes).sum();
-        if bytes > 0 && crate::paxos::room::fits_reserve(bytes) && !planted::on(Bug::FullDiskHeldUp) {
-            self.taken += bytes;
-            self.write_record(effects);
-        }
-    }
-
-    /// With more room than the reserve the log has that whole, once all that was taken is in there.
-    fn look_for_reserve(&mut self) {
-        if self.room > Room::Reserve && self.outstanding.is_empty() {
-            self.taken = 0;
-        }
-    }
-
-    fn on_synced(&mut self, now: Now, write: WriteId, effects: &mut Effects) {
-        while self.outstanding.front().is_some_and(|batch| batch.write <= write) {
-            self.outstanding.pop_front();
-        }
-        self.look_for_reserve();
-        while let Some((first, what)) = self.after_sync.front().copied() {
-            if first > write {
-                break;
-            }
-            self.after_sync.pop_front();
-            match what {
-                AfterSync::Boot => {
-                    self.booted = true;
-                    self.lease_on_disk = self.lease_on_disk.max(self.record.longest_lease_nanos);
-                }
-                AfterSync::Lease(nanos) => self.lease_on_disk = self.lease_on_disk.max(nanos),
-                AfterSync::Bind => {
-                    self.birth.is_bound_on_disk = true;
-                    self.send_bind(effects);
-                }
-                AfterSync::Bound(to) => {
-                    self.birth.is_bound_on_disk = true;
-                    self.send_bound(to, effects);
-                }
-                AfterSync::Condemned(request) => effects.replies.push((request, Reply::Done)),
-                AfterSync::Destroy(replica) => effects.orders.push(MachineOrder::Destroy { replica }),
-            }
-        }
-        let waiting: BTreeSet<GroupId> =
-            self.index.unsynced.iter().take_while(|(first, _)| *first <= write).map(|(_, group)| *group).collect();
-        for group in waiting {
-            self.with(now, group, effects, |replica, cx| replica.on_synced(write, cx));
-        }
-    }
-
-    fn on_message(&mut self, now: Now, from: NodeId, message: PeerMessage, effects: &mut Effects) {
-        match message {
-            PeerMessage::Bind { binding } => self.on_bind(from, binding, effects),
-            PeerMessage::Bound { binding } => self.on_bound(from, &binding, effects),
-            PeerMessage::Group { envelope } => self.on_group_envelope(now, from, envelope, effects),
-            PeerMessage::Gone { to, into, at } if to.node == self.record.node => {
-                self.on_gone(now, to, Merger { into, at }, effects);
-            }
-            PeerMessage::Gone { .. } | PeerMessage::Gossip { .. } => {}
-            PeerMessage::Cover { proposal, groups } => self.on_cover(now, from, proposal, groups, effects),
-            PeerMessage::Covered { proposal, generation, without } => {
-                self.on_covered(now, from, (proposal, generation), &without);
-            }
-            PeerMessage::Beat { generation, stamp, lease_nanos, vouches, except } => {
-                self.on_beat(now, from, &Beat { generation, stamp, lease_nanos, vouches, except }, effects);
-            }
-            PeerMessage::Beaten { generation, stamp, lease_nanos, ask } => {
-                self.on_beaten(now, from, &Beaten { generation, stamp, lease_nanos, ask }, effects);
-            }
-            PeerMessage::Uncovered { generation } => self.on_uncovered(from, generation),
-            PeerMessage::Replica { envelope } => {
-                if envelope.from.node == from && envelope.from.group == envelope.to.group {
-                    self.on_envelope(now, envelope, effects);
-                }
-            }
-        }
-    }
-
-    /// A message between groups. What is meant for a group that was merged away is for the one that took over; what is meant
-    /// for one that has left this node is told where it went.
-    fn on_group_envelope(&mut self, now: Now, from: NodeId, envelope: GroupEnvelope, effects: &mut Effects) {
-        let GroupEnvelope { from: group, to, message } = envelope;
-        let target = self.heir_of(to);
-        let asks = message.asks();
-        if let GroupMessage::Resolve { operation, .. } = &message
-            && target != to
-        {
-            // A group that holds a lock is neither merged away nor recovered: it had heard. Its heir may be known to nobody whom the teller knows.
-            let message = GroupMessage::Resolved { operation: *operation };
-            let message = PeerMessage::Group { envelope: GroupEnvelope { from: to, to: group, message } };
-            effects.messages.push(Outgoing { to: from, address: None, bulk: false, message });
-            return;
-        }
-        if self.with(now, target, effects, |replica, cx| replica.on_group_message(from, (group, to), message, cx)) {
-            return;
-        }
-        let gone = self.tombstones.get(target);
-        if let Some(configuration) = gone.and_then(|gone| gone.configuration.clone()).filter(|_| asks) {
-            // In the name that was asked for: the asker looks for members under no other.
-            let message = GroupMessage::Moved { configuration };
-            let message = PeerMessage::Group { envelope: GroupEnvelope { from: to, to: group, message } };
-            effects.messages.push(Outgoing { to: from, address: None, bulk: false, message });
-        }
-    }
-
-    fn on_envelope(&mut self, now: Now, envelope: Envelope, effects: &mut Effects) {
-        let Envelope { from, to, message } = envelope;
-        if to.node != self.record.node {
-            return;
-        }
-        match self.replicas.get(&to.group) {
-            Some(replica) if replica.name == to || planted::on(Bug::IncarnationIgnored) => {}
-            Some(replica) if replica.name.incarnation < to.incarnation => {
-                // The group speaks to a later incarnation: this one was removed and should learn it.
-                self.with(now, to.group, effects, |replica, cx| replica.ask_membership_of(from, cx));
-                return;
-            }
-            Some(_) => {
-                // Whoever asks for a former self of this replica knows old members only, and may find nobody else to ask.
-                if let Message::AskMembership { configuration } = message {
-                    self.with(now, to.group, effects, |replica, cx| {
-                        replica.on_ask_membership(from, configuration, cx);
-                    });
-                }
-                return;
-            }
-            None => {
-                self.tell_gone(from, effects);
-                if matches!(message, Message::AskMembership { .. }) {
-                    self.tell_of_removal(from, to, effects);
-                    self.tell_merged(from, to, effects);
-                }
-                let invites = matches!(message, Message::Accept { .. } | Message::PreVote { .. });
-                if !invites || !self.may_host(to) {
-                    return;
-                }
-                if !self.has_room_for(to) {
-                    self.refuse_for_room(from, to, &message, effects);
-                    return;
-                }
-                self.invite(now, to, from, effects);
-            }
-        }
-        self.with(now, to.group, effects, |replica, cx| replica.on_message(from, message, cx));
-    }
-
-    pub(crate) fn write_record(&self, effects: &mut Effects) {
-        effects.writes.push(Write::Node { record: self.record.clone() });
-    }
-
-    /// Something waits for this step's batch: it must not be empty.
-    pub(crate) fn force_write(&self, effects: &mut Effects) {
-        if effects.writes.is_empty() {
-            self.write_record(effects);
-        }
+        self.tick_heartbeats(now, effects);
     }
 }
 
-/// Whether an input comes from another node, a client or the clock, rather than from this node's own disk and machines.
+/// Returns true for an input from a peer, a client or a timer; false for one from the local disk or applier.
 fn from_outside(input: &Input) -> bool {
     match input {
         Input::Tick
         | Input::Message { .. }
-        | Input::Answered { .. }
+        | Input::Discovered { .. }
         | Input::Propose { .. }
         | Input::Read { .. }
         | Input::MemberRead { .. }
         | Input::ChangeMembers { .. }
-        | Input::HandOver { .. }
+        | Input::TransferLeader { .. }
         | Input::Reshape { .. }
         | Input::Recover { .. }
-        | Input::Found { .. }
-        | Input::Condemn { .. } => true,
+        | Input::RoutingHints { .. }
+        | Input::Fence { .. } => true,
         Input::Synced { .. }
-        | Input::Room { .. }
-        | Input::Short { .. }
+        | Input::DiskSpace { .. }
+        | Input::LowDiskSpace { .. }
         | Input::Congested { .. }
         | Input::RolledBack { .. }
         | Input::Applied { .. }
         | Input::Installed { .. }
         | Input::Flushed { .. }
         | Input::Stalled { .. }
-        | Input::Born { .. }
+        | Input::ChildCreated { .. }
         | Input::Merged { .. }
         | Input::Expired { .. }
         | Input::Counted { .. }
@@ -882,16 +568,16 @@ fn from_outside(input: &Input) -> bool {
     }
 }
 
-/// A node that does not listen still answers its own clients.
+/// Rejects a client's request while the node is not processing inputs.
 fn refuse_request(input: &Input, effects: &mut Effects) {
     if let Input::Propose { request, .. }
     | Input::Read { request, .. }
     | Input::MemberRead { request, .. }
     | Input::ChangeMembers { request, .. }
-    | Input::HandOver { request, .. }
+    | Input::TransferLeader { request, .. }
     | Input::Reshape { request, .. }
     | Input::Recover { request, .. }
-    | Input::Condemn { request, .. } = input
+    | Input::Fence { request, .. } = input
     {
         effects.replies.push((*request, Reply::Refused(Refused::NoReplica)));
     }

@@ -1,20 +1,38 @@
-//! Deliberate protocol bugs, each switched on alone by the simulator to show that it would be caught.
+//! Planted bugs: deliberate protocol errors that test the simulator, as in mutation testing.
 //!
-//! Without the cargo feature `planted` every switch is the constant `false` and costs nothing.
+//! `make planted` enables one [`Bug`] at a time, and checks that the simulator detects it. Without the cargo feature
+//! `planted`, [`on`] is the constant `false` and the bugs compile to nothing.
+//!
+//! A bug takes one of two forms. [`OrBug::or_bug`] replaces a value or a condition. The correct expression comes first.
+//! It is evaluated even when the bug is enabled, so it must not panic or have side effects.
+//!
+//! ```text
+//! let granted = (now < self.grant.until).or_bug(Bug::GrantIgnored, || false);
+//! ```
+//!
+//! [`on`] omits or adds a statement. Use it only as the whole condition of an `if` without `else`.
+//!
+//! ```text
+//! if !planted::on(Bug::NoRestartWait) {
+//!     replica.state.no_promise_before = now.after(term);
+//! }
+//! ```
 
 macro_rules! bugs {
     ($($(#[$doc:meta])* $bug:ident => $name:literal,)*) => {
-        /// One deliberate bug.
+        /// A planted bug. Each variant describes the wrong behaviour.
+        ///
+        /// *Source* and *target* are the two groups of a range transfer ([`crate::ops`]).
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
         pub enum Bug {
             $($(#[$doc])* $bug,)*
         }
 
         impl Bug {
-            /// All of them.
+            /// All bugs, in declaration order.
             pub const ALL: &[Self] = &[$(Self::$bug,)*];
 
-            /// The name that reports print.
+            /// Returns the name used in reports and on the command line.
             #[must_use]
             pub const fn name(self) -> &'static str {
                 match self {
@@ -22,457 +40,533 @@ macro_rules! bugs {
                 }
             }
 
-            /// Whether it is a bug of operations of groups on the ring, which are listed last.
+            /// Returns true if the simulator tests this bug with several groups by default. These are the bugs from
+            /// `UnalignedTransfer` to the end of the list.
             #[must_use]
             pub const fn is_between_groups(self) -> bool {
-                self as usize >= Self::UnalignedTakeover as usize
+                self as usize >= Self::UnalignedTransfer as usize
             }
         }
     };
 }
 
 bugs! {
-    /// A promise leaves before the disk holds it.
+    /// An acceptor sends a promise before its fsync.
     PromiseBeforeSync => "promise-before-sync",
-    /// An acceptance is told before the disk holds it.
+    /// A follower acknowledges entries before their fsync.
     AcceptBeforeSync => "accept-before-sync",
-    /// The leader counts its own acceptance before its disk holds it.
+    /// A leader counts its own vote before its fsync.
     OwnVoteBeforeSync => "own-vote-before-sync",
-    /// A candidate sends prepares before its own promise is on disk, and so may use a ballot twice.
+    /// A candidate sends `Prepare` before it has fsynced its own promise, and so may reuse a ballot after a crash.
     PrepareBeforeSync => "prepare-before-sync",
-    /// One vote fewer than a majority decides.
+    /// An entry is decided with one vote fewer than a majority.
     SmallerQuorum => "smaller-quorum",
-    /// One promise fewer than a majority elects.
+    /// A candidate wins with one promise fewer than a majority.
     SmallerPrepareQuorum => "smaller-prepare-quorum",
-    /// The leader reads without looking at its lease.
+    /// A leader serves lease reads after its lease has expired.
     ReadWithoutLease => "read-without-lease",
-    /// A quorum read does not wait for its heartbeat round.
+    /// A quorum read does not wait for its ReadIndex round.
     ReadWithoutRound => "read-without-round",
-    /// A lease is told of as soon as the disk knows of an earlier, shorter one.
-    LongerLeaseToldEarly => "longer-lease-told-early",
-    /// A restarted replica does not wait out the leases it granted.
+    /// A follower acknowledges a lease when only a shorter lease duration has been fsynced.
+    LongerLeaseAckedEarly => "longer-lease-acked-early",
+    /// A restarted replica makes promises before the leases that it granted have expired.
     NoRestartWait => "no-restart-wait",
-    /// The restart wait uses the term of today's settings instead of the longest ever granted.
-    RestartWaitOfTodaysTerm => "restart-wait-of-todays-term",
-    /// The leader does not cut its lease by the drift bound.
-    LeaseNotCut => "lease-not-cut-by-drift",
-    /// A follower promises another ballot while its grant runs.
+    /// A restarted replica waits for the configured lease duration instead of the duration of the longest lease that it
+    /// has granted.
+    RestartWaitFromConfig => "restart-wait-from-config",
+    /// A leader does not shorten its lease by the maximum clock drift.
+    LeaseIgnoresDrift => "lease-ignores-drift",
+    /// A follower promises another ballot while a lease that it granted is still valid.
     GrantIgnored => "grant-ignored",
-    /// The leader counts its lease from when the answer came instead of when it asked.
+    /// A leader counts its lease from the reply's arrival instead of the request's send time.
     LeaseFromAnswer => "lease-counted-from-the-answer",
-    /// Reads start before an entry of the leader's own ballot is applied.
+    /// A new leader serves reads before it has applied an entry of its own ballot.
     NoBarrier => "no-barrier",
-    /// Grants of learners count towards the lease.
+    /// Learners count towards the quorum for a lease.
     LearnerGrantCounts => "learner-grant-counts",
-    /// Acknowledgements of learners count towards deciding.
+    /// Learners count towards the quorum that decides an entry.
     LearnerVoteCounts => "learner-vote-counts",
-    /// The tombstone of a removed replica is not written.
+    /// A removed replica leaves no tombstone.
     TombstoneForgotten => "tombstone-forgotten",
-    /// Lanes are left out of snapshots.
+    /// Snapshots omit the deduplication lanes.
     LanesNotInSnapshot => "lanes-not-in-the-snapshot",
-    /// Lanes are not checkpointed with the applied mark.
+    /// Changes to lanes (clients' write deduplication records) are not stored together with the applied slot.
     LanesNotCheckpointed => "lanes-not-checkpointed",
-    /// The log is truncated up to what is applied instead of what is flushed.
+    /// The log is truncated up to the applied slot instead of the flushed slot.
     TruncatedTooFar => "truncated-too-far",
-    /// Entries are read back from the disk beyond its decided mark, where it may hold what was accepted before.
-    LogReadPastMark => "log-read-past-the-mark",
-    /// After a restart the log is trusted between its decided mark and what the store had applied.
-    UnsureLogKept => "unsure-log-kept",
-    /// A snapshot's applied mark becomes visible before its data is complete.
+    /// Catch-up reads the log beyond the persisted decided slot, where the disk may hold superseded entries.
+    LogReadPastDecided => "log-read-past-decided",
+    /// A restarted replica keeps the log entries between its persisted decided slot and its applied slot, although
+    /// different entries may have been decided in those slots.
+    StaleLogKept => "stale-log-kept",
+    /// A snapshot is installed before all its chunks have arrived.
     SnapshotNotAtomic => "snapshot-not-atomic",
-    /// A follower takes the leader's decided mark for slots it accepted in another ballot.
+    /// A follower treats entries up to the leader's decided slot as decided, even if it accepted them in another
+    /// ballot.
     DecidedFromAnotherBallot => "decided-from-another-ballot",
-    /// A candidate counts promises of an earlier ballot of its own.
+    /// A candidate counts promises for one of its earlier ballots.
     StalePromise => "stale-promise-counted",
-    /// A client is answered before its command is applied (when it is decided by the leader alone).
+    /// A leader acknowledges a write as soon as it proposes the entry.
     ReplyBeforeDecided => "reply-before-decided",
-    /// A candidate chooses the value of the lowest reported ballot.
+    /// A new leader adopts the entry with the lowest reported ballot instead of the highest.
     LowestBallotChosen => "lowest-ballot-chosen",
-    /// A candidate fills every undecided slot with nothing.
+    /// A new leader ignores the accepted entries that the promises report.
     AdoptsNothing => "adopts-nothing",
-    /// A candidate proposes past an adopted configuration with the old set's promises (hazard 1).
+    /// A new leader adopts a membership change in Paxos phase 1, and proposes entries for later slots with promises
+    /// from only the old voters.
     ProposesPastAdoptedConfiguration => "proposes-past-adopted-configuration",
-    /// A candidate adopts a configuration that does not follow the one in force. Leaders of the release f889bf5 left such sets
-    /// behind, so with this bug all leaders do.
+    /// A new leader adopts a configuration that does not directly follow the current one. So that such entries can
+    /// arise, this bug also makes leaders propose configurations after undecided slots, as release f889bf5 did.
     AdoptsStaleConfiguration => "adopts-stale-configuration",
-    /// A configuration is decided by the old majority alone (hazard 2).
+    /// A majority of the old voters decides a configuration without a joint quorum.
     OldMajorityDecidesConfiguration => "old-majority-decides-configuration",
-    /// A leader proposes past an undecided configuration.
-    WindowOfTwo => "window-of-two",
-    /// A removed replica forgets at once (hazard 2).
-    RemovedForgetsAtOnce => "removed-forgets-at-once",
-    /// Replies and decided marks leave before the floor is raised (hazard 3).
+    /// A leader proposes entries after an undecided configuration.
+    ProposesPastConfiguration => "proposes-past-configuration",
+    /// A removed replica deletes its data without waiting for the new voters' confirmation.
+    RemovedDeletesAtOnce => "removed-deletes-at-once",
+    /// A leader announces a slot as decided before it makes lease reads wait until that slot is applied.
     FloorNotRaised => "floor-not-raised",
-    /// The read word is not withdrawn before a structural entry (hazard 12).
-    WordNotWithdrawn => "word-not-withdrawn",
-    /// A reader does not check the generation again after reading (hazard 12).
+    /// The read gate stays open while a configuration entry is undecided.
+    GateNotClosed => "gate-not-closed",
+    /// A reader does not check whether the read gate, which permits lease reads, was closed during its read.
     GenerationNotChecked => "generation-not-checked",
-    /// A reader does not look again where the data lies once it was let through (hazard 12).
+    /// After the read gate has permitted a read, the reader does not recheck the tablet map, which says where the key
+    /// range is stored.
     TabletsNotChecked => "tablets-not-checked",
-    /// A grantor passes over grants newer than the ticket's stamp, and the old leader goes on renewing (hazard 8).
-    HandOverRenewed => "hand-over-renewed",
-    /// Evicting a lane does not raise the forgotten stamp (hazard 9).
+    /// A leader keeps renewing its lease after a leadership transfer. Voters treat all leases as released by the
+    /// transfer, even those that they granted later.
+    LeaseRenewedAfterTransfer => "lease-renewed-after-transfer",
+    /// Evicting a lane (a client's write deduplication record) does not raise the group's `evicted_revision`, so a
+    /// retry may be applied twice.
     LaneEvictedSilently => "lane-evicted-silently",
-    /// Two operations of one entry share a version (hazard 10).
+    /// Two writes in one entry get the same version.
     SharedVersion => "shared-version",
-    /// Log time jumps to the leader's wall clock (hazard 11).
+    /// Log time jumps forward to the leader's wall clock instead of slewing.
     LogTimeJumps => "log-time-jumps",
-    /// A message for another incarnation is answered (hazard 14).
+    /// A replica handles messages that address another incarnation.
     IncarnationIgnored => "incarnation-ignored",
-    /// A boot counter that fell is not refused (hazard 18).
-    RollbackNotRefused => "rollback-not-refused",
-    /// A rolled-back disk that was started often enough passes for a later boot (hazard 18).
-    LineageNotChecked => "lineage-not-checked",
-    /// A founder rebinds to a later binding (hazard 17).
-    FounderRebinds => "founder-rebinds",
-    /// A founder tells of its binding before it is on disk (hazard 17).
+    /// The handshake accepts a peer whose disk was rolled back.
+    RollbackAccepted => "rollback-accepted",
+    /// The handshake accepts a peer whose disk was rolled back, once restarts have raised the peer's boot counter above
+    /// the last value that this node recorded.
+    BootHistoryIgnored => "boot-history-ignored",
+    /// An initial member that has promised to bootstrap one cluster replaces that promise (its binding) with a later
+    /// one.
+    BootstrapRebinds => "bootstrap-rebinds",
+    /// An initial member announces its binding before the binding is fsynced. A binding is a promise to bootstrap one
+    /// particular cluster.
     BoundBeforeSync => "bound-before-sync",
-    /// A first group is born before all founders are bound (hazard 17).
-    BornBeforeAllBound => "born-before-all-bound",
-    /// A client says *not applied* after a clean refusal although an earlier attempt is open (hazard 19).
+    /// The first group is created when only a majority of the initial members, instead of all, have promised to
+    /// bootstrap this cluster.
+    BootstrapBeforeAllBound => "bootstrap-before-all-bound",
+    /// A client reports a write as not applied although an earlier attempt has an unknown outcome.
     NotAppliedAfterTimeout => "not-applied-after-timeout",
-    /// A hello meant for another node is answered (hazard 20).
-    TargetNotChecked => "target-not-checked",
-    /// Idempotency keys are not scoped by path (hazard 22).
+    /// A node accepts a handshake that is addressed to another node.
+    RecipientNotChecked => "recipient-not-checked",
+    /// Requests for different keys share one namespace of idempotency keys.
     IdempotencyNotScoped => "idempotency-not-scoped",
-    /// A lane answers a lower sequence as if it were new.
+    /// Write deduplication treats a command with an old sequence number as new, so the command is applied.
     LowerSequenceApplied => "lower-sequence-applied",
-    /// An expiry entry is not checked against the key's version.
+    /// An expiry entry deletes a key without checking its version and deadline.
     ExpiryUnchecked => "expiry-unchecked",
-    /// Time that a restarted leader has lost is counted by a member that missed its entries, behind them.
+    /// A new leader advances log time by an interval that went unrecorded when an earlier leader restarted. This
+    /// shortens the TTLs of keys written after that interval.
     DroppedTimeCounted => "dropped-time-counted",
-    /// A value with a deadline is recalled as if it had none.
-    RecalledWithoutDeadline => "recalled-without-deadline",
-    /// A candidate that lags proposes without catching up first.
+    /// A key's TTL is overlooked when its metadata is built from the stored record's summary, which omits the deadline.
+    SummaryDropsDeadline => "summary-drops-deadline",
+    /// A candidate becomes leader without fetching the decided entries that it lacks.
     CandidateSkipsCatchUp => "candidate-skips-catch-up",
-    /// An acceptor that knows a later configuration promises all the same.
+    /// An acceptor makes a promise to a candidate with an outdated configuration.
     StaleConfigurationPromised => "stale-configuration-promised",
-    /// What a full disk takes all the same is written without a right to the reserve.
-    FullDiskUnpressed => "full-disk-unpressed",
-    /// A log that finds itself full with what it was given before is left to wait for room.
-    FullDiskHeldUp => "full-disk-held-up",
-    /// A leader vouches for what it knows decided although its lease has ended.
-    VouchedWithoutLease => "vouched-without-lease",
-    /// A follower counts its age from when the leader's word arrived instead of when it asked.
+    /// Entries that are accepted despite a full disk are not allowed to use the disk reserve (emergency log space).
+    ReserveNotUsed => "reserve-not-used",
+    /// Log writes that are outstanding when the disk fills up wait for free space instead of using the reserve.
+    FullDiskBlocksLog => "full-disk-blocks-log",
+    /// A leader confirms a follower's freshness without a lease or a quorum confirmation.
+    FreshWithoutLease => "fresh-without-lease",
+    /// A follower measures its staleness from the time that the leader's freshness reply arrived, instead of the time
+    /// that the follower sent the request.
     FreshFromArrival => "fresh-from-arrival",
-    /// A lease is told of although another replica of the node is still having its length written.
-    LeaseToldUnsynced => "lease-told-unsynced",
-    /// A proposal of a cover that comes twice makes two sets of one name.
-    CoverNamedByProposal => "cover-named-by-proposal",
-    /// A leader that adopted a change of members asks for leases, of members that may have granted one to its successor.
-    LeaseOfAdopted => "lease-of-adopted",
-    /// A lease that is longer than its listener grants is acknowledged all the same.
-    LeaseToldUngranted => "lease-told-ungranted",
-    /// A process that started anew passes for as young as its former self.
+    /// A follower acknowledges a lease before the lease's duration is fsynced, if another local replica has already
+    /// started to write that duration to disk.
+    LeaseAckedBeforeSync => "lease-acked-before-sync",
+    /// A heartbeat set (the groups that share one heartbeat between two nodes) takes its id from the message that
+    /// proposed it. A duplicate of that message can then create a different set with the same id.
+    HeartbeatSetIdReused => "heartbeat-set-id-reused",
+    /// A leader that has adopted a membership change in Paxos phase 1 requests leases, although voters may have granted
+    /// a lease to a newer leader.
+    LeaseAfterAdoption => "lease-after-adoption",
+    /// A follower acknowledges a lease that is longer than the follower's `lease_limit`.
+    OverlongLeaseAcked => "overlong-lease-acked",
+    /// A restarted replica reports its data as fresh before it has replayed its log.
     FreshBeforeReplay => "fresh-before-replay",
-    /// A removed replica is told so on the strength of what no disk holds.
-    RemovalToldUnsynced => "removal-told-unsynced",
-    /// A change of members is called done before a majority of the new set knows of it for good.
-    ChangeDoneUntold => "change-done-untold",
-    /// Who lacks a snapshot is promised to, and keeps the others from leading while it copies.
+    /// A member notifies a removed replica before it has persisted the removal as decided.
+    RemovalSentBeforeSync => "removal-sent-before-sync",
+    /// A membership change is reported as successful before a majority of the new voters has persisted the decision.
+    ChangeDoneEarly => "change-done-early",
+    /// Voters support a candidate whose log is far behind. That candidate blocks other candidates until it has caught
+    /// up.
     LaggardElected => "laggard-elected",
-    /// Candidates wait no longer than for quick disks and short ways.
-    PatienceFixed => "patience-fixed",
-    /// A leader that adopted a change of members does not ask whether its group has gone on without it, nor does it step down.
-    AdoptedAsksNobody => "adopted-asks-nobody",
-    /// What is due goes only while nothing else is under way: never, if clients do not pause.
-    ExpiryAwaitsRest => "expiry-awaits-rest",
-    /// Each round that readers ask for puts off what a leader does by the clock.
-    RoundsPutOffClock => "rounds-put-off-clock",
-    /// A replica takes in the state of a group that uses more than its program understands.
-    TooNewTakenIn => "too-new-taken-in",
-    /// What an order had come to before the store failed is not told.
-    DoneLostWithError => "done-lost-with-error",
-    /// A tablet's number is given out again once nobody refers to it, though what was dropped under it may still be there.
+    /// A candidate's timeout does not grow after failed elections.
+    NoElectionBackoff => "no-election-backoff",
+    /// A leader cannot decide a configuration that it adopted in Paxos phase 1, but neither asks other nodes for the
+    /// current membership nor steps down.
+    AdopterSkipsQuery => "adopter-skips-query",
+    /// Keys expire only while no entry is in flight, so continuous writes prevent expiry.
+    ExpiryOnlyWhenIdle => "expiry-only-when-idle",
+    /// Every ReadIndex round postpones the leader's heartbeat timer and its periodic work.
+    ReadsDelayTimer => "reads-delay-timer",
+    /// A replica installs a snapshot whose feature level it does not support.
+    UnsupportedLevelInstalled => "unsupported-level-installed",
+    /// The applier drops the results that it produced before a store error.
+    ResultsLostOnError => "results-lost-on-error",
+    /// An unreferenced tablet id is reused, although its dropped data may still be in the store.
     TabletNumberReused => "tablet-number-reused",
-    /// Whoever asks for a snapshot takes the place of somebody who still reads one.
-    SnapshotLosesPlace => "snapshot-loses-place",
-    /// A place to read a snapshot goes to whoever asks next, however long others have waited.
-    SnapshotsOvertaken => "snapshots-overtaken",
-    /// The log is cut behind a snapshot that somebody still fetches.
-    LogCutBehindSnapshot => "log-cut-behind-snapshot",
-    /// A log whose disk runs short keeps nothing for those that were away for a moment.
-    ShortKeepsNothing => "short-keeps-nothing",
-    /// Time without a leader does not count if that left something undecided.
+    /// A new snapshot request evicts a snapshot that is still being fetched.
+    ActiveSnapshotEvicted => "active-snapshot-evicted",
+    /// A new snapshot request is served before requests that have waited longer.
+    SnapshotQueueIgnored => "snapshot-queue-ignored",
+    /// A sender truncates the entries that follow a snapshot while that snapshot is still being fetched.
+    SnapshotPinIgnored => "snapshot-pin-ignored",
+    /// A node that is low on disk space retains no flushed entries, even for members that lag only slightly.
+    LowSpaceRetainsNothing => "low-space-retains-nothing",
+    /// If a new leader adopts undecided entries, it does not advance log time by the period in which the group had no
+    /// leader.
     OutageNotCounted => "outage-not-counted",
-    /// A set of members is proposed behind something undecided.
-    SetBehindUndecided => "set-behind-undecided",
-    /// A hand-over is called done before the other one leads.
-    HandOverToldEarly => "hand-over-told-early",
-    /// A set is proposed to full members that could take what they lack if nothing else filled their reserves.
+    /// A leader proposes a configuration while earlier entries are undecided.
+    ConfigurationAfterUndecided => "configuration-after-undecided",
+    /// A leadership transfer is reported as successful before the new leader is elected.
+    LeaderTransferDoneEarly => "leader-transfer-done-early",
+    /// A leader proposes a configuration on the assumption that members with full disks can catch up by using their
+    /// reserved disk space. However, other groups on those nodes may have used up that space.
     ReserveEstimated => "reserve-estimated",
-    /// A member that is too full to be pressed does not count among those who refuse what others wait behind.
+    /// When a leader checks whether full disks keep an entry from being decided, it counts only the members that
+    /// rejected the entry. It omits members that were never sent the entry because their disks are too full.
     FullestNotCounted => "fullest-not-counted",
-    /// An answered beat spares a group's own heartbeats for longer than its followers wait.
-    CoverSparesTooLong => "cover-spares-too-long",
-    /// A leader goes on although a snapshot tells it that somebody else has decided more.
+    /// An acknowledged node heartbeat can suppress a group's own heartbeats beyond the election timeout.
+    HeartbeatsSuppressedTooLong => "heartbeats-suppressed-too-long",
+    /// A leader does not step down when a snapshot shows that another leader has decided more.
     OvertakenLeads => "overtaken-leads",
-    /// A member whose disk hangs counts for the next set, since it answers.
+    /// A member whose disk hangs counts as healthy for a new configuration, because it still replies.
     HungMemberCounts => "hung-member-counts",
-    /// A leader counts itself for the next set, though its own disk hangs.
+    /// A leader counts itself as healthy for a new configuration although its disk hangs.
     HungLeaderCounts => "hung-leader-counts",
-    /// An entry tells of much time behind something undecided, where it may be left over and count twice.
-    TimeToldBehind => "time-told-behind",
-    /// The next page of a scan in reverse is asked of whoever owns the cursor, not what lies before it.
-    ReverseAsksCursorsOwner => "reverse-asks-cursors-owner",
-    /// An arc around the ring's end lists both its parts whenever a scan comes to one.
-    ArcListedWhole => "arc-listed-whole",
-    /// A page goes on in its tablet beyond what the group serves.
+    /// A leader proposes an entry that advances log time by a large amount while earlier entries are undecided. After a
+    /// leader change, the same elapsed time can then be counted twice.
+    TimeAdvancePipelined => "time-advance-pipelined",
+    /// A reverse scan requests its next page from the owner of the cursor instead of the owner of the preceding
+    /// position.
+    ReverseScanMisrouted => "reverse-scan-misrouted",
+    /// A group's key range wraps around the end of the ring, and a scan that reaches one of its two parts returns both.
+    WrappedRangeListedWhole => "wrapped-range-listed-whole",
+    /// A scan page does not stop at the end of the group's key range, and includes further keys from the same tablet.
     PagePassesGroupEnd => "page-passes-group-end",
-    /// A leader looks at a key and notes who waits for it a moment later.
-    NotedAfterLook => "noted-after-look",
-    /// A write that waits is made when its turn comes, though its client is gone.
+    /// A long poll misses a change that happens just after the leader has checked the key.
+    WaiterRegisteredLate => "waiter-registered-late",
+    /// A waiting write is applied after its client has disconnected.
     ParkedWriteApplied => "parked-write-applied",
-    /// A leader's "not yet" is the last word of a read that waits.
-    UnchangedUnread => "unchanged-unread",
-    /// A key that expires wakes nobody.
-    ExpiryWakesNobody => "expiry-wakes-nobody",
-    /// Whoever asks again goes to the end of the line.
+    /// A long poll that times out reports the key as unchanged without a final linearizable read.
+    PollSkipsFinalRead => "poll-skips-final-read",
+    /// The expiry of a key does not wake its long polls.
+    ExpirySkipsWaiters => "expiry-skips-waiters",
+    /// A renewed long poll loses its position in the wait queue.
     TicketForgotten => "ticket-forgotten",
-    /// A leader that is deposed keeps those who wait.
+    /// A deposed leader does not release its long polls.
     DeposedKeepsWaiters => "deposed-keeps-waiters",
-    /// A member read joins an ask that was sent before the read arrived.
-    ReadJoinsSentAsk => "read-joins-sent-ask",
-    /// A member's ask confirms the leader for reads that arrived after the ask was sent.
-    AskConfirmsOtherReads => "ask-confirms-other-reads",
-    /// Every process numbers its asks from one, so it accepts a vouch meant for an earlier process.
-    AskNumbersRepeat => "ask-numbers-repeat",
-    /// A new leader vouches before its barrier is decided.
-    VouchBeforeBarrier => "vouch-before-barrier",
-    /// A leader vouches on the word of the asker alone, however many voters there are.
-    VouchWithoutMajority => "vouch-without-majority",
-    /// A learner asks, and counts towards the majority.
-    LearnerAskCounts => "learner-ask-counts",
-    /// A member keeps asking a leader after it has promised a higher ballot.
-    AskAfterPromise => "ask-after-promise",
-    /// A leader that adopted a change of members vouches on a majority of the old members.
-    VouchUnderAdopted => "vouch-under-adopted",
-    /// A member takes the vouched slot as decided for entries of another ballot.
-    VouchDecidesOtherBallot => "vouch-decides-other-ballot",
-    /// A member reads before it has applied the vouched slot.
+    /// A follower read joins a ReadIndex request that was sent before the read arrived.
+    ReadJoinsSentRequest => "read-joins-sent-request",
+    /// A ReadIndex request confirms the leader for reads that arrived after the request was sent.
+    ReadIndexConfirmsOthers => "read-index-confirms-others",
+    /// ReadIndex request numbers start at one after a restart, so a member accepts replies meant for its previous
+    /// process.
+    ReadIndexNumbersRepeat => "read-index-numbers-repeat",
+    /// A new leader answers ReadIndex requests before its barrier is decided.
+    ReadIndexBeforeBarrier => "read-index-before-barrier",
+    /// A leader answers a ReadIndex request without a confirmation from a majority.
+    ReadIndexWithoutMajority => "read-index-without-majority",
+    /// A learner sends ReadIndex requests, and counts towards their majority.
+    LearnerReadIndexCounts => "learner-read-index-counts",
+    /// A member keeps sending ReadIndex requests to the old leader after it has promised a higher ballot.
+    ReadIndexAfterPromise => "read-index-after-promise",
+    /// A leader that has adopted a configuration answers ReadIndex requests with a majority of only the old voters.
+    ReadIndexAfterAdoption => "read-index-after-adoption",
+    /// A member treats all its entries up to the read index as decided, even those that it accepted in a ballot other
+    /// than the leader's.
+    ReadIndexDecidesOtherBallot => "read-index-decides-other-ballot",
+    /// A member serves a read before it has applied the read index.
     MemberReadUnapplied => "member-read-unapplied",
-    /// A member asks although the group's feature level does not allow it.
-    AskBelowLevel => "ask-below-level",
-    /// A member reads a key that has moved from the key's new group, on the vouch of the old one.
-    VouchServesOtherGroup => "vouch-serves-other-group",
-    /// A replica that can no longer serve member reads drops the waiting ones without a reply.
+    /// A member sends ReadIndex requests although the group's feature level does not support them.
+    ReadIndexBelowLevel => "read-index-below-level",
+    /// A follower reads a moved key from its new group, using the read index of the old group.
+    ReadIndexServesOtherGroup => "read-index-serves-other-group",
+    /// A replica that can no longer serve follower reads drops the waiting reads without a reply.
     MemberReadsDropped => "member-reads-dropped",
-    /// The answer to a read beat counts for every group of the cover.
-    ReadBeatConfirmsAll => "read-beat-confirms-all",
-    /// A read beat is answered without a check although a replica has promised another ballot since the last one.
-    ReadBeatIgnoresPromise => "read-beat-ignores-promise",
-    /// A group takes over from one with other members, led elsewhere.
-    UnalignedTakeover => "unaligned-takeover",
-    /// A Prepare is not checked against what has become of the range (hazard 4).
+    /// The reply to a batched ReadIndex round confirms every group in the heartbeat set.
+    ReadRoundConfirmsAll => "read-round-confirms-all",
+    /// After one of its replicas has promised a new ballot, a node acknowledges a batched ReadIndex round without
+    /// rechecking that all groups in the round still follow the sender.
+    ReadRoundIgnoresPromise => "read-round-ignores-promise",
+    /// A range transfer runs between groups with different voters or leaders.
+    UnalignedTransfer => "unaligned-transfer",
+    /// A source accepts a transfer's `Prepare` although its key range has changed.
     VersionNotChecked => "version-not-checked",
-    /// A Prepare that comes after its operation was aborted locks (hazard 23).
-    LatePrepareLocks => "late-prepare-locks",
-    /// A group begins, or votes yes on, an operation while another holds it.
+    /// A `Prepare` that arrives after its transfer was aborted still seals the source.
+    LatePrepareSeals => "late-prepare-seals",
+    /// A group begins or votes for an operation while another operation is pending.
     TwoPendingOperations => "two-pending-operations",
-    /// Members change while an operation holds the group.
-    ConfigurationWhileLocked => "configuration-while-locked",
-    /// The loser hears of an abort that is not decided, while a commit may be.
-    AbortToldBeforeDecided => "abort-told-before-decided",
-    /// A gainer's versions go on from its own last one, whatever the loser had given.
-    StampNotGained => "stamp-not-gained",
-    /// A node that holds the tombstone of a merged group tells nobody where the group went.
-    GoneUntold => "gone-untold",
-    /// A later leader does not take over what an earlier one owed.
+    /// A group changes its members while an operation is pending.
+    ConfigurationWhilePending => "configuration-while-pending",
+    /// The target group of a range transfer tells the source to abort without deciding the abort in its own log. The
+    /// transfer may therefore still commit.
+    AbortSentBeforeDecided => "abort-sent-before-decided",
+    /// A target does not raise its revision to the source's, so the versions of moved keys can decrease.
+    RevisionNotImported => "revision-not-imported",
+    /// A node never sends `Gone` to the remaining replicas of a merged group.
+    GoneNotSent => "gone-not-sent",
+    /// A new leader ignores the outbox items of operations that earlier leaders began.
     OutboxNotInherited => "outbox-not-inherited",
-    /// A leader that finds a commit decided before it tells of an abort.
+    /// A new leader tells the source group that a range transfer was aborted, although an earlier leader committed it.
     DecisionLostAtLeaderChange => "decision-lost-at-leader-change",
-    /// A loser that asks hears of an abort although the commit is decided.
+    /// A target answers an outcome query with an abort although the transfer has committed.
     AbortAfterCommit => "abort-after-commit",
-    /// A merged group is buried before every member has assembled it (hazard 6).
-    BuriedAtOnce => "buried-at-once",
-    /// A leader that lags takes the lack of a record for an abort (hazard 7).
+    /// A merged group is tombstoned before all members have imported its data.
+    TombstonedAtOnce => "tombstoned-at-once",
+    /// A leader that has no record of an operation reports it as aborted, although the leader's state may be stale.
     NoRecordIsAbort => "no-record-is-abort",
-    /// A member that has not assembled a merge counts for a change of members.
-    UnassembledCounts => "unassembled-counts",
-    /// Readers are let through while a split or a seal is under way (hazards 3, 12).
-    WordShownWhileMoving => "word-shown-while-moving",
-    /// Readers are let through while a seal is under way, and then alone.
-    WordShownWhileSealing => "word-shown-while-sealing",
-    /// What is said to a group that was merged away is not passed on to whoever has what it had.
-    HeirUnknown => "heir-unknown",
-    /// A removal waits for a neighbour to know who stays, however long that takes (hazard 23).
-    RemovalWaitsForEver => "removal-waits-for-ever",
-    /// A replica of the parent goes before the store holds the child (hazard 2).
-    ParentForgottenUnflushed => "parent-forgotten-unflushed",
-    /// The leader of a child's first ballot leads it again after a restart.
+    /// A member's vote for a configuration counts before the member has applied the last split or range transfer.
+    VoteWithoutDataCounts => "vote-without-data-counts",
+    /// A leader does not stop lease reads when it proposes a split, or the entry that seals (freezes) a range for a
+    /// transfer.
+    GateOpenWhileMoving => "gate-open-while-moving",
+    /// A leader does not stop lease reads when it proposes the entry that seals (freezes) a range for a transfer.
+    /// Splits are unaffected.
+    GateOpenWhileSealing => "gate-open-while-sealing",
+    /// Messages for a merged group are not forwarded to its merge target.
+    MergeTargetUnknown => "merge-target-unknown",
+    /// The removal of a member waits, with no timeout, until the neighbouring groups know of a member that will remain.
+    RemovalNeverTimesOut => "removal-never-times-out",
+    /// After a split, the parent group's replica is deleted before the child group's state is flushed to disk.
+    ParentDeletedUnflushed => "parent-deleted-unflushed",
+    /// A child's first leader reuses ballot 1 after a restart.
     FirstBallotLedAgain => "first-ballot-led-again",
-    /// A snapshot takes the place of what machines beside have yet to be made of again after a restart.
+    /// A restarted replica fetches a snapshot before it has replayed its log. Installing the snapshot discards data
+    /// that other local replicas still need.
     FetchesBeforeReplay => "fetches-before-replay",
-    /// A replica that is to be born again writes a lower decided mark than its disk has.
-    DecidedMarkFalls => "decided-mark-falls",
-    /// A removed replica forgets its log before it has replayed after a restart what is decided of it.
-    ForgottenUnreplayed => "forgotten-unreplayed",
-    /// Entries come to what they did before they were corrected ([`crate::types::FeatureLevel::CORRECTED`]).
-    AppliedAsBefore => "applied-as-before",
-    /// The commit of a boundary's move carries all lanes of the loser, which may fit no reserve.
+    /// After a restart, a child group's replica lowers its persisted decided slot while it waits for the parent to
+    /// replay the split.
+    DecidedSlotDecreases => "decided-slot-decreases",
+    /// A removed replica deletes its log after a restart without replaying the decided entries.
+    DeletedBeforeReplay => "deleted-before-replay",
+    /// Entries are applied without the fixes of [`crate::types::FeatureLevel::APPLY_FIXES`].
+    LevelFixesIgnored => "level-fixes-ignored",
+    /// A repartition's commit entry carries all of the source group's lanes (write deduplication records), and so can
+    /// exceed the disk reserve.
     CommitWithAllLanes => "commit-with-all-lanes",
-    /// Nothing of a group expires while a part of it is sealed.
+    /// No key of a group expires while a part of its range is sealed.
     SealStopsExpiry => "seal-stops-expiry",
-    /// A boundary begins to move although a member of the gainer does not answer: the loser is held until it does.
-    MovesWhileSilent => "moves-while-silent",
-    /// A group goes on writing what it has sealed (hazard 4).
+    /// A repartition starts although a member of the target is unreachable or lags, so the source stays sealed.
+    RepartitionIgnoresLaggard => "repartition-ignores-laggard",
+    /// A group keeps applying writes to a sealed range.
     SealIgnored => "seal-ignored",
-    /// Sealed positions go on being read (hazard 4).
+    /// A group keeps serving reads from a sealed range.
     SealedRead => "sealed-read",
-    /// The child of a split begins without the lanes of its parent.
+    /// A split does not copy the parent group's lanes (write deduplication records) to the child group.
     LanesNotSplit => "lanes-not-split",
-    /// A gainer takes over data without the lanes that wrote it.
-    LanesNotGained => "lanes-not-gained",
-    /// A gainer takes over what the loser beside it has, without waiting for the seal (hazard 6).
-    AssembledBeforeSeal => "assembled-before-seal",
-    /// A split overwrites the replica of its child that came here before it (hazard 5).
+    /// A range transfer moves the source group's keys without its lanes (write deduplication records).
+    LanesNotImported => "lanes-not-imported",
+    /// A transfer's target replica takes the data from the source replica on the same node before the source replica
+    /// has applied the entry that freezes the range.
+    ImportBeforeSeal => "import-before-seal",
+    /// A split overwrites a child replica that already exists on the node.
     ChildOverwritten => "child-overwritten",
-    /// A member counts as assembled, lets go of the loser beside it, and marks neither on disk as decided, though a crash could
-    /// take that back (hazards 2, 6). Each alone is made good by the others.
-    AssembledInMemory => "assembled-in-memory",
-    /// A loser's snapshot holds what the gainer has made of what was sealed.
-    TakenInSnapshot => "taken-in-snapshot",
-    /// A machine ends although a gainer beside it has yet to take over what it parted, and in memory alone (hazards 2, 6).
-    EndedOwing => "ended-owing",
-    /// A snapshot is stored before the log on disk knows whose it is.
+    /// A member reports an incoming range transfer as applied when a crash could still undo the transfer. The member
+    /// also allows its replica of the source group to be deleted that early, and delays persisting the decided slots.
+    /// The safeguards against these three errors overlap, so the bug disables them together.
+    ImportNotDurable => "import-not-durable",
+    /// A source's snapshot includes the target's later writes to the transferred range.
+    TargetWritesInSnapshot => "target-writes-in-snapshot",
+    /// A transfer's source replica has its state machine removed before the local target replica has imported the
+    /// range. The store is not flushed before the removal either.
+    SourceEndsBeforeImport => "source-ends-before-import",
+    /// A snapshot is stored before the creation of its replica is fsynced in the log.
     SnapshotBeforeCreated => "snapshot-before-created",
-    /// A link update is acknowledged without being applied (hazard 16).
-    LinkAcknowledgedUnread => "link-acknowledged-unread",
-    /// A recovery takes an operation of which it has not heard how it ended for aborted (hazard 21).
+    /// A group acknowledges a link update before it has applied the update.
+    LinkAckedUnapplied => "link-acked-unapplied",
+    /// A recovery treats a transfer with an unknown outcome as aborted.
     RecoveryPresumesAbort => "recovery-presumes-abort",
-    /// A recovery goes by what one survivor knows, and asks no other.
-    RecoveryAsksNobody => "recovery-asks-nobody",
-    /// Whoever was condemned by a recovery is listened to when it comes back.
-    CondemnedHeard => "condemned-heard",
-    /// A replica that knows nobody who knows its group asks nobody but the seeds.
-    SeedsAskedAlone => "seeds-asked-alone",
-    /// A replica that has yet to replay how its group was born takes one member's word that it is removed.
-    UnbornRetires => "unborn-retires",
-    /// A recovery goes without members that nobody was told not to listen to.
-    RecoversUncondemned => "recovers-uncondemned",
-    /// A leader's operations keep their deadline while they stand still, which no tick then moves.
-    DeadlineAtStandstill => "deadline-at-standstill",
-    /// A level of the far links that is filled stays as it is, however the ring changes.
+    /// A recovery uses only the local replica as its quorum instead of all survivors.
+    RecoveryIgnoresSurvivors => "recovery-ignores-survivors",
+    /// A node accepts messages from a fenced peer.
+    FencingIgnored => "fencing-ignored",
+    /// A replica that has lost contact with its group queries only the seeds.
+    DiscoveryOnlySeeds => "discovery-only-seeds",
+    /// After a restart, a child group's replica waits for the parent to replay the split. During that wait, the replica
+    /// considers itself removed as soon as one member says so, instead of waiting for a majority.
+    ChildRetiresBeforeReplay => "child-retires-before-replay",
+    /// A recovery proceeds although some lost voters are not fenced.
+    RecoveryWithoutFencing => "recovery-without-fencing",
+    /// A paused group operation keeps its timer, which then fires in a busy loop.
+    PausedTimerSpins => "paused-timer-spins",
+    /// An existing far link is not updated when the ring changes.
     FarLinkKept => "far-link-kept",
-    /// Members that hold what was taken over go before the neighbour has heard that it was.
-    LeavesUntold => "leaves-untold",
-    /// They stay for the neighbour's sake though they are dead.
-    DeadHoldMembers => "dead-hold-members",
-    /// An order is carried out although the range is not the one that was seen.
-    RangeSeenIgnored => "range-seen-ignored",
-    /// A takeover is carried out although the neighbour's range is not the one that was seen.
-    NeighbourSeenIgnored => "neighbour-seen-ignored",
-    /// A write of a lane that is known is never taken for forgotten, though a takeover may have brought back an earlier state of it.
+    /// Before a transfer's source group has learned the outcome, the target group removes members that have applied the
+    /// transfer's commit entry.
+    WitnessRemovedEarly => "witness-removed-early",
+    /// A target postpones the removal of a dead member until the source knows the transfer's outcome.
+    DeadWitnessKept => "dead-witness-kept",
+    /// An admin operation ignores the range version that its request expects.
+    ExpectedRangeIgnored => "expected-range-ignored",
+    /// A range transfer proceeds although the neighbour's range version differs from the one given in the request.
+    ExpectedNeighbourIgnored => "expected-neighbour-ignored",
+    /// A group skips the `evicted_revision` check for a write if it has the write's lane (deduplication record). That
+    /// lane may be outdated, because a range transfer can restore an old copy of an evicted lane.
     KnownLaneTrusted => "known-lane-trusted",
-    /// An estimate below zero is halved as a huge number when a boundary moves.
-    HalvedAsHuge => "halved-as-huge",
-    /// Clocks of two groups that are a moment apart count as two, so pieces of a tablet never become one again.
+    /// A repartition halves a negative size estimate as an unsigned number.
+    HalvedAsUnsigned => "halved-as-unsigned",
+    /// A range transfer does not round the offset between the two groups' log times. Adjacent ranges in a tablet then
+    /// have different offsets, and can never be joined.
     OffsetsExact => "offsets-exact",
-    /// A recovered group tells what it has forgotten in slots of the group that it was recovered from.
-    ForgetsInOldSlots => "forgets-in-old-slots",
-    /// A recovered group splits before its neighbours know it.
-    RecoveredSplitsUnknown => "recovered-splits-unknown",
-    /// A recovered group is merged away before its neighbours know it.
-    RecoveredEndsUnknown => "recovered-ends-unknown",
-    /// Deadlines of what moves are shifted as if no time had passed since the seal.
-    ClockOfSeal => "clock-of-seal",
-    /// A recovery takes what living groups own by a later word than the survivors'.
+    /// When a recovered group evicts the record of a transfer from before the recovery, it raises
+    /// `transfers_pruned_through` to that transfer's slot. However, the slot refers to the log of the lost group that
+    /// the recovery replaced.
+    EvictionUsesOldSlots => "eviction-uses-old-slots",
+    /// A recovered group splits before its ring neighbours have acknowledged its range and members.
+    RecoveredSplitsEarly => "recovered-splits-early",
+    /// A recovered group is merged before its ring neighbours have acknowledged its range and members.
+    RecoveredMergesEarly => "recovered-merges-early",
+    /// The TTLs of transferred keys ignore the time that has passed since the seal.
+    SealPausesTtl => "seal-pauses-ttl",
+    /// A recovery claims key ranges that other groups own under a newer range version.
     ClaimsIgnored => "claims-ignored",
-    /// A recovery takes members for lost that the group had done without before.
-    SparedForgotten => "spared-forgotten",
-    /// A recovery does not fetch what only others than the survivors know decided.
-    AheadIgnored => "ahead-ignored",
-    /// Whether a recovery would be taken is asked, and it begins.
-    AskedIsOrdered => "asked-is-ordered",
-    /// A set is proposed that needs a member which has not assembled what the group has.
-    SetNeedsUnassembled => "set-needs-unassembled",
-    /// A group splits before a majority has assembled what it took over.
-    SplitBeforeAssembled => "split-before-assembled",
-    /// What piles up behind one machine brakes all replicas of its node.
-    CongestionBrakesAll => "congestion-brakes-all",
-    /// A parent's snapshot waits for a child that has gone on without this node.
+    /// A recovery treats members that the group has already removed as lost voters.
+    RemovedCountsAsLost => "removed-counts-as-lost",
+    /// A recovery does not fetch decided entries that the surviving voters lack but another replica, such as a learner,
+    /// has.
+    RecoverySkipsCatchUp => "recovery-skips-catch-up",
+    /// The dry run of a recovery starts the recovery.
+    DryRunRecovers => "dry-run-recovers",
+    /// A leader proposes a configuration whose majority needs a member that has not applied the last range change.
+    NewQuorumLacksData => "new-quorum-lacks-data",
+    /// A group splits before a majority has applied its last range transfer.
+    SplitBeforeImport => "split-before-import",
+    /// The backlog of one stalled state machine throttles all replicas of its node.
+    CongestionThrottlesAll => "congestion-throttles-all",
+    /// A replica that missed a split delays installing a snapshot until this node has the child group's data, although
+    /// the child group has removed this node.
     LostChildAwaited => "lost-child-awaited",
-    /// Nobody answers for a merged group of which no replica is left, until all have assembled it.
-    MergedChildUntold => "merged-child-untold",
-    /// Two left-over replicas stay for each other, if each has begun to take over from the other.
-    LeftoversKeepEachOther => "leftovers-keep-each-other",
-    /// A loser goes once its gainer is merged away, though the heir is in memory alone.
-    MergedGainerNeedsNothing => "merged-gainer-needs-nothing",
-    /// A member from birth that never had its group's state takes a snapshot from behind a split, without the child.
-    BlankSkipsChild => "blank-skips-child",
-    /// A member tells that it has applied a split before its disk knows that the split is decided.
-    SplitToldUnsynced => "split-told-unsynced",
-    /// A group forgets its oldest child before a majority has applied that split.
+    /// A node that no longer has a replica of a merged group does not tell that group's other replicas about the merge
+    /// until all voters of the absorbing group have applied the merge.
+    MergedNotSent => "merged-not-sent",
+    /// Two replicas that are waiting to be deleted block each other's deletion forever if each has a pending range
+    /// transfer from the other.
+    ObsoleteReplicasDeadlock => "obsolete-replicas-deadlock",
+    /// A transfer's source replica is deleted as soon as the target group has itself been merged into another group,
+    /// although that merge is not flushed yet.
+    SourceDeletedUnflushed => "source-deleted-unflushed",
+    /// An initial member of a group has no state yet, and installs a snapshot taken after a split without fetching the
+    /// child group's data.
+    EmptyReplicaSkipsChild => "empty-replica-skips-child",
+    /// A member reports a split as applied before it has persisted the split as decided.
+    SplitReportedBeforeSync => "split-reported-before-sync",
+    /// A group evicts the record of its oldest child before a majority has applied the split that created that child.
     ChildForgottenEarly => "child-forgotten-early",
-    /// A loser's snapshot waits for a gainer beside it that the others have dismissed.
-    DismissedGainerAwaited => "dismissed-gainer-awaited",
-    /// A loser's snapshot waits for a gainer beside it whose group was merged away.
-    MergedGainerAwaited => "merged-gainer-awaited",
-    /// A loser's snapshot waits for a gainer beside it that is buried, and whose machine stays for what it owes.
-    BuriedGainerAwaited => "buried-gainer-awaited",
-    /// A gainer counts as spent because its former self did.
-    SpentInherited => "spent-inherited",
-    /// A loser is not merged while it keeps a part for a gainer that is spent.
-    SpentGainerOwed => "spent-gainer-owed",
-    /// After a restart a gainer that was merged away counts as one that is still to be born.
-    MergedIsUnborn => "merged-is-unborn",
-    /// A merge counts before it is durable, though its replay may find the loser in debt.
-    EndingUnflushed => "ending-unflushed",
-    /// An outcome is told only to the nodes that were known of its loser, and to those whom these name.
-    LoserNotSought => "loser-not-sought",
-    /// A group agrees to be merged away before a majority has applied its last split.
+    /// A transfer's source replica delays installing a snapshot until the local target replica has imported the range,
+    /// although the target replica's removal from its group is confirmed.
+    RemovedTargetAwaited => "removed-target-awaited",
+    /// A transfer's source replica delays installing a snapshot until the local target replica has imported the range,
+    /// although the target group has been merged into another.
+    MergedTargetAwaited => "merged-target-awaited",
+    /// A transfer's source replica delays installing a snapshot until the local target replica has imported the range,
+    /// although the target replica is tombstoned. The target's state machine remains only so that a third group can
+    /// import data from it.
+    TombstonedTargetAwaited => "tombstoned-target-awaited",
+    /// A replica is marked as no longer needing to import transferred ranges, and the mark carries over to the next
+    /// replica of its group on the same node.
+    ObsoleteMarkInherited => "obsolete-mark-inherited",
+    /// A transfer's source replica cannot be merged while it still keeps the transferred range for the local target
+    /// replica, even if the target replica no longer needs the range.
+    ObsoleteTargetBlocksMerge => "obsolete-target-blocks-merge",
+    /// After a restart, a node wrongly expects a replayed split to create its replica of a group that was merged away.
+    /// Groups that once transferred a range to that group then keep the range's data for it.
+    MergedAwaitsCreation => "merged-awaits-creation",
+    /// A merge is reported as applied before the store has flushed it. After a crash, replaying the merge could stall,
+    /// because the source replica still keeps a range's data for the target of another transfer.
+    MergeUnflushed => "merge-unflushed",
+    /// A transfer's target group sends the outcome only to the known members of the source group and to the nodes that
+    /// those members redirect it to. The target never uses routing hints to search for the source.
+    SourceNotSearched => "source-not-searched",
+    /// A group votes to be merged before a majority has applied its last split.
     MergedBeforeChild => "merged-before-child",
-    /// A gainer that stood still merges its loser in memory alone, though it may have been buried meanwhile.
+    /// A target replica that had to wait before applying a merge does not request a flush of the store, although the
+    /// replica may have been tombstoned during the wait.
     LateMergeUnflushed => "late-merge-unflushed",
-    /// A split counts as done only while its child is the neighbour.
-    SplitJudgedByLink => "split-judged-by-link",
-    /// A leader stays though its machine has applied nothing for long.
-    HungMachineLeads => "hung-machine-leads",
-    /// A leader stays as long as a majority answers, though it decides nothing.
-    FruitlessLeads => "fruitless-leads",
-    /// A leader that decides nothing stays for a member that is behind, though that comes no nearer.
+    /// A split is reported as successful only if the child is still the parent's successor on the ring.
+    SplitCheckedByLink => "split-checked-by-link",
+    /// A leader whose state machine hangs does not step down.
+    HungStoreLeads => "hung-store-leads",
+    /// A leader that cannot decide entries remains leader as long as a majority replies to it.
+    StuckLeaderStays => "stuck-leader-stays",
+    /// A leader that cannot decide entries keeps waiting for a lagging member that makes no progress.
     IdleLaggardAwaited => "idle-laggard-awaited",
-    /// A node with as many replicas as it takes refuses a child whose birth it has missed.
-    FullNodeRefusesChild => "full-node-refuses-child",
-    /// Members follow a new leader that has missed a change of members which they know.
+    /// A node that has missed a split refuses to create a replica of the child group if the node is at its replica
+    /// limit.
+    ReplicaLimitRejectsChild => "replica-limit-rejects-child",
+    /// Members follow a new leader although they know a newer configuration than that leader does.
     OutdatedLeaderFollowed => "outdated-leader-followed",
-    /// A set of members is proposed that the present one cannot decide, for most of that has not assembled.
-    UnassembledSetDecides => "unassembled-set-decides",
-    /// A leader stays while a set that it has proposed is accepted by members that have not assembled.
-    UnassembledKeepsLeader => "unassembled-keeps-leader",
-    /// A member that has started anew takes a leader that knows less for one that has missed a change of members.
+    /// A leader proposes a configuration although no majority of the current voters has applied the last range change.
+    OldQuorumLacksData => "old-quorum-lacks-data",
+    /// A leader treats votes for a configuration as progress even if the voters have not applied the last range change.
+    UncountedVotesKeepLeader => "uncounted-votes-keep-leader",
+    /// A restarted member ignores a leader with a lower decided slot, as if that leader had missed a configuration.
     LaggingLeaderIgnored => "lagging-leader-ignored",
-    /// A leader that cannot reach the set which it has proposed stays if disks are full.
-    FullKeepsSetUndecided => "full-keeps-set-undecided",
-    /// A change of members that is decided waits for ever until a majority has applied it.
-    TellsForEver => "tells-for-ever",
-    /// A set is proposed that needs a member whose machine has applied nothing for long.
+    /// As long as disks are full, a leader does not step down, even if it cannot reach the voters of its proposed
+    /// configuration.
+    FullDisksKeepLeader => "full-disks-keep-leader",
+    /// A decided membership change waits without a timeout until a majority has applied it.
+    ChangeNeverTimesOut => "change-never-times-out",
+    /// A member whose store hangs counts as healthy for a new configuration.
     HungStoreCounts => "hung-store-counts",
-    /// The store of a member that had nothing to apply is taken to work.
+    /// A member's store counts as healthy merely because it has no entries to apply.
     IdleStoreCounts => "idle-store-counts",
-    /// A voter that waits for a place among the readers of snapshots keeps a leader in office that decides nothing.
+    /// A leader treats a voter that is only waiting in the snapshot queue as making progress. The leader therefore
+    /// never steps down, although it cannot decide entries.
     WaitingKeepsLeader => "waiting-keeps-leader",
-    /// A leader that is outbid stands again at once, though it has decided nothing since the last time.
-    BarrenStandsAgain => "barren-stands-again",
-    /// A leader whose machine hangs gives way only to a voter that it hears.
-    HungLeaderNeedsHeir => "hung-leader-needs-heir",
-    /// A leader stands again whenever anybody has promised a higher ballot, however often.
-    EachRefusalDeposes => "each-refusal-deposes",
-    /// A candidate that cannot catch up stands again at once.
-    LaggardStandsOn => "laggard-stands-on",
-    /// A replica does not catch up with an asker that knows of a later set.
-    SuccessorUntold => "successor-untold",
-    /// An order that removed the leader waits for ever until a majority has applied it.
-    RetiredAwaitsForEver => "retired-awaits-for-ever",
-    /// Present members that have assembled count for a set, whether or not they can write.
-    PresentSetUnasked => "present-set-unasked",
-    /// A leader whose own disk is full begins to move a boundary.
-    FullLeaderShifts => "full-leader-shifts",
-    /// A loser acknowledges an outcome only at a moment when it has applied all that is decided.
-    BusyLoserSilent => "busy-loser-silent",
-    /// Lanes that a commit leaves out do not count as forgotten.
-    LeftOutUnforgotten => "left-out-unforgotten",
+    /// A preempted leader campaigns again at once, although it has decided nothing since its last preemption.
+    PreemptedNeverYields => "preempted-never-yields",
+    /// A leader whose state machine hangs steps down only if it can reach a suitable successor.
+    HungLeaderNeedsSuccessor => "hung-leader-needs-successor",
+    /// A leader campaigns again after every rejection with a higher ballot, without a rate limit.
+    EachRejectionDeposes => "each-rejection-deposes",
+    /// A candidate that cannot catch up campaigns again at once.
+    LaggardNeverYields => "laggard-never-yields",
+    /// A replica does not catch up from a peer whose membership query shows a newer configuration.
+    NewerConfigurationIgnored => "newer-configuration-ignored",
+    /// A removed leader never times out the operator's request, even if no majority ever confirms the removal.
+    RetiredNeverTimesOut => "retired-never-times-out",
+    /// A leader proposes a configuration without checking that enough of the current voters can write to their logs to
+    /// decide the entry.
+    OldQuorumUnchecked => "old-quorum-unchecked",
+    /// A leader starts a repartition although its own disk is full.
+    FullLeaderRepartitions => "full-leader-repartitions",
+    /// A transfer's source group acknowledges the outcome only when it has applied all its decided entries. Under load,
+    /// the group may never catch up that far.
+    BusySourceNeverAcks => "busy-source-never-acks",
+    /// Lanes (write deduplication records) are left out of a repartition's commit entry without raising
+    /// `evicted_revision`.
+    OmittedLanesUntracked => "omitted-lanes-untracked",
 }
+
+/// Plants a bug in a value or a condition.
+pub trait OrBug: Sized {
+    /// Returns `self`, the correct value. Returns `wrong()` only while the simulator has enabled `bug`.
+    #[inline(always)]
+    #[must_use]
+    fn or_bug(self, bug: Bug, wrong: impl FnOnce() -> Self) -> Self {
+        if on(bug) { wrong() } else { self }
+    }
+}
+
+impl<T> OrBug for T {}
 
 #[cfg(feature = "planted")]
 mod switch {
@@ -483,12 +577,12 @@ mod switch {
         static ON: Cell<Option<Bug>> = const { Cell::new(None) };
     }
 
-    /// Switches one bug on for this thread, or all off.
+    /// Enables one bug for the current thread. Passing `None` disables any enabled bug.
     pub fn plant(bug: Option<Bug>) {
         ON.set(bug);
     }
 
-    /// Whether this bug is on.
+    /// Returns true if `bug` is enabled on the current thread.
     #[must_use]
     pub fn on(bug: Bug) -> bool {
         ON.get() == Some(bug)
@@ -498,7 +592,7 @@ mod switch {
 #[cfg(feature = "planted")]
 pub use switch::{on, plant};
 
-/// Whether this bug is on: never, without the feature.
+/// Returns false, because the `planted` feature is disabled.
 #[cfg(not(feature = "planted"))]
 #[inline(always)]
 #[must_use]

@@ -1,6 +1,7 @@
-//! Two nodes with replicas of the same groups, which split, merge and shift their boundaries. One applies every entry when it
-//! is made. The other gets there by other ways: groups ahead of and behind each other, snapshots, crashes, a store that
-//! fails, replicas lost. At equal slots both hold the same, and in the end there is nothing else.
+//! Property test that replicas converge through splits, merges and repartitions.
+//!
+//! A reference node applies every entry at once. A lagging node applies its groups in random order, with snapshots,
+//! crashes, store failures and lost replicas. Both nodes must have equal data at equal slots, and no records may leak.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -8,34 +9,34 @@ use bytes::Bytes;
 use proptest::prelude::*;
 use proptest::strategy::ValueTree;
 use scatter_core::Input;
+use scatter_core::applier::{Applier, ApplyOutput};
 use scatter_core::codec::Encode;
 use scatter_core::command::{Command, Condition, Idempotency, LaneUse, Operation};
-use scatter_core::effects::{Apply, MachineOrder};
+use scatter_core::effects::{ApplierTask, Apply};
 use scatter_core::entry::{Entry, EntryClock, EntryKind};
-use scatter_core::group::{Configuration, GroupState, Limits, Machine, Member, Role};
-use scatter_core::message::Piece;
-use scatter_core::ops::{Begin, Decide, OperationId, Pending, Prepare, Resolve, Split, Surrender, Takeover};
+use scatter_core::group::{Configuration, GroupState, Limits, Member, Role, StateMachine};
+use scatter_core::message::SnapshotPiece;
+use scatter_core::ops::{Begin, Decide, OperationId, Pending, Prepare, RangeTransfer, Resolve, SealedRange, Split};
 use scatter_core::ring::{Key, KeyRange, Position};
-use scatter_core::stage::{Done, Stage};
 use scatter_core::store::map::{Fault, MapStore};
 use scatter_core::store::{Store, StoreError};
 use scatter_core::time::{Instant, LogTime};
 use scatter_core::types::{
-    ClusterId, ConfigurationVersion, FeatureLevel, GroupId, Incarnation, NodeId, ReplicaName, SessionId, Slot, Version,
+    ClientId, ClusterId, ConfigurationVersion, FeatureLevel, GroupId, Incarnation, NodeId, ReplicaName, Slot, Version,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 const FIRST: GroupId = GroupId(1);
-/// For how long a snapshot that nobody pulls is kept.
-const PATIENCE: Duration = Duration::from_secs(10);
+/// The time after which the sender releases an idle snapshot.
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(10);
 const KEYS: u32 = 24;
 
 fn limits() -> Limits {
     Limits {
         max_lanes: 6,
-        max_stamp_ahead_micros: u64::MAX / 2,
-        idempotency_life_micros: 3_000,
+        max_revision_ahead_micros: u64::MAX / 2,
+        idempotency_ttl_micros: 3_000,
         max_idempotency_records: 8,
         lane_log_slack: 3,
         recent_keys: 6,
@@ -53,7 +54,7 @@ fn name(group: GroupId, incarnation: u64) -> ReplicaName {
 
 #[derive(Clone, Debug)]
 enum Step {
-    // What happens to the groups.
+    // Steps that append log entries.
     Write { group: usize, keys: Vec<(u32, Option<u64>, bool)>, advance_micros: u64 },
     Expire { group: usize, advance_micros: u64 },
     Split { group: usize, at: u8 },
@@ -63,7 +64,7 @@ enum Step {
     Settle,
     Count { group: usize },
     Raise { group: usize },
-    // What happens to the node that lags.
+    // Steps of the lagging node.
     Deliver { group: usize, count: usize },
     FailThenDeliver { group: usize, count: usize },
     DeliverAll,
@@ -101,41 +102,42 @@ fn step() -> impl Strategy<Value = Step> {
     prop_oneof![3 => ops, 2 => laggard]
 }
 
-/// An operation that is not settled.
+/// A range transfer that has begun, but whose final step (`Settle`) has not happened yet.
 #[derive(Clone, Debug)]
-struct UnderWay {
+struct OpenTransfer {
     operation: OperationId,
-    takeover: Takeover,
-    surrender: Surrender,
-    /// The slot that committed it; inside `None` if it was aborted.
+    range_transfer: RangeTransfer,
+    surrender: SealedRange,
+    /// `None` while the transfer is undecided, `Some(None)` if it was aborted, and otherwise the slot of the entry that
+    /// committed it.
     outcome: Option<Option<Slot>>,
     resolved: bool,
 }
 
 struct World {
-    ahead: Stage<MapStore>,
-    /// The entries of every group that ever was, from slot 2 on.
+    reference: Applier<MapStore>,
+    /// The log of every past and present group, from slot 2 on.
     logs: BTreeMap<GroupId, Vec<Entry>>,
-    /// What a replica holds after each slot.
-    prints: BTreeMap<(GroupId, Slot), (u64, u64)>,
-    under_way: Vec<UnderWay>,
+    /// The expected fingerprints after each slot.
+    fingerprints: BTreeMap<(GroupId, Slot), (u64, u64)>,
+    transfers: Vec<OpenTransfer>,
     next_group: u64,
     sequence: u64,
-    behind: Stage<MapStore>,
+    behind: Applier<MapStore>,
     store: MapStore,
     boots: u64,
     now: Instant,
-    /// How often what is hoped for came about: births, mergers, stalls, snapshots.
-    turns: [usize; 4],
+    /// The numbers of splits, merges, stalls and installed snapshots.
+    coverage: [usize; 4],
 }
 
-/// What a machine has gone through, and what it holds.
-fn prints(machine: &Machine<MapStore>) -> (u64, u64) {
+/// Returns the fingerprints of a state machine's history and of its data.
+fn fingerprints(machine: &StateMachine<MapStore>) -> (u64, u64) {
     (machine.fingerprint(), machine.full_fingerprint().unwrap())
 }
 
-fn open(store: &MapStore, boots: u64) -> Stage<MapStore> {
-    Stage::open(store.clone(), limits(), &BTreeSet::new(), boots, PATIENCE).unwrap()
+fn open(store: &MapStore, boots: u64) -> Applier<MapStore> {
+    Applier::open(store.clone(), limits(), &BTreeSet::new(), boots, SNAPSHOT_TIMEOUT).unwrap()
 }
 
 impl World {
@@ -144,30 +146,30 @@ impl World {
         let configuration = Configuration { version: ConfigurationVersion(1), members: vec![member] };
         let state = GroupState::genesis(ClusterId(1), FIRST, configuration, LogTime(1_000_000));
         let store = MapStore::new();
-        let (mut ahead, mut behind) = (open(&MapStore::new(), 1), open(&store, 2));
-        for stage in [&mut ahead, &mut behind] {
-            let order = MachineOrder::Create { replica: name(FIRST, 1), state: Box::new(state.clone()) };
-            stage.order(&order, Instant(0)).unwrap();
+        let (mut reference, mut behind) = (open(&MapStore::new(), 1), open(&store, 2));
+        for applier in [&mut reference, &mut behind] {
+            let order = ApplierTask::Create { replica: name(FIRST, 1), state: Box::new(state.clone()) };
+            applier.execute(&order, Instant(0)).unwrap();
         }
         let mut world = Self {
-            ahead,
+            reference,
             logs: BTreeMap::from([(FIRST, Vec::new())]),
-            prints: BTreeMap::new(),
-            under_way: Vec::new(),
+            fingerprints: BTreeMap::new(),
+            transfers: Vec::new(),
             next_group: 2,
             sequence: 0,
             behind,
             store,
             boots: 3,
             now: Instant(0),
-            turns: [0; 4],
+            coverage: [0; 4],
         };
-        world.print(FIRST);
+        world.record_fingerprints(FIRST);
         world
     }
 
     fn groups(&self) -> Vec<GroupId> {
-        self.ahead.marks().into_iter().map(|(group, _)| group).collect()
+        self.reference.applied_slots().into_iter().map(|(group, _)| group).collect()
     }
 
     fn pick(&self, index: usize) -> GroupId {
@@ -176,27 +178,30 @@ impl World {
     }
 
     fn state(&self, group: GroupId) -> &GroupState {
-        self.ahead.state(group).unwrap()
+        self.reference.state(group).unwrap()
     }
 
-    /// Remembers what a replica of a group holds now.
-    fn print(&mut self, group: GroupId) {
-        let machine = self.ahead.machine(group).unwrap();
-        self.prints.insert((group, machine.state().applied), prints(machine));
+    /// Records the reference node's current fingerprints for a group.
+    fn record_fingerprints(&mut self, group: GroupId) {
+        let machine = self.reference.machine(group).unwrap();
+        self.fingerprints.insert((group, machine.state().applied), fingerprints(machine));
     }
 
-    // ---- what happens to the groups ----
+    // ---- Steps that append log entries ----
 
-    /// Appends an entry to a group's log; the node that is ahead applies it.
+    /// Appends an entry to a group's log, and applies it on the reference node.
     fn append(&mut self, group: GroupId, kind: EntryKind, advance_micros: u64, body: Bytes) -> Slot {
-        let entry = Entry { kind, clock: EntryClock { stamp: Version(0), advance_micros }, body };
+        let entry = Entry { kind, clock: EntryClock { revision: Version(0), advance_micros }, body };
         self.logs.get_mut(&group).unwrap().push(entry.clone());
         let slot = self.state(group).applied.next();
-        let done = self.ahead.apply(&Apply { group, entries: vec![(slot, entry)], waiting: Vec::new() }).unwrap();
-        assert!(!done.inputs.iter().any(|input| matches!(input, Input::Stalled { .. })), "nothing is behind here");
-        done.moved.iter().for_each(|group| self.ahead.published(*group));
+        let done = self.reference.apply(&Apply { group, entries: vec![(slot, entry)], waiting: Vec::new() }).unwrap();
+        assert!(
+            !done.inputs.iter().any(|input| matches!(input, Input::Stalled { .. })),
+            "the reference node must not stall"
+        );
+        done.moved.iter().for_each(|group| self.reference.on_tablets_published(*group));
         for group in self.groups() {
-            self.print(group);
+            self.record_fingerprints(group);
         }
         slot
     }
@@ -208,10 +213,10 @@ impl World {
             let value = Bytes::from(format!("value {}", self.sequence));
             let operation = Operation::Put { key: key(*index), value, ttl_ms: *ttl_ms, condition: Condition::Always };
             let lane = laned.then_some(LaneUse {
-                session: SessionId((index % 9).into()),
+                client_id: ClientId((index % 9).into()),
                 lane: 0,
                 sequence: self.sequence,
-                stamp: Version(u64::MAX / 4),
+                revision: Version(u64::MAX / 4),
             });
             let idempotency = (!laned).then(|| Idempotency {
                 key: Bytes::from(vec![(self.sequence % 3) as u8]),
@@ -225,17 +230,17 @@ impl World {
 
     fn expire(&mut self, group: GroupId, advance_micros: u64) {
         let due = self.state(group).log_time.after_micros(advance_micros);
-        let done = self.ahead.order(&MachineOrder::Expired { group, due }, Instant(0)).unwrap();
+        let done = self.reference.execute(&ApplierTask::Expired { group, due }, Instant(0)).unwrap();
         let Some(Input::Expired { body, .. }) = done.inputs.into_iter().next() else { panic!("no answer") };
         self.append(group, EntryKind::Expire, advance_micros, body);
     }
 
-    /// All members understand what the newest release does.
+    /// Raises the group to `FeatureLevel::APPLY_FIXES`.
     fn raise(&mut self, group: GroupId) {
-        self.append(group, EntryKind::FeatureLevel, 0, FeatureLevel::CORRECTED.to_bytes());
+        self.append(group, EntryKind::FeatureLevel, 0, FeatureLevel::APPLY_FIXES.to_bytes());
     }
 
-    /// A client's write under a lane, with the stamp that it held before.
+    /// Writes a key. `lane` holds the client ID and sequence number by which the group detects duplicates.
     fn write_laned(&mut self, group: GroupId, index: u32, value: &str, lane: LaneUse) {
         let (key, value) = (key(index), Bytes::copy_from_slice(value.as_bytes()));
         let operation = Operation::Put { key, value, ttl_ms: None, condition: Condition::Always };
@@ -258,86 +263,94 @@ impl World {
             Split { at, child, leader: NodeId(1), range_version, keeps_version: false }.to_bytes(),
         );
         self.next_group += 1;
-        if self.ahead.state(child).is_some() {
-            self.turns[0] += 1;
+        if self.reference.state(child).is_some() {
+            self.coverage[0] += 1;
         }
     }
 
-    /// Locks both sides of a takeover, if they can be.
+    /// Begins a range transfer and freezes (seals) the range in the source group, if both groups allow the transfer.
     fn begin(&mut self, group: GroupId, successor: bool, boundary: Option<u8>) {
         let own = self.state(group).clone();
         let adjacent = |other: &GroupState| {
             if successor { other.range.start == own.range.end } else { other.range.end == own.range.start }
         };
-        let loser = self.groups().into_iter().find(|other| *other != group && adjacent(self.state(*other)));
-        let Some(loser) = loser.map(|loser| self.state(loser).clone()) else { return };
-        let KeyRange { start, end } = loser.range.clone();
+        let source = self.groups().into_iter().find(|other| *other != group && adjacent(self.state(*other)));
+        let Some(source) = source.map(|source| self.state(source).clone()) else { return };
+        let KeyRange { start, end } = source.range.clone();
         let moving = match boundary.map(|byte| Position(Bytes::copy_from_slice(&[byte]))) {
-            None => loser.range.clone(),
-            Some(at) if !loser.range.contains(&at) => return,
+            None => source.range.clone(),
+            Some(at) if !source.range.contains(&at) => return,
             Some(at) if successor => KeyRange { start, end: at },
             Some(at) => KeyRange { start: at, end },
         };
-        let takeover = Takeover {
-            loser: loser.group,
+        let range_transfer = RangeTransfer {
+            source: source.group,
             moving,
             merge: boundary.is_none(),
-            range_version: loser.range_version,
-            configuration_version: loser.configuration.version,
-            operations: loser.operations,
+            range_version: source.range_version,
+            configuration_version: source.configuration.version,
+            operations: source.operations,
         };
         let (range_version, configuration_version) = (own.range_version, own.configuration.version);
-        let begin = Begin { range_version, configuration_version, takeover: takeover.clone(), loser: loser.link() };
+        let begin =
+            Begin { range_version, configuration_version, transfer: range_transfer.clone(), source: source.link() };
         if own.begin_refusal(&begin).is_some() {
             return;
         }
-        let slot = self.append(group, EntryKind::Begin, 0, begin.to_bytes());
+        let slot = self.append(group, EntryKind::TransferBegin, 0, begin.to_bytes());
         let operation = OperationId { coordinator: group, slot };
-        let gainer = self.state(group).link();
-        let prepare = Prepare { operation, takeover: takeover.clone(), gainer };
-        self.append(loser.group, EntryKind::Prepare, 0, prepare.to_bytes());
-        match self.state(loser.group).pending.clone() {
-            Some(Pending::Loses { operation: held, surrender, .. }) if held == operation => {
-                self.under_way.push(UnderWay { operation, takeover, surrender, outcome: None, resolved: false });
+        let target = self.state(group).link();
+        let prepare = Prepare { operation, transfer: range_transfer.clone(), target };
+        self.append(source.group, EntryKind::TransferPrepare, 0, prepare.to_bytes());
+        match self.state(source.group).pending.clone() {
+            Some(Pending::Source { operation: held, sealed_range: surrender, .. }) if held == operation => {
+                self.transfers.push(OpenTransfer {
+                    operation,
+                    range_transfer,
+                    surrender,
+                    outcome: None,
+                    resolved: false,
+                });
             }
             _ => {
-                self.append(group, EntryKind::Decide, 0, Decide { operation, commit: None }.to_bytes());
+                self.append(group, EntryKind::TransferDecide, 0, Decide { operation, commit: None }.to_bytes());
                 self.append(group, EntryKind::Settle, 0, operation.to_bytes());
             }
         }
     }
 
     fn decide(&mut self, commit: bool) {
-        let Some(index) = self.under_way.iter().position(|it| it.outcome.is_none()) else { return };
-        let UnderWay { operation, takeover, surrender, .. } = self.under_way[index].clone();
+        let Some(index) = self.transfers.iter().position(|it| it.outcome.is_none()) else { return };
+        let OpenTransfer { operation, range_transfer, surrender, .. } = self.transfers[index].clone();
         let commit = commit.then_some(surrender);
         let commits = commit.is_some();
-        let slot = self.append(operation.coordinator, EntryKind::Decide, 0, Decide { operation, commit }.to_bytes());
-        let it = &mut self.under_way[index];
+        let slot =
+            self.append(operation.coordinator, EntryKind::TransferDecide, 0, Decide { operation, commit }.to_bytes());
+        let it = &mut self.transfers[index];
         it.outcome = Some(commits.then_some(slot));
-        it.resolved = commits && takeover.merge;
-        self.turns[1] += usize::from(it.resolved);
+        it.resolved = commits && range_transfer.merge;
+        self.coverage[1] += usize::from(it.resolved);
     }
 
     fn resolve(&mut self) {
-        let owed = |it: &UnderWay| it.outcome.is_some() && !it.resolved;
-        let Some(index) = self.under_way.iter().position(owed) else { return };
-        let UnderWay { operation, takeover, outcome, .. } = self.under_way[index].clone();
+        let is_unresolved = |it: &OpenTransfer| it.outcome.is_some() && !it.resolved;
+        let Some(index) = self.transfers.iter().position(is_unresolved) else { return };
+        let OpenTransfer { operation, range_transfer, outcome, .. } = self.transfers[index].clone();
         let committed = outcome.unwrap();
-        self.append(takeover.loser, EntryKind::Resolve, 0, Resolve { operation, committed }.to_bytes());
-        self.under_way[index].resolved = true;
+        self.append(range_transfer.source, EntryKind::TransferResolve, 0, Resolve { operation, committed }.to_bytes());
+        self.transfers[index].resolved = true;
     }
 
     fn settle(&mut self) {
-        let Some(index) = self.under_way.iter().position(|it| it.resolved) else { return };
-        let operation = self.under_way.remove(index).operation;
+        let Some(index) = self.transfers.iter().position(|it| it.resolved) else { return };
+        let operation = self.transfers.remove(index).operation;
         self.append(operation.coordinator, EntryKind::Settle, 0, operation.to_bytes());
     }
 
     fn count(&mut self, group: GroupId) {
         let mut count = 0;
         loop {
-            let done = self.ahead.order(&MachineOrder::Count { group, count }, Instant(0)).unwrap();
+            let done = self.reference.execute(&ApplierTask::Count { group, count }, Instant(0)).unwrap();
             let Some(Input::Counted { count: next, correction, .. }) = done.inputs.into_iter().next() else { panic!() };
             if let Some(correction) = correction {
                 self.append(group, EntryKind::Correct, 0, correction);
@@ -350,14 +363,14 @@ impl World {
         }
     }
 
-    // ---- what happens to the node that lags ----
+    // ---- Steps of the lagging node ----
 
-    fn take_note(&mut self, done: Done) {
-        self.turns[2] += done.inputs.iter().filter(|input| matches!(input, Input::Stalled { .. })).count();
-        done.moved.iter().for_each(|group| self.behind.published(*group));
+    fn handle_done(&mut self, done: ApplyOutput) {
+        self.coverage[2] += done.inputs.iter().filter(|input| matches!(input, Input::Stalled { .. })).count();
+        done.moved.iter().for_each(|group| self.behind.on_tablets_published(*group));
     }
 
-    /// Hands a group's next entries over. True if any machine moved.
+    /// Passes a group's next entries to the applier. Returns true if any entry was applied.
     fn deliver(&mut self, group: GroupId, count: usize, fails: bool) -> bool {
         let Some(applied) = self.behind.state(group).map(|state| state.applied) else { return false };
         let log = self.logs[&group].iter().enumerate().map(|(index, entry)| (Slot(index as u64 + 2), entry.clone()));
@@ -366,67 +379,69 @@ impl World {
         if fails {
             for fault in [Fault::Writes(StoreError::NoSpace), Fault::All(StoreError::Failed("gone".into()))] {
                 self.store.set_fault(fault);
-                // If all of it has to wait for another machine, nothing is written that could fail.
+                // With a failing store, `apply` succeeds only if it writes nothing. That happens when all entries wait
+                // for another group's state machine.
                 if let Ok(done) = self.behind.apply(&apply) {
-                    assert!(done.results.is_empty());
-                    self.take_note(done);
+                    assert!(done.entries.is_empty());
+                    self.handle_done(done);
                 }
                 self.store.set_fault(Fault::None);
             }
         }
         let done = self.behind.apply(&apply).unwrap();
-        let moved = !done.results.is_empty();
-        self.take_note(done);
+        let moved = !done.entries.is_empty();
+        self.handle_done(done);
         moved
     }
 
-    /// Everything in the logs that can be applied.
+    /// Applies entries until no group can make progress.
     fn deliver_all(&mut self) {
         loop {
-            let groups: Vec<GroupId> = self.behind.marks().into_iter().map(|(group, _)| group).collect();
+            let groups: Vec<GroupId> = self.behind.applied_slots().into_iter().map(|(group, _)| group).collect();
             if !groups.into_iter().any(|group| self.deliver(group, usize::MAX, false)) {
                 return;
             }
         }
     }
 
-    /// Fetches a snapshot of a group, or only its first piece, if it is behind. False if a gainer needs what it leaves out.
+    /// Fetches a group's snapshot, or only its first chunk, to the lagging node. Returns false if the node rejects the
+    /// snapshot for omitting a range that another group on that node has yet to take over.
     fn snapshot(&mut self, group: GroupId, whole: bool) -> bool {
         let to = self.behind.machine(group).map_or(name(group, 1), |machine| machine.name());
         let here = self.behind.state(group).map(|state| state.applied);
         if here.is_some_and(|here| here >= self.state(group).applied) {
             return true;
         }
-        // Those that were left after their first piece are let go by now: the sender keeps but a few at once.
-        self.now = self.now.after(2 * PATIENCE);
+        // Let abandoned snapshots time out, because the sender limits the number of open snapshots.
+        self.now = self.now.after(2 * SNAPSHOT_TIMEOUT);
         let (mut number, mut from) = (0, None);
         loop {
-            let order = MachineOrder::ReadSnapshot { group, to, snapshot: number, cursor: from, bytes: 200 };
-            let done = self.ahead.order(&order, self.now).unwrap();
+            let order = ApplierTask::ReadSnapshot { group, to, snapshot: number, cursor: from, bytes: 200 };
+            let done = self.reference.execute(&order, self.now).unwrap();
             let Some(Input::SnapshotRead { piece, .. }) = done.inputs.into_iter().next() else { panic!() };
-            let Piece { snapshot, chunk, .. } = piece;
+            let SnapshotPiece { snapshot, chunk, .. } = piece;
             number = snapshot;
-            let order = MachineOrder::StoreSnapshot { replica: to, snapshot, from: to, chunk };
-            let done = self.behind.order(&order, Instant(0)).unwrap();
+            let order = ApplierTask::StoreSnapshot { replica: to, snapshot, from: to, chunk };
+            let done = self.behind.execute(&order, Instant(0)).unwrap();
             let stored = done.inputs.iter().find_map(|input| match input {
                 Input::SnapshotStored { cursor, .. } => Some(cursor.clone()),
                 _ => None,
             });
-            self.take_note(done);
+            self.handle_done(done);
             match stored {
                 Some(Some(cursor)) if whole => from = Some(cursor),
                 Some(Some(_)) => return true,
                 Some(None) => {
-                    let gainer = self.state(group).pending.as_ref().map(|pending| pending.operation().coordinator);
-                    let gainer = gainer.filter(|gainer| *gainer != group).expect("the piece is good");
-                    let lags = self.behind.state(gainer).is_some_and(|here| here.applied < self.state(gainer).applied);
-                    assert!(lags, "the piece is good");
+                    let target = self.state(group).pending.as_ref().map(|pending| pending.operation().coordinator);
+                    let target = target.filter(|target| *target != group).expect("a valid chunk was rejected");
+                    let lags = self.behind.state(target).is_some_and(|here| here.applied < self.state(target).applied);
+                    assert!(lags, "a valid chunk was rejected");
                     return false;
                 }
                 None => break,
             }
         }
-        self.turns[3] += 1;
+        self.coverage[3] += 1;
         true
     }
 
@@ -438,8 +453,8 @@ impl World {
 
     fn lose(&mut self, group: GroupId) {
         if let Some(replica) = self.behind.machine(group).map(|machine| machine.name()) {
-            let done = self.behind.order(&MachineOrder::Destroy { replica }, Instant(0)).unwrap();
-            self.take_note(done);
+            let done = self.behind.execute(&ApplierTask::Destroy { replica }, Instant(0)).unwrap();
+            self.handle_done(done);
         }
     }
 
@@ -455,7 +470,7 @@ impl World {
             Step::Count { group } => self.count(self.pick(*group)),
             Step::Raise { group } => self.raise(self.pick(*group)),
             Step::Deliver { group, count } | Step::FailThenDeliver { group, count } => {
-                let machines = self.behind.marks();
+                let machines = self.behind.applied_slots();
                 if !machines.is_empty() {
                     let (group, _) = machines[group % machines.len()];
                     self.deliver(group, *count, matches!(step, Step::FailThenDeliver { .. }));
@@ -469,17 +484,17 @@ impl World {
         }
     }
 
-    /// Whatever slots the machines have reached, they hold what a replica holds there.
+    /// Checks that each lagging state machine matches the reference node at the same slot.
     fn check(&self) {
-        for (group, slot) in self.behind.marks() {
+        for (group, slot) in self.behind.applied_slots() {
             let machine = self.behind.machine(group).unwrap();
-            assert_eq!(Some(&prints(machine)), self.prints.get(&(group, slot)), "group {group} at {slot}");
+            assert_eq!(Some(&fingerprints(machine)), self.fingerprints.get(&(group, slot)), "group {group} at {slot}");
         }
     }
 
-    /// The node catches up: from the logs, and where a machine stands still or is not there, by a snapshot.
+    /// Brings the lagging node up to date. Stalled or missing state machines get a snapshot.
     fn heal(&mut self) {
-        while !self.under_way.is_empty() {
+        while !self.transfers.is_empty() {
             self.decide(true);
             self.resolve();
             self.settle();
@@ -494,39 +509,43 @@ impl World {
             if lagging.is_empty() {
                 break;
             }
-            assert!(round < 10, "groups {lagging:?} do not get there");
-            assert!(lagging.into_iter().any(|group| self.snapshot(group, true)), "each waits for another");
+            assert!(round < 10, "groups {lagging:?} do not catch up");
+            assert!(lagging.into_iter().any(|group| self.snapshot(group, true)), "the snapshots are deadlocked");
         }
         self.check();
-        // A group that was born here after its gainer had come by a snapshot is told by others that it is gone.
-        for (group, _) in self.behind.marks() {
-            if self.ahead.state(group).is_none() {
+        // A replayed split may have created a group that has since been merged. A real node would remove that replica
+        // on a `Gone` message.
+        for (group, _) in self.behind.applied_slots() {
+            if self.reference.state(group).is_none() {
                 self.lose(group);
             }
         }
-        let here: BTreeSet<GroupId> = self.behind.marks().into_iter().map(|(group, _)| group).collect();
-        assert_eq!(here, self.groups().into_iter().collect(), "a machine of a group that is no more");
+        let here: BTreeSet<GroupId> = self.behind.applied_slots().into_iter().map(|(group, _)| group).collect();
+        assert_eq!(here, self.groups().into_iter().collect(), "a merged group still has a state machine");
         for group in self.groups() {
-            assert_eq!(self.behind.state(group), self.ahead.state(group));
-            assert_eq!(self.behind.served(group).map(|served| served.covers(&self.state(group).range)), Some(true));
+            assert_eq!(self.behind.state(group), self.reference.state(group));
+            assert_eq!(
+                self.behind.readable_tablets(group).map(|served| served.covers(&self.state(group).range)),
+                Some(true)
+            );
         }
         self.crash(usize::MAX);
         self.check();
     }
 
-    /// Without its replicas the store holds nothing.
-    fn bury(&mut self) {
+    /// Destroys all replicas, and checks that no records leak.
+    fn destroy_all(&mut self) {
         let machines = self.behind.reports();
         let live = machines.live.iter().map(|(name, _)| *name);
         for replica in live.chain(machines.merged.iter().map(|(name, _)| *name)) {
-            self.behind.order(&MachineOrder::Destroy { replica }, Instant(0)).unwrap();
+            self.behind.execute(&ApplierTask::Destroy { replica }, Instant(0)).unwrap();
         }
         for group in self.logs.keys().copied().collect::<Vec<_>>() {
-            // Half a snapshot may be left of a group that is no more.
-            self.behind.order(&MachineOrder::Destroy { replica: name(group, 1) }, Instant(0)).unwrap();
+            // A merged group may have left a partial snapshot.
+            self.behind.execute(&ApplierTask::Destroy { replica: name(group, 1) }, Instant(0)).unwrap();
         }
-        // What numbers were given out stays known.
-        assert_eq!(self.store.len(), 1, "records are left");
+        // Only the record of allocated tablet ids remains.
+        assert_eq!(self.store.len(), 1, "records have leaked");
     }
 }
 
@@ -537,38 +556,37 @@ fn run(steps: &[Step]) -> [usize; 4] {
         world.check();
     }
     world.heal();
-    world.bury();
-    world.turns
+    world.destroy_all();
+    world.coverage
 }
 
 proptest! {
     #[test]
-    fn whatever_way_a_node_takes_it_gets_to_the_same(steps in proptest::collection::vec(step(), 1..120)) {
+    fn lagging_node_converges(steps in proptest::collection::vec(step(), 1..120)) {
         run(&steps);
     }
 }
 
-/// The property above is about something.
+/// Checks that the generated steps produce enough splits, merges, stalls and snapshots.
 #[test]
-fn every_turn_is_taken() {
+fn generator_covers_all_cases() {
     let mut runner = proptest::test_runner::TestRunner::deterministic();
     let steps = proptest::collection::vec(step(), 100);
-    let mut turns = [0; 4];
+    let mut coverage = [0; 4];
     for _ in 0..40 {
         let steps = steps.new_tree(&mut runner).unwrap().current();
-        for (sum, turn) in turns.iter_mut().zip(run(&steps)) {
-            *sum += turn;
+        for (sum, count) in coverage.iter_mut().zip(run(&steps)) {
+            *sum += count;
         }
     }
-    assert!(turns.iter().all(|turn| *turn > 10), "births, mergers, stalls, snapshots: {turns:?}");
+    assert!(coverage.iter().all(|count| *count > 10), "splits, merges, stalls, snapshots: {coverage:?}");
 }
 
-/// Bodies that mean nothing do nothing, wherever they come.
 #[test]
-fn garbage_reshapes_nothing() {
+fn malformed_entries_leave_range_unchanged() {
     let mut world = World::new();
     world.split(FIRST, 0x80);
-    for kind in [EntryKind::Split, EntryKind::Prepare, EntryKind::Decide, EntryKind::Resolve] {
+    for kind in [EntryKind::Split, EntryKind::TransferPrepare, EntryKind::TransferDecide, EntryKind::TransferResolve] {
         for body in [Bytes::new(), Bytes::from_static(&[7; 40]), vec![1u8].to_bytes()] {
             let before = world.state(FIRST).range.clone();
             world.append(FIRST, kind, 0, body);
@@ -576,84 +594,91 @@ fn garbage_reshapes_nothing() {
         }
     }
     world.heal();
-    world.bury();
+    world.destroy_all();
 }
 
-/// A snapshot of a loser that does not know yet that it has lost shows what the gainer beside the sender has written since. A
-/// gainer that assembles from it differs from all others for good.
+/// After a range transfer, the source and target groups share one stored copy of the transferred range on the node that
+/// sends a snapshot. A snapshot of the source group must omit the target group's later writes to that range. Otherwise,
+/// on the receiving node, the target group's replica would import those writes when it applies the transfer. It would
+/// then have them too early, and would diverge permanently.
 #[test]
-fn a_snapshot_of_a_loser_shows_nothing_of_what_the_gainer_did() {
+fn source_snapshot_omits_target_writes() {
     let mut world = World::new();
     world.split(FIRST, 0x80);
     let all: Vec<(u32, Option<u64>, bool)> = (0..KEYS).map(|key| (key, None, false)).collect();
-    let (gainer, loser) = (FIRST, GroupId(2));
-    world.write(loser, &all[..4], 5_000);
-    world.begin(gainer, true, Some(0xc0));
+    let (target, source) = (FIRST, GroupId(2));
+    world.write(source, &all[..4], 5_000);
+    world.begin(target, true, Some(0xc0));
     world.deliver_all();
     world.check();
-    // The node's replica of the loser is lost, or so far behind that it needs a snapshot.
-    world.lose(loser);
+    // The lagging node loses its replica of the transfer's source group, and so needs a snapshot.
+    world.lose(source);
     world.decide(true);
-    world.write(gainer, &all, 0);
-    // While the gainer here needs what moved, a snapshot that leaves it out is not taken. The gainer's own holds it.
-    assert!(!world.snapshot(loser, true));
-    assert!(world.snapshot(gainer, true));
-    assert!(world.snapshot(loser, true));
+    world.write(target, &all, 0);
+    // The source group's snapshot omits the transferred range. The lagging node therefore rejects that snapshot until
+    // its replica of the target group has the range.
+    assert!(!world.snapshot(source, true));
+    assert!(world.snapshot(target, true));
+    assert!(world.snapshot(source, true));
     world.deliver_all();
     world.check();
     world.heal();
 }
 
-/// Estimates may sink below zero after a split. Halved as if they were huge, they would have the gainer drop records that it needs.
+/// Size estimates can become negative after a split. If a repartition halved them as unsigned numbers, they would
+/// become huge. The group that receives the range would then evict idempotency records that it still needs.
 #[test]
-fn an_estimate_below_zero_stays_one_when_a_boundary_moves() {
+fn repartition_halves_negative_estimate_as_signed() {
     let mut world = World::new();
     world.raise(FIRST);
-    let (gainer, loser) = (FIRST, GroupId(2));
+    let (target, source) = (FIRST, GroupId(2));
     let upper = (0..KEYS).filter(|index| key(*index).position().0[0] >= 0x80);
     let all: Vec<(u32, Option<u64>, bool)> = upper.take(6).map(|key| (key, Some(1), false)).collect();
-    world.write(gainer, &all, 0);
-    world.split(gainer, 0x80);
-    world.count(gainer);
-    world.expire(loser, 4_000);
-    world.begin(gainer, true, Some(0xc0));
+    world.write(target, &all, 0);
+    world.split(target, 0x80);
+    world.count(target);
+    world.expire(source, 4_000);
+    world.begin(target, true, Some(0xc0));
     world.decide(true);
     world.resolve();
-    assert!(world.state(gainer).shown_bytes() < 1 << 30, "{} bytes", world.state(gainer).shown_bytes());
+    assert!(world.state(target).estimated_bytes() < 1 << 30, "{} bytes", world.state(target).estimated_bytes());
 }
 
-/// A takeover brings back an earlier state of a lane that the gainer has forgotten. A write that came after that one, and was applied, must
-/// not look new when a copy of it arrives late. At the first level it does, on all replicas alike.
+/// A delayed duplicate of a write must not be applied again after a merge. In this test, the surviving group has
+/// evicted the client's deduplication state (its lane). The merge then brings in the other group's copy of that state,
+/// which predates the write. At feature level 1 the duplicate is still applied, so that replicas of old and new
+/// releases behave alike.
 #[test]
-fn a_late_copy_of_a_write_is_not_applied_again_after_a_takeover() {
-    for (level, holds) in [(FeatureLevel::FIRST, "second"), (FeatureLevel::CORRECTED, "later")] {
+fn duplicate_write_is_not_reapplied_after_merge() {
+    for (level, holds) in [(FeatureLevel::FIRST, "second"), (FeatureLevel::APPLY_FIXES, "later")] {
         let mut world = World::new();
-        if level == FeatureLevel::CORRECTED {
+        if level == FeatureLevel::APPLY_FIXES {
             world.raise(FIRST);
         }
         world.split(FIRST, 0x80);
-        let (gainer, loser) = (FIRST, GroupId(2));
+        let (target, source) = (FIRST, GroupId(2));
         let lower = |index: &u32| key(*index).position().0[0] < 0x80;
         let (low, high) = ((0..KEYS).find(lower).unwrap(), (0..KEYS).find(|index| !lower(index)).unwrap());
         let lane = |session: u128, sequence: u64, stamp: u64| LaneUse {
-            session: SessionId(session),
+            client_id: ClientId(session),
             lane: 0,
             sequence,
-            stamp: Version(stamp),
+            revision: Version(stamp),
         };
-        // The loser's stamps run ahead, so that of all lanes this one was used last.
-        world.write_laned(loser, high, "ahead", lane(99, 1, 1 << 40));
-        world.write_laned(loser, high, "first", lane(1, 1, 10));
-        let twin = lane(1, 2, 20);
-        world.write_laned(gainer, low, "second", twin);
-        // Others use more lanes than are remembered.
+        // Advance the source group's revision, so that the source group's deduplication state (lane) for client 1
+        // counts as the most recently used.
+        world.write_laned(source, high, "ahead", lane(99, 1, 1 << 40));
+        world.write_laned(source, high, "first", lane(1, 1, 10));
+        let duplicate = lane(1, 2, 20);
+        world.write_laned(target, low, "second", duplicate);
+        // Writes by other clients evict client 1's deduplication state from the target group of the merge.
         for session in 2..10 {
-            world.write_laned(gainer, low, "later", lane(session, 1, 30));
+            world.write_laned(target, low, "later", lane(session, 1, 30));
         }
-        world.begin(gainer, true, None);
+        world.begin(target, true, None);
         world.decide(true);
-        world.write_laned(gainer, low, "second", twin);
-        let found = world.ahead.read(gainer, &key(low)).unwrap().unwrap();
+        world.write_laned(target, low, "second", duplicate);
+        let found = world.reference.read(target, &key(low)).unwrap().unwrap();
         assert_eq!(found.value, holds, "at level {level}");
     }
 }

@@ -1,25 +1,25 @@
-//! Snapshots that are abandoned, mixed up or damaged, deadlines, and several replicas over one store.
+//! Tests of snapshot transfer (abandoned, reordered and corrupt chunks), key expiry, and replicas that share a store.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use bytes::Bytes;
 use proptest::prelude::*;
 use scatter_core::Input;
+use scatter_core::applier::{Applier, RequestOutcome};
 use scatter_core::codec::{DecodeError, Encode};
 use scatter_core::command::{Command, Condition, Idempotency, LaneUse, Operation, Outcome};
-use scatter_core::effects::{Apply, MachineOrder};
+use scatter_core::effects::{ApplierTask, Apply};
 use scatter_core::entry::{Entry, EntryClock, EntryKind};
 use scatter_core::group::{
-    Chunk, Configuration, Expiry, GroupState, Holding, Limits, Machine, Member, Role, SnapshotError, SnapshotSink,
-    highest_tablet, read, unused_spans,
+    BufferLimits, Chunk, Configuration, Expiry, GroupState, Limits, Member, Role, SnapshotError, SnapshotSink,
+    StateMachine, highest_tablet, read, unused_spans,
 };
 use scatter_core::ring::Key;
-use scatter_core::stage::{Answered, Stage};
 use scatter_core::store::map::{Fault, MapBatch, MapStore, MapView};
-use scatter_core::store::{Batch, Loading, Read, Store, StoreError, Visit};
+use scatter_core::store::{Batch, BulkLoad, Read, Store, StoreError, Visit};
 use scatter_core::time::{Instant, LogTime};
 use scatter_core::types::{
-    ClusterId, ConfigurationVersion, GroupId, Incarnation, NodeId, ReplicaName, RequestId, SessionId, TabletId, Version,
+    ClientId, ClusterId, ConfigurationVersion, GroupId, Incarnation, NodeId, ReplicaName, RequestId, TabletId, Version,
 };
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -28,21 +28,21 @@ use std::time::Duration;
 
 const START: u64 = 1_000_000;
 
-/// Of everything in a store only the record of the tablet numbers given out is left.
-fn check_bare(store: &MapStore) {
-    assert_eq!(store.len(), 1, "records are left");
+/// Asserts that the store holds only the record of allocated tablet ids.
+fn assert_no_leaked_records(store: &MapStore) {
+    assert_eq!(store.len(), 1, "records have leaked");
 }
 
 fn name(group: u64) -> ReplicaName {
     ReplicaName { group: GroupId(group), node: NodeId(1), incarnation: Incarnation(1) }
 }
 
-fn create(store: &MapStore, group: u64, tablet: u64) -> Machine<MapStore> {
+fn create(store: &MapStore, group: u64, tablet: u64) -> StateMachine<MapStore> {
     let member =
         Member { node: NodeId(1), incarnation: Incarnation(1), role: Role::Voter, address: "127.0.0.1:1".into() };
     let configuration = Configuration { version: ConfigurationVersion(1), members: vec![member] };
     let state = GroupState::genesis(ClusterId(1), GroupId(group), configuration, LogTime(START));
-    Machine::create(store.clone(), name(group), state, TabletId(tablet)).unwrap()
+    StateMachine::create(store.clone(), name(group), state, TabletId(tablet)).unwrap()
 }
 
 fn key(text: &str) -> Key {
@@ -55,23 +55,23 @@ fn put(text: &str, value: &[u8], ttl_ms: Option<u64>) -> Command {
     Command { lane: None, idempotency: None, operation }
 }
 
-fn apply(machine: &mut Machine<MapStore>, kind: EntryKind, advance_micros: u64, body: Bytes) -> Vec<Outcome> {
-    let entry = Entry { kind, clock: EntryClock { stamp: Version(0), advance_micros }, body };
+fn apply(machine: &mut StateMachine<MapStore>, kind: EntryKind, advance_micros: u64, body: Bytes) -> Vec<Outcome> {
+    let entry = Entry { kind, clock: EntryClock { revision: Version(0), advance_micros }, body };
     let applied = machine.apply(&[(machine.state().applied.next(), entry)]).unwrap();
     applied.outcomes.into_iter().next().unwrap().1
 }
 
-fn run(machine: &mut Machine<MapStore>, commands: &[Command]) -> Vec<Outcome> {
+fn run(machine: &mut StateMachine<MapStore>, commands: &[Command]) -> Vec<Outcome> {
     let commands: Vec<Bytes> = commands.iter().map(Command::to_bytes).collect();
     apply(machine, EntryKind::Commands, 0, commands.to_bytes())
 }
 
-/// Some keys, lanes and an idempotency record.
-fn fill(machine: &mut Machine<MapStore>) {
+/// Writes some keys, per-client deduplication state (lanes), and an idempotency record.
+fn fill(machine: &mut StateMachine<MapStore>) {
     for index in 0..20u32 {
         let mut command = put(&format!("k{index}"), &[7; 30], index.is_multiple_of(3).then_some(5));
-        let stamp = machine.state().stamp;
-        command.lane = Some(LaneUse { session: SessionId(index.into()), lane: index, sequence: 1, stamp });
+        let revision = machine.state().revision;
+        command.lane = Some(LaneUse { client_id: ClientId(index.into()), lane: index, sequence: 1, revision });
         if index == 5 {
             command.idempotency = Some(Idempotency { key: Bytes::from_static(b"once"), method: b'P', digest: 3 });
         }
@@ -79,7 +79,7 @@ fn fill(machine: &mut Machine<MapStore>) {
     }
 }
 
-fn chunks(machine: &Machine<MapStore>, max_bytes: usize) -> Vec<Chunk> {
+fn chunks(machine: &StateMachine<MapStore>, max_bytes: usize) -> Vec<Chunk> {
     let mut source = machine.snapshot();
     let mut chunks: Vec<Chunk> = Vec::new();
     while chunks.last().is_none_or(|chunk| !chunk.done) {
@@ -90,7 +90,7 @@ fn chunks(machine: &Machine<MapStore>, max_bytes: usize) -> Vec<Chunk> {
 }
 
 #[test]
-fn deadlines_are_named_in_order_and_the_next_is_known() {
+fn keys_expire_in_deadline_order() {
     let store = MapStore::new();
     let mut machine = create(&store, 1, 1);
     assert_eq!(machine.next_expiry(), None);
@@ -112,12 +112,12 @@ fn deadlines_are_named_in_order_and_the_next_is_known() {
     let due = machine.expired(10).unwrap();
     assert_eq!(named(&due), ["b", "d"]);
     assert_eq!(named(&machine.expired(1).unwrap()), ["b"]);
-    // A key is there until its expiry is applied.
+    // A key stays readable until its expiry entry is applied.
     assert!(read(&store, machine.tablets(), &key("b")).unwrap().is_some());
     apply(&mut machine, EntryKind::Expire, 0, due.to_bytes());
     assert!(read(&store, machine.tablets(), &key("b")).unwrap().is_none());
     assert_eq!(machine.next_expiry(), Some(LogTime(START + 9_000)));
-    // The last deadline goes away by a write; that is noticed when it would have come.
+    // Overwrite the last key that has a TTL. `next_expiry` is updated only when the key's former deadline passes.
     run(&mut machine, &[put("a", b"2", None)]);
     apply(&mut machine, EntryKind::Noop, 50_000, Bytes::new());
     assert_eq!(machine.expired(10).unwrap(), []);
@@ -125,7 +125,7 @@ fn deadlines_are_named_in_order_and_the_next_is_known() {
 }
 
 #[test]
-fn only_whole_snapshots_of_the_right_group_are_taken() {
+fn sink_requires_complete_snapshot_of_its_group() {
     let sender = MapStore::new();
     let mut machine = create(&sender, 1, 1);
     fill(&mut machine);
@@ -136,20 +136,20 @@ fn only_whole_snapshots_of_the_right_group_are_taken() {
 
     let store = MapStore::new();
     let mut sink = SnapshotSink::begin(store.clone(), name(1), TabletId(3)).unwrap();
-    assert_eq!(sink.add(&old[1]), Err(SnapshotError::Order));
+    assert_eq!(sink.add(&old[1]), Err(SnapshotError::OutOfOrder));
     assert!(!sink.add(&old[0]).unwrap());
     assert_eq!(sink.id(), Some(old[0].id));
     let before = store.written();
     for wrong in [&new[0], &new[1]] {
-        assert_eq!(sink.add(wrong), Err(SnapshotError::Other));
+        assert_eq!(sink.add(wrong), Err(SnapshotError::WrongSnapshot));
     }
     for wrong in [&old[0], &old[2]] {
-        assert_eq!(sink.add(wrong), Err(SnapshotError::Order));
+        assert_eq!(sink.add(wrong), Err(SnapshotError::OutOfOrder));
     }
-    assert_eq!(store.written(), before, "what was refused changed the store");
+    assert_eq!(store.written(), before, "a rejected chunk changed the store");
     assert!(matches!(sink.finish(), Err(SnapshotError::Incomplete)));
-    assert!(Machine::open(store.clone(), GroupId(1)).unwrap().is_none());
-    // Beginning again leaves nothing of the first attempt.
+    assert!(StateMachine::open(store.clone(), GroupId(1)).unwrap().is_none());
+    // Restarting the snapshot download deletes the data that the first attempt stored.
     let mut sink = SnapshotSink::begin(store.clone(), name(1), TabletId(4)).unwrap();
     for chunk in &new {
         sink.add(chunk).unwrap();
@@ -157,16 +157,16 @@ fn only_whole_snapshots_of_the_right_group_are_taken() {
     let copy = sink.finish().unwrap();
     assert_eq!(copy.full_fingerprint().unwrap(), machine.full_fingerprint().unwrap());
     copy.destroy().unwrap();
-    check_bare(&store);
-    // A snapshot for another group than the sink's.
+    assert_no_leaked_records(&store);
+    // The sink rejects a snapshot of another group.
     let mut sink = SnapshotSink::begin(store.clone(), name(2), TabletId(4)).unwrap();
-    assert_eq!(sink.add(&new[0]), Err(SnapshotError::Other));
+    assert_eq!(sink.add(&new[0]), Err(SnapshotError::WrongSnapshot));
     sink.abandon().unwrap();
-    check_bare(&store);
+    assert_no_leaked_records(&store);
 }
 
 #[test]
-fn any_damaged_bit_of_a_chunk_is_noticed() {
+fn every_bit_flip_in_chunk_is_detected() {
     let mut machine = create(&MapStore::new(), 1, 1);
     fill(&mut machine);
     for chunk in chunks(&machine, 400) {
@@ -184,17 +184,17 @@ fn any_damaged_bit_of_a_chunk_is_noticed() {
 }
 
 #[test]
-fn a_snapshot_leaves_the_replicas_beside_it_alone() {
+fn snapshot_leaves_other_replicas_intact() {
     let store = MapStore::new();
-    let mut beside = create(&store, 2, 5);
-    fill(&mut beside);
-    let fingerprint = beside.full_fingerprint().unwrap();
+    let mut other = create(&store, 2, 5);
+    fill(&mut other);
+    let fingerprint = other.full_fingerprint().unwrap();
     let mut old = create(&store, 1, 6);
     run(&mut old, &[put("old", b"1", Some(1))]);
     let mut machine = create(&MapStore::new(), 1, 1);
     fill(&mut machine);
     assert_eq!(highest_tablet(&store).unwrap(), TabletId(6));
-    assert_eq!(Machine::list(&store).unwrap(), [name(1), name(2)]);
+    assert_eq!(StateMachine::list(&store).unwrap(), [name(1), name(2)]);
 
     let mut sink = SnapshotSink::begin(store.clone(), name(1), TabletId(9)).unwrap();
     assert_eq!(highest_tablet(&store).unwrap(), TabletId(9));
@@ -204,18 +204,18 @@ fn a_snapshot_leaves_the_replicas_beside_it_alone() {
     }
     let copy = sink.finish().unwrap();
     assert_eq!(copy.full_fingerprint().unwrap(), machine.full_fingerprint().unwrap());
-    assert_eq!(beside.full_fingerprint().unwrap(), fingerprint);
+    assert_eq!(other.full_fingerprint().unwrap(), fingerprint);
     copy.destroy().unwrap();
-    assert_eq!(beside.full_fingerprint().unwrap(), fingerprint);
-    beside.destroy().unwrap();
-    check_bare(&store);
+    assert_eq!(other.full_fingerprint().unwrap(), fingerprint);
+    other.destroy().unwrap();
+    assert_no_leaked_records(&store);
 }
 
 #[test]
-fn a_number_is_given_out_once_and_what_nobody_refers_to_is_found() {
+fn unused_tablet_ids_are_listed_but_not_reused() {
     let store = MapStore::new();
     let spans = || {
-        // The letter and the lowest byte of the number tell one from the other.
+        // Reduce each key to a pair: the lowest byte of the tablet id, and the key's length.
         let short = |key: Vec<u8>| (key[8], key.len());
         unused_spans(&store).unwrap().into_iter().map(|(start, end)| (short(start), short(end))).collect::<Vec<_>>()
     };
@@ -226,7 +226,7 @@ fn a_number_is_given_out_once_and_what_nobody_refers_to_is_found() {
     let sink = SnapshotSink::begin(store.clone(), name(4), TabletId(8)).unwrap();
     assert_eq!(spans(), [((0, 9), (3, 9)), ((4, 9), (8, 9))]);
     sink.abandon().unwrap();
-    // Nobody refers to these, yet they are not to be given out again: what was dropped may still lie there.
+    // Unreferenced tablet ids must not be reused, because their dropped data may still be in the store.
     assert_eq!(highest_tablet(&store).unwrap(), TabletId(8));
     assert_eq!(spans(), [((0, 9), (3, 9)), ((4, 9), (9, 9))]);
     for (start, end) in unused_spans(&store).unwrap() {
@@ -235,27 +235,27 @@ fn a_number_is_given_out_once_and_what_nobody_refers_to_is_found() {
 }
 
 #[test]
-fn what_is_held_is_loaded_and_a_crash_resumes_at_the_record() {
+fn buffered_snapshot_resumes_after_crash() {
     let mut machine = create(&MapStore::new(), 1, 1);
     fill(&mut machine);
     let fingerprint = machine.full_fingerprint().unwrap();
     let chunks = chunks(&machine, 100);
     assert!(chunks.len() > 12);
-    for least in [0, 1000] {
-        // After each number of chunks a crash that loses all that was not flushed.
+    for min_load_bytes in [0, 1000] {
+        // Crash after every possible number of chunks, losing all unflushed writes.
         for crash_after in 0..chunks.len() {
-            let holding = Holding { most: 300, least };
+            let holding = BufferLimits { max_bytes: 300, min_load_bytes };
             let store = MapStore::new();
             let mut sink = SnapshotSink::begin(store.clone(), name(1), TabletId(9)).unwrap();
             let mut next = 0;
             for chunk in &chunks[..crash_after] {
-                assert_eq!(sink.add_holding(chunk, holding), Ok(chunk.done));
+                assert_eq!(sink.add_buffered(chunk, holding), Ok(chunk.done));
                 next += 1;
             }
             drop(sink);
             store.crash(0);
             let known = highest_tablet(&store).unwrap() == TabletId(9);
-            assert!(known || store.is_empty(), "a tablet with something in it that is free to be used");
+            assert!(known || store.is_empty(), "a non-empty tablet could be reused");
             let resumed = SnapshotSink::resume(store.clone(), GroupId(1)).unwrap();
             assert_eq!(resumed.is_some(), known);
             let mut sink = resumed.unwrap_or_else(|| SnapshotSink::begin(store.clone(), name(1), TabletId(9)).unwrap());
@@ -264,20 +264,20 @@ fn what_is_held_is_loaded_and_a_crash_resumes_at_the_record() {
             assert!(resumed_at <= next);
             for chunk in &chunks[resumed_at..] {
                 store.set_fault(Fault::Writes(StoreError::NoSpace));
-                assert!(matches!(sink.add_holding(chunk, holding), Err(SnapshotError::Store(_))));
+                assert!(matches!(sink.add_buffered(chunk, holding), Err(SnapshotError::Store(_))));
                 store.set_fault(Fault::None);
-                assert_eq!(sink.add_holding(chunk, holding), Ok(chunk.done));
+                assert_eq!(sink.add_buffered(chunk, holding), Ok(chunk.done));
             }
             let copy = sink.finish().unwrap();
             assert_eq!(copy.full_fingerprint().unwrap(), fingerprint);
             store.flush().unwrap();
             copy.destroy().unwrap();
-            check_bare(&store);
+            assert_no_leaked_records(&store);
         }
     }
 }
 
-/// A store whose loads go on until it is told that they have ended, or somebody waits for them.
+/// A store in which a bulk load finishes only when the test sets `has_ended` or the applier waits for the load.
 #[derive(Clone, Default)]
 struct SlowStore {
     store: MapStore,
@@ -306,10 +306,10 @@ impl Store for SlowStore {
         self.store.load(pairs)
     }
 
-    fn load_beside(&self, pairs: Arc<[(Vec<u8>, Bytes)]>) -> Loading {
+    fn load_in_background(&self, pairs: Arc<[(Vec<u8>, Bytes)]>) -> BulkLoad {
         self.has_ended.store(false, Ordering::Release);
         let store = self.store.clone();
-        Loading::begun(self.has_ended.clone(), move || store.load(&pairs))
+        BulkLoad::background(self.has_ended.clone(), move || store.load(&pairs))
     }
 
     fn view(&self) -> MapView {
@@ -321,27 +321,27 @@ impl Store for SlowStore {
     }
 }
 
-/// A stage that takes in a snapshot of group 1, and the pieces as orders.
-fn taking_in() -> (Machine<MapStore>, SlowStore, Stage<SlowStore>, Vec<MachineOrder>) {
+/// Returns a sender's state machine, a receiver's store and applier, and one task for each snapshot chunk.
+fn prepare_transfer() -> (StateMachine<MapStore>, SlowStore, Applier<SlowStore>, Vec<ApplierTask>) {
     let mut machine = create(&MapStore::new(), 1, 1);
     fill(&mut machine);
     let order = |chunk: &Chunk| {
         let (replica, chunk) = (name(1), chunk.clone().into_bytes());
-        MachineOrder::StoreSnapshot { replica, snapshot: 7, from: replica, chunk }
+        ApplierTask::StoreSnapshot { replica, snapshot: 7, from: replica, chunk }
     };
-    let orders = chunks(&machine, 100).iter().map(order).collect();
+    let tasks = chunks(&machine, 100).iter().map(order).collect();
     let store = SlowStore::default();
-    let limits = Limits { holding: Holding { most: 300, least: 1 }, ..Limits::default() };
-    let stage = Stage::open(store.clone(), limits, &[GroupId(1)].into(), 1, Duration::from_secs(60)).unwrap();
-    (machine, store, stage, orders)
+    let limits = Limits { snapshot_buffer: BufferLimits { max_bytes: 300, min_load_bytes: 1 }, ..Limits::default() };
+    let applier = Applier::open(store.clone(), limits, &[GroupId(1)].into(), 1, Duration::from_secs(60)).unwrap();
+    (machine, store, applier, tasks)
 }
 
-fn take_in(stage: &mut Stage<SlowStore>, store: &SlowStore, orders: &[MachineOrder]) {
-    for order in orders {
+fn receive(applier: &mut Applier<SlowStore>, store: &SlowStore, tasks: &[ApplierTask]) {
+    for order in tasks {
         store.has_ended.store(true, Ordering::Release);
-        while stage.order(order, Instant(0)).unwrap().inputs.is_empty() {
+        while applier.execute(order, Instant(0)).unwrap().inputs.is_empty() {
             store.has_ended.store(true, Ordering::Release);
-            if !stage.store_deferred().unwrap().inputs.is_empty() {
+            if !applier.store_deferred().unwrap().inputs.is_empty() {
                 break;
             }
         }
@@ -349,93 +349,93 @@ fn take_in(stage: &mut Stage<SlowStore>, store: &SlowStore, orders: &[MachineOrd
 }
 
 #[test]
-fn a_snapshot_that_does_not_fit_is_given_up_and_cleared_away() {
-    let (machine, store, mut stage, orders) = taking_in();
-    assert!(orders.len() > 4);
-    for order in &orders[..2] {
+fn snapshot_is_discarded_on_full_disk() {
+    let (machine, store, mut applier, tasks) = prepare_transfer();
+    assert!(tasks.len() > 4);
+    for order in &tasks[..2] {
         store.has_ended.store(true, Ordering::Release);
-        assert!(!stage.order(order, Instant(0)).unwrap().inputs.is_empty());
+        assert!(!applier.execute(order, Instant(0)).unwrap().inputs.is_empty());
     }
     let before = SnapshotSink::<SlowStore>::list(&store).unwrap();
     assert_eq!(before, [name(1)]);
     store.has_ended.store(true, Ordering::Release);
     store.store.set_fault(Fault::Writes(StoreError::NoSpace));
-    assert!(stage.order(&orders[2], Instant(0)).is_err());
+    assert!(applier.execute(&tasks[2], Instant(0)).is_err());
     store.store.set_fault(Fault::None);
-    let done = stage.give_up_piece(GroupId(1), 7).unwrap();
+    let done = applier.abandon_snapshot(GroupId(1), 7).unwrap();
     let refused = |input: &Input| matches!(input, Input::SnapshotStored { cursor: None, snapshot: 7, .. });
     assert!(done.inputs.iter().all(refused) && done.inputs.len() == 1, "{:?}", done.inputs);
     assert_eq!(SnapshotSink::<SlowStore>::list(&store).unwrap(), []);
-    // It comes again, whole.
-    take_in(&mut stage, &store, &orders);
-    let here = stage.machine(GroupId(1)).unwrap();
+    // A second transfer succeeds.
+    receive(&mut applier, &store, &tasks);
+    let here = applier.machine(GroupId(1)).unwrap();
     assert_eq!(here.full_fingerprint().unwrap(), machine.full_fingerprint().unwrap());
 }
 
 #[test]
-fn a_request_whose_entry_a_snapshot_has_overtaken_is_answered_once() {
-    let (machine, store, mut stage, orders) = taking_in();
-    take_in(&mut stage, &store, &orders);
+fn request_overtaken_by_snapshot_is_answered_once() {
+    let (machine, store, mut applier, tasks) = prepare_transfer();
+    receive(&mut applier, &store, &tasks);
     let (group, slot, request) = (GroupId(1), machine.state().applied, RequestId(9));
     let entries = vec![(slot, Entry::noop(EntryClock::default()))];
     let apply = Apply { group, entries, waiting: vec![(slot, vec![request])] };
-    assert_eq!(stage.apply(&apply).unwrap().outcomes, [Answered { request, group, slot, outcome: None }]);
-    assert_eq!(stage.apply(&apply).unwrap().outcomes, []);
+    assert_eq!(applier.apply(&apply).unwrap().outcomes, [RequestOutcome { request, group, slot, outcome: None }]);
+    assert_eq!(applier.apply(&apply).unwrap().outcomes, []);
 }
 
 #[test]
-fn half_a_snapshot_of_a_replica_that_is_gone_goes_at_the_next_start() {
+fn orphaned_partial_snapshot_is_deleted_at_start() {
     for (replicas, left) in [(BTreeSet::from([GroupId(1)]), vec![name(1)]), (BTreeSet::new(), Vec::new())] {
-        let (_, store, mut stage, orders) = taking_in();
-        stage.order(&orders[0], Instant(0)).unwrap();
-        drop(stage);
-        drop(Stage::open(store.clone(), Limits::default(), &replicas, 2, Duration::from_secs(60)).unwrap());
+        let (_, store, mut applier, tasks) = prepare_transfer();
+        applier.execute(&tasks[0], Instant(0)).unwrap();
+        drop(applier);
+        drop(Applier::open(store.clone(), Limits::default(), &replicas, 2, Duration::from_secs(60)).unwrap());
         assert_eq!(SnapshotSink::<SlowStore>::list(&store).unwrap(), left);
     }
 }
 
 #[test]
-fn a_piece_that_needs_the_next_load_waits_for_the_one_before() {
-    let (machine, store, mut stage, orders) = taking_in();
+fn chunk_waits_for_previous_bulk_load() {
+    let (machine, store, mut applier, tasks) = prepare_transfer();
     let mut deferred = 0;
-    for (at, order) in orders.iter().enumerate() {
-        let mut done = stage.order(order, Instant(0)).unwrap();
+    for (at, order) in tasks.iter().enumerate() {
+        let mut done = applier.execute(order, Instant(0)).unwrap();
         if done.inputs.is_empty() {
             deferred += 1;
-            assert!(!stage.has_deferred());
-            assert!(stage.store_deferred().unwrap().inputs.is_empty());
+            assert!(!applier.has_deferred());
+            assert!(applier.store_deferred().unwrap().inputs.is_empty());
             store.has_ended.store(true, Ordering::Release);
-            assert!(stage.has_deferred());
+            assert!(applier.has_deferred());
             store.store.set_fault(Fault::Writes(StoreError::NoSpace));
-            assert!(stage.store_deferred().is_err());
+            assert!(applier.store_deferred().is_err());
             store.store.set_fault(Fault::None);
-            done = stage.store_deferred().unwrap();
-            assert!(!stage.has_deferred());
+            done = applier.store_deferred().unwrap();
+            assert!(!applier.has_deferred());
         }
-        let last = at + 1 == orders.len();
+        let last = at + 1 == tasks.len();
         assert!(matches!(
             (&done.inputs[..], last),
             ([Input::SnapshotStored { cursor: Some(_), snapshot: 7, .. }], false) | ([Input::Installed { .. }], true)
         ));
     }
     assert!(deferred > 2);
-    let here = stage.machine(GroupId(1)).unwrap();
+    let here = applier.machine(GroupId(1)).unwrap();
     assert_eq!(here.full_fingerprint().unwrap(), machine.full_fingerprint().unwrap());
 }
 
 #[test]
-fn what_is_being_loaded_for_a_replica_that_goes_goes_too() {
-    let (_, store, mut stage, orders) = taking_in();
-    let waits = |order: &&MachineOrder| stage.order(order, Instant(0)).unwrap().inputs.is_empty();
-    assert!(orders.iter().find(waits).is_some());
-    stage.order(&MachineOrder::Destroy { replica: name(1) }, Instant(0)).unwrap();
+fn destroying_replica_discards_bulk_load() {
+    let (_, store, mut applier, tasks) = prepare_transfer();
+    let waits = |order: &&ApplierTask| applier.execute(order, Instant(0)).unwrap().inputs.is_empty();
+    assert!(tasks.iter().find(waits).is_some());
+    applier.execute(&ApplierTask::Destroy { replica: name(1) }, Instant(0)).unwrap();
     store.has_ended.store(true, Ordering::Release);
-    assert!(!stage.has_deferred());
-    check_bare(&store.store);
+    assert!(!applier.has_deferred());
+    assert_no_leaked_records(&store.store);
 }
 
 #[test]
-fn a_pinned_view_outlives_the_replica() {
+fn pinned_view_outlives_replica() {
     let store = MapStore::new();
     let mut machine = create(&store, 1, 1);
     fill(&mut machine);
@@ -443,7 +443,7 @@ fn a_pinned_view_outlives_the_replica() {
     let mut source = machine.snapshot();
     run(&mut machine, &[put("k1", b"later", None)]);
     machine.destroy().unwrap();
-    check_bare(&store);
+    assert_no_leaked_records(&store);
     let mut sink = SnapshotSink::begin(store, name(1), TabletId(2)).unwrap();
     while !sink.is_done() {
         let chunk = source.chunk(sink.cursor(), 100).unwrap().unwrap();
@@ -453,33 +453,34 @@ fn a_pinned_view_outlives_the_replica() {
 }
 
 #[test]
-fn who_reads_a_snapshot_does_not_lose_it_to_those_who_wait() {
+fn active_snapshot_is_not_evicted_by_waiters() {
     let store = MapStore::new();
     let groups = 1..=6;
     for group in groups.clone() {
         fill(&mut create(&store, group, group));
     }
-    let patience = Duration::from_secs(2);
-    let mut stage = Stage::open(store, Limits::default(), &groups.clone().map(GroupId).collect(), 1, patience).unwrap();
+    let timeout = Duration::from_secs(2);
+    let mut applier =
+        Applier::open(store, Limits::default(), &groups.clone().map(GroupId).collect(), 1, timeout).unwrap();
     let mut read = |group: u64, snapshot: u64, cursor: Option<Bytes>, at: Duration| {
-        let order = MachineOrder::ReadSnapshot { group: GroupId(group), to: name(group), snapshot, cursor, bytes: 50 };
-        match &stage.order(&order, Instant(0).after(at)).unwrap().inputs[..] {
+        let order = ApplierTask::ReadSnapshot { group: GroupId(group), to: name(group), snapshot, cursor, bytes: 50 };
+        match &applier.execute(&order, Instant(0).after(at)).unwrap().inputs[..] {
             [Input::SnapshotRead { piece, .. }] => (piece.snapshot, piece.after.clone()),
             other => panic!("{other:?}"),
         }
     };
     let begun: Vec<_> = (1..=4).map(|group| read(group, 0, None, Duration::ZERO)).collect();
     assert!(begun.iter().all(|(snapshot, after)| *snapshot != 0 && after.is_some()));
-    assert_eq!(read(5, 0, None, Duration::ZERO).0, 0, "four are read");
+    assert_eq!(read(5, 0, None, Duration::ZERO).0, 0, "at most four snapshots may be open");
     let later = Duration::from_millis(900);
     for (group, (snapshot, after)) in (1..).zip(&begun).skip(1) {
         assert_eq!(read(group, *snapshot, after.clone(), later).0, *snapshot);
     }
     let idle = Duration::from_millis(1_100);
-    assert_ne!(read(5, 0, None, idle).0, 0, "the first is not read any more");
+    assert_ne!(read(5, 0, None, idle).0, 0, "the idle snapshot of group 1 is evicted");
     assert_eq!(read(6, 0, None, idle).0, 0);
     assert_eq!(read(1, begun[0].0, begun[0].1.clone(), idle).0, 0);
-    // All are idle by then, but for one that waits and asks again and again.
+    // The receiver of group 5's snapshot stops requesting chunks, while groups 6 and 1 keep asking to open a snapshot.
     let (soon, late) = (Duration::from_millis(1_900), Duration::from_millis(2_800));
     for (group, (snapshot, after)) in (1..).zip(&begun).skip(1) {
         assert_eq!(read(group, *snapshot, after.clone(), soon).0, *snapshot);
@@ -488,15 +489,15 @@ fn who_reads_a_snapshot_does_not_lose_it_to_those_who_wait() {
     for (group, (snapshot, after)) in (1..).zip(&begun).skip(1) {
         assert_eq!(read(group, *snapshot, after.clone(), late).0, *snapshot);
     }
-    assert_eq!(read(1, 0, None, late).0, 0, "the place of the fifth is for whoever came first");
+    assert_eq!(read(1, 0, None, late).0, 0, "group 6 is ahead in the queue");
     assert_ne!(read(6, 0, None, late).0, 0);
 }
 
 #[test]
-fn a_second_replica_of_a_group_and_damaged_records_are_errors() {
+fn duplicate_replica_and_corrupt_records_are_errors() {
     let store = MapStore::new();
     let mut machine = create(&store, 1, 1);
-    let again = Machine::create(store.clone(), name(1), machine.state().clone(), TabletId(2));
+    let again = StateMachine::create(store.clone(), name(1), machine.state().clone(), TabletId(2));
     assert!(matches!(again, Err(StoreError::Failed(_))));
     fill(&mut machine);
     let mut pairs = Vec::new();
@@ -506,27 +507,27 @@ fn a_second_replica_of_a_group_and_damaged_records_are_errors() {
     })
     .unwrap();
     for (key, value) in pairs {
-        for damaged in [&value[..value.len() - 1], &[&[0xee], &value[1..]].concat()] {
+        for corrupt in [&value[..value.len() - 1], &[&[0xee], &value[1..]].concat()] {
             let mut batch = scatter_core::store::map::MapBatch::default();
-            batch.put(&key, damaged);
+            batch.put(&key, corrupt);
             store.write(batch).unwrap();
-            assert!(matches!(Machine::open(store.clone(), GroupId(1)), Err(StoreError::Damaged(_))));
+            assert!(matches!(StateMachine::open(store.clone(), GroupId(1)), Err(StoreError::Corrupt(_))));
         }
         let mut batch = scatter_core::store::map::MapBatch::default();
         batch.put(&key, &value);
         store.write(batch).unwrap();
     }
-    assert!(Machine::open(store, GroupId(1)).unwrap().is_some());
+    assert!(StateMachine::open(store, GroupId(1)).unwrap().is_some());
 }
 
 proptest! {
     #[test]
-    fn hostile_bytes_are_no_chunk_and_hostile_cursors_no_place(
+    fn random_chunks_and_cursors_are_handled_safely(
         bytes in proptest::collection::vec(any::<u8>(), 0..100),
         cursor in proptest::collection::vec(0u8..5, 0..30),
     ) {
         prop_assert!(Chunk::from_bytes(&Bytes::from(bytes.clone())).is_err());
-        // The same with an end that promises much, or as much as there is, and a checksum that fits.
+        // Add a trailer with a valid checksum, and a length that is either huge or covers the whole input.
         for promised in [u32::MAX, bytes.len() as u32] {
             let mut fitting = bytes.clone();
             fitting.extend_from_slice(&promised.to_le_bytes());
@@ -534,14 +535,15 @@ proptest! {
             let checksum = crc32fast::hash(&fitting);
             fitting.extend_from_slice(&checksum.to_le_bytes());
             let refused = Chunk::from_bytes(&fitting.into()).expect_err("not a chunk");
-            let is_read = !matches!(refused, DecodeError::Checksum(_) | DecodeError::Tag { what: "snapshot chunk", .. });
+            let is_read =
+                !matches!(refused, DecodeError::Checksum(_) | DecodeError::Tag { what: "snapshot chunk", .. });
             prop_assert!(is_read);
         }
 
         let store = MapStore::new();
         let mut machine = create(&store, 1, 1);
         run(&mut machine, &[put("a", b"1", None)]);
-        // Whatever comes back, nothing panics and nothing is sent twice or for ever.
+        // A random cursor must neither cause a panic nor restart the snapshot.
         if let Some(chunk) = machine.snapshot().chunk(Some(&Bytes::from(cursor)), 10).unwrap() {
             prop_assert!(chunk.header.is_none());
         }

@@ -1,24 +1,23 @@
-//! A store that fails for a moment: whatever it refused is handed in again until it goes through, and comes to the same as on a
-//! store that never fails.
+//! Tests that retrying after a transient store failure gives the same result as a store that never fails.
 //!
-//! One node applies every entry when it is made. Two others are handed the same work in the same order, with delays, snapshots
-//! and losses; the store of one of them fails now and then, and it must not show.
+//! A reference node produces the entries and snapshots. Two other nodes receive identical work, and one of them has a
+//! flaky store. Their outputs and final states must be equal.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use bytes::Bytes;
 use proptest::prelude::*;
 use scatter_core::Input;
+use scatter_core::applier::{Applier, ApplyOutput, RequestOutcome};
 use scatter_core::codec::Encode;
 use scatter_core::command::{Command, Condition, Idempotency, Operation};
-use scatter_core::effects::{Apply, MachineOrder};
+use scatter_core::effects::{ApplierTask, Apply};
 use scatter_core::entry::{Entry, EntryClock, EntryKind};
-use scatter_core::group::read_word::ReadWord;
-use scatter_core::group::{Configuration, GroupState, Holding, Limits, Member, Role};
-use scatter_core::ops::claims::Kept;
-use scatter_core::ops::{Begin, Decide, OperationId, Pending, Prepare, Recover, Resolve, Split, Takeover};
+use scatter_core::group::read_gate::ReadGate;
+use scatter_core::group::{BufferLimits, Configuration, GroupState, Limits, Member, Role};
+use scatter_core::ops::claims::KeptRange;
+use scatter_core::ops::{Begin, Decide, OperationId, Pending, Prepare, RangeTransfer, Recover, Resolve, Split};
 use scatter_core::ring::{Key, KeyRange, Position};
-use scatter_core::stage::{Answered, Done, Stage};
 use scatter_core::store::map::{MapBatch, MapStore, MapView};
 use scatter_core::store::{Read, Store, StoreError, Visit};
 use scatter_core::time::{Instant, LogTime};
@@ -33,14 +32,15 @@ const FIRST: GroupId = GroupId(1);
 const CHILD: GroupId = GroupId(2);
 const SECOND_CHILD: GroupId = GroupId(3);
 const SURVIVORS: GroupId = GroupId(4);
-/// Its survivors, who leave a part to others.
+/// The group that a second recovery creates from a part of the range of `SURVIVORS`.
 const OUTDATED: GroupId = GroupId(5);
 const GROUPS: [GroupId; 5] = [FIRST, CHILD, SECOND_CHILD, SURVIVORS, OUTDATED];
-const PATIENCE: Duration = Duration::from_secs(10);
-/// More than any plan of failures takes.
-const MOST_ATTEMPTS: usize = 1_000;
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(10);
+/// The retry limit. It exceeds the number of store failures that any test injects.
+const MAX_ATTEMPTS: usize = 1_000;
 
-/// How many calls go through, and how many fail after them; then the next pair. In the end all go through.
+/// A failure schedule for store calls. Each pair gives a number of calls that succeed, then a number of calls that
+/// fail. All calls after the last pair succeed.
 type Plan = VecDeque<(u32, u32)>;
 
 #[derive(Default)]
@@ -49,9 +49,9 @@ struct Calls {
     plan: Plan,
 }
 
-/// A store some of whose calls fail.
+/// A store whose calls fail according to a `Plan`.
 #[derive(Clone, Default)]
-struct Flaky {
+struct FlakyStore {
     store: MapStore,
     calls: Arc<Mutex<Calls>>,
 }
@@ -80,7 +80,7 @@ fn may_fail(calls: &Mutex<Calls>) -> Result<(), StoreError> {
     }
 }
 
-impl Read for Flaky {
+impl Read for FlakyStore {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
         may_fail(&self.calls)?;
         self.store.get(key)
@@ -104,7 +104,7 @@ impl Read for FlakyView {
     }
 }
 
-impl Store for Flaky {
+impl Store for FlakyStore {
     type Batch = MapBatch;
     type View = FlakyView;
 
@@ -132,99 +132,101 @@ fn name(group: GroupId) -> ReplicaName {
     ReplicaName { group, node: NodeId(1), incarnation: Incarnation(1) }
 }
 
-fn open<S: Store>(store: S) -> Stage<S> {
-    // Some pieces of a snapshot are held, and then loaded together.
-    let limits = Limits { holding: Holding { most: 600, least: 300 }, ..Limits::default() };
-    Stage::open(store, limits, &BTreeSet::new(), 1, PATIENCE).unwrap()
+fn open<S: Store>(store: S) -> Applier<S> {
+    // Use small limits, so that a few snapshot chunks are buffered and then bulk-loaded together.
+    let limits = Limits { snapshot_buffer: BufferLimits { max_bytes: 600, min_load_bytes: 300 }, ..Limits::default() };
+    Applier::open(store, limits, &BTreeSet::new(), 1, SNAPSHOT_TIMEOUT).unwrap()
 }
 
-fn genesis() -> MachineOrder {
+fn genesis() -> ApplierTask {
     let member = Member { node: NodeId(1), incarnation: Incarnation(1), role: Role::Voter, address: String::new() };
     let configuration = Configuration { version: ConfigurationVersion(1), members: vec![member] };
     let state = GroupState::genesis(ClusterId(1), FIRST, configuration, LogTime(1_000_000));
-    MachineOrder::Create { replica: name(FIRST), state: Box::new(state) }
+    ApplierTask::Create { replica: name(FIRST), state: Box::new(state) }
 }
 
-/// What a node was told and told others, but for how far its machines are.
+/// The applier's outputs, without progress reports.
 #[derive(PartialEq, Debug, Default)]
-struct Told {
+struct Outputs {
     inputs: Vec<String>,
-    answers: Vec<Answered>,
+    answers: Vec<RequestOutcome>,
 }
 
-/// An input, but for how far machines are.
-fn told(mut input: Input) -> Option<String> {
+/// Formats an input for comparison. Returns `None` for a progress report.
+fn comparable(mut input: Input) -> Option<String> {
     match &mut input {
         Input::Applied { .. } | Input::Stalled { .. } => return None,
-        // A bound, which is nearer to the truth after the machine was read back.
-        Input::Born { report, .. } | Input::Installed { report, .. } => report.next_expiry = None,
+        // Ignore `next_expiry`, which may differ between the nodes. It is only a lower bound, and becomes more exact
+        // when the state machine is reloaded after a failure.
+        Input::ChildCreated { report, .. } | Input::Installed { report, .. } => report.next_expiry = None,
         _ => {}
     }
     Some(format!("{input:?}"))
 }
 
-/// A node that is handed work.
+/// An applier under test, with its store and recorded outputs.
 struct Node {
-    store: Flaky,
-    stage: Stage<Flaky>,
-    words: BTreeMap<GroupId, Arc<ReadWord>>,
-    told: Told,
+    store: FlakyStore,
+    applier: Applier<FlakyStore>,
+    gates: BTreeMap<GroupId, Arc<ReadGate>>,
+    outputs: Outputs,
 }
 
 impl Node {
     fn new(plan: Plan) -> Self {
-        let store = Flaky::default();
-        let stage = open(store.clone());
+        let store = FlakyStore::default();
+        let applier = open(store.clone());
         store.calls.lock().unwrap().plan = plan;
-        Self { store, stage, words: BTreeMap::new(), told: Told::default() }
+        Self { store, applier, gates: BTreeMap::new(), outputs: Outputs::default() }
     }
 
-    /// Repeats until the store takes it, as the shell does.
-    fn until_done(&mut self, mut attempt: impl FnMut(&mut Stage<Flaky>) -> Result<Done, StoreError>) {
-        let done = (0..MOST_ATTEMPTS).find_map(|_| attempt(&mut self.stage).ok()).expect("it goes through in the end");
+    /// Retries until the store call succeeds, as the I/O layer does.
+    fn until_done(&mut self, mut attempt: impl FnMut(&mut Applier<FlakyStore>) -> Result<ApplyOutput, StoreError>) {
+        let done = (0..MAX_ATTEMPTS).find_map(|_| attempt(&mut self.applier).ok()).expect("a retry succeeds");
         for group in &done.moved {
-            self.stage.published(*group);
+            self.applier.on_tablets_published(*group);
         }
-        self.told.inputs.extend(done.inputs.into_iter().filter_map(told));
-        self.told.answers.extend(done.outcomes);
+        self.outputs.inputs.extend(done.inputs.into_iter().filter_map(comparable));
+        self.outputs.answers.extend(done.outcomes);
     }
 
-    fn order(&mut self, order: &MachineOrder) {
-        self.until_done(|stage| stage.order(order, Instant(1)));
+    fn order(&mut self, order: &ApplierTask) {
+        self.until_done(|applier| applier.execute(order, Instant(1)));
     }
 
     fn apply(&mut self, apply: &Apply) {
-        let word = self.words.entry(apply.group).or_default().clone();
-        self.stage.attach(apply.group, word);
-        self.until_done(|stage| stage.apply(apply));
+        let gate = self.gates.entry(apply.group).or_default().clone();
+        self.applier.attach(apply.group, gate);
+        self.until_done(|applier| applier.apply(apply));
     }
 
-    /// All that it holds. What its records refer to may have other numbers.
+    /// Returns the node's state for comparison with the other node's. Tablet ids are omitted, because they may differ
+    /// between the nodes.
     fn summary(&mut self) -> (Vec<(GroupState, u64)>, usize, Vec<bool>) {
         self.store.calls.lock().unwrap().plan.clear();
-        let groups = self.stage.marks().into_iter().map(|(group, _)| self.stage.machine(group).unwrap());
+        let groups = self.applier.applied_slots().into_iter().map(|(group, _)| self.applier.machine(group).unwrap());
         let machines = groups.map(|machine| (machine.state().clone(), machine.full_fingerprint().unwrap())).collect();
-        let rest = self.words.values().map(|word| word.glance_at_rest().is_some()).collect();
+        let rest = self.gates.values().map(|gate| gate.permit_without_lease().is_some()).collect();
         (machines, self.store.store.len(), rest)
     }
 }
 
 #[derive(Clone, Copy, Debug)]
 enum Step {
-    /// The next chapter of the story is written.
+    /// Runs the next phase of the scenario on the reference node.
     Advance,
-    /// A group's next entries are handed over.
+    /// Applies a group's next entries.
     Deliver { group: u64, count: usize },
-    /// A snapshot of a group comes in, or only its first piece.
+    /// Transfers a group's snapshot, or only its first chunk.
     Snapshot { group: u64, whole: bool },
-    /// A replica goes.
+    /// Destroys a replica.
     Lose { group: u64 },
 }
 
 struct World {
-    ahead: Stage<MapStore>,
+    reference: Applier<MapStore>,
     logs: BTreeMap<GroupId, Vec<Entry>>,
-    chapter: u32,
+    phase: u32,
     requests: u64,
     steady: Node,
     flaky: Node,
@@ -233,11 +235,11 @@ struct World {
 
 impl World {
     fn new(plan: Plan) -> Self {
-        let mut ahead = open(MapStore::new());
-        ahead.order(&genesis(), Instant(1)).unwrap();
+        let mut reference = open(MapStore::new());
+        reference.execute(&genesis(), Instant(1)).unwrap();
         let logs = GROUPS.map(|group| (group, Vec::new())).into();
         let (steady, flaky) = (Node::new(Plan::new()), Node::new(plan));
-        let mut world = Self { ahead, logs, chapter: 0, requests: 0, steady, flaky, now: Instant(1) };
+        let mut world = Self { reference, logs, phase: 0, requests: 0, steady, flaky, now: Instant(1) };
         world.both(|node| node.order(&genesis()));
         world
     }
@@ -248,21 +250,21 @@ impl World {
     }
 
     fn state(&self, group: GroupId) -> &GroupState {
-        self.ahead.state(group).unwrap()
+        self.reference.state(group).unwrap()
     }
 
     fn append(&mut self, group: GroupId, kind: EntryKind, body: Bytes) -> Slot {
-        let entry = Entry { kind, clock: EntryClock { stamp: Version(0), advance_micros: 1 }, body };
+        let entry = Entry { kind, clock: EntryClock { revision: Version(0), advance_micros: 1 }, body };
         self.logs.get_mut(&group).unwrap().push(entry.clone());
         let slot = self.state(group).applied.next();
-        self.ahead.apply(&Apply { group, entries: vec![(slot, entry)], waiting: Vec::new() }).unwrap();
+        self.reference.apply(&Apply { group, entries: vec![(slot, entry)], waiting: Vec::new() }).unwrap();
         slot
     }
 
     fn write(&mut self, group: GroupId) {
         for number in 0..12_u64 {
             let key = Key::new(format!("k{number}").into_bytes()).unwrap();
-            let value = Bytes::from(format!("chapter {} of {group}", self.chapter));
+            let value = Bytes::from(format!("chapter {} of {group}", self.phase));
             let operation = Operation::Put { key, value, ttl_ms: Some(1 << 40), condition: Condition::Always };
             let idempotency = Some(Idempotency { key: number.to_bytes(), method: b'P', digest: 1 });
             let command = Command { lane: None, idempotency, operation };
@@ -280,13 +282,13 @@ impl World {
         );
     }
 
-    /// The first group takes over another, or what lies in it before `end`.
-    fn take_over(&mut self, loser: GroupId, end: Option<u8>) {
-        let (own, other) = (self.state(FIRST).clone(), self.state(loser).clone());
+    /// Transfers the key range of group `source` to the group `FIRST`, either completely or up to `end`.
+    fn transfer(&mut self, source: GroupId, end: Option<u8>) {
+        let (own, other) = (self.state(FIRST).clone(), self.state(source).clone());
         let end = end.map_or(other.range.end.clone(), |end| Position(Bytes::copy_from_slice(&[end])));
         let merge = end == other.range.end;
-        let takeover = Takeover {
-            loser,
+        let transfer = RangeTransfer {
+            source,
             moving: KeyRange { start: other.range.start.clone(), end },
             merge,
             range_version: other.range_version,
@@ -294,54 +296,56 @@ impl World {
             operations: other.operations,
         };
         let (range_version, configuration_version) = (own.range_version, own.configuration.version);
-        let begin = Begin { range_version, configuration_version, takeover: takeover.clone(), loser: other.link() };
+        let begin = Begin { range_version, configuration_version, transfer: transfer.clone(), source: other.link() };
         assert_eq!(own.begin_refusal(&begin), None);
-        let slot = self.append(FIRST, EntryKind::Begin, begin.to_bytes());
+        let slot = self.append(FIRST, EntryKind::TransferBegin, begin.to_bytes());
         let operation = OperationId { coordinator: FIRST, slot };
-        let prepare = Prepare { operation, takeover, gainer: self.state(FIRST).link() };
-        self.append(loser, EntryKind::Prepare, prepare.to_bytes());
-        let Some(Pending::Loses { surrender, .. }) = self.state(loser).pending.clone() else { panic!("no seal") };
-        let decide = Decide { operation, commit: Some(surrender) };
-        let committed = Some(self.append(FIRST, EntryKind::Decide, decide.to_bytes()));
+        let prepare = Prepare { operation, transfer, target: self.state(FIRST).link() };
+        self.append(source, EntryKind::TransferPrepare, prepare.to_bytes());
+        let Some(Pending::Source { sealed_range, .. }) = self.state(source).pending.clone() else { panic!("no seal") };
+        let decide = Decide { operation, commit: Some(sealed_range) };
+        let committed = Some(self.append(FIRST, EntryKind::TransferDecide, decide.to_bytes()));
         if !merge {
-            self.append(loser, EntryKind::Resolve, Resolve { operation, committed }.to_bytes());
+            self.append(source, EntryKind::TransferResolve, Resolve { operation, committed }.to_bytes());
         }
         self.append(FIRST, EntryKind::Settle, operation.to_bytes());
     }
 
-    /// The survivors of a group go on, with what lies in it before `end`.
+    /// Recovers the group `lost` as `child`, optionally keeping only the key range before `end`.
     fn recover(&mut self, lost: GroupId, child: GroupId, end: Option<u8>) {
         let KeyRange { start, .. } = self.state(lost).range.clone();
         let (leader, range_version) = (NodeId(1), self.state(lost).range_version);
         let range = |end| KeyRange { start, end: Position(Bytes::copy_from_slice(&[end])) };
-        let kept = end.map(|end| Kept { range: range(end), range_version: range_version.next() });
-        let recover = Recover { child, leader, survivors: vec![leader], range_version, kept, spared: Vec::new() };
+        let kept = end.map(|end| KeptRange { range: range(end), range_version: range_version.next() });
+        let recover =
+            Recover { child, leader, survivors: vec![leader], range_version, kept, already_removed: Vec::new() };
         self.append(lost, EntryKind::Recover, recover.to_bytes());
-        assert!(self.ahead.state(child).is_some());
+        assert!(self.reference.state(child).is_some());
     }
 
     fn advance(&mut self) {
-        match self.chapter {
+        match self.phase {
             0 => self.write(FIRST),
             1 => self.split(CHILD, 0x80),
             2 => [FIRST, CHILD].into_iter().for_each(|group| self.write(group)),
-            3 => self.take_over(CHILD, None),
+            3 => self.transfer(CHILD, None),
             4 => self.write(FIRST),
             5 => self.split(SECOND_CHILD, 0x60),
             6 => [FIRST, SECOND_CHILD].into_iter().for_each(|group| self.write(group)),
-            7 => self.take_over(SECOND_CHILD, Some(0xa0)),
+            7 => self.transfer(SECOND_CHILD, Some(0xa0)),
             8 => self.recover(SECOND_CHILD, SURVIVORS, None),
             9 => [FIRST, SURVIVORS].into_iter().for_each(|group| self.write(group)),
             10 => self.recover(SURVIVORS, OUTDATED, Some(0xc0)),
             11 => [FIRST, OUTDATED].into_iter().for_each(|group| self.write(group)),
             _ => return,
         }
-        self.chapter += 1;
+        self.phase += 1;
     }
 
-    /// Somebody waits for the last entry.
+    /// Applies a group's next entries on both nodes, with a client waiting for the last entry. Returns true if this
+    /// advanced the group's applied slot or removed its state machine.
     fn deliver(&mut self, group: GroupId, count: usize) -> bool {
-        let Some(applied) = self.steady.stage.state(group).map(|state| state.applied) else { return false };
+        let Some(applied) = self.steady.applier.state(group).map(|state| state.applied) else { return false };
         let log = self.logs[&group].iter().enumerate().map(|(index, entry)| (Slot(index as u64 + 2), entry.clone()));
         let entries: Vec<(Slot, Entry)> = log.filter(|(slot, _)| *slot > applied).take(count).collect();
         let Some((last, entry)) = entries.last() else { return false };
@@ -350,22 +354,22 @@ impl World {
         let waiting = waits.then(|| (*last, vec![RequestId(self.requests)])).into_iter().collect();
         let apply = Apply { group, entries, waiting };
         self.both(|node| node.apply(&apply));
-        self.steady.stage.state(group).is_none_or(|state| state.applied > applied)
+        self.steady.applier.state(group).is_none_or(|state| state.applied > applied)
     }
 
     fn snapshot(&mut self, group: GroupId, whole: bool) {
-        if self.ahead.state(group).is_none() {
+        if self.reference.state(group).is_none() {
             return;
         }
-        // The sender keeps but a few at once.
-        self.now = self.now.after(2 * PATIENCE);
+        // Let abandoned snapshots time out, because the sender limits the number of open snapshots.
+        self.now = self.now.after(2 * SNAPSHOT_TIMEOUT);
         let (to, mut number, mut from) = (name(group), 0, None);
         loop {
-            let order = MachineOrder::ReadSnapshot { group, to, snapshot: number, cursor: from, bytes: 200 };
-            let done = self.ahead.order(&order, self.now).unwrap();
-            let Some(Input::SnapshotRead { piece, .. }) = done.inputs.into_iter().next() else { panic!("none") };
+            let order = ApplierTask::ReadSnapshot { group, to, snapshot: number, cursor: from, bytes: 200 };
+            let done = self.reference.execute(&order, self.now).unwrap();
+            let Some(Input::SnapshotRead { piece, .. }) = done.inputs.into_iter().next() else { panic!("no chunk") };
             number = piece.snapshot;
-            let order = MachineOrder::StoreSnapshot { replica: to, snapshot: number, from: to, chunk: piece.chunk };
+            let order = ApplierTask::StoreSnapshot { replica: to, snapshot: number, from: to, chunk: piece.chunk };
             self.both(|node| node.order(&order));
             from = piece.after;
             if from.is_none() || !whole {
@@ -380,28 +384,32 @@ impl World {
             Step::Deliver { group, count } => drop(self.deliver(GroupId(group), count)),
             Step::Snapshot { group, whole } => self.snapshot(GroupId(group), whole),
             Step::Lose { group } => {
-                let order = MachineOrder::Destroy { replica: name(GroupId(group)) };
+                let order = ApplierTask::Destroy { replica: name(GroupId(group)) };
                 self.both(|node| node.order(&order));
             }
         }
     }
 
-    /// Everything is handed over that can be, and compared.
+    /// Applies all remaining entries and compares the nodes. Returns the number of store calls.
     fn end(mut self) -> u32 {
-        while self.chapter < 12 {
+        while self.phase < 12 {
             self.advance();
         }
         while GROUPS.into_iter().any(|group| self.deliver(group, usize::MAX)) {}
         let calls = self.flaky.store.calls.lock().unwrap().made;
-        assert_eq!(self.flaky.told, self.steady.told);
+        assert_eq!(self.flaky.outputs, self.steady.outputs);
         assert_eq!(self.flaky.summary(), self.steady.summary());
         calls
     }
 }
 
-/// Something of everything: half a snapshot of a child that is then born, a gainer that waits for the loser, snapshots of groups
-/// that have taken over others or are replaced, and a replica that goes.
-fn everything() -> Vec<Step> {
+/// Returns steps that cover these cases:
+///
+/// - A partial snapshot of a child group.
+/// - A target group that waits for its source group.
+/// - Snapshots after range transfers and recoveries.
+/// - A destroyed replica.
+fn full_scenario() -> Vec<Step> {
     let deliver = |group| Step::Deliver { group, count: usize::MAX };
     vec![
         Step::Advance,
@@ -435,7 +443,7 @@ fn run(steps: &[Step], plan: Plan) -> u32 {
 
 #[test]
 fn any_call_may_fail_once_or_twice() {
-    let steps = everything();
+    let steps = full_scenario();
     let calls = run(&steps, Plan::new());
     assert!(calls > 100, "{calls}");
     for good in 0..calls {
@@ -446,14 +454,15 @@ fn any_call_may_fail_once_or_twice() {
     }
 }
 
-/// Readers beside the loop are turned back before data moves, and let in again though it did not.
+/// A replica's `ReadGate` closes to block reads before a snapshot is installed. The gate must reopen if the snapshot
+/// turns out to be stale.
 #[test]
-fn a_snapshot_that_comes_too_late_shuts_nobody_out() {
+fn stale_snapshot_reopens_read_gate() {
     let mut world = World::new(Plan::new());
     world.advance();
     assert!(world.deliver(FIRST, usize::MAX));
     world.snapshot(FIRST, true);
-    assert!(world.steady.words[&FIRST].glance_at_rest().is_some());
+    assert!(world.steady.gates[&FIRST].permit_without_lease().is_some());
     world.end();
 }
 
@@ -469,7 +478,7 @@ fn step() -> impl Strategy<Value = Step> {
 
 proptest! {
     #[test]
-    fn failures_of_the_store_do_not_show(
+    fn transient_failures_do_not_change_results(
         steps in proptest::collection::vec(step(), 1..40),
         plan in proptest::collection::vec((0u32..60, 1u32..4), 0..30),
     ) {

@@ -1,7 +1,7 @@
-//! Groups as bare states, and the operations between them, in any order: entries are applied on either side as leaders would
-//! have them applied, messages come late, again or never, and what anybody knows of another may be long outdated.
+//! Property test of group operations on a ring of unreplicated `GroupState` values.
 //!
-//! Nothing here is replicated. What must hold is what the entries themselves see to.
+//! Messages are delayed, duplicated and lost, and groups act on stale views of their neighbours. The validation of the
+//! entries alone must preserve the ring's invariants.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -9,8 +9,8 @@ use bytes::Bytes;
 use proptest::prelude::*;
 use proptest::strategy::ValueTree;
 use scatter_core::group::{Configuration, GroupState, Link, Member, Role};
-use scatter_core::ops::transitions::Reshaped;
-use scatter_core::ops::{Begin, Decide, OperationId, Pending, Prepare, Resolve, Split, Surrender, Takeover};
+use scatter_core::ops::transitions::RangeChange;
+use scatter_core::ops::{Begin, Decide, OperationId, Pending, Prepare, RangeTransfer, Resolve, SealedRange, Split};
 use scatter_core::ring::{KeyRange, Position};
 use scatter_core::time::LogTime;
 use scatter_core::types::{
@@ -18,14 +18,14 @@ use scatter_core::types::{
 };
 use std::collections::BTreeMap;
 
-/// Boundaries are at even numbers, and probes at all of them.
+/// The number of ring positions. All positions are checked, and the even ones can be boundaries.
 const POSITIONS: u8 = 24;
 
 fn position(index: u8) -> Position {
     if index == 0 { Position::first() } else { Position(Bytes::copy_from_slice(&[index])) }
 }
 
-/// For most numbers a boundary inside an arc, if it has one; for the others any.
+/// Maps most numbers to a boundary inside `range`, and the rest to an arbitrary position.
 fn inside(range: &KeyRange, number: u8) -> Position {
     let boundaries = (0..POSITIONS).step_by(2).map(position);
     let within: Vec<Position> = boundaries.filter(|at| range.contains(at) && *at != range.start).collect();
@@ -41,40 +41,44 @@ enum Step {
         group: usize,
         at: u8,
     },
-    /// Begins a takeover; of the neighbour it uses what was inspected so many inspections ago.
+    /// Begins a range transfer, based on a possibly stale view of the neighbour. `age` counts back through the recorded
+    /// views, and 0 is the current view.
     Begin {
         group: usize,
         successor: bool,
         boundary: Option<u8>,
         age: usize,
     },
-    /// A Prepare that was ever sent arrives.
+    /// Delivers the `Prepare` of a current or past operation.
     Prepare {
         operation: usize,
     },
-    /// A coordinator decides: commits, if it has heard a yes and wants to.
+    /// Decides a range transfer. The transfer commits if `commit` is set and the group that gives up the range voted
+    /// yes.
     Decide {
         operation: usize,
         commit: bool,
     },
-    /// An outcome that was ever sent arrives.
+    /// Delivers the outcome of a current or past operation.
     Resolve {
         operation: usize,
     },
-    /// What is acknowledged is forgotten.
+    /// Removes a transfer's outcome from the coordinating group's outbox, once the other group has acknowledged that
+    /// outcome.
     Settle {
         operation: usize,
     },
-    /// Nothing stands in the way of an operation.
+    /// Runs all remaining steps of an operation.
     Finish {
         operation: usize,
     },
-    /// A group tells its neighbours what it is; its word is lost on the way to one side, or to none.
-    Tell {
+    /// Sends a group's `Link`, which describes its range and members, to both neighbours. `lost` drops the message to
+    /// one of them.
+    SendLinks {
         group: usize,
         lost: Option<bool>,
     },
-    /// Members change, if nothing forbids it.
+    /// Changes the membership, unless an operation is pending.
     Configure {
         group: usize,
     },
@@ -83,9 +87,10 @@ enum Step {
 fn step() -> impl Strategy<Value = Step> {
     let group = || 0usize..8;
     let operation = || prop_oneof![5 => 0usize..3, 1 => 0usize..40];
+    let age = prop_oneof![4 => Just(0usize), 1 => 0usize..6];
     prop_oneof![
         3 => (group(), 0..POSITIONS / 2).prop_map(|(group, at)| Step::Split { group, at: at * 2 }),
-        6 => (group(), any::<bool>(), proptest::option::of(0..POSITIONS / 2), prop_oneof![4 => Just(0usize), 1 => 0usize..6])
+        6 => (group(), any::<bool>(), proptest::option::of(0..POSITIONS / 2), age)
             .prop_map(|(group, successor, boundary, age)| {
                 Step::Begin { group, successor, boundary: boundary.map(|at| at * 2), age }
             }),
@@ -95,33 +100,36 @@ fn step() -> impl Strategy<Value = Step> {
         5 => operation().prop_map(|operation| Step::Resolve { operation }),
         4 => operation().prop_map(|operation| Step::Settle { operation }),
         4 => operation().prop_map(|operation| Step::Finish { operation }),
-        8 => (group(), proptest::option::weighted(0.2, any::<bool>())).prop_map(|(group, lost)| Step::Tell { group, lost }),
+        8 => (group(), proptest::option::weighted(0.2, any::<bool>()))
+            .prop_map(|(group, lost)| Step::SendLinks { group, lost }),
         1 => group().prop_map(|group| Step::Configure { group }),
     ]
 }
 
-/// A coordinator's operation, with all that was ever said of it.
+/// A range transfer with its messages, which are kept for redelivery.
 #[derive(Clone, Debug)]
 struct Operation {
     id: OperationId,
     prepare: Prepare,
-    vote: Option<Option<Surrender>>,
-    /// The outcome, once decided, and whether the loser has acknowledged it.
+    vote: Option<Option<SealedRange>>,
+    /// `None` while the transfer is undecided, `Some(None)` if it was aborted, and otherwise the slot of the entry that
+    /// committed it.
     outcome: Option<Option<Slot>>,
     acknowledged: bool,
-    /// As both sides were before.
+    /// The states that the two groups had before the transfer. The first group gains the range, and the second gives it
+    /// up.
     before: (GroupState, GroupState),
-    loser: GroupId,
+    source_id: GroupId,
 }
 
 #[derive(Default)]
 struct Ring {
     groups: BTreeMap<GroupId, GroupState>,
-    /// Who has what a group had that was merged away.
-    heirs: BTreeMap<GroupId, GroupId>,
+    /// The merge target of each merged group.
+    merge_targets: BTreeMap<GroupId, GroupId>,
     operations: Vec<Operation>,
     inspections: Vec<(Link, OperationCounter)>,
-    /// For each probe who served it last, under which version of its range.
+    /// The group that last served each position, with its range version.
     served: BTreeMap<u8, (GroupId, RangeVersion)>,
     next_group: u64,
     healing: bool,
@@ -131,13 +139,13 @@ struct Ring {
     late: usize,
 }
 
-fn takeover(loser: &Link, operations: OperationCounter, moving: KeyRange, merge: bool) -> Takeover {
-    Takeover {
-        loser: loser.group,
+fn transfer_of(source: &Link, operations: OperationCounter, moving: KeyRange, merge: bool) -> RangeTransfer {
+    RangeTransfer {
+        source: source.group,
         moving,
         merge,
-        range_version: loser.range_version,
-        configuration_version: loser.configuration_version,
+        range_version: source.range_version,
+        configuration_version: source.configuration_version,
         operations,
     }
 }
@@ -156,24 +164,24 @@ impl Ring {
         Self { groups, next_group: 2, ..Self::default() }
     }
 
-    /// Of any number the group.
+    /// Maps any index to an existing group.
     fn pick(&self, index: usize) -> GroupId {
         *self.groups.keys().nth(index % self.groups.len()).unwrap()
     }
 
-    /// The slot of the next entry of a group, which is then applied.
+    /// Advances a group by one slot, and returns its state and the new slot.
     fn slot(&mut self, group: GroupId) -> (&mut GroupState, Slot) {
         let state = self.groups.get_mut(&group).unwrap();
         state.applied = state.applied.next();
-        state.stamp = Version(state.stamp.0 + 1);
+        state.revision = Version(state.revision.0 + 1);
         let slot = state.applied;
         (state, slot)
     }
 
-    /// The living group that answers for `group`.
-    fn heir(&self, mut group: GroupId) -> GroupId {
-        while let Some(heir) = self.heirs.get(&group) {
-            group = *heir;
+    /// Follows merges from `group` to a group that still exists.
+    fn merge_target(&self, mut group: GroupId) -> GroupId {
+        while let Some(merge_target) = self.merge_targets.get(&group) {
+            group = *merge_target;
         }
         group
     }
@@ -192,11 +200,11 @@ impl Ring {
                 self.resolve(operation);
                 self.settle(operation);
             }
-            Step::Tell { group, lost } => {
+            Step::SendLinks { group, lost } => {
                 let group = self.pick(group);
                 for successor in [false, true] {
                     if lost != Some(successor) {
-                        self.tell(group, successor);
+                        self.exchange_links(group, successor);
                     }
                 }
             }
@@ -219,19 +227,19 @@ impl Ring {
         let at = inside(&state.range, at);
         let split = Split { at, child, leader: NodeId(1), range_version: state.range_version, keeps_version: false };
         let (before, fits) = (state.clone(), state.split_refusal(&split).is_none());
-        let born = state.split(&split, slot);
-        assert_eq!(born.is_some(), fits);
-        let Some(born) = born else { return assert_eq!(*state, before) };
-        assert_eq!(state.keys + born.keys, before.keys);
+        let created = state.split(&split, slot);
+        assert_eq!(created.is_some(), fits);
+        let Some(created) = created else { return assert_eq!(*state, before) };
+        assert_eq!(state.keys + created.keys, before.keys);
         self.next_group += 1;
         self.split += 1;
-        self.groups.insert(child, born);
+        self.groups.insert(child, created);
     }
 
     fn begin(&mut self, group: usize, successor: bool, boundary: Option<u8>, age: usize) {
         let group = self.pick(group);
         let links = &self.groups[&group].links;
-        let neighbour = self.heir(if successor { links.successor.group } else { links.predecessor.group });
+        let neighbour = self.merge_target(if successor { links.successor.group } else { links.predecessor.group });
         let inspected = &self.groups[&neighbour];
         self.inspections.push((inspected.link(), inspected.operations));
         let (link, operations) = self.inspections[self.inspections.len().saturating_sub(1 + age)].clone();
@@ -241,49 +249,49 @@ impl Ring {
             Some(at) => KeyRange { start: at, end: link.range.end.clone() },
         };
         let merge = boundary.is_none();
-        let takeover = takeover(&link, operations, moving, merge);
-        let loser = link.group;
+        let transfer = transfer_of(&link, operations, moving, merge);
+        let source_id = link.group;
         let (state, slot) = self.slot(group);
         let (range_version, configuration_version) = (state.range_version, state.configuration.version);
-        let begin = Begin { range_version, configuration_version, takeover, loser: link };
+        let begin = Begin { range_version, configuration_version, transfer, source: link };
         let before = state.clone();
         if !state.begin(&begin, slot) {
             return assert_eq!(*state, before);
         }
-        let Some(Pending::Gains { operation: id, takeover, .. }) = state.pending.clone() else { panic!() };
-        let prepare = Prepare { operation: id, takeover, gainer: state.link() };
-        let loser_before = self.groups.get(&loser).unwrap_or(&before).clone();
-        let before = (before, loser_before);
+        let Some(Pending::Target { operation: id, transfer, .. }) = state.pending.clone() else { panic!() };
+        let prepare = Prepare { operation: id, transfer, target: state.link() };
+        let source_before = self.groups.get(&source_id).unwrap_or(&before).clone();
+        let before = (before, source_before);
         let (vote, outcome, acknowledged) = (None, None, false);
-        self.operations.push(Operation { id, prepare, vote, outcome, acknowledged, before, loser });
+        self.operations.push(Operation { id, prepare, vote, outcome, acknowledged, before, source_id });
     }
 
-    /// Operations, the latest first.
+    /// Converts an index counted from the newest operation into an index of `operations`.
     fn operation(&self, index: usize) -> Option<usize> {
         self.operations.len().checked_sub(1 + index)
     }
 
     fn prepare(&mut self, index: usize) {
         let Some(index) = self.operation(index) else { return };
-        let Operation { prepare, loser, outcome, acknowledged, .. } = self.operations[index].clone();
-        // What is meant for a group that was merged away reaches its heir.
-        let hearer = self.heir(loser);
-        let held = self.groups[&hearer].pending.clone();
-        if let Some(Pending::Loses { operation, surrender, .. }) =
+        let Operation { prepare, source_id, outcome, acknowledged, .. } = self.operations[index].clone();
+        // A message for a group that was merged away goes to the group that absorbed it.
+        let receiver = self.merge_target(source_id);
+        let held = self.groups[&receiver].pending.clone();
+        if let Some(Pending::Source { operation, sealed_range, .. }) =
             held.filter(|held| held.operation() == prepare.operation)
         {
             assert_eq!(operation, prepare.operation);
-            self.voted(index, Some(surrender));
+            self.voted(index, Some(sealed_range));
             return;
         }
-        let (state, slot) = self.slot(hearer);
+        let (state, slot) = self.slot(receiver);
         let before = state.clone();
-        let locked = state.prepare(&prepare, slot, 0, Bytes::new);
-        assert!(!(locked && hearer != loser), "another group has locked");
-        assert!(!(locked && acknowledged), "a late one has locked");
-        let late = outcome.is_some() && !locked;
+        let is_sealed = state.prepare(&prepare, slot, 0, Bytes::new);
+        assert!(!(is_sealed && receiver != source_id), "the wrong group was sealed");
+        assert!(!(is_sealed && acknowledged), "a late Prepare sealed the group");
+        let late = outcome.is_some() && !is_sealed;
         let vote = match &state.pending {
-            Some(Pending::Loses { surrender, .. }) if locked => Some(surrender.clone()),
+            Some(Pending::Source { sealed_range, .. }) if is_sealed => Some(sealed_range.clone()),
             _ => {
                 assert_eq!(*state, before);
                 None
@@ -293,8 +301,8 @@ impl Ring {
         self.voted(index, vote);
     }
 
-    /// The first vote that counts stays.
-    fn voted(&mut self, index: usize, vote: Option<Surrender>) {
+    /// Records a vote, unless the operation already has one.
+    fn voted(&mut self, index: usize, vote: Option<SealedRange>) {
         let known = &mut self.operations[index].vote;
         if known.is_none() {
             *known = Some(vote);
@@ -303,10 +311,10 @@ impl Ring {
 
     fn decide(&mut self, index: usize, commit: bool) {
         let Some(index) = self.operation(index) else { return };
-        let Operation { id, vote, loser, before, .. } = self.operations[index].clone();
-        let coordinator = self.heir(id.coordinator);
+        let Operation { id, vote, source_id, before, .. } = self.operations[index].clone();
+        let coordinator = self.merge_target(id.coordinator);
         if commit && vote.is_none() && !self.healing {
-            // It waits.
+            // The coordinator is still waiting for the vote.
             return;
         }
         let (state, slot) = self.slot(coordinator);
@@ -327,34 +335,36 @@ impl Ring {
         self.operations[index].outcome = Some(outcome);
         self.committed += usize::from(outcome.is_some());
         self.aborted += usize::from(outcome.is_none());
-        if let Some(Reshaped::Gained { takeover, .. }) = gained
-            && takeover.merge
+        if let Some(RangeChange::Gained { transfer, .. }) = gained
+            && transfer.merge
         {
-            // Each member's replica of the loser ends with its replica of the gainer.
-            let ended = self.groups.remove(&loser).unwrap();
+            // The source group ceases to exist when the target group applies the merge.
+            let ended = self.groups.remove(&source_id).unwrap();
             assert!(ended.outbox.is_empty() && ended.served().is_none());
-            self.heirs.insert(loser, coordinator);
+            self.merge_targets.insert(source_id, coordinator);
             self.operations[index].acknowledged = true;
         }
     }
 
     fn resolve(&mut self, index: usize) {
         let Some(index) = self.operation(index) else { return };
-        let Operation { id, outcome, loser, before, prepare, .. } = self.operations[index].clone();
-        let Some(committed) = outcome.filter(|committed| !(prepare.takeover.merge && committed.is_some())) else {
+        let Operation { id, outcome, source_id, before, prepare, .. } = self.operations[index].clone();
+        let Some(committed) = outcome.filter(|committed| !(prepare.transfer.merge && committed.is_some())) else {
             return;
         };
-        let hearer = self.heir(loser);
-        let (state, slot) = self.slot(hearer);
+        let receiver = self.merge_target(source_id);
+        let (state, slot) = self.slot(receiver);
         let held = state.pending.as_ref().is_some_and(|pending| pending.operation() == id);
-        // A commit that holds no lock was applied before; an abort of what was never heard of raises the counter.
+        // Skip a "committed" outcome if the transfer is no longer pending, because the message is then a duplicate.
+        // Always apply an "aborted" outcome, which increments the operation counter even if the transfer is not
+        // pending.
         if held || committed.is_none() {
             let (operations, unchanged) = (state.operations, state.clone());
             let lost = state.resolve(&Resolve { operation: id, committed }, slot);
             assert_eq!(lost.is_some(), held && committed.is_some());
             assert_eq!(state.operations, operations.next());
             if committed.is_none() {
-                // All but the lock and the counter is as it was; of a group that nothing else happened to, since the start.
+                // An abort changes only the pending operation and the operation counter.
                 let pending = unchanged.pending.clone().filter(|_| !held);
                 assert_eq!(*state, GroupState { pending, operations: operations.next(), ..unchanged });
                 assert!(!held || (&state.range, state.range_version) == (&before.1.range, before.1.range_version));
@@ -366,42 +376,43 @@ impl Ring {
     fn settle(&mut self, index: usize) {
         let Some(index) = self.operation(index) else { return };
         let Operation { id, outcome, acknowledged, .. } = self.operations[index].clone();
-        let coordinator = self.heir(id.coordinator);
+        let coordinator = self.merge_target(id.coordinator);
         if outcome.is_some() && acknowledged {
             let (state, _) = self.slot(coordinator);
             state.settle(id);
-            assert!(state.outbox.iter().all(|obligation| obligation.operation() != id));
+            assert!(state.outbox.iter().all(|item| item.operation() != id));
         }
     }
 
-    /// A group tells the neighbour on one side, which answers.
-    fn tell(&mut self, group: GroupId, successor: bool) {
+    /// Makes a group and one neighbour send each other their current range and members (a `Link`).
+    fn exchange_links(&mut self, group: GroupId, successor: bool) {
         let state = &self.groups[&group];
         let to = if successor { &state.links.successor } else { &state.links.predecessor }.group;
         if to == group {
             return;
         }
-        let (link, hearer) = (state.link(), self.heir(to));
-        if hearer == group {
+        let (link, receiver) = (state.link(), self.merge_target(to));
+        if receiver == group {
             return;
         }
-        if self.groups[&hearer].pending.as_ref().and_then(Pending::sealed).is_none() {
-            self.hear(hearer, &link);
+        if self.groups[&receiver].pending.as_ref().and_then(Pending::sealed).is_none() {
+            self.apply_link(receiver, &link);
         }
-        let answer = self.groups[&hearer].link();
-        self.hear(group, &answer);
+        let answer = self.groups[&receiver].link();
+        self.apply_link(group, &answer);
     }
 
-    /// Takes a link if it is news, which must then be so, and not be again.
-    fn hear(&mut self, group: GroupId, link: &Link) {
+    /// Applies a neighbour's `Link` to a group. Checks that `is_link_update` correctly predicts whether the group's
+    /// state changes, and that applying the same `Link` again would change nothing.
+    fn apply_link(&mut self, group: GroupId, link: &Link) {
         let state = &self.groups[&group];
-        let news = state.is_news(link, false) || state.is_news(link, true);
+        let is_update = state.is_link_update(link, false) || state.is_link_update(link, true);
         let (state, _) = self.slot(group);
-        assert_eq!(state.relink(std::slice::from_ref(link)), news);
-        assert!(!state.is_news(link, false) && !state.is_news(link, true));
+        assert_eq!(state.relink(std::slice::from_ref(link)), is_update);
+        assert!(!state.is_link_update(link, false) && !state.is_link_update(link, true));
     }
 
-    /// Nobody answers for what another answers for, and who does later has a higher version.
+    /// Checks that at most one group serves each position, and that a new owner has a higher range version.
     fn check(&mut self) {
         for probe in 0..POSITIONS {
             let at = position(probe);
@@ -409,12 +420,15 @@ impl Ring {
             let servers: Vec<&GroupState> = self.groups.values().filter(serves).collect();
             assert!(servers.len() <= 1, "position {probe} is served by {servers:?}");
             let has = self.groups.values().filter(|state| state.range.contains(&at)).count();
-            assert!(has >= 1, "position {probe} is nobody's");
+            assert!(has >= 1, "position {probe} has no owner");
             let Some(server) = servers.first() else {
                 let sealed = |state: &&GroupState| {
                     state.pending.as_ref().and_then(Pending::sealed).is_some_and(|sealed| sealed.contains(&at))
                 };
-                assert!(self.groups.values().any(|state| sealed(&state)), "position {probe} is served by nobody");
+                assert!(
+                    self.groups.values().any(|state| sealed(&state)),
+                    "position {probe} is neither served nor sealed"
+                );
                 continue;
             };
             let now = (server.group, server.range_version);
@@ -427,7 +441,7 @@ impl Ring {
         }
     }
 
-    /// Everything under way comes to its end, and everybody hears what there is to hear.
+    /// Finishes all operations, and exchanges links until they have propagated.
     fn heal(&mut self) {
         self.healing = true;
         for index in 0..self.operations.len() {
@@ -437,7 +451,7 @@ impl Ring {
             self.check();
         }
         for state in self.groups.values() {
-            assert_eq!((&state.pending, state.outbox.len()), (&None, 0), "something outlived healing");
+            assert_eq!((&state.pending, state.outbox.len()), (&None, 0), "an operation is unfinished");
         }
         for probe in 0..POSITIONS {
             let owners = self.groups.values().filter(|state| state.range.contains(&position(probe))).count();
@@ -445,13 +459,13 @@ impl Ring {
         }
         for _ in 0..2 * self.groups.len() + 2 {
             for group in self.groups.keys().copied().collect::<Vec<_>>() {
-                self.tell(group, false);
-                self.tell(group, true);
+                self.exchange_links(group, false);
+                self.exchange_links(group, true);
             }
         }
     }
 
-    /// Everybody knows its neighbours as they are.
+    /// Checks that every group's links match its actual neighbours.
     fn check_links(&self) {
         for state in self.groups.values() {
             let before = self.groups.values().find(|other| other.range.end == state.range.start).unwrap();
@@ -469,7 +483,7 @@ impl Ring {
 
 proptest! {
     #[test]
-    fn the_ring_stays_whole(steps in proptest::collection::vec(step(), 1..150)) {
+    fn ring_has_no_gaps_or_overlaps(steps in proptest::collection::vec(step(), 1..150)) {
         let mut ring = Ring::new();
         for step in &steps {
             ring.take(step);
@@ -481,9 +495,9 @@ proptest! {
     }
 }
 
-/// The property above is about something: with the steps of a plain generator all that can happen happens.
+/// Checks that the generated steps produce enough splits, repartitions, merges, aborts and late votes.
 #[test]
-fn every_turn_is_taken() {
+fn generator_covers_all_cases() {
     let mut runner = proptest::test_runner::TestRunner::deterministic();
     let steps = proptest::collection::vec(step(), 150);
     let (mut split, mut committed, mut aborted, mut late, mut merged) = (0, 0, 0, 0, 0);
@@ -495,8 +509,8 @@ fn every_turn_is_taken() {
         committed += ring.committed;
         aborted += ring.aborted;
         late += ring.late;
-        merged += ring.heirs.len();
+        merged += ring.merge_targets.len();
     }
-    let turns = [split, committed - merged, merged, aborted, late];
-    assert!(turns.iter().all(|turn| *turn > 20), "splits, shifts, merges, aborts, late votes: {turns:?}");
+    let coverage = [split, committed - merged, merged, aborted, late];
+    assert!(coverage.iter().all(|count| *count > 20), "splits, repartitions, merges, aborts, late votes: {coverage:?}");
 }

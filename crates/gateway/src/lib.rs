@@ -1,9 +1,9 @@
-//! The gateway: the REST data API over the client library. It keeps nothing that outlives it, so any number of gateways
-//! may stand side by side.
+//! The gateway, which serves the REST data API using the client library. Gateways are stateless, so any number of them
+//! can run in parallel.
 
 mod backend;
-mod follow;
 mod metrics;
+mod request_client;
 mod settings;
 
 pub use backend::{ClientBackend, consistency, epoch, read_path};
@@ -12,11 +12,11 @@ pub use settings::{ClientSettings, ClusterSettings, GatewaySettings};
 
 use scatter_api::{Api, ApiMetrics, openapi};
 use scatter_client::Client;
-use scatter_service::http::{Readiness, ServerMetrics, Site, bind, serve};
-use scatter_service::{Flag, Guard, Process, Program};
+use scatter_service::http::{CommonHandler, Readiness, ServerMetrics, bind, serve};
+use scatter_service::{Flag, Process, Program, SecurityContext};
 use std::sync::Arc;
 
-/// Who the program is.
+/// The program's name, version and flags.
 pub const PROGRAM: Program = Program {
     name: "scatter-gateway",
     about: "Serves Scatter's REST data API and routes each request to the nodes that own its key",
@@ -30,8 +30,8 @@ pub const PROGRAM: Program = Program {
 
 /// Runs the gateway until its shutdown is requested.
 pub async fn run(settings: GatewaySettings, process: Process) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
-    let guard = Guard::start(settings.guarded()).await?;
-    let listener = bind(&settings.http.listen, "http.listen").await?.with_guard(guard.clone());
+    let guard = SecurityContext::start(settings.guarded()).await?;
+    let listener = bind(&settings.http.listen, "http.listen").await?.with_security(guard.clone());
     let client = Client::start_with_tls(settings.client_config(), guard.tls().clone())?;
     client.set_zone(&settings.client.zone);
     let registry = scatter_service::metrics::registry();
@@ -39,7 +39,7 @@ pub async fn run(settings: GatewaySettings, process: Process) -> Result<(), Box<
     register_client(&registry, &client)?;
     let (api_metrics, server_metrics) = (ApiMetrics::register(&registry)?, ServerMetrics::register(&registry)?);
     let document = openapi(&process.program, &serde_json::json!({}));
-    let site = Site::new(
+    let site = CommonHandler::new(
         &process.program,
         registry,
         guard.gateway_readiness(readiness(client.clone(), &settings)),
@@ -52,12 +52,13 @@ pub async fn run(settings: GatewaySettings, process: Process) -> Result<(), Box<
     Ok(())
 }
 
-/// Ready while some group is known with a leader: with part of the ring down, the rest is still served.
+/// Returns a readiness check that passes while at least one group has a known leader. The gateway can serve that
+/// group's keys even if the rest of the ring is down.
 fn readiness(client: Client, settings: &GatewaySettings) -> Readiness {
     let ClusterSettings { name, seeds } = &settings.cluster;
     let seeds: Vec<String> = seeds.iter().map(ToString::to_string).collect();
     let unknown = format!(
-        "the ring is not known yet: no seed has told of it, and one must that is of the cluster `{name}`: {}",
+        "the ring is not known yet: no seed of the cluster `{name}` has reported a group; seeds: {}",
         seeds.join(", ")
     );
     Arc::new(move || {

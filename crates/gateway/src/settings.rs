@@ -1,15 +1,15 @@
-//! The gateway's settings: `scatter-gateway.sample.toml` says what each key means.
+//! The gateway's settings. `scatter-gateway.sample.toml` documents each key.
 
 use scatter_api::ApiSettings;
 use scatter_auth::AuthSettings;
 use scatter_client::ClientConfig;
 use scatter_service::http::HttpSettings;
-use scatter_service::{Address, Guarded, LogSettings, TraceSettings, Unacceptable};
+use scatter_service::{Address, InvalidSetting, LogSettings, SecuritySettings, TraceSettings};
 use scatter_tls::TlsSettings;
 use serde::Deserialize;
 use std::time::Duration;
 
-/// All sections.
+/// All sections of the gateway's settings.
 #[derive(Clone, PartialEq, Eq, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 #[allow(missing_docs, reason = "the sample file explains each key")]
@@ -62,18 +62,18 @@ impl scatter_service::Settings for GatewaySettings {
     }
 
     fn drain(&self) -> Duration {
-        self.http.ending()
+        self.http.shutdown_timeout()
     }
 
-    fn check(&self) -> Result<(), Unacceptable> {
+    fn check(&self) -> Result<(), InvalidSetting> {
         self.http.check()?;
         self.guarded().check()?;
         self.api.check()?;
         if self.cluster.seeds.is_empty() {
             let problem = "at least one seed is needed to find the cluster".into();
-            return Err(Unacceptable { key: "cluster.seeds", problem });
+            return Err(InvalidSetting { key: "cluster.seeds", problem });
         }
-        let within = Unacceptable::unless_within;
+        let within = InvalidSetting::check_range;
         within("client.lanes", self.client.lanes.into(), 1..=65_536)?;
         within("client.maximum_in_flight", self.client.maximum_in_flight as u64, 1..=1_000_000)?;
         within("client.patience_ms", self.client.patience_ms, 1..=60_000)?;
@@ -83,13 +83,19 @@ impl scatter_service::Settings for GatewaySettings {
 }
 
 impl GatewaySettings {
-    /// The settings of its guard.
+    /// Returns the settings for TLS and authentication.
     #[must_use]
-    pub fn guarded(&self) -> Guarded<'_> {
-        Guarded { tls: &self.tls, auth: &self.auth, cluster: &self.cluster.name, http: &self.http.listen, peer: None }
+    pub fn guarded(&self) -> SecuritySettings<'_> {
+        SecuritySettings {
+            tls: &self.tls,
+            auth: &self.auth,
+            cluster: &self.cluster.name,
+            http: &self.http.listen,
+            peer: None,
+        }
     }
 
-    /// The client library's settings.
+    /// Returns the configuration of the client library.
     #[must_use]
     pub fn client_config(&self) -> ClientConfig {
         ClientConfig {
@@ -110,18 +116,18 @@ impl GatewaySettings {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use scatter_service::configuration::{Loaded, check_sample, load};
+    use scatter_service::configuration::{Invocation, check_sample, load};
     use std::ffi::OsString;
 
-    fn load_with(arguments: &[&str]) -> Result<Loaded<GatewaySettings>, String> {
+    fn load_with(arguments: &[&str]) -> Result<Invocation<GatewaySettings>, String> {
         let arguments = std::iter::once("scatter-gateway").chain(arguments.iter().copied()).map(OsString::from);
         load(&crate::PROGRAM, arguments, []).map_err(|error| error.to_string())
     }
 
     #[test]
-    fn the_sample_is_complete_and_says_the_defaults_of_the_client() {
-        check_sample::<GatewaySettings>().expect("a good sample");
-        let Ok(Loaded::Run(settings)) = load_with(&[]) else { panic!("the defaults do not load") };
+    fn sample_is_complete_and_matches_defaults() {
+        check_sample::<GatewaySettings>().expect("a valid sample");
+        let Ok(Invocation::Run(settings)) = load_with(&[]) else { panic!("the defaults do not load") };
         let defaults = ClientConfig::default();
         let expected = ClientConfig {
             seeds: vec!["127.0.0.1:7001".into()],
@@ -133,9 +139,9 @@ mod tests {
     }
 
     #[test]
-    fn flags_set_what_is_often_set() {
-        let Ok(Loaded::Run(settings)) = load_with(&["--listen", "127.0.0.1:0", "--seeds", "a:1,b:2"]) else {
-            panic!("good flags")
+    fn flags_override_settings() {
+        let Ok(Invocation::Run(settings)) = load_with(&["--listen", "127.0.0.1:0", "--seeds", "a:1,b:2"]) else {
+            panic!("the flags do not load")
         };
         assert_eq!(settings.http.listen.to_string(), "127.0.0.1:0");
         assert_eq!(settings.client_config().seeds, ["a:1", "b:2"]);

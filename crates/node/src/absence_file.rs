@@ -1,6 +1,8 @@
-//! Persists the absences of members across restarts, one line each: `node seconds [successor]`.
+//! Persists how long each absent member has been down, so that restarting this node does not postpone the member's
+//! replacement.
 //!
-//! The file is only a hint and is not synced. If it is lost or damaged, the count starts from zero.
+//! Each line has the form `node seconds [successor]`. A successor is a new node that started on an empty disk at the
+//! member's address. The file is only a hint and is not fsynced. If it is lost or corrupt, the times start from zero.
 
 use scatter_core::policy::{Absence, AbsenceRecords};
 use scatter_core::time::Instant;
@@ -24,16 +26,16 @@ pub(crate) struct AbsenceFile {
     path: PathBuf,
     stored: AbsenceRecords,
     write_at: Instant,
-    /// A thread of its own, so that a hung disk blocks neither consensus nor the exit of the process.
+    /// Each write runs on a separate thread, so that a hung disk blocks neither consensus nor process exit.
     writer: Option<JoinHandle<io::Result<AbsenceRecords>>>,
 }
 
 impl AbsenceFile {
-    /// Reads the file of a data directory.
+    /// Loads the absence file from a data directory.
     pub(crate) fn open(directory: &Path) -> Self {
         let path = directory.join(NAME);
         let stored = read(&path).unwrap_or_else(|error| {
-            tracing::warn!(path = %path.display(), %error, "the absences of members are counted from zero");
+            tracing::warn!(path = %path.display(), %error, "cannot load member absences; starting from zero");
             AbsenceRecords::new()
         });
         Self { path, stored, write_at: Instant::default(), writer: None }
@@ -43,10 +45,11 @@ impl AbsenceFile {
         &self.stored
     }
 
-    /// Starts a write if the records have changed and a write is due. Never blocks.
+    /// Starts writing the file if the records have changed and enough time has passed since the last attempt. Never
+    /// blocks.
     pub(crate) fn update(&mut self, now: Instant, records: AbsenceRecords) {
         if let Err(error) = self.try_update(now, records) {
-            tracing::warn!(path = %self.path.display(), %error, "cannot save the absences of members");
+            tracing::warn!(path = %self.path.display(), %error, "cannot save member absences");
             self.write_at = now.after(RETRY_INTERVAL);
         }
     }
@@ -69,7 +72,7 @@ fn read(path: &Path) -> io::Result<AbsenceRecords> {
         Err(error) if error.kind() == ErrorKind::NotFound => String::new(),
         text => text?,
     };
-    text.lines().map(|line| parse(line).ok_or_else(|| io::Error::other("the file is damaged"))).collect()
+    text.lines().map(|line| parse(line).ok_or_else(|| io::Error::other("the file is corrupt"))).collect()
 }
 
 fn parse(line: &str) -> Option<(NodeId, Absence)> {
@@ -94,7 +97,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn records_are_read_back_and_a_damaged_file_is_ignored() {
+    fn records_round_trip_and_corrupt_file_is_ignored() {
         let directory = tempfile::tempdir().expect("a directory");
         let (path, stored) = (directory.path().join(NAME), || AbsenceFile::open(directory.path()).stored);
         assert!(stored().is_empty());

@@ -1,116 +1,122 @@
-//! The data API over this node: a read that its replica can serve is served here; all else goes through the gateway's
-//! backend, over a client that reaches this very node without a socket. It finds the owner, repeats what fails and keeps
-//! the lanes.
+//! The node's backend for the HTTP data API.
+//!
+//! Reads are served from a local replica when possible. All other requests go through the gateway backend, whose
+//! embedded client handles routing, retries and the sessions (lanes) that deduplicate writes. That client calls the
+//! local node without a socket.
 
 use crate::service::NodeService;
 use scatter_api::{
     Backend, Consistency, Failure, ReadReply, ReadRequest, ScanReply, ScanRequest, WriteReply, WriteRequest,
 };
-use scatter_auth::Allowed;
+use scatter_auth::Authorized;
 use scatter_core::scan::PageLimits;
 use scatter_core::types::{GroupId, Version};
 use scatter_gateway::{ClientBackend, consistency, epoch, read_path};
-use scatter_service::trace::{self, Note};
+use scatter_service::trace::{self, Annotation};
 use scatter_wire::ReplyBody;
 use std::pin::pin;
 use std::time::{Duration, Instant};
 
-/// How long a read waits for this node before it is tried as if it had come to any other node.
-const PATIENCE: Duration = Duration::from_millis(100);
+/// How long a read waits for the local replica before it is also sent through the embedded client.
+const LOCAL_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// How long this node alone is asked: another leader, or a faster replica, needs time too.
-fn patience(deadline: Instant) -> Duration {
-    PATIENCE.min(deadline.saturating_duration_since(Instant::now()) / 2)
+/// Returns how long a read waits for the local replica before it also tries other replicas. At least half of the time
+/// until `deadline` is left for those replicas.
+fn local_timeout(deadline: Instant) -> Duration {
+    LOCAL_TIMEOUT.min(deadline.saturating_duration_since(Instant::now()) / 2)
 }
 
-/// The backend.
+/// Implements [`Backend`] on top of the local node.
 #[derive(Clone)]
 pub struct NodeBackend {
     service: NodeService,
-    elsewhere: ClientBackend,
-    /// Takes the linearizable reads that this node's own voter has failed to serve.
+    routed: ClientBackend,
+    /// Sends linearizable reads to the group's leader. Used after this node's own voting replica has failed to serve a
+    /// read.
     leader: ClientBackend,
 }
 
 impl NodeBackend {
-    /// A backend over the node and, for the rest, a client that knows it.
+    /// Creates a backend. Requests that `service` cannot serve directly go to `routed`.
     #[must_use]
-    pub fn new(service: NodeService, elsewhere: ClientBackend) -> Self {
-        Self { service, leader: elsewhere.with_leader_reads(), elsewhere }
+    pub fn new(service: NodeService, routed: ClientBackend) -> Self {
+        Self { service, leader: routed.with_leader_reads(), routed }
     }
 
-    /// A page from this node's replica, if it has one that is young enough.
-    async fn scan_here(&self, request: ScanRequest) -> Option<ScanReply> {
+    /// Reads a page from the local replica. Returns `None` if the replica cannot serve it at the requested consistency.
+    async fn scan_local(&self, request: ScanRequest) -> Option<ScanReply> {
         let begun = Instant::now();
         let limits = PageLimits { rows: request.limit, keys_only: request.keys_only, ..PageLimits::default() };
-        let reply = self.service.page_here(request.scan, limits, consistency(request.consistency)).await?;
+        let reply = self.service.scan_local(request.scan, limits, consistency(request.consistency)).await?;
         let ReplyBody::Page { page, group, epoch: versions, staleness_ms, .. } = reply else {
             return None;
         };
-        self.note_answered(group, begun);
+        self.trace_local_reply(group, begun);
         let staleness =
             staleness_ms.map(Duration::from_millis).filter(|_| request.consistency != Consistency::Linearizable);
         Some(ScanReply { rows: page.rows, rest: page.rest, group, epoch: epoch(versions), staleness })
     }
 
-    /// Tells whoever follows the request that this node has answered it.
-    fn note_answered(&self, group: GroupId, begun: Instant) {
-        if let Some(followed) = trace::followed() {
-            followed.note("node", Note::Is(self.service.node().to_string()));
-            followed.note("group", Note::Is(group.to_string()));
-            followed.note("apply", Note::Took(begun.elapsed()));
+    /// Records in the request's trace, if any, that this node served the request.
+    fn trace_local_reply(&self, group: GroupId, begun: Instant) {
+        if let Some(followed) = trace::current_trace() {
+            followed.annotate("node", Annotation::Attribute(self.service.node().to_string()));
+            followed.annotate("group", Annotation::Attribute(group.to_string()));
+            followed.annotate("apply", Annotation::Timing(begun.elapsed()));
         }
     }
 }
 
 impl Backend for NodeBackend {
-    async fn read(&self, request: Allowed<ReadRequest>) -> Result<ReadReply, Failure> {
-        let (within, begun) = (patience(request.deadline), Instant::now());
+    async fn read(&self, request: Authorized<ReadRequest>) -> Result<ReadReply, Failure> {
+        let (within, begun) = (local_timeout(request.deadline), Instant::now());
         let (key, deadline) = (request.key.clone(), request.deadline);
-        let elsewhere = |request| {
-            let next = if self.service.votes_for(&key) { &self.leader } else { &self.elsewhere };
+        let routed = |request| {
+            let next = if self.service.is_voter_for(&key) { &self.leader } else { &self.routed };
             Box::pin(next.read(request))
         };
-        let mut here = pin!(self.service.read_here(&key, consistency(request.consistency), within));
+        let mut local = pin!(self.service.read_local(&key, consistency(request.consistency), within));
         let is_linearizable = request.consistency == Consistency::Linearizable;
-        let here = tokio::select! {
+        let local = tokio::select! {
             biased;
-            here = &mut here => match here {
-                Some(here) => here,
-                None => return elsewhere(request).await,
+            local = &mut local => match local {
+                Some(local) => local,
+                None => return routed(request).await,
             },
-            // The local read goes on: where the leader is far away, it still ends first.
+            // The local replica appears to be stalled, so also send the read to the leader through the embedded client.
+            // Keep the local read running, because it can still finish first if the leader is far away.
             () = self.service.stalled(&key, within, deadline) => tokio::select! {
-                Some(here) = here => here,
-                reply = elsewhere(request) => return reply,
+                Some(local) = local => local,
+                reply = routed(request) => return reply,
             },
         };
-        self.note_answered(here.served.group, begun);
+        self.trace_local_reply(local.replica.group, begun);
         Ok(ReadReply {
-            found: here.found,
-            group: here.served.group,
-            epoch: epoch(here.served.epoch()),
-            staleness: here.staleness.filter(|_| !is_linearizable),
-            path: read_path(here.path.path()),
+            found: local.found,
+            group: local.replica.group,
+            epoch: epoch(local.replica.epoch()),
+            staleness: local.staleness.filter(|_| !is_linearizable),
+            path: read_path(local.path.path()),
         })
     }
 
-    async fn write(&self, request: Allowed<WriteRequest>) -> Result<WriteReply, Failure> {
-        self.elsewhere.write(request).await
+    async fn write(&self, request: Authorized<WriteRequest>) -> Result<WriteReply, Failure> {
+        self.routed.write(request).await
     }
 
-    async fn scan(&self, request: Allowed<ScanRequest>) -> Result<ScanReply, Failure> {
-        // Unless this node follows, the client finds a voter for a linearizable page, also where this node leads.
-        if request.consistency == Consistency::Linearizable && !self.service.follows_at(&request.scan.edge()) {
-            return self.elsewhere.scan(request).await;
+    async fn scan(&self, request: Authorized<ScanRequest>) -> Result<ScanReply, Failure> {
+        // Try the local replica for a linearizable scan only if this node is a voting follower of the scanned group.
+        // Otherwise the embedded client chooses the voter that serves the page.
+        if request.consistency == Consistency::Linearizable && !self.service.is_follower_for(&request.scan.edge()) {
+            return self.routed.scan(request).await;
         }
-        let mut here = pin!(self.scan_here(ScanRequest::clone(&request)));
-        match tokio::time::timeout(patience(request.deadline), &mut here).await {
+        let mut local = pin!(self.scan_local(ScanRequest::clone(&request)));
+        match tokio::time::timeout(local_timeout(request.deadline), &mut local).await {
             Ok(Some(page)) => Ok(page),
             Ok(None) => self.leader.scan(request).await,
-            // The page is read all the same, and may still be the first.
+            // Keep the local read running, because it may still finish first.
             Err(_) => tokio::select! {
-                Some(page) = here => Ok(page),
+                Some(page) = local => Ok(page),
                 reply = self.leader.scan(request) => reply,
             },
         }
@@ -118,19 +124,19 @@ impl Backend for NodeBackend {
 
     async fn read_when(
         &self,
-        request: Allowed<ReadRequest>,
+        request: Authorized<ReadRequest>,
         is_wanted: impl Fn(Option<Version>) -> bool + Send + Sync,
         until: Instant,
     ) -> Result<ReadReply, Failure> {
-        self.elsewhere.read_when(request, is_wanted, until).await
+        self.routed.read_when(request, is_wanted, until).await
     }
 
     async fn write_when(
         &self,
-        request: Allowed<WriteRequest>,
+        request: Authorized<WriteRequest>,
         until: Instant,
         stop: impl Future<Output = ()> + Send,
     ) -> Result<WriteReply, Failure> {
-        self.elsewhere.write_when(request, until, stop).await
+        self.routed.write_when(request, until, stop).await
     }
 }

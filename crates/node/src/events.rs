@@ -1,57 +1,59 @@
-//! What reaches the driver from other threads, and who waits for an answer.
+//! The driver's inbox, its events, and the reply handles of waiting requests.
 
-use crate::apply::WaitJob;
-use crate::follow::{Follower, Step};
-use crate::storage::sync::LogEvent;
+use crate::apply::LongPollJob;
+use crate::request_trace::{Step, TracedWaiter};
+use crate::storage::fsync::LogEvent;
 use crate::transport::Responder;
 use parking_lot::Mutex;
 use scatter_core::Input;
-use scatter_core::entry::Room;
+use scatter_core::entry::DiskSpace;
+use scatter_core::ops::admin::AdminOperation;
 use scatter_core::ops::claims::RecoveryOrder;
-use scatter_core::ops::order::Order;
 use scatter_core::policy::Outcome;
 use scatter_core::ring::Key;
+use scatter_core::store::StoreError;
 use scatter_core::types::{ConfigurationVersion, GroupId, NodeId, RangeVersion};
-use scatter_wire::{LocalReply, NewMember, ReadSource, ReplyBody};
+use scatter_wire::{LocalReply, NewMember, ReadSource, Refusal, ReplyBody};
 use std::sync::Arc;
 use tokio::sync::{Notify, oneshot};
 
-/// Who waits for an answer.
+/// The recipient of a request's reply.
 #[derive(Debug)]
 pub enum Waiter {
     /// A client on a connection.
     Client(Responder),
     /// A task in this process.
     Task(LocalReply),
-    /// One of them, and somebody who follows the request.
-    Followed(Box<Follower>),
+    /// A client or task whose request is traced.
+    Traced(Box<TracedWaiter>),
 }
 
 impl Waiter {
-    /// Answers. Nobody minds if the asker has gone.
+    /// Sends the reply. The reply is discarded if the recipient is gone.
     pub fn answer(self, body: ReplyBody) {
         match self {
             Self::Client(responder) => responder.send(body),
             Self::Task(sender) => drop(sender.send(Ok(body))),
-            Self::Followed(follower) => follower.answer(body),
+            Self::Traced(traced) => traced.answer(body),
         }
     }
 
-    /// Whether the client has stopped waiting. A task of this process drops its receiver at its deadline.
+    /// Returns true if the client has stopped waiting. A task in this process signals that by dropping its end of the
+    /// reply channel at its deadline.
     pub(crate) fn is_expired(&self) -> bool {
         match self {
             Self::Client(responder) => responder.is_expired(),
             Self::Task(sender) => sender.is_closed(),
-            Self::Followed(follower) => follower.asker.is_expired(),
+            Self::Traced(traced) => traced.waiter.is_expired(),
         }
     }
 
-    /// The responder, if the request came over a connection.
+    /// Returns the responder if the request arrived over a connection.
     pub(crate) fn responder(&mut self) -> Option<&mut Responder> {
         match self {
             Self::Client(responder) => Some(responder),
             Self::Task(_) => None,
-            Self::Followed(follower) => follower.asker.responder(),
+            Self::Traced(traced) => traced.waiter.responder(),
         }
     }
 
@@ -60,36 +62,40 @@ impl Waiter {
         self.responder().is_none_or(|responder| responder.try_reserve(bytes))
     }
 
-    /// Whether somebody follows the request.
-    pub(crate) const fn is_followed(&self) -> bool {
-        matches!(self, Self::Followed(_))
+    /// Returns true if the request is traced.
+    pub(crate) const fn is_traced(&self) -> bool {
+        matches!(self, Self::Traced(_))
     }
 
-    /// The request has come so far, which matters to those who follow it.
-    pub(crate) fn reach(&mut self, step: Step) {
-        if let Self::Followed(follower) = self {
-            follower.reach(step);
+    /// Records that the request has reached `step`, if it is traced.
+    pub(crate) fn record_step(&mut self, step: Step) {
+        if let Self::Traced(traced) = self {
+            traced.record_step(step);
         }
     }
 }
 
-/// Leave to read, for whoever is told and for those that he tells in turn: threads wake their own tasks for far less than others do.
+/// Tells a batch of tasks in this process that ReadIndex has confirmed their reads.
+///
+/// The driver sends the grant to only one task. That task wakes the other tasks when it drops the grant. Waking a task
+/// from its own runtime is much cheaper than waking it from the driver's thread.
 #[derive(Debug, Default)]
-pub struct Leave {
+pub struct ReadGrant {
     others: Vec<oneshot::Sender<Self>>,
 }
 
-impl Leave {
-    /// Lets all of them read.
-    pub fn give(mut readers: Vec<oneshot::Sender<Self>>) {
+impl ReadGrant {
+    /// Grants the read to all `readers`.
+    pub fn send_to_all(mut readers: Vec<oneshot::Sender<Self>>) {
         if let Some(first) = readers.pop() {
-            // If it has gone, the others are told right here.
+            // If the first reader has stopped waiting, the send fails and returns the `ReadGrant`. Dropping the grant
+            // here then wakes the other readers.
             drop(first.send(Self { others: readers }));
         }
     }
 }
 
-impl Drop for Leave {
+impl Drop for ReadGrant {
     fn drop(&mut self) {
         for other in self.others.drain(..) {
             drop(other.send(Self::default()));
@@ -97,15 +103,17 @@ impl Drop for Leave {
     }
 }
 
-/// Who waits for leave to read a group.
+/// A read that is waiting for ReadIndex confirmation.
 #[derive(Debug)]
 pub enum Reader {
-    /// A task beside the loop, which reads by itself once it may. If nobody tells it so, it asks elsewhere.
-    Beside(oneshot::Sender<Leave>),
-    /// Somebody who wants to hear what the key holds.
-    Asks(Key, Waiter),
-    /// A task that reads a page of a scan once it may, and passes a refusal on.
-    Lists(oneshot::Sender<Result<ReadSource, ReplyBody>>),
+    /// A task in this process that reads the store itself once its read is confirmed. If this channel is dropped
+    /// without a reply, the task tries another replica.
+    Task(oneshot::Sender<ReadGrant>),
+    /// A client that expects the key's value in the reply.
+    Client(Key, Waiter),
+    /// A task that serves a page of a scan. The task reads the page if the read is confirmed, and otherwise forwards
+    /// the rejection to its client.
+    Scan(oneshot::Sender<Result<ReadSource, ReplyBody>>),
 }
 
 /// Which replica may serve a linearizable read.
@@ -118,29 +126,29 @@ pub enum ReadAt {
 }
 
 impl Reader {
-    /// See [`Waiter::reach`].
-    pub(crate) fn reach(&mut self, step: Step) {
-        if let Self::Asks(_, waiter) = self {
-            waiter.reach(step);
+    /// See [`Waiter::record_step`].
+    pub(crate) fn record_step(&mut self, step: Step) {
+        if let Self::Client(_, waiter) = self {
+            waiter.record_step(step);
         }
     }
 
-    /// It may not read.
-    pub fn refuse(self, why: impl FnOnce() -> ReplyBody) {
+    /// Rejects the read.
+    pub fn reject(self, why: impl FnOnce() -> ReplyBody) {
         match self {
-            Self::Beside(leave) => drop(leave),
-            Self::Asks(_, waiter) => waiter.answer(why()),
-            Self::Lists(told) => drop(told.send(Err(why()))),
+            Self::Task(grant) => drop(grant),
+            Self::Client(_, waiter) => waiter.answer(why()),
+            Self::Scan(sender) => drop(sender.send(Err(why()))),
         }
     }
 }
 
-/// One thing for the driver.
+/// An event for the driver.
 #[derive(Debug)]
 pub enum Event {
-    /// For the core as it is.
+    /// An input that is passed to the core unchanged.
     Input(Input),
-    /// From the log's thread.
+    /// An event from the log thread.
     Log(LogEvent),
     /// A client's command.
     Propose {
@@ -148,193 +156,204 @@ pub enum Event {
         group: GroupId,
         /// The encoded command.
         command: bytes::Bytes,
-        /// Who waits.
+        /// The recipient of the reply.
         waiter: Waiter,
     },
-    /// A linearizable read that the read word did not let through.
+    /// A linearizable read that needs ReadIndex confirmation.
     Read {
         /// The group.
         group: GroupId,
-        /// Whether a follower may serve it.
+        /// The replicas that may serve the read.
         at: ReadAt,
-        /// Who waits.
+        /// The waiting read.
         reader: Reader,
     },
-    /// For the apply thread, about a request that waits for a key.
-    Wait(Box<WaitJob>),
-    /// An operator's order to change members.
+    /// A long poll job to forward to the apply thread.
+    LongPoll(Box<LongPollJob>),
+    /// A request for a membership change.
     ChangeMembers {
         /// The group.
         group: GroupId,
-        /// Who comes.
+        /// The members to add.
         add: Vec<NewMember>,
-        /// Who goes.
+        /// The members to remove.
         remove: Vec<NodeId>,
-        /// The version that the group's configuration must have, if it matters.
+        /// The required configuration version, if any.
         version: Option<ConfigurationVersion>,
-        /// Who waits.
+        /// The recipient of the reply.
         waiter: Waiter,
     },
-    /// An operator's order to let another member lead.
-    HandOver {
+    /// A request for a leadership transfer.
+    TransferLeader {
         /// The group.
         group: GroupId,
-        /// Whom; `None` for whoever is best.
+        /// The transferee, or `None` to choose the best member.
         to: Option<NodeId>,
-        /// Who waits.
+        /// The recipient of the reply.
         waiter: Waiter,
     },
-    /// A question to whom leadership would be handed over.
-    NameHeir {
+    /// A dry run of a leadership transfer, which reports the transferee that would be chosen.
+    PlanTransfer {
         /// The group.
         group: GroupId,
-        /// Who waits.
+        /// The recipient of the reply.
         waiter: Waiter,
     },
-    /// An operator's order to reshape the ring.
-    Reshape {
-        /// The group that is to act.
+    /// A request for a split, merge or repartition.
+    GroupOperation {
+        /// The group that coordinates the operation.
         group: GroupId,
-        /// What it is to do.
-        order: Order,
-        /// Only while its range has this version.
+        /// The operation.
+        order: AdminOperation,
+        /// If set, the operation runs only if the group has this range version.
         range_version: Option<RangeVersion>,
-        /// Only if it is this neighbour that loses, while its range has this version.
-        loser: Option<(GroupId, RangeVersion)>,
-        /// Who waits.
+        /// If set, the merge or repartition runs only if the group that gives up the range has this ID and range
+        /// version.
+        source: Option<(GroupId, RangeVersion)>,
+        /// The recipient of the reply.
         waiter: Waiter,
     },
-    /// An operator's order that a group go on with the survivors alone.
+    /// A request for the unsafe recovery of a group that has lost its majority.
     Recover {
         /// The group.
         group: GroupId,
-        /// With whom, and what others know.
+        /// The group's surviving members, and the information gathered from other nodes for the recovery.
         order: RecoveryOrder,
-        /// Who waits.
+        /// The recipient of the reply.
         waiter: Waiter,
     },
-    /// An operator's order to listen to these nodes no more.
-    Condemn {
-        /// The nodes.
+    /// A request to fence nodes, so that their messages are ignored permanently.
+    Fence {
+        /// The nodes to fence.
         nodes: Vec<NodeId>,
-        /// Who waits.
+        /// The recipient of the reply.
         waiter: Waiter,
     },
-    /// What the policies ordered of a group has come to an end.
-    Organised {
+    /// A policy command has finished.
+    PolicyFinished {
         /// The group.
         group: GroupId,
-        /// How.
+        /// The command's outcome.
         outcome: Outcome,
-        /// In words.
+        /// A description of the outcome.
         text: String,
     },
-    /// An operator wants the node emptied, or not.
+    /// A request to start or cancel draining this node.
     SetDraining {
-        /// Whether.
+        /// True to start draining, false to cancel.
         on: bool,
-        /// Who waits.
+        /// The recipient of the reply.
         waiter: Waiter,
     },
-    /// Another node than the one that was asked for lives at this address.
-    Misdirected {
+    /// An unexpected node answered at an address.
+    WrongNode {
         /// The address.
         address: String,
     },
-    /// The data store could not be written, or can again.
-    StoreRoom(Room),
-    /// The process is about to end: let others lead what is led here, and serve on.
-    StepBack,
-    /// Take no more requests, and end once others lead.
-    Drain,
-    /// Something failed for good.
+    /// The free space on the data store's disk has reached a different `DiskSpace` level.
+    StoreSpace(DiskSpace),
+    /// Starts a graceful shutdown: the node transfers its leaderships and keeps serving.
+    BeginShutdown,
+    /// Finishes a graceful shutdown: the node rejects new writes and exits once its leadership transfers are complete.
+    FinishShutdown,
+    /// A fatal error occurred.
     Fatal(String),
 }
 
-/// The driver's inbox: any thread puts in, the driver takes all at once. What can wait for the driver's next turn does not
-/// wake it: a wake costs more than most events.
+/// The driver's multi-producer event queue.
+///
+/// Events that can wait for the next iteration are added quietly, without waking the driver. A wake-up costs more than
+/// handling most events.
 #[derive(Debug, Default)]
 pub struct Inbox {
-    inside: Mutex<Inside>,
+    state: Mutex<InboxState>,
     filled: Notify,
 }
 
 #[derive(Debug, Default)]
-struct Inside {
+struct InboxState {
     events: Vec<Event>,
-    /// The driver was told that something is in.
-    told: bool,
-    /// The driver waits for what is put in quietly.
+    /// True if the driver has been notified since it last took the events.
+    notified: bool,
+    /// True if even the events added with `extend_quietly` must wake the driver.
     eager: bool,
 }
 
 impl Inbox {
-    /// An empty one.
+    /// Creates an empty inbox.
     #[must_use]
     pub fn new() -> Arc<Self> {
         Arc::default()
     }
 
-    /// Puts an event in. What clients put in is bounded by their connections and the core's queues.
+    /// Adds an event. The inbox needs no limit of its own, because the per-connection limits and the core's queues
+    /// already bound the number of client requests.
     pub fn push(&self, event: Event) {
         self.put([event], false);
     }
 
-    /// Puts several in at once.
+    /// Adds several events at once.
     pub fn extend(&self, more: impl IntoIterator<Item = Event>) {
         self.put(more, false);
     }
 
-    /// Puts several in that the driver will find at its next turn; wakes it only if it waits for them.
+    /// Adds events for the driver's next iteration. Wakes the driver only if it has requested such wakeups with
+    /// [`Self::set_eager`].
     pub fn extend_quietly(&self, more: impl IntoIterator<Item = Event>) {
         self.put(more, true);
     }
 
     fn put(&self, more: impl IntoIterator<Item = Event>, quietly: bool) {
-        let tell = {
-            let mut inside = self.inside.lock();
-            let before = inside.events.len();
-            inside.events.extend(more);
-            let tell = inside.events.len() > before && !inside.told && (inside.eager || !quietly);
-            inside.told |= tell;
-            tell
+        let notify = {
+            let mut state = self.state.lock();
+            let before = state.events.len();
+            state.events.extend(more);
+            let notify = state.events.len() > before && !state.notified && (state.eager || !quietly);
+            state.notified |= notify;
+            notify
         };
-        if tell {
+        if notify {
             self.filled.notify_one();
         }
     }
 
-    /// The driver's wish to be woken, or not, by what is put in quietly from now on. True if that is in already.
+    /// Sets whether events added with `extend_quietly` wake the driver. Returns true if `eager` is true and events are
+    /// already queued.
     pub fn set_eager(&self, eager: bool) -> bool {
-        let mut inside = self.inside.lock();
-        inside.eager = eager;
-        eager && !inside.events.is_empty()
+        let mut state = self.state.lock();
+        state.eager = eager;
+        eager && !state.events.is_empty()
     }
 
-    /// Takes everything that is in; `spare` is the vector to leave in its place.
+    /// Takes all queued events. The allocation of `spare` is reused for later events.
     pub fn take(&self, mut spare: Vec<Event>) -> Vec<Event> {
         spare.clear();
-        let mut inside = self.inside.lock();
-        inside.told = false;
-        std::mem::replace(&mut inside.events, spare)
+        let mut state = self.state.lock();
+        state.notified = false;
+        std::mem::replace(&mut state.events, spare)
     }
 
-    /// How many events are in.
+    /// Returns the number of queued events.
     #[must_use]
     pub fn len(&self) -> usize {
-        self.inside.lock().events.len()
+        self.state.lock().events.len()
     }
 
-    /// Whether nothing is in.
+    /// Returns true if no events are queued.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// Resolves when something may be in.
+    /// Completes when events may be available.
     pub async fn filled(&self) {
         self.filled.notified().await;
     }
+}
+
+/// Returns the rejection for a request that failed in the data store.
+pub(crate) fn store_error_reply(error: &StoreError) -> ReplyBody {
+    ReplyBody::refused(Refusal::Unavailable { text: error.to_string() })
 }
 
 #[cfg(test)]
@@ -343,17 +362,17 @@ mod tests {
     use futures::FutureExt as _;
 
     #[test]
-    fn leave_reaches_all_who_are_still_there_however_it_is_passed_on() {
-        let (senders, mut readers): (Vec<_>, Vec<_>) = (0..6).map(|_| oneshot::channel::<Leave>()).unzip();
-        // The one that is told first has gone, and with it another.
+    fn grant_reaches_all_remaining_readers() {
+        let (senders, mut readers): (Vec<_>, Vec<_>) = (0..6).map(|_| oneshot::channel::<ReadGrant>()).unzip();
+        // Drop the reader that would be woken first, and one other reader.
         readers.truncate(5);
         drop(readers.remove(2));
-        Leave::give(senders);
+        ReadGrant::send_to_all(senders);
         assert!(readers.iter_mut().all(|reader| reader.try_recv().is_ok()));
-        let (senders, mut readers): (Vec<_>, Vec<_>) = (0..3).map(|_| oneshot::channel::<Leave>()).unzip();
-        Leave::give(senders);
-        assert!(readers[0].try_recv().is_err(), "the last is told first, and tells the others when it wakes");
-        // It goes before it wakes.
+        let (senders, mut readers): (Vec<_>, Vec<_>) = (0..3).map(|_| oneshot::channel::<ReadGrant>()).unzip();
+        ReadGrant::send_to_all(senders);
+        assert!(readers[0].try_recv().is_err(), "the last reader is woken first and wakes the others");
+        // The first reader is dropped before it runs.
         readers.truncate(2);
         assert!(readers.iter_mut().all(|reader| reader.try_recv().is_ok()));
     }
@@ -363,22 +382,22 @@ mod tests {
     }
 
     #[test]
-    fn what_is_put_in_quietly_wakes_only_who_waits_for_it() {
+    fn quiet_events_wake_only_an_eager_driver() {
         let inbox = Inbox::new();
-        inbox.extend_quietly([Event::Drain]);
+        inbox.extend_quietly([Event::FinishShutdown]);
         assert!(!woken(&inbox));
-        // It does not hide what comes after it.
-        inbox.push(Event::Drain);
+        // A `push` must wake the driver even if an earlier event was queued without a wakeup.
+        inbox.push(Event::FinishShutdown);
         assert!(woken(&inbox));
         assert_eq!(inbox.take(Vec::new()).len(), 2);
-        inbox.extend_quietly([Event::Drain]);
-        assert!(!inbox.set_eager(false) && inbox.set_eager(true), "it is in already");
+        inbox.extend_quietly([Event::FinishShutdown]);
+        assert!(!inbox.set_eager(false) && inbox.set_eager(true), "an event is already queued");
         assert_eq!(inbox.take(Vec::new()).len(), 1);
         assert!(!inbox.set_eager(true));
-        inbox.extend_quietly([Event::Drain]);
+        inbox.extend_quietly([Event::FinishShutdown]);
         assert!(woken(&inbox));
         inbox.extend([]);
-        inbox.push(Event::Drain);
-        assert!(!woken(&inbox), "told once is enough until it looks");
+        inbox.push(Event::FinishShutdown);
+        assert!(!woken(&inbox), "only one notification is sent until the events are taken");
     }
 }

@@ -1,12 +1,13 @@
-//! Measures how much of its CPU, its disk's time and its disk's space the node uses.
+//! Measures the node's utilisation of CPU, disk time and disk space.
 
-use scatter_core::policy::Usage;
+use scatter_core::policy::{Blocked, Usage};
 use scatter_core::time::Instant;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// Threads that all requests pass through. Each can saturate a node that has many idle cores.
+/// The threads that all requests pass through. Each can use only one core, so it can be the bottleneck while other
+/// cores are idle.
 const SERIAL_THREADS: [&str; 2] = ["consensus", "apply"];
 
 /// A node is saturated once its measured load has stayed at this level for [`SATURATED_AFTER`].
@@ -16,33 +17,33 @@ const SATURATED_AFTER: Duration = Duration::from_secs(3);
 /// How often the CPU limit is read again: a container's quota can change while it runs.
 const LIMIT_INTERVAL: Duration = Duration::from_secs(3);
 
-/// The size of a log write that takes about as long to transfer as an fsync takes by itself.
+/// The size of a log write for which moving the data to the disk takes about as long as the fixed latency of an fsync.
 const LATENCY_BYTES: f64 = (128 << 10) as f64;
 
-/// Accumulates the time for which log writes occupy the disk.
+/// Accumulates the time that the disk spends on writes to the log.
 ///
-/// With group commit the log thread is nearly always in an fsync, even under light load, and more writes would share
-/// those fsyncs at no cost. So a write counts only with the part of its time that its size accounts for.
+/// With group commit, the log thread is nearly always in an fsync even under light load. More writes could share those
+/// fsyncs at no cost. So only the estimated transfer time of a write is counted, not the fixed fsync latency.
 #[derive(Debug, Default)]
 pub struct LogTime {
     micros: AtomicU64,
 }
 
 impl LogTime {
-    /// Records that appending and syncing `bytes` took `elapsed`.
+    /// Records that appending and fsyncing `bytes` took `elapsed`.
     pub fn add(&self, bytes: usize, elapsed: Duration) {
         let transfer = elapsed.mul_f64(bytes as f64 / (bytes as f64 + LATENCY_BYTES));
         self.micros.fetch_add(u64::try_from(transfer.as_micros()).unwrap_or(u64::MAX), Ordering::Relaxed);
     }
 
-    /// The sum since the process started.
+    /// Returns the total since the process started.
     #[must_use]
     pub fn total(&self) -> Duration {
         Duration::from_micros(self.micros.load(Ordering::Relaxed))
     }
 }
 
-/// The disk's counters, as the caller reads them.
+/// The disk counters for one measurement.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct DiskCounters {
     /// See [`LogTime`].
@@ -56,22 +57,24 @@ pub struct DiskCounters {
 /// The node's use of its resources in thousandths, smoothed over a few seconds.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Utilisation {
-    /// Of the CPU limit, or of one core by a serial thread, whichever is higher.
+    /// The share of its CPU limit that the process uses. If the consensus thread or the apply thread uses a larger
+    /// share of a single core, this field holds that larger share instead.
     pub cpu_permille: u32,
-    /// Of the time, for which the consensus thread waited for a core.
+    /// The share of time in which the consensus thread waited for a core.
     pub cpu_wait_permille: u32,
-    /// Of the disk's time.
+    /// The share of time in which the disk was busy.
     pub disk_time_permille: u32,
-    /// Of the disk's space.
+    /// The share of disk space in use.
     pub disk_space_permille: u32,
     /// The CPU limit in thousandths of a core.
     pub cpu_millicores: u32,
-    /// CPU or disk time has been nearly used up for some seconds.
+    /// True if CPU or disk time has been nearly exhausted for several seconds.
     pub saturated: bool,
 }
 
 impl Utilisation {
-    /// The measured part of the node's gossiped usage.
+    /// Converts these measurements to the `Usage` that the node gossips. Only the fields that are measured here are
+    /// filled in.
     #[must_use]
     pub fn usage(&self) -> Usage {
         let Self { disk_space_permille, cpu_millicores, .. } = *self;
@@ -102,7 +105,7 @@ pub struct Resources {
     /// The setting `node.cpu_millicores`; 0 to detect the limit.
     configured_millicores: u32,
     limit_at: Instant,
-    /// The `schedstat` files of the serial threads.
+    /// The `schedstat` file of each thread in `SERIAL_THREADS`.
     thread_files: [Option<PathBuf>; SERIAL_THREADS.len()],
     last: Option<Reading>,
     high_since: Option<Instant>,
@@ -110,26 +113,26 @@ pub struct Resources {
 }
 
 impl Resources {
-    /// Starts without a reading. A `configured_millicores` of 0 stands for the cgroup's quota or the host's cores.
+    /// Creates a meter. If `configured_millicores` is 0, the CPU limit is the cgroup quota or the host's core count.
     #[must_use]
     pub fn new(configured_millicores: u32) -> Self {
         Self { configured_millicores, ..Self::default() }
     }
 
-    /// The result of the last measurement.
+    /// Returns the result of the last measurement.
     #[must_use]
     pub const fn utilisation(&self) -> Utilisation {
         self.utilisation
     }
 
-    /// Takes a reading. To be called about once a second.
+    /// Takes a reading. Call this about once per second.
     pub fn measure(&mut self, now: Instant, disk: DiskCounters) {
         if self.last.is_none() {
             self.thread_files = SERIAL_THREADS.map(schedstat_file);
         }
         if now >= self.limit_at {
             self.limit_at = now.after(LIMIT_INTERVAL);
-            let detected = crate::machine::cpu_millicores();
+            let detected = crate::host_limits::cpu_millicores();
             let configured = Some(self.configured_millicores).filter(|millicores| *millicores > 0);
             self.utilisation.cpu_millicores = configured.map_or(detected, |configured| configured.min(detected));
         }
@@ -160,12 +163,12 @@ impl Resources {
     }
 }
 
-/// The scheduler's statistics file of this process's thread called `name`.
+/// Returns the path of the `schedstat` file of this process's thread called `name`.
 fn schedstat_file(name: &str) -> Option<PathBuf> {
     let tasks = std::fs::read_dir("/proc/self/task").ok()?.filter_map(|task| Some(task.ok()?.path()));
     let is_named =
         |task: &PathBuf| std::fs::read_to_string(task.join("comm")).is_ok_and(|comm| comm.trim_end() == name);
-    // A thread passes its name on to those that it starts without one, and they have higher ids.
+    // Unnamed child threads inherit their parent's name but have higher IDs, so take the lowest ID.
     let id = |task: &PathBuf| task.file_name()?.to_str()?.parse::<u64>().ok();
     Some(tasks.filter(is_named).min_by_key(id)?.join("schedstat"))
 }
@@ -176,11 +179,33 @@ fn thread_time(schedstat: &PathBuf) -> Option<ThreadTimes> {
     Some(ThreadTimes { running: times.next()??, waiting: times.next()?? })
 }
 
+/// The node's load, for the status page and the metrics.
+#[derive(Clone, Copy, Default, Debug)]
+pub struct NodeLoad {
+    /// The measured CPU and disk utilisation.
+    pub utilisation: Utilisation,
+    /// Operations per second, in thousandths of `policy.node_operations_per_second`.
+    pub operations_permille: u32,
+    /// The reason why the policies cannot move load off this node, if any.
+    pub blocked: Option<Blocked>,
+}
+
+impl NodeLoad {
+    /// Returns the name of the most heavily used resource, and its utilisation in thousandths.
+    #[must_use]
+    pub fn scarcest(&self) -> (&'static str, u32) {
+        let Utilisation { cpu_permille, disk_time_permille, .. } = self.utilisation;
+        let others = [("disk_time", disk_time_permille), ("operations", self.operations_permille)];
+        others.into_iter().fold(("cpu", cpu_permille), |max, other| if other.1 > max.1 { other } else { max })
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// The utilisation after each second in which the process, the apply thread and the log use so many milliseconds.
+    /// Simulates 20 seconds and returns the utilisation after each second. `process`, `apply` and `log` are the busy
+    /// milliseconds per second of the process, the apply thread and the log's disk.
     fn seconds(cpu_millicores: u32, [process, apply, log]: [u64; 3]) -> Vec<Utilisation> {
         let mut resources = Resources::new(0);
         resources.utilisation.cpu_millicores = cpu_millicores;

@@ -1,36 +1,34 @@
-//! What clients ask of this node, over a connection or from the same process.
+//! Dispatches client requests that arrive on the peer port or from tasks in this process.
 //!
-//! A read that the read word allows is answered where it arrives, one that a majority has to allow first is too, unless it came over the
-//! network; everything else goes to the driver. Nothing is forwarded: whoever asks is told where to go.
+//! Lease reads and stale reads are served on the calling thread if the replica's `ReadGate` permits them. Writes, admin
+//! operations and ReadIndex confirmations go to the driver. Requests are never forwarded to other nodes: the client
+//! gets routing hints instead.
 
-mod drain_mark;
+mod admin;
+mod drain_marker;
 mod pages;
 mod reads;
 
-pub(crate) use pages::MOST_PAGES;
-pub use reads::Here;
+pub(crate) use pages::MAX_PAGES;
+pub use reads::LocalRead;
 
-use crate::apply::{Asker, WaitJob};
-use crate::courier::Courier;
+use crate::apply::{LongPollJob, LongPollWaiter};
+use crate::batcher::Batcher;
 use crate::events::{Event, Inbox, ReadAt, Reader, Waiter};
-use crate::follow::Follower;
-use crate::orders;
-use crate::serving::{Depth, Held, Served, Serving};
-use crate::transport::{ClientService, Incoming};
+use crate::request_trace::TracedWaiter;
+use crate::serving::{PendingOperation, ReadDepth, ReplicaView, ServingState};
+use crate::transport::{ClientService, IncomingRequest};
 use bytes::Bytes;
-use drain_mark::DrainMark;
+use drain_marker::DrainMarker;
 use pages::PageReaders;
 use scatter_core::codec::Decode;
 use scatter_core::command::Command;
-use scatter_core::ops::claims::RecoveryOrder;
-use scatter_core::ops::order::{Order, Side};
 use scatter_core::ring::{Key, Position};
-use scatter_core::store::StoreError;
 use scatter_core::types::{GroupId, NodeId, RangeVersion};
 use scatter_core::wait::{Ask, MAX_WAITERS};
 use scatter_wire::{
-    AdminRequest, Boundary, ClientBody, Consistency, Description, Identity, LocalNode, LocalReply, NodeInfo, NodeState,
-    Refusal, ReplicaInfo, ReplicaRole, ReplyBody, Traced,
+    ClientBody, Consistency, Description, Identity, LocalNode, LocalReply, NodeInfo, NodeState, Refusal, ReplicaInfo,
+    ReplicaRole, ReplyBody, Traced,
 };
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -38,42 +36,24 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::sync::{Semaphore, oneshot};
 
-/// In how many groups at once the middle may be looked for.
-const MOST_LOOKS: usize = 2;
+/// The maximum number of concurrent searches for a split point.
+const MAX_MIDPOINT_SEARCHES: usize = 2;
 
-/// The node as clients see it. Usable on any thread.
+/// The node's request handler. It can be used from any thread.
 #[derive(Clone)]
 pub struct NodeService {
-    serving: Arc<Serving>,
+    serving: Arc<ServingState>,
     inbox: Arc<Inbox>,
-    /// Takes the reads and writes of this process's tasks to the inbox.
-    courier: Arc<Courier<Event>>,
+    /// Collects the reads and writes from tasks in this process, and passes them to the inbox in batches.
+    batcher: Arc<Batcher<Event>>,
     identity: Arc<Identity>,
-    /// Is there while the node is to be emptied, so that it still is after a restart.
-    drain_mark: Arc<DrainMark>,
-    /// Taken while the middle of a group is looked for, which reads much.
-    looks: Arc<Semaphore>,
+    /// Persists the draining state across restarts.
+    drain_marker: Arc<DrainMarker>,
+    /// Limits concurrent searches for a split point, which read a lot of data.
+    midpoint_searches: Arc<Semaphore>,
     page_readers: Arc<PageReaders>,
-    /// Taken by each request that waits for a key.
+    /// Limits concurrent long polls.
     waiters: Arc<Semaphore>,
-}
-
-/// [`AdminRequest::Split`].
-struct SplitOrder {
-    group: GroupId,
-    at: Option<Boundary>,
-    range_version: Option<RangeVersion>,
-    dry_run: bool,
-}
-
-/// [`AdminRequest::TakeOver`].
-struct TakeOverOrder {
-    group: GroupId,
-    from: Side,
-    boundary: Option<Position>,
-    range_version: Option<RangeVersion>,
-    loser: Option<(GroupId, RangeVersion)>,
-    dry_run: bool,
 }
 
 impl std::fmt::Debug for NodeService {
@@ -83,49 +63,52 @@ impl std::fmt::Debug for NodeService {
 }
 
 impl NodeService {
-    /// The service of the node that says `identity` of itself.
+    /// Creates the service and starts its scan threads.
     pub fn new(
-        serving: Arc<Serving>,
+        serving: Arc<ServingState>,
         inbox: Arc<Inbox>,
         identity: Identity,
-        drain_mark: PathBuf,
+        drain_marker: PathBuf,
     ) -> std::io::Result<Self> {
-        let (identity, drain_mark) = (Arc::new(identity), Arc::new(DrainMark::new(drain_mark)));
-        let (looks, waiters) = (Arc::new(Semaphore::new(MOST_LOOKS)), Arc::new(Semaphore::new(MAX_WAITERS)));
-        let courier = Courier::new({
+        let (identity, drain_marker) = (Arc::new(identity), Arc::new(DrainMarker::new(drain_marker)));
+        let (midpoint_searches, waiters) =
+            (Arc::new(Semaphore::new(MAX_MIDPOINT_SEARCHES)), Arc::new(Semaphore::new(MAX_WAITERS)));
+        let batcher = Batcher::new({
             let inbox = inbox.clone();
             move |events| inbox.extend(events)
         });
         Ok(Self {
             serving,
             inbox,
-            courier,
+            batcher,
             identity,
-            drain_mark,
-            looks,
+            drain_marker,
+            midpoint_searches,
             page_readers: Arc::new(PageReaders::start()?),
             waiters,
         })
     }
 
-    /// The node's id.
+    /// Returns the node's ID.
     #[must_use]
     pub fn node(&self) -> NodeId {
         self.identity.node
     }
 
-    /// What other threads see of the node.
+    /// Returns the state shared between the node's threads.
     #[must_use]
-    pub fn serving(&self) -> &Arc<Serving> {
+    pub fn serving(&self) -> &Arc<ServingState> {
         &self.serving
     }
 
-    /// Answers, now or later.
-    pub fn take(&self, body: ClientBody, waiter: Waiter) {
+    /// Handles a request. `waiter` may receive the reply after this call returns.
+    pub fn handle(&self, body: ClientBody, waiter: Waiter) {
         match body {
-            ClientBody::Read { key, consistency } => self.read(key, consistency, ReadAt::Leader, Depth::Memory, waiter),
+            ClientBody::Read { key, consistency } => {
+                self.read(key, consistency, ReadAt::Leader, ReadDepth::Memory, waiter)
+            }
             ClientBody::MemberRead { key } => {
-                self.read(key, Consistency::Linearizable, ReadAt::Voter, Depth::Memory, waiter)
+                self.read(key, Consistency::Linearizable, ReadAt::Voter, ReadDepth::Memory, waiter)
             }
             ClientBody::Write { command } => self.write(command, waiter),
             ClientBody::Describe => waiter.answer(ReplyBody::Description { description: self.describe() }),
@@ -139,24 +122,28 @@ impl NodeService {
             ClientBody::MemberScan { scan, limits } => {
                 self.scan(scan, limits, Consistency::Linearizable, ReadAt::Voter, waiter)
             }
-            ClientBody::Wait { ask } => self.wait(ask, waiter),
+            ClientBody::Wait { ask } => self.long_poll(ask, waiter),
             ClientBody::Leave { waiter: number } => {
-                self.inbox.push(Event::Wait(Box::new(WaitJob::Leave(number, waiter))))
+                self.inbox.push(Event::LongPoll(Box::new(LongPollJob::Cancel(number, waiter))))
             }
             ClientBody::Traced { request } => {
                 let Traced { trace, body } = *request;
-                let follower = Follower::new(trace, &body, waiter);
-                self.take(body, Waiter::Followed(Box::new(follower)));
+                let traced = TracedWaiter::new(trace, &body, waiter);
+                self.handle(body, Waiter::Traced(Box::new(traced)));
             }
         }
     }
 
-    fn wait(&self, ask: Ask, waiter: Waiter) {
-        let Some(served) = self.serving.find(&ask.key) else { return waiter.answer(self.not_owner(Some(&ask.key))) };
-        let Ok(place) = self.waiters.clone().try_acquire_owned() else {
+    fn long_poll(&self, ask: Ask, waiter: Waiter) {
+        let Some(replica) = self.serving.find(&ask.key) else { return waiter.answer(self.not_owner(Some(&ask.key))) };
+        let Ok(permit) = self.waiters.clone().try_acquire_owned() else {
             return waiter.answer(ReplyBody::refused(Refusal::Overloaded));
         };
-        self.inbox.push(Event::Wait(Box::new(WaitJob::Ask(served.group, ask, Asker { waiter, place }))));
+        self.inbox.push(Event::LongPoll(Box::new(LongPollJob::Register(
+            replica.group,
+            ask,
+            LongPollWaiter { waiter, permit },
+        ))));
     }
 
     fn write(&self, bytes: Bytes, waiter: Waiter) {
@@ -167,163 +154,49 @@ impl NodeService {
             }
         };
         let keys = command.operation.keys();
-        let Some(served) = keys.first().and_then(|key| self.serving.find(key)) else {
+        let Some(replica) = keys.first().and_then(|key| self.serving.find(key)) else {
             return waiter.answer(self.not_owner(keys.first().copied()));
         };
-        let leader = self.serving.leadership.load().get(&served.group).and_then(|leadership| leadership.leader);
-        // Only who leads and has applied everything can tell: another may have yet to apply that two groups became one.
-        let knows = leader == Some(self.identity.node) && served.word.settled();
-        if knows && spans_groups(&served, &keys) {
+        let leader = self.serving.leadership.load().get(&replica.group).and_then(|leadership| leadership.leader);
+        // Only an up-to-date leader can tell that a batch spans groups. Another replica may not yet have applied a
+        // merge that put all the keys into one group.
+        let is_current_leader = leader == Some(self.identity.node) && replica.gate.has_applied_floor();
+        if is_current_leader && spans_groups(&replica, &keys) {
             let service = self.clone();
-            tokio::spawn(async move { service.write_spanning(served.group, bytes, waiter).await });
+            tokio::spawn(async move { service.write_spanning(replica.group, bytes, waiter).await });
             return;
         }
         if let Some(key) = keys.first() {
-            served.figures.on_write(key);
+            replica.stats.on_write(key);
         }
         let is_local = matches!(waiter, Waiter::Task(_));
-        let event = Event::Propose { group: served.group, command: bytes, waiter };
-        if is_local { self.courier.send(event) } else { self.inbox.push(event) }
+        let event = Event::Propose { group: replica.group, command: bytes, waiter };
+        if is_local { self.batcher.send(event) } else { self.inbox.push(event) }
     }
 
-    /// A batch with keys that the group does not own, as far as its leader knows. That is final once a majority has confirmed that it still leads.
+    /// Handles a batch whose keys appear to span several groups. First confirms this node's leadership with a ReadIndex
+    /// round, because a deposed leader may have an outdated key range. Rejects the batch as malformed if it still spans
+    /// groups.
     async fn write_spanning(&self, group: GroupId, bytes: Bytes, waiter: Waiter) {
-        let (reader, leave) = oneshot::channel();
-        self.inbox.push(Event::Read { group, at: ReadAt::Leader, reader: Reader::Beside(reader) });
-        let confirmed = leave.await.is_ok();
+        let (reader, grant) = oneshot::channel();
+        self.inbox.push(Event::Read { group, at: ReadAt::Leader, reader: Reader::Task(reader) });
+        let confirmed = grant.await.is_ok();
         let Ok(command) = Command::from_all(bytes.clone()) else { return };
         let keys = command.operation.keys();
-        let served = keys.first().and_then(|key| self.serving.find(key));
-        match served.filter(|served| confirmed && served.group == group) {
-            // The neighbour may own what is sealed already, and the other keys with it.
-            Some(served) if keys.first().is_some_and(|key| is_sealed(&served, key)) => {
+        let replica = keys.first().and_then(|key| self.serving.find(key));
+        match replica.filter(|replica| confirmed && replica.group == group) {
+            // The batch's first key is being transferred to a neighbouring group. That group might already own all keys
+            // of the batch, so return a retryable error instead of rejecting the batch as malformed.
+            Some(replica) if keys.first().is_some_and(|key| is_sealed(&replica, key)) => {
                 waiter.answer(ReplyBody::refused(Refusal::Sealed));
             }
-            Some(served) if spans_groups(&served, &keys) => {
-                let text = "the keys of a batch belong to one group".to_owned();
+            Some(replica) if spans_groups(&replica, &keys) => {
+                let text = "the keys of a batch must belong to one group".to_owned();
                 waiter.answer(ReplyBody::refused(Refusal::Malformed { text }));
             }
             Some(_) => self.inbox.push(Event::Propose { group, command: bytes, waiter }),
             None => waiter.answer(self.not_owner(keys.first().copied())),
         }
-    }
-
-    fn administer(&self, request: AdminRequest, waiter: Waiter) {
-        match request {
-            AdminRequest::Status => {
-                let json = crate::status::status(&self.serving, &self.identity).to_string();
-                waiter.answer(ReplyBody::Administered { json });
-            }
-            AdminRequest::ChangeMembers { group, add, remove, version, dry_run } => {
-                match orders::with_members(&self.serving, self.identity.node, group, version) {
-                    Err(refused) => waiter.answer(refused),
-                    Ok(served) if dry_run => {
-                        waiter.answer(planned(crate::status::plan_members(&served, &add, &remove)));
-                    }
-                    Ok(_) => self.inbox.push(Event::ChangeMembers { group, add, remove, version, waiter }),
-                }
-            }
-            AdminRequest::TransferLeader { group, to, dry_run: false } => {
-                self.inbox.push(Event::HandOver { group, to, waiter });
-            }
-            AdminRequest::Split { group, at, range_version, dry_run } => {
-                self.split(SplitOrder { group, at, range_version, dry_run }, waiter);
-            }
-            AdminRequest::TakeOver { group, from, boundary, range_version, dry_run } => {
-                let boundary = boundary.map(Position::from);
-                self.take_over(TakeOverOrder { group, from, boundary, range_version, loser: None, dry_run }, waiter);
-            }
-            AdminRequest::MergeWith { group, from, range_version, loser, loser_version } => {
-                let (loser, boundary, dry_run) = (Some((loser, loser_version)), None, false);
-                self.take_over(TakeOverOrder { group, from, boundary, range_version, loser, dry_run }, waiter);
-            }
-            AdminRequest::Drain { on } => self.drain(on, on, waiter),
-            AdminRequest::DrainUntilRestart => self.drain(true, false, waiter),
-            AdminRequest::Recover { group, survivors } => {
-                let order = RecoveryOrder { survivors, ..RecoveryOrder::default() };
-                self.inbox.push(Event::Recover { group, order, waiter });
-            }
-            AdminRequest::RecoverBeside { group, order } => {
-                self.inbox.push(Event::Recover { group, order, waiter });
-            }
-            AdminRequest::Condemn { nodes } => self.inbox.push(Event::Condemn { nodes, waiter }),
-            AdminRequest::TransferLeader { group, to, dry_run: true } => match (self.led(group), to) {
-                (Err(refused), _) => waiter.answer(refused),
-                (Ok(()), Some(_)) => waiter.answer(planned(crate::status::plan_transfer(&self.serving, group, to))),
-                (Ok(()), None) => self.inbox.push(Event::NameHeir { group, waiter }),
-            },
-        }
-    }
-
-    /// Has the node emptied, or not. On disk it is marked whether that is so after a restart too.
-    fn drain(&self, on: bool, for_good: bool, waiter: Waiter) {
-        let (mark, inbox) = (self.drain_mark.clone(), self.inbox.clone());
-        tokio::task::spawn_blocking(move || {
-            mark.set(for_good, |marked| match marked {
-                Ok(()) => inbox.push(Event::SetDraining { on, waiter }),
-                Err(refusal) => waiter.answer(ReplyBody::refused(refusal)),
-            });
-        });
-    }
-
-    /// An order to split a group. Without a position its middle is looked for first, beside the loop.
-    fn split(&self, order: SplitOrder, waiter: Waiter) {
-        let group = order.group;
-        let served = match orders::ready(&self.serving, self.identity.node, group, order.range_version) {
-            Ok(served) => served,
-            Err(refused) => return waiter.answer(refused),
-        };
-        if let Some(at) = order.at {
-            return self.split_at(&served, at.into(), order.dry_run, waiter);
-        }
-        let Ok(look) = self.looks.clone().try_acquire_owned() else {
-            return waiter.answer(ReplyBody::refused(Refusal::Overloaded));
-        };
-        let service = self.clone();
-        tokio::task::spawn_blocking(move || {
-            let middle = orders::middle(&service.serving, &served);
-            drop(look);
-            match middle {
-                Ok(Some(at)) => service.split_at(&served, at, order.dry_run, waiter),
-                Ok(None) => waiter.answer(orders::conflict("there are not two keys to part")),
-                Err(error) => waiter.answer(failed(&error)),
-            }
-        });
-    }
-
-    fn split_at(&self, served: &Served, at: Position, dry_run: bool, waiter: Waiter) {
-        match orders::plan_split(served, &at) {
-            Ok(plan) if dry_run => waiter.answer(ReplyBody::Administered { json: plan.to_string() }),
-            Ok(_) => {
-                let (group, range_version) = (served.group, Some(served.range_version));
-                self.inbox.push(Event::Reshape {
-                    group,
-                    order: Order::Split { at },
-                    range_version,
-                    loser: None,
-                    waiter,
-                });
-            }
-            Err(refused) => waiter.answer(refused),
-        }
-    }
-
-    /// An order to take over positions of a neighbour.
-    fn take_over(&self, order: TakeOverOrder, waiter: Waiter) {
-        let TakeOverOrder { group, from, boundary, range_version, loser, dry_run } = order;
-        let ready = orders::ready(&self.serving, self.identity.node, group, range_version);
-        match ready.and_then(|served| orders::plan_takeover(&served, from, boundary.as_ref())) {
-            Ok(plan) if dry_run => waiter.answer(ReplyBody::Administered { json: plan.to_string() }),
-            Ok(_) => {
-                let order = Order::TakeOver { from, boundary };
-                self.inbox.push(Event::Reshape { group, order, range_version, loser, waiter });
-            }
-            Err(refused) => waiter.answer(refused),
-        }
-    }
-
-    fn led(&self, group: GroupId) -> Result<(), ReplyBody> {
-        orders::led(&self.serving, self.identity.node, group).map(drop)
     }
 
     fn not_owner(&self, key: Option<&Key>) -> ReplyBody {
@@ -364,9 +237,9 @@ impl NodeService {
     }
 
     fn replica(&self, status: &scatter_core::node::ReplicaStatus) -> ReplicaInfo {
-        let served = self.serving.group(status.replica.group);
+        let replica = self.serving.group(status.replica.group);
         let figure =
-            |read: fn(&crate::serving::Figures) -> u64| served.as_ref().map_or(0, |served| read(&served.figures));
+            |read: fn(&crate::serving::ReplicaStats) -> u64| replica.as_ref().map_or(0, |replica| read(&replica.stats));
         ReplicaInfo {
             group: status.replica.group,
             incarnation: status.replica.incarnation,
@@ -380,45 +253,35 @@ impl NodeService {
             ballot: status.ballot,
             decided: status.decided,
             applied: status.applied,
-            keys: figure(|figures| figures.keys.load(Ordering::Relaxed)),
-            bytes: figure(|figures| figures.bytes.load(Ordering::Relaxed)),
-            operations_per_second: figure(|figures| figures.per_second.load(Ordering::Relaxed)),
-            pending: served.as_ref().and_then(|served| served.held.as_ref()).map(Held::info),
-            range_version: served.as_ref().map_or(RangeVersion(0), |served| served.range_version),
+            keys: figure(|stats| stats.keys.load(Ordering::Relaxed)),
+            bytes: figure(|stats| stats.bytes.load(Ordering::Relaxed)),
+            operations_per_second: figure(|stats| stats.per_second.load(Ordering::Relaxed)),
+            pending: replica.as_ref().and_then(|replica| replica.pending.as_ref()).map(PendingOperation::info),
+            range_version: replica.as_ref().map_or(RangeVersion(0), |replica| replica.range_version),
         }
     }
 }
 
-/// Whether the group is giving the key to a neighbour.
-fn is_sealed(served: &Served, key: &Key) -> bool {
-    served.held.as_ref().is_some_and(|held| !held.gains && held.moving.contains(&key.position()))
+/// Returns true if `key` is sealed, which means that the group has stopped serving it in order to transfer it to a
+/// neighbouring group.
+fn is_sealed(replica: &ReplicaView, key: &Key) -> bool {
+    replica.pending.as_ref().is_some_and(|held| !held.is_target && held.moving.contains(&key.position()))
 }
 
-/// Whether some of the keys lie outside the group's range.
-fn spans_groups(served: &Served, keys: &[&Key]) -> bool {
-    keys.iter().any(|key| !served.range.contains(&key.position()))
+/// Returns true if any key is outside the group's range.
+fn spans_groups(replica: &ReplicaView, keys: &[&Key]) -> bool {
+    keys.iter().any(|key| !replica.range.contains(&key.position()))
 }
 
-/// Rounded up: what is said to be so old may be younger, never older.
+/// Rounds up to milliseconds, so that staleness is never understated.
 fn whole_milliseconds(span: Duration) -> u64 {
     u64::try_from(span.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX)
 }
 
-pub(crate) fn planned(answer: Result<serde_json::Value, String>) -> ReplyBody {
-    match answer {
-        Ok(plan) => ReplyBody::Administered { json: plan.to_string() },
-        Err(text) => ReplyBody::refused(Refusal::Conflict { text }),
-    }
-}
-
-pub(crate) fn failed(error: &StoreError) -> ReplyBody {
-    ReplyBody::refused(Refusal::Unavailable { text: error.to_string() })
-}
-
 impl ClientService for NodeService {
-    fn serve(&self, batch: Vec<Incoming>) {
-        for Incoming { request, responder } in batch {
-            self.take(request.into_inner().0.body, Waiter::Client(responder));
+    fn serve(&self, batch: Vec<IncomingRequest>) {
+        for IncomingRequest { request, responder } in batch {
+            self.handle(request.into_inner().0.body, Waiter::Client(responder));
         }
     }
 }
@@ -429,6 +292,6 @@ impl LocalNode for NodeService {
     }
 
     fn serve(&self, body: ClientBody, _budget_ms: u32, reply: LocalReply) {
-        self.take(body, Waiter::Task(reply));
+        self.handle(body, Waiter::Task(reply));
     }
 }

@@ -1,126 +1,133 @@
-//! What threads beside the loop may know: which groups live here, how to read them, who leads.
+//! The state shared between the node's threads, and functions that use this state to read the store without involving
+//! the driver.
 //!
-//! The apply thread publishes the table of groups whenever tablets, range or members change; the driver publishes who
-//! leads. Readers take whichever is current; the read word tells whether that was still true at the end of the read.
+//! The apply thread publishes a new table of the local replicas whenever a replica's tablets (storage locations), range
+//! or members change. The driver publishes each group's leader. A reading thread loads the current table and reads the
+//! store. It then checks the replica's `ReadGate` to verify that the table was still valid during the read.
 
 mod deferred;
-mod figures;
 mod hints;
+mod stats;
 
-pub use figures::Figures;
+pub use stats::ReplicaStats;
 
 use crate::disk_reads::DiskReads;
 use crate::metrics::NodeCounts;
-use crate::organiser::Records;
-use crate::storage::rocks::{InMemory, RocksStore};
+use crate::policy_runner::DecisionLog;
+use crate::storage::rocks::{CacheReader, RocksStore};
 use arc_swap::ArcSwap;
 use parking_lot::{Mutex, RwLock};
 use scatter_core::command::Found;
-use scatter_core::group::read_word::{Glance, ReadWord};
+use scatter_core::group::read_gate::{ReadGate, ReadPermit};
 use scatter_core::group::{Configuration, Descriptor, Links, TabletMap};
 use scatter_core::node::ReplicaStatus;
-use scatter_core::ops::surroundings::Looked;
-use scatter_core::ops::{OperationId, Pending, Recovered};
+use scatter_core::ops::neighbour_probes::ProbeCounts;
+use scatter_core::ops::{OperationId, Pending, RecoveryRecord};
 use scatter_core::ring::routing::{MAX_NODE_ROUTES, RoutingTable};
 use scatter_core::ring::{Key, KeyRange, Position};
 use scatter_core::store::StoreError;
 use scatter_core::types::{Ballot, ClusterId, GroupId, NodeId, RangeVersion, Version};
 use scatter_gossip::Counters;
-use scatter_service::Guard;
+use scatter_service::SecurityContext;
 use scatter_wire::{Epoch, NodeInfo, PendingInfo, ReadSource};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// What a replica holds of a key, and how old that may be, if it can tell.
-pub type Aged = (Option<Found>, Option<Duration>);
+/// The result of a stale read: the stored value (`None` if the key does not exist), and an upper bound on its staleness
+/// (`None` if unknown).
+pub type StaleRead = (Option<Found>, Option<Duration>);
 
-/// How far a reader may go for a value.
+/// Whether a read may block on disk I/O.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Depth {
-    /// As far as memory: whoever reads has others to serve.
+pub enum ReadDepth {
+    /// Read only from memory, because the calling thread must not block.
     Memory,
-    /// To the disk.
+    /// Read from disk if necessary.
     Disk,
 }
 
-/// Why a reader beside the loop has no answer.
+/// The reason why a direct read of the store has no result.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum Unread {
-    /// The replica may not answer, its data moves, or the key is sealed or elsewhere: the long way tells.
-    #[error("it may not be read here and now")]
-    Barred,
-    /// It may be on the disk, which was not to be waited for.
-    #[error("it is not in memory")]
+pub enum ReadError {
+    /// The replica is not allowed to serve the read directly, or its data is being moved, or the key is frozen for a
+    /// range transfer or lies outside the group's range. The caller must pass the read to the driver, the apply thread
+    /// or another node.
+    #[error("the replica cannot serve the read directly")]
+    NotPermitted,
+    /// The read needs disk I/O, which the caller did not allow.
+    #[error("the value is not in memory")]
     NotInMemory,
     /// The store failed.
     #[error(transparent)]
     Failed(#[from] StoreError),
 }
 
-/// One group with a replica here.
+/// The published state of one local replica.
 #[derive(Debug)]
-pub struct Served {
+pub struct ReplicaView {
     /// The group.
     pub group: GroupId,
-    /// Its range.
+    /// The group's key range.
     pub range: KeyRange,
     /// The range's version.
     pub range_version: RangeVersion,
-    /// Its members.
+    /// The group's members.
     pub configuration: Configuration,
-    /// Its ring neighbours.
+    /// The group's neighbours on the ring.
     pub links: Links,
-    /// The group operation that holds it.
-    pub held: Option<Held>,
-    /// The groups that were merged into it, the last ones.
+    /// The group's pending operation, if any.
+    pub pending: Option<PendingOperation>,
+    /// The groups most recently merged into this group.
     pub absorbed: Vec<GroupId>,
-    /// The groups that it was recovered from, the last ones.
-    pub recovered: Vec<Recovered>,
-    /// Where its data lies, as far as it may be read.
+    /// The most recent unsafe recoveries in this group's history. An unsafe recovery replaces a group that has
+    /// permanently lost its majority.
+    pub recovered: Vec<RecoveryRecord>,
+    /// The tablets (storage locations in the data store) that hold the part of the group's range that can currently be
+    /// read.
     pub tablets: TabletMap,
-    /// Whether it may be read.
-    pub word: Arc<ReadWord>,
-    /// What moves with every batch.
-    pub figures: Arc<Figures>,
+    /// The gate that decides whether the replica may serve a read.
+    pub gate: Arc<ReadGate>,
+    /// The statistics that change with every applied batch.
+    pub stats: Arc<ReplicaStats>,
 }
 
-/// The group operation that holds a group.
+/// A merge or repartition that is pending in a group.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Held {
-    /// Which operation.
+pub struct PendingOperation {
+    /// The operation's ID.
     pub operation: OperationId,
-    /// Whether the group is the one that gains.
-    pub gains: bool,
-    /// The group on the other side.
+    /// True if this group is the target of the range transfer.
+    pub is_target: bool,
+    /// The other group in the operation.
     pub other: GroupId,
-    /// Whether the loser ends.
+    /// True for a merge, false for a repartition.
     pub merge: bool,
-    /// What moves.
+    /// The key range being transferred.
     pub moving: KeyRange,
-    /// Since when this replica knows of it.
+    /// The time at which this replica first saw the operation.
     pub since: std::time::Instant,
 }
 
-impl Held {
-    /// What a replica that knows of it since then shows.
+impl PendingOperation {
+    /// Describes `pending`, which this replica first saw at `since`.
     #[must_use]
     pub fn new(pending: &Pending, since: std::time::Instant) -> Self {
-        let (takeover, operation) = (pending.takeover(), pending.operation());
-        let (gains, other) = match pending {
-            Pending::Gains { .. } => (true, takeover.loser),
-            Pending::Loses { .. } => (false, operation.coordinator),
+        let (transfer, operation) = (pending.transfer(), pending.operation());
+        let (is_target, other) = match pending {
+            Pending::Target { .. } => (true, transfer.source),
+            Pending::Source { .. } => (false, operation.coordinator),
         };
-        Self { operation, gains, other, merge: takeover.merge, moving: takeover.moving.clone(), since }
+        Self { operation, is_target, other, merge: transfer.merge, moving: transfer.moving.clone(), since }
     }
 
-    /// What others are told.
+    /// Returns the wire representation.
     #[must_use]
     pub fn info(&self) -> PendingInfo {
         PendingInfo {
             operation: self.operation,
-            gains: self.gains,
+            gains: self.is_target,
             other: self.other,
             merge: self.merge,
             moving: self.moving.clone(),
@@ -129,33 +136,33 @@ impl Held {
     }
 }
 
-/// All groups with a replica here, to be found by key and by id.
+/// All local replicas, indexed by key range and by group ID.
 #[derive(Debug, Default)]
-pub struct Table {
-    /// By the starts of their ranges, of one start the latest claim last.
-    by_start: Vec<Arc<Served>>,
-    /// Two claims overlap: a replica here lags behind a change of ranges.
+pub struct ReplicaTable {
+    /// The replicas sorted by range start, and then by range version.
+    by_start: Vec<Arc<ReplicaView>>,
+    /// True if two ranges overlap, which happens while a local replica lags behind a range change.
     overlaps: bool,
-    by_id: BTreeMap<GroupId, Arc<Served>>,
+    by_id: BTreeMap<GroupId, Arc<ReplicaView>>,
 }
 
-impl Table {
-    /// The table of these groups.
+impl ReplicaTable {
+    /// Builds a table from the given replicas.
     #[must_use]
-    pub fn new(mut groups: Vec<Arc<Served>>) -> Self {
+    pub fn new(mut groups: Vec<Arc<ReplicaView>>) -> Self {
         groups.sort_by(|a, b| (&a.range.start, a.range_version).cmp(&(&b.range.start, b.range_version)));
         let covers = |index: usize| {
             let (claim, next) = (&groups[index], &groups[(index + 1) % groups.len()]);
             groups.len() > 1 && (claim.range.contains(&next.range.start) || claim.range.start == next.range.start)
         };
         let overlaps = (0..groups.len()).any(covers);
-        let by_id = groups.iter().map(|served| (served.group, served.clone())).collect();
+        let by_id = groups.iter().map(|replica| (replica.group, replica.clone())).collect();
         Self { by_start: groups, overlaps, by_id }
     }
 
-    /// The group that owns a key: of several that claim it the one with the latest claim.
+    /// Returns the replica that owns `key`. If ranges overlap, the highest range version wins.
     #[must_use]
-    pub fn owner(&self, key: &Key) -> Option<&Arc<Served>> {
+    pub fn owner(&self, key: &Key) -> Option<&Arc<ReplicaView>> {
         if let [only] = &self.by_start[..]
             && only.range.is_whole()
         {
@@ -164,160 +171,163 @@ impl Table {
         self.owner_at(&key.position())
     }
 
-    /// The same of a position.
+    /// Like [`Self::owner`], but for a ring position.
     #[must_use]
-    pub fn owner_at(&self, position: &Position) -> Option<&Arc<Served>> {
+    pub fn owner_at(&self, position: &Position) -> Option<&Arc<ReplicaView>> {
         if self.overlaps {
-            let claims = self.by_start.iter().filter(|served| served.range.contains(position));
-            return claims.max_by_key(|served| (served.range_version, served.group));
+            let claims = self.by_start.iter().filter(|replica| replica.range.contains(position));
+            return claims.max_by_key(|replica| (replica.range_version, replica.group));
         }
-        let after = self.by_start.partition_point(|served| served.range.start <= *position);
+        let after = self.by_start.partition_point(|replica| replica.range.start <= *position);
         let claim = if after == 0 { self.by_start.last() } else { self.by_start.get(after - 1) };
-        claim.filter(|served| served.range.contains(position))
+        claim.filter(|replica| replica.range.contains(position))
     }
 
-    /// A group by its id.
+    /// Returns the local replica of `group`.
     #[must_use]
-    pub fn group(&self, group: GroupId) -> Option<&Arc<Served>> {
+    pub fn group(&self, group: GroupId) -> Option<&Arc<ReplicaView>> {
         self.by_id.get(&group)
     }
 
-    /// All groups, by the starts of their ranges.
-    pub fn iter(&self) -> std::slice::Iter<'_, Arc<Served>> {
+    /// Iterates over the replicas in order of range start.
+    pub fn iter(&self) -> std::slice::Iter<'_, Arc<ReplicaView>> {
         self.by_start.iter()
     }
 }
 
-impl Served {
-    /// The versions that replies carry.
+impl ReplicaView {
+    /// Returns the configuration and range versions that replies carry.
     #[must_use]
     pub fn epoch(&self) -> Epoch {
         Epoch { configuration: self.configuration.version, range: self.range_version }
     }
 
-    /// At how many of its two ends no neighbour is known to lie next to it.
+    /// Returns the number of neighbours (0 to 2) whose last known key range is not adjacent to this group's range.
     #[must_use]
     pub fn gaps(&self) -> usize {
         let Links { predecessor, successor, .. } = &self.links;
         usize::from(predecessor.range.end != self.range.start) + usize::from(successor.range.start != self.range.end)
     }
 
-    /// Whether a node is a voter of the group.
+    /// Returns true if `node` is a voter of the group.
     #[must_use]
     pub fn has_voter(&self, node: NodeId) -> bool {
         self.configuration.voters().any(|voter| voter.node == node)
     }
 
-    /// Adds the hot mark to the source of a leader's reply while the group is hot.
+    /// Returns `source`, which tells a client how its read was served. Sets the "hot" flag on it if this node leads the
+    /// group and the group has a high read load. The flag tells clients to spread their reads over all voters.
     #[must_use]
     pub fn marked(&self, source: ReadSource) -> ReadSource {
-        source.marked(self.figures.read_hot.load(Ordering::Relaxed))
+        source.marked(self.stats.read_hot.load(Ordering::Relaxed))
     }
 
-    /// The group's last stamp.
+    /// Returns the group's revision: the version of its last applied operation.
     #[must_use]
-    pub fn stamp(&self) -> Version {
-        Version(self.figures.stamp.load(Ordering::Relaxed))
+    pub fn revision(&self) -> Version {
+        Version(self.stats.revision.load(Ordering::Relaxed))
     }
 }
 
-/// What the driver knows of a group's leadership.
+/// A group's leadership, as known to the local replica.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Leadership {
-    /// Who leads, as far as is known here.
+    /// The leader, if known.
     pub leader: Option<NodeId>,
-    /// In which ballot, or the highest promised.
+    /// The leader's ballot or, if no leader is known, the highest ballot that the local replica has promised.
     pub ballot: Ballot,
 }
 
-/// What waits for the log and for peers.
+/// The sizes of the log queue and the peer send queues.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Queues {
-    /// Batches for the log.
+    /// The number of batches queued for the log.
     pub log_batches: usize,
-    /// Bytes of entries in them.
+    /// The size of the entries queued for the log, in bytes.
     pub log_bytes: usize,
-    /// Frames for peers.
+    /// The number of frames queued for peers.
     pub peer_frames: usize,
-    /// Bytes of them.
+    /// The size of the frames queued for peers, in bytes.
     pub peer_bytes: usize,
 }
 
-/// A view of the node for status pages, made anew now and then.
+/// A periodic snapshot of the driver's state, for status pages and metrics.
 #[derive(Clone, Debug, Default)]
 pub struct NodeView {
-    /// The cluster, once there is one.
+    /// The cluster ID, once the node belongs to a cluster.
     pub cluster: Option<ClusterId>,
-    /// The reason why the node is not ready, once it belongs to a cluster.
+    /// The reason why the node is not ready, if any. It is meaningful only once the node belongs to a cluster.
     pub unready: Option<String>,
-    /// How the replicas stand.
+    /// The status of each local replica.
     pub replicas: Vec<ReplicaStatus>,
-    /// What is known of the nodes.
+    /// The nodes known through gossip.
     pub nodes: Vec<NodeInfo>,
-    /// The connected peers that advertise a host name, with their IP addresses instead.
+    /// The connected peers that advertise a host name, with the name replaced by their IP address.
     pub resolved: Vec<NodeInfo>,
     /// The nodes that were draining when they stopped.
     pub departed: Vec<NodeId>,
-    /// How many other nodes this one has spoken to.
-    pub spoken_to: usize,
-    /// This node is being emptied.
+    /// The number of peers with which this node has completed a handshake.
+    pub known_peers: usize,
+    /// True if the node is draining.
     pub draining: bool,
-    /// Why there is no cluster yet, nobody of it is found, or a group here is not served.
+    /// A description of the node's current problem, if any: it has no cluster, cannot reach its cluster, or has
+    /// leaderless groups.
     pub problem: Option<String>,
-    /// Commands, reads and orders that wait for the protocol.
+    /// The number of client commands, batches of reads, and admin operations waiting for the core's reply.
     pub waiting: usize,
-    /// Commands among them.
+    /// The number of client commands waiting for the core's reply.
     pub proposals: usize,
-    /// What else waits.
+    /// The sizes of the log and peer queues.
     pub queues: Queues,
-    /// Round trips to the peers that a connection to stands.
+    /// The round-trip time to each connected peer.
     pub round_trips: BTreeMap<NodeId, Duration>,
-    /// The log has no room.
+    /// True while client writes are rejected. The cause is either low disk space or, despite the field's name, a log or
+    /// data store that cannot keep up.
     pub disk_full: bool,
-    /// Leaders that changed, elections, since the process started.
+    /// The number of leader changes since the process started.
     pub leader_changes: u64,
-    /// Time for which the log has waited for the data store.
+    /// The total time for which log writes were delayed to let the data store catch up.
     pub log_held: Duration,
-    /// Links to groups ahead on the ring that leaders here hold.
+    /// The number of far links (routes to distant groups) kept by the groups that this node leads.
     pub far_links: usize,
-    /// How often they looked around.
-    pub looked: Looked,
+    /// The neighbour probe counters of local leaders.
+    pub probes: ProbeCounts,
     /// The load of the node.
-    pub load: crate::driver::NodeLoad,
-    /// What gossip has counted.
-    pub gossiped: Counters,
+    pub load: crate::resources::NodeLoad,
+    /// The gossip counters.
+    pub gossip_counters: Counters,
 }
 
-/// Everything that is shared.
-pub struct Serving {
-    /// The store.
+/// The state shared by all threads of the node.
+pub struct ServingState {
+    /// The data store.
     pub store: RocksStore,
-    /// Reads of it that memory does not answer.
+    /// The thread pool for reads that need disk I/O.
     pub disk_reads: DiskReads,
-    /// Groups with replicas here.
-    pub groups: ArcSwap<Table>,
-    /// Who leads them.
+    /// The local replicas.
+    pub groups: ArcSwap<ReplicaTable>,
+    /// The leader of each group with a local replica.
     pub leadership: ArcSwap<BTreeMap<GroupId, Leadership>>,
-    /// The rest.
+    /// The latest snapshot of the driver's state.
     pub view: ArcSwap<NodeView>,
-    /// What was heard of groups elsewhere.
+    /// The routing table. It is filled from gossip, and from the routes to distant groups that local leaders keep.
     routes: RwLock<RoutingTable>,
-    /// What the policies decided.
-    pub policies: Mutex<Records>,
-    /// What all threads count.
+    /// The recent policy decisions.
+    pub policies: Mutex<DecisionLog>,
+    /// The node's metric counters.
     pub counts: NodeCounts,
-    /// The fewest voters that an order leaves a group, as set here.
+    /// The setting `policy.min_size`: the minimum number of voters per group.
     pub min_size: usize,
-    /// The node's security.
-    pub guard: Guard,
+    /// The TLS and authentication state.
+    pub guard: SecurityContext,
     /// When the process began to serve.
     pub since: std::time::Instant,
 }
 
-impl Serving {
-    /// Nothing yet.
+impl ServingState {
+    /// Creates the shared state with no replicas.
     #[must_use]
-    pub fn new(store: RocksStore, counts: NodeCounts, min_size: usize, guard: Guard) -> Self {
+    pub fn new(store: RocksStore, counts: NodeCounts, min_size: usize, guard: SecurityContext) -> Self {
         Self {
             store,
             disk_reads: DiskReads::default(),
@@ -333,15 +343,16 @@ impl Serving {
         }
     }
 
-    /// Takes in what was heard of groups.
-    pub fn learn_routes<'a>(&self, heard: impl Iterator<Item = &'a Arc<Descriptor>>) {
+    /// Adds group descriptors to the routing table.
+    pub fn learn_routes<'a>(&self, descriptors: impl Iterator<Item = &'a Arc<Descriptor>>) {
         let mut routes = self.routes.write();
-        for descriptor in heard {
+        for descriptor in descriptors {
             routes.learn(descriptor);
         }
     }
 
-    /// Takes in links that requests may have to go along whatever else is heard, and keeps them from being forgotten for it.
+    /// Adds far links (routes to distant groups) to the routing table and marks them as recently used, which protects
+    /// them from eviction.
     pub fn keep_routes<'a>(&self, links: impl Iterator<Item = &'a Arc<Descriptor>>) {
         let mut routes = self.routes.write();
         for link in links {
@@ -350,107 +361,132 @@ impl Serving {
         }
     }
 
-    /// Looks at what was heard of other groups.
-    pub fn with_routes<T>(&self, look: impl FnOnce(&RoutingTable) -> T) -> T {
-        look(&self.routes.read())
+    /// Calls `read` with the routing table.
+    pub fn with_routes<T>(&self, read: impl FnOnce(&RoutingTable) -> T) -> T {
+        read(&self.routes.read())
     }
 
-    /// The group here that owns a key.
+    /// Returns the local replica that owns `key`.
     #[must_use]
-    pub fn find(&self, key: &Key) -> Option<Arc<Served>> {
+    pub fn find(&self, key: &Key) -> Option<Arc<ReplicaView>> {
         self.groups.load().owner(key).cloned()
     }
 
-    /// A replica here, by group.
+    /// Returns the local replica of `group`.
     #[must_use]
-    pub fn group(&self, group: GroupId) -> Option<Arc<Served>> {
+    pub fn group(&self, group: GroupId) -> Option<Arc<ReplicaView>> {
         self.groups.load().group(group).cloned()
     }
 
-    /// Whether what a reader found is still what is published. Asked after the word has let it through: it may have slept
-    /// since it found it, while the data moved.
-    pub(crate) fn is_current(&self, served: &Served) -> bool {
-        self.groups.load().group(served.group).is_some_and(|current| std::ptr::eq(&**current, served))
+    /// Returns true if `replica` is still the latest published view of its group. Call this after obtaining a permit
+    /// from the `ReadGate`, because the replica's data might have moved between loading the view and obtaining the
+    /// permit.
+    pub(crate) fn is_current(&self, replica: &ReplicaView) -> bool {
+        self.groups.load().group(replica.group).is_some_and(|current| std::ptr::eq(&**current, replica))
     }
 
-    /// A linearizable read beside the loop, as far as the read word allows it.
-    pub fn read(&self, served: &Served, key: &Key, depth: Depth) -> Result<Option<Found>, Unread> {
-        let glance = served.word.admit(crate::clock::instant).ok_or(Unread::Barred)?;
-        self.look_up(served, key, depth, glance)
+    /// Performs a linearizable read under the leader's lease.
+    pub fn read_with_lease(
+        &self,
+        replica: &ReplicaView,
+        key: &Key,
+        depth: ReadDepth,
+    ) -> Result<Option<Found>, ReadError> {
+        let permit = replica.gate.admit(crate::clock::instant).ok_or(ReadError::NotPermitted)?;
+        self.look_up(replica, key, depth, permit)
     }
 
-    /// A linearizable read that the core has let go: a majority has confirmed the leader after it came, and all that was
-    /// acknowledged by then is applied. Whoever was let go may sleep before it reads: what it finds is then younger.
-    pub fn read_confirmed(&self, served: &Served, key: &Key, depth: Depth) -> Result<Option<Found>, Unread> {
-        let glance = served.word.glance_at_rest().ok_or(Unread::Barred)?;
-        self.look_up(served, key, depth, glance)
+    /// Performs a linearizable read that the core has confirmed.
+    ///
+    /// A majority confirmed the leader after the read arrived, and all writes acknowledged before the read arrived are
+    /// applied. A delay after the confirmation is safe, because it can only make the read see newer data.
+    pub fn read_confirmed(
+        &self,
+        replica: &ReplicaView,
+        key: &Key,
+        depth: ReadDepth,
+    ) -> Result<Option<Found>, ReadError> {
+        let permit = replica.gate.permit_without_lease().ok_or(ReadError::NotPermitted)?;
+        self.look_up(replica, key, depth, permit)
     }
 
-    /// A read of what this replica has applied, with how old that may be; `None` as the age says that nobody knows. Barred if that is
-    /// more than `most`.
-    pub fn read_aged(&self, served: &Served, key: &Key, most: Option<Duration>, depth: Depth) -> Result<Aged, Unread> {
-        let glance = served.word.glance_at_rest().ok_or(Unread::Barred)?;
-        let fresh = served.word.fresh();
-        let found = self.look_up(served, key, depth, glance)?;
+    /// Reads `key` from the locally applied state, and returns the result with an upper bound on its staleness. If
+    /// `max_age` is set, fails when that bound is unknown or exceeds `max_age`.
+    pub fn read_stale(
+        &self,
+        replica: &ReplicaView,
+        key: &Key,
+        max_age: Option<Duration>,
+        depth: ReadDepth,
+    ) -> Result<StaleRead, ReadError> {
+        let permit = replica.gate.permit_without_lease().ok_or(ReadError::NotPermitted)?;
+        let fresh = replica.gate.fresh();
+        let found = self.look_up(replica, key, depth, permit)?;
         let age = fresh.map(|at| crate::clock::instant().since(at));
-        if most.is_some_and(|most| age.is_none_or(|age| age > most)) {
-            return Err(Unread::Barred);
+        if max_age.is_some_and(|max_age| age.is_none_or(|age| age > max_age)) {
+            return Err(ReadError::NotPermitted);
         }
         Ok((found, age))
     }
 
-    /// Reads where the data lay when the glance was taken, and makes sure that it still does.
-    fn look_up(&self, served: &Served, key: &Key, depth: Depth, glance: Glance) -> Result<Option<Found>, Unread> {
-        if !self.is_current(served) {
-            return Err(Unread::Barred);
+    /// Reads `key`, and then verifies that the data has not moved since `permit` was issued.
+    fn look_up(
+        &self,
+        replica: &ReplicaView,
+        key: &Key,
+        depth: ReadDepth,
+        permit: ReadPermit,
+    ) -> Result<Option<Found>, ReadError> {
+        if !self.is_current(replica) {
+            return Err(ReadError::NotPermitted);
         }
         let found = match depth {
-            Depth::Disk => scatter_core::group::read_served(&self.store, &served.tablets, key)?,
-            Depth::Memory => {
-                let memory = InMemory::of(&self.store);
-                let found = scatter_core::group::read_served(&memory, &served.tablets, key)?;
+            ReadDepth::Disk => scatter_core::group::read_served(&self.store, &replica.tablets, key)?,
+            ReadDepth::Memory => {
+                let memory = CacheReader::of(&self.store);
+                let found = scatter_core::group::read_served(&memory, &replica.tablets, key)?;
                 if memory.has_missed() {
-                    return Err(Unread::NotInMemory);
+                    return Err(ReadError::NotInMemory);
                 }
                 found
             }
         };
-        // It moved meanwhile, or is sealed.
-        found.filter(|_| served.word.confirms(glance)).ok_or(Unread::Barred)
+        // Fail if the key is frozen for a range transfer, or if the replica's data was moved during the read.
+        found.filter(|_| replica.gate.confirms(permit)).ok_or(ReadError::NotPermitted)
     }
 
-    /// Counts a read that is answered.
-    pub(crate) fn on_read(&self, served: &Served, key: &Key, source: ReadSource) {
-        served.figures.on_read(key);
+    /// Counts a served read.
+    pub(crate) fn on_read(&self, replica: &ReplicaView, key: &Key, source: ReadSource) {
+        replica.stats.on_read(key);
         self.counts.on_read(source.into());
     }
 
-    /// Whether a node leads a group, as far as is known here.
+    /// Returns true if `node` is the last known leader of `group`.
     #[must_use]
     pub fn leads(&self, node: NodeId, group: GroupId) -> bool {
         self.leadership.load().get(&group).is_some_and(|leadership| leadership.leader == Some(node))
     }
 
-    /// What this node knows of the groups it has replicas of.
+    /// Returns the descriptors of all groups with a local replica.
     #[must_use]
     pub fn descriptors(&self) -> Vec<Descriptor> {
         let leadership = self.leadership.load();
-        self.groups.load().iter().map(|served| descriptor(served, leadership.get(&served.group))).collect()
+        self.groups.load().iter().map(|replica| descriptor(replica, leadership.get(&replica.group))).collect()
     }
 
-    /// What this node knows of one group.
+    /// Returns the descriptor of one local replica's group.
     #[must_use]
-    pub fn descriptor(&self, served: &Served) -> Descriptor {
-        descriptor(served, self.leadership.load().get(&served.group))
+    pub fn descriptor(&self, replica: &ReplicaView) -> Descriptor {
+        descriptor(replica, self.leadership.load().get(&replica.group))
     }
 }
 
-fn descriptor(served: &Served, leadership: Option<&Leadership>) -> Descriptor {
+fn descriptor(replica: &ReplicaView, leadership: Option<&Leadership>) -> Descriptor {
     Descriptor {
-        group: served.group,
-        configuration: served.configuration.clone(),
-        range_version: served.range_version,
-        range: served.range.clone(),
+        group: replica.group,
+        configuration: replica.configuration.clone(),
+        range_version: replica.range_version,
+        range: replica.range.clone(),
         leader: leadership.and_then(|leadership| leadership.leader),
         ballot: leadership.map_or(Ballot::ZERO, |leadership| leadership.ballot),
     }

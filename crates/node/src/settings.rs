@@ -1,7 +1,7 @@
-//! The node's settings. The sample file says what each key means.
+//! The node's settings and their validation. `scatter-node.sample.toml` documents each key.
 
-use crate::memory::{self, Shares};
-use crate::organiser::PolicySettings;
+use crate::memory::{self, MemoryBudget};
+use crate::policy_runner::PolicySettings;
 use crate::transport::TransportConfig;
 use scatter_api::ApiSettings;
 use scatter_auth::AuthSettings;
@@ -9,7 +9,7 @@ use scatter_core::group::MAX_MEMBERS;
 use scatter_core::policy::{self, Switches};
 use scatter_core::{Config, ReadMode};
 use scatter_service::http::HttpSettings;
-use scatter_service::{Address, Guarded, LogSettings, Settings, TraceSettings, Unacceptable};
+use scatter_service::{Address, InvalidSetting, LogSettings, SecuritySettings, Settings, TraceSettings};
 use scatter_tls::TlsSettings;
 use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
@@ -98,13 +98,13 @@ pub struct GossipSection {
     pub suspect_for_ms: u64,
 }
 
-/// `consensus.read_mode`.
+/// The values of `consensus.read_mode`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Deserialize, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum ReadModeSetting {
-    /// Reads under a lease.
+    /// The leader serves reads under its lease.
     Lease,
-    /// Reads after a heartbeat round.
+    /// The leader serves reads after a ReadIndex round.
     Quorum,
 }
 
@@ -160,12 +160,12 @@ pub struct PolicySection {
     pub budget_window_ms: u64,
 }
 
-/// Files of the log, of the process itself, and connections that the node opens to peers: two to each of those that it has groups in
-/// common with.
-const FURTHER_FILES: u64 = 512;
+/// The file descriptors budgeted for the log, the process itself and outgoing connections. The node opens two
+/// connections to each peer with which it shares a group.
+const EXTRA_DESCRIPTORS: u64 = 512;
 
-/// The seed in the sample.
-const UNSET_SEED: &str = "127.0.0.1:7001";
+/// The default seed in the sample file.
+const DEFAULT_SEED: &str = "127.0.0.1:7001";
 
 impl Settings for NodeSettings {
     const SAMPLE: &'static str = include_str!("../scatter-node.sample.toml");
@@ -183,17 +183,17 @@ impl Settings for NodeSettings {
     }
 
     fn drain(&self) -> Duration {
-        self.http.ending()
+        self.http.shutdown_timeout()
     }
 
-    fn check(&self) -> Result<(), Unacceptable> {
+    fn check(&self) -> Result<(), InvalidSetting> {
         self.http.check()?;
         self.guarded().check()?;
         self.api().check()?;
         let consensus = &self.consensus;
-        let within = Unacceptable::unless_within;
+        let within = InvalidSetting::check_range;
         let share_or_within = |key, value, allowed| if value == 0 { Ok(()) } else { within(key, value, allowed) };
-        share_or_within("node.memory_bytes", self.node.memory_bytes, memory::LEAST_BYTES..=1 << 46)?;
+        share_or_within("node.memory_bytes", self.node.memory_bytes, memory::MIN_BYTES..=1 << 46)?;
         within("storage.index_bytes", self.storage.index_bytes as u64, 0..=1 << 44)?;
         within("consensus.lease_ms", consensus.lease_ms, 20..=10_000)?;
         within("consensus.heartbeat_ms", consensus.heartbeat_ms, 1..=consensus.lease_ms / 2)?;
@@ -215,45 +215,47 @@ impl Settings for NodeSettings {
         within("storage.flush_interval_ms", self.storage.flush_interval_ms, 100..=3_600_000)?;
         within("storage.drop_bytes_per_second", self.storage.drop_bytes_per_second, 1 << 20..=1 << 40)?;
         within("storage.snapshot_chunk_bytes", self.storage.snapshot_chunk_bytes as u64, 4096..=8 << 20)?;
-        // Of four who fetch at once none may wait so long for its turn that it counts as gone.
-        let least = (16 * self.storage.snapshot_chunk_bytes as u64).max(16 << 20);
-        within("storage.snapshot_bytes_per_second", self.storage.snapshot_bytes_per_second, least..=1 << 40)?;
+        // All outgoing snapshots share the rate limit. It must be high enough that four concurrent receivers each get
+        // their next chunk before they time out.
+        let min = (16 * self.storage.snapshot_chunk_bytes as u64).max(16 << 20);
+        within("storage.snapshot_bytes_per_second", self.storage.snapshot_bytes_per_second, min..=1 << 40)?;
         within("policy.node_operations_per_second", self.policy.node_operations_per_second, 1..=u64::MAX)?;
         within("policy.replace_dead_after_ms", self.policy.replace_dead_after_ms, 1000..=1 << 40)?;
         let policy = &self.policy;
-        let most = MAX_MEMBERS as u64;
+        let max = MAX_MEMBERS as u64;
         let target = policy.target_size as u64;
-        within("policy.target_size", target, 1..=most)?;
+        within("policy.target_size", target, 1..=max)?;
         within("policy.min_size", policy.min_size as u64, 1..=target)?;
-        within("policy.max_size", policy.max_size as u64, target..=most)?;
+        within("policy.max_size", policy.max_size as u64, target..=max)?;
         within("policy.max_replicas_per_node", policy.max_replicas_per_node.into(), 1..=u32::MAX.into())?;
         within("policy.max_incoming_per_node", policy.max_incoming_per_node.into(), 1..=u32::MAX.into())?;
         within("policy.operations_per_node", policy.operations_per_node as u64, 1..=u64::MAX)?;
         within("policy.split_bytes", policy.split_bytes, 1..=u64::MAX)?;
         within("policy.split_operations_per_second", policy.split_operations_per_second, 1..=u64::MAX)?;
-        // What is merged must not be split again at once.
+        // Limit the merge thresholds to half the split thresholds, so that the result of a merge is not split again
+        // immediately.
         within("policy.merge_bytes", policy.merge_bytes, 0..=policy.split_bytes / 2)?;
-        let most = policy.split_operations_per_second / 2;
-        within("policy.merge_operations_per_second", policy.merge_operations_per_second, 0..=most)?;
+        let max = policy.split_operations_per_second / 2;
+        within("policy.merge_operations_per_second", policy.merge_operations_per_second, 0..=max)?;
         if let Err(error) = self.policies().policy.check() {
-            return Err(Unacceptable { key: "policy", problem: error.to_string() });
+            return Err(InvalidSetting { key: "policy", problem: error.to_string() });
         }
         if self.cluster.name.is_empty() || self.cluster.name.len() > 64 {
-            return Err(Unacceptable { key: "cluster.name", problem: "allowed is 1 to 64 bytes".to_owned() });
+            return Err(InvalidSetting { key: "cluster.name", problem: "must be 1 to 64 bytes long".to_owned() });
         }
         if self.cluster.founders.is_empty() && self.cluster.seeds.is_empty() {
-            let problem = "a node needs founders, to found a cluster, or seeds, to find one".to_owned();
-            return Err(Unacceptable { key: "cluster.seeds", problem });
+            let problem = "set founders to bootstrap a cluster, or seeds to join one".to_owned();
+            return Err(InvalidSetting { key: "cluster.seeds", problem });
         }
         Ok(())
     }
 }
 
 impl NodeSettings {
-    /// The settings of its guard.
+    /// Returns the TLS and authentication settings.
     #[must_use]
-    pub fn guarded(&self) -> Guarded<'_> {
-        Guarded {
+    pub fn guarded(&self) -> SecuritySettings<'_> {
+        SecuritySettings {
             tls: &self.tls,
             auth: &self.auth,
             cluster: &self.cluster.name,
@@ -262,39 +264,39 @@ impl NodeSettings {
         }
     }
 
-    /// The seeds to ask.
+    /// Returns the seeds to contact.
     #[must_use]
     pub fn seeds(&self) -> Vec<String> {
         seeds_of(&self.cluster)
     }
 
-    /// The peer address others are told.
+    /// Returns the advertised peer address.
     #[must_use]
     pub fn peer_address(&self) -> String {
         self.peer.advertise.as_ref().unwrap_or(&self.peer.listen).to_string()
     }
 
-    /// The HTTP address others are told.
+    /// Returns the advertised HTTP address.
     #[must_use]
     pub fn http_address(&self) -> String {
         self.http.advertise.as_ref().unwrap_or(&self.http.listen).to_string()
     }
 
-    /// The most files that the node opens beside its HTTP connections: tables of the data store, the log, and connections to and from
-    /// peers and clients on the peer port.
+    /// Returns the maximum number of file descriptors needed apart from HTTP connections: SST files, log segments and
+    /// peer port connections.
     #[must_use]
     pub fn other_files(&self) -> u64 {
         let tables = u64::try_from(self.storage.maximum_open_files).unwrap_or(0);
-        tables + TransportConfig::default().max_connections as u64 + FURTHER_FILES
+        tables + TransportConfig::default().max_connections as u64 + EXTRA_DESCRIPTORS
     }
 
-    /// The data API's settings, with its share of the memory.
+    /// Returns the data API's settings, with its memory limit filled in.
     #[must_use]
     pub fn api(&self) -> ApiSettings {
-        ApiSettings { maximum_buffered_bytes: Shares::of(self).bodies, ..self.api.clone() }
+        ApiSettings { maximum_buffered_bytes: MemoryBudget::of(self).bodies, ..self.api.clone() }
     }
 
-    /// The policies' settings.
+    /// Returns the policy settings.
     #[must_use]
     pub fn policies(&self) -> PolicySettings {
         let policy = &self.policy;
@@ -338,21 +340,21 @@ impl NodeSettings {
         PolicySettings { policy: settings, capacity, cpu_millicores, data_dir: self.node.data_dir.clone() }
     }
 
-    /// The gossip's settings.
+    /// Returns the gossip settings.
     #[must_use]
     pub fn gossip(&self) -> scatter_gossip::Settings {
         let probe_period = Duration::from_millis(self.gossip.probe_period_ms);
         scatter_gossip::Settings {
             max_groups: self.gossip.max_groups,
             probe_period,
-            // Others are asked while there is time for their answer.
+            // Leave enough of the period for indirect probes.
             probe_timeout: probe_period * 3 / 10,
             suspect_for: Duration::from_millis(self.gossip.suspect_for_ms),
             ..scatter_gossip::Settings::default()
         }
     }
 
-    /// The core's settings.
+    /// Returns the core's configuration.
     #[must_use]
     pub fn core(&self) -> Config {
         let consensus = &self.consensus;
@@ -371,10 +373,10 @@ impl NodeSettings {
             linger: Duration::from_micros(consensus.batch_linger_us),
             entry_bytes: consensus.entry_bytes,
             queue_commands: consensus.queue_commands,
-            queue_bytes: Shares::of(self).commands,
+            queue_bytes: MemoryBudget::of(self).commands,
             log_memory_bytes: consensus.log_memory_bytes,
             log_retain_slots: consensus.log_retain_slots,
-            look_around: Duration::from_millis(consensus.look_around_ms),
+            probe_interval: Duration::from_millis(consensus.look_around_ms),
             snapshot_chunk_bytes: self.storage.snapshot_chunk_bytes,
             max_incoming: usize::try_from(self.policy.max_incoming_per_node).unwrap_or(usize::MAX),
             ..Config::default()
@@ -382,11 +384,11 @@ impl NodeSettings {
     }
 }
 
-/// A founder does not bind itself before every seed has answered, and the one that is set when nobody has set any may be no
-/// node at all: who has founders does without it.
+/// Returns the effective seeds. The default seed is ignored if `founders` is set, because bootstrap waits for every
+/// seed and the default one may not exist.
 fn seeds_of(cluster: &ClusterSection) -> Vec<String> {
     let seeds: Vec<String> = cluster.seeds.iter().map(ToString::to_string).collect();
-    if !cluster.founders.is_empty() && seeds == [UNSET_SEED] { Vec::new() } else { seeds }
+    if !cluster.founders.is_empty() && seeds == [DEFAULT_SEED] { Vec::new() } else { seeds }
 }
 
 #[cfg(test)]
@@ -394,21 +396,21 @@ pub(crate) mod tests {
     use super::*;
 
     #[test]
-    fn the_sample_is_complete_and_good() {
-        scatter_service::configuration::check_sample::<NodeSettings>().expect("a good sample");
+    fn sample_is_complete_and_valid() {
+        scatter_service::configuration::check_sample::<NodeSettings>().expect("a valid sample");
     }
 
     #[test]
-    fn by_default_a_node_ends_before_docker_kills_it() {
-        assert!(sample().drain() + scatter_service::process::GRACE < Duration::from_secs(10));
+    fn default_shutdown_fits_docker_stop_timeout() {
+        assert!(sample().drain() + scatter_service::process::EXIT_GRACE_PERIOD < Duration::from_secs(10));
     }
 
     #[test]
-    fn founders_do_without_the_seed_that_nobody_set() {
+    fn initial_members_ignore_default_seed() {
         let mut settings: toml::Table = toml::from_str(NodeSettings::SAMPLE).expect("TOML");
         let cluster: ClusterSection = settings.remove("cluster").expect("a section").try_into().expect("good");
-        assert_eq!(cluster.seeds.iter().map(ToString::to_string).collect::<Vec<_>>(), [UNSET_SEED]);
-        assert_eq!(seeds_of(&cluster), [UNSET_SEED]);
+        assert_eq!(cluster.seeds.iter().map(ToString::to_string).collect::<Vec<_>>(), [DEFAULT_SEED]);
+        assert_eq!(seeds_of(&cluster), [DEFAULT_SEED]);
         let founding = ClusterSection { founders: cluster.seeds.clone(), ..cluster.clone() };
         assert_eq!(seeds_of(&founding), [""; 0]);
         let other: Address = "127.0.0.1:7002".parse().expect("an address");
@@ -429,11 +431,11 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn sizes_and_thresholds_that_do_not_fit_each_other_are_told_by_name() {
+    fn inconsistent_policy_settings_are_reported_by_key() {
         let refused = |change: fn(&mut PolicySection)| {
             let mut settings = sample();
             change(&mut settings.policy);
-            settings.check().expect_err("does not fit").key
+            settings.check().expect_err("invalid settings").key
         };
         assert_eq!(sample().check().map_err(|wrong| wrong.key), Ok(()));
         assert_eq!(refused(|policy| policy.min_size = 9), "policy.min_size");
@@ -446,7 +448,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_memtable_is_neither_tiny_nor_all_there_is() {
+    fn memtable_size_is_bounded() {
         for (bytes, is_good) in [(0, true), (8, false), (64 << 10, true), (1 << 20, true), (usize::MAX, false)] {
             let mut settings = sample();
             settings.storage.memtable_bytes = bytes;
@@ -456,7 +458,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn the_sample_says_the_defaults_of_core_policies_and_gossip() {
+    fn sample_matches_core_policy_and_gossip_defaults() {
         let mut settings = sample();
         settings.node.memory_bytes = 2 << 30;
         let (sample, default) = (settings.core(), Config::default());

@@ -1,7 +1,7 @@
-//! Log and store on a disk that really fills up: a tiny file system in a mount namespace of its own.
+//! Tests the log and the store on a really full disk: a tiny file system in a private mount namespace.
 //!
-//! Where the system does not let a test make one, the test says so and proves nothing; the log's own limit of bytes is
-//! tested everywhere.
+//! A test is skipped with a message if the host does not allow the mount. The log's unit tests simulate a full disk on
+//! every host.
 
 use bytes::Bytes;
 use rand::{RngCore, SeedableRng, rngs::SmallRng};
@@ -17,11 +17,12 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 const DISK: &str = "SCATTER_TEST_DISK";
-const CANNOT: i32 = 99;
-/// How long either may take to notice that there is space again.
-const PATIENCE: Duration = Duration::from_secs(60);
+const MOUNT_FAILED: i32 = 99;
+/// The time allowed for recovery once disk space is available again.
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Runs the named test of this file again, on a disk of 24 MiB. Returns the disk inside of that run.
+/// Reruns `test` in a child process with a 24 MiB tmpfs. Returns the mount point when called in that child, which then
+/// runs the test body, and `None` in the parent.
 fn on_a_small_disk(test: &str) -> Option<PathBuf> {
     let mount = format!(r#"mount -t tmpfs -o size=24m tmpfs "${DISK}""#);
     let disk = on_a_disk(test, &["--user", "--map-root-user", "--mount"], &mount);
@@ -32,7 +33,7 @@ fn on_a_small_disk(test: &str) -> Option<PathBuf> {
     })
 }
 
-/// The same on btrfs, which takes root and its tools, so that few machines can.
+/// Like [`on_a_small_disk`], but with Btrfs. This needs root and `mkfs.btrfs`, so most hosts skip it.
 fn on_a_small_btrfs(test: &str) -> Option<PathBuf> {
     let image = format!(r#""${DISK}/image""#);
     let mount = format!(r#"truncate -s 128m {image} && mkfs.btrfs -q -M {image} && mount -o loop {image} "${DISK}""#);
@@ -42,13 +43,13 @@ fn on_a_small_btrfs(test: &str) -> Option<PathBuf> {
     })
 }
 
-/// Runs the named test again where `mount` has put a disk. Tells why if it cannot.
+/// Reruns `test` in new namespaces after the shell command `mount`. Returns an error if mounting is not possible.
 fn on_a_disk(test: &str, namespaces: &[&str], mount: &str) -> Result<Option<PathBuf>, String> {
     if let Some(disk) = std::env::var_os(DISK) {
         return Ok(Some(disk.into()));
     }
     let disk = tempfile::tempdir().expect("a directory to mount on");
-    let script = format!(r#"{{ {mount}; }} || exit {CANNOT}; exec "$0" "$@""#);
+    let script = format!(r#"{{ {mount}; }} || exit {MOUNT_FAILED}; exec "$0" "$@""#);
     let status = Command::new("unshare")
         .args(namespaces)
         .args(["sh", "-c", &script])
@@ -58,8 +59,8 @@ fn on_a_disk(test: &str, namespaces: &[&str], mount: &str) -> Result<Option<Path
         .status();
     match status {
         Ok(status) if status.success() => Ok(None),
-        Ok(status) if status.code() != Some(CANNOT) && status.code() != Some(1) => panic!("{test}: {status}"),
-        Ok(_) | Err(_) => Err("this system does not let a test mount such a disk".to_owned()),
+        Ok(status) if status.code() != Some(MOUNT_FAILED) && status.code() != Some(1) => panic!("{test}: {status}"),
+        Ok(_) | Err(_) => Err("this host does not allow the test to mount the disk".to_owned()),
     }
 }
 
@@ -69,13 +70,13 @@ fn ballast(disk: &Path) -> PathBuf {
     path
 }
 
-/// Leaves not a block of the disk.
-fn take_the_rest(disk: &Path) -> PathBuf {
+/// Creates a file that uses all remaining disk space.
+fn fill_disk(disk: &Path) -> PathBuf {
     let path = disk.join("the-rest");
     let mut file = std::fs::File::create(&path).expect("a file");
     let mut bytes = 1 << 20;
     while bytes >= 4096 {
-        // Compressed away otherwise, should the file system do that.
+        // Write random data, in case the file system compresses.
         let is_taken = file.write_all(&noise(bytes as u64, bytes)).and_then(|()| file.sync_data()).is_ok();
         bytes /= if is_taken { 1 } else { 2 };
     }
@@ -89,8 +90,8 @@ fn noise(seed: u64, length: usize) -> Vec<u8> {
 }
 
 #[test]
-fn the_store_refuses_reads_on_and_recovers() {
-    let Some(disk) = on_a_small_disk("the_store_refuses_reads_on_and_recovers") else { return };
+fn full_store_rejects_writes_serves_reads_and_recovers() {
+    let Some(disk) = on_a_small_disk("full_store_rejects_writes_serves_reads_and_recovers") else { return };
     let ballast = ballast(&disk);
     let settings =
         RocksSettings { memtables: Memtables::Fixed(1 << 20), cache_bytes: 1 << 20, ..RocksSettings::default() };
@@ -114,24 +115,24 @@ fn the_store_refuses_reads_on_and_recovers() {
         let value = store.get(format!("key{number:08}").as_bytes()).unwrap();
         assert_eq!(value.as_deref(), Some(&noise(number, 4096)[..]), "key {number} of {written}");
     }
-    // Should the process end here, another finds a store that is whole.
+    // A crash at this point must leave a consistent store.
     let killed = tempfile::tempdir_in("/var/tmp").unwrap();
     let mut files: Vec<_> = std::fs::read_dir(disk.join("data")).unwrap().map(|file| file.unwrap().path()).collect();
     files.sort_by_key(|file| file.extension().is_some_and(|extension| extension == "sst"));
     for file in files {
-        // RocksDB clears away what a failed flush has left meanwhile.
+        // RocksDB may delete the leftovers of a failed flush during the copy.
         if let Err(error) = std::fs::copy(&file, killed.path().join(file.file_name().unwrap())) {
             assert_eq!(error.kind(), std::io::ErrorKind::NotFound, "{}", file.display());
         }
     }
-    let found = RocksStore::open(killed.path(), &settings).expect("it opens");
+    let found = RocksStore::open(killed.path(), &settings).expect("the store opens");
     assert!(found.get(b"key00000000").unwrap().is_some());
     drop(found);
     std::fs::remove_file(ballast).unwrap();
     let started = Instant::now();
     while let Err(error) = write(written).and_then(|()| store.flush()) {
         assert_eq!(error, StoreError::NoSpace);
-        assert!(started.elapsed() < PATIENCE, "does not recover");
+        assert!(started.elapsed() < RECOVERY_TIMEOUT, "did not recover");
         std::thread::sleep(Duration::from_millis(50));
     }
     drop(store);
@@ -158,7 +159,7 @@ fn the_log_keeps_its_reserve_on_btrfs() {
     let replica = ReplicaName { group, node: NodeId(1), incarnation: Incarnation(1) };
     log.append(&[Write::Create { replica, after: Slot(0), inviter: None }]).unwrap();
     log.sync().unwrap();
-    let rest = take_the_rest(&disk);
+    let rest = fill_disk(&disk);
     let accept = |slot: u64| {
         let entry =
             Entry { kind: EntryKind::Commands, clock: EntryClock::default(), body: Bytes::from(noise(slot, 50_000)) };
@@ -166,12 +167,12 @@ fn the_log_keeps_its_reserve_on_btrfs() {
     };
     let mut slot = 1;
     while log.append(&accept(slot)).is_ok() {
-        log.sync().expect("a file that was prepared can be written");
-        log.tidy().unwrap();
+        log.sync().expect("a preallocated file is writable");
+        log.maintain().unwrap();
         slot += 1;
         assert!(slot < 1000, "never full");
     }
-    assert!(slot > 10, "refused at {slot}");
+    assert!(slot > 10, "rejected at {slot}");
     log.append_reserved(&[Write::Truncate { group, through: Slot(slot - 2) }]).expect("the reserve");
     log.sync().expect("the reserve can be written");
     std::fs::remove_file(rest).unwrap();
@@ -181,8 +182,8 @@ fn the_log_keeps_its_reserve_on_btrfs() {
 }
 
 #[test]
-fn the_log_refuses_cleanly_and_recovers() {
-    let Some(disk) = on_a_small_disk("the_log_refuses_cleanly_and_recovers") else { return };
+fn full_log_rejects_cleanly_and_recovers() {
+    let Some(disk) = on_a_small_disk("full_log_rejects_cleanly_and_recovers") else { return };
     let ballast = ballast(&disk);
     let settings = small_log();
     let path = disk.join("log");
@@ -202,7 +203,7 @@ fn the_log_refuses_cleanly_and_recovers() {
             Err(error) => break error,
         }
         log.sync().unwrap();
-        log.tidy().unwrap();
+        log.maintain().unwrap();
         assert!(slot < 10_000, "never full");
     };
     assert!(matches!(refused, LogError::NoSpace), "{refused}");
@@ -214,9 +215,9 @@ fn the_log_refuses_cleanly_and_recovers() {
     let started = Instant::now();
     while let Err(error) = log.append(&accept(slot)) {
         assert!(matches!(error, LogError::NoSpace), "{error}");
-        assert!(started.elapsed() < PATIENCE, "does not recover");
+        assert!(started.elapsed() < RECOVERY_TIMEOUT, "did not recover");
         std::thread::sleep(Duration::from_millis(50));
-        log.tidy().unwrap();
+        log.maintain().unwrap();
     }
     log.sync().unwrap();
     drop(log);

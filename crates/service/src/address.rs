@@ -1,4 +1,4 @@
-//! Where something listens or is reached.
+//! Network addresses of the form `host:port`, for listening and connecting.
 
 use serde::{Deserialize, Deserializer, Serialize};
 use std::fmt;
@@ -15,55 +15,54 @@ pub struct Address {
     port: u16,
 }
 
-/// A text is not an [`Address`].
+/// The error for a string that is not a valid [`Address`].
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("`{0}` is not a host and port such as 127.0.0.1:8080, [::1]:8080 or node-1.example:7000")]
 pub struct AddressError(String);
 
-/// The longest host name of the domain name system.
+/// The maximum length of a DNS name.
 const MAX_HOST_BYTES: usize = 253;
 
-/// How long a program waits for the name on which it is to listen: a container's own may come a little after the container.
-const NAME_PATIENCE: Duration = Duration::from_secs(30);
+/// How long to retry resolving a listen address. A container's DNS name may appear shortly after the container starts.
+const RESOLVE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The pause before it is looked up again.
-const LOOK_AGAIN: Duration = Duration::from_millis(500);
+const RESOLVE_RETRY_DELAY: Duration = Duration::from_millis(500);
 
 impl Address {
-    /// The host: a name, or an IP address without brackets.
+    /// Returns the host name, or the IP address without brackets.
     #[must_use]
     pub fn host(&self) -> &str {
         &self.host
     }
 
-    /// The port.
+    /// Returns the port.
     #[must_use]
     pub const fn port(&self) -> u16 {
         self.port
     }
 
-    /// The same host with another port.
+    /// Returns this address with a different port.
     #[must_use]
     pub fn with_port(&self, port: u16) -> Self {
         Self { host: self.host.clone(), port }
     }
 
-    /// Whether the host means all addresses of the machine, which is a place to listen and none to be reached.
+    /// Returns true for a wildcard address (`0.0.0.0` or `::`), which can be bound but not advertised.
     #[must_use]
-    pub fn is_everywhere(&self) -> bool {
+    pub fn is_wildcard(&self) -> bool {
         self.host.parse().is_ok_and(|ip: IpAddr| ip.is_unspecified())
     }
 
-    /// Whether only this machine reaches the host.
+    /// Returns true for a loopback address or `localhost`.
     #[must_use]
     pub fn is_loopback(&self) -> bool {
         let address = self.host().parse::<std::net::IpAddr>();
         address.map_or_else(|_| self.host().eq_ignore_ascii_case("localhost"), |ip| ip.to_canonical().is_loopback())
     }
 
-    /// Where a program on the same machine reaches what listens here.
+    /// Returns the address at which a local process reaches this listener. A wildcard address becomes loopback.
     #[must_use]
-    pub fn from_here(&self) -> Self {
+    pub fn for_local_client(&self) -> Self {
         let host = match self.host.parse() {
             Ok(IpAddr::V4(ip)) if ip.is_unspecified() => Ipv4Addr::LOCALHOST.to_string(),
             Ok(IpAddr::V6(ip)) if ip.is_unspecified() => Ipv6Addr::LOCALHOST.to_string(),
@@ -72,21 +71,23 @@ impl Address {
         Self { host, port: self.port }
     }
 
-    /// The socket addresses the host stands for, asking the resolver if it is a name; never empty. A name that cannot be found yet is
-    /// waited for, for a while.
+    /// Resolves the host to at least one socket address. Failed DNS lookups are retried for 30 s.
     pub async fn resolve(&self) -> std::io::Result<Vec<SocketAddr>> {
-        let until = Instant::now() + NAME_PATIENCE;
-        let mut told = false;
+        let deadline = Instant::now() + RESOLVE_TIMEOUT;
+        let mut has_warned = false;
         loop {
             let error = match self.look_up().await {
                 Ok(found) => return Ok(found),
-                Err(error) if Instant::now() >= until => return Err(error),
+                Err(error) if Instant::now() >= deadline => return Err(error),
                 Err(error) => error,
             };
-            if !std::mem::replace(&mut told, true) {
-                tracing::warn!(name = self.host, %error, patience = ?NAME_PATIENCE, "waiting for a name that is not found yet");
+            if !std::mem::replace(&mut has_warned, true) {
+                tracing::warn!(
+                    name = self.host, %error, patience = ?RESOLVE_TIMEOUT,
+                    "cannot resolve the host name yet; retrying"
+                );
             }
-            tokio::time::sleep(LOOK_AGAIN).await;
+            tokio::time::sleep(RESOLVE_RETRY_DELAY).await;
         }
     }
 
@@ -98,7 +99,7 @@ impl Address {
         Ok(found)
     }
 
-    /// For settings where the empty string means "none": `#[serde(deserialize_with = "Address::optional")]`.
+    /// Deserializes the empty string as `None`. Use with `#[serde(deserialize_with = "Address::optional")]`.
     pub fn optional<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Self>, D::Error> {
         let text = String::deserialize(deserializer)?;
         if text.is_empty() {
@@ -112,25 +113,25 @@ impl FromStr for Address {
     type Err = AddressError;
 
     fn from_str(text: &str) -> Result<Self, AddressError> {
-        let wrong = || AddressError(text.to_owned());
-        let (host, port) = text.rsplit_once(':').ok_or_else(wrong)?;
+        let invalid = || AddressError(text.to_owned());
+        let (host, port) = text.rsplit_once(':').ok_or_else(invalid)?;
         let host = match host.strip_prefix('[') {
             Some(rest) => {
-                let inner = rest.strip_suffix(']').ok_or_else(wrong)?;
-                inner.parse::<Ipv6Addr>().map_err(|_| wrong())?;
+                let inner = rest.strip_suffix(']').ok_or_else(invalid)?;
+                inner.parse::<Ipv6Addr>().map_err(|_| invalid())?;
                 inner
             }
-            None if host.contains(':') => return Err(wrong()),
+            None if host.contains(':') => return Err(invalid()),
             None => host,
         };
-        let known = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'-' | b'_' | b':' | b'%');
-        if host.is_empty() || host.len() > MAX_HOST_BYTES || !host.bytes().all(known) {
-            return Err(wrong());
+        let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'-' | b'_' | b':' | b'%');
+        if host.is_empty() || host.len() > MAX_HOST_BYTES || !host.bytes().all(is_allowed) {
+            return Err(invalid());
         }
         if !port.bytes().all(|byte| byte.is_ascii_digit()) {
-            return Err(wrong());
+            return Err(invalid());
         }
-        Ok(Self { host: host.to_owned(), port: port.parse().map_err(|_| wrong())? })
+        Ok(Self { host: host.to_owned(), port: port.parse().map_err(|_| invalid())? })
     }
 }
 
@@ -169,33 +170,33 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reads_what_it_writes() {
+    fn address_round_trips() {
         for text in ["127.0.0.1:8080", "[::1]:7000", "node-1.scatter.svc:1", "localhost:65535", "0.0.0.0:0"] {
             assert_eq!(text.parse::<Address>().expect("an address").to_string(), text);
         }
     }
 
     #[test]
-    fn tells_a_place_to_listen_from_one_to_be_reached() {
+    fn detects_wildcard_addresses() {
         for (text, expected) in [("0.0.0.0:1", true), ("[::]:1", true), ("127.0.0.1:1", false), ("node-1:1", false)] {
-            assert_eq!(text.parse::<Address>().expect("an address").is_everywhere(), expected, "{text}");
+            assert_eq!(text.parse::<Address>().expect("an address").is_wildcard(), expected, "{text}");
         }
     }
 
     #[test]
-    fn all_addresses_are_reached_at_the_machines_own() {
+    fn wildcard_maps_to_loopback() {
         for (listen, expected) in [
             ("0.0.0.0:1", "127.0.0.1:1"),
             ("[::]:2", "[::1]:2"),
             ("10.0.0.1:3", "10.0.0.1:3"),
             ("node-1:4", "node-1:4"),
         ] {
-            assert_eq!(listen.parse::<Address>().expect("an address").from_here().to_string(), expected);
+            assert_eq!(listen.parse::<Address>().expect("an address").for_local_client().to_string(), expected);
         }
     }
 
     #[test]
-    fn refuses_what_is_no_address() {
+    fn rejects_invalid_addresses() {
         for text in ["", ":", "a", "a:", ":1", "a:b", "a:65536", "::1:80", "[::1]", "[x]:1", "a b:1", "a:+1", "a:-1"] {
             let error = text.parse::<Address>().expect_err(text);
             assert!(error.to_string().contains("host and port"), "{error}");

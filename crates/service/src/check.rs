@@ -1,5 +1,4 @@
-//! `--check`: a program asks the running one that its settings describe how it is. An image without a shell has nothing else to ask
-//! with.
+//! The `--check` flag: a health check of a running program, for container images that have no shell or curl.
 
 use crate::{Address, Program};
 use serde::Deserialize;
@@ -8,26 +7,25 @@ use std::net::{SocketAddr, TcpStream, ToSocketAddrs as _};
 use std::sync::mpsc;
 use std::time::Duration;
 
-/// How long the answer may take, finding a name included.
-const PATIENCE: Duration = Duration::from_secs(5);
+/// The timeout for the whole check, including the DNS lookup.
+const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Most bytes of a reply that are read.
-const MOST_BYTES: u64 = 64 << 10;
+const MAX_RESPONSE_BYTES: u64 = 64 << 10;
 
-/// What a running program is asked.
+/// The kind of health check.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Probe {
-    /// Whether it answers at all.
+    /// Liveness: the program responds.
     Live,
-    /// Whether it is able to serve.
+    /// Readiness: the program can serve requests.
     Ready,
 }
 
 impl Probe {
-    /// Every probe's name on the command line.
+    /// The values that `--check` accepts.
     pub(crate) const NAMES: [&str; 2] = ["live", "ready"];
 
-    pub(crate) fn named(name: &str) -> Option<Self> {
+    pub(crate) fn from_name(name: &str) -> Option<Self> {
         [Self::Live, Self::Ready].into_iter().find(|probe| probe.name() == name)
     }
 
@@ -46,48 +44,47 @@ impl Probe {
     }
 }
 
-/// A reply, as far as a check needs it.
+/// The parts of an HTTP response that a check uses.
 #[derive(PartialEq, Eq, Debug)]
 struct Reply {
     status: u16,
-    /// The body's own explanation, on one line.
+    /// The `detail` field of an `application/problem+json` body, or else the whole body, joined into one line.
     detail: String,
 }
 
-/// Asks the program that listens on `listen` (the setting `http.listen`). Either way the answer is one line for a person.
+/// Probes the program that listens on `listen` (the setting `http.listen`). Both `Ok` and `Err` hold a line to print.
 pub(crate) fn check(program: &Program, listen: &Address, probe: Probe) -> Result<String, String> {
-    let address = listen.from_here();
-    let (tell, told) = mpsc::channel();
-    let asked = address.clone();
-    // On a thread that nobody waits for: a name server may take as long as it likes.
-    std::thread::spawn(move || tell.send(ask(&asked, probe)));
-    let reply = told.recv_timeout(PATIENCE).unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
-    let (name, what) = (program.name, probe.name());
+    let address = listen.for_local_client();
+    let (sender, receiver) = mpsc::channel();
+    let target = address.clone();
+    // Use a detached thread, because a DNS lookup can block past the timeout.
+    std::thread::spawn(move || sender.send(send_probe(&target, probe)));
+    let reply = receiver.recv_timeout(TIMEOUT).unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
+    let (name, state) = (program.name, probe.name());
     match reply {
-        Ok(Reply { status: 200, .. }) => Ok(format!("{name} at {address} is {what}")),
-        Ok(Reply { status, detail }) => Err(format!("{name} at {address} is not {what}: {detail} (status {status})")),
-        Err(error) => Err(format!("{name} at {address} (`http.listen`) is not {what}: {}", explain(&error))),
+        Ok(Reply { status: 200, .. }) => Ok(format!("{name} at {address} is {state}")),
+        Ok(Reply { status, detail }) => Err(format!("{name} at {address} is not {state}: {detail} (status {status})")),
+        Err(error) => Err(format!("{name} at {address} (`http.listen`) is not {state}: {}", explain(&error))),
     }
 }
 
 fn explain(error: &io::Error) -> String {
     match error.kind() {
-        io::ErrorKind::ConnectionRefused => "nobody listens there".to_owned(),
-        io::ErrorKind::TimedOut => format!("no answer within {} s", PATIENCE.as_secs()),
+        io::ErrorKind::ConnectionRefused => "connection refused".to_owned(),
+        io::ErrorKind::TimedOut => format!("no answer within {} s", TIMEOUT.as_secs()),
         _ => error.to_string(),
     }
 }
 
-fn ask(address: &Address, probe: Probe) -> io::Result<Reply> {
+fn send_probe(address: &Address, probe: Probe) -> io::Result<Reply> {
     let found: Vec<SocketAddr> = (address.host(), address.port()).to_socket_addrs()?.collect();
     let mut stream = TcpStream::connect(&found[..])?;
-    // The older version, in which a reply is over when the connection is.
+    // With HTTP/1.0 the response ends when the connection closes, so there are no chunks to parse.
     write!(stream, "GET {} HTTP/1.0\r\nHost: {address}\r\n\r\n", probe.path())?;
     let mut bytes = Vec::new();
-    let read = stream.take(MOST_BYTES).read_to_end(&mut bytes);
-    // A reply that is whole counts, however the connection ended.
-    parse(&bytes)
-        .ok_or_else(|| read.err().unwrap_or_else(|| io::Error::other("what answers there does not speak HTTP")))
+    let read = stream.take(MAX_RESPONSE_BYTES).read_to_end(&mut bytes);
+    // Ignore a read error if the bytes received so far are a valid response.
+    parse(&bytes).ok_or_else(|| read.err().unwrap_or_else(|| io::Error::other("the response is not HTTP")))
 }
 
 fn parse(bytes: &[u8]) -> Option<Reply> {
@@ -107,7 +104,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_reply_is_told_in_one_line() {
+    fn reply_is_summarized_in_one_line() {
         let reply = |text: &str| parse(text.as_bytes()).map(|reply| (reply.status, reply.detail));
         let problem = "HTTP/1.0 503 Service Unavailable\r\na: b\r\n\r\n{\"status\":503,\"detail\":\"no\\nleader\"}";
         assert_eq!(reply(problem), Some((503, "no leader".to_owned())));
@@ -118,8 +115,8 @@ mod tests {
     }
 
     #[test]
-    fn every_probe_has_its_name() {
-        assert_eq!(Probe::NAMES.map(Probe::named), [Some(Probe::Live), Some(Probe::Ready)]);
-        assert_eq!(Probe::named("well"), None);
+    fn parses_probe_names() {
+        assert_eq!(Probe::NAMES.map(Probe::from_name), [Some(Probe::Live), Some(Probe::Ready)]);
+        assert_eq!(Probe::from_name("well"), None);
     }
 }

@@ -1,8 +1,8 @@
-//! A program's life: settings, logs, runtime, signals, end.
+//! The process lifecycle: loads settings, starts logging and the runtime, handles signals, and sets the exit code.
 
 use crate::check::{Probe, check};
-use crate::configuration::{self, Loaded, Program, Settings};
-use crate::{log, trace};
+use crate::configuration::{self, Invocation, Settings};
+use crate::{Program, Shutdown, log, trace};
 use std::future::Future;
 use std::io::{self, Write as _};
 use std::process::ExitCode;
@@ -10,92 +10,55 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::signal::unix::{SignalKind, signal};
-use tokio_util::sync::CancellationToken;
 
-/// How much longer than its drain a program may take to end before it is ended. With the drain that is set by default it stays
-/// below the ten seconds after which Docker kills.
-pub const GRACE: Duration = Duration::from_secs(4);
+/// The extra time that the process gets after the drain timeout, before it is forced to exit. This period plus the
+/// default drain timeout is less than the 10 s after which Docker sends SIGKILL.
+pub const EXIT_GRACE_PERIOD: Duration = Duration::from_secs(4);
 
-/// Exit code for wrong settings or a wrong command line.
+/// The exit code for invalid settings or an invalid command line.
 const EXIT_USAGE: u8 = 2;
 
-/// Tells everybody in the process that it is about to end. Clones share one state.
-#[derive(Clone, Default, Debug)]
-pub struct Shutdown(CancellationToken, std::sync::Arc<std::sync::OnceLock<std::time::Instant>>);
-
-impl Shutdown {
-    /// A process that goes on.
-    #[must_use]
-    pub fn new() -> Self {
-        Self::default()
-    }
-
-    /// Asks for the end. Repeats change nothing.
-    pub fn request(&self) {
-        self.1.get_or_init(std::time::Instant::now);
-        self.0.cancel();
-    }
-
-    /// How long ago the end was asked for; zero if it was not.
-    #[must_use]
-    pub fn requested_ago(&self) -> Duration {
-        self.1.get().map(std::time::Instant::elapsed).unwrap_or_default()
-    }
-
-    /// Whether the end was asked for.
-    #[must_use]
-    pub fn is_requested(&self) -> bool {
-        self.0.is_cancelled()
-    }
-
-    /// Resolves once the end was asked for.
-    pub async fn requested(&self) {
-        self.0.cancelled().await;
-    }
-
-    /// Resolves `delay` after the shutdown was requested.
-    pub async fn after(&self, delay: Duration) {
-        self.requested().await;
-        let left = delay.saturating_sub(self.requested_ago());
-        // Even a timer of zero is pending until the next tick, and would lose against work that is always ready.
-        if !left.is_zero() {
-            tokio::time::sleep(left).await;
-        }
-    }
-}
-
-/// What a program's main function is handed beside its settings.
+/// The context passed to a program's main function.
 #[derive(Clone, Debug)]
 pub struct Process {
-    /// Who the program is.
+    /// The program's name, version and flags.
     pub program: Program,
-    /// Requested by SIGTERM and SIGINT.
+    /// The shutdown signal, triggered by SIGTERM or SIGINT.
     pub shutdown: Shutdown,
 }
 
-/// Signals that would end or stop a program, and are ignored: a closed terminal, tools that rotate logs and reload
-/// services, a terminal that stops whoever writes in the background, and a limit on the size of files, which is an
-/// error of the write that meets it. (SIGPIPE is ignored by every program in Rust.) A [`crate::Guard`] with files to read takes SIGHUP.
-const IGNORED: [libc::c_int; 5] = [libc::SIGHUP, libc::SIGUSR1, libc::SIGUSR2, libc::SIGTTOU, libc::SIGXFSZ];
-
-/// Runs a program: loads its settings from the real command line and environment, starts logs, a multi-threaded runtime
-/// and the watch on signals, then `main`. To be returned from the binary's `fn main`.
+/// Signals that are ignored because their default action would terminate or stop the process.
 ///
-/// The exit code is 0 after `main` succeeds, and after a signal even if `main` does not end within its drain; 1 after
-/// `main` fails, 2 for wrong settings or files that they name. A second signal ends the process at once.
+/// - SIGHUP, SIGUSR1 and SIGUSR2 come from closed terminals, log rotation and service reloads.
+///   [`crate::SecurityContext`] later installs a SIGHUP handler if it has files to reload.
+/// - SIGTTOU stops a background process that writes to the terminal.
+/// - SIGXFSZ reports the file size limit. With the signal ignored, the write returns an error.
+///
+/// The Rust runtime already ignores SIGPIPE.
+const IGNORED_SIGNALS: [libc::c_int; 5] = [libc::SIGHUP, libc::SIGUSR1, libc::SIGUSR2, libc::SIGTTOU, libc::SIGXFSZ];
+
+/// Loads the settings, starts logging, a multi-threaded runtime and signal handling, and then runs `main`.
+///
+/// Returns the exit code:
+///
+/// - 0 if `main` succeeds, or if draining times out after a signal.
+/// - 1 if `main` fails.
+/// - 2 if the settings, or the files that they name, are invalid.
+///
+/// A second SIGTERM or SIGINT makes the process exit immediately.
 pub fn run<T, F>(program: Program, main: impl FnOnce(T, Process) -> F) -> ExitCode
 where
     T: Settings,
     F: Future<Output = Result<(), Box<dyn std::error::Error + Send + Sync>>>,
 {
     ignore_signals();
-    close_files_to_others();
+    restrict_umask();
     let code = match configuration::load::<T>(&program, std::env::args_os(), std::env::vars_os()) {
-        Ok(Loaded::Run(settings)) => run_with(program, *settings, main),
-        Ok(Loaded::Check(settings, probe)) => ask(program, &*settings, probe),
-        Ok(Loaded::Print(text)) => print(program, &text),
+        Ok(Invocation::Run(settings)) => run_with(program, *settings, main),
+        Ok(Invocation::Check(settings, probe)) => run_check(program, &*settings, probe),
+        Ok(Invocation::Print(text)) => print(program, &text),
         Err(error) => {
-            log::say(&format!("{}: {error}", program.name));
+            log::write_raw(&format!("{}: {error}", program.name));
             ExitCode::from(EXIT_USAGE)
         }
     };
@@ -104,20 +67,20 @@ where
 }
 
 fn ignore_signals() {
-    for signal in IGNORED {
-        // SAFETY: no handler is installed, and none of ours is replaced: nothing else runs yet. It fails for unknown
-        // signals alone.
+    for signal in IGNORED_SIGNALS {
+        // SAFETY: `SIG_IGN` runs no code, and no handler has been installed yet. The call fails only for invalid signal
+        // numbers.
         unsafe { libc::signal(signal, libc::SIG_IGN) };
     }
 }
 
-fn close_files_to_others() {
-    // SAFETY: umask takes a number and cannot fail. Nothing else runs yet, so no file is made between the two calls.
+fn restrict_umask() {
+    // SAFETY: `umask` cannot fail. No other thread is running yet, so no file is created between the two calls.
     unsafe { libc::umask(libc::umask(0) | 0o027) };
 }
 
-/// Asks the running program that these settings describe, for `--check`.
-fn ask(program: Program, settings: &impl Settings, probe: Probe) -> ExitCode {
+/// Runs `--check` against the program that listens on `http.listen`, and prints the result.
+fn run_check(program: Program, settings: &impl Settings, probe: Probe) -> ExitCode {
     let answer = match settings.http() {
         Some(http) => check(&program, &http.listen, probe),
         None => Err(format!("{} serves no HTTP", program.name)),
@@ -131,10 +94,10 @@ fn print(program: Program, text: &str) -> ExitCode {
     let mut out = io::stdout();
     match out.write_all(text.as_bytes()).and_then(|()| out.flush()) {
         Ok(()) => ExitCode::SUCCESS,
-        // A reader that has gone away wants no more of it.
+        // It is not an error if the process that reads standard output, such as `head`, exits early.
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => ExitCode::SUCCESS,
         Err(error) => {
-            log::say(&format!("{}: cannot write to standard output: {error}", program.name));
+            log::write_raw(&format!("{}: cannot write to standard output: {error}", program.name));
             ExitCode::FAILURE
         }
     }
@@ -153,13 +116,13 @@ where
             return ExitCode::FAILURE;
         }
     };
-    let code = runtime.block_on(live(program, settings, main));
-    // Work that is stuck in a blocking call does not keep the process.
+    let code = runtime.block_on(supervise(program, settings, main));
+    // Do not wait for tasks that are stuck in blocking calls.
     runtime.shutdown_background();
     code
 }
 
-async fn live<T, F>(program: Program, settings: T, main: impl FnOnce(T, Process) -> F) -> ExitCode
+async fn supervise<T, F>(program: Program, settings: T, main: impl FnOnce(T, Process) -> F) -> ExitCode
 where
     T: Settings,
     F: Future<Output = Result<(), Box<dyn std::error::Error + Send + Sync>>>,
@@ -176,7 +139,7 @@ where
     let drain = settings.drain();
     let overdue = async {
         shutdown.requested().await;
-        tokio::time::sleep(drain + GRACE).await;
+        tokio::time::sleep(drain + EXIT_GRACE_PERIOD).await;
     };
     let process = Process { program, shutdown: shutdown.clone() };
     tokio::select! {
@@ -184,7 +147,7 @@ where
             trace::finish().await;
             match ended {
                 Ok(()) => {
-                    tracing::info!("ended");
+                    tracing::info!("shutdown complete");
                     ExitCode::SUCCESS
                 }
                 Err(error) => {
@@ -194,8 +157,9 @@ where
             }
         }
         () = overdue => {
-            tracing::warn!(?drain, "ended with work under way: it took longer than the drain");
-            // One that ends by itself does so because it failed, and whoever watches it is to start it again.
+            tracing::warn!(?drain, "shutdown timed out; exiting with work still in progress");
+            // If no signal requested the shutdown, the program requested it because of a failure. Exit with code 1 in
+            // that case, so that the supervisor restarts the program.
             if signalled.load(Ordering::Relaxed) { ExitCode::SUCCESS } else { ExitCode::FAILURE }
         }
     }
@@ -211,11 +175,11 @@ fn watch_signals(shutdown: Shutdown, signalled: Arc<AtomicBool>) -> io::Result<(
                 _ = interrupt.recv() => "SIGINT",
             };
             if nth > 1 {
-                tracing::warn!(signal = name, "ended by a second signal");
+                tracing::warn!(signal = name, "exiting on a second signal");
                 log::flush();
                 std::process::exit(1);
             }
-            tracing::info!(signal = name, "draining; a second signal ends at once");
+            tracing::info!(signal = name, "draining; a second signal exits immediately");
             signalled.store(true, Ordering::Relaxed);
             shutdown.request();
         }

@@ -1,38 +1,38 @@
-//! Ten thousand idle connections, in a process of their own because its memory is measured.
+//! Checks the memory cost of 10,000 idle connections. The test has its own binary because it measures process memory.
 
-use scatter_service::http::{HttpSettings, ServerMetrics, Site, bind, serve};
+use scatter_service::http::{CommonHandler, HttpSettings, ServerMetrics, bind, serve};
 use scatter_service::{Program, Shutdown, metrics};
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// What the programs use.
+/// The allocator that the shipped programs use.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 const PROGRAM: Program = Program { name: "scatter-test", about: "A test.", version: "9.8.7", flags: &[] };
 
-const WANTED: u64 = 10_000;
+const CONNECTIONS: u64 = 10_000;
 
-/// Files that the process keeps open beside connections.
-const OTHER_FILES: u64 = 200;
+/// File descriptors reserved for uses other than connections.
+const RESERVED_FILES: u64 = 200;
 
-/// Long enough for anything that should happen, on any machine.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// A generous timeout, so that slow hosts do not fail the test.
+const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// More than a connection may cost before its first request. What one that has spoken costs is only printed: its buffers
-/// are given back to the allocator, which gives pages back as it likes.
-const MOST_BYTES: u64 = 4096;
+/// The maximum memory that a connection may use before its first request. The memory use after requests is printed but
+/// not asserted, because the allocator decides when to return freed pages to the OS.
+const MAX_BYTES_PER_CONNECTION: u64 = 4096;
 
-/// Resident bytes of this process. The clients' ends are bare sockets, which cost it nothing.
+/// Returns the resident memory of this process. The client sockets use only kernel memory, so they do not count.
 fn resident_bytes() -> u64 {
     let status = std::fs::read_to_string("/proc/self/statm").expect("statm");
     status.split(' ').nth(1).and_then(|pages| pages.parse::<u64>().ok()).expect("a number") * 4096
 }
 
 fn start() -> SocketAddr {
-    let (tell, told) = std::sync::mpsc::channel();
+    let (sender, receiver) = std::sync::mpsc::channel();
     std::thread::spawn(move || {
         let runtime =
             tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().expect("a runtime");
@@ -41,18 +41,18 @@ fn start() -> SocketAddr {
                 HttpSettings { listen: "127.0.0.1:0".parse().expect("an address"), ..HttpSettings::default() };
             let registry = metrics::registry();
             let server_metrics = ServerMetrics::register(&registry).expect("metrics");
-            let site = Site::new(&PROGRAM, registry, Arc::new(|| Ok(())), "{}", Shutdown::new());
+            let common = CommonHandler::new(&PROGRAM, registry, Arc::new(|| Ok(())), "{}", Shutdown::new());
             let listener = bind(&settings.listen, "http.listen").await.expect("bound");
-            tell.send(listener.local_address()).expect("heard");
-            serve(listener, &settings, server_metrics, Arc::new(site), Shutdown::new()).await;
+            sender.send(listener.local_address()).expect("the receiver is alive");
+            serve(listener, &settings, server_metrics, Arc::new(common), Shutdown::new()).await;
         });
     });
-    told.recv().expect("an address")
+    receiver.recv().expect("an address")
 }
 
-fn talk(address: SocketAddr, path: &str) -> String {
+fn send_raw(address: SocketAddr, path: &str) -> String {
     let mut stream = TcpStream::connect(address).expect("connected");
-    stream.set_read_timeout(Some(PATIENCE)).expect("set");
+    stream.set_read_timeout(Some(TIMEOUT)).expect("set");
     write!(stream, "GET {path} HTTP/1.1\r\nhost: t\r\nconnection: close\r\n\r\n").expect("sent");
     let mut text = String::new();
     stream.read_to_string(&mut text).expect("a reply");
@@ -62,12 +62,12 @@ fn talk(address: SocketAddr, path: &str) -> String {
 #[test]
 fn ten_thousand_idle_connections_are_cheap() {
     let limit = rlimit::increase_nofile_limit(u64::MAX).expect("a limit");
-    let count = WANTED.min(limit.saturating_sub(OTHER_FILES) / 2);
-    if count < WANTED {
+    let count = CONNECTIONS.min(limit.saturating_sub(RESERVED_FILES) / 2);
+    if count < CONNECTIONS {
         println!("only {count} connections: the limit on open files is {limit} and both ends are in this process");
     }
     let address = start();
-    talk(address, "/metrics");
+    send_raw(address, "/metrics");
     let before = resident_bytes();
     let mut clients = Vec::new();
     for _ in 0..count {
@@ -75,32 +75,32 @@ fn ten_thousand_idle_connections_are_cheap() {
     }
     let open = format!("scatter_http_connections {}\n", count + 1);
     let started = Instant::now();
-    while !talk(address, "/metrics").contains(&open) {
-        assert!(started.elapsed() < PATIENCE, "not all connections are accepted");
+    while !send_raw(address, "/metrics").contains(&open) {
+        assert!(started.elapsed() < TIMEOUT, "not all connections are accepted");
     }
     let silent = resident_bytes().saturating_sub(before) / count;
-    println!("{silent} bytes for each connection that never spoke");
-    assert!(silent < MOST_BYTES, "{silent} bytes for each connection that never spoke");
-    assert!(talk(address, "/livez").ends_with("ok\n"), "a new client is served");
+    println!("{silent} bytes per connection before its first request");
+    assert!(silent < MAX_BYTES_PER_CONNECTION, "{silent} bytes per connection before its first request");
+    assert!(send_raw(address, "/livez").ends_with("ok\n"), "a new client is served");
 
     for client in &mut clients {
         client.write_all(b"GET /livez HTTP/1.1\r\nhost: t\r\n\r\n").expect("sent");
     }
     let mut reply = [0; 512];
     for client in &mut clients {
-        client.set_read_timeout(Some(PATIENCE)).expect("set");
+        client.set_read_timeout(Some(TIMEOUT)).expect("set");
         assert!(client.read(&mut reply).expect("a reply") > 0);
     }
-    let spoke = resident_bytes().saturating_sub(before) / count;
-    println!("{spoke} bytes for each connection that just spoke");
+    let active = resident_bytes().saturating_sub(before) / count;
+    println!("{active} bytes per connection after one request");
     let parked = format!("scatter_http_connections_parked {count}\n");
     let started = Instant::now();
-    while !talk(address, "/metrics").contains(&parked) {
-        assert!(started.elapsed() < PATIENCE, "not all connections gave their buffers back");
+    while !send_raw(address, "/metrics").contains(&parked) {
+        assert!(started.elapsed() < TIMEOUT, "not all connections were parked");
         std::thread::sleep(Duration::from_millis(50));
     }
-    println!("{} bytes after they gave their buffers back", resident_bytes().saturating_sub(before) / count);
-    // A parked connection is as good as any.
+    println!("{} bytes per parked connection", resident_bytes().saturating_sub(before) / count);
+    // A parked connection still serves requests.
     clients[0].write_all(b"GET /livez HTTP/1.1\r\nhost: t\r\n\r\n").expect("sent");
     assert!(clients[0].read(&mut reply).expect("a reply") > 0);
 }

@@ -1,53 +1,50 @@
-//! Gossip among the hosts: the engine that a node runs, over the simulated network.
+//! Runs the real gossip engine over the simulated network.
 
 use crate::history::Time;
-use crate::invariants::Checked;
+use crate::invariants::CheckResult;
 use crate::plan::{MILLISECOND, SECOND};
 use crate::world::{Event, World};
 use bytes::Bytes;
 use scatter_core::effects::Outgoing;
-use scatter_core::entry::Room;
+use scatter_core::entry::DiskSpace;
 use scatter_core::group::Link;
 use scatter_core::input::Input;
 use scatter_core::message::PeerMessage;
 use scatter_core::ring::routing::RoutingTable;
 use scatter_core::types::{GroupId, NodeId};
-use scatter_gossip::{Flags, Gossip, Identity, Profile, ZoneTrip};
+use scatter_gossip::{Flags, Gossip, Identity, Profile, ZoneRoundTrip};
 
-/// How often a process that belongs to no cluster yet looks whether it does.
-const BEGIN_PERIOD: Time = 100 * MILLISECOND;
+/// The interval at which a node that has not yet joined a cluster checks whether it can start gossip.
+const START_INTERVAL: Time = 100 * MILLISECOND;
 
-/// How many groups a host knows of.
-const MOST_ROUTES: usize = 10_000;
+/// The capacity of a host's routing table, in groups.
+const MAX_ROUTES: usize = 10_000;
 
 impl World {
-    /// What a host tells of itself.
+    /// Returns the profile that a host gossips about itself, which includes its draining flag.
     fn profile(&self, host: usize) -> Profile {
         let Some(rules) = &self.plan.policies else { return Profile::default() };
         let mut flags = Flags::USAGE;
         if self.hosts[host].draining {
             flags = flags.with(Flags::DRAINING);
         }
-        if self.hosts[host].room < Room::Enough {
+        if self.hosts[host].disk_space < DiskSpace::Enough {
             flags = flags.with(Flags::FULL);
         }
         let zone = if rules.zones > 0 { format!("zone-{}", host % rules.zones) } else { String::new() };
         let far = |other: usize| {
             let micros = u32::try_from((host % rules.zones * 7 + other * 11) % 5 * 8_000).unwrap_or(u32::MAX);
-            ZoneTrip { zone: format!("zone-{other}"), micros }
+            ZoneRoundTrip { zone: format!("zone-{other}"), micros }
         };
         let trips = if rules.round_trips { (0..rules.zones).map(far).collect() } else { Vec::new() };
         Profile { http_address: String::new(), zone, flags, trips }
     }
 
-    /// A deadline of a process's gossip may have come.
-    ///
-    /// # Errors
-    /// None of its own.
-    pub(crate) fn gossip_due(&mut self, host: usize) -> Checked {
+    /// Handles a gossip timer event: ticks the engine if its deadline has passed.
+    pub(crate) fn on_gossip_timer(&mut self, host: usize) -> CheckResult {
         if !self.begin_gossip(host) {
             let epoch = self.hosts[host].epoch;
-            self.at(self.now + BEGIN_PERIOD, Event::Gossip(host, epoch));
+            self.at(self.now + START_INTERVAL, Event::Gossip(host, epoch));
             return Ok(());
         }
         let clock = self.hosts[host].clock.instant(self.now);
@@ -59,18 +56,18 @@ impl World {
         if let Some(gossip) = &mut process.gossip {
             gossip.tick(clock);
         }
-        self.gossip_says(host);
+        self.flush_gossip(host);
         Ok(())
     }
 
-    /// Whether gossip runs: it begins once the node belongs to a cluster, and may speak.
+    /// Starts gossip once the node has joined a cluster and is online. Returns true if gossip is running.
     fn begin_gossip(&mut self, host: usize) -> bool {
         let Some(rules) = &self.plan.policies else { return false };
         let settings = rules.gossip.clone();
         if self.hosts[host].process.as_ref().is_some_and(|process| process.gossip.is_some()) {
             return true;
         }
-        if !self.hosts[host].speaks() {
+        if !self.hosts[host].is_online() {
             return false;
         }
         let (profile, seed) = (self.profile(host), self.random.next());
@@ -82,70 +79,70 @@ impl World {
         let record = process.node.record();
         let identity = Identity::new(record.node, record.boot, &target.address);
         let Ok(mut gossip) = Gossip::new(identity, profile, settings, seed, clock) else { return false };
-        for (node, address) in &process.book {
+        for (node, address) in &process.address_book {
             gossip.meet(clock, *node, address);
         }
         process.gossip = Some(gossip);
         true
     }
 
-    /// Another node was met: it said hello, or answered at a seed's address.
-    pub(crate) fn gossip_meets(&mut self, host: usize, node: NodeId, address: &str) {
+    /// Introduces a peer to the gossip engine, after a handshake or a reply from a seed address.
+    pub(crate) fn add_gossip_peer(&mut self, host: usize, node: NodeId, address: &str) {
         let clock = self.hosts[host].clock.instant(self.now);
         let Some(process) = &mut self.hosts[host].process else { return };
         if let Some(gossip) = &mut process.gossip {
             gossip.meet(clock, node, address);
-            self.gossip_says(host);
+            self.flush_gossip(host);
         }
     }
 
-    /// A datagram has come.
-    pub(crate) fn gossip_hears(&mut self, host: usize, from: NodeId, datagram: Bytes) {
+    /// Passes a received datagram to the gossip engine.
+    pub(crate) fn on_gossip_datagram(&mut self, host: usize, from: NodeId, datagram: Bytes) {
         let clock = self.hosts[host].clock.instant(self.now);
         let Some(process) = &mut self.hosts[host].process else { return };
         if let Some(gossip) = &mut process.gossip {
-            let heard = gossip.handle(clock, from, datagram);
-            self.note([27, host as u64, from.0], || format!("host {host} hears gossip of {from}: {heard:?}"));
-            self.gossip_says(host);
+            let result = gossip.handle(clock, from, datagram);
+            self.note([27, host as u64, from.0], || format!("host {host} receives gossip from {from}: {result:?}"));
+            self.flush_gossip(host);
         }
     }
 
-    /// This host tells what has changed about itself and its groups.
-    pub(crate) fn gossip_tells(&mut self, host: usize) {
+    /// Updates the profile, load and group descriptors that a host gossips.
+    pub(crate) fn update_gossip(&mut self, host: usize) {
         let profile = self.profile(host);
         let clock = self.hosts[host].clock.instant(self.now);
         let (load, usage) = self.load_of(host);
         let Some(process) = &mut self.hosts[host].process else { return };
         let own = process.node.id();
-        let led = process.stage.marks().into_iter().filter_map(|(group, _)| {
+        let led = process.applier.applied_slots().into_iter().filter_map(|(group, _)| {
             let (leader, ballot) = process.node.leadership(group)?;
             Some(
                 process
-                    .stage
+                    .applier
                     .state(group)?
                     .descriptor(leader, if leader.is_some() { ballot } else { Default::default() }),
             )
         });
         let descriptors: Vec<_> = led.filter(|descriptor| descriptor.configuration.member(own).is_some()).collect();
         let Some(gossip) = &mut process.gossip else { return };
-        // A profile is within its limits.
+        // Cannot fail: the simulated profile is within the size limits.
         let _ = gossip.set_profile(clock, profile);
         gossip.set_load(clock, load);
         gossip.set_usage(usage);
         gossip.learn_descriptors(clock, &descriptors);
-        self.gossip_says(host);
+        self.flush_gossip(host);
     }
 
-    /// Groups led on a host that hear nothing of a neighbour are told who else lies next to them. Where no gossip runs, what it would
-    /// spread in time is taken from the hosts themselves.
+    /// Sends routing hints to each group that this host leads and that has lost contact with an adjacent group on the
+    /// ring. If the run has no gossip, the simulator takes the hints directly from the state of all hosts.
     ///
     /// # Errors
-    /// The invariant that does not hold after it.
-    pub(crate) fn suggest_neighbours(&mut self, host: usize) -> Checked {
+    /// Returns the first invariant violation.
+    pub(crate) fn suggest_neighbours(&mut self, host: usize) -> CheckResult {
         let epoch = self.hosts[host].epoch;
         let next = self.now + SECOND / 2 + self.random.below(SECOND);
         self.at(next, Event::Neighbours(host, epoch));
-        let level = self.tell_common_level();
+        let level = self.update_common_level();
         if let Some(process) = &mut self.hosts[host].process {
             process.node.note_cluster_level(level);
         }
@@ -154,16 +151,16 @@ impl World {
         if seeking.is_empty() {
             return Ok(());
         }
-        let mut routes = RoutingTable::new(MOST_ROUTES);
+        let mut routes = RoutingTable::new(MAX_ROUTES);
         match &process.gossip {
             Some(gossip) => {
-                for heard in gossip.descriptors() {
-                    routes.learn(heard);
+                for descriptor in gossip.descriptors() {
+                    routes.learn(descriptor);
                 }
             }
             None => {
-                for stage in self.hosts.iter().filter_map(|host| Some(&host.process.as_ref()?.stage)) {
-                    for state in stage.marks().into_iter().filter_map(|(group, _)| stage.state(group)) {
+                for applier in self.hosts.iter().filter_map(|host| Some(&host.process.as_ref()?.applier)) {
+                    for state in applier.applied_slots().into_iter().filter_map(|(group, _)| applier.state(group)) {
                         routes.learn(&state.link().descriptor());
                     }
                 }
@@ -172,13 +169,13 @@ impl World {
         let found: Vec<(GroupId, Vec<Link>)> =
             seeking.into_iter().map(|group| (group, process.node.hints(group, &routes))).collect();
         for (group, links) in found {
-            self.input(host, Input::Found { group, links })?;
+            self.input(host, Input::RoutingHints { group, links })?;
         }
         Ok(())
     }
 
-    /// Sends what the engine has to say, and sets its alarm.
-    fn gossip_says(&mut self, host: usize) {
+    /// Sends the engine's outgoing datagrams and schedules its next timer.
+    fn flush_gossip(&mut self, host: usize) {
         let now = self.now;
         let target = &mut self.hosts[host];
         let Some(process) = &mut target.process else { return };
@@ -194,7 +191,7 @@ impl World {
             }
         }
         for event in events {
-            self.note([28, host as u64, 0], || format!("host {host} by gossip: {event:?}"));
+            self.note([28, host as u64, 0], || format!("host {host}: gossip event {event:?}"));
         }
         for datagram in outgoing {
             let message = PeerMessage::Gossip { datagram: datagram.bytes };

@@ -1,59 +1,60 @@
-//! The network between hosts: every packet may be late, lost, doubled or overtaken, and links may be cut one way.
+//! The simulated network. It delays, drops, duplicates and reorders packets, and links can be cut in one direction.
 
 use crate::history::Time;
 use crate::random::Random;
 
-/// How well packets travel.
+/// The latency and error rates of the network.
 #[derive(Clone, Copy, Debug)]
 pub struct Quality {
-    /// The least time on the way, in nanoseconds.
-    pub delay_least: Time,
-    /// What may come on top.
-    pub delay_spread: Time,
-    /// Chance in a thousand of a delay far above that, up to `straggle_most`.
+    /// The minimum one-way delay, in nanoseconds.
+    pub min_delay: Time,
+    /// The maximum jitter added to the delay.
+    pub delay_jitter: Time,
+    /// The probability of a long extra delay, in thousandths.
     pub straggle_permille: u32,
-    /// The most a straggler takes.
-    pub straggle_most: Time,
-    /// Chance in a thousand to vanish.
+    /// The maximum extra delay of a straggling packet.
+    pub max_straggle: Time,
+    /// The probability that a packet is lost, in thousandths.
     pub loss_permille: u32,
-    /// Chance in a thousand to arrive twice.
-    pub double_permille: u32,
-    /// Chance in a thousand to be overtaken by later packets.
+    /// The probability that a packet is duplicated, in thousandths.
+    pub duplicate_permille: u32,
+    /// The probability that a packet ignores FIFO order, in thousandths.
     pub reorder_permille: u32,
 }
 
-/// What a cut link does with packets.
+/// The treatment of packets on a cut link.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Cut {
-    /// They vanish.
+    /// Packets are dropped.
     Drop,
-    /// They wait until the link is whole again, as retransmission would have it.
+    /// Packets are delivered once the link is restored, as with TCP retransmission.
     Hold,
 }
 
 /// One direction between two hosts.
 #[derive(Clone, Debug, Default)]
 struct Link {
-    /// How many faults cut it, dropping.
+    /// The number of active partitions that drop this link's packets.
     dropping: u32,
-    /// How many faults cut it, holding.
+    /// The number of active partitions that delay this link's packets instead of dropping them.
     holding: u32,
-    /// Nothing overtakes what arrives then, unless it is reordered.
+    /// The arrival time of the last in-order packet.
     last_arrival: Time,
 }
 
-/// What becomes of one packet.
+/// The network's decision about one packet.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Fate {
-    /// It vanishes.
+pub enum Delivery {
+    /// The packet is dropped.
     Lost,
-    /// It arrives, once or twice.
+    /// The packet arrives at the time in the first field. The second field, if set, is the time at which a duplicate
+    /// can arrive.
     Arrives(Time, Option<Time>),
-    /// It waits for the link to be whole.
+    /// The packet waits until the link is restored.
     Held,
 }
 
-/// All links. Hosts are numbered; the last numbers are clients.
+/// The links between all endpoints. Endpoints are numbered: first the hosts, then the clients.
 #[derive(Debug)]
 pub struct Network {
     quality: Quality,
@@ -64,7 +65,7 @@ pub struct Network {
 }
 
 impl Network {
-    /// Whole links between `hosts`.
+    /// Creates a fully connected network with `hosts` endpoints.
     #[must_use]
     pub fn new(hosts: usize, quality: Quality, random: Random) -> Self {
         Self { quality, usual: quality, hosts, links: vec![Link::default(); hosts * hosts], random }
@@ -74,18 +75,18 @@ impl Network {
         &mut self.links[from * self.hosts + to]
     }
 
-    /// Decides what becomes of a packet sent at `now`.
-    pub fn send(&mut self, from: usize, to: usize, now: Time) -> Fate {
+    /// Decides whether and when a packet sent at `now` arrives.
+    pub fn send(&mut self, from: usize, to: usize, now: Time) -> Delivery {
         let quality = self.quality;
         let link = &self.links[from * self.hosts + to];
         if link.dropping > 0 {
-            return Fate::Lost;
+            return Delivery::Lost;
         }
         if link.holding > 0 {
-            return Fate::Held;
+            return Delivery::Held;
         }
         if self.random.permille(quality.loss_permille) {
-            return Fate::Lost;
+            return Delivery::Lost;
         }
         let mut arrival = now + self.delay(quality);
         if !self.random.permille(quality.reorder_permille) {
@@ -93,35 +94,35 @@ impl Network {
             arrival = arrival.max(link.last_arrival + 1);
             link.last_arrival = arrival;
         }
-        let second = self.random.permille(quality.double_permille).then(|| {
-            let again = if self.random.permille(200) { quality.straggle_most } else { quality.delay_spread };
+        let second = self.random.permille(quality.duplicate_permille).then(|| {
+            let again = if self.random.permille(200) { quality.max_straggle } else { quality.delay_jitter };
             arrival + self.random.below(again + 1)
         });
-        Fate::Arrives(arrival, second)
+        Delivery::Arrives(arrival, second)
     }
 
     fn delay(&mut self, quality: Quality) -> Time {
-        let usual = quality.delay_least + self.random.below(quality.delay_spread + 1);
+        let usual = quality.min_delay + self.random.below(quality.delay_jitter + 1);
         if self.random.permille(quality.straggle_permille) {
-            usual + self.random.spread(quality.delay_spread.max(1), quality.straggle_most.max(2))
+            usual + self.random.spread(quality.delay_jitter.max(1), quality.max_straggle.max(2))
         } else {
             usual
         }
     }
 
-    /// When a packet that was held arrives, the link being whole since `now`.
+    /// Returns the arrival time of a packet that was delayed by a partition, if the partition ends at `now`.
     pub fn release(&mut self, now: Time) -> Time {
         now + self.delay(self.quality)
     }
 
-    /// Whether packets sent from `from` to `to` cannot arrive for the time being.
+    /// Returns true if the link from `from` to `to` is cut.
     #[must_use]
     pub fn is_cut(&self, from: usize, to: usize) -> bool {
         let link = &self.links[from * self.hosts + to];
         link.dropping > 0 || link.holding > 0
     }
 
-    /// Cuts one direction. Cuts add up: each is mended on its own.
+    /// Cuts one direction of a link. Cuts are counted, so each must be undone separately.
     pub fn cut(&mut self, from: usize, to: usize, how: Cut) {
         let link = self.link(from, to);
         match how {
@@ -130,8 +131,8 @@ impl Network {
         }
     }
 
-    /// Takes one cut back.
-    pub fn mend(&mut self, from: usize, to: usize, how: Cut) {
+    /// Undoes one cut.
+    pub fn restore(&mut self, from: usize, to: usize, how: Cut) {
         let link = self.link(from, to);
         match how {
             Cut::Drop => link.dropping = link.dropping.saturating_sub(1),
@@ -139,30 +140,30 @@ impl Network {
         }
     }
 
-    /// For a while packets travel like this.
+    /// Overrides the network quality until [`Self::recover`] is called.
     pub fn worsen(&mut self, quality: Quality) {
         self.quality = quality;
     }
 
-    /// Packets travel as usual again.
+    /// Restores the normal network quality.
     pub fn recover(&mut self) {
         self.quality = self.usual;
     }
 
-    /// How packets usually travel.
+    /// Returns the normal network quality.
     #[must_use]
     pub fn usual(&self) -> Quality {
         self.usual
     }
 
-    /// Every link is whole and nothing is lost, doubled or late from this moment on.
+    /// Restores all links and permanently disables loss, duplication and long delays.
     pub fn heal(&mut self) {
         for link in &mut self.links {
             link.dropping = 0;
             link.holding = 0;
         }
         self.usual.loss_permille = 0;
-        self.usual.double_permille = 0;
+        self.usual.duplicate_permille = 0;
         self.usual.straggle_permille = 0;
         self.recover();
     }
@@ -173,21 +174,21 @@ mod tests {
     use super::*;
 
     const CALM: Quality = Quality {
-        delay_least: 100,
-        delay_spread: 50,
+        min_delay: 100,
+        delay_jitter: 50,
         straggle_permille: 0,
-        straggle_most: 0,
+        max_straggle: 0,
         loss_permille: 0,
-        double_permille: 0,
+        duplicate_permille: 0,
         reorder_permille: 0,
     };
 
     #[test]
-    fn a_calm_network_keeps_order() {
+    fn fault_free_network_keeps_order() {
         let mut network = Network::new(2, CALM, Random::new(1));
         let mut last = 0;
         for now in 0..1_000 {
-            let Fate::Arrives(at, None) = network.send(0, 1, now) else { panic!("lost or doubled") };
+            let Delivery::Arrives(at, None) = network.send(0, 1, now) else { panic!("lost or duplicated") };
             assert!(at > last && at >= now + 100);
             last = at;
         }
@@ -198,12 +199,12 @@ mod tests {
         let mut network = Network::new(2, CALM, Random::new(1));
         network.cut(0, 1, Cut::Drop);
         network.cut(0, 1, Cut::Hold);
-        assert_eq!(network.send(0, 1, 0), Fate::Lost);
-        assert!(matches!(network.send(1, 0, 0), Fate::Arrives(..)));
-        network.mend(0, 1, Cut::Drop);
-        assert_eq!(network.send(0, 1, 0), Fate::Held);
-        network.mend(0, 1, Cut::Hold);
+        assert_eq!(network.send(0, 1, 0), Delivery::Lost);
+        assert!(matches!(network.send(1, 0, 0), Delivery::Arrives(..)));
+        network.restore(0, 1, Cut::Drop);
+        assert_eq!(network.send(0, 1, 0), Delivery::Held);
+        network.restore(0, 1, Cut::Hold);
         assert!(!network.is_cut(0, 1));
-        assert!(matches!(network.send(0, 1, 0), Fate::Arrives(..)));
+        assert!(matches!(network.send(0, 1, 0), Delivery::Arrives(..)));
     }
 }

@@ -1,6 +1,6 @@
-//! Shows that planted bugs are caught.
+//! The `planted` subcommand: enables each planted bug in turn and searches for a seed that catches it.
 
-use crate::{Planted, progress_bar, say, threads};
+use crate::{PlantedArguments, print_line, progress_bar, threads};
 use indicatif::ProgressBar;
 use scatter_core::planted::{Bug, plant};
 use scatter_sim::member_reads::Reads;
@@ -11,176 +11,179 @@ use std::path::Path;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-/// The weather in which a bug shows; `None`: any.
-fn habitat(bug: Bug) -> Option<Profile> {
+/// Returns the profile that exposes `bug`, or `None` if any profile can.
+fn profile_for(bug: Bug) -> Option<Profile> {
     match bug {
         Bug::RecoveryPresumesAbort
-        | Bug::RecoveryAsksNobody
-        | Bug::CondemnedHeard
-        | Bug::RecoversUncondemned
+        | Bug::RecoveryIgnoresSurvivors
+        | Bug::FencingIgnored
+        | Bug::RecoveryWithoutFencing
         | Bug::ClaimsIgnored
-        | Bug::SparedForgotten
-        | Bug::AheadIgnored
-        | Bug::ForgetsInOldSlots
-        | Bug::RecoveredSplitsUnknown
-        | Bug::RecoveredEndsUnknown
-        | Bug::AskedIsOrdered => Some(Profile::Disaster),
-        // A set of members must be proposed behind a slot that takes another value, or be decided while few know.
+        | Bug::RemovedCountsAsLost
+        | Bug::RecoverySkipsCatchUp
+        | Bug::EvictionUsesOldSlots
+        | Bug::RecoveredSplitsEarly
+        | Bug::RecoveredMergesEarly
+        | Bug::DryRunRecovers => Some(Profile::Disaster),
+        // These bugs need a configuration entry that either follows an overwritten log slot or is known to be decided
+        // by only a few members.
         Bug::AdoptsStaleConfiguration
-        | Bug::LeaseOfAdopted
-        | Bug::RemovalToldUnsynced
-        | Bug::ChangeDoneUntold
-        | Bug::AdoptedAsksNobody
-        | Bug::SetBehindUndecided
-        | Bug::UnbornRetires => Some(Profile::Membership),
-        // Their trials need hosts to spare.
+        | Bug::LeaseAfterAdoption
+        | Bug::RemovalSentBeforeSync
+        | Bug::ChangeDoneEarly
+        | Bug::AdopterSkipsQuery
+        | Bug::ConfigurationAfterUndecided
+        | Bug::ChildRetiresBeforeReplay => Some(Profile::Membership),
+        // The scenarios for these bugs need spare hosts.
         Bug::LostChildAwaited
-        | Bug::MergedChildUntold
-        | Bug::BlankSkipsChild
-        | Bug::DismissedGainerAwaited
-        | Bug::MergedGainerAwaited
-        | Bug::BuriedGainerAwaited
-        | Bug::SpentInherited
-        | Bug::SpentGainerOwed
-        | Bug::MergedIsUnborn
-        | Bug::EndingUnflushed
-        | Bug::FullNodeRefusesChild
+        | Bug::MergedNotSent
+        | Bug::EmptyReplicaSkipsChild
+        | Bug::RemovedTargetAwaited
+        | Bug::MergedTargetAwaited
+        | Bug::TombstonedTargetAwaited
+        | Bug::ObsoleteMarkInherited
+        | Bug::ObsoleteTargetBlocksMerge
+        | Bug::MergedAwaitsCreation
+        | Bug::MergeUnflushed
+        | Bug::ReplicaLimitRejectsChild
         | Bug::LateMergeUnflushed
-        | Bug::LoserNotSought
-        | Bug::LeftoversKeepEachOther
-        | Bug::MergedGainerNeedsNothing => Some(Profile::Membership),
-        Bug::SeedsAskedAlone
-        | Bug::VouchServesOtherGroup
-        | Bug::VouchBeforeBarrier
-        | Bug::VouchWithoutMajority
-        | Bug::AskAfterPromise
-        | Bug::LearnerAskCounts
-        | Bug::VouchUnderAdopted
-        | Bug::ReadBeatConfirmsAll
-        | Bug::ReadBeatIgnoresPromise
+        | Bug::SourceNotSearched
+        | Bug::ObsoleteReplicasDeadlock
+        | Bug::SourceDeletedUnflushed => Some(Profile::Membership),
+        Bug::DiscoveryOnlySeeds
+        | Bug::ReadIndexServesOtherGroup
+        | Bug::ReadIndexBeforeBarrier
+        | Bug::ReadIndexWithoutMajority
+        | Bug::ReadIndexAfterPromise
+        | Bug::LearnerReadIndexCounts
+        | Bug::ReadIndexAfterAdoption
+        | Bug::ReadRoundConfirmsAll
+        | Bug::ReadRoundIgnoresPromise
         | Bug::OvertakenLeads => Some(Profile::Ring),
-        Bug::FullDiskHeldUp
-        | Bug::ShortKeepsNothing
+        Bug::FullDiskBlocksLog
+        | Bug::LowSpaceRetainsNothing
         | Bug::ReserveEstimated
         | Bug::FullestNotCounted
-        | Bug::FullLeaderShifts
-        | Bug::HalvedAsHuge => Some(Profile::Disks),
-        Bug::ReverseAsksCursorsOwner
-        | Bug::ArcListedWhole
+        | Bug::FullLeaderRepartitions
+        | Bug::HalvedAsUnsigned => Some(Profile::Disks),
+        Bug::ReverseScanMisrouted
+        | Bug::WrappedRangeListedWhole
         | Bug::PagePassesGroupEnd
-        | Bug::NotedAfterLook
+        | Bug::WaiterRegisteredLate
         | Bug::ParkedWriteApplied
-        | Bug::UnchangedUnread
-        | Bug::ExpiryWakesNobody
+        | Bug::PollSkipsFinalRead
+        | Bug::ExpirySkipsWaiters
         | Bug::TicketForgotten
         | Bug::DeposedKeepsWaiters => Some(Profile::Listing),
-        Bug::PatienceFixed => Some(Profile::Slow),
-        Bug::ExpiryAwaitsRest
-        | Bug::RoundsPutOffClock
+        Bug::NoElectionBackoff => Some(Profile::Slow),
+        Bug::ExpiryOnlyWhenIdle
+        | Bug::ReadsDelayTimer
         | Bug::SealStopsExpiry
-        | Bug::MovesWhileSilent
-        | Bug::LeavesUntold
-        | Bug::DeadHoldMembers
+        | Bug::RepartitionIgnoresLaggard
+        | Bug::WitnessRemovedEarly
+        | Bug::DeadWitnessKept
         | Bug::OffsetsExact
-        | Bug::AppliedAsBefore => Some(Profile::Busy),
-        Bug::TooNewTakenIn | Bug::AskBelowLevel => Some(Profile::Releases),
-        // It takes a leader whose lease is longer than others grant, or whose clock is slower than theirs.
-        Bug::LeaseToldUngranted | Bug::LeaseNotCut => Some(Profile::Clocks),
+        | Bug::LevelFixesIgnored => Some(Profile::Busy),
+        Bug::UnsupportedLevelInstalled | Bug::ReadIndexBelowLevel => Some(Profile::Releases),
+        // These bugs need a leader with a longer lease than its followers grant, or with a slower clock.
+        Bug::OverlongLeaseAcked | Bug::LeaseIgnoresDrift => Some(Profile::Clocks),
         Bug::FreshBeforeReplay => Some(Profile::Crashes),
-        Bug::LaggardElected | Bug::SnapshotLosesPlace | Bug::SnapshotsOvertaken | Bug::LogCutBehindSnapshot => {
+        Bug::LaggardElected | Bug::ActiveSnapshotEvicted | Bug::SnapshotQueueIgnored | Bug::SnapshotPinIgnored => {
             Some(Profile::Snapshots)
         }
         Bug::OutageNotCounted
-        | Bug::TimeToldBehind
+        | Bug::TimeAdvancePipelined
         | Bug::DroppedTimeCounted
-        | Bug::ClockOfSeal
+        | Bug::SealPausesTtl
         | Bug::KnownLaneTrusted
-        | Bug::LeftOutUnforgotten
-        | Bug::CoverSparesTooLong => Some(Profile::Partitions),
-        Bug::HandOverToldEarly
+        | Bug::OmittedLanesUntracked
+        | Bug::HeartbeatsSuppressedTooLong => Some(Profile::Partitions),
+        Bug::LeaderTransferDoneEarly
         | Bug::HungMemberCounts
         | Bug::HungLeaderCounts
-        | Bug::SetNeedsUnassembled
-        | Bug::SplitBeforeAssembled
+        | Bug::NewQuorumLacksData
+        | Bug::SplitBeforeImport
         | Bug::ChildForgottenEarly
-        | Bug::FullKeepsSetUndecided
-        | Bug::TellsForEver
+        | Bug::FullDisksKeepLeader
+        | Bug::ChangeNeverTimesOut
         | Bug::HungStoreCounts
         | Bug::IdleStoreCounts
         | Bug::WaitingKeepsLeader
-        | Bug::HungLeaderNeedsHeir
-        | Bug::EachRefusalDeposes
-        | Bug::BarrenStandsAgain
-        | Bug::LaggardStandsOn
-        | Bug::SuccessorUntold
-        | Bug::RetiredAwaitsForEver
+        | Bug::HungLeaderNeedsSuccessor
+        | Bug::EachRejectionDeposes
+        | Bug::PreemptedNeverYields
+        | Bug::LaggardNeverYields
+        | Bug::NewerConfigurationIgnored
+        | Bug::RetiredNeverTimesOut
         | Bug::LaggingLeaderIgnored
-        | Bug::UnassembledKeepsLeader
+        | Bug::UncountedVotesKeepLeader
         | Bug::OutdatedLeaderFollowed
-        | Bug::UnassembledSetDecides
-        | Bug::PresentSetUnasked
-        | Bug::BusyLoserSilent
+        | Bug::OldQuorumLacksData
+        | Bug::OldQuorumUnchecked
+        | Bug::BusySourceNeverAcks
         | Bug::IdleLaggardAwaited
-        | Bug::FruitlessLeads
-        | Bug::SplitJudgedByLink
-        | Bug::HungMachineLeads
+        | Bug::StuckLeaderStays
+        | Bug::SplitCheckedByLink
+        | Bug::HungStoreLeads
         | Bug::MergedBeforeChild
-        | Bug::CongestionBrakesAll => Some(Profile::HandOver),
-        // Only what concerns several machines can fail half-way.
-        Bug::DoneLostWithError => Some(Profile::Ring),
-        // It takes a crash between what the log holds and what the store has applied, again and again.
-        Bug::UnsureLogKept => Some(Profile::Snapshots),
+        | Bug::CongestionThrottlesAll => Some(Profile::HandOver),
+        // This bug needs applier work that fails halfway. Only work that involves several state machines can do so.
+        Bug::ResultsLostOnError => Some(Profile::Ring),
+        // This bug needs repeated crashes while the log and the store are at different slots.
+        Bug::StaleLogKept => Some(Profile::Snapshots),
         _ => bug.is_between_groups().then_some(Profile::Ring),
     }
 }
 
-/// The plan in which a seed searches for a bug.
+/// Returns the plan for a run that tries to expose `bug` with `seed`.
 fn plan(bug: Bug, seed: u64) -> Plan {
     let reads = match bug {
-        Bug::ReadJoinsSentAsk
-        | Bug::AskConfirmsOtherReads
-        | Bug::AskNumbersRepeat
-        | Bug::VouchBeforeBarrier
-        | Bug::VouchWithoutMajority
-        | Bug::LearnerAskCounts
-        | Bug::AskAfterPromise
-        | Bug::VouchUnderAdopted
-        | Bug::VouchDecidesOtherBallot
+        Bug::ReadJoinsSentRequest
+        | Bug::ReadIndexConfirmsOthers
+        | Bug::ReadIndexNumbersRepeat
+        | Bug::ReadIndexBeforeBarrier
+        | Bug::ReadIndexWithoutMajority
+        | Bug::LearnerReadIndexCounts
+        | Bug::ReadIndexAfterPromise
+        | Bug::ReadIndexAfterAdoption
+        | Bug::ReadIndexDecidesOtherBallot
         | Bug::MemberReadUnapplied
-        | Bug::AskBelowLevel
-        | Bug::VouchServesOtherGroup
+        | Bug::ReadIndexBelowLevel
+        | Bug::ReadIndexServesOtherGroup
         | Bug::MemberReadsDropped
-        | Bug::ReadBeatConfirmsAll
-        | Bug::ReadBeatIgnoresPromise => Reads::AtVoters,
+        | Bug::ReadRoundConfirmsAll
+        | Bug::ReadRoundIgnoresPromise => Reads::AtVoters,
         _ => Reads::AtLeader,
     };
-    Plan::draw_with(seed, habitat(bug), reads)
+    Plan::draw_with(seed, profile_for(bug), reads)
 }
 
-/// Seeds that caught bugs, by the bugs' names: a line each.
-type Known = BTreeMap<String, u64>;
+/// The seed that caught each bug, by bug name. The file has one line per bug.
+type KnownSeeds = BTreeMap<String, u64>;
 
-fn read(path: &Path) -> Result<Known, String> {
+fn read(path: &Path) -> Result<KnownSeeds, String> {
     let text = std::fs::read_to_string(path).map_err(|error| format!("cannot read {}: {error}", path.display()))?;
     let parse = |line: &str| {
         let (name, seed) = line.split_once(' ')?;
         Some((name.to_owned(), seed.parse().ok()?))
     };
     let lines = text.lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
-    lines.map(|line| parse(line).ok_or_else(|| format!("{}: not a bug and a seed: {line}", path.display()))).collect()
+    lines
+        .map(|line| parse(line).ok_or_else(|| format!("{}: expected `BUG SEED`, found: {line}", path.display())))
+        .collect()
 }
 
-fn write(path: &Path, known: &Known) -> Result<(), String> {
+fn write(path: &Path, known: &KnownSeeds) -> Result<(), String> {
     let mut text =
-        "# Seeds that caught planted bugs last; `make planted ARGS=\"--note FILE\"` writes them.\n".to_owned();
+        "# The seed that last caught each planted bug. Written by `make planted ARGS=\"--note FILE\"`.\n".to_owned();
     for (name, seed) in known {
         text += &format!("{name} {seed}\n");
     }
     std::fs::write(path, text).map_err(|error| format!("cannot write {}: {error}", path.display()))
 }
 
-/// Plants one bug after the other and tells which were caught. True if all were.
-pub(crate) fn run_all(arguments: &Planted) -> Result<bool, String> {
+/// Tests each selected bug and prints the results. Returns true if all were caught.
+pub(crate) fn run_all(arguments: &PlantedArguments) -> Result<bool, String> {
     let known = arguments.known.as_deref().map(read).transpose()?.unwrap_or_default();
     let noted = arguments.note.as_deref().filter(|path| path.exists());
     let mut noted = noted.map(read).transpose()?.unwrap_or_default();
@@ -199,25 +202,25 @@ pub(crate) fn run_all(arguments: &Planted) -> Result<bool, String> {
         let from = known.get(bug.name()).copied().unwrap_or(arguments.from);
         let caught = catch(*bug, from, arguments, &bar);
         bar.finish_and_clear();
-        let profile = habitat(*bug).map_or("any", Profile::name);
+        let profile = profile_for(*bug).map_or("any", Profile::name);
         match caught {
             Some((tried, report)) => {
                 let (name, invariant) = (bug.name(), report.invariant.unwrap_or_default());
                 noted.insert(name.to_owned(), report.seed);
-                say(&format!(
+                print_line(&format!(
                     "{name}: caught after {tried} seeds (profile {profile}, seed {}, I{invariant})",
                     report.seed
                 ));
             }
             None => {
-                say(&format!("{}: SURVIVED {} seeds (profile {profile})", bug.name(), arguments.seeds));
+                print_line(&format!("{}: SURVIVED {} seeds (profile {profile})", bug.name(), arguments.seeds));
                 survivors.push(bug.name());
             }
         }
     }
-    say(&format!("{} of {} planted bugs caught", bugs.len() - survivors.len(), bugs.len()));
+    print_line(&format!("{} of {} planted bugs caught", bugs.len() - survivors.len(), bugs.len()));
     if !survivors.is_empty() {
-        say(&format!("survivors: {}", survivors.join(", ")));
+        print_line(&format!("survivors: {}", survivors.join(", ")));
     }
     if let Some(path) = &arguments.note {
         write(path, &noted)?;
@@ -225,7 +228,7 @@ pub(crate) fn run_all(arguments: &Planted) -> Result<bool, String> {
     Ok(survivors.is_empty())
 }
 
-/// Whether a seed passes with no bug in: else its failure says nothing about the bug.
+/// Returns true if the seed passes with the bug disabled. A seed that fails even then proves nothing about the bug.
 fn passes_without(bug: Bug, seed: u64) -> bool {
     plant(None);
     let passes = run_plan(plan(bug, seed), false).failure.is_none();
@@ -233,8 +236,8 @@ fn passes_without(bug: Bug, seed: u64) -> bool {
     passes
 }
 
-/// Runs seeds from `from` on with one bug until one fails.
-fn catch(bug: Bug, from: u64, arguments: &Planted, bar: &ProgressBar) -> Option<(u64, Report)> {
+/// Runs consecutive seeds with `bug` enabled. Returns the number of seeds tried and the first failure.
+fn catch(bug: Bug, from: u64, arguments: &PlantedArguments, bar: &ProgressBar) -> Option<(u64, Report)> {
     let next = AtomicU64::new(from);
     let caught: Mutex<Option<Report>> = Mutex::new(None);
     let stop = AtomicBool::new(false);
@@ -250,7 +253,7 @@ fn catch(bug: Bug, from: u64, arguments: &Planted, bar: &ProgressBar) -> Option<
                     let report = run_plan(plan(bug, seed), arguments.trace);
                     bar.inc(1);
                     if arguments.trace {
-                        say(&report.text);
+                        print_line(&report.text);
                     }
                     if report.failure.is_some() && passes_without(bug, seed) {
                         stop.store(true, Ordering::Relaxed);

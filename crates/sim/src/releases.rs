@@ -1,52 +1,51 @@
-//! Releases: programs that understand different feature levels live together for as long as their operator likes, and
-//! no node has to end for it.
+//! Mixed-release clusters. Nodes with different feature levels must be able to run together indefinitely.
 
-use crate::invariants::{Checked, require};
+use crate::invariants::{CheckResult, require};
 use crate::member_reads::Reads;
-use crate::nemesis::Undo;
+use crate::nemesis::Action;
 use crate::plan::{Fault, MILLISECOND, Plan, Profile, SECOND};
 use crate::random::Random;
 use crate::world::{Event, World};
 use scatter_core::types::{FeatureLevel, GroupId};
 
-/// Sets the stream of what is drawn here apart.
-const STREAM: u64 = 0x4e1e_a5e5;
+/// The salt of this module's random stream.
+const SALT: u64 = 0x4e1e_a5e5;
 
-/// Which programs the hosts of a cluster run.
+/// The releases that the hosts of a cluster run.
 #[derive(Clone, Copy, Debug)]
 pub struct Releases {
-    /// What the oldest of them understands.
+    /// The feature level of the oldest release.
     pub oldest: FeatureLevel,
-    /// What the newest does.
+    /// The feature level of the newest release.
     pub newest: FeatureLevel,
-    /// The first host keeps its program until everything heals.
-    pub lasting: bool,
+    /// True if host 0 is not upgraded during the fault phase.
+    pub keeps_one_old: bool,
 }
 
 impl Releases {
-    /// All hosts run the same one: the oldest that serves these reads.
+    /// Returns a single release for all hosts: the oldest one that supports `reads`.
     pub(crate) const fn one(reads: Reads) -> Self {
         let level = match reads {
-            Reads::AtLeader => FeatureLevel::CORRECTED,
+            Reads::AtLeader => FeatureLevel::APPLY_FIXES,
             Reads::AtVoters => FeatureLevel::MEMBER_READS,
         };
-        Self { oldest: level, newest: level, lasting: false }
+        Self { oldest: level, newest: level, keeps_one_old: false }
     }
 
     fn draw(random: &mut Random) -> Self {
         let (oldest, newest) = *random.pick(&[
-            (FeatureLevel::FIRST, FeatureLevel::CORRECTED),
-            (FeatureLevel::FIRST, FeatureLevel::CORRECTED),
-            (FeatureLevel::CORRECTED, FeatureLevel::MEMBER_READS),
+            (FeatureLevel::FIRST, FeatureLevel::APPLY_FIXES),
+            (FeatureLevel::FIRST, FeatureLevel::APPLY_FIXES),
+            (FeatureLevel::APPLY_FIXES, FeatureLevel::MEMBER_READS),
             (FeatureLevel::FIRST, FeatureLevel::MEMBER_READS),
         ]);
-        Self { oldest, newest, lasting: random.permille(500) }
+        Self { oldest, newest, keeps_one_old: random.permille(500) }
     }
 }
 
-/// Some plans have several.
+/// Gives some plans a mix of releases.
 pub(crate) fn draw(plan: &mut Plan) {
-    let mut random = Random::new(plan.seed ^ STREAM);
+    let mut random = Random::new(plan.seed ^ SALT);
     let permille = match plan.profile {
         Profile::Releases => 1_000,
         Profile::Everything | Profile::Ring | Profile::Membership | Profile::Snapshots | Profile::Churn => 120,
@@ -70,42 +69,45 @@ pub(crate) fn draw(plan: &mut Plan) {
     if plan.profile != Profile::Releases {
         plan.faults.extend([Fault::Upgrade; 3]);
     }
-    if plan.releases.oldest < FeatureLevel::CORRECTED {
-        // Such groups may apply what comes late twice once they have forgotten a lane.
-        (plan.lanes_kept, plan.late_permille) = (10_000, 0);
+    if plan.releases.oldest < FeatureLevel::APPLY_FIXES {
+        // Do not delay writes, and allow enough lanes (deduplication records) to avoid evictions. At the first feature
+        // level, a group that has evicted a write's lane can apply a delayed copy of that write again.
+        (plan.max_lanes, plan.late_permille) = (10_000, 0);
     }
 }
 
 impl World {
-    /// What the program of a new host understands.
+    /// Draws the feature level of a new host.
     pub(crate) fn any_release(&mut self) -> FeatureLevel {
         let Releases { oldest, newest, .. } = self.plan.releases;
-        // Once all has healed nobody would upgrade one that is too old, and the operator would invite it for ever.
+        // Once the faults have ended, always use the newest release, because hosts are no longer upgraded. A host with
+        // an old release could stay too old to join a group, and the operator would keep trying to add that host.
         if oldest == newest || self.random.permille(500) || self.nemesis.stopped { newest } else { oldest }
     }
 
-    /// What all programs understand, as the nodes hear of each other in time.
-    pub(crate) fn tell_common_level(&mut self) -> FeatureLevel {
+    /// Returns and records the highest feature level that all hosts support. Real nodes learn this level through
+    /// gossip.
+    pub(crate) fn update_common_level(&mut self) -> FeatureLevel {
         let common = self.hosts.iter().map(|host| host.config.feature_level).min().unwrap_or_default();
-        self.nemesis.level_told = self.nemesis.level_told.max(common);
+        self.nemesis.common_level = self.nemesis.common_level.max(common);
         common
     }
 
-    /// I40: a process ends because a group uses what it does not understand.
-    pub(crate) fn is_too_old(&self, host: usize, group: GroupId, level: FeatureLevel) -> Checked {
+    /// Reports a violation of I40: a process has to exit because a group uses an unsupported feature level.
+    pub(crate) fn fail_too_old(&self, host: usize, group: GroupId, level: FeatureLevel) -> CheckResult {
         let own = self.hosts[host].config.feature_level;
         require(40, false, || {
-            format!("host {host} knows level {own} and ends: group {group} has come to level {level}")
+            format!("host {host} supports only level {own} and exits: group {group} uses level {level}")
         })
     }
 
-    /// A host's process starts again as that of another release, mostly of a newer one.
+    /// Restarts a host with a different release, usually a newer one.
     pub(crate) fn change_release(&mut self, host: usize) {
-        let Releases { oldest, newest, lasting } = self.plan.releases;
+        let Releases { oldest, newest, keeps_one_old } = self.plan.releases;
         let level = self.hosts[host].config.feature_level;
-        // What groups may use by now no program may lack.
-        let back = level > oldest.max(self.nemesis.level_told) && self.nemesis_random().permille(300);
-        let forth = level < newest && (host > 0 || !lasting);
+        // Never downgrade below a feature level that some group might already be using.
+        let back = level > oldest.max(self.nemesis.common_level) && self.nemesis_random().permille(300);
+        let forth = level < newest && (host > 0 || !keeps_one_old);
         self.hosts[host].config.feature_level = match (back, forth) {
             (true, _) => FeatureLevel(level.0 - 1),
             (false, true) => FeatureLevel(level.0 + 1),
@@ -113,14 +115,15 @@ impl World {
         };
         self.crash(host);
         let down = self.nemesis_random().spread(MILLISECOND, SECOND);
-        self.at(self.now + down, Event::Undo(Undo::Start(host)));
+        self.at(self.now + down, Event::Action(Action::Start(host)));
     }
 
-    /// Everybody gets a program that understands what groups use; mostly the newest.
+    /// Upgrades every host to at least the highest feature level that a group might be using, and usually to the newest
+    /// release.
     pub(crate) fn finish_upgrade(&mut self) {
         let Releases { oldest, newest, .. } = self.plan.releases;
         let newest =
-            if oldest < newest && self.nemesis_random().permille(300) { self.nemesis.level_told } else { newest };
+            if oldest < newest && self.nemesis_random().permille(300) { self.nemesis.common_level } else { newest };
         for host in 0..self.hosts.len() {
             if self.hosts[host].config.feature_level < newest {
                 self.hosts[host].config.feature_level = newest;

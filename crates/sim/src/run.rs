@@ -1,9 +1,9 @@
-//! One seed from beginning to end: faults and load, healing, progress, convergence, and the judgement of the history.
+//! The phases of one run: faults under load, healing, liveness checks, convergence and the linearizability check.
 
 use crate::history::Time;
-use crate::invariants::{Broken, Checked, require};
+use crate::invariants::{CheckResult, InvariantViolation, require};
 use crate::linearizability;
-use crate::nemesis::steps::Blow;
+use crate::nemesis::steps::StepFault;
 use crate::plan::{MILLISECOND, Plan, Profile, SECOND};
 use crate::world::{Event, World};
 use scatter_core::group::{Configuration, Role, kv};
@@ -13,36 +13,36 @@ use scatter_core::types::{GroupId, Slot};
 use std::cell::RefCell;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-/// How long after healing everybody may take to make progress: groups that wait for each other, each until its dead members are replaced one
-/// after the other, have been seen to take 43 seconds.
+/// The time after healing within which all clients must make progress. Groups that wait for each other while replacing
+/// dead members one by one can need 43 s.
 const PROGRESS_BOUND: Time = 90 * SECOND;
-/// How long replicas may take to become equal after that.
+/// The time within which replicas must converge after the clients stop.
 const CONVERGENCE_BOUND: Time = 30 * SECOND;
 
-/// What a run was like.
+/// The result of a run.
 #[derive(Clone, Debug)]
 pub struct Report {
-    /// Its seed.
+    /// The seed.
     pub seed: u64,
-    /// Its weather.
+    /// The fault profile.
     pub profile: Profile,
-    /// How many events happened.
+    /// The number of traced events.
     pub events: u64,
-    /// Virtual time it took.
+    /// The duration in virtual time.
     pub time: Time,
-    /// Client operations.
+    /// The number of client operations.
     pub operations: usize,
-    /// Of these, answered.
+    /// The number of client operations that received a response.
     pub answered: usize,
-    /// Crashes that were placed at a step of an operation.
-    pub struck: Vec<Blow>,
-    /// Tells runs apart.
+    /// The faults that were injected at a step of a group operation.
+    pub step_faults: Vec<StepFault>,
+    /// A hash of the traced events, for comparing runs.
     pub digest: u64,
-    /// What went wrong, if anything.
+    /// The failure message, if the run failed.
     pub failure: Option<String>,
-    /// The number of the invariant that did not hold.
+    /// The number of the violated invariant.
     pub invariant: Option<u32>,
-    /// The whole story, if it was asked for.
+    /// The full trace, if it was requested.
     pub text: String,
 }
 
@@ -50,7 +50,7 @@ thread_local! {
     static PANIC: RefCell<Option<String>> = const { RefCell::new(None) };
 }
 
-/// Keeps the text of panics for the report instead of printing it. Call once per process.
+/// Installs a panic hook that saves the message for the report instead of printing it. Call once per process.
 pub fn catch_panics() {
     std::panic::set_hook(Box::new(|info| {
         let trace = std::backtrace::Backtrace::force_capture().to_string();
@@ -71,9 +71,9 @@ pub fn run(seed: u64, profile: Option<Profile>, text: bool) -> Report {
 pub fn run_plan(plan: Plan, text: bool) -> Report {
     let (seed, profile) = (plan.seed, plan.profile);
     let mut world = World::new(plan, text);
-    let result = catch_unwind(AssertUnwindSafe(|| live(&mut world))).unwrap_or_else(|_| {
+    let result = catch_unwind(AssertUnwindSafe(|| run_phases(&mut world))).unwrap_or_else(|_| {
         let text = PANIC.with_borrow_mut(Option::take).unwrap_or_else(|| "a panic".to_owned());
-        Err(Broken { number: 22, text })
+        Err(InvariantViolation { number: 22, text })
     });
     let history = &world.workload.history;
     Report {
@@ -83,48 +83,48 @@ pub fn run_plan(plan: Plan, text: bool) -> Report {
         time: world.now,
         operations: history.len(),
         answered: history.iter().filter(|operation| operation.response().is_some()).count(),
-        struck: world.nemesis.struck.clone(),
+        step_faults: world.nemesis.step_faults.clone(),
         digest: world.trace.digest(),
         failure: result.as_ref().err().map(ToString::to_string),
-        invariant: result.as_ref().err().map(|broken| broken.number),
+        invariant: result.as_ref().err().map(|violation| violation.number),
         text: world.trace.text().to_owned(),
     }
 }
 
-fn live(world: &mut World) -> Checked {
-    let trial = world.plan.trial;
-    world.note([0; 3], || format!("the trial: {trial:?}"));
+fn run_phases(world: &mut World) -> CheckResult {
+    let scenario = world.plan.scenario;
+    world.note([0; 3], || format!("scenario: {scenario:?}"));
     begin(world)?;
     world.run_until(world.plan.duration)?;
     world.heal()?;
-    if !world.nemesis.spoiled.is_empty() {
-        // A founder that lost its disk during birth may leave a cluster that is never born, and that is as it should be.
+    if !world.nemesis.wiped_in_bootstrap.is_empty() {
+        // If an initial member lost its disk during bootstrap, the cluster may legitimately never form.
         world.run_until(world.now + 20 * SECOND)?;
-        if world.groups().is_empty() || world.is_stillborn() {
+        if world.groups().is_empty() || world.never_had_majority() {
             return Ok(());
         }
     }
-    world.calm_policies();
-    world.go_on_without_one()?;
+    world.restrict_policies_to_repair();
+    world.progress_with_one_down()?;
     progress(world)?;
     resize(world)?;
-    world.try_out()?;
+    world.run_scenario()?;
     quiesce(world)?;
     converge(world)?;
-    look_around(world)?;
+    check_far_links(world)?;
     world.check_reads_answered()?;
-    judge(world)?;
+    check_final_state(world)?;
     (0..world.hosts.len()).try_for_each(|host| world.check_ready(host))
 }
 
-fn begin(world: &mut World) -> Checked {
-    if !world.plan.birth {
-        world.found();
+fn begin(world: &mut World) -> CheckResult {
+    if !world.plan.bootstrap {
+        world.create_initial_groups();
     }
     for host in 0..world.hosts.len() {
-        if world.plan.birth && world.random.permille(400) {
+        if world.plan.bootstrap && world.random.permille(400) {
             let late = world.random.below(3 * SECOND);
-            world.at(late, Event::Undo(crate::nemesis::Undo::Start(host)));
+            world.at(late, Event::Action(crate::nemesis::Action::Start(host)));
         } else {
             world.start(host)?;
         }
@@ -135,25 +135,26 @@ fn begin(world: &mut World) -> Checked {
     }
     let first = world.random.below(SECOND);
     world.at(first, Event::Nemesis);
-    world.begin_lives();
-    world.begin_visits();
+    world.schedule_host_failures();
+    world.start_scan_clients();
     Ok(())
 }
 
-/// I20: after healing every session gets a write done in every group, and lost members are replaced.
-pub(crate) fn progress(world: &mut World) -> Checked {
+/// I20: after healing, every client completes a write in every group, and lost members are replaced.
+pub(crate) fn progress(world: &mut World) -> CheckResult {
     world.workload.reset_progress();
     let end = world.now + PROGRESS_BOUND;
     while world.now < end {
         world.run_until(world.now + 500 * MILLISECOND)?;
         let groups = !world.groups().is_empty();
         if groups && world.has_progressed() && world.is_repaired() {
-            world.workload.hurries = false;
+            world.workload.continuous = false;
             return Ok(());
         }
-        // Some pause for so long that chance alone would keep them from a small group.
-        world.workload.hurries = world.now + PROGRESS_BOUND / 2 > end;
-        if world.plan.policies.is_none() || world.policies_rest {
+        // Remove the clients' think time once half of `PROGRESS_BOUND` has passed. A slow client might otherwise never
+        // pick a key of a small group.
+        world.workload.continuous = world.now + PROGRESS_BOUND / 2 > end;
+        if world.plan.policies.is_none() || world.policies_stopped {
             world.repair()?;
         }
     }
@@ -161,73 +162,74 @@ pub(crate) fn progress(world: &mut World) -> Checked {
     Err(world.stuck(format!("no progress {PROGRESS_BOUND} ns after healing\n{status}")))
 }
 
-/// I36: after healing every group comes to its size, as far as there are nodes, by its own policy.
-fn resize(world: &mut World) -> Checked {
+/// I36: after healing, the policies bring every group to its target size if there are enough nodes.
+fn resize(world: &mut World) -> CheckResult {
     let end = world.now + PROGRESS_BOUND;
     while !world.is_at_size() {
         if world.now >= end {
             let status = describe(world);
-            return Err(world.stuck(format!("groups do not come to their size in {PROGRESS_BOUND} ns\n{status}")));
+            return Err(world.stuck(format!("groups are not at their target size after {PROGRESS_BOUND} ns\n{status}")));
         }
         world.run_until(world.now + 200 * MILLISECOND)?;
     }
-    world.policies_rest = true;
+    world.policies_stopped = true;
     Ok(())
 }
 
-/// Clients stop.
-fn quiesce(world: &mut World) -> Checked {
+/// Stops the clients and waits for their operations to end.
+fn quiesce(world: &mut World) -> CheckResult {
     world.workload.stopped = true;
-    let end = world.now + 2 * world.plan.patience + 5 * SECOND;
+    let end = world.now + 2 * world.plan.client_timeout + 5 * SECOND;
     while world.now < end && !world.workload.is_idle() {
         world.run_until(world.now + 100 * MILLISECOND)?;
     }
     Ok(())
 }
 
-/// I20: all members come to hold the same.
-fn converge(world: &mut World) -> Checked {
+/// I20: all members of each group reach the same applied slot, and the ring settles.
+fn converge(world: &mut World) -> CheckResult {
     let end = world.now + CONVERGENCE_BOUND;
     while world.now < end {
         world.run_until(world.now + 500 * MILLISECOND)?;
         if world.groups().iter().all(|group| equal_slot(world, *group).is_some()) && world.is_settled() {
             return Ok(());
         }
-        // An order to merge that was given before may have made a lost node a learner after all were replaced.
+        // Repair again if necessary. A merge that was requested before the last repair may since have added a lost node
+        // as a learner.
         if world.plan.policies.is_none() && !world.is_repaired() {
             world.repair()?;
         }
     }
     let status = describe(world);
-    Err(world.stuck(format!("replicas do not become equal\n{status}")))
+    Err(world.stuck(format!("replicas do not converge\n{status}")))
 }
 
-/// I37: what leaders know of groups ahead comes to be true.
-fn look_around(world: &mut World) -> Checked {
-    let end = world.now + world.plan.longest_look();
-    let turn = nanos(world.plan.config.look_around);
-    while let Some(wrong) = world.misguided() {
+/// I37: every leader's far links (routing shortcuts to distant groups) eventually become correct.
+fn check_far_links(world: &mut World) -> CheckResult {
+    let end = world.now + world.plan.far_link_timeout();
+    let turn = nanos(world.plan.config.probe_interval);
+    while let Some(wrong) = world.far_link_error() {
         require(37, world.now < end, || format!("{wrong}\n{}", describe(world)))?;
         world.run_until(world.now + turn)?;
-        // Something may have expired meanwhile.
+        // Wait for the replicas to converge again, because expiring keys may have added entries in the meantime.
         converge(world)?;
     }
     Ok(())
 }
 
-/// The slot that all members of a group have applied, if it is the same.
+/// Returns the applied slot of a group if it is the same on all members.
 fn equal_slot(world: &World, group: GroupId) -> Option<Slot> {
     let configuration = world.observer.configuration(group)?;
     let mut slots = configuration.members.iter().map(|member| {
         let host = &world.hosts[*world.directory.get(&member.node)?];
         let process = host.process.as_ref().filter(|process| process.node.id() == member.node)?;
-        process.stage.machine(group).map(|machine| machine.state().applied)
+        process.applier.machine(group).map(|machine| machine.state().applied)
     });
     let first = slots.next()??;
     slots.all(|slot| slot == Some(first)).then_some(first)
 }
 
-/// What every host says of itself, and every group.
+/// Describes the status of every host and group, for failure reports.
 pub(crate) fn describe(world: &World) -> String {
     let mut text = String::new();
     for (index, host) in world.hosts.iter().enumerate() {
@@ -235,7 +237,7 @@ pub(crate) fn describe(world: &World) -> String {
             text.push_str(&format!("host {index}: down\n"));
             continue;
         };
-        let (record, problem) = (process.node.record(), process.node.birth_problem());
+        let (record, problem) = (process.node.record(), process.node.bootstrap_problem());
         let (inbox, work) = (process.inbox.len(), process.work.len());
         text.push_str(&format!(
             "host {index}: node {} boot {} cluster {:?} given up {} problem {problem:?} inbox {inbox} work {work}\n",
@@ -260,13 +262,13 @@ pub(crate) fn describe(world: &World) -> String {
     for (index, host) in world.hosts.iter().enumerate() {
         let Some(process) = &host.process else { continue };
         let replicas: Vec<GroupId> = process.node.groups().collect();
-        let left = process.stage.marks().into_iter().filter(|(group, _)| !replicas.contains(group));
+        let left = process.applier.applied_slots().into_iter().filter(|(group, _)| !replicas.contains(group));
         left.for_each(|(group, slot)| {
-            text.push_str(&format!("host {index}: a machine of {group} at {slot} is left\n"))
+            text.push_str(&format!("host {index}: leftover state machine of {group} at {slot}\n"))
         });
     }
-    for group in world.mistaken() {
-        text.push_str(&format!("group {group} does not know its neighbours as they are\n"));
+    for group in world.groups_with_stale_links() {
+        text.push_str(&format!("group {group} has outdated neighbour links\n"));
     }
     for group in world.groups() {
         text.push_str(&format!(
@@ -287,8 +289,8 @@ fn members(configuration: Option<&Configuration>) -> String {
     format!("configuration {}: {}", configuration.version, names.collect::<Vec<_>>().join(" "))
 }
 
-/// What the clients heard must be what one store would have said.
-fn judge(world: &mut World) -> Checked {
+/// Checks that all replicas have the same data, adds a final read of every key, and checks linearizability.
+fn check_final_state(world: &mut World) -> CheckResult {
     let groups = world.groups();
     for group in groups {
         let Some(configuration) = world.observer.configuration(group).cloned() else { continue };
@@ -296,13 +298,13 @@ fn judge(world: &mut World) -> Checked {
         for member in &configuration.members {
             let Some(host) = world.directory.get(&member.node).copied() else { continue };
             let Some(process) = &world.hosts[host].process else { continue };
-            let Some(machine) = process.stage.machine(group) else { continue };
+            let Some(machine) = process.applier.machine(group) else { continue };
             let print = match machine.full_fingerprint() {
                 Ok(print) => print,
                 Err(error) => return require(21, false, || format!("host {host}: {error}")),
             };
             let first = *known.get_or_insert(print);
-            require(7, first == print, || format!("host {host} ends with other data than others of group {group}"))?;
+            require(7, first == print, || format!("the final data on host {host} diverges in group {group}"))?;
             if first == print && known.is_some() {
                 let view = world.hosts[host].disk.store.view();
                 let tablets = machine.tablets().clone();
@@ -321,7 +323,7 @@ fn judge(world: &mut World) -> Checked {
         }
     }
     let history = &world.workload.history;
-    let linear = linearizability::check_knowing(history, &world.applied_puts)
+    let linear = linearizability::check_with_applied(history, &world.applied_puts)
         .and_then(|()| linearizability::check_stale(history, &world.workload.stale));
     require(19, linear.is_ok(), || linear.err().map(|error| error.to_string()).unwrap_or_default())
 }

@@ -1,4 +1,4 @@
-//! A host's data store: one in memory, some of whose calls may be refused while the apply stage is in the middle of something.
+//! An in-memory data store that can inject errors into the applier's calls.
 
 use bytes::Bytes;
 use scatter_core::store::map::{MapBatch, MapStore, MapView};
@@ -10,49 +10,49 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 #[derive(Clone, Default, Debug)]
 pub struct HostStore {
     store: MapStore,
-    trouble: Arc<Mutex<Trouble>>,
+    failures: Arc<Mutex<Failures>>,
 }
 
-/// Which calls are refused.
+/// The schedule of injected errors.
 #[derive(Clone, Copy, Default, Debug)]
-struct Trouble {
-    /// So many go through first,
+struct Failures {
+    /// The number of calls that succeed before the first error.
     good: u64,
-    /// and so many after them do not.
+    /// The number of calls that then fail.
     bad: u64,
-    /// Whether the apply stage is at work. What others do goes through.
-    at_work: bool,
+    /// True while the applier is running. Calls from other components never fail.
+    in_applier: bool,
 }
 
 impl HostStore {
-    /// Of the next calls so many go through, and so many after them are refused.
+    /// Lets the applier's next `good` calls succeed and the following `bad` calls fail.
     pub fn fail(&self, good: u64, bad: u64) {
-        let mut trouble = self.trouble();
-        (trouble.good, trouble.bad) = (good, bad);
+        let mut failures = self.failures();
+        (failures.good, failures.bad) = (good, bad);
     }
 
-    /// The apply stage does something.
-    pub fn at_work<T>(&self, work: impl FnOnce() -> T) -> T {
-        self.trouble().at_work = true;
+    /// Runs `work` with error injection enabled.
+    pub fn in_applier<T>(&self, work: impl FnOnce() -> T) -> T {
+        self.failures().in_applier = true;
         let done = work();
-        self.trouble().at_work = false;
+        self.failures().in_applier = false;
         done
     }
 
-    fn trouble(&self) -> MutexGuard<'_, Trouble> {
-        self.trouble.lock().unwrap_or_else(PoisonError::into_inner)
+    fn failures(&self) -> MutexGuard<'_, Failures> {
+        self.failures.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn admit(&self) -> Result<(), StoreError> {
-        let mut trouble = self.trouble();
-        match *trouble {
-            Trouble { at_work: false, .. } | Trouble { bad: 0, .. } => Ok(()),
-            Trouble { good: 0, .. } => {
-                trouble.bad -= 1;
+        let mut failures = self.failures();
+        match *failures {
+            Failures { in_applier: false, .. } | Failures { bad: 0, .. } => Ok(()),
+            Failures { good: 0, .. } => {
+                failures.bad -= 1;
                 Err(StoreError::NoSpace)
             }
-            Trouble { .. } => {
-                trouble.good -= 1;
+            Failures { .. } => {
+                failures.good -= 1;
                 Ok(())
             }
         }
@@ -73,9 +73,10 @@ impl Read for HostStore {
         self.store.get(key)
     }
 
-    /// Nothing while calls are to be refused: the read that follows may be one of them.
-    fn recall(&self, key: &[u8]) -> Option<Summary> {
-        self.store.recall(key).filter(|_| self.trouble().bad == 0)
+    /// Reports a cache miss as long as injected errors are pending, so that the applier falls back to a store read,
+    /// which can fail.
+    fn cached_summary(&self, key: &[u8]) -> Option<Summary> {
+        self.store.cached_summary(key).filter(|_| self.failures().bad == 0)
     }
 
     fn scan(&self, start: &[u8], end: &[u8], visit: &mut dyn FnMut(&[u8], &[u8]) -> Visit) -> Result<(), StoreError> {
@@ -113,11 +114,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_apply_stage_is_refused_and_only_for_so_many_calls() {
+    fn only_scheduled_applier_calls_fail() {
         let store = HostStore::default();
         store.fail(1, 2);
         assert_eq!(store.flush(), Ok(()));
-        let calls: Vec<bool> = (0..5).map(|_| store.at_work(|| store.flush()).is_ok()).collect();
+        let calls: Vec<bool> = (0..5).map(|_| store.in_applier(|| store.flush()).is_ok()).collect();
         assert_eq!(calls, [true, false, false, true, true]);
     }
 }

@@ -1,219 +1,147 @@
-//! Connections and packets. Each node dials the nodes it speaks to; a connection stands once both ends have believed
-//! the other's hello. Packets on it may be late, lost, doubled and overtaken: more than any real transport does.
+//! Simulated connections and packets.
+//!
+//! Each node dials the peers that it sends to. A connection is established once both ends have accepted the other's
+//! hello. Unlike TCP, a connection may lose, duplicate and reorder packets.
 
 use crate::history::Time;
 use crate::host::Connection;
-use crate::invariants::{Checked, require};
-use crate::member_reads::is_ask_or_vouch;
-use crate::network::Fate;
+use crate::invariants::{CheckResult, require};
+use crate::network::Delivery;
 use crate::plan::MILLISECOND;
-use crate::visitors::{Heard, Question};
+use crate::scan_clients::{ScanReply, ScanRequest};
 use crate::workload::{Answer, ClientRequest};
 use crate::world::{Event, World};
 use scatter_core::codec::{Decode, Encode};
 use scatter_core::effects::{Effects, Outgoing};
-use scatter_core::entry::EntryKind;
 use scatter_core::input::Input;
-use scatter_core::message::{Hello, HelloError, Message, PeerMessage};
-use scatter_core::ops::messages::GroupMessage;
+use scatter_core::message::{Hello, HelloError, PeerMessage};
 use scatter_core::types::{ClusterId, NodeId};
 use std::collections::VecDeque;
 
-/// What may wait for one connection to stand.
+/// The maximum number of messages queued during a handshake.
 const MAX_WAITING: usize = 64;
-/// How long a hello is waited for before it is said again.
-const HELLO_PATIENCE: Time = 300 * MILLISECOND;
-/// One in this many messages is also encoded and read back.
+/// The time after which an unanswered hello is resent.
+const HELLO_TIMEOUT: Time = 300 * MILLISECOND;
+/// One in this many messages is encoded and decoded to test the codec.
 const CODEC_CHECK: u64 = 64;
 
-/// What travels.
+/// A packet on the simulated network.
 #[derive(Clone, Debug)]
 pub enum Packet {
-    /// A node introduces itself; `epoch` is its process.
+    /// The first packet of a handshake.
     Hello {
-        /// What it says.
+        /// The sender's identity.
         hello: Hello,
-        /// Where it lives.
+        /// The sender's address.
         address: String,
-        /// Its process.
+        /// The epoch of the sender's process.
         epoch: u64,
     },
-    /// The other node accepts, and introduces itself.
+    /// The reply that accepts a hello.
     Welcome {
-        /// What it says.
+        /// The accepting node's identity.
         hello: Hello,
-        /// Whom the first hello was for.
+        /// The node that the hello was addressed to.
         wanted: NodeId,
-        /// Its process.
+        /// The epoch of the accepting process.
         epoch: u64,
-        /// The process that is welcome.
+        /// The epoch of the dialling process.
         to_epoch: u64,
     },
-    /// The other node refuses.
-    Refusal {
-        /// Why.
+    /// The reply that rejects a hello.
+    Rejection {
+        /// The reason for the rejection.
         error: HelloError,
-        /// Whom the hello was for.
+        /// The node that the hello was addressed to.
         wanted: NodeId,
-        /// Who refuses.
+        /// The rejecting node.
         by: NodeId,
-        /// The process that is refused.
+        /// The epoch of the dialling process.
         to_epoch: u64,
     },
     /// A message on a connection.
     Peer {
-        /// The node at the other end.
+        /// The sending node.
         from: NodeId,
-        /// Its process.
+        /// The epoch of the sending process.
         from_epoch: u64,
-        /// The process it is for.
+        /// The epoch of the receiving process.
         to_epoch: u64,
-        /// What it says.
+        /// The message.
         message: PeerMessage,
     },
-    /// Who lives there?
-    Ask {
-        /// The address asked.
+    /// A request for the identity of the node at an address.
+    Identify {
+        /// The dialled address.
         address: String,
-        /// Who asks, and where it lives.
+        /// The sender's ID and address.
         by: (NodeId, String),
-        /// The process that asks.
+        /// The epoch of the sender's process.
         epoch: u64,
     },
-    /// I do.
-    Told {
-        /// The address asked.
+    /// The reply to an identity request.
+    Identity {
+        /// The dialled address.
         address: String,
-        /// Who lives there.
+        /// The node at that address.
         node: NodeId,
-        /// Its cluster.
+        /// The node's cluster, if it has joined one.
         cluster: Option<ClusterId>,
-        /// The process that asked.
+        /// The epoch of the requesting process.
         to_epoch: u64,
     },
-    /// A client asks.
+    /// A client's read or write.
     Request {
-        /// Which worker.
+        /// The worker's index.
         worker: usize,
-        /// Which attempt.
+        /// The attempt's number.
         attempt: u64,
-        /// What.
+        /// The request.
         request: ClientRequest,
     },
-    /// A client that scans or waits asks.
-    Visit {
-        /// Which.
-        visitor: usize,
-        /// Which attempt.
+    /// A scan client's request.
+    ScanRequest {
+        /// The scan client's index.
+        client: usize,
+        /// The attempt's number.
         attempt: u64,
-        /// What.
-        question: Question,
+        /// The request.
+        request: ScanRequest,
     },
-    /// It hears.
-    Visited {
-        /// Which.
-        visitor: usize,
-        /// Which attempt.
+    /// The reply to a scan client.
+    ScanReply {
+        /// The scan client's index.
+        client: usize,
+        /// The attempt's number.
         attempt: u64,
-        /// What.
-        heard: Heard,
+        /// The reply.
+        reply: ScanReply,
     },
-    /// A client hears.
+    /// The reply to a client's read or write.
     Reply {
-        /// Which worker.
+        /// The worker's index.
         worker: usize,
-        /// Which attempt.
+        /// The attempt's number.
         attempt: u64,
-        /// What.
+        /// The reply.
         answer: Answer,
     },
 }
 
 impl World {
-    /// Puts a packet on its way. `twice` allows the network to double it.
+    /// Sends a packet, unless the nemesis intercepts it. `twice` allows the network to duplicate the packet.
     pub fn send(&mut self, from: usize, to: usize, packet: Packet, twice: bool) {
-        if let Packet::Peer { message: PeerMessage::Group { envelope }, .. } = &packet
-            && matches!(envelope.message, GroupMessage::Voted { .. })
-            && self.is_silenced(envelope.from, envelope.to)
-        {
-            return;
-        }
-        if let Packet::Peer { message: PeerMessage::Group { envelope }, .. } = &packet
-            && self.nemesis.unanswered == Some(envelope.to)
-            && matches!(envelope.message, GroupMessage::Resolved { .. } | GroupMessage::Moved { .. })
-        {
-            return;
-        }
-        if let Packet::Peer { message: PeerMessage::Replica { envelope }, .. } = &packet
-            && let Some((group, host, packets)) = &mut self.nemesis.withheld
-            && (*group, *host) == (envelope.from.group, to)
-        {
-            return packets.push((from, packet));
-        }
-        if self.nemesis.unfed == Some(to)
-            && let Packet::Peer { message: PeerMessage::Replica { envelope }, .. } = &packet
-            && matches!(envelope.message, Message::Decided { .. })
-        {
-            return;
-        }
-        if self.nemesis.starved == Some(to)
-            && let Packet::Peer { message: PeerMessage::Replica { envelope }, .. } = &packet
-            && matches!(envelope.message, Message::SnapshotChunk { .. })
-        {
-            return;
-        }
-        if let Packet::Peer { message: PeerMessage::Replica { envelope }, .. } = &packet
-            && (self.is_deprived(to, envelope.from.group) || self.nemesis.deaf.contains(&(envelope.from.group, to)))
-        {
-            return;
-        }
-        if let Packet::Peer { message: PeerMessage::Replica { envelope }, .. } = &packet
-            && self.nemesis.untaught == Some((envelope.from.group, to))
-            && matches!(
-                envelope.message,
-                Message::Accept { .. } | Message::Decided { .. } | Message::SnapshotChunk { .. }
-            )
-        {
-            return;
-        }
-        if let Packet::Peer { message: PeerMessage::Replica { envelope }, .. } = &packet
-            && self.nemesis.unresolved == Some((envelope.from.group, to))
-            && let Message::Accept { entries, .. } = &envelope.message
-            && entries.iter().any(|entry| entry.kind == EntryKind::Resolve)
-        {
-            self.nemesis.untaught = self.nemesis.unresolved.take();
-        }
-        if self.nemesis.loses_seals
-            && let Packet::Peer { message: PeerMessage::Replica { envelope }, .. } = &packet
-            && let Message::Accept { entries, .. } = &envelope.message
-            && entries.iter().any(|entry| entry.kind == EntryKind::Prepare)
-        {
-            return;
-        }
-        if self.nemesis.uncovers && matches!(packet, Packet::Peer { message: PeerMessage::Cover { .. }, .. }) {
-            return;
-        }
-        if self.nemesis.asks_only.is_some_and(|host| host == from || host == to)
-            && matches!(&packet, Packet::Peer { message, .. } if !is_ask_or_vouch(message))
-        {
-            return;
-        }
-        if self.is_hushed(from)
-            && let Packet::Peer { message: PeerMessage::Replica { envelope }, .. } = &packet
-            && matches!(envelope.message, Message::Accepted { .. })
-        {
-            return;
-        }
-        self.overhear(from, to, &packet);
+        let Some(packet) = self.filter_packet(from, to, packet) else { return };
+        self.watch_packet(from, to, &packet);
         match self.network.send(from, to, self.now) {
-            Fate::Lost => {}
-            Fate::Held => self.held.push((from, to, Box::new(packet))),
-            Fate::Arrives(at, again) => {
+            Delivery::Lost => {}
+            Delivery::Held => self.held.push((from, to, Box::new(packet))),
+            Delivery::Arrives(at, again) => {
                 if let Some(again) = again.filter(|_| twice) {
                     self.at(again, Event::Arrive { from, to, packet: Box::new(packet.clone()) });
                 }
                 if let Packet::Peer { message: PeerMessage::Group { .. }, .. } = &packet
-                    && let Some(late) = self.echo()
+                    && let Some(late) = self.duplicate_delay()
                 {
                     self.at(at + late, Event::Arrive { from, to, packet: Box::new(packet.clone()) });
                 }
@@ -222,7 +150,7 @@ impl World {
         }
     }
 
-    /// Links may be whole again: what waited for them travels.
+    /// Sends the packets that a partition has delayed, if their links have been restored.
     pub fn release_held(&mut self) {
         for (from, to, packet) in std::mem::take(&mut self.held) {
             if self.network.is_cut(from, to) {
@@ -234,20 +162,22 @@ impl World {
         }
     }
 
-    /// A node's message leaves for another node.
+    /// Sends a message to another node, and starts a handshake first if necessary.
     pub fn send_peer(&mut self, host: usize, outgoing: Outgoing) {
         let Outgoing { to, address, message, .. } = outgoing;
         let now = self.now;
         let epoch = self.hosts[host].epoch;
         let Some(process) = &mut self.hosts[host].process else { return };
         if let Some(address) = address {
-            // Where nobody lives any more nothing can be told of where the node went.
-            let lives = process.book.get(&to).is_some_and(|known| self.addresses.contains_key(known));
-            if !lives {
-                process.book.insert(to, address);
+            // Replace the peer's cached address if no host uses it any more. Normally a rejected handshake reveals that
+            // a node has moved, but an unused address never replies.
+            let is_in_use = process.address_book.get(&to).is_some_and(|known| self.addresses.contains_key(known));
+            if !is_in_use {
+                process.address_book.insert(to, address);
             }
         }
-        let Some(target) = process.book.get(&to).and_then(|address| self.addresses.get(address).copied()) else {
+        let Some(target) = process.address_book.get(&to).and_then(|address| self.addresses.get(address).copied())
+        else {
             return;
         };
         let from = process.node.id();
@@ -260,7 +190,7 @@ impl World {
                 if waiting.len() < MAX_WAITING {
                     waiting.push_back(message);
                 }
-                if now - *since < HELLO_PATIENCE {
+                if now - *since < HELLO_TIMEOUT {
                     return;
                 }
                 *since = now;
@@ -275,81 +205,82 @@ impl World {
         self.send(host, target, Packet::Hello { hello, address, epoch }, false);
     }
 
-    /// Asks who lives at an address.
+    /// Requests the identity of the node at `address`.
     pub fn dial(&mut self, host: usize, address: String) {
         let Some(target) = self.addresses.get(&address).copied() else { return };
         let epoch = self.hosts[host].epoch;
         let Some(process) = &self.hosts[host].process else { return };
         let by = (process.node.id(), self.hosts[host].address.clone());
-        self.send(host, target, Packet::Ask { address, by, epoch }, false);
+        self.send(host, target, Packet::Identify { address, by, epoch }, false);
     }
 
-    /// A packet arrives.
+    /// Delivers a packet.
     ///
     /// # Errors
-    /// The invariant that does not hold after it.
-    pub fn arrive(&mut self, from: usize, to: usize, packet: Box<Packet>) -> Checked {
+    /// Returns the first invariant violation.
+    pub fn arrive(&mut self, from: usize, to: usize, packet: Box<Packet>) -> CheckResult {
         if to >= self.hosts.len() {
-            return self.arrive_at_client(from, *packet);
+            return self.arrive_at_client(*packet);
         }
         let paused = self.hosts[to].paused_until;
         if self.hosts[to].process.is_some() && paused > self.now {
             self.at(paused, Event::Arrive { from, to, packet });
             return Ok(());
         }
-        if !self.hosts[to].speaks() {
+        if !self.hosts[to].is_online() {
             self.disconnected(from, to, &packet);
             return Ok(());
         }
         match *packet {
-            Packet::Hello { hello, address, epoch } => self.hello(from, to, &hello, address, epoch),
+            Packet::Hello { hello, address, epoch } => self.on_hello(from, to, &hello, address, epoch),
             Packet::Welcome { hello, wanted, epoch, to_epoch } => {
-                self.welcome(from, to, &hello, wanted, epoch, to_epoch)
+                self.on_welcome(from, to, &hello, wanted, epoch, to_epoch)
             }
-            Packet::Refusal { error, wanted, by, to_epoch } => self.refusal(to, error, wanted, by, to_epoch),
+            Packet::Rejection { error, wanted, by, to_epoch } => self.on_rejection(to, error, wanted, by, to_epoch),
             Packet::Peer { from: node, to_epoch, ref message, .. } => {
                 let process = self.hosts[to].process.as_ref();
-                let condemned = process.is_some_and(|process| process.node.is_condemned(node));
-                if self.hosts[to].epoch != to_epoch || condemned {
+                let fenced = process.is_some_and(|process| process.node.is_fenced(node));
+                if self.hosts[to].epoch != to_epoch || fenced {
                     self.disconnected(from, to, &packet);
                     return Ok(());
                 }
                 self.check_codec(message)?;
                 self.check_understood(to, message)?;
                 if let PeerMessage::Gossip { datagram } = message {
-                    self.gossip_hears(to, node, datagram.clone());
+                    self.on_gossip_datagram(to, node, datagram.clone());
                     return Ok(());
                 }
                 self.input(to, Input::Message { from: node, message: message.clone() })
             }
-            Packet::Ask { address, by, epoch } => {
-                // With a process that is gone no connection comes to stand, and where it lived may be past.
+            Packet::Identify { address, by, epoch } => {
+                // Ignore the request if the process that sent it has since crashed. A crashed process could not
+                // complete a real connection, and its address may be outdated.
                 if self.hosts[from].epoch == epoch
                     && let Some(process) = &mut self.hosts[to].process
                 {
-                    process.book.insert(by.0, by.1);
+                    process.address_book.insert(by.0, by.1);
                     let (node, cluster) = (process.node.id(), process.node.cluster());
-                    self.send(to, from, Packet::Told { address, node, cluster, to_epoch: epoch }, false);
+                    self.send(to, from, Packet::Identity { address, node, cluster, to_epoch: epoch }, false);
                 }
                 Ok(())
             }
-            Packet::Told { address, node, cluster, to_epoch } => {
+            Packet::Identity { address, node, cluster, to_epoch } => {
                 if self.hosts[to].epoch == to_epoch {
                     if let Some(process) = &mut self.hosts[to].process {
-                        process.book.insert(node, address.clone());
+                        process.address_book.insert(node, address.clone());
                     }
-                    self.gossip_meets(to, node, &address);
-                    return self.input(to, Input::Answered { address, node, cluster });
+                    self.add_gossip_peer(to, node, &address);
+                    return self.input(to, Input::Discovered { address, node, cluster });
                 }
                 Ok(())
             }
             Packet::Request { worker, attempt, request } => self.client_request(to, worker, attempt, request),
-            Packet::Visit { visitor, attempt, question } => self.on_visit(to, (visitor, attempt), question),
-            Packet::Reply { .. } | Packet::Visited { .. } => Ok(()),
+            Packet::ScanRequest { client, attempt, request } => self.on_scan_request(to, (client, attempt), request),
+            Packet::Reply { .. } | Packet::ScanReply { .. } => Ok(()),
         }
     }
 
-    /// Nobody is there any more: the sender's system tells it so.
+    /// Closes the sender's connection to a process that is gone, like a TCP reset.
     fn disconnected(&mut self, from: usize, to: usize, packet: &Packet) {
         let from_epoch = match packet {
             Packet::Peer { from_epoch, .. } => *from_epoch,
@@ -366,51 +297,61 @@ impl World {
         }
     }
 
-    fn hello(&mut self, from: usize, to: usize, hello: &Hello, address: String, from_epoch: u64) -> Checked {
+    fn on_hello(&mut self, from: usize, to: usize, hello: &Hello, address: String, from_epoch: u64) -> CheckResult {
         let epoch = self.hosts[to].epoch;
         let mut effects = Effects::default();
-        // What it saw first may have been the forged one.
+        // This host detects a rollback of the sender's disk by comparing the hello with its record of the sender's last
+        // boot. Detection works only if that boot happened before the rollback.
         let seen = self.hosts[to].disk.log.peers.get(&hello.from).map(|peer| peer.nonce);
         let Some(process) = &mut self.hosts[to].process else { return Ok(()) };
         let own = process.node.id();
-        let had_seen = process.node.has_seen(hello.from) && seen.is_some_and(|nonce| !self.nemesis.is_impostor(nonce));
+        let had_seen =
+            process.node.has_seen(hello.from) && seen.is_some_and(|nonce| !self.nemesis.is_rolled_back(nonce));
         let known = process.node.check_hello(hello, &mut effects);
         let wanted = hello.to.unwrap_or(own);
-        self.carry_out_after_flush(to, effects)?;
+        self.flush_and_execute(to, effects)?;
         let reply = match known {
             Ok(()) => {
-                require(17, wanted == own, || format!("host {to} answers for {wanted}, which it is not"))?;
-                self.believes(to, hello, had_seen)?;
+                require(17, wanted == own, || format!("host {to} accepts a hello meant for node {wanted}"))?;
+                self.check_not_rolled_back(to, hello, had_seen)?;
                 let Some(process) = &mut self.hosts[to].process else { return Ok(()) };
-                process.book.insert(hello.from, address.clone());
+                process.address_book.insert(hello.from, address.clone());
                 let welcome = process.node.hello(Some(hello.from));
-                self.gossip_meets(to, hello.from, &address);
+                self.add_gossip_peer(to, hello.from, &address);
                 Packet::Welcome { hello: welcome, wanted, epoch, to_epoch: from_epoch }
             }
-            Err(error) => Packet::Refusal { error, wanted, by: own, to_epoch: from_epoch },
+            Err(error) => Packet::Rejection { error, wanted, by: own, to_epoch: from_epoch },
         };
-        self.note([1, to as u64, hello.from.0], || format!("host {to} hears {hello:?}: {known:?}"));
+        self.note([1, to as u64, hello.from.0], || format!("host {to} receives {hello:?}: {known:?}"));
         self.send(to, from, reply, false);
         Ok(())
     }
 
-    /// I17: nobody believes a process that runs on a disk that was put back. All had seen a boot that it does not know of, but
-    /// for those whose own disk was lost or put back since.
-    fn believes(&mut self, host: usize, hello: &Hello, had_seen: bool) -> Checked {
+    /// I17: no node accepts a hello from a process on a rolled-back disk. Nodes whose own disk was lost or rolled back
+    /// are exempt, because they have lost the record of the sender's later boot, which would reveal the rollback.
+    fn check_not_rolled_back(&mut self, host: usize, hello: &Hello, had_seen: bool) -> CheckResult {
         let process = self.hosts[host].process.as_ref();
-        let forgetful = process.is_some_and(|process| self.nemesis.is_impostor(process.node.hello(None).nonce));
-        let forged = had_seen && !forgetful && self.nemesis.is_impostor(hello.nonce);
-        require(17, !forged, || format!("host {host} believes {hello:?}, whose disk was put back"))
+        let forgetful = process.is_some_and(|process| self.nemesis.is_rolled_back(process.node.hello(None).nonce));
+        let forged = had_seen && !forgetful && self.nemesis.is_rolled_back(hello.nonce);
+        require(17, !forged, || format!("host {host} accepts {hello:?} from a rolled-back disk"))
     }
 
-    fn welcome(&mut self, from: usize, to: usize, hello: &Hello, wanted: NodeId, epoch: u64, to_epoch: u64) -> Checked {
+    fn on_welcome(
+        &mut self,
+        from: usize,
+        to: usize,
+        hello: &Hello,
+        wanted: NodeId,
+        epoch: u64,
+        to_epoch: u64,
+    ) -> CheckResult {
         if self.hosts[to].epoch != to_epoch {
             return Ok(());
         }
         let mut effects = Effects::default();
         let Some(process) = &mut self.hosts[to].process else { return Ok(()) };
         let known = process.node.check_hello(hello, &mut effects);
-        self.carry_out_after_flush(to, effects)?;
+        self.flush_and_execute(to, effects)?;
         if known.is_err() || hello.from != wanted {
             self.close(to, wanted);
             return Ok(());
@@ -428,17 +369,17 @@ impl World {
         Ok(())
     }
 
-    fn refusal(&mut self, to: usize, error: HelloError, wanted: NodeId, by: NodeId, to_epoch: u64) -> Checked {
+    fn on_rejection(&mut self, to: usize, error: HelloError, wanted: NodeId, by: NodeId, to_epoch: u64) -> CheckResult {
         if self.hosts[to].epoch != to_epoch {
             return Ok(());
         }
         self.close(to, wanted);
         match error {
-            HelloError::RolledBack | HelloError::Condemned => self.input(to, Input::RolledBack { by }),
+            HelloError::RolledBack | HelloError::Fenced => self.input(to, Input::RolledBack { by }),
             HelloError::OtherNode => {
-                // It lives elsewhere: what the next message says of its address counts.
+                // The node has moved. Use the address that comes with the next outgoing message.
                 if let Some(process) = &mut self.hosts[to].process {
-                    process.book.remove(&wanted);
+                    process.address_book.remove(&wanted);
                 }
                 Ok(())
             }
@@ -452,19 +393,19 @@ impl World {
         }
     }
 
-    /// Every now and then a message is read back from its bytes.
-    fn check_codec(&mut self, message: &PeerMessage) -> Checked {
+    /// Checks that a message is unchanged after encoding and decoding. Only a random sample of messages is checked.
+    fn check_codec(&mut self, message: &PeerMessage) -> CheckResult {
         if !self.random.next().is_multiple_of(CODEC_CHECK) {
             return Ok(());
         }
         let again = PeerMessage::from_all(message.to_bytes());
-        require(22, again.as_ref() == Ok(message), || format!("{message:?} reads back as {again:?}"))
+        require(22, again.as_ref() == Ok(message), || format!("{message:?} decodes as {again:?}"))
     }
 
-    fn arrive_at_client(&mut self, _from: usize, packet: Packet) -> Checked {
+    fn arrive_at_client(&mut self, packet: Packet) -> CheckResult {
         match packet {
             Packet::Reply { worker, attempt, answer } => self.client_reply(worker, attempt, answer),
-            Packet::Visited { visitor, attempt, heard } => self.visited(visitor, attempt, heard),
+            Packet::ScanReply { client, attempt, reply } => self.on_scan_reply(client, attempt, reply),
             _ => Ok(()),
         }
     }

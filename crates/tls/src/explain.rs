@@ -1,4 +1,5 @@
-//! Messages for TLS errors. Each gives the cause and the remedy, where rustls would print the name of an enum variant.
+//! Messages for TLS errors. Each gives the cause and the remedy. By itself, rustls would print only the name of an enum
+//! variant.
 
 use rustls::pki_types::UnixTime;
 use rustls::{
@@ -13,10 +14,10 @@ pub(crate) const KEY_TYPES: &str = "RSA of 2048 to 8192 bits, ECDSA on P-256, P-
 
 pub(crate) const MALFORMED: &str = "is not well-formed X.509; check it with `openssl x509 -text` and reissue it";
 
-/// The most names of a certificate that a message lists.
+/// The maximum number of certificate names listed in a message.
 const MAX_NAMES: usize = 8;
 
-/// The rustls error among the causes of `error`.
+/// Finds the rustls error in the source chain of `error`.
 pub(crate) fn find<'a>(error: &'a (dyn std::error::Error + 'static)) -> Option<&'a Error> {
     // `io::Error::source` skips the wrapped error itself.
     match error.downcast_ref::<io::Error>() {
@@ -68,7 +69,7 @@ pub(crate) fn connection(error: &Error, roots: &str) -> String {
     .to_owned()
 }
 
-/// Completes the sentence "the other side …".
+/// Describes a TLS alert, as a phrase that follows "the other side".
 fn alert(description: AlertDescription) -> String {
     use AlertDescription as Alert;
     match description {
@@ -102,7 +103,7 @@ fn alert(description: AlertDescription) -> String {
     .to_owned()
 }
 
-/// Completes the sentence "the certificate …".
+/// Describes a certificate error, as a phrase that follows "the certificate".
 pub(crate) fn certificate(error: &Error, roots: &str) -> String {
     use CertificateError as Fault;
     let fault = match error {
@@ -114,11 +115,11 @@ pub(crate) fn certificate(error: &Error, roots: &str) -> String {
     };
     let date = |at: &UnixTime| humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_secs(at.as_secs()));
     let dates = |verb, at, now| {
-        format!("{verb} at {}, and this machine's clock says {}; renew it, or correct the clock", date(at), date(now))
+        format!("{verb} at {}, and this host's clock says {}; renew it, or correct the clock", date(at), date(now))
     };
     match fault {
-        Fault::ExpiredContext { time, not_after } => dates("ended", not_after, time),
-        Fault::NotValidYetContext { time, not_before } => dates("begins", not_before, time),
+        Fault::ExpiredContext { time, not_after } => dates("expired", not_after, time),
+        Fault::NotValidYetContext { time, not_before } => dates("becomes valid", not_before, time),
         Fault::Expired | Fault::NotValidYet => "is outside its validity period; renew it".to_owned(),
         Fault::Revoked => "is revoked by `tls.revoked`; issue a new one".to_owned(),
         Fault::UnknownIssuer => format!(
@@ -153,7 +154,7 @@ fn wrong_name(expected: &str, presented: &[String]) -> String {
     format!("is for {}, not for {expected}; check the address, or add that name to subjectAltName", names.join(", "))
 }
 
-/// The certificate errors for which rustls has no variant of its own.
+/// Explains the webpki errors for which rustls has no variant of its own.
 fn constraint(error: &webpki::Error) -> &'static str {
     use webpki::Error as Fault;
     match error {
@@ -200,7 +201,7 @@ fn list_signature(error: &CertRevocationListError) -> &'static str {
     }
 }
 
-/// Completes the sentence "the revocation list …" for a list that cannot be parsed.
+/// Describes why a revocation list cannot be parsed, as a phrase that follows "the revocation list".
 pub(crate) fn revocation_list(error: &webpki::Error) -> &'static str {
     use webpki::Error as Fault;
     match error {
@@ -212,8 +213,8 @@ pub(crate) fn revocation_list(error: &webpki::Error) -> &'static str {
         }
         Fault::UnsupportedCriticalExtension => "has an unsupported critical extension; regenerate it without that",
         _ => {
-            "is version 1, has no extensions or is damaged; regenerate it as version 2 \
-             (`openssl ca -gencrl` needs `crlnumber` in its configuration)"
+            "is version 1, has no extensions or is corrupt; regenerate it as version 2 (`openssl ca -gencrl` \
+             needs `crlnumber` in its configuration)"
         }
     }
 }

@@ -1,4 +1,4 @@
-//! An authority in a folder: its root, the certificates that it signs, and its list of revoked ones.
+//! A minimal certificate authority (CA), stored in a directory. It issues and revokes certificates.
 
 use crate::certificate::{Summary, Validity};
 use crate::files::{File, FileError};
@@ -18,25 +18,26 @@ use x509_parser::prelude::{CertificateRevocationList, FromDer as _, X509Certific
 
 pub use crate::replace::write;
 
-/// The file of the root.
+/// The file name of the root certificate.
 pub const AUTHORITY: &str = "authority.pem";
-/// The file of its key, which no program needs.
+/// The file name of the CA's private key, which servers do not need.
 pub const AUTHORITY_KEY: &str = "authority.key";
-/// The file of its revocation list.
+/// The file name of the certificate revocation list (CRL).
 pub const REVOKED: &str = "revoked.pem";
 
-/// The names by which a machine reaches itself.
+/// The loopback host name and addresses.
 pub const LOCAL_HOSTS: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
 
-/// The life of a certificate, unless another is asked for.
-pub const DAYS: u64 = 365;
+/// The default lifetime of a certificate in days.
+pub const DEFAULT_LIFETIME_DAYS: u64 = 365;
 const ROOT_DAYS: u64 = 3652;
 const DAY: u64 = 86_400;
 
 const UNSUPPORTED_ROOT: &str =
     "scatterctl does not support this root's subject or extensions; sign and revoke with the tool that made it";
 
-/// From yesterday, for clocks that are behind, to noon (UTC) of the first Wednesday after so many days, when people are at work.
+/// Returns a validity period of about `days` days. It starts a day early to tolerate slow clocks. The end is moved to
+/// noon UTC on the next Wednesday, so that certificates expire on a working day.
 #[must_use]
 pub fn validity(now: SystemTime, days: u64) -> Validity {
     let last = now.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs() / DAY + days;
@@ -48,73 +49,78 @@ pub fn validity(now: SystemTime, days: u64) -> Validity {
     }
 }
 
-/// A root with its key.
+/// A root certificate with its private key.
 pub struct Authority {
-    folder: PathBuf,
+    directory: PathBuf,
     issuer: Issuer<'static, KeyPair>,
     root: Summary,
 }
 
 impl Authority {
-    /// Makes a new root in a folder that has none, and a list that revokes nobody.
-    pub fn create(folder: &Path, cluster: &str) -> Result<Self, FileError> {
-        let fault = |fault: &dyn std::fmt::Display| FileError::new(None, folder, fault);
+    /// Creates a CA with an empty revocation list. Fails if the directory already holds a CA.
+    pub fn create(directory: &Path, cluster: &str) -> Result<Self, FileError> {
+        let fault = |fault: &dyn std::fmt::Display| FileError::new(None, directory, fault);
         check_cluster(cluster).map_err(|error| fault(&error))?;
-        if [AUTHORITY, AUTHORITY_KEY].iter().any(|name| folder.join(name).exists()) {
-            return Err(fault(&"it has an authority already, which is not overwritten"));
+        if [AUTHORITY, AUTHORITY_KEY].iter().any(|name| directory.join(name).exists()) {
+            return Err(fault(&"it already contains a certificate authority, which was not overwritten"));
         }
-        std::fs::create_dir_all(folder).map_err(|error| fault(&error))?;
-        // Lists are matched to roots by name, so two roots of one cluster must differ in it.
+        std::fs::create_dir_all(directory).map_err(|error| fault(&error))?;
+        // Revocation lists are matched to root certificates by name. The random suffix gives each root of the same
+        // cluster a distinct name.
         let name = format!("Scatter {cluster} authority {:08x}", rand::random::<u32>());
         let mut params = params(&name, validity(SystemTime::now(), ROOT_DAYS));
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         let key = KeyPair::generate().map_err(|error| fault(&error))?;
         let root = params.self_signed(&key).map_err(|error| fault(&error))?;
-        write(&folder.join(AUTHORITY_KEY), &key.serialize_pem(), true)?;
-        write(&folder.join(AUTHORITY), &root.pem(), false)?;
-        let authority = Self::open(folder)?;
+        write(&directory.join(AUTHORITY_KEY), &key.serialize_pem(), true)?;
+        write(&directory.join(AUTHORITY), &root.pem(), false)?;
+        let authority = Self::open(directory)?;
         authority.write_list(BTreeMap::new(), "")?;
         Ok(authority)
     }
 
-    /// The authority of a folder: the first root of its file that the key belongs to.
-    pub fn open(folder: &Path) -> Result<Self, FileError> {
-        let (roots, key) = (File::read(None, &folder.join(AUTHORITY))?, File::read(None, &folder.join(AUTHORITY_KEY))?);
+    /// Opens the CA in a directory. If the CA's certificate file has several root certificates, uses the first that
+    /// matches the private key.
+    pub fn open(directory: &Path) -> Result<Self, FileError> {
+        let (roots, key) =
+            (File::read(None, &directory.join(AUTHORITY))?, File::read(None, &directory.join(AUTHORITY_KEY))?);
         let pair = KeyPair::try_from(&key.key()?).map_err(|_| key.unsupported_key())?;
         let public = pair.public_key_raw();
         let der = roots.certificates()?.into_iter().find(|der| der.windows(public.len()).any(|part| part == public));
         let der = der.ok_or_else(|| {
-            key.fault(format!("it is not the key of {}; use the matching pair", roots.path.display()))
+            key.error(format!("it is not the key of {}; use the matching pair", roots.path.display()))
         })?;
-        let root = Summary::of(&der).ok_or_else(|| roots.malformed())?;
+        let root = Summary::from_der(&der).ok_or_else(|| roots.malformed())?;
         if repeats_an_attribute(&der) {
-            return Err(roots.fault(UNSUPPORTED_ROOT));
+            return Err(roots.error(UNSUPPORTED_ROOT));
         }
-        let issuer = Issuer::from_ca_cert_der(&der, pair).map_err(|_| roots.fault(UNSUPPORTED_ROOT))?;
-        Ok(Self { folder: folder.to_owned(), issuer, root })
+        let issuer = Issuer::from_ca_cert_der(&der, pair).map_err(|_| roots.error(UNSUPPORTED_ROOT))?;
+        Ok(Self { directory: directory.to_owned(), issuer, root })
     }
 
-    /// The cluster that it was made for, if this program made it.
+    /// Returns the cluster name from the root's subject, if [`Self::create`] made the root.
     #[must_use]
     pub fn cluster(&self) -> Option<&str> {
         Some(self.root.subject.strip_prefix("CN=Scatter ")?.split_once(" authority ")?.0)
     }
 
-    /// Writes `node.pem`, `node.key` and their like for all three programs, valid for these hosts too.
+    /// Issues certificates for the node, gateway and admin programs (`node.pem`, `node.key` and so on). Each is also
+    /// valid for `hosts`.
     pub fn sign_programs(&self, cluster: &str, hosts: &[String]) -> Result<(), FileError> {
         Program::ALL.into_iter().try_for_each(|program| {
             let names = [&[program.name(cluster)], hosts].concat();
-            self.sign(program.label(), &names, validity(SystemTime::now(), DAYS)).map(drop)
+            self.sign(program.label(), &names, validity(SystemTime::now(), DEFAULT_LIFETIME_DAYS)).map(drop)
         })
     }
 
-    /// Writes `STEM.key` and `STEM.pem`, a certificate for servers and clients of these DNS names, addresses and URIs. Returns the latter's path.
+    /// Issues one certificate, usable by both a server and a client, for `names` (DNS names, IP addresses or URIs).
+    /// Writes `STEM.key` and `STEM.pem`, and returns the certificate's path.
     pub fn sign(&self, stem: &str, names: &[String], validity: Validity) -> Result<PathBuf, FileError> {
-        let [path, key_path] = ["pem", "key"].map(|end| self.folder.join(format!("{stem}.{end}")));
+        let [path, key_path] = ["pem", "key"].map(|end| self.directory.join(format!("{stem}.{end}")));
         let fault = |fault: &dyn std::fmt::Display| FileError::new(None, &path, fault);
         if stem.is_empty() || stem.contains('/') || [AUTHORITY, REVOKED].contains(&format!("{stem}.pem").as_str()) {
-            return Err(fault(&"no certificate can have this file's name"));
+            return Err(fault(&"this file name is invalid or reserved"));
         }
         let mut params = params(names.first().map_or(stem, String::as_str), validity);
         for name in names {
@@ -126,7 +132,7 @@ impl Authority {
         params.is_ca = IsCa::ExplicitNoCa;
         let key = KeyPair::generate().map_err(|error| fault(&error))?;
         let certificate = params.signed_by(&key, &self.issuer).map_err(|error| fault(&error))?;
-        // Prepare both first: a new key beside the old certificate would be unusable.
+        // Prepare both files before replacing either: a new key with the old certificate would be unusable.
         let files = [
             Replacement::prepare(&key_path, &key.serialize_pem(), true)?,
             Replacement::prepare(&path, &certificate.pem(), false)?,
@@ -135,19 +141,19 @@ impl Authority {
         Ok(path)
     }
 
-    /// Adds the certificate of a file to the list. Returns how many are on it. Several lists of this authority are
-    /// merged into one, and the lists of other authorities are kept.
+    /// Revokes the certificate at `path`, and returns the number of certificates that this CA has revoked. Merges this
+    /// CA's revocation lists into one, and keeps the lists of other CAs.
     pub fn revoke(&self, path: &Path) -> Result<usize, FileError> {
         let certificate = Summary::read(path)?.swap_remove(0);
         if certificate.issuer != self.root.subject || certificate.is_authority {
-            return Err(FileError::new(None, path, "it is no certificate that this authority has signed"));
+            return Err(FileError::new(None, path, "it is not a leaf certificate signed by this authority"));
         }
-        let (file, mut revoked, mut others) = (self.folder.join(REVOKED), BTreeMap::new(), String::new());
+        let (file, mut revoked, mut others) = (self.directory.join(REVOKED), BTreeMap::new(), String::new());
         if file.exists() {
             let file = File::read(None, &file)?;
             for der in file.revocations()? {
                 let (_, list) = CertificateRevocationList::from_der(&der)
-                    .map_err(|_| file.fault("a revocation list in it is damaged; restore the file from a copy"))?;
+                    .map_err(|_| file.error("a revocation list in it is corrupt; restore the file from a copy"))?;
                 if list.issuer().to_string() != self.root.subject {
                     others.push_str(&list_as_pem(&der));
                     continue;
@@ -162,7 +168,7 @@ impl Authority {
     }
 
     fn write_list(&self, revoked: BTreeMap<Vec<u8>, time::OffsetDateTime>, others: &str) -> Result<(), FileError> {
-        let path = self.folder.join(REVOKED);
+        let path = self.directory.join(REVOKED);
         let entry = |(serial, at): (Vec<u8>, _)| RevokedCertParams {
             serial_number: serial.into(),
             revocation_time: at,
@@ -186,14 +192,15 @@ impl Authority {
                 rcgen::Error::InvalidCrlNextUpdate => "it has expired; replace the root",
                 _ => UNSUPPORTED_ROOT,
             };
-            FileError::new(None, &self.folder.join(AUTHORITY), fault)
+            FileError::new(None, &self.directory.join(AUTHORITY), fault)
         })?;
         write(&path, &(list + others), false)
     }
 }
 
-/// Whether a subject is like `DC=com, DC=example`. rcgen keeps one value per attribute, so it would write another
-/// issuer name, and its revocation list would silently match no certificate.
+/// Returns true if the subject repeats an attribute, as in `DC=com, DC=example`. Such a root is unsupported, because
+/// the `rcgen` crate keeps only one value per attribute. `rcgen` would write an issuer name that differs from the
+/// root's subject, and the revocation list would silently match no certificate.
 fn repeats_an_attribute(der: &[u8]) -> bool {
     let Ok((_, root)) = X509Certificate::from_der(der) else { return false };
     let mut seen = HashSet::new();
@@ -215,16 +222,16 @@ fn params(name: &str, validity: Validity) -> CertificateParams {
     params
 }
 
-/// Checks that a text can stand in a certificate.
+/// Checks that `name` is a valid subject alternative name.
 pub fn check_name(name: &str) -> Result<(), String> {
     alternative_name(name).map(drop)
 }
 
 fn alternative_name(name: &str) -> Result<SanType, String> {
-    named(name).ok_or_else(|| format!("`{name}` is no DNS name, address or URI"))
+    parse_alternative_name(name).ok_or_else(|| format!("`{name}` is not a DNS name, IP address or URI"))
 }
 
-fn named(name: &str) -> Option<SanType> {
+fn parse_alternative_name(name: &str) -> Option<SanType> {
     if let Ok(address) = name.parse() {
         return Some(SanType::IpAddress(address));
     }
@@ -240,12 +247,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_certificate_ends_at_noon_of_a_wednesday() {
+    fn certificate_expires_on_wednesday_noon() {
         for (now, until) in
             [("2026-12-26T01:00:00Z", "2027-12-29T12:00:00Z"), ("2026-12-30T23:00:00Z", "2028-01-05T12:00:00Z")]
         {
             let [now, until] = [now, until].map(|text| humantime::parse_rfc3339(text).expect("a date"));
-            assert_eq!(validity(now, DAYS), Validity { from: now - Duration::from_secs(DAY), until });
+            assert_eq!(validity(now, DEFAULT_LIFETIME_DAYS), Validity { from: now - Duration::from_secs(DAY), until });
         }
     }
 }

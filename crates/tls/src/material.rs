@@ -1,9 +1,9 @@
-//! From the files of the settings to configurations of rustls, if they fit together.
+//! Validates the configured certificates, keys and revocation lists, and builds rustls configurations from them.
 
 use crate::certificate::{Summary, Validity};
+use crate::crypto::provider;
 use crate::files::{File, FileError};
 use crate::peer::Program;
-use crate::provider;
 use crate::revocation::Revocations;
 use crate::settings::{Mode, TlsSettings};
 use rustls::client::danger::ServerCertVerifier;
@@ -18,12 +18,12 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-/// The files that the modes need, read at about one moment.
+/// The contents of the files that the enabled TLS modes need. The files are not read atomically as a set.
 #[derive(Clone, PartialEq, Eq, Default)]
 pub(crate) struct Files {
-    /// Certificate, key and authority.
+    /// The certificate, key and CA file for peer connections.
     peers: Option<[File; 3]>,
-    /// Certificate and key.
+    /// The certificate and key for the HTTP port.
     http: Option<[File; 2]>,
     http_clients: Option<File>,
     revoked: Option<File>,
@@ -58,19 +58,19 @@ impl Files {
     }
 }
 
-/// The side that the other end has in a connection.
+/// The role of the remote end of a connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Side {
-    /// It was dialled.
+    /// A node that this program connected to.
     Node,
-    /// It came to the peer port.
+    /// A client of the peer port.
     PeerClient,
-    /// It came to the HTTP port.
+    /// A client of the HTTP port.
     HttpClient,
 }
 
 impl Side {
-    /// The setting with the roots for this side's certificate.
+    /// Returns the name of the setting whose roots verify the remote certificate.
     pub(crate) const fn roots(self) -> &'static str {
         match self {
             Self::Node | Self::PeerClient => "`tls.authority`",
@@ -79,18 +79,18 @@ impl Side {
     }
 }
 
-/// A certificate that this program shows or relies on.
+/// A certificate that this program presents.
 #[derive(Clone)]
-pub(crate) struct Own {
+pub(crate) struct OwnCertificate {
     pub(crate) file: File,
     pub(crate) validity: Validity,
     pub(crate) is_revoked: bool,
 }
 
-impl Own {
-    /// The error for a certificate that is outside its validity period at `now`.
+impl OwnCertificate {
+    /// Builds the error for a certificate that is outside its validity period at `now`.
     pub(crate) fn out_of_date(&self, now: SystemTime) -> FileError {
-        self.file.fault(format!("it is {}; renew it, or correct the clock", self.validity.beside(now)))
+        self.file.error(format!("it is {}; renew it, or correct the clock", self.validity.beside(now)))
     }
 }
 
@@ -102,25 +102,26 @@ pub(crate) struct Peers {
     clients: Arc<dyn ClientCertVerifier>,
 }
 
-/// All that is in force.
+/// The rustls configurations and verifiers built from one set of files.
 #[derive(Default)]
 pub(crate) struct Material {
     pub(crate) files: Files,
     pub(crate) peers: Option<Peers>,
     pub(crate) http: Option<Arc<ServerConfig>>,
     http_clients: Option<Arc<dyn ClientCertVerifier>>,
-    pub(crate) own: Vec<Own>,
+    pub(crate) own: Vec<OwnCertificate>,
 }
 
 impl Material {
-    /// The dates of its own certificates are left to the caller. A node's must name a node.
+    /// Validates `files` and builds the configurations. A node's certificate must have the DNS name
+    /// `node.CLUSTER.scatter.internal`. The caller must check the validity periods of the program's own certificates.
     pub(crate) fn new(files: Files, cluster: &str, is_node: bool) -> Result<Self, FileError> {
         let mut material = Self { files: files.clone(), ..Self::default() };
         let revoked = &files.revoked.as_ref().map(Revocations::read).transpose()?.unwrap_or_default();
         if let Some([certificate, key, authority]) = &files.peers {
             let (identity, mut own) = identity(certificate, key)?;
-            if is_node && Program::of(&identity.cert[0], cluster) != Some(Program::Node) {
-                return Err(certificate.fault(format!(
+            if is_node && Program::from_certificate(&identity.cert[0], cluster) != Some(Program::Node) {
+                return Err(certificate.error(format!(
                     "it lacks the DNS name {}; reissue it with that subjectAltName, or check `cluster.name`",
                     Program::Node.name(cluster)
                 )));
@@ -159,27 +160,33 @@ impl Material {
         Ok(material)
     }
 
-    /// Whether a chain was to be trusted at a moment.
+    /// Verifies a certificate chain as of the time `at`.
     pub(crate) fn verify(&self, side: Side, chain: &[CertificateDer<'_>], at: SystemTime) -> Result<(), rustls::Error> {
         let at = UnixTime::since_unix_epoch(at.duration_since(UNIX_EPOCH).unwrap_or_default());
-        let (end, above) = chain.split_first().ok_or(rustls::Error::NoCertificatesPresented)?;
+        let (leaf, intermediates) = chain.split_first().ok_or(rustls::Error::NoCertificatesPresented)?;
         match (side, &self.peers, &self.http_clients) {
-            (Side::Node, Some(peers), _) => peers.nodes.verify_server_cert(end, above, &peers.node, &[], at).map(drop),
+            (Side::Node, Some(peers), _) => {
+                peers.nodes.verify_server_cert(leaf, intermediates, &peers.node, &[], at).map(drop)
+            }
             (Side::PeerClient, Some(Peers { clients, .. }), _) | (Side::HttpClient, _, Some(clients)) => {
-                clients.verify_client_cert(end, above, at).map(drop)
+                clients.verify_client_cert(leaf, intermediates, at).map(drop)
             }
             _ => Err(CertificateError::UnknownIssuer.into()),
         }
     }
 }
 
-fn identity(certificate: &File, key: &File) -> Result<(Arc<CertifiedKey>, Own), FileError> {
+fn identity(certificate: &File, key: &File) -> Result<(Arc<CertifiedKey>, OwnCertificate), FileError> {
     let identity = certificate.with_key(key)?;
-    let summary = Summary::of(&identity.cert[0]).ok_or_else(|| certificate.malformed())?;
-    Ok((Arc::new(identity), Own { file: certificate.clone(), validity: summary.validity, is_revoked: false }))
+    let summary = Summary::from_der(&identity.cert[0]).ok_or_else(|| certificate.malformed())?;
+    Ok((
+        Arc::new(identity),
+        OwnCertificate { file: certificate.clone(), validity: summary.validity, is_revoked: false },
+    ))
 }
 
-/// An authority without a list has revoked nobody, and a list holds past its date: a forgotten one must not stop a cluster.
+/// Builds a verifier for client certificates. The verifier accepts a CA without a revocation list, and keeps using an
+/// expired list. Forgetting to publish or renew a list therefore cannot cause an outage.
 fn clients(roots: &File, revoked: &Revocations, is_optional: bool) -> Result<Arc<dyn ClientCertVerifier>, FileError> {
     let builder = WebPkiClientVerifier::builder_with_provider(Arc::new(roots.roots()?), provider());
     let builder = builder.with_crls(revoked.lists.clone()).allow_unknown_revocation_status();
@@ -208,11 +215,12 @@ fn peers(identity: Arc<CertifiedKey>, roots: &File, revoked: &Revocations, clust
         .with_client_cert_resolver(identity);
     client.resumption = Resumption::disabled();
     let node = ServerName::try_from(Program::Node.name(cluster))
-        .map_err(|_| roots.fault("the cluster name is not a DNS label; use letters, digits and inner hyphens"))?;
+        .map_err(|_| roots.error("the cluster name is not a DNS label; use letters, digits and inner hyphens"))?;
     Ok(Peers { server: Arc::new(server), client: Arc::new(client), node, nodes, clients })
 }
 
-/// A resumed session shows no certificate, so a ticket would outlive the one that it was given for.
+/// Disables session resumption. A resumed session presents no certificate, so a ticket would still work after the
+/// certificate expired or was revoked.
 fn forbid_resumption(config: &mut ServerConfig) {
     config.session_storage = Arc::new(NoServerSessionStorage {});
     config.send_tls13_tickets = 0;

@@ -9,13 +9,14 @@ use std::path::{Path, PathBuf};
 /// The longest chain of symbolic links that is followed, as in Linux.
 const MAX_LINKS: usize = 40;
 
-/// Replaces a file atomically, or the target if `path` is a symbolic link. The file keeps its owner, group and mode.
-/// A secret gets mode 600 if it is new or was open to all users.
+/// Replaces a file atomically. If `path` is a symbolic link, replaces the file that it points to. The file keeps its
+/// owner, group and mode. A secret gets mode 600 if it is new or was open to all users.
 pub fn write(path: &Path, text: &str, is_secret: bool) -> Result<(), FileError> {
     Replacement::prepare(path, text, is_secret)?.commit()
 }
 
-/// New contents in a temporary file beside their target. Dropping it leaves the target unchanged.
+/// The new contents of a file, held in a temporary file in the same directory. Dropping this value without calling
+/// `commit` leaves the original file unchanged.
 pub(crate) struct Replacement {
     temporary: PathBuf,
     target: PathBuf,
@@ -23,7 +24,8 @@ pub(crate) struct Replacement {
 
 impl Replacement {
     pub(crate) fn prepare(path: &Path, text: &str, is_secret: bool) -> Result<Self, FileError> {
-        // The kernel follows the links first, so loops and links that `fs.protected_symlinks` forbids fail here.
+        // `fs::metadata` makes the kernel follow the symbolic links before `follow_links` does. This rejects link
+        // loops, and any link that `fs.protected_symlinks` forbids.
         let old = match fs::metadata(path) {
             Ok(old) if old.is_file() => Some(old),
             Ok(_) => return Err(FileError::new(None, path, "it is not a regular file; move it away")),
@@ -50,7 +52,7 @@ impl Replacement {
 
 impl Drop for Replacement {
     fn drop(&mut self) {
-        // After a commit the file is already gone.
+        // Ignore the error: after `commit` has renamed the temporary file, there is nothing to remove.
         drop(fs::remove_file(&self.temporary));
     }
 }
@@ -59,14 +61,15 @@ fn unwritable(path: &Path, error: io::Error) -> FileError {
     FileError::new(None, path, format!("it cannot be written: {error}"))
 }
 
-/// The file to replace for `path`. Unlike `fs::canonicalize`, this accepts a link whose target does not exist yet.
+/// Follows symbolic links and returns the final path. Unlike `fs::canonicalize`, this accepts a link whose target does
+/// not exist yet.
 pub fn follow_links(path: &Path) -> io::Result<PathBuf> {
     let mut path = path.to_owned();
     for _ in 0..MAX_LINKS {
         let Ok(target) = fs::read_link(&path) else { break };
         path.pop();
-        // `/dev/stdout` leads to the file that the shell opened, perhaps for appending.
-        if path.canonicalize().is_ok_and(|folder| folder.starts_with("/proc")) {
+        // Reject `/dev/stdout` and similar links: they lead to a file that the shell may have opened for appending.
+        if path.canonicalize().is_ok_and(|directory| directory.starts_with("/proc")) {
             return Err(io::Error::other("it names an open file descriptor; give the path of a file"));
         }
         path.push(target);
@@ -74,9 +77,11 @@ pub fn follow_links(path: &Path) -> io::Result<PathBuf> {
     Ok(path)
 }
 
-/// Keeps a renewed file readable by the service that read the old one.
+/// Copies the old file's owner, group and mode to `file` where permitted, so that a service that could read the old
+/// file can read the new one. A secret does not inherit a mode that gives all users access.
 fn inherit_access(file: &File, old: &Metadata, is_secret: bool) -> io::Result<()> {
-    // Only root may change the owner, and only a member may set the group.
+    // Only root may change the owner, so fall back to setting just the group. That works only if the current user is a
+    // member of the group.
     let has_group = fchown(file, Some(old.uid()), Some(old.gid())).or_else(|_| fchown(file, None, Some(old.gid())));
     if has_group.is_err() || (is_secret && old.mode() & 0o007 != 0) {
         return Ok(());
@@ -90,12 +95,12 @@ mod tests {
     use std::os::unix::fs::symlink;
 
     #[test]
-    fn links_are_followed_and_secrets_stay_closed() {
-        let folder = tempfile::tempdir().unwrap();
-        let [link, target] = ["link", "volume/key"].map(|name| folder.path().join(name));
-        fs::create_dir(folder.path().join("volume")).unwrap();
+    fn follows_links_and_keeps_secrets_private() {
+        let directory = tempfile::tempdir().unwrap();
+        let [link, target] = ["link", "volume/key"].map(|name| directory.path().join(name));
+        fs::create_dir(directory.path().join("volume")).unwrap();
         symlink("volume/current", &link).unwrap();
-        symlink("key", folder.path().join("volume/current")).unwrap();
+        symlink("key", directory.path().join("volume/current")).unwrap();
         let state = || (fs::read_to_string(&target).unwrap(), fs::metadata(&target).unwrap().mode() & 0o777);
         write(&link, "first", true).unwrap();
         assert_eq!(state(), ("first".to_owned(), 0o600));
@@ -109,12 +114,12 @@ mod tests {
 
     #[test]
     fn special_files_and_broken_links_are_left_alone() {
-        let folder = tempfile::tempdir().unwrap();
-        let paths = ["socket", "loop", "unmounted"].map(|name| folder.path().join(name));
+        let directory = tempfile::tempdir().unwrap();
+        let paths = ["socket", "loop", "unmounted"].map(|name| directory.path().join(name));
         std::os::unix::net::UnixListener::bind(&paths[0]).unwrap();
         symlink("loop", &paths[1]).unwrap();
         symlink("volume/key", &paths[2]).unwrap();
         assert!(paths.iter().all(|path| write(path, "secret", true).is_err() && !path.is_file()));
-        assert_eq!(fs::read_dir(folder.path()).unwrap().count(), paths.len());
+        assert_eq!(fs::read_dir(directory.path()).unwrap().count(), paths.len());
     }
 }

@@ -1,7 +1,7 @@
-//! Revocation lists. A certificate is revoked if any list of its issuer names it.
+//! Certificate revocation lists (CRLs). A certificate is revoked if any list of its issuer names it.
 //!
 //! rustls consults only the first list of each issuer, so [`AllLists`] checks the others. Choosing the newest list
-//! instead would lose entries: two copies of an authority's folder produce different lists with the same number.
+//! instead would lose entries: two copies of a CA's directory produce different lists with the same CRL number.
 
 use crate::explain;
 use crate::files::{File, FileError};
@@ -18,7 +18,7 @@ use webpki::{CertRevocationList, EndEntityCert, OwnedCertRevocationList};
 #[derive(Default)]
 pub(crate) struct Revocations {
     pub(crate) lists: Vec<CertificateRevocationListDer<'static>>,
-    /// The lists that follow another of the same issuer.
+    /// The revocation lists that rustls ignores: all except the first list of each issuer.
     further: Arc<[CertRevocationList<'static>]>,
 }
 
@@ -26,7 +26,7 @@ impl Revocations {
     pub(crate) fn read(file: &File) -> Result<Self, FileError> {
         let (lists, mut issuers, mut further) = (file.revocations()?, HashSet::new(), Vec::new());
         for (der, number) in lists.iter().zip(1..) {
-            let fault = |error| file.fault(format!("revocation list {number} {}", explain::revocation_list(&error)));
+            let fault = |error| file.error(format!("revocation list {number} {}", explain::revocation_list(&error)));
             let list = CertRevocationList::from(OwnedCertRevocationList::from_der(der).map_err(fault)?);
             if !issuers.insert(list.issuer().to_vec()) {
                 further.push(list);
@@ -35,7 +35,8 @@ impl Revocations {
         Ok(Self { lists, further: further.into() })
     }
 
-    /// Wraps a verifier that was built with [`Self::lists`].
+    /// Wraps a verifier that was built with [`Self::lists`], so that the revocation lists that rustls skips are checked
+    /// too.
     pub(crate) fn wrap<V: ?Sized>(&self, inner: Arc<V>) -> Arc<AllLists<V>> {
         Arc::new(AllLists { inner, further: self.further.clone() })
     }
@@ -51,7 +52,7 @@ pub(crate) struct AllLists<V: ?Sized> {
 
 impl<V: ?Sized> AllLists<V> {
     fn check(&self, leaf: &CertificateDer<'_>, intermediates: &[CertificateDer<'_>]) -> Result<(), Error> {
-        // A certificate that webpki cannot parse is not part of the verified path.
+        // Skipping certificates that webpki cannot parse is safe: they cannot be part of the chain that was verified.
         for certificate in std::iter::once(leaf).chain(intermediates).flat_map(EndEntityCert::try_from) {
             let mut lists = self.further.iter().filter(|list| list.issuer() == certificate.issuer());
             if lists.any(|list| !matches!(list.find_serial(certificate.serial()), Ok(None))) {
@@ -62,7 +63,7 @@ impl<V: ?Sized> AllLists<V> {
     }
 }
 
-/// Delegates the methods that both verifier traits have.
+/// Implements the methods that the client and server certificate verifier traits share, by calling the inner verifier.
 macro_rules! delegate_signatures {
     () => {
         fn verify_tls12_signature(

@@ -1,11 +1,12 @@
-//! The log line for TLS failures towards nodes. Diallers retry silently, so a gateway would otherwise show no cause.
+//! A rate-limited warning for failed TLS connections to nodes. Connections are retried silently, so a gateway would
+//! otherwise never log the cause.
 
 use parking_lot::Mutex;
 use std::io;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-/// The shortest time between two warnings of a process.
+/// The minimum interval between two warnings, across all connections of the process.
 const INTERVAL: Duration = Duration::from_secs(60);
 
 pub(crate) fn dial_failed(address: Option<SocketAddr>, error: &io::Error) {

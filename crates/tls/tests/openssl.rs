@@ -1,4 +1,5 @@
-//! Certificates, keys and revocation lists as people make them with openssl: each loads, or the error has the remedy.
+//! Tests certificates, keys and revocation lists made with openssl. Each must load, or fail with a message that
+//! suggests a fix.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -6,7 +7,7 @@ use scatter_tls::issue::Authority;
 use scatter_tls::{Mode, Tls, TlsSettings};
 use std::process::Command;
 
-/// Makes a working set of files, and defines the commands with which each case changes it.
+/// A shell script that creates valid files and defines the functions with which the test cases modify them.
 const SETUP: &str = r#"
 key() { openssl ecparam -genkey -name "${2:-prime256v1}" -out "$1.key"; }
 root() { key ca; openssl req -x509 -key ca.key -subj "/CN=$1" -out ca.pem; }
@@ -21,11 +22,12 @@ list() {
 root one; key a; leaf; : >list.pem
 "#;
 
-/// The commands, and a part of the error; `None` if the files load.
+/// The test cases. Each has its shell commands and a substring of the expected error. The substring is `None` if the
+/// files must load.
 const CASES: &[(&str, Option<&str>)] = &[
     ("key a secp521r1; leaf; list crlnumber=number", None),
     ("printf %s \"$(cat a.key)\" \"$(cat a.pem)\" >new; mv new a.pem", None),
-    ("key a secp256k1; leaf", Some("a.key (`tls.key`): the key is damaged or of an unsupported type")),
+    ("key a secp256k1; leaf", Some("a.key (`tls.key`): the key is corrupt or of an unsupported type")),
     ("openssl genrsa -out a.key 1024; leaf", Some("RSA of 2048")),
     ("convert a.key pkey -aes256 -passout pass:word", Some("encrypted with a password")),
     ("convert a.key ec -aes256 -passout pass:word", Some("encrypted with a password")),
@@ -39,7 +41,7 @@ const CASES: &[(&str, Option<&str>)] = &[
     ("leaf -sha1", Some("SHA-1")),
     ("leaf -addext extendedKeyUsage=serverAuth", Some("does not allow client authentication")),
     ("leaf -addext 1.2.3.4=critical,ASN1:NULL", Some("a.pem (`tls.certificate`): it has an unsupported critical")),
-    // Version 1 before OpenSSL 3.2, and version 3 without names since.
+    // This creates an X.509 v1 certificate before OpenSSL 3.2, and a v3 certificate without names in later versions.
     (
         "openssl req -new -key a.key -subj /CN=a | openssl x509 -req -CA ca.pem -CAkey ca.key -out a.pem",
         Some("subjectAltName"),
@@ -50,39 +52,40 @@ const CASES: &[(&str, Option<&str>)] = &[
     ("list crlnumber=number; root one; leaf", Some("regenerate the list")),
 ];
 
-/// The folder in which the commands ran; `None` without openssl.
+/// Runs `commands` in a temporary directory and returns the directory. Returns `None` if openssl is not installed.
 fn run(commands: &str) -> Option<tempfile::TempDir> {
     if Command::new("openssl").arg("version").output().is_err() {
         assert!(std::env::var_os("SCATTER_RUN_ALL").is_none(), "openssl is not installed");
         eprintln!("not run: openssl is not installed");
         return None;
     }
-    let folder = tempfile::tempdir().unwrap();
-    let output = Command::new("sh").args(["-ec", &format!("{SETUP}{commands}")]).current_dir(&folder).output().unwrap();
+    let directory = tempfile::tempdir().unwrap();
+    let output =
+        Command::new("sh").args(["-ec", &format!("{SETUP}{commands}")]).current_dir(&directory).output().unwrap();
     assert!(output.status.success(), "{commands}: {output:?}");
-    Some(folder)
+    Some(directory)
 }
 
 #[test]
-fn a_root_whose_name_cannot_be_reproduced_signs_nothing() {
+fn root_whose_name_cannot_be_reproduced_signs_nothing() {
     for (name, is_usable) in [("one/O=a", true), ("one/DC=a/DC=b", false)] {
-        let Some(folder) = run(&format!("root {name}; mv ca.pem authority.pem; mv ca.key authority.key")) else {
+        let Some(directory) = run(&format!("root {name}; mv ca.pem authority.pem; mv ca.key authority.key")) else {
             return;
         };
-        assert_eq!(Authority::open(folder.path()).is_ok(), is_usable, "{name}");
+        assert_eq!(Authority::open(directory.path()).is_ok(), is_usable, "{name}");
     }
 }
 
 #[test]
 fn files_load_or_the_error_names_the_remedy() {
     for (commands, expected) in CASES {
-        let Some(folder) = run(commands) else { return };
+        let Some(directory) = run(commands) else { return };
         let [certificate, key, authority, revoked] =
-            ["a.pem", "a.key", "ca.pem", "list.pem"].map(|name| folder.path().join(name));
+            ["a.pem", "a.key", "ca.pem", "list.pem"].map(|name| directory.path().join(name));
         let settings = TlsSettings { peers: Mode::Require, certificate, key, authority, revoked, ..Default::default() };
         match (Tls::load(&settings, "test", true), expected) {
             (Ok(_), None) => {}
-            (Err(error), Some(words)) if error.to_string().contains(words) => {}
+            (Err(error), Some(expected)) if error.to_string().contains(expected) => {}
             (result, _) => panic!("{commands}: {result:?}"),
         }
     }

@@ -1,66 +1,68 @@
-//! The handshake over any byte stream. Time limits are the caller's.
+//! The connection handshake, over any byte stream. The caller must apply a timeout.
 
 use crate::frame::{Frame, FrameBuffer, FrameError, HANDSHAKE_FRAME_LIMIT, Versions};
-use crate::hello::{Answer, Hello, Identity, Refused, RefusedReason, decode_open};
+use crate::hello::{Hello, HelloReply, Identity, Refused, RefusedReason, decode_extensible};
 use bytes::{Bytes, BytesMut};
 use scatter_core::codec::Encode;
 use std::io;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
-/// Why a handshake did not succeed.
+/// An error during the handshake.
 #[derive(Debug, thiserror::Error)]
 pub enum HandshakeError {
-    /// The connection failed or ended.
+    /// The connection failed or closed.
     #[error("the connection failed during the handshake: {0}")]
     Io(#[from] io::Error),
-    /// What came is not our protocol.
+    /// The peer violated the protocol or has no wire version in common with this side.
     #[error(transparent)]
     Frame(#[from] FrameError),
-    /// The other side refused.
+    /// The peer rejected the connection.
     #[error("refused: {0}")]
     Refused(Refused),
 }
 
-/// A handshake that stands.
+/// The result of a successful handshake, on the connecting side.
 #[derive(Debug)]
-pub struct Welcomed {
-    /// Who answered.
+pub struct Established {
+    /// The identity of the accepting node.
     pub identity: Identity,
-    /// The wire version both speak.
+    /// The negotiated wire version.
     pub version: u16,
-    /// What was read beyond the handshake.
+    /// Any bytes received after the handshake.
     pub buffer: FrameBuffer,
 }
 
-/// A connection that said who it is and waits for an answer.
+/// An incoming handshake that has yet to be accepted or rejected.
 #[derive(Debug)]
-pub struct Introduced {
-    /// Who connects.
+pub struct IncomingHandshake {
+    /// The first frame from the connecting side.
     pub hello: Hello,
-    /// The wire version both speak.
+    /// The negotiated wire version.
     pub version: u16,
-    /// What was read beyond the hello.
+    /// Any bytes received after the hello.
     pub buffer: FrameBuffer,
 }
 
-/// Introduces this side to the one that accepted the connection.
-pub async fn connect<S>(stream: &mut S, hello: &Hello) -> Result<Welcomed, HandshakeError>
+/// Performs the handshake on the connecting side: sends `hello` and reads the reply.
+pub async fn connect<S>(stream: &mut S, hello: &Hello) -> Result<Established, HandshakeError>
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
-    stream.write_all(&opening(Versions::OURS, hello)).await?;
+    stream.write_all(&with_preamble(Versions::OURS, hello)).await?;
     stream.flush().await?;
     let mut buffer = FrameBuffer::new(HANDSHAKE_FRAME_LIMIT);
     let theirs = read_preamble(stream, &mut buffer).await?;
-    match decode_open(read_frame(stream, &mut buffer).await?).map_err(FrameError::from)? {
-        Answer::Welcome { identity } => Ok(Welcomed { identity, version: Versions::OURS.agree(theirs)?, buffer }),
-        Answer::Refused { refused } => Err(HandshakeError::Refused(refused)),
+    match decode_extensible(read_frame(stream, &mut buffer).await?).map_err(FrameError::from)? {
+        HelloReply::Welcome { identity } => {
+            Ok(Established { identity, version: Versions::OURS.agree(theirs)?, buffer })
+        }
+        HelloReply::Refused { refused } => Err(HandshakeError::Refused(refused)),
     }
 }
 
-/// Reads who connects. What is not our protocol is dropped without an answer; a version not shared, or a first frame that
-/// is no hello, is answered with the reason.
-pub async fn accept<S>(stream: &mut S) -> Result<Introduced, HandshakeError>
+/// Reads the preamble and hello of an incoming connection. A peer that sends the wrong magic gets no reply. An
+/// unsupported version or a malformed hello is rejected with the reason.
+pub async fn accept<S>(stream: &mut S) -> Result<IncomingHandshake, HandshakeError>
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
@@ -68,35 +70,35 @@ where
     let theirs = read_preamble(stream, &mut buffer).await?;
     let version = match Versions::OURS.agree(theirs) {
         Ok(version) => version,
-        Err(error) => return Err(decline(stream, RefusedReason::Version, error).await),
+        Err(error) => return Err(reject_with_error(stream, RefusedReason::Version, error).await),
     };
     let hello = match read_frame(stream, &mut buffer).await {
-        Ok(frame) => decode_open(frame).map_err(FrameError::from),
+        Ok(frame) => decode_extensible(frame).map_err(FrameError::from),
         Err(HandshakeError::Frame(error)) => Err(error),
         Err(error) => return Err(error),
     };
     match hello {
-        Ok(hello) => Ok(Introduced { hello, version, buffer }),
-        Err(error) => Err(decline(stream, RefusedReason::Malformed, error).await),
+        Ok(hello) => Ok(IncomingHandshake { hello, version, buffer }),
+        Err(error) => Err(reject_with_error(stream, RefusedReason::Malformed, error).await),
     }
 }
 
-/// Says yes.
+/// Accepts the connection by sending this node's identity.
 pub async fn welcome<S>(stream: &mut S, identity: Identity) -> io::Result<()>
 where
     S: AsyncWrite + Unpin,
 {
-    stream.write_all(&opening(Versions::OURS, &Answer::Welcome { identity })).await?;
+    stream.write_all(&with_preamble(Versions::OURS, &HelloReply::Welcome { identity })).await?;
     stream.flush().await
 }
 
-/// Says no, and waits until the other side has hung up or sent more than it should, so that closing does not destroy the
-/// answer on its way.
-pub async fn refuse<S>(stream: &mut S, refused: Refused) -> io::Result<()>
+/// Rejects the connection, then reads until the peer disconnects or has sent too much. Closing a socket with unread
+/// data would reset the connection and could discard the rejection.
+pub async fn reject<S>(stream: &mut S, refused: Refused) -> io::Result<()>
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
-    stream.write_all(&opening(Versions::OURS, &Answer::Refused { refused })).await?;
+    stream.write_all(&with_preamble(Versions::OURS, &HelloReply::Refused { refused })).await?;
     stream.shutdown().await?;
     let mut ignored = [0; 1024];
     let mut left = HANDSHAKE_FRAME_LIMIT * 2;
@@ -109,18 +111,18 @@ where
     Ok(())
 }
 
-/// Preamble and first frame together: one write.
-fn opening(versions: Versions, first: &impl Encode) -> Bytes {
+/// Concatenates the preamble and the first frame, so that they take one write.
+fn with_preamble(versions: Versions, first: &impl Encode) -> Bytes {
     let mut bytes = BytesMut::from(&versions.preamble()[..]);
     bytes.extend_from_slice(&Frame::encode(first).to_bytes());
     bytes.freeze()
 }
 
-async fn decline<S>(stream: &mut S, reason: RefusedReason, error: FrameError) -> HandshakeError
+async fn reject_with_error<S>(stream: &mut S, reason: RefusedReason, error: FrameError) -> HandshakeError
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
-    match refuse(stream, Refused::new(reason, error.to_string())).await {
+    match reject(stream, Refused::new(reason, error.to_string())).await {
         Ok(()) | Err(_) => error.into(),
     }
 }

@@ -1,4 +1,4 @@
-//! Connections by address, made when they are needed.
+//! A pool of lazily opened connections, keyed by address.
 
 use crate::connection::{ConnectError, Connection, ConnectionOptions};
 use parking_lot::Mutex;
@@ -7,17 +7,17 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The pause after a first failed attempt; it doubles up to [`LONGEST_PAUSE`].
-const FIRST_PAUSE: Duration = Duration::from_millis(20);
+/// The backoff after the first failed attempt. Each further failure doubles it, up to [`MAX_BACKOFF`].
+const INITIAL_BACKOFF: Duration = Duration::from_millis(20);
 
-/// The longest pause between attempts.
-const LONGEST_PAUSE: Duration = Duration::from_secs(1);
+/// The maximum backoff between connection attempts.
+const MAX_BACKOFF: Duration = Duration::from_secs(1);
 
-/// The most addresses remembered. Past it, those without a living connection are forgotten.
+/// The maximum number of addresses. At the limit, all addresses without an open connection are evicted.
 const MAX_ADDRESSES: usize = 4096;
 
-/// One connection for each address. Callers who need the same one at the same time share the attempt; after a failed one
-/// callers hear so at once until a short, growing pause is over.
+/// Holds one connection per address. Concurrent callers share a connection attempt. After a failed attempt, callers
+/// fail immediately until an exponential backoff has elapsed.
 #[derive(Clone, Debug)]
 pub struct Pool {
     inner: Arc<Inner>,
@@ -32,7 +32,7 @@ struct Inner {
 #[derive(Default, Debug)]
 struct Address {
     current: Mutex<Option<Connection>>,
-    /// Held while connecting.
+    /// Locked for the duration of a connection attempt.
     attempt: tokio::sync::Mutex<Attempts>,
 }
 
@@ -44,27 +44,27 @@ struct Attempts {
 }
 
 impl Pool {
-    /// An empty pool.
+    /// Creates an empty pool.
     #[must_use]
     pub fn new(options: ConnectionOptions) -> Self {
         Self { inner: Arc::new(Inner { options, addresses: Mutex::default() }) }
     }
 
-    /// The living connection to `address`, if there is one. Never waits.
+    /// Returns the open connection to `address`, if there is one. Never waits.
     #[must_use]
     pub fn existing(&self, address: &str) -> Option<Connection> {
         let entry = self.inner.addresses.lock().get(address).map(Arc::clone)?;
-        entry.living()
+        entry.open_connection()
     }
 
-    /// The connection to `address`, made if need be.
+    /// Returns the connection to `address`, and connects first if necessary.
     pub async fn connection(&self, address: &str) -> Result<Connection, ConnectError> {
         let entry = self.entry(address);
-        if let Some(connection) = entry.living() {
+        if let Some(connection) = entry.open_connection() {
             return Ok(connection);
         }
         let mut attempts = entry.attempt.lock().await;
-        if let Some(connection) = entry.living() {
+        if let Some(connection) = entry.open_connection() {
             return Ok(connection);
         }
         if attempts.not_before.is_some_and(|moment| Instant::now() < moment) {
@@ -77,13 +77,14 @@ impl Pool {
                 Ok(connection)
             }
             Err(error) => {
-                attempts.failed(&error);
+                attempts.record_failure(&error);
                 Err(error)
             }
         }
     }
 
-    /// Lets go of the connection to `address`. It ends, with the calls under way, once nobody else holds it.
+    /// Removes the connection to `address` from the pool. Once the last clone of the connection is dropped, the
+    /// connection closes and its pending calls fail.
     pub fn forget(&self, address: &str) {
         self.inner.addresses.lock().remove(address);
     }
@@ -94,7 +95,7 @@ impl Pool {
             return Arc::clone(entry);
         }
         if addresses.len() >= MAX_ADDRESSES {
-            addresses.retain(|_, entry| entry.living().is_some());
+            addresses.retain(|_, entry| entry.open_connection().is_some());
         }
         let entry = Arc::<Address>::default();
         addresses.insert(address.to_owned(), Arc::clone(&entry));
@@ -103,7 +104,7 @@ impl Pool {
 }
 
 impl Address {
-    fn living(&self) -> Option<Connection> {
+    fn open_connection(&self) -> Option<Connection> {
         let mut current = self.current.lock();
         if current.as_ref().is_some_and(Connection::is_closed) {
             *current = None;
@@ -113,11 +114,11 @@ impl Address {
 }
 
 impl Attempts {
-    fn failed(&mut self, error: &ConnectError) {
-        let pause = FIRST_PAUSE.saturating_mul(1 << self.failures.min(10)).min(LONGEST_PAUSE);
+    fn record_failure(&mut self, error: &ConnectError) {
+        let backoff = INITIAL_BACKOFF.saturating_mul(1 << self.failures.min(10)).min(MAX_BACKOFF);
         self.failures += 1;
-        // Somewhere in the upper half of the pause, so that clients of a node that comes back do not come all at once.
-        self.not_before = Some(Instant::now() + pause.mul_f64(rand::random_range(0.5..1.0)));
+        // Add jitter, so that the clients of a restarted node do not all reconnect at once.
+        self.not_before = Some(Instant::now() + backoff.mul_f64(rand::random_range(0.5..1.0)));
         self.last = error.to_string();
     }
 }

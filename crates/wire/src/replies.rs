@@ -1,5 +1,5 @@
-//! Replies on their way to one client. Small ones are gathered into frames; large pages and values are sent without a
-//! copy.
+//! The send buffer for replies to one client. Small replies are batched into frames. Large scan pages and values are
+//! sent without a copy.
 
 use crate::frame::{FrameBatch, FrameError, HEADER_BYTES, LARGE_BYTES};
 use crate::reply::{ClientReply, ReplyBody};
@@ -8,43 +8,44 @@ use scatter_core::codec::Encode;
 use std::collections::VecDeque;
 use std::io::IoSlice;
 
-/// Where the rows of a page begin in its frame: after the request's id, the reply's tag, `keys_only` and their length.
-const ROWS_AT: usize = HEADER_BYTES + 8 + 1 + 1 + 4;
+/// The offset of a scan page's rows in the frame: after the request ID, the reply's tag, `keys_only` and the rows'
+/// length.
+const ROWS_OFFSET: usize = HEADER_BYTES + 8 + 1 + 1 + 4;
 
-/// Where a value begins in its frame: after the request's id, two tags, version, time and the value's length.
-const VALUE_AT: usize = HEADER_BYTES + 8 + 1 + 1 + 8 + 8 + 4;
+/// The offset of a value in the frame: after the request ID, two tags, the version, the time and the value's length.
+const VALUE_OFFSET: usize = HEADER_BYTES + 8 + 1 + 1 + 8 + 8 + 4;
 
-/// The most parts of one write.
-const MOST_SLICES: usize = 16;
+/// The maximum number of buffers in one vectored write.
+const MAX_IO_SLICES: usize = 16;
 
-/// Replies that wait for the next write, in their order.
+/// Encoded replies that are queued for the next write.
 #[derive(Debug)]
-pub struct Replies {
-    /// All that goes before `batch`.
-    earlier: Unsent,
+pub struct ReplyQueue {
+    /// Complete frames that must be sent before `batch`.
+    earlier: WriteBuffers,
     batch: FrameBatch,
     limit: usize,
 }
 
-impl Replies {
-    /// None yet. Frames have at most `limit` bytes.
+impl ReplyQueue {
+    /// Creates an empty queue whose frames have at most `limit` bytes.
     #[must_use]
     pub fn new(limit: usize) -> Self {
-        Self { earlier: Unsent::default(), batch: FrameBatch::new(limit), limit }
+        Self { earlier: WriteBuffers::default(), batch: FrameBatch::new(limit), limit }
     }
 
-    /// Bytes gathered so far.
+    /// Returns the number of queued bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.earlier.bytes() + self.batch.len()
     }
 
-    /// Adds a reply. One that is over the limit by itself is refused and leaves no trace.
+    /// Adds a reply. If the reply alone exceeds the frame size limit, returns an error and leaves the queue unchanged.
     pub fn push(&mut self, mut reply: ClientReply) -> Result<(), FrameError> {
         let (large, at) = match &mut reply.body {
-            ReplyBody::Page { page, .. } if page.rows.bytes() >= LARGE_BYTES => (page.rows.take_packed(), ROWS_AT),
+            ReplyBody::Page { page, .. } if page.rows.bytes() >= LARGE_BYTES => (page.rows.take_packed(), ROWS_OFFSET),
             ReplyBody::Value { found: Some(found), .. } if found.value.len() >= LARGE_BYTES => {
-                (std::mem::take(&mut found.value), VALUE_AT)
+                (std::mem::take(&mut found.value), VALUE_OFFSET)
             }
             _ => return self.batch.push(&reply),
         };
@@ -63,31 +64,31 @@ impl Replies {
         Ok(())
     }
 
-    /// Takes everything gathered, as whole frames.
-    pub fn take(&mut self) -> Unsent {
-        Unsent { last: self.batch.take(), ..std::mem::take(&mut self.earlier) }
+    /// Takes all queued replies as complete frames.
+    pub fn take(&mut self) -> WriteBuffers {
+        WriteBuffers { last: self.batch.take(), ..std::mem::take(&mut self.earlier) }
     }
 }
 
-/// Bytes that are to be written.
+/// A chain of buffers that have yet to be written to the socket.
 #[derive(Debug, Default)]
-pub struct Unsent {
-    /// None of them is empty.
+pub struct WriteBuffers {
+    /// The buffers before `last`. None is empty.
     parts: VecDeque<Bytes>,
     part_bytes: usize,
     last: BytesMut,
 }
 
-impl Unsent {
-    /// How many there are.
+impl WriteBuffers {
+    /// Returns the number of unwritten bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.part_bytes + self.last.len()
     }
 
-    /// Offers the first of them to `write`, and passes over as many as that has taken.
+    /// Passes the first buffers to `write`, and consumes the bytes that it reports as written.
     pub fn write(&mut self, write: impl FnOnce(&[IoSlice<'_>]) -> std::io::Result<usize>) -> std::io::Result<usize> {
-        let mut slices = [IoSlice::new(&[]); MOST_SLICES];
+        let mut slices = [IoSlice::new(&[]); MAX_IO_SLICES];
         let parts = self.parts.iter().map(|part| &part[..]).chain([&self.last[..]]);
         let count = slices.iter_mut().zip(parts).map(|(slice, part)| *slice = IoSlice::new(part)).count();
         let written = write(&slices[..count])?;
@@ -149,12 +150,12 @@ mod tests {
 
     proptest! {
         #[test]
-        fn replies_read_back_however_writes_are_cut(
+        fn replies_round_trip_across_partial_writes(
             sizes in prop::collection::vec(prop_oneof![0..300_usize, 60_000..400_000_usize], 0..16),
             step in prop_oneof![1_000..5_000_usize, Just(usize::MAX)],
-            trusts: bool,
+            is_trusted: bool,
         ) {
-            let (mut replies, mut expected) = (Replies::new(LIMIT), Vec::new());
+            let (mut replies, mut expected) = (ReplyQueue::new(LIMIT), Vec::new());
             for reply in sizes.iter().enumerate().map(|(id, bytes)| [page, value][bytes % 2](id, *bytes)) {
                 let fits = reply.to_bytes().len() <= LIMIT;
                 prop_assert_eq!(replies.push(reply.clone()).is_ok(), fits);
@@ -162,7 +163,7 @@ mod tests {
             }
             let (mut left, mut unsent) = (replies.bytes(), replies.take());
             let (mut buffer, mut read) = (FrameBuffer::new(LIMIT), Vec::new());
-            if trusts {
+            if is_trusted {
                 buffer.trust();
             }
             while unsent.bytes() > 0 {
@@ -173,7 +174,7 @@ mod tests {
                         taken + piece.len()
                     }))
                 });
-                left -= written.expect("memory takes all");
+                left -= written.expect("a write to memory succeeds");
                 while let Some(frame) = buffer.next_frame().expect("valid") {
                     read.extend(decode_batch::<ClientReply>(frame).expect("valid"));
                 }

@@ -1,4 +1,4 @@
-//! Every message reads back as it was written, and bytes that are no message are refused without harm.
+//! Tests that every message round-trips through the codec, and that invalid bytes are rejected safely.
 
 use bytes::{Bytes, BytesMut};
 use proptest::option;
@@ -14,13 +14,13 @@ use scatter_core::time::LogTime;
 use scatter_core::types::{
     Ballot, ClusterId, ConfigurationVersion, GroupId, Incarnation, NodeId, RangeVersion, RequestId, Slot, Version,
 };
-use scatter_core::wait::{Ask, Until, Woken};
+use scatter_core::wait::{Ask, Until, Wakeup};
 use scatter_wire::frame::decode_batch;
 use scatter_wire::{
-    AdminRequest, Answer, Boundary, Channel, ClientBody, ClientReply, ClientRequest, Consistency, Description, Epoch,
-    Hello, Identity, MAX_BOUNDARY_BYTES, NewMember, NodeInfo, NodeState, PeerHello, PendingInfo, ReadPath, ReadSource,
-    Refusal, Refused, RefusedReason, ReplicaInfo, ReplicaRole, ReplyBody, Side, SpanContext, Timed, Times, Trace,
-    TraceId, Traced,
+    AdminRequest, Boundary, Channel, ClientBody, ClientReply, ClientRequest, Consistency, Description, Epoch, Hello,
+    HelloReply, Identity, MAX_BOUNDARY_BYTES, NewMember, NodeInfo, NodeState, PeerHello, PendingInfo, ReadPath,
+    ReadSource, Refusal, Refused, RefusedReason, ReplicaInfo, ReplicaRole, ReplyBody, Side, SpanContext, Timed, Times,
+    Trace, TraceId, Traced,
 };
 use std::time::Duration;
 
@@ -39,7 +39,7 @@ fn bytes() -> impl Strategy<Value = Bytes> {
 }
 
 fn key() -> impl Strategy<Value = Key> {
-    prop::collection::vec(any::<u8>(), 1..60).prop_map(|bytes| Key::new(bytes).expect("a key's length"))
+    prop::collection::vec(any::<u8>(), 1..60).prop_map(|bytes| Key::new(bytes).expect("a valid key length"))
 }
 
 fn node() -> impl Strategy<Value = NodeId> {
@@ -78,25 +78,25 @@ fn hello() -> impl Strategy<Value = Hello> {
     ]
 }
 
-fn answer() -> impl Strategy<Value = Answer> {
+fn answer() -> impl Strategy<Value = HelloReply> {
     let reason = prop::sample::select(vec![
         RefusedReason::OtherCluster,
         RefusedReason::OtherNode,
-        RefusedReason::OldBoot,
+        RefusedReason::RolledBackDisk,
         RefusedReason::ClonedDisk,
-        RefusedReason::Condemned,
+        RefusedReason::Fenced,
         RefusedReason::Version,
         RefusedReason::Busy,
         RefusedReason::Malformed,
     ]);
     prop_oneof![
-        identity().prop_map(|identity| Answer::Welcome { identity }),
-        (reason, ".{0,40}").prop_map(|(reason, text)| Answer::Refused { refused: Refused::new(reason, text) }),
+        identity().prop_map(|identity| HelloReply::Welcome { identity }),
+        (reason, ".{0,40}").prop_map(|(reason, text)| HelloReply::Refused { refused: Refused::new(reason, text) }),
     ]
 }
 
 fn boundary() -> impl Strategy<Value = Boundary> {
-    bytes().prop_map(|bytes| Boundary::new(Position(bytes)).expect("it is short"))
+    bytes().prop_map(|bytes| Boundary::new(Position(bytes)).expect("a valid length"))
 }
 
 fn side() -> impl Strategy<Value = Side> {
@@ -128,7 +128,7 @@ fn recovery() -> impl Strategy<Value = RecoveryOrder> {
 
 fn admin() -> impl Strategy<Value = AdminRequest> {
     let group = || any::<u64>().prop_map(GroupId);
-    let newcomer = (node(), ".{0,20}").prop_map(|(node, address)| NewMember { node, address });
+    let new_member = (node(), ".{0,20}").prop_map(|(node, address)| NewMember { node, address });
     prop_oneof![
         Just(AdminRequest::Status),
         any::<bool>().prop_map(|on| AdminRequest::Drain { on }),
@@ -141,7 +141,7 @@ fn admin() -> impl Strategy<Value = AdminRequest> {
             .prop_map(|nodes| AdminRequest::Condemn { nodes: nodes.into_iter().map(NodeId).collect() }),
         (
             group(),
-            prop::collection::vec(newcomer, 0..4),
+            prop::collection::vec(new_member, 0..4),
             prop::collection::vec(node(), 0..4),
             option::of(any::<u64>().prop_map(ConfigurationVersion)),
             any::<bool>(),
@@ -382,7 +382,7 @@ fn reply_body() -> impl Strategy<Value = ReplyBody> {
             }
         ),
         any::<(bool, u64)>()
-            .prop_map(|(may_hold, ticket)| ReplyBody::Woken { woken: Woken { may_hold, ticket: Version(ticket) } }),
+            .prop_map(|(may_hold, ticket)| ReplyBody::Woken { woken: Wakeup { may_hold, ticket: Version(ticket) } }),
         Just(ReplyBody::Left),
     ]
 }
@@ -401,45 +401,45 @@ fn reply() -> impl Strategy<Value = ClientReply> {
     })
 }
 
-/// `value` reads back; cut short anywhere it is refused.
+/// Checks that `value` round-trips, and that its encoding is rejected when truncated at `cut`.
 fn check<T: Encode + Decode + PartialEq + std::fmt::Debug>(value: &T, cut: usize) -> Result<(), TestCaseError> {
     let bytes = value.to_bytes();
-    prop_assert_eq!(&T::from_all(bytes.clone()).expect("reads back"), value);
+    prop_assert_eq!(&T::from_all(bytes.clone()).expect("the value decodes"), value);
     prop_assert!(T::from_all(bytes.slice(..cut % bytes.len())).is_err());
     Ok(())
 }
 
-/// Every decoder looks at `bytes`. Nothing is to panic, and nothing is to take memory that a length only claims.
+/// Runs every decoder on `bytes`. No decoder may panic or allocate memory based on an unchecked length.
 fn decode_everything(bytes: &Bytes) {
     drop(Hello::from_all(bytes.clone()));
-    drop(Answer::from_all(bytes.clone()));
+    drop(HelloReply::from_all(bytes.clone()));
     drop(decode_batch::<ClientRequest>(bytes.clone()));
     drop(decode_batch::<ClientReply>(bytes.clone()));
 }
 
 proptest! {
     #[test]
-    fn hellos_read_back(hello in hello(), cut: usize) {
+    fn hellos_round_trip(hello in hello(), cut: usize) {
         check(&hello, cut)?;
     }
 
     #[test]
-    fn answers_read_back(answer in answer(), cut: usize) {
+    fn handshake_replies_round_trip(answer in answer(), cut: usize) {
         check(&answer, cut)?;
     }
 
     #[test]
-    fn requests_read_back(request in request(), cut: usize) {
+    fn requests_round_trip(request in request(), cut: usize) {
         check(&request, cut)?;
     }
 
     #[test]
-    fn replies_read_back(reply in reply(), cut: usize) {
+    fn replies_round_trip(reply in reply(), cut: usize) {
         check(&reply, cut)?;
     }
 
     #[test]
-    fn a_downgraded_reply_has_a_path_that_version_3_decodes(reply in reply()) {
+    fn version_3_decodes_downgraded_reply(reply in reply()) {
         let (mut old, mut new) = (reply.body.clone(), reply.body.clone());
         old.downgrade(3);
         new.downgrade(4);
@@ -453,21 +453,21 @@ proptest! {
     }
 
     #[test]
-    fn any_bytes_are_a_message_or_an_error(bytes in prop::collection::vec(any::<u8>(), 0..300)) {
+    fn arbitrary_bytes_never_panic(bytes in prop::collection::vec(any::<u8>(), 0..300)) {
         decode_everything(&Bytes::from(bytes));
     }
 
     #[test]
-    fn a_damaged_message_is_another_or_an_error(
+    fn corrupt_messages_never_panic(
         reply in reply(),
         request in request(),
         at: usize,
-        damage in prop::collection::vec(any::<u8>(), 1..8),
+        corruption in prop::collection::vec(any::<u8>(), 1..8),
     ) {
         for bytes in [reply.to_bytes(), request.to_bytes()] {
             let mut bytes = BytesMut::from(&bytes[..]);
             let start = at % bytes.len();
-            for (byte, wrong) in bytes[start..].iter_mut().zip(&damage) {
+            for (byte, wrong) in bytes[start..].iter_mut().zip(&corruption) {
                 *byte = *wrong;
             }
             decode_everything(&bytes.freeze());
@@ -484,7 +484,7 @@ fn version_4_has_fixed_tags() {
 }
 
 #[test]
-fn only_unknown_leaves_doubt() {
+fn only_unknown_is_indefinite() {
     assert!(!Refusal::Unknown.is_definite());
     for refusal in [Refusal::NotLeader, Refusal::Overloaded, Refusal::Deadline, Refusal::TooLarge { limit: 1 }] {
         assert!(refusal.is_definite());
@@ -492,11 +492,11 @@ fn only_unknown_leaves_doubt() {
 }
 
 #[test]
-fn a_boundary_longer_than_any_position_is_refused() {
+fn rejects_oversized_boundary() {
     let position = |length: usize| Position(Bytes::from(vec![7; length]));
     assert_eq!(Boundary::new(position(MAX_BOUNDARY_BYTES + 1)), None);
     assert!(Boundary::new(position(MAX_BOUNDARY_BYTES)).is_some());
     assert!(Boundary::from_all(position(MAX_BOUNDARY_BYTES + 1).to_bytes()).is_err());
-    let longest = Key::new(vec![b'k'; 4096]).expect("a key's length");
+    let longest = Key::new(vec![b'k'; 4096]).expect("a valid key length");
     assert_eq!(Boundary::of(&longest).position().0.len(), MAX_BOUNDARY_BYTES);
 }

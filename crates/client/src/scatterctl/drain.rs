@@ -1,103 +1,111 @@
-//! Emptying nodes: one by its id, or those on the hosts of a set that is to become smaller.
+//! `scatterctl drain`: drains one node, or the nodes on the pods that a StatefulSet scale-down will remove.
 
-use crate::arguments::{Connections, Drain, NodeOrder};
-use crate::output::{Output, cell, talk};
+use crate::admin_api::{execute, list, query};
+use crate::arguments::{Drain, NodeOperation};
+use crate::connections::Connections;
+use crate::error::{Exit, Failure};
+use crate::membership::run_node_operation;
+use crate::output::{Output, cell, print_stderr};
 use crate::remote::{Remote, encoded};
-use crate::ring::{ask, give_node_order, list, order};
-use crate::{Exit, Failure};
 use serde_json::{Value, json};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How long to wait for nodes to become empty, unless `--timeout` says so.
-const WAIT_LIMIT: Duration = Duration::from_secs(600);
+/// The default timeout for `--wait`.
+const WAIT_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// How long nobody must have answered before that is believed: a name server or a balancer may stumble.
-const REACH_LIMIT: Duration = Duration::from_secs(15);
+/// How long failed requests are retried before the cluster counts as unreachable. The retries bridge brief failures of
+/// DNS or a load balancer.
+const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// How often the nodes are looked at.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+/// The interval between polls of the nodes' states.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// How many groups are named where a person is told of them.
-const MOST_NAMED: usize = 5;
+/// The maximum number of groups or hosts listed in a message.
+const MAX_LISTED: usize = 5;
 
-/// The variable in which the Helm chart passes the deployed number of `--pods`.
+/// The environment variable in which the Helm chart passes the currently deployed number of pods.
 const CURRENT_PODS: &str = "SCATTER_CURRENT_PODS";
 
-/// Which nodes are meant.
-enum Whom {
+/// Selects the nodes to drain.
+enum Selector {
     Node(String),
-    /// Those on hosts `name-i`, from one `i` on.
+    /// The nodes on the hosts `<name>-<ordinal>` whose ordinal is at least `from`.
     Pods {
         name: String,
         from: u64,
     },
 }
 
-/// A node that is to be emptied.
+/// A node to be drained.
 #[derive(Clone)]
-struct Leaving {
+struct DrainTarget {
     id: String,
     host: String,
     state: String,
-    /// The groups that count it as a member.
+    /// The groups of which the node is a member.
     groups: Vec<String>,
 }
 
 pub(crate) async fn drain(connections: &Connections, output: &Output, arguments: Drain) -> Result<(), Failure> {
     if let (Some(name), Some(from)) = (&arguments.pods, arguments.keep) {
-        let whom = Whom::Pods { name: name.clone(), from };
-        return drain_pods(connections, output, &arguments, &whom).await;
+        let selector = Selector::Pods { name: name.clone(), from };
+        return drain_pods(connections, output, &arguments, &selector).await;
     }
-    let (long, limit) = connections.admin_for_long()?;
+    let (long, limit) = connections.admin_for_polling()?;
     let remote = if arguments.wait { long } else { connections.admin()? };
     let node = arguments.node.unwrap_or_default();
-    let options = NodeOrder { node, dry_run: arguments.dry_run, yes: arguments.yes };
+    let options = NodeOperation { node, dry_run: arguments.dry_run, yes: arguments.yes };
     let body = if arguments.until_restart { until_restart() } else { json!({}) };
-    let Some(done) = give_node_order(&remote, output, &options, "drain", &body).await? else { return Ok(()) };
+    let Some(done) = run_node_operation(&remote, output, &options, "drain", &body).await? else { return Ok(()) };
     if !arguments.wait {
-        return output.done(&done, "ordered; `scatterctl nodes` shows how far it is");
+        return output.done(&done, "drain started; `scatterctl nodes` shows the progress");
     }
-    let whom = Whom::Node(cell(&done["node"]));
-    wait(&remote, &whom, Instant::now() + limit.unwrap_or(WAIT_LIMIT)).await?;
+    let selector = Selector::Node(cell(&done["node"]));
+    wait(&remote, &selector, Instant::now() + limit.unwrap_or(WAIT_TIMEOUT)).await?;
     output.done(&done, "done: the node is empty")
 }
 
-/// The body of an order that the node's next start ends.
+/// Returns the request body for a drain that ends when the node restarts.
 fn until_restart() -> Value {
     json!({ "until_restart": true })
 }
 
-async fn drain_pods(connections: &Connections, output: &Output, arguments: &Drain, whom: &Whom) -> Result<(), Failure> {
+async fn drain_pods(
+    connections: &Connections,
+    output: &Output,
+    arguments: &Drain,
+    selector: &Selector,
+) -> Result<(), Failure> {
     let removes_pods = current_pods()?.zip(arguments.keep).map(|(current, keep)| current > keep);
     let reached = async {
-        let (remote, limit) = connections.admin_for_long()?;
-        let deadline = Instant::now() + limit.unwrap_or(WAIT_LIMIT);
-        reach(&remote, whom, deadline).await.map(|leaving| (remote, deadline, leaving))
+        let (remote, limit) = connections.admin_for_polling()?;
+        let deadline = Instant::now() + limit.unwrap_or(WAIT_TIMEOUT);
+        fetch_with_retries(&remote, selector, deadline).await.map(|targets| (remote, deadline, targets))
     };
-    let (remote, deadline, leaving) = match reached.await {
+    let (remote, deadline, targets) = match reached.await {
         Ok(reached) => reached,
         Err(failure) if arguments.if_reachable && may_skip(removes_pods, &failure) => {
-            talk(&format!("warning: no node was drained: {}", failure.text));
-            return output.done(&json!({ "nodes": [] }), "nobody answers");
+            print_stderr(&format!("warning: no node was drained: {}", failure.text));
+            return output.done(&json!({ "nodes": [] }), "the cluster is unreachable");
         }
         Err(failure) => return Err(failure),
     };
     if arguments.dry_run {
-        for node in leaving.iter().filter(|node| node.answers()) {
+        for node in targets.iter().filter(|node| node.is_reachable()) {
             let path = format!("/v1/nodes/{}/drain?dry_run=true", encoded(node.id.as_bytes()));
-            ask(&remote, remote.order(&path, &until_restart()), "node").await?;
+            query(&remote, remote.post(&path, &until_restart()), "node").await?;
         }
-        return tell(output, &leaving, "would be drained");
+        return print_nodes(output, &targets, "would be drained");
     }
-    order_all(&remote, &leaving).await?;
+    drain_all(&remote, &targets).await?;
     if !arguments.wait {
-        if let Some(silent) = leaving.iter().find(|node| !node.answers() && !node.is_empty()) {
-            return Err(Failure::new(Exit::Unavailable, silent.in_words()));
+        if let Some(unreachable) = targets.iter().find(|node| !node.is_reachable() && !node.is_empty()) {
+            return Err(Failure::new(Exit::Unavailable, unreachable.describe()));
         }
-        return tell(output, &leaving, "told to empty; `scatterctl nodes` shows how far they are");
+        return print_nodes(output, &targets, "are draining (`scatterctl nodes` shows the progress)");
     }
-    tell(output, &wait(&remote, whom, deadline).await?, "empty")
+    print_nodes(output, &wait(&remote, selector, deadline).await?, "are empty")
 }
 
 fn current_pods() -> Result<Option<u64>, Failure> {
@@ -107,16 +115,20 @@ fn current_pods() -> Result<Option<u64>, Failure> {
     text.parse().map(Some).map_err(invalid)
 }
 
-/// True if `--if-reachable` ignores this failure to list the nodes. They are listed even if no pod is expected to be
-/// removed, because `kubectl scale` adds pods that the chart does not know of.
+/// Returns true if, with `--if-reachable`, the command skips the drain after this failure to list the nodes.
+/// `removes_pods` says whether the Helm chart expects to remove pods. If it is false, any failure is ignored, and if it
+/// is true, none is. If it is `None` (unknown), the failure is ignored only if the cluster is unavailable.
+///
+/// The command tries to list the nodes even if `removes_pods` is false, because `kubectl scale` could have added pods
+/// without the chart's knowledge.
 fn may_skip(removes_pods: Option<bool>, failure: &Failure) -> bool {
     removes_pods.map_or(failure.exit == Exit::Unavailable, |removes| !removes)
 }
 
-/// Shows the nodes, and in words what became of them.
-fn tell(output: &Output, nodes: &[Leaving], what: &str) -> Result<(), Failure> {
-    // Who went earlier is of no interest.
-    let nodes: Vec<&Leaving> = nodes.iter().filter(|node| node.answers() || !node.is_empty()).collect();
+/// Prints the nodes and a summary of their status.
+fn print_nodes(output: &Output, nodes: &[DrainTarget], what: &str) -> Result<(), Failure> {
+    // Omit nodes that are unreachable and no longer belong to any group.
+    let nodes: Vec<&DrainTarget> = nodes.iter().filter(|node| node.is_reachable() || !node.is_empty()).collect();
     if output.is_json() {
         let shown = nodes
             .iter()
@@ -124,79 +136,84 @@ fn tell(output: &Output, nodes: &[Leaving], what: &str) -> Result<(), Failure> {
         return output.json(&json!({ "nodes": shown.collect::<Vec<_>>() }));
     }
     if nodes.is_empty() {
-        return output.line("no node is on a host that is to go");
+        return output.line("no node runs on a pod that will be removed");
     }
     let rows: Vec<Vec<String>> =
         nodes.iter().map(|node| vec![node.id.clone(), node.host.clone(), node.groups.len().to_string()]).collect();
     output.table(&["node", "host", "groups"], &rows)?;
-    talk(&format!("nodes that are {what}: {}", nodes.len()));
+    print_stderr(&format!("nodes that {what}: {}", nodes.len()));
     Ok(())
 }
 
-/// The nodes that are meant, as soon as any node answers the admin program.
-async fn reach(remote: &Remote, whom: &Whom, deadline: Instant) -> Result<Vec<Leaving>, Failure> {
-    let patience = deadline.min(Instant::now() + REACH_LIMIT);
+/// Fetches the selected nodes, retrying for [`UNREACHABLE_TIMEOUT`] while the cluster is unreachable.
+async fn fetch_with_retries(
+    remote: &Remote,
+    selector: &Selector,
+    deadline: Instant,
+) -> Result<Vec<DrainTarget>, Failure> {
+    let retry_until = deadline.min(Instant::now() + UNREACHABLE_TIMEOUT);
     loop {
-        match look(remote, whom).await {
-            Err(failure) if failure.exit == Exit::Unavailable && Instant::now() < patience => {}
+        match fetch_nodes(remote, selector).await {
+            Err(failure) if failure.exit == Exit::Unavailable && Instant::now() < retry_until => {}
             found => return found,
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-/// The nodes that are meant, as they are at the moment.
-async fn look(remote: &Remote, whom: &Whom) -> Result<Vec<Leaving>, Failure> {
-    let nodes = ask(remote, remote.question("/v1/nodes"), "nodes").await?;
-    let ring = ask(remote, remote.question("/v1/ring"), "groups").await?;
+/// Fetches the current state of the selected nodes.
+async fn fetch_nodes(remote: &Remote, selector: &Selector) -> Result<Vec<DrainTarget>, Failure> {
+    let nodes = query(remote, remote.get("/v1/nodes"), "nodes").await?;
+    let ring = query(remote, remote.get("/v1/ring"), "groups").await?;
     let groups_of = |id: &str| {
         let has = |group: &&Value| list(group, "members").iter().any(|member| member["node"] == id);
         list(&ring, "groups").iter().filter(has).map(|group| cell(&group["id"])).collect()
     };
-    let nodes: Vec<Leaving> = list(&nodes, "nodes")
+    let nodes: Vec<DrainTarget> = list(&nodes, "nodes")
         .iter()
         .map(|node| {
             let (id, peer) = (cell(&node["id"]), cell(&node["peer"]));
             let host = peer.rsplit_once(':').map_or(peer.as_str(), |(host, _)| host).to_owned();
-            Leaving { groups: groups_of(&id), host, state: cell(&node["state"]), id }
+            DrainTarget { groups: groups_of(&id), host, state: cell(&node["state"]), id }
         })
         .collect();
-    if !nodes.iter().any(Leaving::answers) {
-        return Err(Failure::new(Exit::Unavailable, "no node answers the admin program"));
+    if !nodes.iter().any(DrainTarget::is_reachable) {
+        return Err(Failure::new(Exit::Unavailable, "the admin server cannot reach any node"));
     }
-    // A name that fits nobody would have every node go without being emptied.
-    if let Whom::Pods { name, .. } = whom
-        && !nodes.iter().any(|node| number(&node.host, name).is_some())
+    // Reject a name that matches no host. Otherwise a typo would let pods be removed without a drain.
+    if let Selector::Pods { name, .. } = selector
+        && !nodes.iter().any(|node| ordinal(&node.host, name).is_some())
     {
-        let hosts: Vec<&str> = nodes.iter().take(MOST_NAMED).map(|node| node.host.as_str()).collect();
+        let hosts: Vec<&str> = nodes.iter().take(MAX_LISTED).map(|node| node.host.as_str()).collect();
         let text = format!("no node is on a host called {name}-0, {name}-1 …; their hosts are {}", hosts.join(", "));
         return Err(Failure::new(Exit::NotFound, text));
     }
-    Ok(nodes.into_iter().filter(|node| whom.means(node)).collect())
+    Ok(nodes.into_iter().filter(|node| selector.matches(node)).collect())
 }
 
-impl Whom {
-    fn means(&self, node: &Leaving) -> bool {
+impl Selector {
+    fn matches(&self, node: &DrainTarget) -> bool {
         match self {
             Self::Node(id) => node.id == *id,
-            Self::Pods { name, from } => number(&node.host, name).is_some_and(|number| number >= *from),
+            Self::Pods { name, from } => ordinal(&node.host, name).is_some_and(|ordinal| ordinal >= *from),
         }
     }
 }
 
-/// The number of a host `name-i` or `name-i.domain`.
-fn number(host: &str, name: &str) -> Option<u64> {
+/// Returns the ordinal `i` of a host called `name-i` or `name-i.domain`.
+fn ordinal(host: &str, name: &str) -> Option<u64> {
     let digits = host.split('.').next()?.strip_prefix(name)?.strip_prefix('-')?;
     if digits.bytes().all(|byte| byte.is_ascii_digit()) { digits.parse().ok() } else { None }
 }
 
-impl Leaving {
-    /// Whether it answers the admin program.
-    fn answers(&self) -> bool {
+impl DrainTarget {
+    /// Returns true if the admin server can reach the node.
+    fn is_reachable(&self) -> bool {
         !matches!(self.state.as_str(), "unreachable" | "dead")
     }
 
-    /// Whether nothing is lost if it goes. A node that does not answer is missed only by those who count on it.
+    /// Returns true if the node holds nothing that the cluster needs, so it can be removed safely. An unreachable node
+    /// qualifies if it is not a member of any group.
     fn is_empty(&self) -> bool {
         match self.state.as_str() {
             "drained" | "joining" => true,
@@ -205,32 +222,32 @@ impl Leaving {
         }
     }
 
-    /// What is in the way.
-    fn in_words(&self) -> String {
-        let named = self.groups.iter().take(MOST_NAMED).map(String::as_str).collect::<Vec<_>>().join(", ");
-        let more = if self.groups.len() > MOST_NAMED { " …" } else { "" };
+    /// Describes why the node cannot be removed yet.
+    fn describe(&self) -> String {
+        let named = self.groups.iter().take(MAX_LISTED).map(String::as_str).collect::<Vec<_>>().join(", ");
+        let more = if self.groups.len() > MAX_LISTED { " …" } else { "" };
         let (id, host, count) = (&self.id, &self.host, self.groups.len());
-        if self.answers() {
+        if self.is_reachable() {
             return format!("node {id} on {host} still hosts {count} groups: {named}{more}");
         }
         format!(
-            "node {id} on {host} does not answer, and {count} groups count on it: {named}{more}; start it again, or if it will \
-             not come back: scatterctl remove-node {id}"
+            "node {id} on {host} is unreachable and a member of {count} groups: {named}{more}; restart it, or if it \
+             will not come back: scatterctl remove-node {id}"
         )
     }
 }
 
-/// Orders it of every node that answers. If one of them cannot be spared, those that had not been told before are taken back.
-async fn order_all(remote: &Remote, nodes: &[Leaving]) -> Result<(), Failure> {
-    let mut told: Vec<&Leaving> = Vec::new();
-    for node in nodes.iter().filter(|node| node.answers() && node.state != "joining") {
-        let Err(refused) = give(remote, node, "drain", &until_restart()).await else {
-            told.push(node);
+/// Starts draining every reachable node. If one request fails, cancels the drains that this call has started.
+async fn drain_all(remote: &Remote, nodes: &[DrainTarget]) -> Result<(), Failure> {
+    let mut started: Vec<&DrainTarget> = Vec::new();
+    for node in nodes.iter().filter(|node| node.is_reachable() && node.state != "joining") {
+        let Err(refused) = send_operation(remote, node, "drain", &until_restart()).await else {
+            started.push(node);
             continue;
         };
-        for before in told.into_iter().filter(|before| before.state == "alive") {
-            if let Err(failure) = give(remote, before, "undrain", &json!({})).await {
-                talk(&format!("node {} is still to be emptied: {}", before.id, failure.text));
+        for before in started.into_iter().filter(|before| before.state == "alive") {
+            if let Err(failure) = send_operation(remote, before, "undrain", &json!({})).await {
+                print_stderr(&format!("cannot cancel the drain of node {}: {}", before.id, failure.text));
             }
         }
         let text = format!("node {} on {} cannot be drained: {}", node.id, node.host, refused.text);
@@ -239,26 +256,26 @@ async fn order_all(remote: &Remote, nodes: &[Leaving]) -> Result<(), Failure> {
     Ok(())
 }
 
-async fn give(remote: &Remote, node: &Leaving, what: &str, body: &Value) -> Result<Value, Failure> {
+async fn send_operation(remote: &Remote, node: &DrainTarget, what: &str, body: &Value) -> Result<Value, Failure> {
     let path = format!("/v1/nodes/{}/{what}", encoded(node.id.as_bytes()));
-    order(remote, remote.order(&path, body), "node").await
+    execute(remote, remote.post(&path, body), "node").await
 }
 
-/// Waits until all of them are empty, and shows the progress. On a host that is to go, a node that was started again is told again.
-async fn wait(remote: &Remote, whom: &Whom, deadline: Instant) -> Result<Vec<Leaving>, Failure> {
+/// Waits until all selected nodes are drained, and prints the progress. With `--pods`, a node that restarts is drained
+/// again.
+async fn wait(remote: &Remote, selector: &Selector, deadline: Instant) -> Result<Vec<DrainTarget>, Failure> {
     let (mut waiting, mut shown) = (Vec::new(), String::new());
     loop {
-        match look(remote, whom).await {
+        match fetch_nodes(remote, selector).await {
             Ok(nodes) => {
-                let back: Vec<Leaving> = nodes.iter().filter(|node| node.state == "alive").cloned().collect();
-                match whom {
-                    Whom::Node(_) if !back.is_empty() => {
-                        let text =
-                            "the node takes replicas again: it was started again, or somebody took the drain back";
+                let undrained: Vec<DrainTarget> = nodes.iter().filter(|node| node.state == "alive").cloned().collect();
+                match selector {
+                    Selector::Node(_) if !undrained.is_empty() => {
+                        let text = "the node is no longer draining: it restarted, or the drain was cancelled";
                         return Err(Failure::new(Exit::Conflict, text));
                     }
-                    Whom::Node(_) => {}
-                    Whom::Pods { .. } => order_all(remote, &back).await?,
+                    Selector::Node(_) => {}
+                    Selector::Pods { .. } => drain_all(remote, &undrained).await?,
                 }
                 waiting = nodes.iter().filter(|node| !node.is_empty()).cloned().collect();
                 if waiting.is_empty() {
@@ -266,39 +283,39 @@ async fn wait(remote: &Remote, whom: &Whom, deadline: Instant) -> Result<Vec<Lea
                 }
                 shown = progress(&waiting, shown);
             }
-            Err(failure) if failure.exit == Exit::Unavailable => shown = say(failure.text, shown),
+            Err(failure) if failure.exit == Exit::Unavailable => shown = print_if_changed(failure.text, shown),
             Err(failure) => return Err(failure),
         }
         if Instant::now() >= deadline {
-            let held_back = held_back(remote, &waiting).await;
-            let text = format!("not all is empty in time, and it goes on; in the way: {shown}{held_back}");
+            let blocked_reasons = blocked_reasons(remote, &waiting).await;
+            let text = format!("timed out, but the drain continues; waiting for: {shown}{blocked_reasons}");
             return Err(Failure::new(Exit::Unknown, text));
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-fn progress(waiting: &[Leaving], shown: String) -> String {
-    say(waiting.iter().map(Leaving::in_words).collect::<Vec<_>>().join("\n"), shown)
+fn progress(waiting: &[DrainTarget], shown: String) -> String {
+    print_if_changed(waiting.iter().map(DrainTarget::describe).collect::<Vec<_>>().join("\n"), shown)
 }
 
-/// Tells what was not told before.
-fn say(text: String, before: String) -> String {
+/// Prints `text` if it differs from `before`, and returns it.
+fn print_if_changed(text: String, before: String) -> String {
     if text != before {
-        talk(&text);
+        print_stderr(&text);
     }
     text
 }
 
-/// What the policies wait for before these nodes' groups can go elsewhere, in words.
-async fn held_back(remote: &Remote, nodes: &[Leaving]) -> String {
-    // It only explains: without an answer there is less to say.
-    let Ok(found) = ask(remote, remote.question("/v1/operations"), "operations").await else { return String::new() };
+/// Describes why the placement policies cannot move these nodes' replicas yet.
+async fn blocked_reasons(remote: &Remote, nodes: &[DrainTarget]) -> String {
+    // Ignore errors, because the result only adds detail to a message.
+    let Ok(found) = query(remote, remote.get("/v1/operations"), "operations").await else { return String::new() };
     let concerns = |entry: &&Value| {
         entry["state"] == "waiting"
             && nodes.iter().any(|node| node.groups.iter().any(|group| entry["group"] == **group))
     };
-    let waiting = list(&found, "operations").iter().filter(concerns).take(MOST_NAMED);
+    let waiting = list(&found, "operations").iter().filter(concerns).take(MAX_LISTED);
     waiting.map(|entry| format!("\ngroup {} waits: {}", cell(&entry["group"]), cell(&entry["reason"]))).collect()
 }
 
@@ -308,7 +325,7 @@ mod tests {
 
     #[test]
     fn a_drain_is_never_skipped_when_pods_are_known_to_be_removed() {
-        let failures = [Exit::Unavailable, Exit::Refused].map(|exit| Failure::new(exit, ""));
+        let failures = [Exit::Unavailable, Exit::Denied].map(|exit| Failure::new(exit, ""));
         let skipped = |removes_pods| failures.each_ref().map(|failure| may_skip(removes_pods, failure));
         assert_eq!(skipped(Some(true)), [false, false]);
         assert_eq!(skipped(Some(false)), [true, true]);
@@ -316,7 +333,7 @@ mod tests {
     }
 
     #[test]
-    fn hosts_are_known_by_their_first_label() {
+    fn parses_ordinal_from_first_dns_label() {
         for (host, expected) in [
             ("scatter-0", Some(0)),
             ("scatter-12.peers.default.svc", Some(12)),
@@ -328,7 +345,7 @@ mod tests {
             ("10.0.0.1", None),
             ("[::1]", None),
         ] {
-            assert_eq!(number(host, "scatter"), expected, "{host}");
+            assert_eq!(ordinal(host, "scatter"), expected, "{host}");
         }
     }
 }

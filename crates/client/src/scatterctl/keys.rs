@@ -1,10 +1,10 @@
-//! Commands over many keys, and their shared parts: pages of a scan, rows and progress bars.
+//! The bulk commands (`scan`, `export`, `import` and `delete --prefix`) and their shared helpers.
 
-mod bookmark;
+mod checkpoint;
 mod delete;
+mod detect_format;
 mod export;
 mod export_file;
-mod foreign;
 mod framing;
 mod import;
 mod lines;
@@ -16,8 +16,10 @@ pub(crate) use export::export;
 pub(crate) use import::import;
 pub(crate) use scan::scan;
 
-use crate::remote::{Effect, encoded};
-use crate::{Exit, Failure, escape};
+use crate::error::{Exit, Failure};
+use crate::escape;
+use crate::remote::encoded;
+use crate::server::Effect;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use indicatif::{ProgressBar, ProgressStyle};
@@ -28,10 +30,10 @@ use serde::{Deserialize, Serialize};
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
 
-/// Writes under way at a time.
-const WRITES_AT_ONCE: usize = 64;
+/// The maximum number of writes in flight.
+const MAX_CONCURRENT_WRITES: usize = 64;
 
-/// One key as scans list it and exports write it.
+/// A key with its value and metadata, in the JSON format of scans and exports.
 #[derive(Serialize, Deserialize, Default, Debug)]
 struct Row {
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -57,7 +59,7 @@ impl Row {
         bytes_of("value", &self.value, &self.value_base64)
     }
 
-    /// Appends it as JSON.
+    /// Appends the row to `out` as JSON.
     fn write(&self, out: &mut Vec<u8>) {
         // Strings and numbers always serialize.
         out.extend_from_slice(escape::json(&serde_json::to_string(self).unwrap_or_default()).as_bytes());
@@ -69,7 +71,7 @@ fn bytes_of(name: &str, text: &Option<String>, base64: &Option<String>) -> Resul
         (Some(text), None) => Ok(text.clone().into_bytes()),
         (None, Some(base64)) => STANDARD.decode(base64).map_err(|error| format!("`{name}_base64`: {error}")),
         (None, None) => Err(format!("`{name}` or `{name}_base64` is missing")),
-        (Some(_), Some(_)) => Err(format!("`{name}` and `{name}_base64` are both there")),
+        (Some(_), Some(_)) => Err(format!("`{name}` and `{name}_base64` are mutually exclusive")),
     }
 }
 
@@ -79,11 +81,11 @@ struct Page {
     cursor: Option<String>,
 }
 
-/// The pages of one scan.
+/// Fetches the pages of one scan.
 struct Pages<'a> {
     pacer: &'a Pacer<'a>,
     query: String,
-    /// Where the next page begins, empty for the first; `None` at the end.
+    /// The cursor of the next page: empty for the first page, and `None` after the last.
     cursor: Option<String>,
 }
 
@@ -92,7 +94,7 @@ impl<'a> Pages<'a> {
         Self { pacer, query: String::new(), cursor: Some(String::new()) }
     }
 
-    /// With one more parameter, if it has a value.
+    /// Adds a query parameter if `value` is set.
     fn with(mut self, name: &str, value: Option<impl AsRef<OsStr>>) -> Self {
         self.query.extend(value.map(|value| format!("&{name}={}", encoded(value.as_ref().as_bytes()))));
         self
@@ -102,22 +104,22 @@ impl<'a> Pages<'a> {
         parameters.into_iter().fold(self, |pages, (name, value)| pages.with(name, Some(value)))
     }
 
-    /// The next page, of at most so many keys. It may be empty.
-    async fn next(&mut self, most: u64) -> Result<Option<Vec<Row>>, Failure> {
+    /// Fetches the next page, which has at most `max_keys` keys and may be empty. Returns `None` after the last page.
+    async fn next(&mut self, max_keys: u64) -> Result<Option<Vec<Row>>, Failure> {
         let Some(cursor) = &self.cursor else { return Ok(None) };
-        let limit = most.min(MAX_PAGE_ROWS.into());
+        let limit = max_keys.min(MAX_PAGE_ROWS.into());
         let query = format!("?limit={limit}&cursor={}{}", encoded(cursor.as_bytes()), self.query);
         let remote = self.pacer.remote;
-        let answer = self.pacer.send(|| remote.data_at(Method::GET, &query), Effect::Reads).await?;
+        let answer = self.pacer.send(|| remote.data_at(Method::GET, &query), Effect::Read).await?;
         let page = serde_json::from_slice(&answer.body);
-        let Page { keys, cursor } = page.map_err(|_| remote.foreign(answer.status, &answer.headers, Effect::Reads))?;
+        let Page { keys, cursor } = page.map_err(|_| remote.foreign(answer.status, &answer.headers, Effect::Read))?;
         self.cursor = cursor;
         Ok(Some(keys))
     }
 }
 
-/// Counts keys on a terminal, with a bar if it is known how many there are.
-fn progress(doing: &'static str, keys: Option<u64>) -> ProgressBar {
+/// Creates a progress bar if the number of keys is known, and a spinner otherwise.
+fn progress(action: &'static str, keys: Option<u64>) -> ProgressBar {
     let (bar, template) = match keys {
         Some(keys) => (ProgressBar::new(keys), "{msg} {bar:40} {human_pos} of {human_len} keys, {eta} left"),
         None => (ProgressBar::no_length(), "{msg} {spinner} {human_pos} keys in {elapsed}"),
@@ -125,10 +127,10 @@ fn progress(doing: &'static str, keys: Option<u64>) -> ProgressBar {
     if let Ok(style) = ProgressStyle::with_template(template) {
         bar.set_style(style);
     }
-    bar.with_message(doing).with_finish(indicatif::ProgressFinish::AndClear)
+    bar.with_message(action).with_finish(indicatif::ProgressFinish::AndClear)
 }
 
-/// Bytes for a person, on one line: what a terminal would not show as it is, is escaped.
+/// Formats bytes on one line, escaping unprintable characters and invalid UTF-8.
 fn printable(bytes: &[u8]) -> String {
     let mut text = String::new();
     for chunk in bytes.utf8_chunks() {
@@ -143,15 +145,16 @@ fn printable(bytes: &[u8]) -> String {
     text
 }
 
-fn counted(keys: u64) -> String {
+fn key_count(keys: u64) -> String {
     format!("{keys} key{}", if keys == 1 { "" } else { "s" })
 }
 
-fn damaged(text: String) -> Failure {
-    Failure::new(Exit::Error, format!("the server lists a key that makes no sense: {text}"))
+fn invalid_row(text: String) -> Failure {
+    Failure::new(Exit::Error, format!("the server returned an invalid row: {text}"))
 }
 
-/// The exit code of many writes, of which one ended with `exit`: others may have been applied.
-fn of_many(exit: Exit) -> Exit {
+/// Returns the exit code of a bulk command after one write failed with `exit`. `Unavailable` becomes `Unknown`, because
+/// other writes may have been applied.
+fn bulk_exit_code(exit: Exit) -> Exit {
     if exit == Exit::Unavailable { Exit::Unknown } else { exit }
 }

@@ -1,11 +1,20 @@
-//! What goes to standard output.
+//! Terminal output: text, tables, JSON and the confirmation prompt.
 
-use crate::arguments::Format;
-use crate::{Exit, Failure, escape};
+use crate::error::{Exit, Failure};
+use crate::escape;
+use clap::ValueEnum;
 use serde_json::Value;
 use std::io::{self, IsTerminal as _, Write as _};
 
-/// Writes in the format that was asked for.
+#[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Format {
+    /// Human-readable text
+    Table,
+    /// Machine-readable JSON
+    Json,
+}
+
+/// Writes to standard output in the format selected by `--output`.
 pub(crate) struct Output {
     format: Format,
 }
@@ -19,21 +28,22 @@ impl Output {
         self.format == Format::Json
     }
 
-    /// Bytes as they are. That the reader has gone, as `head` does once it has enough, is no failure.
+    /// Writes bytes unchanged. A broken pipe, as caused by `head`, is not an error.
     pub(crate) fn raw(&self, bytes: &[u8]) -> Result<(), Failure> {
-        self.offer(bytes).map(drop)
+        self.write_if_open(bytes).map(drop)
     }
 
-    /// The same, and tells whether the reader is still there.
-    pub(crate) fn offer(&self, bytes: &[u8]) -> Result<bool, Failure> {
+    /// Like [`Self::raw`], but returns false if the reader has closed the pipe.
+    pub(crate) fn write_if_open(&self, bytes: &[u8]) -> Result<bool, Failure> {
         let mut out = io::stdout().lock();
         match out.write_all(bytes).and_then(|()| out.flush()) {
-            Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(unwritten(&error)),
+            Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(stdout_error(&error)),
             written => Ok(written.is_ok()),
         }
     }
 
-    /// Writes a value unchanged to a file or pipe. A terminal gets it escaped, with a final line feed.
+    /// Writes a stored value to standard output. If the output is a file or pipe, the value is unchanged. On a
+    /// terminal, the value is escaped and ends with a line feed.
     pub(crate) fn value(&self, bytes: &[u8]) -> Result<(), Failure> {
         if bytes.is_empty() || !io::stdout().is_terminal() {
             return self.raw(bytes);
@@ -52,30 +62,35 @@ impl Output {
         self.raw(escape::json(&format!("{value:#}\n")).as_bytes())
     }
 
-    /// Tells that a write or an order was carried out: the server's document, or what it means in words. If that cannot be told,
-    /// the failure says that it was.
-    pub(crate) fn done(&self, document: &Value, words: &str) -> Result<(), Failure> {
-        let told = if self.is_json() { self.json(document) } else { self.line(words) };
-        told.map_err(|failure| Failure::new(failure.exit, format!("it is done, but {}", failure.text)))
+    /// Prints `document` for JSON output, and `message` otherwise.
+    pub(crate) fn show(&self, document: &Value, message: &str) -> Result<(), Failure> {
+        if self.is_json() { self.json(document) } else { self.line(message) }
     }
 
-    /// Rows under a head, in columns as wide as they need to be.
+    /// Prints the result of a successful write or admin operation as JSON or text. If printing fails, the error states
+    /// that the operation itself succeeded.
+    pub(crate) fn done(&self, document: &Value, message: &str) -> Result<(), Failure> {
+        self.show(document, message)
+            .map_err(|failure| Failure::new(failure.exit, format!("the operation succeeded, but {}", failure.text)))
+    }
+
+    /// Prints a table with a header and aligned columns.
     pub(crate) fn table(&self, head: &[&str], rows: &[Vec<String>]) -> Result<(), Failure> {
         self.raw(table(head, rows).as_bytes())
     }
 }
 
-pub(crate) fn unwritten(error: &io::Error) -> Failure {
+pub(crate) fn stdout_error(error: &io::Error) -> Failure {
     Failure::new(Exit::Error, format!("cannot write to standard output: {error}"))
 }
 
-/// Writes to a person.
-pub(crate) fn talk(text: &str) {
-    // Nobody is left to tell if this fails.
+/// Prints a message to standard error.
+pub(crate) fn print_stderr(text: &str) {
+    // There is nowhere to report a failure to write to standard error.
     let _ = writeln!(io::stderr(), "{}", escape::multiline(text));
 }
 
-/// Rows under a head, as text.
+/// Formats a table with a header and aligned columns.
 pub(crate) fn table(head: &[&str], rows: &[Vec<String>]) -> String {
     let head: Vec<String> = head.iter().map(|name| name.to_uppercase()).collect();
     let rows: Vec<Vec<String>> = rows.iter().map(|row| row.iter().map(|cell| escape::inline(cell)).collect()).collect();
@@ -96,7 +111,7 @@ pub(crate) fn table(head: &[&str], rows: &[Vec<String>]) -> String {
     text
 }
 
-/// A member of a JSON document as a cell: text on one line, nothing as a dash.
+/// Formats a JSON value as a single-line table cell. Null and the empty string become a dash.
 pub(crate) fn cell(value: &Value) -> String {
     match value {
         Value::Null => "-".into(),
@@ -106,19 +121,34 @@ pub(crate) fn cell(value: &Value) -> String {
     }
 }
 
+/// Asks the user for confirmation. Fails if standard input is not a terminal.
+pub(crate) fn confirm(what: &str) -> Result<(), Failure> {
+    if !std::io::stdin().is_terminal() {
+        return Err(Failure::new(Exit::Usage, format!("{what} Pass --yes to confirm without a terminal")));
+    }
+    print_stderr(&format!("{what} Continue? Type yes:"));
+    let mut answer = String::new();
+    std::io::stdin().read_line(&mut answer)?;
+    if matches!(answer.trim(), "y" | "yes") {
+        Ok(())
+    } else {
+        Err(Failure::new(Exit::Error, "cancelled; nothing was done"))
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn columns_are_as_wide_as_they_need_to_be() {
+    fn columns_fit_widest_cell() {
         let rows = [vec!["1".into(), "long cell".into(), String::new()], vec!["22".into(), "x".into(), "é".into()]];
         let expected = "A   B          C\n1   long cell\n22  x          é\n";
         assert_eq!(table(&["a", "b", "c"], &rows), expected);
     }
 
     #[test]
-    fn nothing_is_a_dash() {
+    fn empty_cell_is_a_dash() {
         let cells: Vec<_> = [Value::Null, "".into(), "a".into(), 7.into()].iter().map(cell).collect();
         assert_eq!(cells, ["-", "-", "a", "7"]);
     }

@@ -1,17 +1,15 @@
-//! ring, groups, nodes, lookup; members and transfer-leader.
+//! The read-only cluster commands: `scatterctl ring`, `groups`, `nodes`, `lookup` and `operations`.
 
-use crate::arguments::{Groups, Lookup, Members, NodeOrder, Nodes, Recover, Ring, TransferLeader};
-use crate::output::{Output, cell, talk};
-use crate::remote::{Effect, Remote, encoded};
-use crate::reshape::{for_version, members_body};
-use crate::{Exit, Failure};
-use reqwest::RequestBuilder;
+use crate::admin_api::{list, query, range};
+use crate::arguments::{Groups, Lookup, Nodes, Ring};
+use crate::error::{Exit, Failure};
+use crate::output::{Output, cell, print_stderr};
+use crate::remote::{Remote, encoded};
 use serde_json::{Value, json};
-use std::io::IsTerminal as _;
 use std::os::unix::ffi::OsStrExt as _;
 
 pub(crate) async fn ring(remote: &Remote, output: &Output, arguments: Ring) -> Result<(), Failure> {
-    let ring = ask(remote, remote.question("/v1/ring"), "groups").await?;
+    let ring = query(remote, remote.get("/v1/ring"), "groups").await?;
     let problems = list(&ring, "problems");
     if output.is_json() {
         output.json(&ring)?;
@@ -21,10 +19,11 @@ pub(crate) async fn ring(remote: &Remote, output: &Output, arguments: Ring) -> R
             output.line(&format!("problem: {} ({})", cell(&problem["text"]), cell(&problem["kind"])))?;
         }
         if problems.is_empty() {
-            talk("nothing is wrong");
+            print_stderr("nothing is wrong");
         }
     }
-    // Scripts wait for this with clusters that were never secured.
+    // Warnings about unprotected ports do not make `--check` fail. Scripts use `--check` to wait until a cluster is
+    // healthy, and that must also work for a cluster without TLS.
     let count = problems.iter().filter(|problem| problem["kind"] != "unprotected").count();
     if arguments.check && count > 0 {
         let things = if count == 1 { "1 problem".to_owned() } else { format!("{count} problems") };
@@ -35,13 +34,13 @@ pub(crate) async fn ring(remote: &Remote, output: &Output, arguments: Ring) -> R
 
 pub(crate) async fn groups(remote: &Remote, output: &Output, arguments: Groups) -> Result<(), Failure> {
     let Some(id) = arguments.group else {
-        let ring = ask(remote, remote.question("/v1/ring"), "groups").await?;
+        let ring = query(remote, remote.get("/v1/ring"), "groups").await?;
         if output.is_json() {
             return output.json(&json!({ "groups": ring["groups"] }));
         }
         return output.table(&GROUP_HEAD, &group_rows(list(&ring, "groups")));
     };
-    let group = ask(remote, remote.question(&format!("/v1/groups/{}", encoded(id.as_bytes()))), "id").await?;
+    let group = query(remote, remote.get(&format!("/v1/groups/{}", encoded(id.as_bytes()))), "id").await?;
     if output.is_json() {
         return output.json(&group);
     }
@@ -62,7 +61,7 @@ pub(crate) async fn groups(remote: &Remote, output: &Output, arguments: Groups) 
 }
 
 pub(crate) async fn nodes(remote: &Remote, output: &Output, arguments: Nodes) -> Result<(), Failure> {
-    let nodes = ask(remote, remote.question("/v1/nodes"), "nodes").await?;
+    let nodes = query(remote, remote.get("/v1/nodes"), "nodes").await?;
     if output.is_json() {
         return output.json(&nodes);
     }
@@ -84,7 +83,7 @@ pub(crate) async fn nodes(remote: &Remote, output: &Output, arguments: Nodes) ->
 
 pub(crate) async fn lookup(remote: &Remote, output: &Output, arguments: Lookup) -> Result<(), Failure> {
     let key = encoded(arguments.key.as_bytes());
-    let found = ask(remote, remote.question(&format!("/v1/lookup?key={key}")), "partition").await?;
+    let found = query(remote, remote.get(&format!("/v1/lookup?key={key}")), "partition").await?;
     if output.is_json() {
         return output.json(&found);
     }
@@ -92,175 +91,7 @@ pub(crate) async fn lookup(remote: &Remote, output: &Output, arguments: Lookup) 
     let names = ["partition", "position", "group", "leader", "hops"];
     let mut rows: Vec<_> = names.iter().map(|name| vec![(*name).to_owned(), cell(&found[name])]).collect();
     rows.push(vec!["members".into(), members.join(" ")]);
-    output.table(&["of the key", "is"], &rows)
-}
-
-pub(crate) async fn members(remote: &Remote, output: &Output, arguments: Members) -> Result<(), Failure> {
-    let path = format!("/v1/groups/{}/members", encoded(arguments.group.as_bytes()));
-    let body = members_body(&arguments.add, &arguments.remove, arguments.configuration_version);
-    let plan = ask(remote, remote.order(&format!("{path}?dry_run=true"), &body), "group").await?;
-    if arguments.dry_run {
-        return show_plan(output, &plan);
-    }
-    if !arguments.yes {
-        let after: Vec<_> = list(&plan, "members").iter().map(cell).collect();
-        confirm(&format!("Group {} would then have the members {}.", cell(&plan["group"]), after.join(" ")))?;
-    }
-    let body = for_version(body, &plan, "configuration_version");
-    let done = order(remote, remote.order(&path, &body), "group").await?;
-    output.done(&done, "done")
-}
-
-fn show_plan(output: &Output, plan: &Value) -> Result<(), Failure> {
-    if output.is_json() {
-        return output.json(plan);
-    }
-    let after: Vec<_> = list(plan, "members").iter().map(cell).collect();
-    output.line(&format!("the members would be {}", after.join(" ")))
-}
-
-/// Asks on the terminal. Without one nobody can say yes.
-pub(crate) fn confirm(what: &str) -> Result<(), Failure> {
-    if !std::io::stdin().is_terminal() {
-        return Err(Failure::new(Exit::Usage, format!("{what} Give --yes where nobody can be asked")));
-    }
-    talk(&format!("{what} Go on? Type yes:"));
-    let mut answer = String::new();
-    std::io::stdin().read_line(&mut answer)?;
-    if matches!(answer.trim(), "y" | "yes") { Ok(()) } else { Err(Failure::new(Exit::Error, "nothing was done")) }
-}
-
-/// An order about a node that takes nothing more.
-pub(crate) async fn order_node(
-    remote: &Remote,
-    output: &Output,
-    arguments: NodeOrder,
-    what: &str,
-) -> Result<(), Failure> {
-    match give_node_order(remote, output, &arguments, what, &json!({})).await? {
-        Some(done) => output.done(&done, "done"),
-        None => Ok(()),
-    }
-}
-
-/// Shows what an order about a node would do, or asks and gives it; then what the server said.
-pub(crate) async fn give_node_order(
-    remote: &Remote,
-    output: &Output,
-    arguments: &NodeOrder,
-    what: &str,
-    body: &Value,
-) -> Result<Option<Value>, Failure> {
-    let path = format!("/v1/nodes/{}/{what}", encoded(arguments.node.as_bytes()));
-    let plan = ask(remote, remote.order(&format!("{path}?dry_run=true"), body), "node").await?;
-    let count = list(&plan, "groups").len() + list(&plan, "changes").len();
-    if arguments.dry_run {
-        if output.is_json() {
-            return output.json(&plan).map(|()| None);
-        }
-        output.line(&format!("{count} groups have a member there"))?;
-        for group in list(&plan, "groups") {
-            output.line(&cell(group))?;
-        }
-        for change in list(&plan, "changes") {
-            let heir = match &change["replaced_by"] {
-                Value::Null => "nobody: it has one member less".to_owned(),
-                node => cell(node),
-            };
-            output.line(&format!("{}, there replaced by {heir}", cell(&change["group"])))?;
-        }
-        return Ok(None);
-    }
-    if !arguments.yes && what != "undrain" {
-        confirm(&format!("The members of {count} groups would change ({what} {}).", cell(&plan["node"])))?;
-    }
-    order(remote, remote.order(&path, body), "node").await.map(Some)
-}
-
-/// An unsafe recovery: shows what may be lost, asks, and orders it.
-pub(crate) async fn recover(remote: &Remote, output: &Output, arguments: Recover) -> Result<(), Failure> {
-    if !arguments.is_unsafe && !arguments.dry_run {
-        let text = "a recovery may lose acknowledged writes: say --unsafe, or --dry-run to see what may be lost";
-        return Err(Failure::new(Exit::Usage, text));
-    }
-    let survivors = (!arguments.survivor.is_empty()).then_some(&arguments.survivor);
-    let mut body = json!({ "group": arguments.group });
-    if let Some(survivors) = survivors {
-        body["survivors"] = json!(survivors);
-    }
-    let plan = ask(remote, remote.order("/v1/recover?dry_run=true", &body), "group").await?;
-    let names = |name| list(&plan, name).iter().map(cell).collect::<Vec<_>>().join(" ");
-    let (survivors, condemned) = (names("survivors"), names("condemned"));
-    let lost = cell(&plan["may_be_lost"]);
-    if arguments.dry_run {
-        if output.is_json() {
-            return output.json(&plan);
-        }
-        output.line(&format!("survivors: {survivors}\ncondemned: {condemned}\nmay be lost: {lost}"))?;
-        for owned in list(&plan, "owned_since") {
-            let (range, group) = (&owned["range"], cell(&owned["group"]));
-            let (start, end) = (cell(&range["start"]), cell(&range["end"]));
-            output.line(&format!("heard since: group {group} has [{start} {end})"))?;
-        }
-        return Ok(());
-    }
-    if !arguments.yes {
-        confirm(&format!(
-            "The group would go on with {survivors}. Nobody would ever listen to {condemned} again. May be lost: {lost}."
-        ))?;
-    }
-    body["unsafe"] = json!(true);
-    let done = order(remote, remote.order("/v1/recover", &body), "group").await?;
-    output.done(&done, &format!("the group goes on as {}", cell(&done["child"])))
-}
-
-pub(crate) async fn transfer_leader(
-    remote: &Remote,
-    output: &Output,
-    arguments: TransferLeader,
-) -> Result<(), Failure> {
-    let path = format!("/v1/groups/{}/transfer-leader", encoded(arguments.group.as_bytes()));
-    let body = json!({ "to": arguments.to });
-    if arguments.dry_run {
-        let plan = ask(remote, remote.order(&format!("{path}?dry_run=true"), &body), "group").await?;
-        if output.is_json() {
-            return output.json(&plan);
-        }
-        return output.line(&format!("node {} would lead", cell(&plan["to"])));
-    }
-    let done = order(remote, remote.order(&path, &body), "group").await?;
-    output.done(&done, "done")
-}
-
-/// Asks the admin program something. Its answer is a document with this member.
-pub(crate) async fn ask(remote: &Remote, request: RequestBuilder, member: &str) -> Result<Value, Failure> {
-    document(remote, request, Effect::Reads, member).await
-}
-
-/// Orders something of it.
-pub(crate) async fn order(remote: &Remote, request: RequestBuilder, member: &str) -> Result<Value, Failure> {
-    document(remote, request, Effect::Writes, member).await
-}
-
-async fn document(remote: &Remote, request: RequestBuilder, effect: Effect, member: &str) -> Result<Value, Failure> {
-    let answer = remote.send(request, effect).await?;
-    let document: Value = serde_json::from_slice(&answer.body).unwrap_or_default();
-    // Others speak JSON too.
-    if document.get(member).is_none() {
-        return Err(remote.foreign(answer.status, &answer.headers, effect));
-    }
-    Ok(document)
-}
-
-pub(crate) fn list<'v>(value: &'v Value, name: &str) -> &'v [Value] {
-    value[name].as_array().map_or(&[], Vec::as_slice)
-}
-
-pub(crate) fn range(range: &Value) -> String {
-    if range["start"] == range["end"] {
-        return "the whole ring".into();
-    }
-    format!("{}..{}", cell(&range["start"]), cell(&range["end"]))
+    output.table(&["field", "value"], &rows)
 }
 
 const GROUP_HEAD: [&str; 9] = ["group", "range", "versions", "leader", "members", "keys", "bytes", "ops/s", "pending"];
@@ -268,9 +99,9 @@ const GROUP_HEAD: [&str; 9] = ["group", "range", "versions", "leader", "members"
 fn group_rows(groups: &[Value]) -> Vec<Vec<String>> {
     let row = |group: &Value| {
         let members = list(group, "members").iter().map(|member| {
-            let silent = if member["reachable"] == json!(false) { " (silent)" } else { "" };
-            let learner = if member["role"] == json!("learner") { " (learning)" } else { "" };
-            format!("{}{learner}{silent}", cell(&member["node"]))
+            let unreachable = if member["reachable"] == json!(false) { " (unreachable)" } else { "" };
+            let learner = if member["role"] == json!("learner") { " (learner)" } else { "" };
+            format!("{}{learner}{unreachable}", cell(&member["node"]))
         });
         vec![
             cell(&group["id"]),
@@ -285,4 +116,41 @@ fn group_rows(groups: &[Value]) -> Vec<Vec<String>> {
         ]
     };
     groups.iter().map(row).collect()
+}
+
+pub(crate) async fn operations(remote: &Remote, output: &Output) -> Result<(), Failure> {
+    let found = query(remote, remote.get("/v1/operations"), "operations").await?;
+    if output.is_json() {
+        return output.json(&found);
+    }
+    let row = |entry: &Value| {
+        let text = |name: &&str| cell(&entry[name]);
+        let mut row: Vec<String> = ["id", "kind", "group"].iter().map(text).collect();
+        row.push(nodes_of(entry));
+        row.extend(["origin", "state", "operation", "reason"].iter().map(text));
+        row
+    };
+    let rows: Vec<Vec<String>> = list(&found, "operations").iter().map(row).collect();
+    output.table(&["number", "kind", "group", "nodes", "origin", "state", "operation", "reason"], &rows)
+}
+
+/// Formats the nodes that an operation adds, removes, makes leader or drains.
+fn nodes_of(entry: &Value) -> String {
+    let detail = &entry["detail"];
+    // In the history entry of a policy decision, the affected nodes are nested under `action`. The top-level `node`
+    // field of such an entry is the node that made the decision, so it is not shown.
+    let (action, own) =
+        if detail["action"].is_object() { (&detail["action"], &Value::Null) } else { (detail, &detail["node"]) };
+    let all = |name: &str, sign: &str| {
+        list(action, name).iter().map(|node| format!("{sign}{}", cell(node))).collect::<Vec<_>>()
+    };
+    let mut nodes = all("add", "+");
+    nodes.extend(all("remove", "-"));
+    let replacements = list(detail, "changes")
+        .iter()
+        .map(|change| &change["replaced_by"])
+        .filter(|replacement| replacement.is_string());
+    nodes.extend(replacements.map(|replacement| format!("+{}", cell(replacement))));
+    nodes.extend([&action["to"], own].into_iter().filter(|node| node.is_string()).map(cell));
+    if nodes.is_empty() { "-".to_owned() } else { nodes.join(" ") }
 }

@@ -1,4 +1,4 @@
-//! Bulk commands: rate limits, truncated exports, the files of an export, and input in other formats.
+//! Tests the bulk commands: rate limits, truncated exports, export files and unsupported input formats.
 
 use super::{Server, text};
 use serde_json::{Value, json};
@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 const PROBLEM: &str = r#"{"type":"urn:scatter:problem:some","detail":"D","outcome":"not_applied"}"#;
 
-/// A line as the first release exported it.
+/// Returns a row in the export format of the first release.
 fn row(key: char) -> String {
     format!(r#"{{"key":"{key}","version":1,"modified":"2026-01-01T00:00:00Z","bytes":2,"ttl_ms":null,"value":"é"}}"#)
 }
@@ -19,23 +19,23 @@ fn mode(path: &Path) -> u32 {
 }
 
 impl Server {
-    /// Queues a page with one key for each character.
+    /// Queues a scan page as a response. Each character of `keys` becomes one key in the page.
     fn page(&self, keys: &str, cursor: Option<&str>) {
         let rows: Vec<_> = keys.chars().map(row).collect();
         let body = format!(r#"{{"keys":[{}],"cursor":{}}}"#, rows.join(","), json!(cursor));
-        self.next_of_anybody(200, &[("scatter-group", "1"), ("content-type", "application/json")], body);
+        self.next_raw(200, &[("scatter-group", "1"), ("content-type", "application/json")], body);
     }
 
-    fn refuse(&self, status: u16, retry_after: &str, times: usize) {
+    fn reject(&self, status: u16, retry_after: &str, times: usize) {
         let headers = [("content-type", "application/problem+json"), ("retry-after", retry_after)];
-        (0..times).for_each(|_| self.next_of_anybody(status, &headers, PROBLEM));
+        (0..times).for_each(|_| self.next_raw(status, &headers, PROBLEM));
     }
 
     fn accept(&self, writes: usize) {
         (0..writes).for_each(|_| self.next(201, "\"1\"", ""));
     }
 
-    /// Runs a command, checks its exit code and drops unused answers. Returns standard output and standard error.
+    /// Runs a command, checks its exit code and drops unused responses. Returns standard output and standard error.
     async fn expect(&self, code: i32, line: &[&str], input: impl AsRef<[u8]>) -> (String, String) {
         let run = self.run(line, input.as_ref()).await;
         assert_eq!(run.status.code(), Some(code), "{line:?} < {:?}: {run:?}", text(input.as_ref()));
@@ -50,12 +50,12 @@ impl Server {
 }
 
 #[tokio::test]
-async fn every_bulk_command_outlasts_a_rate_limit_and_empty_pages() {
+async fn bulk_commands_survive_rate_limits_and_empty_pages() {
     let server = Server::start().await;
     let listing = || {
-        server.refuse(429, "0", 1);
+        server.reject(429, "0", 1);
         server.page("", Some("c1"));
-        server.refuse(429, "0", 7);
+        server.reject(429, "0", 7);
         server.page("a", Some("c2"));
     };
     for (line, expected) in [(&["export"][..], server.export("a").await), (&["scan", "--keys-only"], "a\n".into())] {
@@ -65,22 +65,22 @@ async fn every_bulk_command_outlasts_a_rate_limit_and_empty_pages() {
     }
     server.page("a", None);
     listing();
-    server.refuse(429, "0", 7);
+    server.reject(429, "0", 7);
     server.next(204, "", "");
     server.page("", None);
     assert_eq!(server.expect(0, &["delete", "--prefix", "a", "--yes"], "").await.0, "deleted 1 key\n");
-    // More refusals than the window has permits.
-    server.refuse(429, "0", 70);
+    // Each 429 response lowers the concurrency limit. The import must still finish after 70 such responses.
+    server.reject(429, "0", 70);
     server.accept(10);
     let lines: Vec<_> = ('0'..='9').map(row).collect();
     assert_eq!(server.expect(0, &["import"], lines.join("\n")).await.0, "imported 10 keys\n");
 }
 
 #[tokio::test]
-async fn no_retry_comes_earlier_than_the_server_asks() {
+async fn honours_retry_after() {
     let waits = async |status| {
         let (server, begun) = (Server::start().await, Instant::now());
-        server.refuse(status, "2", 1);
+        server.reject(status, "2", 1);
         server.export("a").await;
         assert!(begun.elapsed() >= Duration::from_secs(2), "{status}");
     };
@@ -88,7 +88,7 @@ async fn no_retry_comes_earlier_than_the_server_asks() {
 }
 
 #[tokio::test]
-async fn a_truncated_export_is_refused_from_a_file_and_from_a_pipe() {
+async fn rejects_truncated_export_from_file_and_pipe() {
     let (server, file) = (Server::start().await, tempfile::NamedTempFile::new().expect("a file"));
     let whole = server.export("abc").await;
     let ends = whole.match_indices('\n').take(2).flat_map(|(at, _)| [at - 1, at, at + 1, at + 2]);
@@ -96,8 +96,8 @@ async fn a_truncated_export_is_refused_from_a_file_and_from_a_pipe() {
     let joined = format!("{}\n{whole}", whole.lines().next().expect("a line"));
     for input in cuts.map(|length| &whole.as_bytes()[..length]).chain([joined.as_bytes()]) {
         fs::write(&file, input).expect("written");
-        let said = server.expect(1, &["import", file.path().to_str().expect("UTF-8")], "").await.1;
-        assert!(said.contains("cut off") && said.contains("nothing was written"), "{said}");
+        let message = server.expect(1, &["import", file.path().to_str().expect("UTF-8")], "").await.1;
+        assert!(message.contains("cut off") && message.contains("nothing was written"), "{message}");
         server.accept(4);
         assert!(server.expect(1, &["import"], input).await.1.contains("cut off"));
     }
@@ -142,8 +142,8 @@ async fn the_output_of_a_failed_export_or_scan_shows_the_failure() {
 
 #[tokio::test]
 async fn an_export_file_is_private_follows_links_and_resumes() {
-    let (server, folder) = (Server::start().await, tempfile::tempdir().expect("a folder"));
-    let path = |name: &str| folder.path().join(name);
+    let (server, dir) = (Server::start().await, tempfile::tempdir().expect("a directory"));
+    let path = |name: &str| dir.path().join(name);
     let read = |name| fs::read_to_string(path(name)).expect("a file");
     fs::write(path("other"), "untouched").expect("written");
     for (link, target) in [("link", "out"), ("out.partial", "other"), ("out.partial.resume.new", "other")] {
@@ -161,7 +161,7 @@ async fn an_export_file_is_private_follows_links_and_resumes() {
     }
     assert!(link.is_symlink() && read("other") == "untouched");
 
-    // The files that the first release left behind.
+    // Resume from partial files in the format of the first release.
     fs::set_permissions(&link, fs::Permissions::from_mode(0o644)).expect("a mode");
     fs::write(path("out.partial"), row('a') + "\n").expect("written");
     let bookmark = json!({ "work": "export ", "offset": row('a').len() + 1, "keys": 1, "existing": 0, "cursor": "c1" });
@@ -170,14 +170,14 @@ async fn an_export_file_is_private_follows_links_and_resumes() {
     server.expect(0, &resume, "").await;
     assert_eq!((read("out"), mode(&link)), (format!("{}\n{}\n", row('a'), row('b')), 0o640));
 
-    // A descriptor's link must not lead to replacing the file behind it.
+    // An export to `/proc/PID/fd/N` must not replace the file that the descriptor refers to.
     let open = fs::File::open(&link).expect("the export");
     let descriptor = format!("/proc/{}/fd/{}", std::process::id(), std::os::fd::AsRawFd::as_raw_fd(&open));
     assert!(server.expect(1, &["export", "--file", &descriptor], "").await.1.contains("file descriptor"));
 }
 
 #[tokio::test]
-async fn other_formats_are_named() {
+async fn import_error_names_unsupported_format() {
     let server = Server::start().await;
     for (input, name) in [
         (&b"\x1f\x8b\x08\0"[..], "gzip"),
@@ -194,7 +194,7 @@ async fn other_formats_are_named() {
         (br#"{"key":"YQ==","mod_revision":2,"value":"Yg=="}"#, "etcd export"),
         (PROBLEM.as_bytes(), "cut off"),
     ] {
-        let said = server.expect(1, &["import"], input).await.1;
-        assert!(said.contains(name) && said.contains("does not read"), "{said}");
+        let message = server.expect(1, &["import"], input).await.1;
+        assert!(message.contains(name) && message.contains("does not read"), "{message}");
     }
 }

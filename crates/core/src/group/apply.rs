@@ -1,60 +1,61 @@
-//! Applying decided entries: one store batch for as many entries as are handed in together.
+//! Applies decided entries to a state machine. Entries that are submitted together share one store batch.
 //!
 //! ```text
 //! command bytes --> well-formed? --> all positions owned? --> lane: new? --> version --> idempotency key: new?
 //!     --> conditions --> writes --> idempotency record --> lane --> outcome
 //! ```
 //!
-//! Everything here depends on replicated state and on the entry alone, so that equal slots mean equal states.
+//! The result depends only on the replicated state and the entry, so replicas at the same slot have the same state.
 
 use super::idempotency;
-use super::kv::Recent;
+use super::kv::RecentWrites;
 use super::lanes::Lanes;
-use super::machine::Limits;
-use super::tablets::Place;
+use super::limits::Limits;
+use super::tablets::Location;
 use super::{Configuration, GroupState, Link, TabletMap};
 use crate::codec::{Decode, Encode};
 use crate::command::{Command, LaneUse, MAX_BATCH_OPERATIONS, MAX_IDEMPOTENCY_KEY_BYTES, Operation, Outcome};
 use crate::entry::{Entry, EntryKind};
-use crate::ops::transitions::Reshaped;
+use crate::ops::transitions::RangeChange;
 use crate::ops::{Begin, Decide, OperationId, Prepare, Recover, Resolve, Split};
-use crate::planted::{self, Bug};
+use crate::planted::{Bug, OrBug};
 use crate::store::{Store, StoreError};
 use crate::time::LogTime;
 use crate::types::{FeatureLevel, Slot, Version};
 use bytes::{Buf, Bytes, BytesMut};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// No stamp of a leader's clock is taken beyond this (the year 148,000), so that versions can always go on rising.
-const MAX_CLOCK_STAMP: Version = Version(1 << 62);
+/// The cap on the leader's clock value in an entry (about the year 148,000). Versions follow that clock, so the cap
+/// keeps them from overflowing.
+const MAX_CLOCK: Version = Version(1 << 62);
 
-/// Buffers that one batch leaves to the next.
+/// Buffers and caches that are reused across batches.
 #[derive(Default, Debug)]
 pub(super) struct Scratch {
-    /// The store key of the located key's value.
+    /// The store key of the user key last passed to [`ApplyContext::locate`].
     pub(super) key: Vec<u8>,
-    /// Where the located key's value lies.
-    pub(super) place: Place,
+    /// The tablet and clock offset of `key`.
+    pub(super) location: Location,
     /// A value record under construction.
     pub(super) record: Vec<u8>,
-    /// What the last writes made of their keys. What this batch wrote the store does not show yet.
-    pub(super) recent: Recent,
-    /// What this batch made of idempotency records.
+    /// The metadata of recently written keys, including this batch's writes, which the store does not show yet.
+    pub(super) recent: RecentWrites,
+    /// This batch's changes to idempotency records.
     pub(super) idempotency: idempotency::Changes,
     /// Encoded outcomes, for the fingerprint.
     outcomes: BytesMut,
 }
 
 impl Scratch {
-    /// Makes ready for the next batch, once this one is in the store.
+    /// Prepares for the next batch. The current batch must have been written to the store.
     pub(super) fn settle(&mut self, limits: &Limits) {
         self.recent.rotate(limits);
         self.idempotency.clear();
     }
 }
 
-/// A machine's parts while entries are applied to them, and the batch that will make them durable.
-pub(super) struct Applying<'a, S: Store> {
+/// The context for applying entries: the borrowed fields of a state machine, and the write batch being built.
+pub(super) struct ApplyContext<'a, S: Store> {
     pub(super) store: &'a S,
     pub(super) limits: &'a Limits,
     pub(super) tablets: &'a TabletMap,
@@ -65,26 +66,26 @@ pub(super) struct Applying<'a, S: Store> {
     pub(super) lanes: &'a mut Lanes,
     pub(super) scratch: &'a mut Scratch,
     pub(super) batch: S::Batch,
-    /// The stamp of the entry being applied.
+    /// The reading of the leader's hybrid clock that is recorded in the entry being applied.
     pub(super) clock: Version,
-    /// The earliest deadline set.
+    /// The earliest expiry deadline that this batch set.
     pub(super) earliest: Option<LogTime>,
-    /// Whether something was expired, so that the earliest deadline of all must be looked up.
+    /// True if the batch had an `Expire` entry, so the next deadline must be looked up again.
     pub(super) expired: bool,
-    /// The state before its first structural change.
+    /// The group state before this batch's first change to the metadata, for rollback.
     pub(super) before: Option<GroupState>,
-    /// The configuration last applied.
+    /// The last configuration that this batch applied.
     pub(super) configuration: Option<Configuration>,
-    /// What the last entry did that concerns other machines.
-    pub(super) reshaped: Option<Reshaped>,
+    /// The range change that the last entry made, which may involve other state machines.
+    pub(super) reshaped: Option<RangeChange>,
 }
 
-impl<S: Store> Applying<'_, S> {
-    /// Applies the entry at `slot`; one outcome for each command, in order.
+impl<S: Store> ApplyContext<'_, S> {
+    /// Applies the entry at `slot`. Returns one outcome per command, in order.
     pub(super) fn entry(&mut self, slot: Slot, entry: &Entry) -> Result<Vec<Outcome>, StoreError> {
-        assert_eq!(slot, self.state.applied.next(), "entries are applied in the order of their slots, without a gap");
+        assert_eq!(slot, self.state.applied.next(), "entries must be applied in slot order without gaps");
         self.state.log_time = self.state.log_time.after_micros(entry.clock.advance_micros);
-        self.clock = entry.clock.stamp.min(MAX_CLOCK_STAMP);
+        self.clock = entry.clock.revision.min(MAX_CLOCK);
         let mut outcomes = Vec::new();
         match entry.kind {
             EntryKind::Noop => {}
@@ -94,24 +95,24 @@ impl<S: Store> Applying<'_, S> {
             EntryKind::FeatureLevel => self.raise_feature_level(entry.body.clone()),
             EntryKind::Links => self.relink(entry.body.clone()),
             EntryKind::Split
-            | EntryKind::Begin
-            | EntryKind::Prepare
-            | EntryKind::Decide
-            | EntryKind::Resolve
+            | EntryKind::TransferBegin
+            | EntryKind::TransferPrepare
+            | EntryKind::TransferDecide
+            | EntryKind::TransferResolve
             | EntryKind::Settle
-            | EntryKind::Recover => self.operate_group(slot, entry),
+            | EntryKind::Recover => self.apply_group_operation(slot, entry),
             EntryKind::Correct => self.correct(entry.body.clone()),
         }
         self.state.applied = slot;
-        self.absorb(entry, &outcomes);
+        self.update_fingerprint(entry, &outcomes);
         Ok(outcomes)
     }
 
-    /// The next version: above every earlier one of this group, and not behind the leader's clock.
+    /// Allocates a version that is above all earlier versions of this group and not behind the leader's clock.
     pub(super) fn next_version(&mut self) -> Version {
-        let next = if planted::on(Bug::SharedVersion) { self.state.stamp } else { self.state.stamp.next() };
-        self.state.stamp = next.max(self.clock);
-        self.state.stamp
+        let next = self.state.revision.next().or_bug(Bug::SharedVersion, || self.state.revision);
+        self.state.revision = next.max(self.clock);
+        self.state.revision
     }
 
     fn commands(&mut self, body: &Bytes) -> Result<Vec<Outcome>, StoreError> {
@@ -137,43 +138,47 @@ impl<S: Store> Applying<'_, S> {
         }
         let Some(lane) = &command.lane else {
             let version = self.next_version();
-            return self.operate_once(&command, version);
+            return self.execute_idempotent(&command, version);
         };
-        if let Some(answer) = self.answer_without_applying(lane) {
+        if let Some(answer) = self.deduplicate(lane) {
             return Ok(answer);
         }
-        // From here on the group's stamp is above the client's: should the lane be forgotten, so is this stamp.
-        self.state.stamp = self.state.stamp.max(lane.stamp);
+        // Raise the group's revision to at least the client's revision, so that the client's deduplication lane is
+        // recorded with a revision above the client's. If the lane is later evicted, `evicted_revision` therefore
+        // exceeds the client's revision. A retry is then rejected instead of applied twice.
+        self.state.revision = self.state.revision.max(lane.revision);
         let version = self.next_version();
-        let outcome = self.operate_once(&command, version)?;
-        let forgotten = self.lanes.record(lane, self.state.stamp, &outcome, self.limits);
-        if let Some(forgotten) = forgotten
-            && !planted::on(Bug::LaneEvictedSilently)
-        {
-            self.state.forgotten = self.state.forgotten.max(forgotten);
+        let outcome = self.execute_idempotent(&command, version)?;
+        let forgotten = self.lanes.record(lane, self.state.revision, &outcome, self.limits);
+        if let Some(forgotten) = forgotten.or_bug(Bug::LaneEvictedSilently, || None) {
+            self.state.evicted_revision = self.state.evicted_revision.max(forgotten);
         }
         Ok(outcome)
     }
 
-    /// What a repeat or an attempt that cannot be told from a repeat hears; `None` if the operation is new.
-    fn answer_without_applying(&self, attempt: &LaneUse) -> Option<Outcome> {
-        let current = self.state.stamp.max(self.clock);
-        let acceptable = current.max(self.state.forgotten.next());
-        let known = self.lanes.get((attempt.session, attempt.lane));
+    /// Checks a write attempt against its lane in the deduplication table. Returns `None` if the operation is new and
+    /// must be applied. Returns the reply to send if the attempt is a duplicate, may be a duplicate, or has a revision
+    /// too far ahead of the group's revision and clock.
+    fn deduplicate(&self, attempt: &LaneUse) -> Option<Outcome> {
+        let current = self.state.revision.max(self.clock);
+        let acceptable = current.max(self.state.evicted_revision.next());
+        let known = self.lanes.get((attempt.client_id, attempt.lane));
         if let Some(known) = known {
             if attempt.sequence == known.sequence {
                 return Some(known.outcome.clone());
             }
-            if attempt.sequence < known.sequence && !planted::on(Bug::LowerSequenceApplied) {
+            if (attempt.sequence < known.sequence).or_bug(Bug::LowerSequenceApplied, || false) {
                 return Some(Outcome::Unknown);
             }
         }
-        // A takeover can bring back an earlier state of a lane that was forgotten here: what is later than that may be a repeat, too.
-        let tells = known.is_some() && (!self.state.is_corrected() || planted::on(Bug::KnownLaneTrusted));
-        if attempt.stamp <= self.state.forgotten && !tells {
+        // Check `evicted_revision` even if the deduplication table has this lane. This group may have evicted the lane,
+        // and then received an older copy of it in a range transfer. An attempt with a higher sequence number than that
+        // copy can therefore still be a retry.
+        let trusts_lane = known.is_some() && !self.state.has_apply_fixes().or_bug(Bug::KnownLaneTrusted, || false);
+        if attempt.revision <= self.state.evicted_revision && !trusts_lane {
             return Some(Outcome::Forgotten { stamp: acceptable });
         }
-        if attempt.stamp.0 > current.0.saturating_add(self.limits.max_stamp_ahead_micros) {
+        if attempt.revision.0 > current.0.saturating_add(self.limits.max_revision_ahead_micros) {
             return Some(Outcome::StampAhead { stamp: acceptable });
         }
         None
@@ -184,7 +189,7 @@ impl<S: Store> Applying<'_, S> {
         if configuration.version != self.state.configuration.version.next() {
             return;
         }
-        self.keep_before();
+        self.save_state();
         self.state.configuration = configuration.clone();
         self.configuration = Some(configuration);
     }
@@ -192,44 +197,45 @@ impl<S: Store> Applying<'_, S> {
     fn raise_feature_level(&mut self, body: Bytes) {
         let Ok(level) = FeatureLevel::from_all(body) else { return };
         if level > self.state.feature_level {
-            self.keep_before();
+            self.save_state();
             self.state.feature_level = level;
         }
     }
 
     fn relink(&mut self, body: Bytes) {
         let Ok(links) = Vec::<Link>::from_all(body) else { return };
-        self.keep_before();
+        self.save_state();
         self.state.relink(&links);
     }
 
-    /// Applies an entry of a group operation: what it does to the state. What it does to data is up to whoever applies it.
-    fn operate_group(&mut self, slot: Slot, entry: &Entry) {
-        self.keep_before();
+    /// Applies an entry of a group operation, such as a split or a range transfer, to the group state. The caller makes
+    /// the resulting changes to the stored data.
+    fn apply_group_operation(&mut self, slot: Slot, entry: &Entry) {
+        self.save_state();
         let body = entry.body.clone();
         match entry.kind {
             EntryKind::Split => {
                 if let Ok(split) = Split::from_all(body) {
-                    self.reshaped = self.state.split(&split, slot).map(|child| Reshaped::Born(Box::new(child)));
+                    self.reshaped = self.state.split(&split, slot).map(|child| RangeChange::Split(Box::new(child)));
                 }
             }
-            EntryKind::Begin => {
+            EntryKind::TransferBegin => {
                 if let Ok(begin) = Begin::from_all(body) {
                     self.state.begin(&begin, slot);
                 }
             }
-            EntryKind::Prepare => {
+            EntryKind::TransferPrepare => {
                 if let Ok(prepare) = Prepare::from_all(body) {
                     let (records, lanes) = (*self.idempotency_records, &*self.lanes);
                     self.state.prepare(&prepare, slot, records, || lanes.encode_all());
                 }
             }
-            EntryKind::Decide => {
+            EntryKind::TransferDecide => {
                 if let Ok(decide) = Decide::from_all(body) {
                     self.reshaped = self.state.decide(&decide, slot);
                 }
             }
-            EntryKind::Resolve => {
+            EntryKind::TransferResolve => {
                 if let Ok(resolve) = Resolve::from_all(body) {
                     self.reshaped = self.state.resolve(&resolve, slot);
                 }
@@ -237,7 +243,7 @@ impl<S: Store> Applying<'_, S> {
             EntryKind::Recover => {
                 if let Ok(recover) = Recover::from_all(body) {
                     let child = self.state.recover(&recover, slot);
-                    self.reshaped = child.map(|child| Reshaped::Recovered(Box::new(child)));
+                    self.reshaped = child.map(|child| RangeChange::Recovered(Box::new(child)));
                 }
             }
             EntryKind::Settle => {
@@ -255,15 +261,17 @@ impl<S: Store> Applying<'_, S> {
         }
     }
 
-    /// Before the first structural change of a batch: the frame will be written again, or all be undone.
-    pub(super) fn keep_before(&mut self) {
+    /// Saves the group state before a batch first changes the metadata. The saved state triggers a rewrite of the
+    /// metadata record, and is restored if the batch fails.
+    pub(super) fn save_state(&mut self) {
         if self.before.is_none() {
             self.before = Some(self.state.clone());
         }
     }
 
-    /// Folds an entry and what came of it into the fingerprint: the same whichever entries share a batch.
-    fn absorb(&mut self, entry: &Entry, outcomes: &[Outcome]) {
+    /// Hashes an entry and its results into the fingerprint, the running hash by which replicas can be compared. The
+    /// fingerprint does not depend on how entries are batched.
+    fn update_fingerprint(&mut self, entry: &Entry, outcomes: &[Outcome]) {
         let out = &mut self.scratch.outcomes;
         out.clear();
         entry.kind.encode(out);
@@ -271,8 +279,8 @@ impl<S: Store> Applying<'_, S> {
         let state = &*self.state;
         for number in [
             state.applied.0,
-            state.stamp.0,
-            state.forgotten.0,
+            state.revision.0,
+            state.evicted_revision.0,
             state.log_time.0,
             state.keys,
             state.bytes,
@@ -292,7 +300,7 @@ impl<S: Store> Applying<'_, S> {
     }
 }
 
-/// How many commands the body of a `Commands` entry holds, if it is a list of byte strings and nothing else.
+/// Returns the number of commands in the body of a `Commands` entry, or `None` if it is not a list of byte strings.
 fn count_commands(body: &[u8]) -> Option<usize> {
     let mut rest = body;
     let count = rest.try_get_u32_le().ok()? as usize;
@@ -303,7 +311,7 @@ fn count_commands(body: &[u8]) -> Option<usize> {
     rest.is_empty().then_some(count)
 }
 
-/// What decodes but may not be asked for is refused like what does not decode.
+/// Returns true if a decoded command respects the limits on lanes, batches and idempotency keys.
 fn is_well_formed(command: &Command) -> bool {
     if command.lane.is_some_and(|lane| lane.sequence == 0) {
         return false;
@@ -338,7 +346,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hostile_count_costs_nothing() {
+    fn forged_count_is_rejected() {
         assert_eq!(count_commands(&[0xff; 4]), None);
         assert_eq!(count_commands(&[0xff; 64]), None);
         assert_eq!(count_commands(&[]), None);

@@ -1,44 +1,48 @@
-//! Time-to-live: what is due, and forgetting it at the same entry on every replica.
+//! TTL expiry: finds expired keys and idempotency records, and deletes them at the same slot on every replica.
 //!
 //! ```text
 //!  leader                                every replica
-//!  next_expiry has come
-//!  expired() names what is due
-//!  proposes Expire(key, version ...) --> decided --> applied: still that version, and due? then it is removed
+//!  log time reaches next_expiry
+//!  expired() lists the due items
+//!  proposes Expire(key, version ...) --> decided --> deletes each key that is due and still has that version
 //! ```
 //!
-//! A write that lands between the naming and the applying gives the key another version, and so is not touched.
+//! A write between the listing and the `Expire` entry changes the key's version, so the new value is not deleted.
 //!
-//! An index of deadlines is in order of time, so a tablet that replicas share mixes their entries, and keeps those of a replica
-//! that let go of its part. They are passed over, so many at a time, and what is left over of nobody is removed on occasion.
+//! A tablet's deadline index is ordered by time. If replicas share the tablet, the index mixes their entries, and it
+//! keeps the entries of ranges that were released. A scan skips a bounded number of such foreign entries. Occasional
+//! sweeps delete the orphaned entries, which belong to no replica.
 
 use super::Expiry;
-use super::apply::Applying;
+use super::apply::ApplyContext;
 use super::idempotency;
-use super::layout::{self, SPACE_PREFIX, Space, damaged};
-use super::machine::Machine;
+use super::layout::{self, KEYSPACE_PREFIX, Keyspace, corrupt};
 use super::release;
-use super::tablets::Place;
+use super::state_machine::StateMachine;
+use super::tablets::Location;
 use crate::codec::Decode;
 use crate::ops::Pending;
-use crate::planted::{self, Bug};
+use crate::planted::{Bug, OrBug};
 use crate::ring::Position;
 use crate::store::{Batch, Store, StoreError, Visit};
 use crate::time::LogTime;
 use crate::types::Version;
 use bytes::Bytes;
 
-/// How many entries of others one look at an index passes over.
-pub(super) const MAX_PASSED: usize = 4_000;
+/// The number of deadline index entries that one scan skips before it stops. A scan skips keys that are outside this
+/// replica's range or are sealed (frozen) for a range transfer.
+pub(super) const MAX_SKIPPED: usize = 4_000;
 
-/// How many entries passed over are looked at together, whether they are of anybody at all.
-const SWEPT_AT_ONCE: usize = 500;
+/// The number of deadline index entries that one sweep checks. A sweep examines the entries that an expiry scan has
+/// skipped, and deletes those that belong to no replica.
+const SWEEP_BATCH: usize = 500;
 
-/// How often in a row that may be put off: it reads the records of all replicas, and what is passed mostly belongs to some.
-const MOST_PUT_OFF: u32 = 1 << 12;
+/// The maximum number of sweeps omitted in a row. A sweep deletes deadline index entries that belong to no replica.
+/// Sweeps back off because each one reads the metadata of all replicas, and most find nothing to delete.
+const MAX_SWEEP_BACKOFF: u32 = 1 << 12;
 
-impl<S: Store> Applying<'_, S> {
-    /// Applies an `Expire` entry. Whatever does not hold (any more) is passed over.
+impl<S: Store> ApplyContext<'_, S> {
+    /// Applies an `Expire` entry. Skips items that were overwritten, are not due, or no longer belong to this group.
     pub(super) fn expire(&mut self, body: Bytes) -> Result<(), StoreError> {
         let Ok(due) = Vec::<Expiry>::from_all(body) else { return Ok(()) };
         self.expired = true;
@@ -48,11 +52,9 @@ impl<S: Store> Applying<'_, S> {
                     if !self.locate(&key)? {
                         continue;
                     }
-                    if let Some(current) = self.current(&key)?
-                        && (current.version == version || planted::on(Bug::ExpiryUnchecked))
-                        && (planted::on(Bug::ExpiryUnchecked)
-                            || current.deadline.is_some_and(|deadline| deadline <= self.state.log_time))
-                    {
+                    let Some(current) = self.current(&key)? else { continue };
+                    let is_due = current.deadline.is_some_and(|deadline| deadline <= self.state.log_time);
+                    if (current.version == version && is_due).or_bug(Bug::ExpiryUnchecked, || true) {
                         self.next_version();
                         self.delete(&key, current);
                     }
@@ -66,126 +68,132 @@ impl<S: Store> Applying<'_, S> {
     }
 }
 
-/// What one look at the indexes of deadlines came to.
+/// The result of one scan of the deadline indexes.
 #[derive(Default, Debug)]
-struct Look {
+struct DeadlineScan {
     due: Vec<Expiry>,
-    /// Nothing of the replica's own lies before this, but for what is in `due` or `held`; `None`: nothing at all.
+    /// A lower bound on the deadlines of the items that are not in `due`. Items sealed (frozen) for a range transfer do
+    /// not count. `None` if no items remain.
     next: Option<LogTime>,
-    /// The earliest deadline of what is sealed, and so expires for nobody until that is decided.
-    held: Option<LogTime>,
+    /// The earliest deadline in the range that is sealed (frozen) for a range transfer. Items in that range do not
+    /// expire until the transfer commits or aborts.
+    sealed_deadline: Option<LogTime>,
 }
 
-impl<S: Store> Machine<S> {
-    /// What is due at the group's log time, at most `limit` of it: the body of an `Expire` entry, as a list.
+impl<S: Store> StateMachine<S> {
+    /// Returns up to `limit` items that are due at the group's log time, for the body of an `Expire` entry.
     pub fn expired(&mut self, limit: usize) -> Result<Vec<Expiry>, StoreError> {
         self.expired_at(self.state().log_time, limit)
     }
 
-    /// What is due at `log_time`, at most `limit` of it. If nothing is, [`Machine::next_expiry`] is later than before.
+    /// Returns up to `limit` items that are due at `log_time`. A scan that finds none advances
+    /// [`StateMachine::next_expiry`].
     pub fn expired_at(&mut self, log_time: LogTime, limit: usize) -> Result<Vec<Expiry>, StoreError> {
         if self.next_expiry().is_none_or(|next| next > log_time) {
             return Ok(Vec::new());
         }
-        let look = self.look(log_time, limit)?;
-        if look.due.is_empty() && limit > 0 {
-            self.set_next_expiry(look.next);
-            if look.next.is_some_and(|next| next > log_time) {
+        let scan = self.scan_deadlines(log_time, limit)?;
+        if scan.due.is_empty() && limit > 0 {
+            self.set_next_expiry(scan.next);
+            if scan.next.is_some_and(|next| next > log_time) {
                 self.find_next_expiry()?;
             }
         }
-        if self.passed.len() >= SWEPT_AT_ONCE {
-            let passed = std::mem::take(&mut self.passed);
-            if self.sweeps.is_due() {
-                // What cannot be removed for want of space or whatever else costs only the time to pass it again.
-                let removed = self.sweep(passed).unwrap_or(false);
-                self.sweeps.made(removed);
+        if self.skipped.len() >= SWEEP_BATCH {
+            let skipped = std::mem::take(&mut self.skipped);
+            if self.sweep_backoff.is_due() {
+                // A sweep can fail, for example on a full disk. This is harmless: the orphaned index entries remain,
+                // and later scans skip them again.
+                let removed = self.sweep(skipped).unwrap_or(false);
+                self.sweep_backoff.record_result(removed);
             }
         }
-        Ok(look.due)
+        Ok(scan.due)
     }
 
-    /// Looks up the earliest deadline of all, or a time before it if too much of others lies in between.
+    /// Sets `next_expiry` to the earliest deadline. If the scan has to skip too many index entries of other ranges,
+    /// sets it to a lower bound instead.
     pub(super) fn find_next_expiry(&mut self) -> Result<(), StoreError> {
-        let look = self.look(LogTime(u64::MAX), 0)?;
-        self.set_next_expiry(look.next);
+        let scan = self.scan_deadlines(LogTime(u64::MAX), 0)?;
+        self.set_next_expiry(scan.next);
         Ok(())
     }
 
-    /// Looks through both indexes of every place for what is due `until` then, at most `limit` of it. Starts at the known
-    /// earliest deadline, so that what was removed before costs nothing.
-    fn look(&mut self, until: LogTime, limit: usize) -> Result<Look, StoreError> {
-        let mut look = Look::default();
-        let mut passed = std::mem::take(&mut self.passed);
-        for space in [Space::Deadlines, Space::IdempotencyDeadlines] {
-            for place in self.tablets().places() {
-                self.look_at(space, place, until, limit, &mut look, &mut passed)?;
+    /// Scans the deadline indexes of keys and of idempotency records, in every tablet, for up to `limit` items that are
+    /// due by `until`. The scan starts at `next_expiry`, so it does not iterate over the deleted entries before that
+    /// time.
+    fn scan_deadlines(&mut self, until: LogTime, limit: usize) -> Result<DeadlineScan, StoreError> {
+        let mut scan = DeadlineScan::default();
+        let mut skipped = std::mem::take(&mut self.skipped);
+        for space in [Keyspace::Deadlines, Keyspace::IdempotencyDeadlines] {
+            for location in self.tablets().locations() {
+                self.scan_index(space, location, until, limit, &mut scan, &mut skipped)?;
             }
         }
-        self.passed = passed;
-        self.hold_expiry(look.held);
-        Ok(look)
+        self.skipped = skipped;
+        self.record_sealed_expiry(scan.sealed_deadline);
+        Ok(scan)
     }
 
-    /// [`Machine::look`] at one index, which may be shared with other replicas. So that a look takes no longer than so much, it
-    /// ends behind [`MAX_PASSED`] entries that are not the replica's own: everything up to there is then known to be of
-    /// others, and the next look begins there. It ends between two deadlines, for that is all the next one knows.
-    fn look_at(
+    /// Scans one deadline index, which other replicas may share. To bound its cost, the scan stops after skipping
+    /// [`MAX_SKIPPED`] entries of other ranges. The next scan resumes at the deadline where this scan stopped. A
+    /// deadline cannot identify one entry among several with that deadline, so the scan keeps skipping past the limit
+    /// until the deadline changes.
+    fn scan_index(
         &self,
-        space: Space,
-        place: Place,
+        space: Keyspace,
+        location: Location,
         until: LogTime,
         limit: usize,
-        look: &mut Look,
-        passed: &mut Vec<Vec<u8>>,
+        scan: &mut DeadlineScan,
+        skipped: &mut Vec<Vec<u8>>,
     ) -> Result<(), StoreError> {
-        let from = place.stored_bound(self.next_expiry().unwrap_or_default());
-        let start = layout::deadline_key(place.tablet, space, (from, Version(0)), &[]);
-        let end = layout::space_end(place.tablet, space);
+        let from = location.stored_bound(self.next_expiry().unwrap_or_default());
+        let start = layout::deadline_key(location.tablet, space, (from, Version(0)), &[]);
+        let end = layout::keyspace_end(location.tablet, space);
         let sealed = self.state().pending.as_ref().and_then(Pending::sealed);
-        let (mut others, mut last, mut failed) = (0, LogTime(0), false);
+        let (mut foreign, mut last, mut failed) = (0, LogTime(0), false);
         self.store().scan(&start, &end, &mut |key, _| {
-            let Some((stored, position, expiry)) = parse(space, &key[SPACE_PREFIX..]) else {
+            let Some((stored, position, expiry)) = parse(space, &key[KEYSPACE_PREFIX..]) else {
                 failed = true;
                 return Visit::Stop;
             };
-            let deadline = place.group_time(stored);
-            let here = self.tablets().find(&position.0).is_some_and(|piece| piece.place() == place);
-            let held = here && sealed.is_some_and(|sealed| sealed.contains(&position));
-            let own = here && !held;
-            let full = if own { look.due.len() >= limit } else { others >= MAX_PASSED && deadline > last };
+            let deadline = location.group_time(stored);
+            let here = self.tablets().find(&position.0).is_some_and(|piece| piece.location() == location);
+            let is_sealed = here && sealed.is_some_and(|sealed| sealed.contains(&position));
+            let own = here && !is_sealed;
+            let full = if own { scan.due.len() >= limit } else { foreign >= MAX_SKIPPED && deadline > last };
             if deadline > until || full {
-                look.next = look.next.into_iter().chain([deadline]).min();
+                scan.next = scan.next.into_iter().chain([deadline]).min();
                 return Visit::Stop;
             }
             if own {
-                look.due.push(expiry);
+                scan.due.push(expiry);
             } else {
-                (others, last) = (others + 1, deadline);
-                if held {
-                    look.held = look.held.into_iter().chain([deadline]).min();
-                } else if passed.len() < SWEPT_AT_ONCE {
-                    passed.push(key.to_vec());
+                (foreign, last) = (foreign + 1, deadline);
+                if is_sealed {
+                    scan.sealed_deadline = scan.sealed_deadline.into_iter().chain([deadline]).min();
+                } else if skipped.len() < SWEEP_BATCH {
+                    skipped.push(key.to_vec());
                 }
             }
             Visit::Continue
         })?;
-        if failed { Err(damaged("an index of deadlines")) } else { Ok(()) }
+        if failed { Err(corrupt("a deadline index")) } else { Ok(()) }
     }
 
-    /// Removes those of the index entries passed over that belong to no replica at all: what they name is gone. False if there were
-    /// none.
-    fn sweep(&mut self, passed: Vec<Vec<u8>>) -> Result<bool, StoreError> {
+    /// Deletes the skipped index entries that belong to no replica. Returns true if there were any.
+    fn sweep(&mut self, skipped: Vec<Vec<u8>>) -> Result<bool, StoreError> {
         let mut removed = false;
         let used = release::references(self.store(), &|_| false)?;
         let mut batch = S::Batch::default();
-        for key in passed {
-            let space = if key[SPACE_PREFIX - 1] == Space::Deadlines as u8 {
-                Space::Deadlines
+        for key in skipped {
+            let space = if key[KEYSPACE_PREFIX - 1] == Keyspace::Deadlines as u8 {
+                Keyspace::Deadlines
             } else {
-                Space::IdempotencyDeadlines
+                Keyspace::IdempotencyDeadlines
             };
-            let Some((_, position, _)) = parse(space, &key[SPACE_PREFIX..]) else { continue };
+            let Some((_, position, _)) = parse(space, &key[KEYSPACE_PREFIX..]) else { continue };
             let tablet = layout::tablet_of(&key);
             if !used.iter().any(|piece| piece.tablet == tablet && piece.range.contains(&position)) {
                 batch.delete(&key);
@@ -197,36 +205,37 @@ impl<S: Store> Machine<S> {
     }
 }
 
-/// When what was passed over is worth a sweep: the more sweeps in a row found nothing, the more seldom.
+/// Exponential backoff for sweeps that find no orphaned index entries.
 #[derive(Clone, Copy, Default, Debug)]
-pub(super) struct Sweeps {
-    /// How often the next one is put off.
+pub(super) struct SweepBackoff {
+    /// The number of sweeps still to omit.
     left: u32,
-    /// How often it was put off after the last one in vain.
+    /// The current length of the backoff, in omitted sweeps.
     pause: u32,
 }
 
-impl Sweeps {
+impl SweepBackoff {
     fn is_due(&mut self) -> bool {
         let due = self.left == 0;
         self.left = self.left.saturating_sub(1);
         due
     }
 
-    fn made(&mut self, removed: bool) {
-        self.pause = if removed { 0 } else { (self.pause * 2 + 1).min(MOST_PUT_OFF) };
+    fn record_result(&mut self, removed: bool) {
+        self.pause = if removed { 0 } else { (self.pause * 2 + 1).min(MAX_SWEEP_BACKOFF) };
         self.left = self.pause;
     }
 }
 
-/// Reads an entry of an index of deadlines, from what follows the space in its key. The time is as stored.
-pub(super) fn parse(space: Space, rest: &[u8]) -> Option<(LogTime, Position, Expiry)> {
-    let ((deadline, version), due) = layout::parse_deadline(rest)?;
-    if space == Space::Deadlines {
+/// Parses the key suffix of a deadline index entry. Returns the deadline as it is stored. To convert it to the group's
+/// log time, add the tablet's clock offset.
+pub(super) fn parse(space: Keyspace, suffix: &[u8]) -> Option<(LogTime, Position, Expiry)> {
+    let ((deadline, version), due) = layout::parse_deadline(suffix)?;
+    if space == Keyspace::Deadlines {
         let position = Position(Bytes::copy_from_slice(due));
         let key = position.key()?;
         return Some((deadline, position, Expiry::Key { key, version }));
     }
-    let (key, method, idempotency_key) = idempotency::parse_rest(due)?;
+    let (key, method, idempotency_key) = idempotency::parse_suffix(due)?;
     Some((deadline, key.position(), Expiry::Idempotency { key, method, idempotency_key, version }))
 }

@@ -1,11 +1,12 @@
-//! Keys and values: how they lie in a tablet, how they are read, and what the operations of a command do to them.
+//! The key-value data: the format of value records, point reads, and the execution of puts, deletes and batches.
 
-use super::apply::Applying;
-use super::layout::{self, SPACE_PREFIX, Space, damaged};
-use super::machine::{Limits, Machine};
-use super::tablets::{LATEST_DEADLINE, TabletMap, shifted};
+use super::apply::ApplyContext;
+use super::layout::{self, KEYSPACE_PREFIX, Keyspace, corrupt};
+use super::limits::Limits;
+use super::state_machine::StateMachine;
+use super::tablets::{MAX_DEADLINE, TabletMap, shifted};
 use crate::command::{Condition, Found, Operation, Outcome, Write};
-use crate::planted::{self, Bug};
+use crate::planted::{Bug, OrBug};
 use crate::ring::Key;
 use crate::store::{Batch, Read, Store, StoreError, Summary};
 use crate::time::LogTime;
@@ -15,27 +16,30 @@ use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, Hasher};
 use xxhash_rust::xxh3::xxh3_64;
 
-/// Version byte of a value record: version, modified, value.
+/// The format byte of a value record with the fields version, modification time and value.
 const FORMAT: u8 = 1;
-/// Version byte of a value record that has a deadline between its modified time and its value.
+/// The format byte of a value record that also has a deadline field. That field is stored between the modification time
+/// and the value.
 const FORMAT_WITH_DEADLINE: u8 = 2;
 
-/// Bytes of a record of [`FORMAT`] before its value.
-const HEAD_BYTES: usize = 17;
+/// The header length of a [`FORMAT`] record, in bytes.
+const HEADER_BYTES: usize = 17;
 
-/// How long keys may be on average before fewer of them are kept in memory.
+/// The assumed average key length, which sets the byte limit of the cache of recent writes. If keys are longer, the
+/// cache holds fewer keys.
 const RECENT_KEY_BYTES: usize = 64;
 
-/// A value record but for the value. Its times are in the clock of the group that wrote it.
+/// The header of a value record. It holds the timestamps as stored. Adding the tablet's clock offset converts them to
+/// the group's log time.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Head {
+pub(super) struct ValueHeader {
     pub(super) version: Version,
     pub(super) modified: LogTime,
     pub(super) deadline: Option<LogTime>,
 }
 
-impl Head {
-    /// Appends the record of `value`.
+impl ValueHeader {
+    /// Appends a record with this header and `value`.
     pub(super) fn put_record(&self, value: &[u8], out: &mut Vec<u8>) {
         out.push(if self.deadline.is_some() { FORMAT_WITH_DEADLINE } else { FORMAT });
         out.put_u64_le(self.version.0);
@@ -46,24 +50,24 @@ impl Head {
         out.extend_from_slice(value);
     }
 
-    /// Reads the head of a record; tells where the value begins.
+    /// Parses a record's header. Also returns the offset of the value.
     pub(super) fn parse(record: &[u8]) -> Option<(Self, usize)> {
         let number = |at: usize| record.get(at..at + 8)?.try_into().ok().map(u64::from_le_bytes);
         let (version, modified) = (Version(number(1)?), LogTime(number(9)?));
         match *record.first()? {
-            FORMAT => Some((Self { version, modified, deadline: None }, HEAD_BYTES)),
+            FORMAT => Some((Self { version, modified, deadline: None }, HEADER_BYTES)),
             FORMAT_WITH_DEADLINE => Some((Self { version, modified, deadline: Some(LogTime(number(17)?)) }, 25)),
             _ => None,
         }
     }
 }
 
-/// Writes a record as a group whose clock is ahead by `offset_micros` would have written it. One that does not read stays as
-/// it is, for whoever reads it to complain.
+/// Copies a record to `out` with its timestamps shifted by `offset_micros`. A corrupt record is copied unchanged, so
+/// that a later read of the copy reports the corruption.
 pub(super) fn shift_record(record: &[u8], offset_micros: i64, out: &mut Vec<u8>) {
     out.clear();
-    let Some((head, value_at)) = Head::parse(record) else { return out.extend_from_slice(record) };
-    let head = Head {
+    let Some((head, value_at)) = ValueHeader::parse(record) else { return out.extend_from_slice(record) };
+    let head = ValueHeader {
         version: head.version,
         modified: shifted(head.modified, offset_micros),
         deadline: head.deadline.map(|deadline| shifted(deadline, offset_micros)),
@@ -71,51 +75,52 @@ pub(super) fn shift_record(record: &[u8], offset_micros: i64, out: &mut Vec<u8>)
     head.put_record(&record[value_at..], out);
 }
 
-/// What applying needs to know of a key that exists.
+/// The metadata of an existing key, as needed to apply a write to it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Current {
+pub(super) struct KeyMeta {
     pub(super) version: Version,
-    /// In the group's time.
+    /// The expiry time, in the group's log time.
     pub(super) deadline: Option<LogTime>,
-    /// Bytes of key and value together.
+    /// The size of the key plus its value, in bytes.
     pub(super) bytes: u64,
 }
 
-impl Current {
-    /// What the summary of its record tells of `key`: all, unless it has a deadline.
-    fn recalled(key: &Key, summary: Summary) -> Option<Self> {
+impl KeyMeta {
+    /// Builds the metadata from the store's summary of a value record (its first bytes and its length). Returns `None`
+    /// if the record has a deadline, because a summary does not include the deadline.
+    fn from_summary(key: &Key, summary: Summary) -> Option<Self> {
         let [format, version @ ..] = summary.head;
-        if format != FORMAT && !planted::on(Bug::RecalledWithoutDeadline) {
+        if (format != FORMAT).or_bug(Bug::SummaryDropsDeadline, || false) {
             return None;
         }
-        let bytes = entry_bytes(key, summary.length.checked_sub(HEAD_BYTES)?);
+        let bytes = entry_bytes(key, summary.length.checked_sub(HEADER_BYTES)?);
         Some(Self { version: Version(u64::from_le_bytes(version)), deadline: None, bytes })
     }
 }
 
-/// What the last writes made of their keys: what a batch needs to see of its own earlier commands, kept on for a while,
-/// so that a key written again need not be looked up.
+/// A cache of the metadata of recently written keys. It lets a batch see its own earlier writes, and saves a store
+/// lookup when a key is written again.
 ///
-/// It is right because nobody else writes what a machine owns, and because it is thrown away when a batch fails. The
-/// older half is dropped when the younger is full, between batches only.
+/// The cache is coherent because only this state machine writes its range, and because a failed batch discards the
+/// cache. When the younger half is full, the older half is dropped. This happens only between batches.
 #[derive(Default, Debug)]
-pub(super) struct Recent {
-    younger: Known,
-    older: Known,
+pub(super) struct RecentWrites {
+    younger: KeyMetaMap,
+    older: KeyMetaMap,
     /// Bytes of the keys in `younger`.
     bytes: usize,
 }
 
-/// Never iterated: its order means nothing.
-type Known = HashMap<Box<[u8]>, Option<Current>, BuildHasherDefault<KeyHasher>>;
+/// One half of the cache. It is never iterated, so its order cannot affect determinism.
+type KeyMetaMap = HashMap<Box<[u8]>, Option<KeyMeta>, BuildHasherDefault<KeyHasher>>;
 
-impl Recent {
-    /// What is known of `key`: inside, `None` for a key that does not exist.
-    fn get(&self, key: &[u8]) -> Option<Option<Current>> {
+impl RecentWrites {
+    /// Returns the cached metadata of `key`. `Some(None)` means that the key is known to be absent.
+    fn get(&self, key: &[u8]) -> Option<Option<KeyMeta>> {
         self.younger.get(key).or_else(|| self.older.get(key)).copied()
     }
 
-    fn set(&mut self, key: &[u8], current: Option<Current>) {
+    fn set(&mut self, key: &[u8], current: Option<KeyMeta>) {
         if let Some(known) = self.younger.get_mut(key) {
             *known = current;
         } else {
@@ -124,12 +129,14 @@ impl Recent {
         }
     }
 
-    /// Forgets all: somebody else may write what the machine owned, or have written what it owns from now on.
+    /// Empties the cache. Call this when the group's range changes: another state machine writes the transferred keys,
+    /// so their cached metadata would become stale.
     pub(super) fn clear(&mut self) {
         *self = Self::default();
     }
 
-    /// Keeps to the limits. Only for when all that is known is in the store.
+    /// Drops the older half of the cache if the younger half is full. Call this only after all cached writes have
+    /// reached the store.
     pub(super) fn rotate(&mut self, limits: &Limits) {
         if self.younger.len() * 2 > limits.recent_keys || self.bytes * 2 > limits.recent_keys * RECENT_KEY_BYTES {
             self.older = std::mem::take(&mut self.younger);
@@ -147,7 +154,7 @@ impl Hasher for KeyHasher {
         self.0 ^= xxh3_64(bytes);
     }
 
-    /// The length that precedes a byte string adds nothing to its hash.
+    /// Ignores the length prefix of a byte string, which would not improve the hash.
     fn write_usize(&mut self, _: usize) {}
 
     fn finish(&self) -> u64 {
@@ -155,64 +162,66 @@ impl Hasher for KeyHasher {
     }
 }
 
-/// The value of `key` as `read` has it, `None` as well for a key outside every tablet. The value is a slice of what the
-/// store returned. A key whose time has come is still found until the entry that expires it is applied: only then do all
-/// replicas lose it at the same slot.
+/// Reads `key` without copying its value. Returns `None` if the key is absent or outside `tablets`.
+///
+/// A key past its deadline stays visible until its `Expire` entry is applied, so that it disappears at the same slot on
+/// all replicas.
 pub fn read(read: &impl Read, tablets: &TabletMap, key: &Key) -> Result<Option<Found>, StoreError> {
     read_served(read, tablets, key).map(Option::flatten)
 }
 
-/// Like [`read`], but `None` outside for a key that lies in none of the tablets: somebody else has it.
+/// Like [`read`], but returns `None` for a key outside `tablets` and `Some(None)` for an absent key.
 pub fn read_served(read: &impl Read, tablets: &TabletMap, key: &Key) -> Result<Option<Option<Found>>, StoreError> {
-    let mut at = Vec::with_capacity(SPACE_PREFIX + 8 + key.bytes().len());
-    layout::begin(&mut at, TabletId(0), Space::Values);
+    let mut at = Vec::with_capacity(KEYSPACE_PREFIX + 8 + key.bytes().len());
+    layout::begin(&mut at, TabletId(0), Keyspace::Values);
     key.put_position(&mut at);
-    let Some(piece) = tablets.find(&at[SPACE_PREFIX..]) else { return Ok(None) };
+    let Some(piece) = tablets.find(&at[KEYSPACE_PREFIX..]) else { return Ok(None) };
     layout::set_tablet(&mut at, piece.tablet);
     let Some(record) = read.get(&at)? else { return Ok(Some(None)) };
-    let (head, value_at) = Head::parse(&record).ok_or_else(|| damaged("a value record"))?;
-    let modified = piece.place().group_time(head.modified);
+    let (head, value_at) = ValueHeader::parse(&record).ok_or_else(|| corrupt("a value record"))?;
+    let modified = piece.location().group_time(head.modified);
     Ok(Some(Some(Found { version: head.version, modified, value: record.slice(value_at..) })))
 }
 
-/// Whether `condition` holds for a key that is `current`.
-fn holds(condition: Condition, current: Option<&Current>) -> bool {
+fn holds(condition: Condition, current: Option<&KeyMeta>) -> bool {
     condition.holds(current.map(|current| current.version))
 }
 
-impl<S: Store> Machine<S> {
-    /// The version of a key, without its value: `None` inside if it is not there, outside if it is sealed or another group's.
+impl<S: Store> StateMachine<S> {
+    /// Returns a key's version, or `Some(None)` if the key is absent. Returns `None` if the key belongs to another
+    /// group or is sealed (frozen) for a range transfer.
     pub fn version_of(&self, key: &Key) -> Result<Option<Option<Version>>, StoreError> {
-        let (position, served) = (key.position(), self.served());
+        let (position, served) = (key.position(), self.readable_tablets());
         let Some(piece) = served.find(&position.0) else { return Ok(None) };
         let mut found = Ok(None);
-        self.store().inspect(&layout::in_space(piece.tablet, Space::Values, &position.0), &mut |record| {
-            found = Head::parse(record).map(|(head, _)| Some(head.version)).ok_or_else(|| damaged("a value record"));
+        self.store().inspect(&layout::data_key(piece.tablet, Keyspace::Values, &position.0), &mut |record| {
+            found =
+                ValueHeader::parse(record).map(|(head, _)| Some(head.version)).ok_or_else(|| corrupt("a value record"));
         })?;
         found.map(Some)
     }
 }
 
-impl<S: Store> Applying<'_, S> {
-    /// Makes `key` the one that the next calls are about. False if the group does not own it.
+impl<S: Store> ApplyContext<'_, S> {
+    /// Puts the store key and tablet of `key` into `scratch`. Later calls such as `put` and `delete` act on this
+    /// *located key*. Returns false if the key is outside the group's range or is sealed (frozen) for a range transfer.
     pub(super) fn locate(&mut self, key: &Key) -> Result<bool, StoreError> {
         let at = &mut self.scratch.key;
-        layout::begin(at, TabletId(0), Space::Values);
+        layout::begin(at, TabletId(0), Keyspace::Values);
         key.put_position(at);
-        let position = &at[SPACE_PREFIX..];
-        let sealed = self.state.pending.as_ref().and_then(|pending| pending.sealed());
-        let sealed = sealed.filter(|_| !planted::on(Bug::SealIgnored));
+        let position = &at[KEYSPACE_PREFIX..];
+        let sealed = self.state.pending.as_ref().and_then(|pending| pending.sealed()).or_bug(Bug::SealIgnored, || None);
         if !self.state.range.contains_bytes(position) || sealed.is_some_and(|sealed| sealed.contains_bytes(position)) {
             return Ok(false);
         }
-        let piece = self.tablets.find(position).ok_or_else(|| damaged("no tablet holds an owned position"))?;
-        let place = piece.place();
-        layout::set_tablet(at, place.tablet);
-        self.scratch.place = place;
+        let piece = self.tablets.find(position).ok_or_else(|| corrupt("no tablet holds an owned position"))?;
+        let location = piece.location();
+        layout::set_tablet(at, location.tablet);
+        self.scratch.location = location;
         Ok(true)
     }
 
-    /// Whether the group owns every position of an operation. Afterwards the last key is located.
+    /// Returns true if the group owns all keys of an operation. Calls [`Self::locate`] for each key in order.
     pub(super) fn owns(&mut self, operation: &Operation) -> Result<bool, StoreError> {
         match operation {
             Operation::Put { key, .. } | Operation::Delete { key, .. } => self.locate(key),
@@ -227,13 +236,13 @@ impl<S: Store> Applying<'_, S> {
         }
     }
 
-    /// Carries out an operation whose positions the group owns, and whose only key, if it is not a batch, is located.
-    pub(super) fn operate(&mut self, operation: &Operation, version: Version) -> Result<Outcome, StoreError> {
+    /// Executes an operation. [`Self::owns`] must have just returned true for it.
+    pub(super) fn execute(&mut self, operation: &Operation, version: Version) -> Result<Outcome, StoreError> {
         match operation {
             Operation::Put { key, value, ttl_ms, condition } => {
                 let current = self.current(key)?;
                 if !holds(*condition, current.as_ref()) {
-                    return Ok(refused(0, current));
+                    return Ok(condition_failed(0, current));
                 }
                 self.put(key, value, *ttl_ms, version, current);
                 Ok(Outcome::Written { version, created: current.is_none() })
@@ -241,17 +250,17 @@ impl<S: Store> Applying<'_, S> {
             Operation::Delete { key, condition } => {
                 let current = self.current(key)?;
                 if !holds(*condition, current.as_ref()) {
-                    return Ok(refused(0, current));
+                    return Ok(condition_failed(0, current));
                 }
                 let Some(current) = current else { return Ok(Outcome::NotFound) };
                 self.delete(key, current);
                 Ok(Outcome::Deleted { version })
             }
-            Operation::Batch { conditions, writes } => self.operate_batch(conditions, writes, version),
+            Operation::Batch { conditions, writes } => self.execute_batch(conditions, writes, version),
         }
     }
 
-    fn operate_batch(
+    fn execute_batch(
         &mut self,
         conditions: &[(Key, Condition)],
         writes: &[Write],
@@ -261,12 +270,12 @@ impl<S: Store> Applying<'_, S> {
             self.locate(key)?;
             let current = self.current(key)?;
             if !holds(*condition, current.as_ref()) {
-                return Ok(refused(index, current));
+                return Ok(condition_failed(index, current));
             }
         }
         let mut versions = Vec::with_capacity(writes.len());
         for (index, write) in writes.iter().enumerate() {
-            // The first write has the operation's own version; each further one takes the next.
+            // The first write uses the operation's version, and each later write allocates a new version.
             let version = if index == 0 { version } else { self.next_version() };
             match write {
                 Write::Put { key, value, ttl_ms } => {
@@ -286,34 +295,35 @@ impl<S: Store> Applying<'_, S> {
         Ok(Outcome::BatchWritten { versions })
     }
 
-    /// What the located key is, earlier changes of the same batch included.
-    pub(super) fn current(&mut self, key: &Key) -> Result<Option<Current>, StoreError> {
+    /// Returns the metadata of `key`, including this batch's writes. Call [`Self::locate`] first.
+    pub(super) fn current(&mut self, key: &Key) -> Result<Option<KeyMeta>, StoreError> {
         if let Some(current) = self.scratch.recent.get(key.bytes()) {
             return Ok(current);
         }
-        if let Some(current) = self.store.recall(&self.scratch.key).and_then(|summary| Current::recalled(key, summary))
+        if let Some(current) =
+            self.store.cached_summary(&self.scratch.key).and_then(|summary| KeyMeta::from_summary(key, summary))
         {
             return Ok(Some(current));
         }
-        let place = self.scratch.place;
+        let location = self.scratch.location;
         let mut found = Ok(None);
         self.store.inspect(&self.scratch.key, &mut |record| {
-            found = Head::parse(record).ok_or_else(|| damaged("a value record")).map(|(head, value_at)| {
+            found = ValueHeader::parse(record).ok_or_else(|| corrupt("a value record")).map(|(head, value_at)| {
                 let bytes = entry_bytes(key, record.len() - value_at);
-                let deadline = head.deadline.map(|deadline| place.group_time(deadline));
-                Some(Current { version: head.version, deadline, bytes })
+                let deadline = head.deadline.map(|deadline| location.group_time(deadline));
+                Some(KeyMeta { version: head.version, deadline, bytes })
             });
         })?;
         found
     }
 
-    /// Sets the located key, which was `before`.
-    fn put(&mut self, key: &Key, value: &Bytes, ttl_ms: Option<u64>, version: Version, before: Option<Current>) {
+    /// Writes `key`, whose previous metadata is `before`. Call [`Self::locate`] first.
+    fn put(&mut self, key: &Key, value: &Bytes, ttl_ms: Option<u64>, version: Version, before: Option<KeyMeta>) {
         let log_time = self.state.log_time;
-        let deadline = ttl_ms.map(|ttl_ms| log_time.after_micros(ttl_ms.saturating_mul(1000)).min(LATEST_DEADLINE));
-        let place = self.scratch.place;
-        let stored = deadline.map(|deadline| place.stored_time(deadline));
-        let head = Head { version, modified: place.stored_time(log_time), deadline: stored };
+        let deadline = ttl_ms.map(|ttl_ms| log_time.after_micros(ttl_ms.saturating_mul(1000)).min(MAX_DEADLINE));
+        let location = self.scratch.location;
+        let stored = deadline.map(|deadline| location.stored_time(deadline));
+        let head = ValueHeader { version, modified: location.stored_time(log_time), deadline: stored };
         let record = &mut self.scratch.record;
         record.clear();
         head.put_record(value, record);
@@ -322,42 +332,42 @@ impl<S: Store> Applying<'_, S> {
             self.uncount(before);
         }
         if let Some(stored) = stored {
-            let position = &self.scratch.key[SPACE_PREFIX..];
-            let at = layout::deadline_key(place.tablet, Space::Deadlines, (stored, version), position);
+            let position = &self.scratch.key[KEYSPACE_PREFIX..];
+            let at = layout::deadline_key(location.tablet, Keyspace::Deadlines, (stored, version), position);
             self.batch.put(&at, &[]);
         }
         self.earliest = self.earliest.into_iter().chain(deadline).min();
         let bytes = entry_bytes(key, value.len());
         self.state.keys = self.state.keys.wrapping_add(1);
         self.state.bytes = self.state.bytes.wrapping_add(bytes);
-        self.scratch.recent.set(key.bytes(), Some(Current { version, deadline, bytes }));
+        self.scratch.recent.set(key.bytes(), Some(KeyMeta { version, deadline, bytes }));
     }
 
-    /// Removes the located key, which is `current`.
-    pub(super) fn delete(&mut self, key: &Key, current: Current) {
+    /// Deletes `key`, whose metadata is `current`. Call [`Self::locate`] first.
+    pub(super) fn delete(&mut self, key: &Key, current: KeyMeta) {
         self.batch.delete(&self.scratch.key);
         self.uncount(current);
         self.scratch.recent.set(key.bytes(), None);
     }
 
-    /// Takes what the located key was out of the counters and out of the index of deadlines.
-    fn uncount(&mut self, before: Current) {
+    /// Subtracts a key's old value from the counters and removes its deadline index entry.
+    fn uncount(&mut self, before: KeyMeta) {
         self.state.keys = self.state.keys.wrapping_sub(1);
         self.state.bytes = self.state.bytes.wrapping_sub(before.bytes);
         if let Some(deadline) = before.deadline {
-            let position = &self.scratch.key[SPACE_PREFIX..];
-            let place = self.scratch.place;
-            let at = (place.stored_time(deadline), before.version);
-            self.batch.delete(&layout::deadline_key(place.tablet, Space::Deadlines, at, position));
+            let position = &self.scratch.key[KEYSPACE_PREFIX..];
+            let location = self.scratch.location;
+            let at = (location.stored_time(deadline), before.version);
+            self.batch.delete(&layout::deadline_key(location.tablet, Keyspace::Deadlines, at, position));
         }
     }
 }
 
-fn refused(index: u32, current: Option<Current>) -> Outcome {
+fn condition_failed(index: u32, current: Option<KeyMeta>) -> Outcome {
     Outcome::ConditionFailed { index, current: current.map(|current| current.version) }
 }
 
-/// What a key counts for in [`super::GroupState::bytes`].
+/// Returns the size that a key and its value add to [`super::GroupState::bytes`].
 pub(super) fn entry_bytes(key: &Key, value_bytes: usize) -> u64 {
     (key.bytes().len() + value_bytes) as u64
 }
@@ -369,34 +379,34 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_record_reads_back_and_its_prefixes_do_not(
+        fn record_round_trips_and_truncated_header_fails(
             version: u64, modified: u64, deadline: Option<u64>, value: Vec<u8>,
         ) {
             let head =
-                Head { version: Version(version), modified: LogTime(modified), deadline: deadline.map(LogTime) };
+                ValueHeader { version: Version(version), modified: LogTime(modified), deadline: deadline.map(LogTime) };
             let mut record = Vec::new();
             head.put_record(&value, &mut record);
-            let (parsed, at) = Head::parse(&record).unwrap();
+            let (parsed, at) = ValueHeader::parse(&record).unwrap();
             prop_assert_eq!(parsed, head);
             prop_assert_eq!(&record[at..], &value[..]);
             for length in 0..at {
-                prop_assert_eq!(Head::parse(&record[..length]), None);
+                prop_assert_eq!(ValueHeader::parse(&record[..length]), None);
             }
         }
 
         #[test]
-        fn a_summary_tells_what_its_record_does_or_nothing(version: u64, deadline: Option<u64>, value: Vec<u8>) {
-            let head = Head { version: Version(version), modified: LogTime(7), deadline: deadline.map(LogTime) };
+        fn summary_matches_record_unless_it_has_deadline(version: u64, deadline: Option<u64>, value: Vec<u8>) {
+            let head = ValueHeader { version: Version(version), modified: LogTime(7), deadline: deadline.map(LogTime) };
             let (key, mut record) = (Key::new("key").unwrap(), Vec::new());
             head.put_record(&value, &mut record);
             let summary = Summary { head: *record.first_chunk().unwrap(), length: record.len() };
-            let whole = Current { version: head.version, deadline: None, bytes: entry_bytes(&key, value.len()) };
-            prop_assert_eq!(Current::recalled(&key, summary), deadline.is_none().then_some(whole));
+            let whole = KeyMeta { version: head.version, deadline: None, bytes: entry_bytes(&key, value.len()) };
+            prop_assert_eq!(KeyMeta::from_summary(&key, summary), deadline.is_none().then_some(whole));
         }
 
         #[test]
-        fn other_bytes_are_refused_or_read_without_panic(record: Vec<u8>) {
-            if let Some((_, at)) = Head::parse(&record) {
+        fn arbitrary_bytes_do_not_panic(record: Vec<u8>) {
+            if let Some((_, at)) = ValueHeader::parse(&record) {
                 prop_assert!(at <= record.len());
             }
         }

@@ -1,48 +1,49 @@
-//! Exactly once: what the group remembers of each client lane.
+//! The deduplication table for exactly-once writes: the last sequence number and outcome of each client lane.
 //!
-//! A lane has one operation open at a time, with a rising sequence; the group keeps the last sequence and its outcome. All
-//! lanes live in memory. On disk they are a log of changes, one record for each batch of entries, in the same store batch
-//! as the data. Now and then a *sweep* writes every lane once more, a few with each record, after which the records before
-//! its first are deleted: the log stays a small multiple of the lanes, and no batch ever pays for all of them.
+//! A lane has one operation in flight at a time, with increasing sequence numbers. All lanes are kept in memory. On
+//! disk they form a change log, with one record per store batch. An incremental *compaction* occasionally rewrites
+//! every lane, a few per record, and then deletes the older records. The log thus stays within a small multiple of the
+//! table's size, and no batch has to write all lanes.
 
 use super::layout;
-use super::machine::Limits;
+use super::limits::Limits;
 use crate::codec::{Decode, DecodeError, Encode};
 use crate::codec_struct;
 use crate::command::{LaneUse, Outcome};
 use crate::planted::{self, Bug};
 use crate::store::{Batch, Read, StoreError, Visit};
-use crate::types::{GroupId, SessionId, Slot, Version};
+use crate::types::{ClientId, GroupId, Slot, Version};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use std::collections::{BTreeMap, VecDeque};
 
-/// Version byte of a record in the log of lanes.
+/// The format byte of a record in the lane log.
 const FORMAT: u8 = 1;
-/// What a lane takes in memory beside its outcome, near enough for limits.
+/// The approximate memory size of a lane in bytes, excluding its outcome's heap data.
 const LANE_BYTES: usize = 128;
-/// A sweep adds this many lanes to a record, and one more for each change in it.
-const SWEEP_STEP: usize = 32;
-/// How many outdated records one batch deletes at most.
+/// The base number of lanes that a running compaction copies into each new record of the lane log. If the record
+/// already holds N lane changes, the compaction copies up to `COMPACTION_STEP + N` lanes.
+const COMPACTION_STEP: usize = 32;
+/// The maximum number of lane log records that one batch deletes after a compaction has superseded them.
 const DELETE_STEP: usize = 64;
-/// No lane.
+/// The null index in the LRU list.
 const NONE: u32 = u32::MAX;
 
-/// Whose lane, and which.
-pub(super) type LaneKey = (SessionId, u32);
+/// A client ID and a lane number.
+pub(super) type LaneKey = (ClientId, u32);
 
-/// What the group remembers of one lane.
+/// The deduplication state of one lane.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Lane {
     pub(super) key: LaneKey,
-    /// The last operation applied.
+    /// The sequence number of the last operation applied.
     pub(super) sequence: u64,
-    /// The stamp of the group right after it: above the client's own.
-    pub(super) stamp: Version,
-    /// What became of it.
+    /// The group's revision right after the last operation. It is higher than the revision that the client sent.
+    pub(super) revision: Version,
+    /// The outcome of the last operation.
     pub(super) outcome: Outcome,
 }
 
-codec_struct!(Lane { key, sequence, stamp, outcome });
+codec_struct!(Lane { key, sequence, revision, outcome });
 
 impl Lane {
     fn weight(&self) -> usize {
@@ -51,7 +52,7 @@ impl Lane {
     }
 }
 
-/// One change of the lanes, as the log has it.
+/// One change in the lane log.
 #[derive(Clone, PartialEq, Eq, Debug)]
 enum Change {
     Set(Lane),
@@ -68,7 +69,7 @@ impl Decode for Change {
     }
 }
 
-/// A lane in the list from the least to the most recently used.
+/// A node in the LRU list of lanes.
 #[derive(Debug)]
 struct Node {
     lane: Lane,
@@ -77,18 +78,18 @@ struct Node {
     live: bool,
 }
 
-/// A sweep under way.
+/// A compaction of the lane log in progress.
 #[derive(Clone, Copy, Debug)]
-struct Sweep {
-    /// The slot of its first record.
+struct Compaction {
+    /// The slot of the compaction's first record.
     first: Slot,
-    /// The next node to write.
+    /// The index in `Lanes::nodes` of the next lane that the compaction will rewrite.
     next: usize,
-    /// How many changes the log held before it.
+    /// The number of changes in the log when the compaction started.
     before: usize,
 }
 
-/// Every lane of a group.
+/// All lanes of a group.
 #[derive(Debug)]
 pub(super) struct Lanes {
     index: BTreeMap<LaneKey, u32>,
@@ -102,11 +103,11 @@ pub(super) struct Lanes {
     unsaved_count: usize,
     /// The records on disk, oldest first.
     records: VecDeque<(Slot, u32)>,
-    /// How many changes those hold.
+    /// The number of changes in the records on disk.
     recorded: usize,
-    /// Records below this slot are outdated.
-    outdated: Slot,
-    sweep: Option<Sweep>,
+    /// The slot below which records are obsolete.
+    obsolete_below: Slot,
+    compaction: Option<Compaction>,
 }
 
 impl Lanes {
@@ -122,8 +123,8 @@ impl Lanes {
             unsaved_count: 0,
             records: VecDeque::new(),
             recorded: 0,
-            outdated: Slot(0),
-            sweep: None,
+            obsolete_below: Slot(0),
+            compaction: None,
         }
     }
 
@@ -135,67 +136,68 @@ impl Lanes {
         self.index.get(&key).map(|at| &self.nodes[*at as usize].lane)
     }
 
-    /// Every lane, by key.
+    /// Iterates over all lanes in key order.
     pub(super) fn iter(&self) -> impl Iterator<Item = &Lane> {
         self.index.values().map(|at| &self.nodes[*at as usize].lane)
     }
 
-    /// The lanes after `cursor`, by key.
+    /// Iterates over the lanes after `cursor` in key order.
     pub(super) fn after(&self, cursor: Option<LaneKey>) -> impl Iterator<Item = &Lane> {
         let from = cursor.map_or(std::ops::Bound::Unbounded, std::ops::Bound::Excluded);
         self.index.range((from, std::ops::Bound::Unbounded)).map(|(_, at)| &self.nodes[*at as usize].lane)
     }
 
-    /// Remembers the operation just applied, as the most recent of all. Returns the highest stamp of the lanes that had to
-    /// make room, if any: the group has *forgotten* up to there.
+    /// Records an applied operation and makes its lane the most recently used. If lanes are evicted to make room,
+    /// returns the highest revision among them.
     pub(super) fn record(
         &mut self,
         lane: &LaneUse,
-        stamp: Version,
+        revision: Version,
         outcome: &Outcome,
         limits: &Limits,
     ) -> Option<Version> {
-        let lane = Lane { key: (lane.session, lane.lane), sequence: lane.sequence, stamp, outcome: outcome.clone() };
-        put_set(&lane, &mut self.unsaved);
+        let lane =
+            Lane { key: (lane.client_id, lane.lane), sequence: lane.sequence, revision, outcome: outcome.clone() };
+        append(&lane, &mut self.unsaved);
         self.unsaved_count += 1;
         self.set(lane);
         self.evict(limits)
     }
 
-    /// Makes room, if there are too many.
+    /// Evicts the least recently used lanes until the limits hold. Returns the highest evicted revision.
     fn evict(&mut self, limits: &Limits) -> Option<Version> {
-        let mut forgotten = None;
+        let mut evicted = None;
         while self.index.len() > limits.max_lanes.max(1) || self.bytes > limits.max_lane_bytes {
-            // The lane just used stays, whatever the limits: its client has not heard the outcome.
+            // The newest lane is never evicted, because its client has not received the outcome yet.
             if self.oldest == self.newest {
                 break;
             }
             let lane = &self.nodes[self.oldest as usize].lane;
-            let (key, stamp) = (lane.key, lane.stamp);
-            forgotten = forgotten.max(Some(stamp));
+            let (key, stamp) = (lane.key, lane.revision);
+            evicted = evicted.max(Some(stamp));
             self.unsaved.put_u8(2);
             key.encode(&mut self.unsaved);
             self.unsaved_count += 1;
             self.remove(key);
         }
-        forgotten
+        evicted
     }
 
-    /// Writes the changes since the last call into `batch`, if there are any, as the record of `slot`.
+    /// Writes any lane changes since the last call into `batch`, as the record at `slot` in the lane log.
     pub(super) fn save(&mut self, batch: &mut impl Batch, group: GroupId, slot: Slot, limits: &Limits) {
         if self.unsaved_count == 0 {
             return;
         }
-        if self.sweep.is_none() && self.recorded > self.len() * 4 + limits.lane_log_slack {
-            self.sweep = Some(Sweep { first: slot, next: 0, before: self.recorded });
+        if self.compaction.is_none() && self.recorded > self.len() * 4 + limits.lane_log_slack {
+            self.compaction = Some(Compaction { first: slot, next: 0, before: self.recorded });
         }
-        if let Some(sweep) = &mut self.sweep {
-            let end = self.nodes.len().min(sweep.next + SWEEP_STEP + self.unsaved_count);
-            for node in self.nodes[sweep.next..end].iter().filter(|node| node.live) {
-                put_set(&node.lane, &mut self.unsaved);
+        if let Some(compaction) = &mut self.compaction {
+            let end = self.nodes.len().min(compaction.next + COMPACTION_STEP + self.unsaved_count);
+            for node in self.nodes[compaction.next..end].iter().filter(|node| node.live) {
+                append(&node.lane, &mut self.unsaved);
                 self.unsaved_count += 1;
             }
-            sweep.next = end;
+            compaction.next = end;
         }
         let mut record = BytesMut::with_capacity(self.unsaved.len() + 1);
         record.put_u8(FORMAT);
@@ -207,14 +209,15 @@ impl Lanes {
         self.recorded += self.unsaved_count;
         self.unsaved.clear();
         self.unsaved_count = 0;
-        if let Some(sweep) = self.sweep.take_if(|sweep| sweep.next == self.nodes.len()) {
-            // Every lane was written at or after the sweep's first record, or removed by a record after that.
-            self.outdated = sweep.first;
-            self.recorded -= sweep.before;
+        if let Some(compaction) = self.compaction.take_if(|compaction| compaction.next == self.nodes.len()) {
+            // The compaction has finished. Every lane has been rewritten or removed since the compaction started, so
+            // all records before `compaction.first` are obsolete.
+            self.obsolete_below = compaction.first;
+            self.recorded -= compaction.before;
         }
         for _ in 0..DELETE_STEP {
             match self.records.front() {
-                Some((slot, part)) if *slot < self.outdated => {
+                Some((slot, part)) if *slot < self.obsolete_below => {
                     batch.delete(&layout::lanes_record(group, *slot, *part));
                     self.records.pop_front();
                 }
@@ -223,7 +226,7 @@ impl Lanes {
         }
     }
 
-    /// Reads the lanes back from their log.
+    /// Loads the lanes by replaying their log.
     pub(super) fn load(read: &impl Read, group: GroupId) -> Result<Self, StoreError> {
         let mut lanes = Self::new();
         let mut failed = None;
@@ -231,7 +234,7 @@ impl Lanes {
         let mut states = BTreeMap::new();
         read.scan(&start, &end, &mut |key, value| {
             let taken = layout::parse_lanes_record(key)
-                .ok_or(DecodeError::Invalid("a key of lanes"))
+                .ok_or(DecodeError::Invalid("invalid key in the lane log"))
                 .and_then(|record| Ok((record, replay(&mut states, Bytes::copy_from_slice(value))?)));
             match taken {
                 Ok((record, count)) => {
@@ -247,12 +250,13 @@ impl Lanes {
         })?;
         match failed {
             Some(error) => Err(layout::undecodable("lanes")(error)),
-            None => Ok(lanes.filled(states)),
+            None => Ok(lanes.with_lanes(states)),
         }
     }
 
-    /// Reads lanes from the parts of a snapshot, writing them into `batch` as the log of `slot`.
-    pub(super) fn adopt(
+    /// Builds the lanes from the parts of a snapshot. Also writes each part into `batch`, as a record at `slot` in the
+    /// lane log.
+    pub(super) fn from_snapshot(
         parts: Vec<Bytes>,
         batch: &mut impl Batch,
         group: GroupId,
@@ -265,10 +269,10 @@ impl Lanes {
             lanes.recorded += replay(&mut states, bytes)?;
             lanes.records.push_back((slot, part));
         }
-        Ok(lanes.filled(states))
+        Ok(lanes.with_lanes(states))
     }
 
-    /// All lanes, one after the other: what [`Lanes::gain`] reads.
+    /// Encodes all lanes in the form that [`Lanes::merge`] reads.
     pub(super) fn encode_all(&self) -> Bytes {
         let mut out = BytesMut::new();
         for lane in self.iter() {
@@ -277,12 +281,13 @@ impl Lanes {
         out.freeze()
     }
 
-    /// The same lanes for another group, written into `batch` as the log of `slot`.
+    /// Returns a copy of the lanes for `group`. Also writes the lanes into `batch`, as the record at `slot` in that
+    /// group's lane log.
     pub(super) fn copy(&self, batch: &mut impl Batch, group: GroupId, slot: Slot) -> Self {
         let mut record = begin_record();
         let mut count = 0;
         let mut copy = Self::new();
-        for lane in self.by_use() {
+        for lane in self.lru_order() {
             append(lane, &mut record);
             count += 1;
             copy.set(lane.clone());
@@ -295,43 +300,47 @@ impl Lanes {
         copy
     }
 
-    /// Takes in the lanes of another group: of a lane that both know, what has the higher sequence. Returns the highest stamp of
-    /// those that had to make room. Memory only: the next [`Lanes::save`] writes them.
+    /// Merges in the lanes of another group. If both groups know a lane, the state with the higher sequence number
+    /// wins. Returns the highest revision of the evicted lanes. The changes stay in memory until the next
+    /// [`Lanes::save`].
     ///
-    /// The two groups gave stamps by clocks of their own. So a lane that both know keeps the later stamp, if `keeps_stamps`: once it
-    /// makes room, nothing that either of them has applied may pass for new.
-    pub(super) fn gain(
+    /// The two groups assigned revisions from independent clocks, so the winning state may have the lower revision.
+    /// With `keep_max_revision`, the lane keeps the higher of the two revisions. Evicting the lane then raises the
+    /// eviction watermark far enough to reject retries of both groups' operations.
+    pub(super) fn merge(
         &mut self,
         mut encoded: Bytes,
-        keeps_stamps: bool,
+        keep_max_revision: bool,
         limits: &Limits,
     ) -> Result<Option<Version>, DecodeError> {
         let mut all: BTreeMap<LaneKey, Lane> = self.iter().map(|lane| (lane.key, lane.clone())).collect();
         while encoded.has_remaining() {
             let theirs = Lane::decode(&mut encoded)?;
             let own = all.get(&theirs.key);
-            let stamp = own.filter(|_| keeps_stamps).map(|own| own.stamp.max(theirs.stamp));
+            let stamp = own.filter(|_| keep_max_revision).map(|own| own.revision.max(theirs.revision));
             let mut lane = match own {
                 Some(own) if own.sequence >= theirs.sequence => own.clone(),
                 Some(_) | None => theirs,
             };
-            lane.stamp = stamp.unwrap_or(lane.stamp);
+            lane.revision = stamp.unwrap_or(lane.revision);
             if own != Some(&lane) {
-                put_set(&lane, &mut self.unsaved);
+                append(&lane, &mut self.unsaved);
                 self.unsaved_count += 1;
                 all.insert(lane.key, lane);
             }
         }
-        // Their use is told by their stamps, which the two groups gave by clocks of their own; all replicas agree on them.
+        // Rebuild the LRU order by sorting the lanes by revision. The revisions come from the clocks of two groups, so
+        // the order is approximate, but every replica computes the same order.
         let (unsaved, unsaved_count) = (std::mem::take(&mut self.unsaved), self.unsaved_count);
-        let (records, recorded, outdated) = (std::mem::take(&mut self.records), self.recorded, self.outdated);
-        let filled = Self::new().filled(all);
-        *self = Self { unsaved, unsaved_count, records, recorded, outdated, sweep: None, ..filled };
+        let (records, recorded, obsolete_below) =
+            (std::mem::take(&mut self.records), self.recorded, self.obsolete_below);
+        let with_lanes = Self::new().with_lanes(all);
+        *self = Self { unsaved, unsaved_count, records, recorded, obsolete_below, compaction: None, ..with_lanes };
         Ok(self.evict(limits))
     }
 
-    /// The lanes from the least to the most recently used.
-    fn by_use(&self) -> impl Iterator<Item = &Lane> {
+    /// Iterates over the lanes from least to most recently used.
+    fn lru_order(&self) -> impl Iterator<Item = &Lane> {
         let first = (self.oldest != NONE).then_some(self.oldest);
         let next = |at: &u32| {
             let newer = self.nodes[*at as usize].newer;
@@ -340,17 +349,17 @@ impl Lanes {
         std::iter::successors(first, next).map(|at| &self.nodes[at as usize].lane)
     }
 
-    /// Orders lanes by their use: stamps rise with every operation, so their order is the order of use.
-    fn filled(mut self, states: BTreeMap<LaneKey, Lane>) -> Self {
+    /// Inserts lanes in order of revision. Revisions increase with every operation, so this restores the LRU order.
+    fn with_lanes(mut self, states: BTreeMap<LaneKey, Lane>) -> Self {
         let mut states: Vec<Lane> = states.into_values().collect();
-        states.sort_by_key(|lane| lane.stamp);
+        states.sort_by_key(|lane| lane.revision);
         for lane in states {
             self.set(lane);
         }
         self
     }
 
-    /// Puts a lane at the end of most recent use.
+    /// Inserts or replaces a lane and makes it the most recently used.
     fn set(&mut self, lane: Lane) {
         self.bytes += lane.weight();
         let at = match self.index.get(&lane.key) {
@@ -412,38 +421,34 @@ impl Lanes {
     }
 }
 
-/// Appends the change that sets a lane, as a record has it.
-fn put_set(lane: &Lane, out: &mut BytesMut) {
+/// Appends the state of `lane` to `out`, a record of the lane log. Replaying this change inserts or replaces the lane.
+pub(super) fn append(lane: &Lane, out: &mut BytesMut) {
     out.put_u8(1);
     lane.encode(out);
 }
 
-/// Begins a record that lanes can be appended to with [`append`]; the form in which lanes travel, too.
+/// Starts a record of the lane log. Use [`append`] to add lanes.
 pub(super) fn begin_record() -> BytesMut {
     let mut out = BytesMut::with_capacity(4096);
     out.put_u8(FORMAT);
     out
 }
 
-/// Appends a lane to a record.
-pub(super) fn append(lane: &Lane, out: &mut BytesMut) {
-    put_set(lane, out);
-}
-
-/// The newest of [all lanes](Lanes::encode_all) that fit so many bytes, and the highest stamp of the others.
-pub(crate) fn newest_lanes(all: &Bytes, most_bytes: usize) -> Result<(Bytes, Option<Version>), DecodeError> {
-    if all.len() <= most_bytes {
+/// Trims the [encoded lanes](Lanes::encode_all) to the newest that fit in `max_bytes`. Also returns the highest
+/// revision of the omitted lanes.
+pub(crate) fn newest_lanes(all: &Bytes, max_bytes: usize) -> Result<(Bytes, Option<Version>), DecodeError> {
+    if all.len() <= max_bytes {
         return Ok((all.clone(), None));
     }
     let (mut rest, mut lanes) = (all.clone(), Vec::new());
     while rest.has_remaining() {
         let from = all.len() - rest.len();
-        lanes.push((Lane::decode(&mut rest)?.stamp, from..all.len() - rest.len()));
+        lanes.push((Lane::decode(&mut rest)?.revision, from..all.len() - rest.len()));
     }
     lanes.sort_by_key(|(stamp, _)| std::cmp::Reverse(*stamp));
     let mut kept = BytesMut::new();
     for (stamp, span) in lanes {
-        if kept.len() + span.len() > most_bytes {
+        if kept.len() + span.len() > max_bytes {
             return Ok((kept.freeze(), Some(stamp)));
         }
         kept.put_slice(&all[span]);
@@ -451,11 +456,11 @@ pub(crate) fn newest_lanes(all: &Bytes, most_bytes: usize) -> Result<(Bytes, Opt
     Ok((kept.freeze(), None))
 }
 
-/// Applies one record; tells how many changes it holds.
+/// Applies one record to `lanes`, and returns its number of changes.
 fn replay(lanes: &mut BTreeMap<LaneKey, Lane>, mut record: Bytes) -> Result<usize, DecodeError> {
     match u8::decode(&mut record)? {
         FORMAT => {}
-        tag => return Err(DecodeError::Tag { what: "record of lanes", tag: u64::from(tag) }),
+        tag => return Err(DecodeError::Tag { what: "lane log record", tag: u64::from(tag) }),
     }
     let mut count = 0;
     while record.has_remaining() {
@@ -479,8 +484,8 @@ mod tests {
 
     const GROUP: GroupId = GroupId(9);
 
-    fn attempt(session: u8, sequence: u64) -> LaneUse {
-        LaneUse { session: SessionId(session.into()), lane: 0, sequence, stamp: Version(0) }
+    fn attempt(client: u8, sequence: u64) -> LaneUse {
+        LaneUse { client_id: ClientId(client.into()), lane: 0, sequence, revision: Version(0) }
     }
 
     fn limits(max_lanes: usize, lane_log_slack: usize) -> Limits {
@@ -498,57 +503,59 @@ mod tests {
     }
 
     #[test]
-    fn the_least_recently_used_makes_room_and_is_told() {
+    fn lru_eviction_returns_evicted_revision() {
         let mut lanes = Lanes::new();
         let limits = limits(2, 0);
         assert_eq!(lanes.record(&attempt(1, 1), Version(10), &Outcome::NotFound, &limits), None);
         assert_eq!(lanes.record(&attempt(2, 1), Version(11), &Outcome::NotFound, &limits), None);
         assert_eq!(lanes.record(&attempt(1, 2), Version(12), &Outcome::NotFound, &limits), None);
         assert_eq!(lanes.record(&attempt(3, 1), Version(13), &Outcome::NotFound, &limits), Some(Version(11)));
-        assert!(lanes.get((SessionId(2), 0)).is_none());
-        assert_eq!(lanes.get((SessionId(1), 0)).unwrap().sequence, 2);
+        assert!(lanes.get((ClientId(2), 0)).is_none());
+        assert_eq!(lanes.get((ClientId(1), 0)).unwrap().sequence, 2);
     }
 
-    /// Two groups whose clocks lie far apart have both used a lane.
+    /// When both groups know a lane, a merge keeps the higher sequence number and the higher revision, even if those
+    /// come from different groups.
     #[test]
-    fn a_lane_that_two_groups_used_is_forgotten_with_the_later_stamp() {
+    fn merged_lane_keeps_higher_revision() {
         let (mut own, mut theirs, limits) = (Lanes::new(), Lanes::new(), limits(2, 0));
         own.record(&attempt(1, 8), Version(1000), &Outcome::NotFound, &limits);
         own.record(&attempt(2, 1), Version(1001), &Outcome::NotFound, &limits);
         theirs.record(&attempt(1, 9), Version(10), &Outcome::NotFound, &limits);
         theirs.record(&attempt(2, 0), Version(2000), &Outcome::NotFound, &limits);
-        assert_eq!(own.gain(theirs.encode_all(), true, &limits).unwrap(), None);
-        let lane = |session: u8| own.get((SessionId(session.into()), 0)).map(|lane| (lane.sequence, lane.stamp));
+        assert_eq!(own.merge(theirs.encode_all(), true, &limits).unwrap(), None);
+        let lane = |client: u8| own.get((ClientId(client.into()), 0)).map(|lane| (lane.sequence, lane.revision));
         assert_eq!((lane(1), lane(2)), (Some((9, Version(1000))), Some((1, Version(2000)))));
-        let forgotten = own.record(&attempt(3, 1), Version(2001), &Outcome::NotFound, &limits);
-        assert_eq!(forgotten, Some(Version(1000)), "a late repeat of the eighth does not pass for new");
+        let evicted = own.record(&attempt(3, 1), Version(2001), &Outcome::NotFound, &limits);
+        assert_eq!(evicted, Some(Version(1000)), "a late retry of sequence 8 must not count as new");
     }
 
     #[test]
-    fn the_newest_lanes_are_kept_and_the_others_forgotten() {
+    fn trimming_keeps_newest_lanes() {
         let (mut theirs, mut own, limits) = (Lanes::new(), Lanes::new(), limits(9, 0));
-        for (session, stamp) in [(2, 10), (4, 11), (1, 12), (3, 13)] {
-            theirs.record(&attempt(session, 1), Version(stamp), &Outcome::NotFound, &limits);
+        for (client, stamp) in [(2, 10), (4, 11), (1, 12), (3, 13)] {
+            theirs.record(&attempt(client, 1), Version(stamp), &Outcome::NotFound, &limits);
         }
         let all = theirs.encode_all();
         assert_eq!(newest_lanes(&all, all.len()), Ok((all.clone(), None)));
-        let (kept, forgotten) = newest_lanes(&all, all.len() / 2 + 1).unwrap();
-        own.gain(kept, true, &limits).unwrap();
-        assert_eq!((order(&own), forgotten), (order(&theirs)[2..].to_vec(), Some(Version(11))));
+        let (kept, evicted) = newest_lanes(&all, all.len() / 2 + 1).unwrap();
+        own.merge(kept, true, &limits).unwrap();
+        assert_eq!((order(&own), evicted), (order(&theirs)[2..].to_vec(), Some(Version(11))));
     }
 
-    /// A loser's lanes travel in one vote, and at the first feature level in one entry.
+    /// The source group of a range transfer sends its whole deduplication table in its vote message. At feature level
+    /// 1, the table must also fit in one log entry.
     #[test]
-    fn as_many_lanes_as_there_may_be_fit_an_entry() {
+    fn maximum_lanes_fit_in_one_entry() {
         let limits = Limits::default();
         for versions in [0, 1, MAX_BATCH_OPERATIONS] {
             let outcome = Outcome::BatchWritten { versions: vec![Version(1); versions] };
             let mut lanes = Lanes::new();
-            let mut forgotten = None;
+            let mut evicted = None;
             for number in 1.. {
-                let lane = LaneUse { session: SessionId(7), lane: number, sequence: 1, stamp: Version(1) };
-                forgotten = forgotten.or(lanes.record(&lane, Version(number.into()), &outcome, &limits));
-                if forgotten.is_some() {
+                let lane = LaneUse { client_id: ClientId(7), lane: number, sequence: 1, revision: Version(1) };
+                evicted = evicted.or(lanes.record(&lane, Version(number.into()), &outcome, &limits));
+                if evicted.is_some() {
                     break;
                 }
             }
@@ -564,7 +571,7 @@ mod tests {
         let large = Outcome::BatchWritten { versions: vec![Version(1); 128] };
         lanes.record(&attempt(1, 1), Version(1), &Outcome::NotFound, &limits);
         assert_eq!(lanes.record(&attempt(2, 1), Version(2), &large, &limits), Some(Version(1)));
-        // The one just used stays though it alone is over the limit.
+        // The newest lane stays, although it exceeds the limit by itself.
         assert_eq!(lanes.len(), 1);
         assert_eq!(lanes.record(&attempt(3, 1), Version(3), &Outcome::NotFound, &limits), Some(Version(2)));
         assert_eq!(lanes.bytes, LANE_BYTES);
@@ -575,31 +582,31 @@ mod tests {
         let store = MapStore::new();
         let mut lanes = Lanes::new();
         let limits = limits(100, 50);
-        let mut most = 0;
+        let mut max_records = 0;
         for slot in 1..2000u64 {
             lanes.record(&attempt((slot % 100) as u8, slot), Version(slot), &Outcome::NotFound, &limits);
             let mut batch = MapBatch::default();
             lanes.save(&mut batch, GROUP, Slot(slot), &limits);
             store.write(batch).unwrap();
-            most = most.max(store.len());
+            max_records = max_records.max(store.len());
             assert_eq!(store.len(), lanes.records.len());
             assert_eq!(order(&Lanes::load(&store, GROUP).unwrap()), order(&lanes));
         }
-        assert!(most < 1000, "{most} records for 100 lanes");
+        assert!(max_records < 1000, "{max_records} records for 100 lanes");
     }
 
     #[test]
-    fn a_damaged_record_is_an_error() {
+    fn corrupt_record_is_an_error() {
         let store = MapStore::new();
         let mut batch = MapBatch::default();
         batch.put(&layout::lanes_record(GROUP, Slot(1), 0), &[FORMAT, 1, 2, 3]);
         store.write(batch).unwrap();
-        assert!(matches!(Lanes::load(&store, GROUP), Err(StoreError::Damaged(_))));
+        assert!(matches!(Lanes::load(&store, GROUP), Err(StoreError::Corrupt(_))));
     }
 
     proptest! {
         #[test]
-        fn read_back_they_are_the_same(
+        fn lanes_round_trip_through_store(
             uses in proptest::collection::vec((0u8..20, any::<bool>()), 1..300),
             max_lanes in 1usize..20,
             slack in 0usize..30,
@@ -607,8 +614,8 @@ mod tests {
             let store = MapStore::new();
             let limits = limits(max_lanes, slack);
             let mut lanes = Lanes::new();
-            for (slot, (session, save)) in (1u64..).zip(uses) {
-                lanes.record(&attempt(session, slot), Version(slot), &Outcome::NotFound, &limits);
+            for (slot, (client, save)) in (1u64..).zip(uses) {
+                lanes.record(&attempt(client, slot), Version(slot), &Outcome::NotFound, &limits);
                 if save {
                     let mut batch = MapBatch::default();
                     lanes.save(&mut batch, GROUP, Slot(slot), &limits);

@@ -1,4 +1,4 @@
-//! A group: the replicated state machine that owns one arc of the ring.
+//! A group's replicated state machine, which owns one key range of the ring.
 
 mod apply;
 pub mod count;
@@ -7,28 +7,30 @@ mod idempotency;
 pub mod kv;
 mod lanes;
 mod layout;
-pub mod machine;
-mod middle;
+mod limits;
 mod page;
-pub mod read_word;
+pub mod read_gate;
+mod records;
 mod release;
 mod reshape;
 pub mod snapshot;
-
+mod split_point;
 pub mod state;
+pub mod state_machine;
+mod tablet_ids;
 pub mod tablets;
 
-pub use count::{Correction, Counting};
+pub use count::{Correction, Recount};
 pub use kv::{read, read_served};
 pub(crate) use lanes::newest_lanes;
-pub use machine::{Applied, Limits, Machine};
-pub(crate) use machine::{forget_merged, merged_replicas, was_merged};
-pub use middle::middle;
+pub use limits::{BufferLimits, Limits};
 pub use page::read_page;
+pub(crate) use records::{delete_merge_marker, has_merge_marker, merged_replicas};
 pub use release::{StoreSpan, unused_spans};
-pub use reshape::Beside;
-pub use snapshot::{
-    Chunk, Holding, SnapshotError, SnapshotHeader, SnapshotId, SnapshotSink, SnapshotSource, highest_tablet,
-};
+pub use reshape::Colocated;
+pub use snapshot::{Chunk, SnapshotError, SnapshotHeader, SnapshotId, SnapshotSink, SnapshotSource};
+pub use split_point::find_split_point;
 pub use state::{Configuration, Descriptor, Expiry, GroupState, Link, Links, MAX_MEMBERS, Member, Role};
+pub use state_machine::{ApplyResult, StateMachine};
+pub use tablet_ids::highest_tablet;
 pub use tablets::{Piece, TabletMap};

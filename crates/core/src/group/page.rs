@@ -1,25 +1,27 @@
-//! One page of a scan, read off a replica's tablets.
+//! Reads one page of a scan from a replica's tablets.
 
 use super::TabletMap;
-use super::kv::Head;
-use super::layout::{self, SPACE_PREFIX, Space, damaged};
-use super::tablets::Place;
-use crate::planted::{self, Bug};
+use super::kv::ValueHeader;
+use super::layout::{self, KEYSPACE_PREFIX, Keyspace, corrupt};
+use super::tablets::Location;
+use crate::planted::{self, Bug, OrBug};
 use crate::ring::{HASH_BYTES, Position};
 use crate::scan::{
     MAX_PAGE_BYTES, MAX_PAGE_EXAMINED_BYTES, MAX_PAGE_RECORDS, MAX_PAGE_ROWS, Page, PageLimits, RowsBuilder, Scan,
 };
-use crate::store::{Browse, StoreError, Visit};
+use crate::store::{RangeScan, StoreError, Visit};
 use crate::time::LogTime;
 use bytes::Bytes;
 
-/// A page that has so many rows is likely to become full: it gets its room at once, and is not copied as it grows.
+/// A page that reaches this many rows is expected to become full, so its whole buffer is then reserved to avoid
+/// reallocations.
 const SAMPLE_ROWS: usize = 32;
 
-/// The next page of `scan` as `view` has it; `None` if its edge lies in none of the tablets. It ends where they do, and at the ring's end.
-/// `now` is the group's time, from which times to live are told.
+/// Reads the next page of `scan` from `view`. Returns `None` if the scan's next position is outside `tablets`.
+///
+/// A page never extends past `tablets` or the end of the ring. Remaining TTLs are computed from the log time `now`.
 pub fn read_page(
-    view: &impl Browse,
+    view: &impl RangeScan,
     tablets: &TabletMap,
     scan: &Scan,
     limits: PageLimits,
@@ -28,26 +30,26 @@ pub fn read_page(
     if tablets.find(&scan.edge().0).is_none() {
         return Ok(None);
     }
-    let mut filling = Filling::new(scan, limits, now);
+    let mut builder = PageBuilder::new(scan, limits, now);
     let mut rest = Some(scan.clone());
     while let Some(left) = rest.as_ref().filter(|left| !left.is_empty()) {
         let edge = left.edge();
         let Some(piece) = tablets.find(&edge.0) else { break };
-        // A piece around the ring's end is two spans: the scan comes to the other one at another time.
+        // A piece's range consists of two spans if it wraps around the end of the ring. Read only the span that
+        // contains the scan's next position. The other span is read when the scan reaches it.
         let holds_edge =
             |(from, to): &(Position, Option<Position>)| *from <= edge && to.as_ref().is_none_or(|to| edge < *to);
         let (spans, others): (Vec<_>, Vec<_>) = piece.range.spans().into_iter().partition(holds_edge);
-        let Some(mut span) = spans.into_iter().next() else { break };
-        if planted::on(Bug::PagePassesGroupEnd) {
-            span = (Position::first(), None);
-        }
-        let (from, to) = left.within(span);
-        if let Some(at) = filling.fill(view, piece.place(), &from, to.as_ref())? {
+        let Some(span) = spans.into_iter().next() else { break };
+        let (from, to) = left.within(span.or_bug(Bug::PagePassesGroupEnd, || (Position::first(), None)));
+        if let Some(at) = builder.fill(view, piece.location(), &from, to.as_ref())? {
             rest = Some(left.cut_at(at));
             break;
         }
-        for (from, to) in others.iter().filter(|_| planted::on(Bug::ArcListedWhole)) {
-            filling.fill(view, piece.place(), from, to.as_ref())?;
+        if planted::on(Bug::WrappedRangeListedWhole) {
+            for (from, to) in &others {
+                builder.fill(view, piece.location(), from, to.as_ref())?;
+            }
         }
         let next = if scan.is_reverse() { Some(from) } else { to }.map(|at| left.cut_at(at));
         if next == rest {
@@ -55,56 +57,56 @@ pub fn read_page(
         }
         rest = next;
     }
-    Ok(Some(Page { rows: filling.rows.finish(), rest: rest.filter(|rest| !rest.is_empty()) }))
+    Ok(Some(Page { rows: builder.rows.finish(), rest: rest.filter(|rest| !rest.is_empty()) }))
 }
 
-/// A page while it is read.
-struct Filling<'a> {
+/// A page under construction.
+struct PageBuilder<'a> {
     scan: &'a Scan,
     now: LogTime,
     rows: RowsBuilder,
-    most_rows: usize,
-    most_bytes: usize,
+    max_rows: usize,
+    max_bytes: usize,
     records_left: u32,
     examined_bytes: usize,
-    /// In reverse, the position that was looked at last.
+    /// The last position examined by a reverse scan.
     last: Vec<u8>,
 }
 
-impl<'a> Filling<'a> {
+impl<'a> PageBuilder<'a> {
     fn new(scan: &'a Scan, limits: PageLimits, now: LogTime) -> Self {
         Self {
             scan,
             now,
             rows: RowsBuilder::new(limits.keys_only),
-            most_rows: limits.rows.clamp(1, MAX_PAGE_ROWS) as usize,
-            most_bytes: limits.bytes.clamp(1, MAX_PAGE_BYTES) as usize,
+            max_rows: limits.rows.clamp(1, MAX_PAGE_ROWS) as usize,
+            max_bytes: limits.bytes.clamp(1, MAX_PAGE_BYTES) as usize,
             records_left: limits.records.clamp(1, MAX_PAGE_RECORDS),
             examined_bytes: 0,
             last: Vec::new(),
         }
     }
 
-    /// Takes the keys of a span. If the page is full and there is one more, tells where the rest of the scan is cut off.
+    /// Adds the keys of a span. If the page fills up before the last key, returns the position where the scan resumes.
     fn fill(
         &mut self,
-        view: &impl Browse,
-        place: Place,
+        view: &impl RangeScan,
+        location: Location,
         from: &Position,
         to: Option<&Position>,
     ) -> Result<Option<Position>, StoreError> {
-        let (start, end) = layout::positions(place.tablet, Space::Values, from, to);
+        let (start, end) = layout::positions(location.tablet, Keyspace::Values, from, to);
         let reverse = self.scan.is_reverse();
-        let mut ended = Ok(None);
-        view.browse(&start, &end, reverse, &mut |at, record| {
-            let position = &at[SPACE_PREFIX..];
-            let is_spent = self.records_left == 0 || self.examined_bytes >= MAX_PAGE_EXAMINED_BYTES;
-            if is_spent || self.rows.has(self.most_rows, self.most_bytes) {
-                ended = Ok(Some(Position(Bytes::copy_from_slice(if reverse { &self.last } else { position }))));
+        let mut result = Ok(None);
+        view.scan_range(&start, &end, reverse, &mut |at, record| {
+            let position = &at[KEYSPACE_PREFIX..];
+            let is_exhausted = self.records_left == 0 || self.examined_bytes >= MAX_PAGE_EXAMINED_BYTES;
+            if is_exhausted || self.rows.is_full(self.max_rows, self.max_bytes) {
+                result = Ok(Some(Position(Bytes::copy_from_slice(if reverse { &self.last } else { position }))));
                 return Visit::Stop;
             }
-            let Some((key, (head, value_at))) = position.get(HASH_BYTES..).zip(Head::parse(record)) else {
-                ended = Err(damaged("a value record"));
+            let Some((key, (head, value_at))) = position.get(HASH_BYTES..).zip(ValueHeader::parse(record)) else {
+                result = Err(corrupt("a value record"));
                 return Visit::Stop;
             };
             self.records_left -= 1;
@@ -113,16 +115,16 @@ impl<'a> Filling<'a> {
                 position.clone_into(&mut self.last);
             }
             if self.scan.admits(key) {
-                let left = |deadline| place.group_time(deadline).0.saturating_sub(self.now.0).div_ceil(1_000);
-                let (modified, ttl_ms) = (place.group_time(head.modified), head.deadline.map(left));
+                let left = |deadline| location.group_time(deadline).0.saturating_sub(self.now.0).div_ceil(1_000);
+                let (modified, ttl_ms) = (location.group_time(head.modified), head.deadline.map(left));
                 self.rows.push(key, head.version, modified, ttl_ms, &record[value_at..]);
                 if self.rows.count() == SAMPLE_ROWS {
-                    self.rows.reserve(self.most_rows, self.most_bytes);
+                    self.rows.reserve(self.max_rows, self.max_bytes);
                 }
             }
             Visit::Continue
         })?;
-        ended
+        result
     }
 }
 
@@ -136,14 +138,14 @@ mod tests {
     use crate::types::{TabletId, Version};
     use proptest::prelude::*;
 
-    /// Three partitions of eight keys, in ring order.
+    /// Returns three partitions of eight keys each, in ring order.
     fn keys() -> Vec<Key> {
         let mut keys: Vec<Key> = (0..24).map(|nth| Key::new(format!("p{}/{nth}", nth % 3)).expect("a key")).collect();
         keys.sort_by_key(Key::position);
         keys
     }
 
-    /// Two tablets that both hold every key, as after a split; its version tells which one it was read from.
+    /// Creates two tablets that both hold every key. A key's version identifies the tablet that it was read from.
     fn store() -> MapStore {
         store_of(b"value")
     }
@@ -152,16 +154,17 @@ mod tests {
         let mut batch = MapBatch::default();
         for (key, tablet) in keys().iter().flat_map(|key| [(key, 0), (key, 1)]) {
             let mut record = Vec::new();
-            let head = Head { version: Version(tablet), modified: LogTime(1_000), deadline: Some(LogTime(9_000)) };
+            let head =
+                ValueHeader { version: Version(tablet), modified: LogTime(1_000), deadline: Some(LogTime(9_000)) };
             head.put_record(value, &mut record);
-            batch.put(&layout::in_space(TabletId(tablet), Space::Values, &key.position().0), &record);
+            batch.put(&layout::data_key(TabletId(tablet), Keyspace::Values, &key.position().0), &record);
         }
         let store = MapStore::new();
         store.write(batch).expect("written");
         store
     }
 
-    /// Groups of two pieces each, cut at these keys.
+    /// Builds groups of two pieces each, with piece boundaries at the keys with the indexes `cuts`.
     fn ring(cuts: &[usize]) -> Vec<TabletMap> {
         let at = |nth: usize| keys()[cuts[nth % cuts.len()]].position();
         let piece = |nth| Piece {
@@ -173,16 +176,16 @@ mod tests {
     }
 
     #[test]
-    fn times_are_told_by_the_groups_clock() {
+    fn row_times_use_log_time() {
         let tablets = TabletMap::single(KeyRange::whole(), TabletId(0)).shifted(1_000);
-        let told = |now| {
+        let times = |now| {
             let page = read_page(&store().view(), &tablets, &Scan::all(), PageLimits::default(), LogTime(now));
-            let page = page.expect("it reads").expect("it is here");
+            let page = page.expect("the read succeeds").expect("the group owns the scan's start");
             assert_eq!((page.rows.len(), &page.rest), (24, &None));
             page.rows.iter().next().map(|row| (row.modified.0, row.ttl_ms))
         };
-        assert_eq!(told(3_500), Some((2_000, Some(7))));
-        assert_eq!(told(20_000), Some((2_000, Some(1))), "it is there until the entry that expires it");
+        assert_eq!(times(3_500), Some((2_000, Some(7))));
+        assert_eq!(times(20_000), Some((2_000, Some(1))), "a key is visible until its Expire entry");
     }
 
     #[test]
@@ -193,7 +196,7 @@ mod tests {
         for (scan, keys_only, rows) in [(Scan::all(), true, 8), (Scan::all().reversed(), true, 8), (no_match, false, 0)]
         {
             let limits = PageLimits { keys_only, ..PageLimits::default() };
-            let read = |scan: &Scan| read_page(&view, &tablets, scan, limits, LogTime(0)).expect("it reads");
+            let read = |scan: &Scan| read_page(&view, &tablets, scan, limits, LogTime(0)).expect("the read succeeds");
             let pages = std::iter::successors(read(&scan), |page| read(page.rest.as_ref()?));
             assert_eq!(pages.map(|page| page.rows.len()).collect::<Vec<_>>(), [rows; 3]);
         }

@@ -1,16 +1,16 @@
-//! Whom a node believes: introductions of others, and when it gives up its own id.
+//! Peer admission: checks handshakes, detects rolled-back or cloned disks, and fences nodes after a recovery.
 
 use super::Node;
 use crate::durable::{NodeRecord, PeerRecord, Write};
 use crate::effects::Effects;
-use crate::input::MachineReport;
+use crate::input::ApplyReport;
 use crate::message::{Hello, HelloError};
-use crate::planted::{self, Bug};
+use crate::planted::{Bug, OrBug};
 use crate::types::NodeId;
 use std::collections::BTreeSet;
 
 impl Node {
-    /// How this node introduces itself to `to`.
+    /// Returns this node's handshake message for `to`.
     #[must_use]
     pub fn hello(&self, to: Option<NodeId>) -> Hello {
         let NodeRecord { cluster, node, boot, ref nonces, .. } = self.record;
@@ -18,13 +18,13 @@ impl Node {
         Hello { cluster, from: node, to, boot, nonce: self.nonce, earlier }
     }
 
-    /// Whether another node has introduced itself before, as far as this one remembers.
+    /// Returns true if this node has a record of `node`.
     #[must_use]
     pub fn has_seen(&self, node: NodeId) -> bool {
         self.peers.contains_key(&node)
     }
 
-    /// Whether another node's introduction is believed. What is learned about it goes to disk with the next batch.
+    /// Validates a peer's handshake. The peer's boot counter is persisted with the next batch.
     pub fn check_hello(&mut self, hello: &Hello, effects: &mut Effects) -> Result<(), HelloError> {
         if self.record.given_up {
             return Err(HelloError::GivenUp);
@@ -32,7 +32,7 @@ impl Node {
         if !self.booted {
             return Err(HelloError::Unrecorded);
         }
-        if hello.to.is_some_and(|to| to != self.record.node) && !planted::on(Bug::TargetNotChecked) {
+        if hello.to.is_some_and(|to| to != self.record.node).or_bug(Bug::RecipientNotChecked, || false) {
             return Err(HelloError::OtherNode);
         }
         if let (Some(ours), Some(theirs)) = (self.record.cluster, hello.cluster)
@@ -40,10 +40,10 @@ impl Node {
         {
             return Err(HelloError::OtherCluster);
         }
-        if self.is_condemned(hello.from) {
-            return Err(HelloError::Condemned);
+        if self.is_fenced(hello.from) {
+            return Err(HelloError::Fenced);
         }
-        let seen = PeerRecord { node: hello.from, boot: hello.boot, nonce: hello.nonce, condemned: false };
+        let seen = PeerRecord { node: hello.from, boot: hello.boot, nonce: hello.nonce, fenced: false };
         match self.peers.get(&hello.from) {
             Some(known) if *known == seen => return Ok(()),
             Some(known) if self.is_rolled_back(hello, known) => return Err(HelloError::RolledBack),
@@ -54,53 +54,55 @@ impl Node {
         Ok(())
     }
 
-    /// Whether a group went on without a node, so that nobody listens to it: a connection with it is to be closed, so that it hears
-    /// why when it comes with the next.
+    /// Returns true if `node` is fenced. The I/O layer must then close all connections with `node`, which learns the
+    /// reason when its next handshake is rejected.
     #[must_use]
-    pub fn is_condemned(&self, node: NodeId) -> bool {
-        self.peers.get(&node).is_some_and(|peer| peer.condemned) && !planted::on(Bug::CondemnedHeard)
+    pub fn is_fenced(&self, node: NodeId) -> bool {
+        self.peers.get(&node).is_some_and(|peer| peer.fenced).or_bug(Bug::FencingIgnored, || false)
     }
 
-    /// All nodes that this one has noted nobody is to listen to.
-    pub(super) fn condemned(&self) -> BTreeSet<NodeId> {
-        self.peers.values().filter(|peer| peer.condemned).map(|peer| peer.node).collect()
+    /// Returns all fenced nodes.
+    pub(super) fn fenced_nodes(&self) -> BTreeSet<NodeId> {
+        self.peers.values().filter(|peer| peer.fenced).map(|peer| peer.node).collect()
     }
 
-    /// Listens to these nodes no more. Whoever is among them itself gives up.
-    pub(super) fn condemn(&mut self, nodes: &[NodeId], effects: &mut Effects) {
+    /// Fences `nodes`. If this node is one of them, it abandons its id.
+    pub(super) fn fence(&mut self, nodes: &[NodeId], effects: &mut Effects) {
         for node in nodes {
             if *node == self.record.node {
-                self.give_up(effects);
+                self.abandon_id(effects);
                 return;
             }
             let record =
-                self.peers.entry(*node).or_insert(PeerRecord { node: *node, boot: 0, nonce: 0, condemned: false });
-            if !record.condemned {
-                record.condemned = true;
+                self.peers.entry(*node).or_insert(PeerRecord { node: *node, boot: 0, nonce: 0, fenced: false });
+            if !record.fenced {
+                record.fenced = true;
                 effects.writes.push(Write::Peer { record: *record });
             }
         }
     }
 
-    /// A group here was recovered: whom it did without is not listened to. Its later members learn it so.
-    pub(super) fn heed_recoveries(&mut self, report: &MachineReport, effects: &mut Effects) {
+    /// Fences the nodes that the group state in `report` lists as excluded by an unsafe recovery. A node that joins the
+    /// group after the recovery learns of the fenced nodes this way.
+    pub(super) fn fence_lost_voters(&mut self, report: &ApplyReport, effects: &mut Effects) {
         for recovered in &report.state.recovered {
-            self.condemn(&recovered.condemned, effects);
+            self.fence(&recovered.fenced, effects);
         }
     }
 
-    /// Whether a node that was seen at the boot `known` cannot have come to this hello from there.
+    /// Returns true if the boot history in the handshake lacks the peer's last known boot, which means that the peer's
+    /// disk was rolled back or cloned.
     pub(super) fn is_rolled_back(&self, hello: &Hello, known: &PeerRecord) -> bool {
-        if planted::on(Bug::RollbackNotRefused) || planted::on(Bug::LineageNotChecked) && hello.boot > known.boot {
-            return false;
-        }
-        hello.remembers(known) == Some(false)
+        let is_rolled_back = hello.remembers(known) == Some(false);
+        is_rolled_back
+            .or_bug(Bug::RollbackAccepted, || false)
+            .or_bug(Bug::BootHistoryIgnored, || is_rolled_back && hello.boot <= known.boot)
     }
 
-    pub(super) fn give_up(&mut self, effects: &mut Effects) {
+    pub(super) fn abandon_id(&mut self, effects: &mut Effects) {
         self.record.given_up = true;
         for replica in self.replicas.values() {
-            replica.word.withdraw();
+            replica.state.read_gate.revoke();
         }
         self.write_record(effects);
         effects.messages.clear();

@@ -1,15 +1,15 @@
-//! A node comes up: its record, its replicas, and what the store holds of them.
+//! Node start: reconciles the recovered log with the state machines in the data store.
 
 use super::index::Index;
-use super::passing::another_member;
-use super::{AfterSync, Boot, Machines, Node, RecoverError};
-use crate::birth::Birth;
+use super::lifecycle::another_member;
+use super::{AfterSync, Boot, Node, RecoverError, StateMachines};
+use crate::bootstrap::Bootstrap;
 use crate::config::Config;
-use crate::cover::Covers;
 use crate::durable::{HardState, MAX_NONCES, NodeRecord, Recovered, RecoveredReplica, Tombstones, Write};
-use crate::effects::{Effects, MachineOrder};
-use crate::entry::Room;
-use crate::ops::surroundings::Looking;
+use crate::effects::{ApplierTask, Effects};
+use crate::entry::DiskSpace;
+use crate::heartbeats::Heartbeats;
+use crate::ops::neighbour_probes::Probing;
 use crate::replica::Replica;
 use crate::rng::Rng;
 use crate::time::Now;
@@ -17,13 +17,13 @@ use crate::types::{FeatureLevel, Incarnation, ReplicaName, Slot, WriteId};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 impl Node {
-    /// A node as its disk remembers it, or a new one. `machines` is what the store holds.
-    /// The effects hold the record of this boot; until it is synced the node neither speaks nor listens.
+    /// Restores a node from its log and data store, or creates a new one. The returned effects write the boot counter.
+    /// The node handles no messages until that write is fsynced.
     pub fn recover(
         config: Config,
         boot: Boot,
         recovered: Recovered,
-        machines: Machines,
+        machines: StateMachines,
         now: Now,
     ) -> Result<(Self, Effects), RecoverError> {
         let mut record = recovered.node.unwrap_or(NodeRecord {
@@ -48,28 +48,28 @@ impl Node {
             replicas: BTreeMap::new(),
             tombstones: Tombstones::default(),
             rng: Rng::new(boot.seed),
-            birth: Birth::new(boot.origin),
+            bootstrap: Bootstrap::new(boot.origin),
             after_sync: VecDeque::from([(WriteId(1), AfterSync::Boot)]),
             next_write: WriteId(1),
             outstanding: VecDeque::new(),
-            room: Room::Enough,
-            taken: 0,
+            disk_space: DiskSpace::Enough,
+            reserve_used: 0,
             booted: false,
             lease_on_disk: 0,
             cluster_level: FeatureLevel::FIRST,
-            short: false,
+            low_disk_space: false,
             congested: false,
             touched: BTreeSet::new(),
-            wanted: Vec::new(),
-            looking: Looking::default(),
+            invitations: Vec::new(),
+            probing: Probing::default(),
             index: Index::default(),
-            covers: Covers::default(),
-            eager: BTreeSet::new(),
+            heartbeats: Heartbeats::default(),
+            awaiting_apply: BTreeSet::new(),
             merged: BTreeSet::new(),
             now,
             config,
         };
-        node.birth.is_bound_on_disk = node.record.binding.is_some();
+        node.bootstrap.is_bound_on_disk = node.record.binding.is_some();
         node.tombstones = recovered.tombstones.into_iter().collect();
         let mut effects = Effects::default();
         node.recover_orphans(&recovered.replicas, &machines, &mut effects)?;
@@ -77,7 +77,7 @@ impl Node {
             node.recover_replica(replica, &machines, &mut effects)?;
         }
         node.settle_merged(now, None, &mut effects);
-        // A lease of today's length may be granted from now on, to others and to itself.
+        // Persist the configured lease length now, so that granting a lease needs no further fsync.
         let lease = crate::time::nanos(node.config.lease);
         node.record.longest_lease_nanos = node.record.longest_lease_nanos.max(lease);
         node.write_record(&mut effects);
@@ -85,42 +85,48 @@ impl Node {
         Ok((node, effects))
     }
 
-    /// Machines without a replica in the log: born by a split whose replica the log had not heard of yet, or left over by a
-    /// process that died between the tombstone and the end of the data.
+    /// Handles each state machine that has no replica in the log, by recreating the replica or deleting the data. A
+    /// crash leaves such a state machine in two cases:
+    ///
+    /// - A split was applied, but the child's `Create` record was not yet written.
+    /// - A tombstone was written, but the data was not yet deleted.
     fn recover_orphans(
         &mut self,
         replicas: &[RecoveredReplica],
-        machines: &Machines,
+        machines: &StateMachines,
         effects: &mut Effects,
     ) -> Result<(), RecoverError> {
-        let lives = |name: &ReplicaName| replicas.iter().any(|replica| replica.replica.group == name.group);
-        for (name, report) in machines.live.iter().filter(|(name, _)| !lives(name)) {
-            // A founder that does not know yet that its cluster is born makes the first group anew once it does.
+        let is_in_log = |name: &ReplicaName| replicas.iter().any(|replica| replica.replica.group == name.group);
+        for (name, report) in machines.live.iter().filter(|(name, _)| !is_in_log(name)) {
+            // `may_host` is false for a founder that has not persisted its cluster id. Deleting that founder's state
+            // machine is safe, because the founder creates the first group again when bootstrap completes.
             if name.incarnation == Incarnation(1) && self.may_host(*name) {
                 let inviter = another_member(*name, None, &report.state.configuration);
                 effects.writes.push(Write::Create { replica: *name, after: Slot(1), inviter });
-                let hard = HardState::default();
-                let born = RecoveredReplica { replica: *name, inviter, hard, truncated: Slot(1), entries: Vec::new() };
-                self.recover_replica(born, machines, effects)?;
+                let hard_state = HardState::default();
+                let created =
+                    RecoveredReplica { replica: *name, inviter, hard_state, truncated: Slot(1), entries: Vec::new() };
+                self.recover_replica(created, machines, effects)?;
             } else {
-                effects.orders.push(MachineOrder::Destroy { replica: *name });
+                effects.tasks.push(ApplierTask::Destroy { replica: *name });
             }
         }
-        // The end of a former self's data was lost with the store, and the one that lives may never have data of its own.
+        // Delete the data of earlier incarnations of the local replicas again, in case a crash undid the original
+        // deletion.
         let another = |name: &ReplicaName| {
             replicas.iter().any(|replica| replica.replica.group == name.group && replica.replica != *name)
         };
         let former = machines.live.iter().map(|(name, _)| *name).filter(another);
-        effects.orders.extend(former.map(|replica| MachineOrder::Destroy { replica }));
-        let left = machines.merged.iter().map(|(name, _)| *name).filter(|name| !lives(name));
-        effects.orders.extend(left.map(|replica| MachineOrder::Destroy { replica }));
+        effects.tasks.extend(former.map(|replica| ApplierTask::Destroy { replica }));
+        let left = machines.merged.iter().map(|(name, _)| *name).filter(|name| !is_in_log(name));
+        effects.tasks.extend(left.map(|replica| ApplierTask::Destroy { replica }));
         Ok(())
     }
 
     fn recover_replica(
         &mut self,
         recovered: RecoveredReplica,
-        machines: &Machines,
+        machines: &StateMachines,
         effects: &mut Effects,
     ) -> Result<(), RecoverError> {
         let name = recovered.replica;
@@ -136,13 +142,13 @@ impl Node {
         let begins = report.is_none() && name.incarnation == Incarnation(1) && recovered.truncated <= Slot(1);
         let missing = begins && genesis && merger.is_none();
         if recovered.truncated > applied && !begins && merger.is_none() {
-            return Err(RecoverError::Damaged { group: name.group, applied, truncated: recovered.truncated });
+            return Err(RecoverError::Corrupt { group: name.group, applied, truncated: recovered.truncated });
         }
         let now = self.now;
         let mut cx = self.context(now, effects);
         let mut replica = Replica::recover(recovered, report, &mut cx);
         if let Some(merger) = merger {
-            replica.decided = replica.hard.decided;
+            replica.state.decided = replica.state.hard_state.decided;
             replica.on_merged(merger, &mut cx);
             self.merged.insert(name.group);
         }

@@ -1,92 +1,104 @@
-//! The coordinator's leader: asks for the vote, decides, and sees to it that what was decided is carried out.
+//! The coordinator of a range transfer's two-phase commit: requests the vote, decides, and delivers the outcome.
 //!
-//! Everything here follows from the applied state, so the next leader goes on where this one stopped; only timers begin anew.
+//! The target group's leader runs this code. Every step follows from the applied state, so a new leader resumes the
+//! operation; only the timers restart.
 
-use super::messages::{GroupEnvelope, GroupMessage, Standing, Vote};
-use super::order::{UnderWay, all_applied};
-use super::recovery::slot_here;
-use super::{Decide, Obligation, OperationId, Pending, Prepare, Surrender, Takeover};
+use super::admin::{AdminTask, all_applied};
+use super::messages::{GroupMessage, TransferStatus, Vote};
+use super::recovery::local_commit_slot;
+use super::{Decide, OperationId, OutboxItem, Pending, Prepare, RangeTransfer, SealedRange};
 use crate::codec::Encode;
-use crate::effects::Outgoing;
 use crate::entry::EntryKind;
 use crate::group::{Configuration, GroupState, Link, Member, newest_lanes};
-use crate::message::PeerMessage;
-use crate::planted::{self, Bug};
-use crate::replica::{Context, Replica, Role};
+use crate::paxos::leader::{Activity, Leading};
+use crate::planted::{self, Bug, OrBug};
+use crate::replica::{Context, ReplicaState};
 use crate::time::Instant;
 use crate::types::{FeatureLevel, GroupId, NodeId, Slot};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// The most bytes of lanes in a commit. Full disks take it out of their log's reserve, which all groups share.
-const MOST_COMMITTED_LANES: usize = 512 << 10;
+/// The limit, in bytes, on the lanes (clients' write deduplication records) in a range transfer's commit entry. On a
+/// full disk, the entry must fit into the disk reserve, the emergency log space that all groups of a node share.
+const MAX_COMMIT_LANE_BYTES: usize = 512 << 10;
 
-/// Of how many other groups a leader remembers that their members have changed.
-const MAX_MOVED: usize = 16;
+/// The maximum number of queries about range transfer outcomes that can wait for a ReadIndex round at once.
+const MAX_OUTCOME_QUERIES: usize = 64;
 
-/// Of how many operations that others ask about a leader remembers when they did.
-const MOST_ASKED: usize = 64;
+/// After sending a range transfer's outcome this many times without an acknowledgement, the coordinator uses routing
+/// hints to find the current members of the source group.
+const DELIVERIES_BEFORE_SEARCH: u32 = 16;
 
-/// After so many tellings of an outcome without an acknowledgement its loser is looked for elsewhere.
-const SEEK_TELLINGS: u32 = 16;
-
-/// What a leader remembers of group operations beside what is applied. All of it can be lost.
+/// A leader's volatile state for group operations. Losing it does not affect safety.
 #[derive(Debug, Default)]
 pub(crate) struct Operations {
-    /// The order under way.
-    pub(crate) order: Option<UnderWay>,
-    /// The vote heard for the pending operation.
+    /// The admin operation in progress.
+    pub(crate) admin_task: Option<AdminTask>,
+    /// The source group's vote on the pending operation.
     pub(crate) vote: Option<(OperationId, Vote)>,
-    /// Members of other groups that are later than what the links say.
+    /// Other groups' configurations, learned from `Moved` redirects. They may be newer than the member lists in this
+    /// group's replicated state.
     pub(crate) moved: BTreeMap<GroupId, Configuration>,
-    /// How often outcomes were told since none was owed.
-    tellings: u32,
-    /// Nodes that may know what became of a loser whom nobody answers for: members of the groups that were found last.
+    /// The number of `Resolve` messages sent. The count is reset whenever the outbox has no outcome to deliver.
+    deliveries: u32,
+    /// Additional recipients of a transfer's outcome, used if the source group does not reply. These nodes come from
+    /// routing hints, and may know the source group's current members.
     hinted: Vec<Member>,
-    /// Why the last vote was no.
+    /// The reason for the last negative vote.
     pub(crate) no_reason: Option<String>,
-    /// The pending operation, and since when this leader knows of it.
+    /// The pending operation, and the time at which this leader first saw it.
     since: Option<(OperationId, Instant)>,
-    /// The Prepare made here, and who waits for the vote.
+    /// The operation whose `TransferPrepare` this leader has proposed, and the node that waits for the vote.
     pub(crate) voting: Option<(OperationId, NodeId)>,
-    /// The Resolve made here, and who waits for the acknowledgement.
+    /// The operation whose `TransferResolve` this leader has proposed, and the node that waits for the reply.
     pub(crate) resolving: Option<(OperationId, NodeId)>,
-    /// Operations nobody here knows of that somebody asked about, with the last stamp and the decided mark before the first time.
-    asked: BTreeMap<OperationId, (Instant, Slot)>,
-    /// When unanswered messages are repeated.
-    again_at: Instant,
-    /// Something is outstanding.
+    /// Queries about the outcome of operations that are neither pending nor in the outbox. Each value holds the time of
+    /// this leader's latest message and this leader's decided slot. Both are recorded when the query first arrives.
+    queries: BTreeMap<OperationId, (Instant, Slot)>,
+    /// The time at which unanswered messages are resent.
+    resend_at: Instant,
+    /// True while an operation or an outbox item is unfinished.
     outstanding: bool,
-    /// News came that may let something go on.
-    pub(crate) nudged: bool,
-    /// The applied state looked at last.
+    /// True if an event, such as the arrival of a vote, may let an operation advance before `resend_at`.
+    pub(crate) woken: bool,
+    /// The applied group state that `advance_operations` last saw. Used to detect state changes.
     seen: Option<Arc<GroupState>>,
-    /// What the neighbours were told.
-    pub(crate) telling: super::links::Telling,
-    /// What was heard of the groups around.
-    pub(crate) surroundings: super::surroundings::Surroundings,
+    /// The progress of announcing this group's range and members to its ring neighbours.
+    pub(crate) link_updates: super::links::LinkUpdates,
+    /// The results of neighbour probes.
+    pub(crate) probes: super::neighbour_probes::NeighbourProbes,
 }
 
 impl Operations {
-    /// When something is to be repeated.
+    /// Returns the last known links of source groups that do not acknowledge an outcome. Such a group may have learned
+    /// the outcome and then moved to other nodes.
+    pub(crate) fn silent_sources<'a>(&self, state: &'a ReplicaState) -> impl Iterator<Item = &'a Link> {
+        let seeks = self.deliveries >= DELIVERIES_BEFORE_SEARCH;
+        let report = state.report.as_ref().filter(|_| seeks.or_bug(Bug::SourceNotSearched, || false));
+        report.into_iter().flat_map(|report| &report.state.outbox).filter_map(|item| match item {
+            OutboxItem::Deliver { source, .. } => Some(source),
+            OutboxItem::Tombstone { .. } => None,
+        })
+    }
+
+    /// Returns the time of the next retransmission or probe.
     pub(crate) fn deadline(&self) -> Option<Instant> {
-        let again = self.outstanding.then_some(self.again_at);
-        again.into_iter().chain(self.telling.deadline()).chain(self.surroundings.deadline()).min()
+        let again = self.outstanding.then_some(self.resend_at);
+        again.into_iter().chain(self.link_updates.deadline()).chain(self.probes.deadline()).min()
     }
 }
 
-impl Replica {
-    /// Whether an entry of this kind was made here and is not applied yet.
-    pub(crate) fn under_way(&self, kind: EntryKind) -> bool {
-        let queued = matches!(&self.role, Role::Leader(leader) if leader.has_own(kind));
-        queued || self.log.above(self.applied).any(|(_, _, entry)| entry.kind == kind)
+impl Leading<'_> {
+    /// Returns true if an entry of this kind is queued, or proposed and not yet applied.
+    pub(crate) fn is_in_flight(&self, kind: EntryKind) -> bool {
+        self.leader.has_queued(kind) || self.state.has_unapplied(kind)
     }
 
-    /// Whether an entry that may lock the group, or that a lock forbids, is not applied yet.
-    pub(crate) fn lock_under_way(&self) -> bool {
+    /// Returns true if a queued or unapplied entry starts a group operation or conflicts with one.
+    pub(crate) fn is_operation_in_flight(&self) -> bool {
         let locks = |kind: EntryKind| match kind {
-            EntryKind::Begin
-            | EntryKind::Prepare
+            EntryKind::TransferBegin
+            | EntryKind::TransferPrepare
             | EntryKind::Split
             | EntryKind::Configuration
             | EntryKind::Recover => true,
@@ -95,240 +107,180 @@ impl Replica {
             | EntryKind::Expire
             | EntryKind::FeatureLevel
             | EntryKind::Links
-            | EntryKind::Decide
-            | EntryKind::Resolve
+            | EntryKind::TransferDecide
+            | EntryKind::TransferResolve
             | EntryKind::Settle
             | EntryKind::Correct => false,
         };
-        let queued = matches!(&self.role, Role::Leader(leader) if leader.own_kinds().any(locks));
-        queued || self.log.above(self.applied).any(|(_, _, entry)| locks(entry.kind))
+        let queued = self.leader.queued_kinds().any(locks);
+        queued || self.state.log.above(self.state.applied).any(|(_, _, entry)| locks(entry.kind))
     }
 
-    /// Whether a group operation holds this group, or is about to.
-    pub(crate) fn is_locked(&self) -> bool {
-        let pending = self.report.as_ref().is_some_and(|report| report.state.pending.is_some());
-        (pending || self.lock_under_way()) && !planted::on(Bug::ConfigurationWhileLocked)
+    /// Returns true if the group has a pending operation, or is about to have one.
+    pub(crate) fn has_pending_operation(&self) -> bool {
+        let pending = self.state.report.as_ref().is_some_and(|report| report.state.pending.is_some());
+        (pending || self.is_operation_in_flight()).or_bug(Bug::ConfigurationWhilePending, || false)
     }
 
-    /// Says something to every member of another group that is known.
-    pub(crate) fn tell_group(&self, to: &Link, message: &GroupMessage, cx: &mut Context<'_>) {
-        self.tell_group_as(self.name.group, to, message, cx);
-    }
-
-    /// The same in the name of a group: this one, or one whose place it has taken.
-    fn tell_group_as(&self, from: GroupId, to: &Link, message: &GroupMessage, cx: &mut Context<'_>) {
-        let moved = match &self.role {
-            Role::Leader(leader) => leader.operations.moved.get(&to.group),
-            Role::Follower(_) | Role::Candidate(_) | Role::Retired(_) | Role::Merged(_) => None,
-        };
-        let moved = moved.filter(|moved| moved.version > to.configuration_version);
-        let later = moved.into_iter().flat_map(|moved| &moved.members);
-        let links = self.report.as_ref().map(|report| &report.state.links);
-        let links = links.into_iter().flat_map(|links| [&links.predecessor, &links.successor]);
-        let links =
-            links.filter(|link| link.group == to.group && link.configuration_version > to.configuration_version);
-        let later = later
-            .chain(links.flat_map(|link| &link.members))
-            .filter(|later| to.members.iter().all(|member| member.node != later.node));
-        for member in to.members.iter().chain(later) {
-            let address = Some(member.address.clone());
-            self.tell_as(from, (member.node, address), to.group, message.clone(), cx);
-        }
-    }
-
-    /// Says something to the node from which another group's leader spoke.
-    pub(crate) fn tell_node(
-        &self,
-        node: NodeId,
-        address: Option<String>,
-        to: GroupId,
-        message: GroupMessage,
-        cx: &mut Context<'_>,
-    ) {
-        self.tell_as(self.name.group, (node, address), to, message, cx);
-    }
-
-    /// Says something in the name of a group: this one, or one whose place it has taken.
-    pub(crate) fn tell_as(
-        &self,
-        from: GroupId,
-        (node, address): (NodeId, Option<String>),
-        to: GroupId,
-        message: GroupMessage,
-        cx: &mut Context<'_>,
-    ) {
-        let message = PeerMessage::Group { envelope: GroupEnvelope { from, to, message } };
-        cx.effects.messages.push(Outgoing { to: node, address, bulk: false, message });
-    }
-
-    /// Goes on with whatever operation is under way, if there is news or it is time.
+    /// Advances group operations after a state change, a message or a timeout.
     pub(crate) fn advance_operations(&mut self, cx: &mut Context<'_>) {
-        let Some(state) = self.report.as_ref().map(|report| report.state.clone()) else { return };
-        let (applied, now) = (self.applied, cx.now.instant);
-        let Role::Leader(leader) = &mut self.role else { return };
-        if !leader.may_operate(applied) {
+        let Some(state) = self.state.report.as_ref().map(|report| report.state.clone()) else { return };
+        let now = cx.now.instant;
+        if self.is_busy_with(Activity::PAUSING) {
             return;
         }
-        let operations = &mut leader.operations;
+        let operations = &mut self.leader.operations;
         let changed = operations.seen.as_ref().is_none_or(|seen| !Arc::ptr_eq(seen, &state));
-        let due = now >= operations.again_at;
-        let waits = operations.outstanding || operations.order.is_some();
-        let nudged = std::mem::take(&mut operations.nudged);
-        let begins = changed || nudged || (due && waits) || operations.telling.is_due(now);
+        let due = now >= operations.resend_at;
+        let waits = operations.outstanding || operations.admin_task.is_some();
+        let woken = std::mem::take(&mut operations.woken);
+        let begins = changed || woken || (due && waits) || operations.link_updates.is_due(now);
         if !begins {
             return;
         }
         operations.seen = Some(state.clone());
         if due {
-            operations.again_at = now.after(cx.config.group_resend);
+            operations.resend_at = now.after(cx.config.group_resend);
         }
         match &state.pending {
-            Some(Pending::Gains { operation, takeover, loser }) => {
-                self.advance_coordinator(&state, *operation, takeover, loser, due, cx);
+            Some(Pending::Target { operation, transfer, source }) => {
+                self.advance_coordinator(&state, *operation, transfer, source, due, cx);
             }
-            Some(Pending::Loses { operation, gainer, .. }) => self.advance_participant(*operation, gainer, due, cx),
+            Some(Pending::Source { operation, target, .. }) => self.advance_participant(*operation, target, due, cx),
             None => {}
         }
         self.answer_prepared(&state, cx);
         self.answer_resolved(cx);
-        self.advance_order(&state, due, cx);
-        self.advance_obligations(&state, due, cx);
-        self.tell_neighbours(&state, cx);
-        let Role::Leader(leader) = &mut self.role else { return };
-        let operations = &mut leader.operations;
-        operations.outstanding = state.pending.is_some() || !state.outbox.is_empty() || operations.order.is_some();
+        self.advance_admin_task(&state, due, cx);
+        self.advance_outbox(&state, due, cx);
+        self.send_link_updates(&state, cx);
+        let operations = &mut self.leader.operations;
+        operations.outstanding = state.pending.is_some() || !state.outbox.is_empty() || operations.admin_task.is_some();
     }
 
-    /// A node hosts another group no more, and knew these members later than this leader does.
-    pub(crate) fn on_moved(&mut self, group: GroupId, configuration: Configuration) {
-        let Role::Leader(leader) = &mut self.role else { return };
-        let moved = &mut leader.operations.moved;
-        if moved.len() >= MAX_MOVED && !moved.contains_key(&group) {
-            moved.pop_first();
-        }
-        let known = moved.entry(group).or_insert_with(|| configuration.clone());
-        if known.version < configuration.version {
-            *known = configuration;
-        }
-    }
-
-    /// For how long this leader has known of the operation.
+    /// Returns the time since this leader first saw the operation.
     pub(crate) fn pending_for(&mut self, operation: OperationId, now: Instant) -> std::time::Duration {
-        let Role::Leader(leader) = &mut self.role else { return std::time::Duration::ZERO };
-        match leader.operations.since {
+        match self.leader.operations.since {
             Some((known, since)) if known == operation => now.since(since),
             Some(_) | None => {
-                leader.operations.since = Some((operation, now));
-                leader.operations.vote = None;
-                leader.operations.no_reason = None;
+                self.leader.operations.since = Some((operation, now));
+                self.leader.operations.vote = None;
+                self.leader.operations.no_reason = None;
                 std::time::Duration::ZERO
             }
         }
     }
 
-    /// The operation this group coordinates: asks, or decides.
+    /// Requests the source's vote, and proposes the decision once the vote has arrived or timed out.
     fn advance_coordinator(
         &mut self,
         state: &GroupState,
         operation: OperationId,
-        takeover: &Takeover,
-        loser: &Link,
+        transfer: &RangeTransfer,
+        source: &Link,
         due: bool,
         cx: &mut Context<'_>,
     ) {
         let waited = self.pending_for(operation, cx.now.instant);
-        if self.under_way(EntryKind::Decide) {
+        if self.is_in_flight(EntryKind::TransferDecide) {
             return;
         }
-        let Role::Leader(leader) = &self.role else { return };
-        let vote = leader.operations.vote.clone().filter(|(of, _)| *of == operation).map(|(_, vote)| vote);
+        let vote = self.leader.operations.vote.clone().filter(|(of, _)| *of == operation).map(|(_, vote)| vote);
         let commit = match vote {
-            Some(Vote::Yes { surrender }) if self.may_assemble(operation, takeover.loser, &surrender, cx) => {
-                fit_for_entry(surrender, state, cx.config.entry_bytes)
+            Some(Vote::Yes { sealed_range }) if self.can_import(operation, transfer.source, &sealed_range, cx) => {
+                fit_for_entry(sealed_range, state, cx.config.entry_bytes)
             }
             Some(Vote::Yes { .. }) | None => {
-                if waited > cx.config.seal_patience {
-                    if planted::on(Bug::AbortToldBeforeDecided) {
-                        self.tell_group(loser, &GroupMessage::Resolve { operation, committed: None }, cx);
+                if waited > cx.config.seal_timeout {
+                    if planted::on(Bug::AbortSentBeforeDecided) {
+                        self.send_to_group(source, &GroupMessage::Resolve { operation, committed: None }, cx);
                         return;
                     }
                     None
                 } else {
                     if due {
-                        let prepare = Prepare { operation, takeover: takeover.clone(), gainer: state.link() };
-                        self.tell_group(loser, &GroupMessage::Prepare { prepare }, cx);
+                        let prepare = Prepare { operation, transfer: transfer.clone(), target: state.link() };
+                        self.send_to_group(source, &GroupMessage::Prepare { prepare }, cx);
                     }
                     return;
                 }
             }
             Some(Vote::No { .. }) => None,
         };
-        let Role::Leader(leader) = &mut self.role else { return };
-        leader.propose_own(EntryKind::Decide, Decide { operation, commit }.to_bytes());
+        self.leader.queue_internal(EntryKind::TransferDecide, Decide { operation, commit }.to_bytes());
     }
 
-    /// Whether the replica of the loser beside this one has applied the seal: only then would the machine not stand still.
-    fn may_assemble(&self, operation: OperationId, loser: GroupId, surrender: &Surrender, cx: &Context<'_>) -> bool {
-        cx.beside.get(&loser).and_then(|beside| beside.report.as_ref()).is_some_and(|report| {
+    /// Returns true if this node's replica of the source group has applied the seal, the entry that freezes the moving
+    /// range. Committing the transfer before then would stall this group's state machine, which takes the data from
+    /// that replica.
+    fn can_import(
+        &self,
+        operation: OperationId,
+        source: GroupId,
+        sealed_range: &SealedRange,
+        cx: &Context<'_>,
+    ) -> bool {
+        cx.local_replicas.get(&source).and_then(|local| local.state.report.as_ref()).is_some_and(|report| {
             let sealed = report.state.pending.as_ref().is_some_and(|pending| pending.operation() == operation);
-            sealed && report.applied >= surrender.seal
+            sealed && report.applied >= sealed_range.seal
         })
     }
 
-    /// A vote was heard.
+    /// Records the source group's vote.
     pub(crate) fn on_voted(&mut self, operation: OperationId, vote: Vote) {
-        let pending = self.report.as_ref().and_then(|report| report.state.pending.as_ref());
+        let pending = self.state.report.as_ref().and_then(|report| report.state.pending.as_ref());
         if pending.is_none_or(|pending| pending.operation() != operation) {
             return;
         }
-        let Role::Leader(leader) = &mut self.role else { return };
-        let operations = &mut leader.operations;
-        // The first that counts stays: a yes is the loser's for good, a no ends the operation.
+        let operations = &mut self.leader.operations;
+        // The first vote is final: a yes cannot be withdrawn, and a no aborts the operation.
         if operations.vote.as_ref().is_none_or(|(known, _)| *known != operation) {
             if let Vote::No { reason } = &vote {
                 operations.no_reason = Some(reason.clone());
             }
             operations.vote = Some((operation, vote));
-            operations.nudged = true;
+            operations.woken = true;
         }
     }
 
-    /// What was decided reaches whom it concerns.
-    fn advance_obligations(&mut self, state: &GroupState, due: bool, cx: &mut Context<'_>) {
-        let applied = self.assembled_through(cx);
-        let members = self.configuration.clone();
-        if let Role::Leader(leader) = &mut self.role
-            && !state.outbox.iter().any(|obligation| matches!(obligation, Obligation::Tell { .. }))
-        {
-            (leader.operations.tellings, leader.operations.hinted) = (0, Vec::new());
+    /// Sends the transfer outcomes in the outbox to their source groups. Also proposes a `Settle` entry to remove a
+    /// merge from the outbox once every voter has applied that merge.
+    fn advance_outbox(&mut self, state: &GroupState, due: bool, cx: &mut Context<'_>) {
+        let applied = self.state.durably_applied(cx);
+        let members = self.state.configuration.clone();
+        if !state.outbox.iter().any(|item| matches!(item, OutboxItem::Deliver { .. })) {
+            (self.leader.operations.deliveries, self.leader.operations.hinted) = (0, Vec::new());
         }
-        for obligation in &state.outbox {
-            let Role::Leader(leader) = &mut self.role else { return };
-            if planted::on(Bug::OutboxNotInherited) && obligation.operation().slot < leader.barrier {
-                continue;
-            }
-            match obligation {
-                // Until everybody has taken over what moved, the loser keeps it: its replicas are where it is taken from.
-                Obligation::Tell { operation, committed: Some(at), .. }
-                    if !all_applied(leader, members.as_ref(), applied, slot_here(self.name.group, operation, *at)) => {}
-                Obligation::Tell { operation, loser, committed } if due => {
-                    let lost = planted::on(Bug::DecisionLostAtLeaderChange);
-                    let committed = committed.filter(|at| !lost || *at >= leader.barrier);
+        let first = Slot(0).or_bug(Bug::OutboxNotInherited, || self.leader.barrier);
+        for item in state.outbox.iter().filter(|item| item.operation().slot >= first) {
+            match item {
+                // Do not report the committed transfer yet. The source group must keep the data until every voter of
+                // this group has imported it from the source replica on the same node.
+                OutboxItem::Deliver { operation, committed: Some(at), .. }
+                    if !all_applied(
+                        self.leader,
+                        members.as_ref(),
+                        applied,
+                        local_commit_slot(self.state.name.group, operation, *at),
+                    ) => {}
+                OutboxItem::Deliver { operation, source, committed } if due => {
+                    let committed = (*committed)
+                        .or_bug(Bug::DecisionLostAtLeaderChange, || committed.filter(|at| *at >= self.leader.barrier));
                     let message = GroupMessage::Resolve { operation: *operation, committed };
-                    leader.operations.tellings = leader.operations.tellings.saturating_add(1);
-                    let mut loser = loser.clone();
-                    for hinted in &leader.operations.hinted {
-                        if loser.members.iter().all(|member| member.node != hinted.node) {
-                            loser.members.push(hinted.clone());
+                    self.leader.operations.deliveries = self.leader.operations.deliveries.saturating_add(1);
+                    let mut source = source.clone();
+                    for hinted in &self.leader.operations.hinted {
+                        if source.members.iter().all(|member| member.node != hinted.node) {
+                            source.members.push(hinted.clone());
                         }
                     }
-                    self.tell_group_as(operation.coordinator, &loser, &message, cx);
+                    self.send_to_group_as(operation.coordinator, &source, &message, cx);
                 }
-                Obligation::Tell { .. } => {}
-                Obligation::Bury { operation, at, .. } => {
-                    let assembled =
-                        all_applied(leader, members.as_ref(), applied, *at) || planted::on(Bug::BuriedAtOnce);
-                    if assembled && !self.under_way(EntryKind::Settle) {
+                OutboxItem::Deliver { .. } => {}
+                OutboxItem::Tombstone { operation, at, .. } => {
+                    let has_imported =
+                        all_applied(self.leader, members.as_ref(), applied, *at).or_bug(Bug::TombstonedAtOnce, || true);
+                    if has_imported && !self.is_in_flight(EntryKind::Settle) {
                         self.settle_operation(*operation);
                     }
                 }
@@ -336,105 +288,120 @@ impl Replica {
         }
     }
 
-    /// The losers that do not acknowledge an outcome, as they were at its Begin. They may have heard it, and left every node that is known.
-    pub(crate) fn sought_losers(&self) -> impl Iterator<Item = &Link> {
-        let seeks = matches!(&self.role, Role::Leader(leader) if leader.operations.tellings >= SEEK_TELLINGS);
-        let report = self.report.as_ref().filter(|_| seeks && !planted::on(Bug::LoserNotSought));
-        report.into_iter().flat_map(|report| &report.state.outbox).filter_map(|obligation| match obligation {
-            Obligation::Tell { loser, .. } => Some(loser),
-            Obligation::Bury { .. } => None,
-        })
-    }
-
-    /// The members of these groups are told outcomes as well. Only the loser, or a node that knows its heir, acknowledges one.
-    pub(crate) fn hint_at_losers(&mut self, links: &[Link]) {
-        let seeks = self.sought_losers().next().is_some();
-        if let (Role::Leader(leader), true) = (&mut self.role, seeks) {
-            leader.operations.hinted = links.iter().flat_map(|link| link.members.iter().cloned()).collect();
+    /// Adds the members listed in `links` to the recipients of unacknowledged transfer outcomes. A wrong link is
+    /// harmless: an outcome is acknowledged only by the source group, or by a node that knows which group absorbed the
+    /// source group.
+    pub(crate) fn add_source_hints(&mut self, links: &[Link]) {
+        if self.leader.operations.silent_sources(self.state).next().is_some() {
+            self.leader.operations.hinted = links.iter().flat_map(|link| link.members.iter().cloned()).collect();
         }
     }
 
     fn settle_operation(&mut self, operation: OperationId) {
-        if let Role::Leader(leader) = &mut self.role {
-            leader.propose_own(EntryKind::Settle, operation.to_bytes());
-        }
+        self.leader.queue_internal(EntryKind::Settle, operation.to_bytes());
     }
 
-    /// The loser has applied the outcome.
+    /// Removes an outcome from the outbox after the source group has applied it.
     pub(crate) fn on_resolved(&mut self, operation: OperationId) {
-        let owed = self.report.as_ref().is_some_and(|report| {
-            let told = |obligation: &Obligation| matches!(obligation, Obligation::Tell { operation: of, .. } if *of == operation);
-            report.state.outbox.iter().any(told)
+        let undelivered = self.state.report.as_ref().is_some_and(|report| {
+            let is_match =
+                |item: &OutboxItem| matches!(item, OutboxItem::Deliver { operation: of, .. } if *of == operation);
+            report.state.outbox.iter().any(is_match)
         });
-        if owed && !self.under_way(EntryKind::Settle) {
+        if undelivered && !self.is_in_flight(EntryKind::Settle) {
             self.settle_operation(operation);
         }
     }
 
-    /// A participant that holds a lock asks what became of the operation. Only this group can say, and only a leader that has
-    /// applied all that was decided before it.
-    pub(crate) fn on_ask(&mut self, node: NodeId, group: GroupId, operation: OperationId, cx: &mut Context<'_>) {
-        let Some(report) = &self.report else { return };
-        let owed = report.state.outbox.iter().find(|obligation| obligation.operation() == operation);
+    /// Answers a source group that has voted yes and asks for the outcome of the range transfer. The caller has checked
+    /// that this leader has applied its barrier, the first new entry of its ballot.
+    pub(crate) fn on_query_outcome(
+        &mut self,
+        node: NodeId,
+        group: GroupId,
+        operation: OperationId,
+        cx: &mut Context<'_>,
+    ) {
+        let Some(report) = &self.state.report else { return };
+        let undelivered = report.state.outbox.iter().find(|item| item.operation() == operation);
         let pending = report.state.pending.as_ref().is_some_and(|pending| pending.operation() == operation);
-        let Role::Leader(leader) = &self.role else { return };
-        let own = self.name.group;
-        let (members, applied) = (self.configuration.as_ref(), self.assembled_through(cx));
-        let assembled = |at: Slot| all_applied(leader, members, applied, slot_here(own, &operation, at));
-        let standing = match owed {
-            Some(Obligation::Tell { .. }) if planted::on(Bug::AbortAfterCommit) => Standing::Aborted,
-            Some(Obligation::Tell { committed: Some(at), .. }) if !assembled(*at) => Standing::Undecided,
-            Some(Obligation::Tell { committed: Some(at), .. } | Obligation::Bury { at, .. }) => {
-                Standing::Committed { at: *at }
+        let own = self.state.name.group;
+        let (members, applied) = (self.state.configuration.as_ref(), self.state.durably_applied(cx));
+        let has_imported =
+            |at: Slot| all_applied(self.leader, members, applied, local_commit_slot(own, &operation, at));
+        let status = match undelivered {
+            Some(OutboxItem::Deliver { committed: Some(at), .. }) => {
+                let status =
+                    if has_imported(*at) { TransferStatus::Committed { at: *at } } else { TransferStatus::Undecided };
+                status.or_bug(Bug::AbortAfterCommit, || TransferStatus::Aborted)
             }
-            Some(Obligation::Tell { committed: None, .. }) => Standing::Aborted,
-            None if pending => Standing::Undecided,
-            None if planted::on(Bug::NoRecordIsAbort) => Standing::Aborted,
-            // Everybody has heard: the asker is behind and hears it from its own group, unless that has forgotten.
+            Some(OutboxItem::Tombstone { at, .. }) => TransferStatus::Committed { at: *at },
+            Some(OutboxItem::Deliver { committed: None, .. }) => TransferStatus::Aborted,
+            None if pending => TransferStatus::Undecided,
+
+            // The operation has already finished and left the outbox. Either the sender lags behind its own group, or
+            // that group went through an unsafe recovery.
             None => {
-                let current = self.knows_what_was_decided(operation, cx);
-                match self.standing_of_unknown(operation, current) {
-                    Some(standing) => standing,
+                let current = self.is_current_for(operation, cx);
+                let status = self.state.infer_status(operation, current);
+                match status.or_bug(Bug::NoRecordIsAbort, || Some(TransferStatus::Aborted)) {
+                    Some(status) => status,
                     None => return,
                 }
             }
         };
-        self.tell_as(operation.coordinator, (node, None), group, GroupMessage::Answer { operation, standing }, cx);
+        self.state.send_as(
+            operation.coordinator,
+            (node, None),
+            group,
+            GroupMessage::OutcomeReply { operation, status },
+            cx,
+        );
     }
 
-    /// Whether this leader has applied all that was decided before it was first asked about an operation: by its lease, or, without
-    /// one, because a majority has answered what it sent since. Whoever asks, asks again.
-    pub(super) fn knows_what_was_decided(&mut self, operation: OperationId, cx: &Context<'_>) -> bool {
-        if planted::on(Bug::BusyLoserSilent) && self.applied < self.decided {
-            return false;
-        }
+    /// Returns true if this leader has applied every entry decided before the first query about `operation`. The check
+    /// works like a ReadIndex read. The query's sender retries until the check succeeds.
+    pub(super) fn is_current_for(&mut self, operation: OperationId, cx: &Context<'_>) -> bool {
         let is_leased = cx.now.instant < self.lease_deadline(cx);
-        let (round, decided, applied) = (self.confirmed_stamp(), self.decided, self.applied);
-        let Role::Leader(leader) = &mut self.role else { return false };
-        let asked = &mut leader.operations.asked;
-        if asked.len() >= MOST_ASKED && !asked.contains_key(&operation) {
-            // Whoever asked about these has gone, or asks again.
+        let (round, decided, applied) = (self.confirmed_at(), self.state.decided, self.state.applied);
+        let asked = &mut self.leader.operations.queries;
+        if asked.len() >= MAX_OUTCOME_QUERIES && !asked.contains_key(&operation) {
+            // Dropping queries is safe, because live senders retry.
             asked.clear();
         }
-        let (after, decided) = *asked.entry(operation).or_insert((leader.last_stamp, decided));
+        let (after, decided) = *asked.entry(operation).or_insert((self.leader.last_sent_at, decided));
         let is_confirmed = is_leased || round > after;
-        if is_confirmed && applied >= decided {
+        if is_confirmed && applied >= decided.or_bug(Bug::BusySourceNeverAcks, || self.state.decided) {
             asked.remove(&operation);
             return true;
         }
-        leader.rounds.wanted |= !is_confirmed;
+        self.leader.rounds.wanted |= !is_confirmed;
         false
     }
 }
 
-/// Leaves the oldest lanes out, as a group forgets them. `None` if they do not read.
-pub(super) fn fit_for_entry(mut surrender: Surrender, gainer: &GroupState, entry_bytes: usize) -> Option<Surrender> {
-    // At the first level an earlier state of a lane that the gainer knows would be trusted.
-    let level = gainer.feature_level.max(surrender.feature_level);
-    if level >= FeatureLevel::CORRECTED && !planted::on(Bug::CommitWithAllLanes) {
-        let (lanes, forgotten) = newest_lanes(&surrender.lanes, entry_bytes.min(MOST_COMMITTED_LANES)).ok()?;
-        let forgotten = forgotten.filter(|_| !planted::on(Bug::LeftOutUnforgotten));
-        (surrender.lanes, surrender.forgotten) = (lanes, surrender.forgotten.max(forgotten.unwrap_or_default()));
+impl ReplicaState {
+    /// Returns true if the log holds an entry of this kind above the applied slot.
+    pub(crate) fn has_unapplied(&self, kind: EntryKind) -> bool {
+        self.log.above(self.applied).any(|(_, _, entry)| entry.kind == kind)
     }
-    Some(surrender)
+}
+
+/// Evicts the oldest lanes (clients' write deduplication records) from `sealed_range` until it fits into the range
+/// transfer's commit entry. Returns `None` if the lanes cannot be decoded.
+pub(super) fn fit_for_entry(
+    mut sealed_range: SealedRange,
+    target: &GroupState,
+    entry_bytes: usize,
+) -> Option<SealedRange> {
+    // Evict no lanes at feature level 1: at that level, the target would trust its own outdated copy of an evicted
+    // lane.
+    let level = target.feature_level.max(sealed_range.feature_level);
+    if (level >= FeatureLevel::APPLY_FIXES).or_bug(Bug::CommitWithAllLanes, || false) {
+        let (lanes, forgotten) = newest_lanes(&sealed_range.lanes, entry_bytes.min(MAX_COMMIT_LANE_BYTES)).ok()?;
+        let forgotten = forgotten.or_bug(Bug::OmittedLanesUntracked, || None);
+        (sealed_range.lanes, sealed_range.evicted_revision) =
+            (lanes, sealed_range.evicted_revision.max(forgotten.unwrap_or_default()));
+    }
+    Some(sealed_range)
 }

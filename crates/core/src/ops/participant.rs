@@ -1,16 +1,19 @@
-//! The participant's leader: votes, and learns what was decided.
+//! The participant's side of a range transfer's two-phase commit. The leader of the source group casts the group's vote
+//! and applies the outcome. This file also dispatches all messages between groups.
 
-use super::messages::{GroupMessage, Standing, Vote};
-use super::{OperationId, Pending, Prepare, Resolve, Surrender};
+use super::messages::{GroupMessage, TransferStatus, Vote};
+use super::{OperationId, Pending, Prepare, Resolve, SealedRange};
 use crate::codec::Encode;
 use crate::entry::EntryKind;
 use crate::group::{GroupState, Link};
-use crate::planted::{self, Bug};
-use crate::replica::{Context, Replica, Role};
+use crate::paxos::leader::{Activity, Leading};
+use crate::planted::{Bug, OrBug};
+use crate::replica::{Context, ReplicaState};
 use crate::types::{GroupId, NodeId, Slot};
 
-impl Replica {
-    /// A message from another group's leader, to this group or to one that went up in it.
+impl Leading<'_> {
+    /// Dispatches a message from another group's leader. The message is addressed either to this group or to a group
+    /// that this group has absorbed in a merge.
     pub(crate) fn on_group_message(
         &mut self,
         node: NodeId,
@@ -18,10 +21,9 @@ impl Replica {
         message: GroupMessage,
         cx: &mut Context<'_>,
     ) {
-        let Role::Leader(leader) = &self.role else { return self.point_on(node, (from, to), &message, cx) };
-        let behind = self.applied < leader.barrier && !planted::on(Bug::NoRecordIsAbort);
-        if behind || self.report.is_none() {
-            // What is not applied yet may be the answer.
+        let behind = self.is_busy_with(&[Activity::Barrier]).or_bug(Bug::NoRecordIsAbort, || false);
+        if behind || self.state.report.is_none() {
+            // Ignore the message, because this leader's applied state may be stale. The sender will retry.
             return;
         }
         match message {
@@ -29,8 +31,9 @@ impl Replica {
             GroupMessage::Inspected { link, operations, leader, busy } if link.group == from => {
                 self.on_inspected(link, operations, leader, busy);
             }
-            // Not what was meant for a group that this one took over.
-            GroupMessage::Align { members, leader } if to == self.name.group => {
+            // Obey `Align` only if it is addressed to this group itself, and not to a group that this group has
+            // absorbed.
+            GroupMessage::Align { members, leader } if to == self.state.name.group => {
                 self.on_align(from, &members, leader, cx);
             }
             GroupMessage::Prepare { prepare } => self.on_group_prepare(node, from, prepare, cx),
@@ -39,187 +42,211 @@ impl Replica {
                 self.on_resolve(node, operation, committed, cx);
             }
             GroupMessage::Resolved { operation } => self.on_resolved(operation),
-            GroupMessage::Ask { operation } => self.on_ask(node, from, operation, cx),
-            GroupMessage::Answer { operation, standing } if operation.coordinator == from => match standing {
-                Standing::Undecided => {}
-                Standing::Committed { at } => self.on_resolve(node, operation, Some(at), cx),
-                Standing::Aborted => self.on_resolve(node, operation, None, cx),
+            GroupMessage::QueryOutcome { operation } => self.on_query_outcome(node, from, operation, cx),
+            GroupMessage::OutcomeReply { operation, status } if operation.coordinator == from => match status {
+                TransferStatus::Undecided => {}
+                TransferStatus::Committed { at } => self.on_resolve(node, operation, Some(at), cx),
+                TransferStatus::Aborted => self.on_resolve(node, operation, None, cx),
             },
             GroupMessage::Neighbour { link } if link.group == from => self.on_neighbour(node, link, cx),
-            GroupMessage::Heard { of, known, link } if link.group == from => self.on_heard(&of, known, link, cx),
-            GroupMessage::Moved { configuration } => self.on_moved(from, configuration),
-            GroupMessage::Look { level, range_version, load } => {
-                self.on_look(node, from, usize::from(level), (range_version, load), cx);
+            GroupMessage::NeighbourAck { of, known, link } if link.group == from => {
+                self.on_neighbour_ack(&of, known, link)
             }
-            GroupMessage::Seen { level, own, link, load } if own.group == from => {
-                self.on_seen(usize::from(level), &own, link, load, cx);
+            GroupMessage::Moved { configuration } => self.on_moved(from, configuration),
+            GroupMessage::Probe { level, range_version, load } => {
+                self.on_probe(node, from, usize::from(level), (range_version, load), cx);
+            }
+            GroupMessage::ProbeReply { level, own, link, load } if own.group == from => {
+                self.on_probe_reply(usize::from(level), &own, link, load, cx);
             }
             GroupMessage::Inspected { .. }
             | GroupMessage::Align { .. }
             | GroupMessage::Resolve { .. }
-            | GroupMessage::Answer { .. }
+            | GroupMessage::OutcomeReply { .. }
             | GroupMessage::Neighbour { .. }
-            | GroupMessage::Heard { .. }
-            | GroupMessage::Seen { .. } => {}
+            | GroupMessage::NeighbourAck { .. }
+            | GroupMessage::ProbeReply { .. } => {}
         }
     }
 
-    /// Another group, `by`, that is to take over from this one asks it to have these members, led by that node.
+    /// Starts changing this group's members and leader to match those of the group `by`, which is preparing to take a
+    /// range from this group.
     fn on_align(&mut self, by: GroupId, members: &[(NodeId, String)], leader: NodeId, cx: &mut Context<'_>) {
-        let busy = self.is_locked() || self.recovery.is_some();
-        let group = self.name.group;
-        let Role::Leader(own) = &self.role else { return };
-        let moving = own.change.is_some() || own.structural.is_some() || own.hand_over.is_some();
-        let ordered = own.operations.order.as_ref().is_some_and(|order| !order.yields(group, by));
-        if busy || moving || ordered || members.is_empty() {
+        if self.is_busy_for(by) || self.has_pending_operation() || members.is_empty() {
             return;
         }
-        self.give_way("a neighbour that is to take over from this group comes first", cx);
+        self.cancel_preparation("a neighbour's range transfer takes precedence", cx);
         self.align(members, leader, cx);
     }
 
-    /// A member that does not lead tells who the members are: the leader may be one that the asker does not know.
-    fn point_on(&self, node: NodeId, (from, to): (GroupId, GroupId), message: &GroupMessage, cx: &mut Context<'_>) {
-        if let Some(configuration) = self.configuration.clone().filter(|_| message.asks()) {
-            self.tell_as(to, (node, None), from, GroupMessage::Moved { configuration }, cx);
-        }
+    /// Returns true if an activity of this leader takes precedence over a range transfer to the group `target`.
+    fn is_busy_for(&self, target: GroupId) -> bool {
+        let own = self.leader.operations.admin_task.as_ref();
+        self.is_busy_with(Activity::EXCLUSIVE) || own.is_some_and(|own| !own.yields(self.state.name.group, target))
     }
 
-    /// Tells what this group is.
+    /// Replies with this group's `Link` (its range, members and versions), its leader, and whether the group is busy.
     fn on_inspect(&mut self, node: NodeId, from: GroupId, cx: &mut Context<'_>) {
-        let Some(state) = self.report.as_ref().map(|report| report.state.clone()) else { return };
-        let Role::Leader(leader) = &self.role else { return };
-        let moving = leader.change.is_some() || leader.hand_over.is_some() || leader.structural.is_some();
-        let own = self.name.group;
-        let ordered = leader.operations.order.as_ref().is_some_and(|order| !order.yields(own, from));
-        let locked = self.is_locked() && !planted::on(Bug::TwoPendingOperations);
-        let busy = moving || ordered || locked || self.recovery.is_some();
-        let (link, operations, leader) = (state.link(), state.operations, self.name.node);
-        self.tell_node(node, None, from, GroupMessage::Inspected { link, operations, leader, busy }, cx);
+        let Some(state) = self.state.report.as_ref().map(|report| report.state.clone()) else { return };
+        let locked = self.has_pending_operation().or_bug(Bug::TwoPendingOperations, || false);
+        let busy = self.is_busy_for(from) || locked;
+        let (link, operations, leader) = (state.link(), state.operations, self.state.name.node);
+        self.state.send_to_node(node, None, from, GroupMessage::Inspected { link, operations, leader, busy }, cx);
     }
 
-    /// A neighbour's leader asks for a vote.
+    /// Handles the coordinator's request to vote on a range transfer. The leader proposes an entry that seals the
+    /// range, repeats its earlier yes vote, or votes no.
     fn on_group_prepare(&mut self, node: NodeId, from: GroupId, prepare: Prepare, cx: &mut Context<'_>) {
-        let Some(state) = self.report.as_ref().map(|report| report.state.clone()) else { return };
+        let Some(state) = self.state.report.as_ref().map(|report| report.state.clone()) else { return };
         let operation = prepare.operation;
         if operation.coordinator != from {
             return;
         }
-        if let Some(Pending::Loses { operation: held, surrender, .. }) = &state.pending
+        if let Some(Pending::Source { operation: held, sealed_range, .. }) = &state.pending
             && *held == operation
         {
-            let vote = self.vote_yes(surrender, cx);
-            return self.tell_node(node, None, from, GroupMessage::Voted { operation, vote }, cx);
+            let vote = self.vote_yes(sealed_range, cx);
+            return self.state.send_to_node(node, None, from, GroupMessage::Voted { operation, vote }, cx);
         }
-        let Role::Leader(leader) = &self.role else { return };
-        let moving = leader.change.is_some() || leader.hand_over.is_some() || leader.structural.is_some();
-        if self.under_way(EntryKind::Prepare) {
-            // Perhaps this very one. It is asked again.
+
+        if self.is_in_flight(EntryKind::TransferPrepare) {
+            // The unapplied `TransferPrepare` entry may belong to this same operation, so do not vote no. The
+            // coordinator repeats its request.
             return;
         }
-        let busy = moving || self.lock_under_way() || self.recovery.is_some();
-        let ends = prepare.takeover.merge && !planted::on(Bug::RecoveredEndsUnknown);
+        // If this leader is running an admin operation of its own, that operation is a reason to vote no only after it
+        // has proposed an entry.
+        let busy = self.is_busy_with(Activity::EXCLUSIVE) || self.is_operation_in_flight();
+        let ends = prepare.transfer.merge.or_bug(Bug::RecoveredMergesEarly, || false);
         let refusal = if busy {
             Some("the group is busy with another change")
         } else if let Some(why) = self.awaited_by_neighbour(&state).filter(|_| ends) {
             Some(why)
-        } else if prepare.takeover.merge && !self.has_borne_children(&state, cx) {
+        } else if prepare.transfer.merge && !self.majority_has_children(&state, cx) {
             Some("most members have yet to apply the group's last split")
         } else {
             state.prepare_refusal(&prepare)
         };
         if let Some(reason) = refusal {
             let vote = Vote::No { reason: reason.to_owned() };
-            return self.tell_node(node, None, from, GroupMessage::Voted { operation, vote }, cx);
+            return self.state.send_to_node(node, None, from, GroupMessage::Voted { operation, vote }, cx);
         }
-        let Role::Leader(leader) = &mut self.role else { return };
-        leader.operations.voting = Some((operation, node));
-        leader.propose_own(EntryKind::Prepare, prepare.to_bytes());
+        self.leader.operations.voting = Some((operation, node));
+        self.leader.queue_internal(EntryKind::TransferPrepare, prepare.to_bytes());
     }
 
-    /// Whether a majority holds every child. A member may accept a seal without knowing that the split before it is decided, and a snapshot of
-    /// the gainer then ends its machine before that has borne the child.
-    fn has_borne_children(&self, state: &GroupState, cx: &Context<'_>) -> bool {
-        let last = state.children.last().filter(|_| !planted::on(Bug::MergedBeforeChild));
-        last.is_none_or(|(_, at)| self.most_have_applied(state, *at, cx))
+    /// Returns true if a majority has applied this group's last split, and so has created every child. This group must
+    /// not be merged into another before then. A member can accept the merge's `TransferPrepare` entry without having
+    /// applied the split. Installing a snapshot of the absorbing group would then delete the child's data on that node.
+    fn majority_has_children(&self, state: &GroupState, cx: &Context<'_>) -> bool {
+        let last = state.children.last().or_bug(Bug::MergedBeforeChild, || None);
+        last.is_none_or(|(_, at)| self.majority_has_applied(&state.configuration, *at, cx))
     }
 
-    /// A vote tells the clock as it is now: the seal may be long ago, and keys that move have grown older since.
-    fn vote_yes(&self, surrender: &Surrender, cx: &Context<'_>) -> Vote {
-        let now = self.log_time_now(cx).filter(|_| !planted::on(Bug::ClockOfSeal));
-        let log_time = now.unwrap_or(surrender.log_time);
-        Vote::Yes { surrender: Surrender { log_time, ..surrender.clone() } }
+    /// Returns a yes vote that carries the current log time instead of the time at which the range was sealed. The
+    /// current time is needed because the TTLs of the range's keys keep counting down after the seal.
+    fn vote_yes(&self, sealed_range: &SealedRange, cx: &Context<'_>) -> Vote {
+        let now = self.log_time_now(cx).or_bug(Bug::SealPausesTtl, || None);
+        let log_time = now.unwrap_or(sealed_range.log_time);
+        Vote::Yes { sealed_range: SealedRange { log_time, ..sealed_range.clone() } }
     }
 
-    /// Tells the vote as soon as the entry that made it is applied.
+    /// Sends the vote once the `TransferPrepare` entry is applied.
     pub(crate) fn answer_prepared(&mut self, state: &GroupState, cx: &mut Context<'_>) {
-        if self.under_way(EntryKind::Prepare) {
+        if self.is_in_flight(EntryKind::TransferPrepare) {
             return;
         }
-        let Role::Leader(leader) = &mut self.role else { return };
-        let Some((operation, node)) = leader.operations.voting.take() else { return };
+        let Some((operation, node)) = self.leader.operations.voting.take() else { return };
         let vote = match &state.pending {
-            Some(Pending::Loses { operation: held, surrender, .. }) if *held == operation => {
-                self.vote_yes(surrender, cx)
+            Some(Pending::Source { operation: held, sealed_range, .. }) if *held == operation => {
+                self.vote_yes(sealed_range, cx)
             }
             Some(_) | None => Vote::No { reason: "the group has changed".to_owned() },
         };
-        self.tell_node(node, None, operation.coordinator, GroupMessage::Voted { operation, vote }, cx);
+        self.state.send_to_node(node, None, operation.coordinator, GroupMessage::Voted { operation, vote }, cx);
     }
 
-    /// The operation this group has voted yes on: asks what became of it, if nothing is heard.
+    /// Queries the coordinator if the outcome of the pending operation is overdue.
     pub(crate) fn advance_participant(
         &mut self,
         operation: OperationId,
-        gainer: &Link,
+        target: &Link,
         due: bool,
         cx: &mut Context<'_>,
     ) {
         let waited = self.pending_for(operation, cx.now.instant);
-        if self.recovery.is_some() && planted::on(Bug::RecoveryPresumesAbort) {
-            if !self.under_way(EntryKind::Resolve) {
-                let Role::Leader(leader) = &mut self.role else { return };
-                leader.propose_own(EntryKind::Resolve, Resolve { operation, committed: None }.to_bytes());
+        let asks = due && waited > cx.config.group_resend * 3;
+        let asks = asks.or_bug(Bug::RecoveryPresumesAbort, || {
+            if self.state.recovery.is_some() && !self.is_in_flight(EntryKind::TransferResolve) {
+                self.leader
+                    .queue_internal(EntryKind::TransferResolve, Resolve { operation, committed: None }.to_bytes());
             }
-        } else if due && waited > cx.config.group_resend * 3 {
-            self.tell_group(gainer, &GroupMessage::Ask { operation }, cx);
+            asks && self.state.recovery.is_none()
+        });
+        if asks {
+            self.send_to_group(target, &GroupMessage::QueryOutcome { operation }, cx);
         }
     }
 
-    /// The coordinator tells what was decided.
+    /// Handles the coordinator's decision.
     fn on_resolve(&mut self, node: NodeId, operation: OperationId, committed: Option<Slot>, cx: &mut Context<'_>) {
-        let Some(state) = self.report.as_ref().map(|report| report.state.clone()) else { return };
+        let Some(state) = self.state.report.as_ref().map(|report| report.state.clone()) else { return };
         let held = state.pending.as_ref().filter(|pending| pending.operation() == operation);
         match held {
-            // Nothing is logged of a merge: each member of this group ends with its gainer beside it.
-            Some(Pending::Loses { takeover, .. }) if takeover.merge && committed.is_some() => return,
+            // A committed merge needs no entry in the source group's log. Each source replica ends when the target
+            // group's replica on the same node takes over its data.
+            Some(Pending::Source { transfer, .. }) if transfer.merge && committed.is_some() => return,
             Some(_) => {}
-            // It was applied before, unless others lead the group by now and this one has yet to hear that it was ever sealed.
+            // The transfer is not pending on this replica, which normally means that the group has already applied the
+            // transfer's outcome. However, this replica could be a deposed leader that never saw the `TransferPrepare`
+            // entry, so confirm that it still leads before acknowledging.
             None if committed.is_some() => {
-                if self.knows_what_was_decided(operation, cx) {
-                    self.tell_node(node, None, operation.coordinator, GroupMessage::Resolved { operation }, cx);
+                if self.is_current_for(operation, cx) {
+                    self.state.send_to_node(
+                        node,
+                        None,
+                        operation.coordinator,
+                        GroupMessage::Resolved { operation },
+                        cx,
+                    );
                 }
                 return;
             }
-            // Perhaps of an operation never heard of, whose Prepare is still on its way: the counter must rise.
+            // The aborted operation's vote request may still be in flight. Propose the abort although the operation is
+            // not pending in this group. The abort raises the group's operation counter, which invalidates that
+            // request.
             None => {}
         }
-        if self.under_way(EntryKind::Resolve) || self.lock_under_way() {
-            // It is told again.
+        if self.is_in_flight(EntryKind::TransferResolve) || self.is_operation_in_flight() {
+            // The coordinator retries.
             return;
         }
-        let Role::Leader(leader) = &mut self.role else { return };
-        leader.operations.resolving = Some((operation, node));
-        leader.propose_own(EntryKind::Resolve, Resolve { operation, committed }.to_bytes());
+        self.leader.operations.resolving = Some((operation, node));
+        self.leader.queue_internal(EntryKind::TransferResolve, Resolve { operation, committed }.to_bytes());
     }
 
-    /// Acknowledges an outcome as soon as it is applied.
+    /// Acknowledges a transfer's outcome to the coordinator as soon as the `TransferResolve` entry is applied.
     pub(crate) fn answer_resolved(&mut self, cx: &mut Context<'_>) {
-        if self.under_way(EntryKind::Resolve) {
+        if self.is_in_flight(EntryKind::TransferResolve) {
             return;
         }
-        let Role::Leader(leader) = &mut self.role else { return };
-        let Some((operation, node)) = leader.operations.resolving.take() else { return };
-        self.tell_node(node, None, operation.coordinator, GroupMessage::Resolved { operation }, cx);
+        let Some((operation, node)) = self.leader.operations.resolving.take() else { return };
+        self.state.send_to_node(node, None, operation.coordinator, GroupMessage::Resolved { operation }, cx);
+    }
+}
+
+impl ReplicaState {
+    /// Answers another group's message when this replica is not the leader. The reply lists the current members,
+    /// because the sender may not know the leader's node.
+    pub(crate) fn redirect(
+        &self,
+        node: NodeId,
+        (from, to): (GroupId, GroupId),
+        message: &GroupMessage,
+        cx: &mut Context<'_>,
+    ) {
+        if let Some(configuration) = self.configuration.clone().filter(|_| message.is_redirectable()) {
+            self.send_as(to, (node, None), from, GroupMessage::Moved { configuration }, cx);
+        }
     }
 }

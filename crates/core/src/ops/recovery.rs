@@ -1,79 +1,87 @@
-//! Recovery of a group that has lost its majority for good: its survivors go on as another group.
+//! Unsafe recovery: after the permanent loss of a majority, the survivors continue as a new group.
 //!
 //! ```text
-//! operator           base B                      other survivors
-//!   | recover -------> | stands --- Prepare -------> |   the quorum is *all* survivors, not a majority
-//!   |                  | <------------- Promise ---- |   what any of them has accepted is adopted
-//!   |                  | leads; open operations come to their end: the other groups are asked
-//!   |                  | Recover(child, survivors) -> |   decided once all survivors have it on disk
-//!   | <- child ------- | child is born, this group ends, as in a split and a merge
+//! operator           survivor B                  other survivors
+//!   | recover -------> | -------- Prepare ---------> |   the quorum is all survivors, not a majority
+//!   |                  | <------- Promise ---------- |   B adopts the entries that any survivor has accepted
+//!   |                  | [leads, and resolves pending operations with the other groups]
+//!   |                  | Recover(child, survivors) -> |   decided once all survivors have fsynced it
+//!   | <- child ------- | [the child replaces this group]
 //! ```
 //!
-//! Unsafe, because what only the lost members had is gone, and because they may not be lost at all: then there are two
-//! owners until they hear of it. `docs/protocol/recovery.md` tells what holds nevertheless. Nothing is served while it lasts.
-//! It lives with the replica that took the order; what it had decided when that one goes is found by the next attempt.
+//! Recovery is unsafe for two reasons. Writes that only the lost members held are gone. If those members are in fact
+//! alive, the range has two owners until they are fenced. `docs/internals/recovery.md` lists the remaining guarantees.
+//!
+//! The group serves no requests during a recovery. The recovery exists only in one replica's memory; after a failure,
+//! the next attempt finds the entries that were decided.
 
-use super::claims::{self, Claim, Left, MAX_CLAIMS, RecoveryOrder};
-use super::{Begin, Decide, OperationId, Pending, Prepare, Recover, Split, Takeover};
+use super::claims::{self, Claim, MAX_CLAIMS, RecoveryOrder, Unclaimed};
+use super::{Begin, Decide, OperationId, Pending, Prepare, RangeTransfer, Recover, Split};
 use crate::codec::{Decode, Encode};
-use crate::durable::Merger;
+use crate::durable::MergeTarget;
 use crate::effects::{Refused, Reply};
 use crate::entry::{Entry, EntryKind};
 use crate::group::{Configuration, GroupState, Member, Role as MemberRole};
 use crate::message::Message;
-use crate::ops::messages::Standing;
-use crate::planted::{self, Bug};
-use crate::replica::{Context, Replica, Role};
+use crate::ops::messages::TransferStatus;
+use crate::paxos::leader::{Activity, Leading, StepDown};
+use crate::paxos::quorum::{Quorum, majority_of};
+use crate::planted::{Bug, OrBug};
+use crate::replica::{Context, Replica, ReplicaState, Role};
 use crate::ring::KeyRange;
 use crate::time::Instant;
 use crate::types::{ConfigurationVersion, GroupId, NodeId, RequestId, Slot};
 use bytes::Bytes;
 use std::collections::BTreeSet;
 
-/// An order to go on with these members alone, under way.
+/// A recovery in progress.
 #[derive(Clone, Debug)]
 pub(crate) struct Recovery {
-    /// Who ordered it. Nobody did if it only seals the group for a gainer that is being recovered.
+    /// The request to reply to. `None` for an auxiliary recovery, which only repeats this group's lost
+    /// `TransferPrepare` entry so that the target group of that range transfer can be recovered.
     request: Option<RequestId>,
-    /// Who is left, by id.
+    /// The surviving voters, sorted by id.
     survivors: Vec<NodeId>,
-    /// Whom this node listened to no more when it was ordered.
-    condemned: BTreeSet<NodeId>,
-    /// Voters that the group had gone on without before it was lost, though not all survivors have heard of it.
-    spared: Vec<NodeId>,
-    /// What is known of the groups around this one, which the survivors may not have heard.
+    /// The nodes that had already been fenced before the recovery started.
+    fenced: BTreeSet<NodeId>,
+    /// Voters that were removed from the group before it lost its majority, but that some survivors still list as
+    /// members. These voters are not fenced.
+    already_removed: Vec<NodeId>,
+    /// The key ranges that other groups are reported to own. These reports may be newer than the survivors' state.
     claims: Vec<Claim>,
     /// The configuration that has lost its majority.
     lost: ConfigurationVersion,
-    /// The id of the next group that is born of it.
+    /// The id for the next group that the recovery creates.
     child: GroupId,
     deadline: Instant,
-    /// Why it has not come to an end yet.
+    /// The reason why the recovery cannot finish yet. It becomes the error message after a timeout.
     reason: String,
 }
 
-/// What a gainer beside this replica has taken over from its group, by a commit that it has not applied.
+/// A committed range transfer from this group that a local target replica has not applied yet.
 enum Awaited {
-    /// It waits until the group is sealed so, at this slot or behind it.
+    /// The target group's replica waits for this group to seal (freeze) the range with this `TransferPrepare` entry, at
+    /// the given slot or later.
     Seal(Box<Prepare>, Slot),
-    /// It has yet to find out that it began.
+    /// The target has not yet applied the start of the transfer.
     Begin(GroupId),
 }
 
 impl Recovery {
-    /// Who must have promised, and accepted.
+    /// Returns the recovery's quorum. Every one of these nodes must promise the ballot and accept each entry.
     pub(crate) fn quorum(&self, own: NodeId) -> impl Iterator<Item = NodeId> + '_ {
-        self.survivors.iter().copied().filter(move |node| *node == own || !planted::on(Bug::RecoveryAsksNobody))
+        let only = None.or_bug(Bug::RecoveryIgnoresSurvivors, || Some(own));
+        self.survivors.iter().copied().filter(move |node| only.is_none_or(|only| only == *node))
     }
 
-    /// Whether a member is lost: it votes, and is not among those that are left.
+    /// Returns true if `member` is a voter but not a survivor.
     pub(crate) fn has_lost(&self, member: &Member) -> bool {
         member.role == MemberRole::Voter && !self.survivors.contains(&member.node)
     }
 
-    /// Whether these are the members that the survivors stand for. A set that was on its way to take their place may have a living
-    /// majority of its own.
-    pub(crate) fn stands_for(&self, configuration: &Configuration) -> bool {
+    /// Returns true if the survivors may act as the quorum of `configuration`. Returns false if `configuration` is
+    /// newer than the one that lost its majority, because the newer configuration may have a live majority.
+    pub(crate) fn replaces_majority_of(&self, configuration: &Configuration) -> bool {
         configuration.version <= self.lost
     }
 
@@ -81,18 +89,23 @@ impl Recovery {
         self.deadline
     }
 
-    /// Whether an entry that was found in a survivor's log, and that none of them knows to be decided, is to be decided now. One that splits off a
-    /// child of which nobody has heard, from what another group owns, was never decided. The end that an earlier order proposed may take what others own.
+    /// Returns true if an undecided entry from a survivor's log may be decided now. Two kinds of entry can be rejected.
+    ///
+    /// A `Split` is rejected if the group that it would create appears in no ownership claim, and another group owns
+    /// the range that it would split off. Such a split cannot have been decided. The `Recover` entry of an earlier
+    /// attempt is rejected if it conflicts with the current claims, or if less than a majority of the survivors that it
+    /// lists remain.
     fn may_adopt(&self, entry: &Entry, state: &GroupState) -> bool {
         match entry.kind {
             EntryKind::Recover => Recover::from_all(entry.body.clone()).is_ok_and(|found| {
-                let Ok(Left::Part(kept)) = self.left(state) else { return false };
+                let Ok(Unclaimed::Part(kept)) = self.unclaimed_range(state) else { return false };
                 let left = found.survivors.iter().filter(|node| self.survivors.contains(node)).count();
-                if left * 2 <= found.survivors.len() {
-                    // The group that would be born has lost its majority, too.
+                if left < majority_of(found.survivors.len()) {
+                    // The group that this entry creates would have no live majority either.
                     return false;
                 }
-                // What was heard since may be above the version that it leaps to.
+                // Other groups may have reported higher range versions since the entry was proposed. Adopt the entry
+                // only if it gives the new group the range that is unclaimed now, with a high enough range version.
                 found.kept.map_or_else(
                     || kept.range == state.range,
                     |found| found.range == kept.range && found.range_version >= kept.range_version,
@@ -111,245 +124,222 @@ impl Recovery {
         }
     }
 
-    /// What the survivors may go on with of the group's range. Or else why there is nothing.
-    fn left(&self, state: &GroupState) -> Result<Left, String> {
-        let claims = if planted::on(Bug::ClaimsIgnored) { &[][..] } else { &self.claims };
-        let left = claims::left_beside(state.group, (&state.range, state.range_version), claims)?;
-        let whole = matches!(&left, Left::Part(kept) if kept.range == state.range) && self.spared.is_empty();
-        if whole || self.understand(state) {
+    /// Returns the part of the range that the survivors may keep, or the reason why they cannot continue.
+    fn unclaimed_range(&self, state: &GroupState) -> Result<Unclaimed, String> {
+        let claims = self.claims.as_slice().or_bug(Bug::ClaimsIgnored, || &[]);
+        let left = claims::unclaimed_range(state.group, (&state.range, state.range_version), claims)?;
+        let whole =
+            matches!(&left, Unclaimed::Part(kept) if kept.range == state.range) && self.already_removed.is_empty();
+        if whole || self.supports_partial_range(state) {
             return Ok(left);
         }
-        let why = "the group, or its range, had changed before it was lost, and survivors of an earlier release would not understand that: update them first";
+        let why = "the group changed before it was lost, which older releases cannot recover: upgrade the survivors";
         Err(why.to_owned())
     }
 
-    /// Whether all survivors understand more than that the whole range goes on under the next version, which those of an earlier release do not.
-    fn understand(&self, state: &GroupState) -> bool {
-        self.survivors.len() == 1 || state.is_corrected()
+    /// Returns true if all survivors support a recovery that changes the range. Older releases always recover the whole
+    /// range, and raise its range version by one.
+    fn supports_partial_range(&self, state: &GroupState) -> bool {
+        self.survivors.len() == 1 || state.has_apply_fixes()
     }
 }
 
 impl Replica {
-    /// An operator's order. `condemned` are the nodes that this one does not listen to any more.
+    /// Validates and starts a recovery, given the nodes that are already fenced.
     pub(crate) fn on_recover(
         &mut self,
         request: RequestId,
         mut order: RecoveryOrder,
-        condemned: &BTreeSet<NodeId>,
+        fenced: &BTreeSet<NodeId>,
         cx: &mut Context<'_>,
     ) {
         order.survivors.sort_unstable();
         order.survivors.dedup();
-        let to_condemn = order.asks_for.iter().flatten();
-        let condemned = condemned.iter().chain(to_condemn).copied().collect();
-        let known = self.configuration.iter().filter(|known| known.version <= order.configuration_version);
+        let to_fence = order.asks_for.iter().flatten();
+        let fenced = fenced.iter().chain(to_fence).copied().collect();
+        let known = self.state.configuration.iter().filter(|known| known.version <= order.configuration_version);
         let left = known.flat_map(Configuration::voters).map(|member| member.node);
-        let is_spared = |node: &NodeId| !order.voters.contains(node) && !planted::on(Bug::SparedForgotten);
-        let spared: Vec<NodeId> = left.filter(is_spared).collect();
+        let was_removed = |node: &NodeId| (!order.voters.contains(node)).or_bug(Bug::RemovedCountsAsLost, || false);
+        let already_removed: Vec<NodeId> = left.filter(was_removed).collect();
         let claims = order.claims;
-        let too_many = || format!("an order names at most {MAX_CLAIMS} claims of other groups, not {}", claims.len());
+        let too_many =
+            || format!("a request may name at most {MAX_CLAIMS} claims of other groups, not {}", claims.len());
         let refusal = (claims.len() > MAX_CLAIMS).then(too_many);
-        if let Some(why) = refusal.or_else(|| self.recovery_refusal(&order.survivors, &spared, &condemned, cx)) {
+        if let Some(why) = refusal.or_else(|| self.recovery_refusal(&order.survivors, &already_removed, &fenced, cx)) {
             cx.reply(request, Reply::Refused(Refused::Invalid(why)));
         } else if let Some((from, _)) =
-            order.ahead.filter(|(_, slot)| *slot > self.decided && !planted::on(Bug::AheadIgnored))
+            order.ahead.filter(|(_, slot)| (*slot > self.state.decided).or_bug(Bug::RecoverySkipsCatchUp, || false))
         {
-            // What was decided and only learners have is kept, and nothing that it replaced is found in the survivors' logs.
-            self.send(from, Message::CatchUp { first: self.decided.next() }, cx);
-            let why = format!("node {} knows more of what was decided: that is fetched first", from.node);
+            // Fetch decided entries that only a learner has. Otherwise the survivors could adopt older, superseded
+            // proposals for the same slots.
+            self.state.send(from, Message::CatchUp { first: self.state.decided.next() }, cx);
+            let why = format!("node {} has more decided entries, which are being fetched first", from.node);
             cx.reply(request, Reply::Refused(Refused::Later(why)));
-        } else if order.asks_for.is_some() && !planted::on(Bug::AskedIsOrdered) {
+        } else if order.asks_for.is_some().or_bug(Bug::DryRunRecovers, || false) {
             cx.reply(request, Reply::Done);
         } else {
-            let deadline = cx.now.instant.after(cx.config.change_patience);
-            self.begin_recovery(Some(request), (order.survivors, spared), claims, condemned, deadline, cx);
+            let deadline = cx.now.instant.after(cx.config.change_timeout);
+            self.begin_recovery(Some(request), (order.survivors, already_removed), claims, fenced, deadline, cx);
         }
     }
 
     fn begin_recovery(
         &mut self,
         request: Option<RequestId>,
-        (survivors, spared): (Vec<NodeId>, Vec<NodeId>),
+        (survivors, already_removed): (Vec<NodeId>, Vec<NodeId>),
         claims: Vec<Claim>,
-        condemned: BTreeSet<NodeId>,
+        fenced: BTreeSet<NodeId>,
         deadline: Instant,
         cx: &mut Context<'_>,
     ) {
-        let lost = self.configuration.as_ref().map(|lost| lost.version).unwrap_or_default();
+        let lost = self.state.configuration.as_ref().map(|lost| lost.version).unwrap_or_default();
         let child = GroupId(cx.rng.next());
-        let reason = "not all survivors have promised to follow this one".to_owned();
-        self.recovery = Some(Recovery { request, survivors, spared, condemned, claims, lost, child, deadline, reason });
+        let reason = "some survivors have not voted for this replica".to_owned();
+        self.state.recovery =
+            Some(Recovery { request, survivors, already_removed, fenced, claims, lost, child, deadline, reason });
         self.step_down(None, cx);
-        self.stand(cx);
+        self.campaign(cx);
     }
 
-    /// A gainer that is recovered from here may stand still before a takeover, because the seal that it waits for lay on lost members
-    /// alone. Then its survivors seal this group once more.
-    fn help_gainer(&mut self, cx: &mut Context<'_>) {
-        // Who has a leader has a majority, and can seal by the ordinary way.
-        let nobody_recovers = cx.beside.values().all(|gainer| gainer.recovery.is_none());
-        if nobody_recovers || !matches!(self.role, Role::Candidate(_)) {
+    /// Starts an auxiliary recovery whose only purpose is to repeat this group's seal: the `TransferPrepare` entry that
+    /// froze a range for transfer to another group. This is needed if only lost members had the original entry, and the
+    /// receiving group's replica on this node cannot finish its own recovery without it.
+    fn reseal_for_target(&mut self, cx: &mut Context<'_>) {
+        // A group with a leader has a majority, so it can decide the `TransferPrepare` entry without a recovery.
+        let no_recovery = cx.local_replicas.values().all(|target| target.state.recovery.is_none());
+        if no_recovery || !matches!(self.role, Role::Candidate(_)) {
             return;
         }
-        let Some(Awaited::Seal(prepare, _)) = self.awaited_beside(cx) else { return };
-        let Some(gainer) = cx.beside.get(&prepare.gainer.group).filter(|gainer| gainer.stalled.is_some()) else {
+        let Some(Awaited::Seal(prepare, _)) = self.state.awaited_by_target(cx) else { return };
+        let Some(target) = cx.local_replicas.get(&prepare.target.group).filter(|target| target.state.stalled.is_some())
+        else {
             return;
         };
-        let (Some(recovery), Role::Leader(_)) = (&gainer.recovery, &gainer.role) else { return };
-        if self.recovery_refusal(&recovery.survivors, &recovery.spared, &recovery.condemned, cx).is_none() {
-            let left = (recovery.survivors.clone(), recovery.spared.clone());
-            self.begin_recovery(None, left, Vec::new(), recovery.condemned.clone(), recovery.deadline, cx);
+        let Some(recovery) = target.state.recovery.as_ref().filter(|_| target.is_leader()) else { return };
+        if self.recovery_refusal(&recovery.survivors, &recovery.already_removed, &recovery.fenced, cx).is_none() {
+            let left = (recovery.survivors.clone(), recovery.already_removed.clone());
+            self.begin_recovery(None, left, Vec::new(), recovery.fenced.clone(), recovery.deadline, cx);
         }
     }
 
-    /// Whether an entry that a survivor has, and that may never have been decided, is to be decided in a recovery.
-    pub(crate) fn may_recover_with(&self, entry: &Entry) -> bool {
-        let (Some(recovery), Some(report)) = (&self.recovery, &self.report) else { return true };
-        if entry.kind != EntryKind::Decide {
-            return recovery.may_adopt(entry, &report.state);
-        }
-        let Ok(Decide { operation, commit: Some(_) }) = Decide::from_all(entry.body.clone()) else { return true };
-        let begun = || Begin::from_all(self.log.get(operation.slot)?.1.body.clone()).ok().map(|begin| begin.takeover);
-        let pending = report.state.pending.as_ref().filter(|pending| pending.operation() == operation);
-        let Some(takeover) = pending.map(|pending| pending.takeover().clone()).or_else(begun) else { return true };
-        // Held by the operation the loser could not have got other members. So it heard that it was aborted, if it lives, or if others have had of it
-        // what was to move, or have recovered it.
-        let later = |claim: &Claim| claim.group != report.state.group && claim.range_version > takeover.range_version;
-        let owns = |claim: &Claim| claim.group == takeover.loser || later(claim);
-        !recovery.claims.iter().any(|claim| claim.lives && claim.range.overlaps(&takeover.moving) && owns(claim))
-    }
-
-    /// What a gainer here waits for from this group, if it does.
-    fn awaited_beside(&self, cx: &Context<'_>) -> Option<Awaited> {
-        let state = &self.report.as_ref().filter(|report| report.state.pending.is_none())?.state;
-        let own = |takeover: &Takeover| takeover.loser == state.group;
-        cx.beside.values().filter(|gainer| !gainer.gone).find_map(|gainer| {
-            let known = &gainer.report.as_ref()?.state;
-            let decides = gainer.log.above(gainer.applied).filter(|(_, _, entry)| entry.kind == EntryKind::Decide);
-            decides.into_iter().find_map(|(_, _, entry)| {
-                let Decide { operation, commit } = Decide::from_all(entry.body.clone()).ok()?;
-                let seal = commit?.seal;
-                if let Some(Pending::Gains { operation: open, takeover, .. }) = &known.pending
-                    && *open == operation
-                {
-                    // What this replica lacks may have raised its counters: what counts is the range.
-                    let takeover = Takeover {
-                        range_version: state.range_version,
-                        configuration_version: state.configuration.version,
-                        operations: state.operations,
-                        ..takeover.clone()
-                    };
-                    let prepare = Prepare { operation, gainer: known.link(), takeover };
-                    return own(&prepare.takeover).then(|| Awaited::Seal(Box::new(prepare), seal));
-                }
-                let (_, begin) = gainer.log.get(operation.slot).filter(|_| operation.slot > gainer.applied)?;
-                let begin = Begin::from_all(begin.body.clone()).ok()?;
-                own(&begin.takeover).then_some(Awaited::Begin(known.group))
-            })
-        })
-    }
-
-    /// Why an order makes no sense, or is not called for, if so.
+    /// Returns an error message if the recovery is invalid or unnecessary.
     fn recovery_refusal(
         &self,
         survivors: &[NodeId],
-        spared: &[NodeId],
-        condemned: &BTreeSet<NodeId>,
+        already_removed: &[NodeId],
+        fenced: &BTreeSet<NodeId>,
         cx: &Context<'_>,
     ) -> Option<String> {
-        let configuration = self.configuration.as_ref();
-        let Some(configuration) = configuration.filter(|_| self.report.is_some() && self.votes()) else {
-            return Some("the replica here does not vote in the group, as far as it knows".to_owned());
+        let configuration = self.state.configuration.as_ref();
+        let Some(configuration) = configuration.filter(|_| self.state.report.is_some() && self.state.is_voter()) else {
+            return Some("the local replica is not a voter in its newest configuration".to_owned());
         };
-        let heard = |member: &&Member| {
-            let known = [survivors, spared].concat().contains(&member.node) || condemned.contains(&member.node);
-            !known && !planted::on(Bug::RecoversUncondemned)
+        let is_unaccounted = |member: &&Member| {
+            let known = [survivors, already_removed].concat().contains(&member.node) || fenced.contains(&member.node);
+            (!known).or_bug(Bug::RecoveryWithoutFencing, || false)
         };
         if matches!(self.role, Role::Retired(_) | Role::Merged(_)) {
-            Some("the replica here has left the group".to_owned())
-        } else if self.recovery.is_some() {
+            Some("the local replica has left the group".to_owned())
+        } else if self.state.recovery.is_some() {
             Some("the group is being recovered already".to_owned())
         } else if let Some(stranger) = survivors.iter().find(|node| !votes_in(configuration, **node)) {
             Some(format!("node {stranger} does not vote in the group"))
-        } else if !survivors.contains(&self.name.node) {
-            Some("the node that is asked is not among the survivors".to_owned())
+        } else if !survivors.contains(&self.state.name.node) {
+            Some("the contacted node is not among the survivors".to_owned())
         } else if survivors.len() >= configuration.majority() {
             Some("the survivors are a majority: the group needs no recovery".to_owned())
-        } else if self.leader_lives(None, cx) {
+        } else if self.has_active_leader(None, cx) {
             Some("the group has a leader".to_owned())
         } else {
-            // The order may be about members of the past: these may live, and the entry would condemn them.
-            let member = configuration.voters().find(heard)?;
-            Some(format!("node {} is neither among the survivors nor condemned: condemn the lost first", member.node))
+            // Every voter that is not a survivor must already be fenced or removed. Without this check, a request based
+            // on an outdated member list would make the `Recover` entry fence nodes that are alive.
+            let member = configuration.voters().find(is_unaccounted)?;
+            Some(format!("node {} is neither a survivor nor fenced: fence (condemn) the lost nodes first", member.node))
         }
     }
 
-    /// Whether enough voters of a set are among those counted: a majority; in a recovery, all that are left.
-    pub(crate) fn is_quorum(&self, configuration: &Configuration, counted: impl Fn(NodeId) -> bool) -> bool {
-        match &self.recovery {
-            None => crate::paxos::election::majority(configuration, counted),
-            Some(recovery) => {
-                let all = recovery.quorum(self.name.node).all(|node| votes_in(configuration, node) && counted(node));
-                let own = !recovery.stands_for(configuration);
-                all || own && crate::paxos::election::majority(configuration, counted)
-            }
+    /// Abandons a recovery that has timed out, and reports why it could not finish.
+    pub(crate) fn tick_recovery(&mut self, cx: &mut Context<'_>) {
+        if self.state.recovery.is_none() {
+            self.reseal_for_target(cx);
+        }
+        if let Some(recovery) = self.state.recovery.take_if(|recovery| cx.now.instant >= recovery.deadline) {
+            // The recovery has timed out. If a `Recover` entry was proposed, it may already be decided, so report the
+            // outcome as unknown.
+            let is_queued = self.as_leader().is_some_and(|leader| leader.has_queued(EntryKind::Recover));
+            let ends = is_queued || self.state.has_unapplied(EntryKind::Recover);
+            let reply = if ends { Reply::Lost } else { Reply::Refused(Refused::GivenUp(recovery.reason)) };
+            cx.reply_to(recovery.request, reply);
+            // The replica must step down, because less than a majority elected it.
+            self.step_down(None, cx);
         }
     }
+}
 
-    /// Takes the next step: once this replica leads and nothing is open any more, the entry that ends the group.
-    pub(crate) fn advance_recovery(&mut self, cx: &mut Context<'_>) {
-        let awaited = self.recovery.as_ref().and_then(|_| self.awaited_beside(cx));
-        let ends = self.recovery.is_some() && (self.under_way(EntryKind::Split) || self.under_way(EntryKind::Recover));
-        let (Some(recovery), Some(report)) = (&mut self.recovery, &self.report) else { return };
-        let Role::Leader(leader) = &self.role else { return };
-        if self.applied < leader.barrier || leader.structural.is_some() || leader.change.is_some() {
-            if let (Some(_), Some(Pending::Gains { takeover, .. })) = (self.stalled, &report.state.pending) {
+impl Leading<'_> {
+    /// Takes the next step of a recovery. Proposes the `Recover` entry once no operation is pending.
+    #[must_use]
+    pub(crate) fn advance_recovery(&mut self, cx: &mut Context<'_>) -> Option<StepDown> {
+        self.state.recovery.as_ref()?;
+        let awaited = self.state.awaited_by_target(cx);
+        let ends = self.is_in_flight(EntryKind::Split) || self.is_in_flight(EntryKind::Recover);
+        // The list omits `LeaderTransfer`, because no leadership transfer starts during a recovery.
+        let is_busy = self.is_busy_with(&[Activity::Barrier, Activity::StructuralEntry, Activity::MembershipChange]);
+        let (Some(recovery), Some(report)) = (&mut self.state.recovery, &self.state.report) else { return None };
+        if is_busy {
+            if let (Some(_), Some(Pending::Target { transfer, .. })) = (self.state.stalled, &report.state.pending) {
                 recovery.reason = format!(
-                    "the replica of group {} here lacks a part of what this group has taken over from it",
-                    takeover.loser
+                    "the local replica of group {} lacks data that it has transferred to this group",
+                    transfer.source
                 );
             }
-            return;
+            return None;
         }
         match awaited {
             Some(Awaited::Seal(prepare, seal)) => {
-                // A gainer that lives has other members with all of it: this one takes a snapshot, and what is left here may be too old for it.
-                let gainer = prepare.gainer.group;
-                if cx.beside.get(&gainer).is_some_and(|gainer| gainer.recovery.is_some()) {
-                    return self.seal_again(&prepare, seal);
+                // This replica's data may be too old, so repeat the `TransferPrepare` entry only if the transfer's
+                // target group is being recovered too. If the target group has a live majority, its replica on this
+                // node gets the data from a snapshot instead.
+                let target = prepare.target.group;
+                if cx.local_replicas.get(&target).is_some_and(|target| target.state.recovery.is_some()) {
+                    self.seal_again(&prepare, seal);
+                    return None;
                 }
                 recovery.reason = format!(
-                    "group {gainer} has yet to take over from this one here: if it is lost too, recover it first"
+                    "group {target} has yet to import a range from this group: if it is lost too, recover it first"
                 );
-                return;
+                return None;
             }
-            Some(Awaited::Begin(gainer)) => {
-                recovery.reason = format!("group {gainer} may have taken over from this one: recover it first");
-                return;
+            Some(Awaited::Begin(target)) => {
+                recovery.reason = format!("group {target} may have acquired a range of this group: recover it first");
+                return None;
             }
             None if recovery.request.is_none() => {
-                // The other survivors may need a leader to hear of the seal, until the gainer has all of them.
-                if cx.beside.values().all(|gainer| gainer.recovery.is_none()) {
-                    self.recovery = None;
-                    self.step_down(None, cx);
+                // Keep leading until the transfer's target group is recovered, so that the other survivors receive the
+                // repeated `TransferPrepare` entry.
+                if cx.local_replicas.values().all(|target| target.state.recovery.is_none()) {
+                    self.state.recovery = None;
+                    return Some(StepDown::Plain);
                 }
-                return;
+                return None;
             }
             None => {}
         }
         let state = &report.state;
-        let (leader, range_version) = (self.name.node, state.range_version);
-        let next = recovery.left(state).and_then(|left| match left {
-            // The part is recovered by an order of its own.
-            Left::Parts(at) => {
+        let (leader, range_version) = (self.state.name.node, state.range_version);
+        let next = recovery.unclaimed_range(state).and_then(|left| match left {
+            // The unclaimed range is not contiguous, so split the group first. The part that is split off needs a
+            // separate recovery request.
+            Unclaimed::Parts(at) => {
                 let split = Split { at, child: recovery.child, leader, range_version, keeps_version: true };
                 let refusal = state.split_refusal(&split).map(str::to_owned);
                 refusal.map_or_else(|| Ok((EntryKind::Split, split.to_bytes())), Err)
             }
-            Left::Part(kept) => {
-                let (child, survivors, spared) = (recovery.child, recovery.survivors.clone(), recovery.spared.clone());
-                let kept = recovery.understand(state).then_some(kept);
-                let recover = Recover { child, leader, survivors, range_version, kept, spared };
+            Unclaimed::Part(kept) => {
+                let (child, survivors, already_removed) =
+                    (recovery.child, recovery.survivors.clone(), recovery.already_removed.clone());
+                let kept = recovery.supports_partial_range(state).then_some(kept);
+                let recover = Recover { child, leader, survivors, range_version, kept, already_removed };
                 let refusal = state.recover_refusal(&recover).map(str::to_owned);
                 refusal.map_or_else(|| Ok((EntryKind::Recover, recover.to_bytes())), Err)
             }
@@ -361,96 +351,145 @@ impl Replica {
                 if kind == EntryKind::Split {
                     recovery.child = GroupId(cx.rng.next());
                 }
-                let Role::Leader(leader) = &mut self.role else { return };
-                leader.propose_own(kind, body);
+                self.leader.queue_internal(kind, body);
             }
         }
+        None
     }
 
-    /// Seals the group for a takeover that was committed, though the first seal is lost. It must not lie before that one: by its slot
-    /// the gainer's members know that they have everything.
+    /// Proposes the lost `TransferPrepare` entry (the seal) of a committed range transfer again. No-ops pad the log up
+    /// to the entry's original slot, because the target group's replicas wait until this group has applied that slot.
     fn seal_again(&mut self, prepare: &Prepare, seal: Slot) {
-        let refusal = self.report.as_ref().and_then(|report| report.state.prepare_refusal(prepare));
-        if let (Some(why), Some(recovery)) = (refusal, &mut self.recovery) {
-            recovery.reason = format!("group {} has taken over from this one, but {why}", prepare.gainer.group);
-        } else if !self.under_way(EntryKind::Prepare) {
-            let before = seal.0.saturating_sub(self.cursor.through.next().0);
-            let Role::Leader(leader) = &mut self.role else { return };
-            (0..before).for_each(|_| leader.propose_own(EntryKind::Noop, Bytes::new()));
-            leader.propose_own(EntryKind::Prepare, prepare.to_bytes());
+        let refusal = self.state.report.as_ref().and_then(|report| report.state.prepare_refusal(prepare));
+        if let (Some(why), Some(recovery)) = (refusal, &mut self.state.recovery) {
+            recovery.reason = format!("group {} has acquired a range of this group, but {why}", prepare.target.group);
+        } else if !self.is_in_flight(EntryKind::TransferPrepare) {
+            let before = seal.0.saturating_sub(self.state.cursor.through.next().0);
+            (0..before).for_each(|_| self.leader.queue_internal(EntryKind::Noop, Bytes::new()));
+            self.leader.queue_internal(EntryKind::TransferPrepare, prepare.to_bytes());
         }
     }
+}
 
-    /// The order has taken too long: what is in its way is told.
-    pub(crate) fn tick_recovery(&mut self, cx: &mut Context<'_>) {
-        if self.recovery.is_none() {
-            self.help_gainer(cx);
+impl ReplicaState {
+    /// Returns true if a recovery may adopt an entry that was possibly never decided.
+    pub(crate) fn may_recover_with(&self, entry: &Entry) -> bool {
+        let (Some(recovery), Some(report)) = (&self.recovery, &self.report) else { return true };
+        if entry.kind != EntryKind::TransferDecide {
+            return recovery.may_adopt(entry, &report.state);
         }
-        if let Some(recovery) = self.recovery.take_if(|recovery| cx.now.instant >= recovery.deadline) {
-            // What is proposed may be decided, and applied elsewhere.
-            let ends = self.under_way(EntryKind::Recover);
-            let reply = if ends { Reply::Lost } else { Reply::Refused(Refused::GivenUp(recovery.reason)) };
-            cx.reply_to(recovery.request, reply);
-            // It led by the consent of too few.
-            self.step_down(None, cx);
-        }
+        let Ok(Decide { operation, commit: Some(_) }) = Decide::from_all(entry.body.clone()) else { return true };
+        let begun = || Begin::from_all(self.log.get(operation.slot)?.1.body.clone()).ok().map(|begin| begin.transfer);
+        let pending = report.state.pending.as_ref().filter(|pending| pending.operation() == operation);
+        let Some(transfer) = pending.map(|pending| pending.transfer().clone()).or_else(begun) else { return true };
+        // After voting yes on the transfer, the source group has the same members as this group and cannot change its
+        // membership. If the source group were still waiting for the outcome, it would have lost its majority too. The
+        // transfer was therefore aborted if the source group is alive and owns the moving range, or if another live
+        // group owns that range under a newer range version.
+        let later = |claim: &Claim| claim.group != report.state.group && claim.range_version > transfer.range_version;
+        let owns = |claim: &Claim| claim.group == transfer.source || later(claim);
+        !recovery.claims.iter().any(|claim| claim.lives && claim.range.overlaps(&transfer.moving) && owns(claim))
     }
 
-    /// A change of members that was under way is decided: perhaps the new ones need no recovery, and who is lost is another
-    /// question now.
+    /// Returns a range transfer out of this group for which the target group's replica on this node is waiting, if any.
+    fn awaited_by_target(&self, cx: &Context<'_>) -> Option<Awaited> {
+        let state = &self.report.as_ref().filter(|report| report.state.pending.is_none())?.state;
+        let own = |transfer: &RangeTransfer| transfer.source == state.group;
+        cx.local_replicas.values().filter(|target| !target.state.tombstoned).find_map(|target| {
+            let known = &target.state.report.as_ref()?.state;
+            let decides = target
+                .state
+                .log
+                .above(target.state.applied)
+                .filter(|(_, _, entry)| entry.kind == EntryKind::TransferDecide);
+            decides.into_iter().find_map(|(_, _, entry)| {
+                let Decide { operation, commit } = Decide::from_all(entry.body.clone()).ok()?;
+                let seal = commit?.seal;
+                if let Some(Pending::Target { operation: open, transfer, .. }) = &known.pending
+                    && *open == operation
+                {
+                    // Replace the versions that the transfer expects with this replica's own, so that the repeated
+                    // entry is valid. The expected versions can be higher, because entries that are now lost may have
+                    // raised them. Only the key range has to match.
+                    let transfer = RangeTransfer {
+                        range_version: state.range_version,
+                        configuration_version: state.configuration.version,
+                        operations: state.operations,
+                        ..transfer.clone()
+                    };
+                    let prepare = Prepare { operation, target: known.link(), transfer };
+                    return own(&prepare.transfer).then(|| Awaited::Seal(Box::new(prepare), seal));
+                }
+                let (_, begin) =
+                    target.state.log.get(operation.slot).filter(|_| operation.slot > target.state.applied)?;
+                let begin = Begin::from_all(begin.body.clone()).ok()?;
+                own(&begin.transfer).then_some(Awaited::Begin(known.group))
+            })
+        })
+    }
+
+    /// Returns the quorum needed to elect a leader or decide an entry: a majority, or all survivors during an unsafe
+    /// recovery.
+    pub(crate) fn quorum<'a>(&'a self, configuration: &'a Configuration) -> Quorum<'a> {
+        Quorum::majority(configuration).recovering(self.recovery.as_ref(), self.name.node)
+    }
+
+    /// Cancels the recovery if a new configuration was decided while the recovery was running. A majority of the new
+    /// members may be alive, which would make the recovery unnecessary.
     pub(crate) fn reconsider_recovery(&mut self, cx: &mut Context<'_>) {
         let changed = |recovery: &mut Recovery| {
-            self.configuration.as_ref().is_some_and(|configuration| !recovery.stands_for(configuration))
+            self.configuration.as_ref().is_some_and(|configuration| !recovery.replaces_majority_of(configuration))
         };
         if let Some(recovery) = self.recovery.take_if(changed) {
-            let why = "a change of members that was under way has been carried out: look who is a member now";
+            let why = "a pending membership change has been decided: check the group's new members";
             cx.reply_to(recovery.request, Reply::Refused(Refused::GivenUp(why.to_owned())));
         }
     }
 
-    /// The group has ended here: by the recovery, or because another group had taken it over.
-    pub(crate) fn conclude_recovery(&mut self, merger: Merger, cx: &mut Context<'_>) {
+    /// Replies to the recovery request once the group no longer exists, either because the recovery replaced it or
+    /// because an earlier merge absorbed it.
+    pub(crate) fn conclude_recovery(&mut self, merger: MergeTarget, cx: &mut Context<'_>) {
         let Some(recovery) = self.recovery.take() else { return };
         let reply = if is_recovery(merger) {
-            Reply::Born { child: merger.into }
+            Reply::GroupCreated { child: merger.into }
         } else {
             Reply::Refused(Refused::GivenUp(format!("the group was merged into {}", merger.into)))
         };
         cx.reply_to(recovery.request, reply);
     }
 
-    /// What is known of an operation that is neither open nor owed. `current` says that this leader has applied all that was
-    /// ever decided.
+    /// Tries to infer the outcome of an operation that is neither pending nor in the outbox. `current` is true if this
+    /// leader has applied every decided entry.
     ///
-    /// A participant that holds the operation has not heard how it ended: either it was recovered without having heard, or the
-    /// group that began it was, without its survivors knowing of the beginning. The takeovers of old are remembered; what is
-    /// not among them and not too old was aborted, or never will be anything else.
-    pub(crate) fn standing_of_unknown(&self, operation: OperationId, current: bool) -> Option<Standing> {
+    /// A group is asked about such an operation after the operation's source group or coordinator has been recovered.
+    /// The group remembers its recent commits, so a recent operation that is not among them was aborted.
+    pub(crate) fn infer_status(&self, operation: OperationId, current: bool) -> Option<TransferStatus> {
         let state = &self.report.as_ref()?.state;
         if let Some(recovered) = state.recovered.iter().find(|recovered| recovered.group == operation.coordinator) {
-            return match recovered.gained.iter().find(|(gained, _)| *gained == operation) {
-                Some((_, at)) => Some(Standing::Committed { at: *at }),
-                None => (operation.slot > recovered.forgotten_gains).then_some(Standing::Aborted),
+            return match recovered.transfers_in.iter().find(|(gained, _)| *gained == operation) {
+                Some((_, at)) => Some(TransferStatus::Committed { at: *at }),
+                None => (operation.slot > recovered.transfers_pruned_through).then_some(TransferStatus::Aborted),
             };
         }
         if operation.coordinator != self.name.group {
             return None;
         }
-        match state.gained.iter().find(|gain| gain.operation == operation) {
-            Some(gain) => Some(Standing::Committed { at: gain.at }),
-            None => (current && operation.slot > state.forgotten_gains).then_some(Standing::Aborted),
+        match state.transfers_in.iter().find(|gain| gain.operation == operation) {
+            Some(gain) => Some(TransferStatus::Committed { at: gain.at }),
+            None => (current && operation.slot > state.transfers_pruned_through).then_some(TransferStatus::Aborted),
         }
     }
 }
 
-/// Whether a group ended because its survivors go on as another: no takeover is the first entry of a group.
-pub(crate) fn is_recovery(merger: Merger) -> bool {
+/// Returns true if a group ended by recovery rather than by a merge. A recovery is recorded as a merge at slot 1 of the
+/// new group, and a real merge never has that slot.
+pub(crate) fn is_recovery(merger: MergeTarget) -> bool {
     merger.at == Slot(1)
 }
 
-/// The slot of this group from which on its members have what an operation did at a slot of its coordinator: the first one, if
-/// that is a group which this one was recovered from.
-pub(crate) fn slot_here(own: GroupId, operation: &OperationId, at: Slot) -> Slot {
+/// Returns the slot in the log of group `own` that corresponds to an operation's commit slot `at`. A recovery starts a
+/// new log, so an operation from before the recovery maps to slot 1.
+pub(crate) fn local_commit_slot(own: GroupId, operation: &OperationId, at: Slot) -> Slot {
     if operation.coordinator == own { at } else { Slot(1) }
 }
 
@@ -458,15 +497,15 @@ fn votes_in(configuration: &Configuration, node: NodeId) -> bool {
     configuration.voters().any(|member| member.node == node)
 }
 
-/// Why an open operation stands in the way, for a person.
+/// Returns a message that explains why a pending operation blocks the recovery.
 fn open_operation(pending: &Pending) -> String {
     match pending {
-        Pending::Gains { operation, loser, .. } => {
-            format!("operation {operation} is open, and group {} has not answered", loser.group)
+        Pending::Target { operation, source, .. } => {
+            format!("operation {operation} waits for the vote of group {}", source.group)
         }
-        Pending::Loses { operation, gainer, .. } => format!(
-            "operation {operation} is open, and group {} has not told how it ended: if it is lost too, recover it first",
-            gainer.group
+        Pending::Source { operation, target, .. } => format!(
+            "operation {operation} waits for the decision of group {}: if that group is lost too, recover it first",
+            target.group
         ),
     }
 }

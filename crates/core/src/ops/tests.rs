@@ -1,11 +1,17 @@
-//! What entries of group operations do to states, case by case. `tests/toy_ring.rs` has them in any order.
+//! Unit tests for the entries of group operations. `tests/toy_ring.rs` applies them in random order.
 
-use super::messages::{GroupEnvelope, GroupMessage, Standing};
-use super::transitions::{Reshaped, is_newer, joined, remainder, same_voters};
+use super::messages::{GroupEnvelope, GroupMessage, TransferStatus};
+use super::transitions::{RangeChange, is_newer, joined, remainder, same_voters};
 use super::*;
 use crate::codec::{Decode, Encode};
-use crate::group::{Configuration, GroupState, Member, Role};
-use crate::types::{ClusterId, Incarnation};
+use crate::group::{Configuration, GroupState, Link, Member, Role};
+use crate::ring::{KeyRange, Position};
+use crate::time::LogTime;
+use crate::types::{
+    ClusterId, ConfigurationVersion, FeatureLevel, GroupId, Incarnation, NodeId, OperationCounter, RangeVersion, Slot,
+    Version,
+};
+use bytes::Bytes;
 use proptest::prelude::*;
 
 fn position(byte: u8) -> Position {
@@ -26,20 +32,20 @@ fn members(nodes: &[u64]) -> Vec<Member> {
     nodes.iter().map(member).collect()
 }
 
-/// A group with its arc, all of whose numbers are its own; it does not know its neighbours yet.
+/// Returns a group without neighbours, whose versions and counters are derived from its id.
 fn group(id: u64, start: u8, end: u8) -> GroupState {
     let configuration = Configuration { version: ConfigurationVersion(id), members: members(&[1, 2, 3]) };
     let mut state = GroupState::genesis(ClusterId(1), GroupId(id), configuration, LogTime(1_000 * id));
     state.range = range(start, end);
     state.range_version = RangeVersion(10 * id);
-    state.stamp = Version(100 * id);
-    state.forgotten = Version(10 * id);
+    state.revision = Version(100 * id);
+    state.evicted_revision = Version(10 * id);
     state.feature_level = FeatureLevel(id as u16);
     (state.keys, state.bytes) = (8 * id, 80 * id);
     state
 }
 
-/// Groups with these boundaries, in ring order; each knows its neighbours.
+/// Returns groups with the given range boundaries, in ring order. Each group knows its neighbours.
 fn ring(boundaries: &[u8]) -> Vec<GroupState> {
     let ends = boundaries.iter().cycle().skip(1);
     let arcs = (1u64..).zip(boundaries.iter().zip(ends));
@@ -53,52 +59,52 @@ fn ring(boundaries: &[u8]) -> Vec<GroupState> {
     groups
 }
 
-/// The takeover of `moving` from `loser`, as its leader is asked for it.
-fn takeover(loser: &GroupState, moving: KeyRange) -> Takeover {
-    Takeover {
-        loser: loser.group,
-        merge: moving == loser.range,
+/// Returns a `RangeTransfer` for the range `moving`, with the source's current range and configuration versions.
+fn transfer_of(source: &GroupState, moving: KeyRange) -> RangeTransfer {
+    RangeTransfer {
+        source: source.group,
+        merge: moving == source.range,
         moving,
-        range_version: loser.range_version,
-        configuration_version: loser.configuration.version,
-        operations: loser.operations,
+        range_version: source.range_version,
+        configuration_version: source.configuration.version,
+        operations: source.operations,
     }
 }
 
-fn begin_of(gainer: &GroupState, loser: &GroupState, moving: KeyRange) -> Begin {
+fn begin_of(target: &GroupState, source: &GroupState, moving: KeyRange) -> Begin {
     Begin {
-        range_version: gainer.range_version,
-        configuration_version: gainer.configuration.version,
-        takeover: takeover(loser, moving),
-        loser: loser.link(),
+        range_version: target.range_version,
+        configuration_version: target.configuration.version,
+        transfer: transfer_of(source, moving),
+        source: source.link(),
     }
 }
 
-fn prepare_of(gainer: &GroupState) -> Prepare {
-    let Some(Pending::Gains { operation, takeover, .. }) = &gainer.pending else { panic!("nothing is pending") };
-    Prepare { operation: *operation, takeover: takeover.clone(), gainer: gainer.link() }
+fn prepare_of(target: &GroupState) -> Prepare {
+    let Some(Pending::Target { operation, transfer, .. }) = &target.pending else { panic!("nothing is pending") };
+    Prepare { operation: *operation, transfer: transfer.clone(), target: target.link() }
 }
 
-/// Locks both sides: the gainer at its slot 5, the loser at its slot 7.
-fn lock(gainer: &mut GroupState, loser: &mut GroupState, moving: KeyRange) -> (OperationId, Surrender) {
-    let begin = begin_of(gainer, loser, moving);
-    assert_eq!(gainer.begin_refusal(&begin), None);
-    assert!(gainer.begin(&begin, Slot(5)));
-    let prepare = prepare_of(gainer);
-    assert_eq!(loser.prepare_refusal(&prepare), None);
-    assert!(loser.prepare(&prepare, Slot(7), 6, || Bytes::from_static(b"lanes")));
-    let Some(Pending::Loses { surrender, .. }) = &loser.pending else { panic!("the loser is not locked") };
-    (prepare.operation, surrender.clone())
+/// Begins a transfer at the target's slot 5, and seals the source at its slot 7.
+fn lock(target: &mut GroupState, source: &mut GroupState, moving: KeyRange) -> (OperationId, SealedRange) {
+    let begin = begin_of(target, source, moving);
+    assert_eq!(target.begin_refusal(&begin), None);
+    assert!(target.begin(&begin, Slot(5)));
+    let prepare = prepare_of(target);
+    assert_eq!(source.prepare_refusal(&prepare), None);
+    assert!(source.prepare(&prepare, Slot(7), 6, || Bytes::from_static(b"lanes")));
+    let Some(Pending::Source { sealed_range, .. }) = &source.pending else { panic!("the source is not sealed") };
+    (prepare.operation, sealed_range.clone())
 }
 
-/// The whole of an operation that commits: at the gainer's slot 6 and, unless the loser ends, at the loser's slot 8.
-fn take(gainer: &mut GroupState, loser: &mut GroupState, moving: KeyRange) -> Reshaped {
-    let merge = moving == loser.range;
-    let (operation, surrender) = lock(gainer, loser, moving.clone());
-    let gained = gainer.decide(&Decide { operation, commit: Some(surrender) }, Slot(6)).expect("it was pending");
+/// Runs a whole transfer. The target commits at slot 6, and the source of a repartition resolves at slot 8.
+fn take(target: &mut GroupState, source: &mut GroupState, moving: KeyRange) -> RangeChange {
+    let merge = moving == source.range;
+    let (operation, sealed_range) = lock(target, source, moving.clone());
+    let gained = target.decide(&Decide { operation, commit: Some(sealed_range) }, Slot(6)).expect("it was pending");
     if !merge {
-        let lost = loser.resolve(&Resolve { operation, committed: Some(Slot(6)) }, Slot(8));
-        assert_eq!(lost, Some(Reshaped::Lost { operation, moving, committed: Slot(6) }));
+        let lost = source.resolve(&Resolve { operation, committed: Some(Slot(6)) }, Slot(8));
+        assert_eq!(lost, Some(RangeChange::Lost { operation, moving, committed: Slot(6) }));
     }
     gained
 }
@@ -108,13 +114,13 @@ fn named(link: &Link) -> (u64, KeyRange, RangeVersion) {
 }
 
 #[test]
-fn parts_are_joined_and_what_is_left_is_found() {
+fn joined_and_remainder_handle_edge_cases() {
     assert_eq!(joined(&range(1, 5), &range(5, 9)), Some(range(1, 9)));
     assert_eq!(joined(&range(5, 9), &range(1, 5)), Some(range(1, 9)));
-    // Past the last position.
+    // Ranges can wrap around the end of the ring.
     assert_eq!(joined(&range(200, 0), &range(0, 5)), Some(range(200, 5)));
     assert_eq!(joined(&range(250, 3), &range(200, 250)), Some(range(200, 3)));
-    // The two halves of the ring: cut where the first begins.
+    // The union of two halves of the ring starts where the first half starts.
     assert_eq!(joined(&range(5, 1), &range(1, 5)), Some(range(5, 5)));
     assert_eq!(joined(&range(1, 5), &range(6, 9)), None);
     assert_eq!(joined(&range(1, 6), &range(5, 9)), None);
@@ -133,9 +139,9 @@ fn parts_are_joined_and_what_is_left_is_found() {
 }
 
 proptest! {
-    /// Of any two arcs that can be joined, either is what the other leaves of the whole; and no arc is made up.
+    /// `joined` and `remainder` are inverses. Neither returns a range with a ring position that is outside its inputs.
     #[test]
-    fn joining_and_leaving_agree(a in 0u8..12, b in 0u8..12, c in 0u8..12, d in 0u8..12) {
+    fn joined_and_remainder_are_inverses(a in 0u8..12, b in 0u8..12, c in 0u8..12, d in 0u8..12) {
         let (one, other) = (range(a, b), range(c, d));
         let shared = |at: u8| one.contains(&position(at)) && other.contains(&position(at));
         if let Some(whole) = joined(&one, &other) {
@@ -161,7 +167,7 @@ proptest! {
 #[test]
 fn the_only_group_splits() {
     let mut parent = GroupState {
-        counted: true,
+        has_exact_counts: true,
         configuration: Configuration { version: ConfigurationVersion(4), members: members(&[1, 2, 3]) },
         operations: OperationCounter(9),
         absorbed: vec![(GroupId(40), Slot(2))],
@@ -176,37 +182,40 @@ fn the_only_group_splits() {
         range_version: before.range_version,
         keeps_version: false,
     };
-    let child = parent.split(&split, Slot(6)).expect("it fits");
+    let child = parent.split(&split, Slot(6)).expect("a valid entry");
 
     let version = before.range_version.next();
-    assert_eq!((&parent.range, parent.range_version, parent.reshaped), (&range(0, 9), version, Slot(6)));
-    assert_eq!((&child.range, child.range_version, child.reshaped), (&range(9, 0), version, Slot(1)));
-    // Each is the other's neighbour twice, as it is now.
+    assert_eq!((&parent.range, parent.range_version, parent.range_changed_at), (&range(0, 9), version, Slot(6)));
+    assert_eq!((&child.range, child.range_version, child.range_changed_at), (&range(9, 0), version, Slot(1)));
+    // Parent and child are each other's predecessor and successor.
     for (state, other) in [(&parent, &child), (&child, &parent)] {
         assert_eq!(named(&state.links.predecessor), named(&other.link()));
         assert_eq!(named(&state.links.successor), named(&other.link()));
     }
-    // The child begins like a first group, on the same nodes, with the parent's clocks, in which its lanes are.
+    // The child starts at slot 1 on the same nodes, with the parent's revision and log time.
     assert_eq!(
         (child.group, child.applied, child.configuration.version),
         (GroupId(2), Slot(1), ConfigurationVersion(1))
     );
     assert!(same_voters(&child.configuration.members, &parent.configuration.members));
     assert!(child.configuration.members.iter().all(|member| member.incarnation == Incarnation(1)));
-    assert_eq!((child.stamp, child.forgotten, child.log_time), (before.stamp, before.forgotten, before.log_time));
+    assert_eq!(
+        (child.revision, child.evicted_revision, child.log_time),
+        (before.revision, before.evicted_revision, before.log_time)
+    );
     assert_eq!(
         (child.feature_level, child.operations, child.absorbed.len()),
         (before.feature_level, OperationCounter(0), 0)
     );
     assert_eq!((parent.operations, &parent.absorbed), (before.operations, &before.absorbed));
-    // What each has is a guess, but nothing is counted twice.
-    assert!(!parent.counted && !child.counted);
+    // The counters become estimates, but their sum is unchanged.
+    assert!(!parent.has_exact_counts && !child.has_exact_counts);
     assert_eq!((parent.keys + child.keys, parent.bytes + child.bytes), (before.keys, before.bytes));
     assert_eq!(parent.configuration, before.configuration);
 }
 
 #[test]
-fn one_of_many_splits_and_keeps_its_lower_part() {
+fn parent_keeps_the_lower_part() {
     let [first, mut parent, third] = ring(&[10, 20, 200]).try_into().unwrap();
     let split = |parent: &GroupState, at, child| Split {
         at: position(at),
@@ -220,7 +229,7 @@ fn one_of_many_splits_and_keeps_its_lower_part() {
     assert_eq!(named(&parent.links.successor), named(&child.link()));
     assert_eq!(named(&child.links.predecessor), named(&parent.link()));
     assert_eq!(named(&child.links.successor), named(&third.link()));
-    // An arc that goes past the last position, cut on either side of it.
+    // A wrapping range can be split before or after the end of the ring.
     for at in [250, 5] {
         let mut wrapping = third.clone();
         let child = wrapping.split(&split(&wrapping, at, 9), Slot(2)).unwrap();
@@ -229,7 +238,7 @@ fn one_of_many_splits_and_keeps_its_lower_part() {
 }
 
 #[test]
-fn a_split_that_does_not_fit_does_nothing() {
+fn invalid_split_has_no_effect() {
     let [mut parent, mut other] = ring(&[10, 200]).try_into().unwrap();
     let fits = Split {
         at: position(20),
@@ -257,192 +266,207 @@ fn a_split_that_does_not_fit_does_nothing() {
 }
 
 #[test]
-fn a_begin_that_does_not_fit_does_nothing() {
-    let [mut gainer, mut loser, third] = ring(&[10, 20, 200]).try_into().unwrap();
-    let fits = begin_of(&gainer, &loser, loser.range.clone());
-    let refused = |gainer: &mut GroupState, begin: &Begin| {
-        let before = gainer.clone();
-        assert!(gainer.begin_refusal(begin).is_some(), "{begin:?}");
-        assert!(!gainer.begin(begin, Slot(5)));
-        assert_eq!(*gainer, before);
+fn invalid_begin_has_no_effect() {
+    let [mut target, mut source, third] = ring(&[10, 20, 200]).try_into().unwrap();
+    let fits = begin_of(&target, &source, source.range.clone());
+    let refused = |target: &mut GroupState, begin: &Begin| {
+        let before = target.clone();
+        assert!(target.begin_refusal(begin).is_some(), "{begin:?}");
+        assert!(!target.begin(begin, Slot(5)));
+        assert_eq!(*target, before);
     };
     let with = |change: &dyn Fn(&mut Begin)| {
         let mut begin = fits.clone();
         change(&mut begin);
         begin
     };
-    refused(&mut gainer, &with(&|begin| begin.range_version.0 += 1));
-    refused(&mut gainer, &with(&|begin| begin.configuration_version.0 += 1));
-    refused(&mut gainer, &with(&|begin| begin.takeover.loser = GroupId(1)));
-    refused(&mut gainer, &with(&|begin| begin.loser.group = GroupId(3)));
-    refused(&mut gainer, &with(&|begin| begin.loser.members = members(&[1, 2, 4])));
-    refused(&mut gainer, &with(&|begin| begin.loser.members = members(&[1, 2])));
-    refused(&mut gainer, &with(&|begin| begin.loser.members[2].role = Role::Learner));
-    // All of the neighbour is a merge, a part of it is none, and a part that touches no end of it is nothing.
-    refused(&mut gainer, &with(&|begin| begin.takeover.merge = false));
-    refused(&mut gainer, &with(&|begin| begin.takeover.moving = range(20, 30)));
+    refused(&mut target, &with(&|begin| begin.range_version.0 += 1));
+    refused(&mut target, &with(&|begin| begin.configuration_version.0 += 1));
+    refused(&mut target, &with(&|begin| begin.transfer.source = GroupId(1)));
+    refused(&mut target, &with(&|begin| begin.source.group = GroupId(3)));
+    refused(&mut target, &with(&|begin| begin.source.members = members(&[1, 2, 4])));
+    refused(&mut target, &with(&|begin| begin.source.members = members(&[1, 2])));
+    refused(&mut target, &with(&|begin| begin.source.members[2].role = Role::Learner));
+    // The `merge` flag must be set exactly if the source's whole range moves. The moving range must touch an end of the
+    // source's range.
+    refused(&mut target, &with(&|begin| begin.transfer.merge = false));
+    refused(&mut target, &with(&|begin| begin.transfer.moving = range(20, 30)));
     for moving in [range(30, 200), range(21, 30), range(20, 201), range(20, 20)] {
-        let mut begin = with(&|begin| begin.takeover.merge = false);
-        begin.takeover.moving = moving;
-        refused(&mut gainer, &begin);
+        let mut begin = with(&|begin| begin.transfer.merge = false);
+        begin.transfer.moving = moving;
+        refused(&mut target, &begin);
     }
-    let merge = |gainer: &GroupState, loser: &GroupState| begin_of(gainer, loser, loser.range.clone());
-    // What lies on the far side of the neighbour.
+    let merge = |target: &GroupState, source: &GroupState| begin_of(target, source, source.range.clone());
+    // A group that is not adjacent cannot be the source.
     let mut far = ring(&[10, 20, 100, 200]);
     let begin = merge(&far[0], &far[2]);
     refused(&mut far[0], &begin);
-    assert!(gainer.begin(&fits, Slot(5)));
-    refused(&mut gainer, &fits);
-    let before = merge(&gainer, &third);
-    refused(&mut gainer, &before);
-    let prepare = prepare_of(&gainer);
-    assert!(loser.prepare(&prepare, Slot(7), 0, Bytes::new));
-    let begin = merge(&loser, &third);
-    refused(&mut loser, &begin);
+    assert!(target.begin(&fits, Slot(5)));
+    refused(&mut target, &fits);
+    let before = merge(&target, &third);
+    refused(&mut target, &before);
+    let prepare = prepare_of(&target);
+    assert!(source.prepare(&prepare, Slot(7), 0, Bytes::new));
+    let begin = merge(&source, &third);
+    refused(&mut source, &begin);
 }
 
 #[test]
-fn a_prepare_that_does_not_fit_locks_nobody() {
-    let [mut gainer, loser, third] = ring(&[10, 20, 200]).try_into().unwrap();
-    let begin = begin_of(&gainer, &loser, range(20, 30));
-    assert!(gainer.begin(&begin, Slot(5)));
-    let fits = prepare_of(&gainer);
-    let refused = |loser: &GroupState, change: &dyn Fn(&mut Prepare)| {
-        let (mut loser, mut prepare) = (loser.clone(), fits.clone());
+fn invalid_prepare_does_not_seal() {
+    let [mut target, source, third] = ring(&[10, 20, 200]).try_into().unwrap();
+    let begin = begin_of(&target, &source, range(20, 30));
+    assert!(target.begin(&begin, Slot(5)));
+    let fits = prepare_of(&target);
+    let refused = |source: &GroupState, change: &dyn Fn(&mut Prepare)| {
+        let (mut source, mut prepare) = (source.clone(), fits.clone());
         change(&mut prepare);
-        let before = loser.clone();
-        assert!(loser.prepare_refusal(&prepare).is_some(), "{prepare:?}");
-        assert!(!loser.prepare(&prepare, Slot(7), 0, || panic!("no lanes are asked for")));
-        assert_eq!(loser, before);
+        let before = source.clone();
+        assert!(source.prepare_refusal(&prepare).is_some(), "{prepare:?}");
+        assert!(!source.prepare(&prepare, Slot(7), 0, || panic!("no lanes are asked for")));
+        assert_eq!(source, before);
     };
-    refused(&loser, &|prepare| prepare.takeover.range_version.0 += 1);
-    refused(&loser, &|prepare| prepare.takeover.configuration_version.0 += 1);
-    refused(&loser, &|prepare| prepare.takeover.operations.0 += 1);
-    refused(&loser, &|prepare| prepare.takeover.loser = GroupId(3));
-    refused(&loser, &|prepare| prepare.takeover.merge = true);
-    refused(&loser, &|prepare| prepare.takeover.moving = range(21, 30));
-    refused(&loser, &|prepare| prepare.takeover.moving = range(20, 200));
-    refused(&loser, &|prepare| prepare.gainer.members = members(&[1, 2, 4]));
+    refused(&source, &|prepare| prepare.transfer.range_version.0 += 1);
+    refused(&source, &|prepare| prepare.transfer.configuration_version.0 += 1);
+    refused(&source, &|prepare| prepare.transfer.operations.0 += 1);
+    refused(&source, &|prepare| prepare.transfer.source = GroupId(3));
+    refused(&source, &|prepare| prepare.transfer.merge = true);
+    refused(&source, &|prepare| prepare.transfer.moving = range(21, 30));
+    refused(&source, &|prepare| prepare.transfer.moving = range(20, 200));
+    refused(&source, &|prepare| prepare.target.members = members(&[1, 2, 4]));
     refused(&third, &|_| {});
-    // One that coordinates is locked too.
-    let mut coordinates = loser.clone();
-    assert!(coordinates.begin(&begin_of(&loser, &third, third.range.clone()), Slot(5)));
+    // A group that coordinates its own transfer votes no.
+    let mut coordinates = source.clone();
+    assert!(coordinates.begin(&begin_of(&source, &third, third.range.clone()), Slot(5)));
     refused(&coordinates, &|_| {});
-    let mut locked = loser;
+    let mut locked = source;
     assert!(locked.prepare(&fits, Slot(7), 0, Bytes::new));
     refused(&locked, &|_| {});
-    refused(&locked, &|prepare| prepare.takeover.operations.0 += 1);
+    refused(&locked, &|prepare| prepare.transfer.operations.0 += 1);
 }
 
 #[test]
-fn only_who_owes_nothing_is_merged_away() {
-    let [mut gainer, loser] = ring(&[10, 200]).try_into().unwrap();
-    let begin = begin_of(&gainer, &loser, loser.range.clone());
-    assert!(gainer.begin(&begin, Slot(5)));
-    let merge = prepare_of(&gainer);
-    let mut owes = loser.clone();
-    let operation = OperationId { coordinator: owes.group, slot: Slot(2) };
-    owes.outbox = vec![Obligation::Bury { operation, loser: GroupId(8), at: Slot(3) }];
-    assert!(owes.prepare_refusal(&merge).is_some());
-    assert!(owes.settle(operation));
-    assert_eq!(owes.prepare_refusal(&merge), None);
-    // A part may go all the same.
-    owes.outbox = vec![Obligation::Tell { operation, loser: gainer.link(), committed: None }];
+fn merge_needs_an_empty_source_outbox() {
+    let [mut target, source] = ring(&[10, 200]).try_into().unwrap();
+    let begin = begin_of(&target, &source, source.range.clone());
+    assert!(target.begin(&begin, Slot(5)));
+    let merge = prepare_of(&target);
+    let mut unsettled = source.clone();
+    let operation = OperationId { coordinator: unsettled.group, slot: Slot(2) };
+    unsettled.outbox = vec![OutboxItem::Tombstone { operation, source: GroupId(8), at: Slot(3) }];
+    assert!(unsettled.prepare_refusal(&merge).is_some());
+    assert!(unsettled.settle(operation));
+    assert_eq!(unsettled.prepare_refusal(&merge), None);
+    // A repartition does not need an empty outbox.
+    unsettled.outbox = vec![OutboxItem::Deliver { operation, source: target.link(), committed: None }];
     let moving = range(200, 220);
-    let part = Prepare { takeover: takeover(&owes, moving), ..merge };
-    assert_eq!(owes.prepare_refusal(&part), None);
+    let part = Prepare { transfer: transfer_of(&unsettled, moving), ..merge };
+    assert_eq!(unsettled.prepare_refusal(&part), None);
 }
 
 #[test]
-fn a_yes_tells_what_moves() {
-    let [mut gainer, mut loser, third] = ring(&[10, 20, 200]).try_into().unwrap();
-    loser.absorbed = vec![(GroupId(30), Slot(2)), (GroupId(31), Slot(3))];
-    let (of_part, of_all) = (range(20, 30), loser.range.clone());
-    let (mut other_gainer, mut other_loser) = (gainer.clone(), loser.clone());
-    let (_, part) = lock(&mut gainer, &mut loser, of_part);
-    let (_, all) = lock(&mut other_gainer, &mut other_loser, of_all);
-    for surrender in [&part, &all] {
-        assert_eq!((surrender.seal, surrender.stamp, surrender.forgotten), (Slot(7), Version(200), Version(20)));
-        assert_eq!((surrender.log_time, surrender.feature_level), (LogTime(2_000), FeatureLevel(2)));
+fn yes_vote_describes_the_moving_range() {
+    let [mut target, mut source, third] = ring(&[10, 20, 200]).try_into().unwrap();
+    source.absorbed = vec![(GroupId(30), Slot(2)), (GroupId(31), Slot(3))];
+    let (of_part, of_all) = (range(20, 30), source.range.clone());
+    let (mut other_target, mut other_source) = (target.clone(), source.clone());
+    let (_, part) = lock(&mut target, &mut source, of_part);
+    let (_, all) = lock(&mut other_target, &mut other_source, of_all);
+    for sealed_range in [&part, &all] {
+        assert_eq!(
+            (sealed_range.seal, sealed_range.revision, sealed_range.evicted_revision),
+            (Slot(7), Version(200), Version(20))
+        );
+        assert_eq!((sealed_range.log_time, sealed_range.feature_level), (LogTime(2_000), FeatureLevel(2)));
     }
     assert_eq!((part.keys, part.bytes, part.idempotency_records), (8, 80, 3));
     assert_eq!((part.outer, part.absorbed.len(), &part.lanes[..]), (None, 0, &b"lanes"[..]));
-    // Each member has the lanes of a group that ends.
+    // The vote for a merge carries no lanes (write deduplication records), because each member of the target group
+    // finds the source's lanes on its own node.
     assert_eq!((all.keys, all.bytes, all.idempotency_records), (16, 160, 6));
     assert_eq!(
         (all.outer, all.absorbed, &all.lanes[..]),
         (Some(third.link()), vec![GroupId(30), GroupId(31)], &b""[..])
     );
-    assert_eq!((loser.operations, other_loser.operations), (OperationCounter(1), OperationCounter(1)));
-    // What is sealed is not served, the rest is.
-    assert_eq!((loser.served(), other_loser.served()), (Some(range(30, 200)), None));
-    assert_eq!(gainer.served(), Some(gainer.range.clone()));
+    assert_eq!((source.operations, other_source.operations), (OperationCounter(1), OperationCounter(1)));
+    // The source serves only the unsealed part of its range.
+    assert_eq!((source.served(), other_source.served()), (Some(range(30, 200)), None));
+    assert_eq!(target.served(), Some(target.range.clone()));
 }
 
 #[test]
 fn a_successor_is_merged() {
-    let [mut gainer, mut loser, third] = ring(&[10, 20, 200]).try_into().unwrap();
-    loser.absorbed = vec![(GroupId(30), Slot(2))];
-    let before = (gainer.clone(), loser.clone());
-    let moving = loser.range.clone();
-    let Reshaped::Gained { operation, takeover, surrender, offset_micros } = take(&mut gainer, &mut loser, moving)
+    let [mut target, mut source, third] = ring(&[10, 20, 200]).try_into().unwrap();
+    source.absorbed = vec![(GroupId(30), Slot(2))];
+    let before = (target.clone(), source.clone());
+    let moving = source.range.clone();
+    let RangeChange::Gained { operation, transfer, sealed_range, offset_micros } =
+        take(&mut target, &mut source, moving)
     else {
         panic!("nothing was gained")
     };
     assert_eq!(operation, OperationId { coordinator: GroupId(1), slot: Slot(5) });
-    assert_eq!((takeover.loser, takeover.merge, surrender.seal), (GroupId(2), true, Slot(7)));
-    assert_eq!(offset_micros, 0, "the gainer's clock is no more than a moment behind");
-    assert_eq!((&gainer.range, gainer.range_version, gainer.reshaped), (&range(10, 200), RangeVersion(21), Slot(6)));
-    assert_eq!((gainer.stamp, gainer.forgotten, gainer.feature_level), (Version(200), Version(20), FeatureLevel(2)));
-    assert_eq!((gainer.log_time, gainer.operations), (before.0.log_time, before.0.operations));
-    assert_eq!((gainer.keys, gainer.bytes, gainer.counted), (24, 240, false));
-    assert_eq!(gainer.pending, None);
-    assert_eq!(gainer.outbox, [Obligation::Bury { operation, loser: GroupId(2), at: Slot(6) }]);
-    assert_eq!(gainer.absorbed, [(GroupId(30), Slot(6)), (GroupId(2), Slot(6))]);
-    assert_eq!(named(&gainer.links.successor), named(&third.link()));
-    assert_eq!(gainer.links.predecessor, before.0.links.predecessor);
-    assert!(gainer.settle(operation) && !gainer.settle(operation));
-    assert_eq!(gainer.outbox, []);
+    assert_eq!((transfer.source, transfer.merge, sealed_range.seal), (GroupId(2), true, Slot(7)));
+    assert_eq!(offset_micros, 0, "a small offset is rounded to zero");
+    assert_eq!(
+        (&target.range, target.range_version, target.range_changed_at),
+        (&range(10, 200), RangeVersion(21), Slot(6))
+    );
+    assert_eq!(
+        (target.revision, target.evicted_revision, target.feature_level),
+        (Version(200), Version(20), FeatureLevel(2))
+    );
+    assert_eq!((target.log_time, target.operations), (before.0.log_time, before.0.operations));
+    assert_eq!((target.keys, target.bytes, target.has_exact_counts), (24, 240, false));
+    assert_eq!(target.pending, None);
+    assert_eq!(target.outbox, [OutboxItem::Tombstone { operation, source: GroupId(2), at: Slot(6) }]);
+    assert_eq!(target.absorbed, [(GroupId(30), Slot(6)), (GroupId(2), Slot(6))]);
+    assert_eq!(named(&target.links.successor), named(&third.link()));
+    assert_eq!(target.links.predecessor, before.0.links.predecessor);
+    assert!(target.settle(operation) && !target.settle(operation));
+    assert_eq!(target.outbox, []);
 }
 
 #[test]
 fn a_predecessor_is_merged() {
-    let [first, mut loser, mut gainer] = ring(&[10, 20, 200]).try_into().unwrap();
-    let moving = loser.range.clone();
-    let Reshaped::Gained { offset_micros, .. } = take(&mut gainer, &mut loser, moving) else { panic!() };
+    let [first, mut source, mut target] = ring(&[10, 20, 200]).try_into().unwrap();
+    let moving = source.range.clone();
+    let RangeChange::Gained { offset_micros, .. } = take(&mut target, &mut source, moving) else { panic!() };
     assert_eq!(offset_micros, 0);
-    assert_eq!((&gainer.range, gainer.range_version), (&range(20, 10), RangeVersion(31)));
-    assert_eq!(named(&gainer.links.predecessor), named(&first.link()));
-    assert_eq!(named(&gainer.links.successor), named(&first.link()));
-    assert_eq!((gainer.stamp, gainer.forgotten, gainer.feature_level), (Version(300), Version(30), FeatureLevel(3)));
+    assert_eq!((&target.range, target.range_version), (&range(20, 10), RangeVersion(31)));
+    assert_eq!(named(&target.links.predecessor), named(&first.link()));
+    assert_eq!(named(&target.links.successor), named(&first.link()));
+    assert_eq!(
+        (target.revision, target.evicted_revision, target.feature_level),
+        (Version(300), Version(30), FeatureLevel(3))
+    );
 }
 
 #[test]
-fn of_two_groups_one_is_left_and_is_its_own_neighbour() {
+fn last_group_links_to_itself() {
     for gains in [0, 1] {
         let mut both = ring(&[10, 200]);
-        let mut loser = both.remove(1 - gains);
-        let mut gainer = both.remove(0);
-        let moving = loser.range.clone();
-        take(&mut gainer, &mut loser, moving);
-        assert!(gainer.range.is_whole());
-        let own = gainer.link();
-        assert_eq!((&gainer.links.predecessor, &gainer.links.successor), (&own, &own));
+        let mut source = both.remove(1 - gains);
+        let mut target = both.remove(0);
+        let moving = source.range.clone();
+        take(&mut target, &mut source, moving);
+        assert!(target.range.is_whole());
+        let own = target.link();
+        assert_eq!((&target.links.predecessor, &target.links.successor), (&own, &own));
     }
 }
 
 #[test]
-fn of_three_groups_two_are_left_and_are_neighbours_twice() {
-    let [mut gainer, mut loser, third] = ring(&[10, 20, 200]).try_into().unwrap();
-    let moving = loser.range.clone();
-    take(&mut gainer, &mut loser, moving);
-    assert_eq!(named(&gainer.links.predecessor), named(&third.link()));
-    assert_eq!(named(&gainer.links.successor), named(&third.link()));
-    // The third is told, and believes it of both sides.
-    assert!(third.is_news(&gainer.link(), false) && third.is_news(&gainer.link(), true));
+fn last_two_groups_link_to_each_other() {
+    let [mut target, mut source, third] = ring(&[10, 20, 200]).try_into().unwrap();
+    let moving = source.range.clone();
+    take(&mut target, &mut source, moving);
+    assert_eq!(named(&target.links.predecessor), named(&third.link()));
+    assert_eq!(named(&target.links.successor), named(&third.link()));
+    // The third group accepts the merge's target group as both its predecessor and its successor.
+    assert!(third.is_link_update(&target.link(), false) && third.is_link_update(&target.link(), true));
 }
 
-/// Moves the boundary between the first two of these groups; who gains, what moves, and the ranges that come of it.
+/// Moves the boundary between the first two groups, and checks that they end up with `ranges`.
 fn shift(boundaries: &[u8], first_gains: bool, moving: KeyRange, ranges: [KeyRange; 2]) {
     let mut groups = ring(boundaries);
     let others: Vec<GroupState> = groups.split_off(2);
@@ -453,11 +477,11 @@ fn shift(boundaries: &[u8], first_gains: bool, moving: KeyRange, ranges: [KeyRan
     } else {
         take(&mut second, &mut first, moving.clone())
     };
-    assert!(matches!(gained, Reshaped::Gained { .. }));
+    assert!(matches!(gained, RangeChange::Gained { .. }));
     assert_eq!([first.range.clone(), second.range.clone()], ranges);
     assert_eq!((first.range_version, second.range_version), (version, version));
     assert_eq!((first.pending.as_ref(), second.pending.as_ref()), (None, None));
-    // They know each other as they are; on a ring of two, on both sides. What lies beyond is as it was.
+    // The two groups have current links to each other. Links to other groups are unchanged.
     assert_eq!(named(&first.links.successor), named(&second.link()));
     assert_eq!(named(&second.links.predecessor), named(&first.link()));
     let (before, behind) = match (others.first(), others.last()) {
@@ -466,17 +490,18 @@ fn shift(boundaries: &[u8], first_gains: bool, moving: KeyRange, ranges: [KeyRan
     };
     assert_eq!(named(&first.links.predecessor), named(&before));
     assert_eq!(named(&second.links.successor), named(&behind));
-    // Half of what the loser has is thought to move; nothing is counted twice.
+    // The counters become estimates, but their sum is unchanged.
     assert_eq!((first.keys + second.keys, first.bytes + second.bytes), (24, 240));
-    assert!(!first.counted && !second.counted);
-    let (gainer, loser) = if first_gains { (&first, &second) } else { (&second, &first) };
-    assert_eq!((gainer.reshaped, loser.reshaped), (Slot(6), Slot(8)));
-    assert!(matches!(&gainer.outbox[..], [Obligation::Tell { committed: Some(Slot(6)), .. }]));
-    assert_eq!((loser.outbox.len(), loser.absorbed.len(), gainer.absorbed.len()), (0, 0, 0));
-    // The loser heard a vote and an outcome; it goes on under its own clocks.
-    assert_eq!((loser.operations, gainer.operations), (OperationCounter(2), OperationCounter(0)));
-    assert_eq!((gainer.stamp, gainer.feature_level), (Version(200), FeatureLevel(2)));
-    assert_eq!(loser.stamp, Version(100 * loser.group.0));
+    assert!(!first.has_exact_counts && !second.has_exact_counts);
+    let (grown, shrunk) = if first_gains { (&first, &second) } else { (&second, &first) };
+    assert_eq!((grown.range_changed_at, shrunk.range_changed_at), (Slot(6), Slot(8)));
+    assert!(matches!(&grown.outbox[..], [OutboxItem::Deliver { committed: Some(Slot(6)), .. }]));
+    assert_eq!((shrunk.outbox.len(), shrunk.absorbed.len(), grown.absorbed.len()), (0, 0, 0));
+    // The source group has incremented its operation counter twice, for the vote and for the outcome. Its revision is
+    // unchanged.
+    assert_eq!((shrunk.operations, grown.operations), (OperationCounter(2), OperationCounter(0)));
+    assert_eq!((grown.revision, grown.feature_level), (Version(200), FeatureLevel(2)));
+    assert_eq!(shrunk.revision, Version(100 * shrunk.group.0));
 }
 
 #[test]
@@ -487,7 +512,7 @@ fn a_boundary_moves_either_way() {
         shift(&boundaries, true, range(100, 150), [range(10, 150), range(150, end)]);
         shift(&boundaries, false, range(50, 100), [range(10, 50), range(50, end)]);
     }
-    // Past the last position, with a boundary on either side of it.
+    // The boundary can also move across the end of the ring.
     shift(&[150, 200, 20], true, range(200, 5), [range(150, 5), range(5, 20)]);
     shift(&[150, 200, 20], true, range(200, 250), [range(150, 250), range(250, 20)]);
     shift(&[200, 20, 100], false, range(250, 20), [range(200, 250), range(250, 100)]);
@@ -496,78 +521,80 @@ fn a_boundary_moves_either_way() {
 }
 
 #[test]
-fn an_abort_leaves_all_but_the_counters() {
+fn abort_changes_only_the_operation_counter() {
     for moving in [range(20, 200), range(20, 100)] {
-        let [mut gainer, mut loser, _] = ring(&[10, 20, 200]).try_into().unwrap();
-        let before = (gainer.clone(), loser.clone());
-        let (operation, surrender) = lock(&mut gainer, &mut loser, moving);
-        assert_eq!(gainer.decide(&Decide { operation, commit: None }, Slot(6)), None);
-        assert_eq!(gainer.outbox, [Obligation::Tell { operation, loser: before.1.link(), committed: None }]);
+        let [mut target, mut source, _] = ring(&[10, 20, 200]).try_into().unwrap();
+        let before = (target.clone(), source.clone());
+        let (operation, sealed_range) = lock(&mut target, &mut source, moving);
+        assert_eq!(target.decide(&Decide { operation, commit: None }, Slot(6)), None);
+        assert_eq!(target.outbox, [OutboxItem::Deliver { operation, source: before.1.link(), committed: None }]);
         // The first decision wins.
-        let late = gainer.clone();
-        assert_eq!(gainer.decide(&Decide { operation, commit: Some(surrender) }, Slot(7)), None);
-        assert_eq!(gainer, late);
-        assert_eq!(loser.resolve(&Resolve { operation, committed: None }, Slot(8)), None);
-        assert!(gainer.settle(operation));
-        assert_eq!(gainer, before.0);
-        assert_eq!(loser.operations, OperationCounter(2));
-        assert_eq!(GroupState { operations: OperationCounter(0), ..loser }, before.1);
+        let late = target.clone();
+        assert_eq!(target.decide(&Decide { operation, commit: Some(sealed_range) }, Slot(7)), None);
+        assert_eq!(target, late);
+        assert_eq!(source.resolve(&Resolve { operation, committed: None }, Slot(8)), None);
+        assert!(target.settle(operation));
+        assert_eq!(target, before.0);
+        assert_eq!(source.operations, OperationCounter(2));
+        assert_eq!(GroupState { operations: OperationCounter(0), ..source }, before.1);
     }
 }
 
 #[test]
 fn a_decision_on_another_operation_does_nothing() {
-    let [mut gainer, mut loser] = ring(&[10, 200]).try_into().unwrap();
-    let moving = loser.range.clone();
-    let (operation, surrender) = lock(&mut gainer, &mut loser, moving);
+    let [mut target, mut source] = ring(&[10, 200]).try_into().unwrap();
+    let moving = source.range.clone();
+    let (operation, sealed_range) = lock(&mut target, &mut source, moving);
     let other = OperationId { slot: Slot(4), ..operation };
-    let before = (gainer.clone(), loser.clone());
-    for commit in [None, Some(surrender.clone())] {
-        assert_eq!(gainer.decide(&Decide { operation: other, commit }, Slot(6)), None);
-        assert_eq!(gainer, before.0);
+    let before = (target.clone(), source.clone());
+    for commit in [None, Some(sealed_range.clone())] {
+        assert_eq!(target.decide(&Decide { operation: other, commit }, Slot(6)), None);
+        assert_eq!(target, before.0);
     }
-    // The loser counts what it hears, and stays locked.
-    assert_eq!(loser.resolve(&Resolve { operation: other, committed: None }, Slot(8)), None);
-    assert_eq!((loser.operations, &loser.pending), (OperationCounter(2), &before.1.pending));
-    // A loser decides nothing.
-    assert_eq!(loser.decide(&Decide { operation, commit: None }, Slot(9)), None);
-    assert_eq!(loser.pending, before.1.pending);
-    // A group that was merged does not end itself.
-    assert_eq!(loser.resolve(&Resolve { operation, committed: Some(Slot(6)) }, Slot(10)), None);
-    assert_eq!((loser.range, loser.pending), (before.1.range, before.1.pending));
+    // The outcome of a different operation increments the source group's operation counter, but leaves its transfer
+    // pending.
+    assert_eq!(source.resolve(&Resolve { operation: other, committed: None }, Slot(8)), None);
+    assert_eq!((source.operations, &source.pending), (OperationCounter(2), &before.1.pending));
+    // A decision entry has no effect at the source.
+    assert_eq!(source.decide(&Decide { operation, commit: None }, Slot(9)), None);
+    assert_eq!(source.pending, before.1.pending);
+    // A `Resolve` entry for a committed merge does not end the source group. The source group is ended by the target
+    // group's replicas.
+    assert_eq!(source.resolve(&Resolve { operation, committed: Some(Slot(6)) }, Slot(10)), None);
+    assert_eq!((source.range, source.pending), (before.1.range, before.1.pending));
 }
 
 #[test]
-fn a_prepare_that_comes_after_its_abort_locks_nobody() {
-    let [mut gainer, mut loser] = ring(&[10, 200]).try_into().unwrap();
-    let begin = begin_of(&gainer, &loser, loser.range.clone());
-    assert!(gainer.begin(&begin, Slot(5)));
-    let late = prepare_of(&gainer);
-    gainer.decide(&Decide { operation: late.operation, commit: None }, Slot(6));
-    // The loser hears of the operation for the first time by its end.
-    assert_eq!(loser.resolve(&Resolve { operation: late.operation, committed: None }, Slot(7)), None);
-    assert!(gainer.settle(late.operation));
-    assert!(loser.prepare_refusal(&late).is_some());
-    assert!(!loser.prepare(&late, Slot(8), 0, Bytes::new));
-    assert_eq!(loser.pending, None);
-    // The next operation asks anew and is not held up.
-    take(&mut gainer, &mut loser, range(200, 250));
+fn prepare_after_abort_does_not_seal() {
+    let [mut target, mut source] = ring(&[10, 200]).try_into().unwrap();
+    let begin = begin_of(&target, &source, source.range.clone());
+    assert!(target.begin(&begin, Slot(5)));
+    let late = prepare_of(&target);
+    target.decide(&Decide { operation: late.operation, commit: None }, Slot(6));
+    // The abort reaches the source before the vote request does.
+    assert_eq!(source.resolve(&Resolve { operation: late.operation, committed: None }, Slot(7)), None);
+    assert!(target.settle(late.operation));
+    assert!(source.prepare_refusal(&late).is_some());
+    assert!(!source.prepare(&late, Slot(8), 0, Bytes::new));
+    assert_eq!(source.pending, None);
+    // A new transfer still succeeds.
+    take(&mut target, &mut source, range(200, 250));
 }
 
 #[test]
-fn a_repeated_outcome_narrows_once() {
-    let [mut gainer, mut loser] = ring(&[10, 200]).try_into().unwrap();
-    take(&mut gainer, &mut loser, range(200, 250));
-    let operation = gainer.outbox[0].operation();
-    let before = loser.clone();
-    assert_eq!(loser.resolve(&Resolve { operation, committed: Some(Slot(6)) }, Slot(9)), None);
-    assert_eq!(GroupState { operations: before.operations, ..loser }, before);
+fn duplicate_resolve_has_no_effect() {
+    let [mut target, mut source] = ring(&[10, 200]).try_into().unwrap();
+    take(&mut target, &mut source, range(200, 250));
+    let operation = target.outbox[0].operation();
+    let before = source.clone();
+    assert_eq!(source.resolve(&Resolve { operation, committed: Some(Slot(6)) }, Slot(9)), None);
+    assert_eq!(GroupState { operations: before.operations, ..source }, before);
 }
 
-/// Of four groups in a row the second still takes the fourth for its predecessor, which it was before the first came to be.
-/// The fourth is what lies behind the third, but not what lies before the second.
+/// In a ring of four groups, the second has an outdated link that names the fourth as its predecessor. A merge then
+/// makes the fourth group the second's successor. The merge must not refresh the outdated predecessor link.
 #[test]
-fn who_was_the_neighbour_on_the_other_side_is_that_no_more() {
+fn transfer_does_not_refresh_the_opposite_link() {
     for merge in [true, false] {
         let [first, mut second, mut third, fourth] = ring(&[10, 20, 100, 200]).try_into().unwrap();
         let old = Link { range: range(200, 20), range_version: RangeVersion(9), ..fourth.link() };
@@ -577,59 +604,61 @@ fn who_was_the_neighbour_on_the_other_side_is_that_no_more() {
             take(&mut second, &mut third, moving);
             assert_eq!(named(&second.links.successor), named(&fourth.link()));
             assert_eq!(second.links.predecessor, old);
-            assert!(second.is_news(&first.link(), false), "whoever has come in between is heard");
+            assert!(second.is_link_update(&first.link(), false), "the real predecessor is accepted");
         } else {
-            // The same of one that loses: the third is the gainer, and was before the second once.
+            // A transfer must not refresh the source group's outdated predecessor link either, even if that link names
+            // the target group.
             second.links.predecessor.group = third.group;
             take(&mut third, &mut second, range(50, 100));
             assert_eq!(second.links.predecessor, Link { group: third.group, ..old });
-            assert!(second.is_news(&first.link(), false));
+            assert!(second.is_link_update(&first.link(), false));
         }
     }
 }
 
-/// What a merged group takes for its outer neighbour may be the gainer as it was, or, if it has just been through the same,
-/// the merged group itself. Such a link has no say in what comes later.
+/// In a merge, the target group can inherit an outdated link that names the target or the source group. The version of
+/// such a link must not block later updates.
 #[test]
-fn a_link_that_was_wrong_when_it_was_handed_on_is_replaced_by_any_that_fits() {
+fn adjacent_link_replaces_a_wrong_inherited_link() {
     let [first, mut second, mut third, mut fourth] = ring(&[10, 20, 100, 200]).try_into().unwrap();
-    // The third has the second for a neighbour on both sides, for before there was a first it was.
+    // The second group still names the third as its predecessor, which was correct before the first group existed.
     second.links.predecessor = Link { range: range(20, 10), range_version: RangeVersion(5), ..third.link() };
     let moving = second.range.clone();
     take(&mut third, &mut second, moving);
     assert_eq!(third.links.predecessor.group, third.group);
-    assert!(third.is_news(&first.link(), false));
+    assert!(third.is_link_update(&first.link(), false));
     third.outbox.clear();
     let moving = third.range.clone();
     take(&mut fourth, &mut third, moving);
     assert!(fourth.links.predecessor.range_version > first.range_version);
-    assert!(fourth.relink(&[first.link()]), "an older range, but it lies there");
+    assert!(fourth.relink(&[first.link()]), "an adjacent link wins despite its older version");
     assert_eq!(fourth.links.predecessor, first.link());
 }
 
 #[test]
 fn only_the_last_of_many_merged_groups_are_remembered() {
-    let [mut gainer, mut loser] = ring(&[10, 200]).try_into().unwrap();
+    let [mut target, mut source] = ring(&[10, 200]).try_into().unwrap();
     let some = |from: u64| (from..from + 50).map(|id| (GroupId(id), Slot(1))).collect::<Vec<_>>();
-    (gainer.absorbed, loser.absorbed) = (some(100), some(200));
-    let moving = loser.range.clone();
-    take(&mut gainer, &mut loser, moving);
-    assert_eq!(gainer.absorbed.len(), MAX_ABSORBED);
-    assert_eq!(gainer.absorbed.first(), Some(&(GroupId(137), Slot(1))));
-    assert_eq!(gainer.absorbed.last(), Some(&(GroupId(2), Slot(6))));
+    (target.absorbed, source.absorbed) = (some(100), some(200));
+    let moving = source.range.clone();
+    take(&mut target, &mut source, moving);
+    assert_eq!(target.absorbed.len(), MAX_ABSORBED);
+    assert_eq!(target.absorbed.first(), Some(&(GroupId(137), Slot(1))));
+    assert_eq!(target.absorbed.last(), Some(&(GroupId(2), Slot(6))));
 }
 
 #[test]
-fn news_of_neighbours_is_what_is_later_and_lies_next_to_the_arc() {
+fn link_update_must_be_newer_and_adjacent() {
     let [first, second, third] = ring(&[10, 20, 200]).try_into().unwrap();
-    let news = |state: &GroupState, link: &Link| (state.is_news(link, false), state.is_news(link, true));
+    let news = |state: &GroupState, link: &Link| (state.is_link_update(link, false), state.is_link_update(link, true));
     assert_eq!(news(&second, &first.link()), (false, false), "it is known");
     let mut link = first.link();
     link.configuration_version.0 += 1;
     assert_eq!(news(&second, &link), (true, false));
     link.range_version.0 -= 1;
     assert_eq!(news(&second, &link), (false, false), "the range is an older one");
-    // Another group must have a higher version of the range; that of its members says nothing.
+    // A new link that names a different group than the stored link is accepted only if the new link has a higher range
+    // version. The configuration versions are irrelevant.
     let other = |range_version: u64, end: u8| Link {
         group: GroupId(77),
         range_version: RangeVersion(range_version),
@@ -650,26 +679,26 @@ fn news_of_neighbours_is_what_is_later_and_lies_next_to_the_arc() {
     assert!(state.relink(&[other(15, 20), later.clone(), other(12, 20)]));
     assert_eq!((&state.links.predecessor, &state.links.successor), (&other(15, 20), &later));
     assert_eq!(state.links.version, second.links.version.next());
-    // The only group believes that it is its own neighbour until it hears of another.
+    // A group that links to itself accepts any adjacent group.
     let mut alone = group(1, 0, 9);
-    assert!(alone.is_news(&Link { range: range(9, 0), ..other(0, 0) }, true));
+    assert!(alone.is_link_update(&Link { range: range(9, 0), ..other(0, 0) }, true));
     assert!(alone.relink(&[Link { range: range(9, 0), ..other(0, 0) }]));
     assert_eq!((alone.links.predecessor.group, alone.links.successor.group), (GroupId(77), GroupId(77)));
     assert!(!is_newer(&first.link(), &first.link()));
 }
 
 #[test]
-fn pending_and_owed_read_back() {
-    let [mut gainer, mut loser] = ring(&[10, 200]).try_into().unwrap();
-    let moving = loser.range.clone();
-    let (operation, _) = lock(&mut gainer, &mut loser, moving);
-    for state in [&gainer, &loser] {
+fn pending_operation_round_trips() {
+    let [mut target, mut source] = ring(&[10, 200]).try_into().unwrap();
+    let moving = source.range.clone();
+    let (operation, _) = lock(&mut target, &mut source, moving);
+    for state in [&target, &source] {
         assert_eq!(GroupState::from_all(state.to_bytes()).as_ref(), Ok(state));
         assert_eq!(state.pending.as_ref().unwrap().operation(), operation);
-        assert_eq!(state.pending.as_ref().unwrap().takeover().loser, loser.group);
+        assert_eq!(state.pending.as_ref().unwrap().transfer().source, source.group);
     }
-    let message = GroupMessage::Answer { operation, standing: Standing::Committed { at: Slot(9) } };
-    let envelope = GroupEnvelope { from: gainer.group, to: loser.group, message };
+    let message = GroupMessage::OutcomeReply { operation, status: TransferStatus::Committed { at: Slot(9) } };
+    let envelope = GroupEnvelope { from: target.group, to: source.group, message };
     assert_eq!(GroupEnvelope::from_all(envelope.to_bytes()), Ok(envelope));
     assert_eq!(operation.to_string(), "0000000000000001:5");
 }
@@ -681,129 +710,133 @@ fn recover_of(state: &GroupState, survivors: &[u64]) -> Recover {
         survivors: survivors.iter().map(|node| NodeId(*node)).collect(),
         range_version: state.range_version,
         kept: None,
-        spared: Vec::new(),
+        already_removed: Vec::new(),
     }
 }
 
 #[test]
-fn the_survivors_of_a_group_go_on_with_all_that_it_had() {
+fn recovered_group_inherits_the_state() {
     let mut ring = ring(&[0, 100, 200]);
     let mut parent = ring.remove(1);
     parent.absorbed = vec![(GroupId(7), Slot(30))];
     parent.operations = OperationCounter(4);
     let before = parent.clone();
-    let child = parent.recover(&recover_of(&before, &[2, 3]), Slot(50)).expect("it fits");
-    assert_eq!((child.group, child.applied, child.reshaped), (GroupId(99), Slot(1), Slot(1)));
+    let child = parent.recover(&recover_of(&before, &[2, 3]), Slot(50)).expect("a valid entry");
+    assert_eq!((child.group, child.applied, child.range_changed_at), (GroupId(99), Slot(1), Slot(1)));
     assert_eq!((&child.range, child.range_version), (&before.range, before.range_version.next()));
     assert_eq!(
         (&child.links.predecessor, &child.links.successor),
         (&before.links.predecessor, &before.links.successor)
     );
-    assert_eq!((child.keys, child.stamp, child.forgotten), (before.keys, before.stamp, before.forgotten));
+    assert_eq!(
+        (child.keys, child.revision, child.evicted_revision),
+        (before.keys, before.revision, before.evicted_revision)
+    );
     assert_eq!((child.log_time, child.operations), (before.log_time, before.operations));
     assert!(child.configuration.version > before.configuration.version);
     let nodes: Vec<u64> = child.configuration.voters().map(|member| member.node.0).collect();
     assert_eq!(nodes, [2, 3]);
     assert_eq!(child.absorbed, [(GroupId(7), Slot(1)), (before.group, Slot(1))]);
-    assert!(matches!(child.outbox[..], [Obligation::Bury { loser, at: Slot(1), .. }] if loser == before.group));
+    assert!(matches!(child.outbox[..], [OutboxItem::Tombstone { source, at: Slot(1), .. }] if source == before.group));
     let recovered = &child.recovered[0];
     assert_eq!((recovered.group, recovered.at), (before.group, Slot(50)));
-    assert_eq!((&recovered.survivors[..], &recovered.condemned[..]), (&[NodeId(2), NodeId(3)][..], &[NodeId(1)][..]));
-    assert_eq!(parent.reshaped, Slot(50));
+    assert_eq!((&recovered.survivors[..], &recovered.fenced[..]), (&[NodeId(2), NodeId(3)][..], &[NodeId(1)][..]));
+    assert_eq!(parent.range_changed_at, Slot(50));
 }
 
 #[test]
-fn what_was_owed_to_another_group_is_owed_by_the_survivors() {
+fn recovered_group_inherits_undelivered_outcomes() {
     let mut ring = ring(&[0, 100]);
-    let (mut loser, mut gainer) = (ring.remove(1), ring.remove(0));
-    take(&mut gainer, &mut loser, range(100, 150));
-    let told = gainer.outbox[0].clone();
-    let Obligation::Tell { operation, committed: Some(Slot(6)), .. } = told else { panic!("{told:?}") };
-    let child = gainer.recover(&recover_of(&gainer.clone(), &[1]), Slot(9)).expect("it fits");
-    assert_eq!(child.outbox[0], told);
-    assert_eq!(child.gained[0], Gain { operation, at: Slot(1), loser: loser.group, seal: Slot(7) });
-    assert_eq!(child.recovered[0].gained, [(operation, Slot(6))]);
+    let (mut source, mut target) = (ring.remove(1), ring.remove(0));
+    take(&mut target, &mut source, range(100, 150));
+    let item = target.outbox[0].clone();
+    let OutboxItem::Deliver { operation, committed: Some(Slot(6)), .. } = item else { panic!("{item:?}") };
+    let child = target.recover(&recover_of(&target.clone(), &[1]), Slot(9)).expect("a valid entry");
+    assert_eq!(child.outbox[0], item);
+    assert_eq!(child.transfers_in[0], Import { operation, at: Slot(1), source: source.group, seal: Slot(7) });
+    assert_eq!(child.recovered[0].transfers_in, [(operation, Slot(6))]);
 }
 
 #[test]
 fn a_whole_ring_recovered_is_its_own_neighbour() {
     let mut only = group(1, 0, 0);
-    let child = only.recover(&recover_of(&only.clone(), &[3]), Slot(2)).expect("it fits");
+    let child = only.recover(&recover_of(&only.clone(), &[3]), Slot(2)).expect("a valid entry");
     assert_eq!(named(&child.links.successor), named(&child.link()));
     assert_eq!(named(&child.links.predecessor), named(&child.link()));
 }
 
 #[test]
-fn a_recovery_that_does_not_fit_does_nothing() {
+fn invalid_recovery_has_no_effect() {
     let mut ring = ring(&[0, 100]);
-    let (mut loser, mut gainer) = (ring.remove(1), ring.remove(0));
-    let good = recover_of(&gainer, &[1, 2]);
+    let (mut source, mut target) = (ring.remove(1), ring.remove(0));
+    let good = recover_of(&target, &[1, 2]);
     let bad = [
         Recover { range_version: RangeVersion(1), ..good.clone() },
-        Recover { child: gainer.group, ..good.clone() },
+        Recover { child: target.group, ..good.clone() },
         Recover { leader: NodeId(3), ..good.clone() },
         Recover { survivors: vec![NodeId(1), NodeId(9)], ..good.clone() },
         Recover { survivors: vec![NodeId(2), NodeId(1)], ..good.clone() },
         Recover { survivors: Vec::new(), ..good.clone() },
     ];
     for recover in bad {
-        let before = gainer.clone();
-        assert_eq!(gainer.recover(&recover, Slot(4)), None, "{recover:?}");
-        assert_eq!(gainer, before);
+        let before = target.clone();
+        assert_eq!(target.recover(&recover, Slot(4)), None, "{recover:?}");
+        assert_eq!(target, before);
     }
-    // Nor while anything is open, on either side.
-    let moving = loser.range.clone();
-    lock(&mut gainer, &mut loser, moving);
-    assert_eq!(gainer.recover(&good, Slot(8)), None);
-    assert_eq!(loser.recover(&recover_of(&loser.clone(), &[1]), Slot(8)), None);
+    // Neither side of a pending transfer can be recovered.
+    let moving = source.range.clone();
+    lock(&mut target, &mut source, moving);
+    assert_eq!(target.recover(&good, Slot(8)), None);
+    assert_eq!(source.recover(&recover_of(&source.clone(), &[1]), Slot(8)), None);
 }
 
-/// The slots of operations that the recovered group began are of another log: taken for its own they would cover all that it does.
+/// Operations from before a recovery have slots in the lost group's log. Evicting their records must not raise
+/// `transfers_pruned_through`, which refers to the new group's log.
 #[test]
-fn what_a_recovered_group_has_forgotten_is_told_in_its_own_slots() {
+fn recovered_group_ignores_slots_of_the_old_log() {
     let mut ring = ring(&[0, 100]);
-    let (mut loser, mut gainer) = (ring.remove(1), ring.remove(0));
-    gainer.feature_level = FeatureLevel::CORRECTED;
-    let coordinator = gainer.group;
-    let old = |nth: u64| Gain {
+    let (mut source, mut target) = (ring.remove(1), ring.remove(0));
+    target.feature_level = FeatureLevel::APPLY_FIXES;
+    let coordinator = target.group;
+    let old = |nth: u64| Import {
         operation: OperationId { coordinator, slot: Slot(1_000_000 + nth) },
         at: Slot(1_000_001 + nth),
-        loser: GroupId(50 + nth),
+        source: GroupId(50 + nth),
         seal: Slot(3),
     };
-    gainer.gained = (0..MAX_GAINED as u64).map(old).collect();
-    let mut child = gainer.recover(&recover_of(&gainer.clone(), &[1, 2, 3]), Slot(2_000_000)).expect("it fits");
-    take(&mut child, &mut loser, range(100, 150));
-    assert!(child.forgotten_gains < Slot(5));
+    target.transfers_in = (0..MAX_TRANSFERS_IN as u64).map(old).collect();
+    let mut child = target.recover(&recover_of(&target.clone(), &[1, 2, 3]), Slot(2_000_000)).expect("a valid entry");
+    take(&mut child, &mut source, range(100, 150));
+    assert!(child.transfers_pruned_through < Slot(5));
 }
 
 #[test]
-fn what_moves_keeps_its_times_where_the_clocks_are_far_apart() {
+fn only_small_clock_offsets_are_rounded() {
     let moved = |level: FeatureLevel, ahead: u64| {
         let mut ring = ring(&[10, 20, 200]);
-        let (mut loser, mut gainer) = (ring.remove(1), ring.remove(0));
-        (gainer.feature_level, loser.feature_level) = (level, level);
-        gainer.log_time = LogTime(loser.log_time.0 + ahead);
-        let moving = loser.range.clone();
-        let Reshaped::Gained { offset_micros, .. } = take(&mut gainer, &mut loser, moving) else { panic!() };
+        let (mut source, mut target) = (ring.remove(1), ring.remove(0));
+        (target.feature_level, source.feature_level) = (level, level);
+        target.log_time = LogTime(source.log_time.0 + ahead);
+        let moving = source.range.clone();
+        let RangeChange::Gained { offset_micros, .. } = take(&mut target, &mut source, moving) else { panic!() };
         offset_micros
     };
-    assert_eq!(moved(FeatureLevel::CORRECTED, 2_000_000), 2_000_000);
-    assert_eq!(moved(FeatureLevel::CORRECTED, 2_000), 0);
-    assert_eq!(moved(FeatureLevel::CORRECTED, 900_000), 1_000_000, "no key goes early");
+    assert_eq!(moved(FeatureLevel::APPLY_FIXES, 2_000_000), 2_000_000);
+    assert_eq!(moved(FeatureLevel::APPLY_FIXES, 2_000), 0);
+    assert_eq!(moved(FeatureLevel::APPLY_FIXES, 900_000), 1_000_000, "no key expires early");
     assert_eq!(moved(FeatureLevel::FIRST, 2_000), 2_000);
 }
 
 #[test]
 fn lanes_that_a_commit_leaves_out_count_as_forgotten() {
-    let [mut gainer, mut loser] = ring(&[10, 20]).try_into().unwrap();
-    let (_, surrender) = lock(&mut gainer, &mut loser, range(20, 30));
+    let [mut target, mut source] = ring(&[10, 20]).try_into().unwrap();
+    let (_, sealed_range) = lock(&mut target, &mut source, range(20, 30));
     let lane = |stamp: u64| {
-        let key = (crate::types::SessionId(stamp.into()), 0_u32);
+        let key = (crate::types::ClientId(stamp.into()), 0_u32);
         [key.to_bytes(), 1_u64.to_bytes(), Version(stamp).to_bytes(), crate::command::Outcome::NotFound.to_bytes()]
             .concat()
     };
-    let surrender = Surrender { lanes: [lane(150), lane(160)].concat().into(), ..surrender };
-    let fitted = coordinator::fit_for_entry(surrender, &gainer, lane(160).len()).expect("lanes");
-    assert_eq!((fitted.lanes, fitted.forgotten), (lane(160).into(), Version(150)));
+    let sealed_range = SealedRange { lanes: [lane(150), lane(160)].concat().into(), ..sealed_range };
+    let fitted = coordinator::fit_for_entry(sealed_range, &target, lane(160).len()).expect("lanes");
+    assert_eq!((fitted.lanes, fitted.evicted_revision), (lane(160).into(), Version(150)));
 }

@@ -1,71 +1,75 @@
-//! What the entries of group operations do to a group's state. Pure, and equal on every replica.
+//! The deterministic effects of group operation entries on a group's replicated state.
 //!
-//! Each entry is checked here against the state it meets: whoever proposed it may have known an older one. An entry that
-//! does not fit does nothing.
+//! Each entry is validated when it is applied, because its proposer may have seen an older state. An invalid entry has
+//! no effect.
 
-use super::claims::Kept;
+use super::claims::KeptRange;
 use super::{
-    Begin, Decide, Gain, MAX_ABSORBED, MAX_CHILDREN, MAX_GAINED, MAX_RECOVERED, Obligation, OperationId, Pending,
-    Prepare, Recover, Recovered, Resolve, Split, Surrender, Takeover,
+    Begin, Decide, Import, MAX_ABSORBED, MAX_CHILDREN, MAX_RECOVERED, MAX_TRANSFERS_IN, OperationId, OutboxItem,
+    Pending, Prepare, RangeTransfer, Recover, RecoveryRecord, Resolve, SealedRange, Split,
 };
 use crate::group::count::half;
 use crate::group::{Configuration, GroupState, Link, Links, Member, Role};
-use crate::planted::{self, Bug};
+use crate::planted::{self, Bug, OrBug};
 use crate::ring::KeyRange;
 use crate::types::{ConfigurationVersion, FeatureLevel, Incarnation, LinksVersion, NodeId, OperationCounter, Slot};
 use bytes::Bytes;
 
-/// Microseconds of which the distance between the clocks of two groups is told in whole numbers only.
+/// Offsets between the log times of two groups are rounded if they are smaller than this.
 const CLOCK_STEP_MICROS: i64 = 1_000_000;
 
-/// Microseconds by which a gainer's clock may be ahead for no other reason than that a takeover takes time.
-pub(crate) const TAKEOVER_MICROS: i64 = 250_000;
+/// The largest offset between two groups' log times that is rounded down to zero. An offset this small is assumed to be
+/// just the time that the range transfer took.
+pub(crate) const TRANSFER_MICROS: i64 = 250_000;
 
-/// By how much deadlines move that come from a group whose clock is so much behind the gainer's. What lies between the clocks is mostly the time since the
-/// seal, and pieces that differ in it could never become one again; so less than a step counts as none or as a whole one, and no key goes early.
-fn coarse(offset_micros: i64) -> i64 {
+/// Rounds the offset between two groups' log times. A range transfer adds this offset to imported TTL deadlines.
+///
+/// Imported tablet pieces carry the offset, and only pieces with equal offsets can be joined. A small offset is mostly
+/// the time since the source group's vote, so it is rounded to zero or to `CLOCK_STEP_MICROS`. Rounding down moves
+/// deadlines earlier, but the expiry grace period keeps the keys from expiring early.
+fn round_offset(offset_micros: i64) -> i64 {
     match offset_micros {
         offset if offset.abs() >= CLOCK_STEP_MICROS => offset,
-        offset if offset > TAKEOVER_MICROS => CLOCK_STEP_MICROS,
+        offset if offset > TRANSFER_MICROS => CLOCK_STEP_MICROS,
         _ => 0,
     }
 }
 
-/// What an entry did that concerns more than the group's own record.
+/// A range change that the applier must also carry out in the data store.
 #[expect(clippy::large_enum_variant, reason = "there are few of them at any time")]
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Reshaped {
-    /// The upper part went to a new group, which begins with this state.
-    Born(Box<GroupState>),
-    /// Everything went to a new group, which begins with this state. This one has ended.
+pub enum RangeChange {
+    /// A split has created a child group with this initial state.
+    Split(Box<GroupState>),
+    /// A recovery has replaced the group with a new one that has this initial state.
     Recovered(Box<GroupState>),
-    /// The group takes over what the loser beside it holds of these positions.
+    /// The group must import a range from the local source replica.
     Gained {
-        /// In which operation.
+        /// The operation's id.
         operation: OperationId,
-        /// From whom, and what.
-        takeover: Takeover,
-        /// As of the loser's seal.
-        surrender: Surrender,
-        /// What the gainer's clock is ahead of the loser's.
+        /// The source group and the range.
+        transfer: RangeTransfer,
+        /// The range's metadata at the seal.
+        sealed_range: SealedRange,
+        /// The target's log time minus the source's.
         offset_micros: i64,
     },
-    /// The group gave up these positions.
+    /// The group has given up a range.
     Lost {
-        /// In which operation.
+        /// The operation's id.
         operation: OperationId,
-        /// What.
+        /// The range that has moved.
         moving: KeyRange,
-        /// The gainer's slot that took them over.
+        /// The slot of the commit in the target's log.
         committed: Slot,
     },
 }
 
-/// The outermost arc of which `inner` and `outer` are the two parts, if they lie side by side and do not overlap: `inner`'s
-/// end may be `outer`'s start, or the other way round. On a ring of two both are true, and the first is meant.
+/// Returns the union of two adjacent, disjoint ranges. If together they cover the ring, the result starts at
+/// `inner.start`.
 #[must_use]
 pub fn joined(inner: &KeyRange, outer: &KeyRange) -> Option<KeyRange> {
-    // Where the second of them ends it must not have come back into the first.
+    // The second range must not wrap around into the first.
     let follow = |first: &KeyRange, second: &KeyRange| {
         first.end == second.start && (second.end == first.start || !first.contains(&second.end))
     };
@@ -80,7 +84,7 @@ pub fn joined(inner: &KeyRange, outer: &KeyRange) -> Option<KeyRange> {
     }
 }
 
-/// What is left of `range` once `moving`, which touches exactly one of its ends, is gone.
+/// Returns `range` without `moving`; `None` unless `moving` is a proper prefix or suffix of it.
 #[must_use]
 pub fn remainder(range: &KeyRange, moving: &KeyRange) -> Option<KeyRange> {
     let inside = range.contains(&moving.start) && !moving.is_whole();
@@ -96,13 +100,13 @@ pub fn remainder(range: &KeyRange, moving: &KeyRange) -> Option<KeyRange> {
 }
 
 impl GroupState {
-    /// How this group describes itself to its neighbours.
+    /// Returns this group's current range, members and versions, in the form in which its ring neighbours store them.
     #[must_use]
     pub fn link(&self) -> Link {
         Link::of(self.group, &self.configuration, self.range_version, &self.range)
     }
 
-    /// The positions that it answers for: its range but for what is sealed. `None` if that is nothing.
+    /// Returns the range that the group serves, which excludes a sealed part; `None` if all of it is sealed.
     #[must_use]
     pub fn served(&self) -> Option<KeyRange> {
         match self.pending.as_ref().and_then(Pending::sealed) {
@@ -111,22 +115,22 @@ impl GroupState {
         }
     }
 
-    /// Why this group cannot be split so, if it cannot.
+    /// Returns the reason why the split is invalid, if it is.
     #[must_use]
     pub fn split_refusal(&self, split: &Split) -> Option<&'static str> {
         if self.pending.is_some() {
-            Some("another operation holds the group")
+            Some("the group has a pending operation")
         } else if split.range_version != self.range_version {
             Some("the group's range has changed")
         } else if split.child == self.group || split.at == self.range.start || !self.range.contains(&split.at) {
-            Some("the boundary lies outside the group's range or on its end")
+            Some("the boundary is not strictly inside the group's range")
         } else {
             None
         }
     }
 
-    /// Applies a Split entry at `slot`: this group keeps the lower part. The state the child begins with, unless the entry
-    /// does not fit.
+    /// Applies a `Split` entry, and returns the child's initial state; `None` if the entry is invalid. This group keeps
+    /// the lower part of the range.
     pub fn split(&mut self, split: &Split, slot: Slot) -> Option<GroupState> {
         if self.split_refusal(split).is_some() {
             return None;
@@ -136,7 +140,7 @@ impl GroupState {
         let upper = KeyRange { start: split.at.clone(), end: self.range.end.clone() };
         self.range.end = split.at.clone();
         self.range_version = range_version;
-        self.reshaped = slot;
+        self.range_changed_at = slot;
         let members: Vec<Member> = self
             .configuration
             .members
@@ -159,13 +163,13 @@ impl GroupState {
             outbox: Vec::new(),
             absorbed: Vec::new(),
             children: Vec::new(),
-            gained: Vec::new(),
-            forgotten_gains: Slot(0),
+            transfers_in: Vec::new(),
+            transfers_pruned_through: Slot(0),
             recovered: Vec::new(),
-            reshaped: Slot(1),
+            range_changed_at: Slot(1),
             keys: half(self.keys),
             bytes: half(self.bytes),
-            counted: false,
+            has_exact_counts: false,
             ..self.clone()
         };
         if alone {
@@ -173,7 +177,7 @@ impl GroupState {
         }
         self.keys = self.keys.wrapping_sub(child.keys);
         self.bytes = self.bytes.wrapping_sub(child.bytes);
-        self.counted = false;
+        self.has_exact_counts = false;
         self.children.push((split.child, slot));
         let too_many = self.children.len().saturating_sub(MAX_CHILDREN);
         self.children.drain(..too_many);
@@ -185,32 +189,30 @@ impl GroupState {
         Some(child)
     }
 
-    /// Why this group cannot be recovered so, if it cannot.
+    /// Returns the reason why the `Recover` entry is invalid, if it is.
     #[must_use]
     pub fn recover_refusal(&self, recover: &Recover) -> Option<&'static str> {
         let survives = |node: &NodeId| self.configuration.member(*node).is_some();
         let sorted = recover.survivors.windows(2).all(|pair| pair[0] < pair[1]);
-        let holds = |kept: &Kept| self.range.encloses(&kept.range) && kept.range_version >= self.range_version;
+        let holds = |kept: &KeptRange| self.range.encloses(&kept.range) && kept.range_version >= self.range_version;
         if self.pending.is_some() {
-            Some("another operation holds the group")
+            Some("the group has a pending operation")
         } else if recover.range_version != self.range_version {
             Some("the group's range has changed")
         } else if recover.child == self.group || !recover.survivors.contains(&recover.leader) || !sorted {
             Some("the entry names no new group")
         } else if !recover.survivors.iter().all(survives) {
-            Some("not all of them are members")
+            Some("a survivor is not a member")
         } else if !recover.kept.as_ref().is_none_or(holds) {
-            Some("the entry keeps what the group does not have")
+            Some("the kept range is not part of the group's range")
         } else {
             None
         }
     }
 
-    /// Applies a Recover entry at `slot`: the survivors go on as another group, which begins with the returned state; this one
-    /// has ended. `None` if the entry does not fit.
-    ///
-    /// What the group owes others goes with it, but for what its own members owe each other: whoever becomes a member of the new
-    /// group has all that this one had taken over.
+    /// Applies a `Recover` entry, which ends this group and replaces it with a new one. Returns the new group's initial
+    /// state; `None` if the entry is invalid. The new group inherits the operation outcomes that this group has not yet
+    /// delivered.
     pub fn recover(&mut self, recover: &Recover, slot: Slot) -> Option<GroupState> {
         if self.recover_refusal(recover).is_some() {
             return None;
@@ -229,36 +231,36 @@ impl GroupState {
         let mut child = Self {
             group: recover.child,
             applied: first,
-            // Whoever still has the old members' names must find these later.
+            // The version increases, so that peers prefer the new members to the old ones.
             configuration: Configuration { version: self.configuration.version.next(), members },
             range_version,
-            counted: self.counted && range == self.range,
+            has_exact_counts: self.has_exact_counts && range == self.range,
             range,
-            gained: self.gained.iter().map(|gain| Gain { at: first, ..*gain }).collect(),
-            forgotten_gains: Slot(0),
+            transfers_in: self.transfers_in.iter().map(|gain| Import { at: first, ..*gain }).collect(),
+            transfers_pruned_through: Slot(0),
             children: self.children.iter().map(|(child, _)| (*child, first)).collect(),
             absorbed: self.absorbed.iter().map(|(group, _)| (*group, first)).collect(),
-            reshaped: first,
+            range_changed_at: first,
             ..self.clone()
         };
         child.absorbed.push((self.group, first));
         let too_many = child.absorbed.len().saturating_sub(MAX_ABSORBED);
         child.absorbed.drain(..too_many);
-        child.outbox = self.outbox.iter().filter(|owed| owed.is_inherited()).cloned().collect();
+        child.outbox = self.outbox.iter().filter(|undelivered| undelivered.is_inherited()).cloned().collect();
         let operation = OperationId { coordinator: child.group, slot: first };
-        child.outbox.push(Obligation::Bury { operation, loser: self.group, at: first });
-        child.recovered.push(Recovered {
+        child.outbox.push(OutboxItem::Tombstone { operation, source: self.group, at: first });
+        child.recovered.push(RecoveryRecord {
             group: self.group,
             at: slot,
             log_time: self.log_time,
             survivors: recover.survivors.clone(),
-            condemned: lost
+            fenced: lost
                 .into_iter()
-                .filter(|member| member.role == Role::Voter && !recover.spared.contains(&member.node))
+                .filter(|member| member.role == Role::Voter && !recover.already_removed.contains(&member.node))
                 .map(|member| member.node)
                 .collect(),
-            gained: self.gained.iter().map(|gain| (gain.operation, gain.at)).collect(),
-            forgotten_gains: self.forgotten_gains,
+            transfers_in: self.transfers_in.iter().map(|gain| (gain.operation, gain.at)).collect(),
+            transfers_pruned_through: self.transfers_pruned_through,
         });
         let too_many = child.recovered.len().saturating_sub(MAX_RECOVERED);
         child.recovered.drain(..too_many);
@@ -268,74 +270,76 @@ impl GroupState {
             child.links.successor = own;
         }
         child.links.version = child.links.version.next();
-        self.reshaped = slot;
+        self.range_changed_at = slot;
         Some(child)
     }
 
-    /// Why this group cannot begin so, if it cannot.
+    /// Returns the reason why the transfer cannot begin, if it cannot.
     #[must_use]
     pub fn begin_refusal(&self, begin: &Begin) -> Option<&'static str> {
-        let Begin { takeover, loser, .. } = begin;
-        let range = joined(&self.range, &takeover.moving);
-        let whole = loser.range == takeover.moving;
-        let same = same_voters(&self.configuration.members, &loser.members);
-        if self.pending.is_some() && !planted::on(Bug::TwoPendingOperations) {
-            Some("another operation holds the group")
+        let Begin { transfer, source, .. } = begin;
+        let range = joined(&self.range, &transfer.moving);
+        let whole = source.range == transfer.moving;
+        let same = same_voters(&self.configuration.members, &source.members);
+        if self.pending.is_some().or_bug(Bug::TwoPendingOperations, || false) {
+            Some("the group has a pending operation")
         } else if begin.range_version != self.range_version || begin.configuration_version != self.configuration.version
         {
             Some("the group has changed")
-        } else if takeover.loser == self.group || loser.group != takeover.loser || range.is_none() {
+        } else if transfer.source == self.group || source.group != transfer.source || range.is_none() {
             Some("the other group is not a neighbour")
-        } else if takeover.merge != whole || !takeover.merge && remainder(&loser.range, &takeover.moving).is_none() {
-            Some("the boundary lies outside the neighbour's range")
-        } else if !same && !planted::on(Bug::UnalignedTakeover) {
+        } else if transfer.merge != whole || !transfer.merge && remainder(&source.range, &transfer.moving).is_none() {
+            Some("the boundary is outside the neighbour's range")
+        } else if (!same).or_bug(Bug::UnalignedTransfer, || false) {
             Some("the members differ")
         } else {
             None
         }
     }
 
-    /// Applies a Begin entry at `slot`.
+    /// Applies a `TransferBegin` entry. Returns false if it is invalid.
     pub fn begin(&mut self, begin: &Begin, slot: Slot) -> bool {
         if self.begin_refusal(begin).is_some() {
             return false;
         }
         let operation = OperationId { coordinator: self.group, slot };
-        let (takeover, loser) = (begin.takeover.clone(), begin.loser.clone());
-        self.pending = Some(Pending::Gains { operation, takeover, loser });
+        let (transfer, source) = (begin.transfer.clone(), begin.source.clone());
+        self.pending = Some(Pending::Target { operation, transfer, source });
         true
     }
 
-    /// Why this group votes no, if it does.
+    /// Returns the reason to vote no, if there is one.
     #[must_use]
     pub fn prepare_refusal(&self, prepare: &Prepare) -> Option<&'static str> {
-        let Prepare { takeover, gainer, .. } = prepare;
-        let fits = if takeover.merge {
-            self.range == takeover.moving
+        let Prepare { transfer, target, .. } = prepare;
+        let fits = if transfer.merge {
+            self.range == transfer.moving
         } else {
-            remainder(&self.range, &takeover.moving).is_some()
+            remainder(&self.range, &transfer.moving).is_some()
         };
-        let moved = takeover.range_version != self.range_version || !fits;
-        let changed = moved && !planted::on(Bug::VersionNotChecked)
-            || takeover.configuration_version != self.configuration.version
-            || takeover.operations != self.operations && !planted::on(Bug::LatePrepareLocks);
-        let busy = self.pending.is_some() && !planted::on(Bug::TwoPendingOperations);
-        if takeover.loser != self.group {
-            Some("another group is meant")
+        let moved = transfer.range_version != self.range_version || !fits;
+        let changed = moved.or_bug(Bug::VersionNotChecked, || false)
+            || transfer.configuration_version != self.configuration.version
+            || (transfer.operations != self.operations).or_bug(Bug::LatePrepareSeals, || false);
+        let busy = self.pending.is_some().or_bug(Bug::TwoPendingOperations, || false);
+        if transfer.source != self.group {
+            Some("the source id is wrong")
         } else if busy {
-            Some("another operation holds the group")
+            Some("the group has a pending operation")
         } else if changed {
             Some("the group has changed")
-        } else if takeover.merge && !self.outbox.is_empty() {
-            Some("the group still owes others what it decided")
-        } else if !same_voters(&self.configuration.members, &gainer.members) && !planted::on(Bug::UnalignedTakeover) {
+        } else if transfer.merge && !self.outbox.is_empty() {
+            Some("the group has not settled an older transfer")
+        } else if (!same_voters(&self.configuration.members, &target.members)).or_bug(Bug::UnalignedTransfer, || false)
+        {
             Some("the members differ")
         } else {
             None
         }
     }
 
-    /// Applies a Prepare entry at `slot`: yes locks and seals. `lanes` are the group's own, for what is not merged.
+    /// Applies a `TransferPrepare` entry, and returns true if the group seals (stops serving) the moving range as a
+    /// result. For a repartition, `lanes` supplies the group's deduplication records in encoded form.
     pub fn prepare(
         &mut self,
         prepare: &Prepare,
@@ -346,97 +350,104 @@ impl GroupState {
         if self.prepare_refusal(prepare).is_some() {
             return false;
         }
-        let takeover = prepare.takeover.clone();
-        let part = |counter: u64| match takeover.merge {
+        let transfer = prepare.transfer.clone();
+        let part = |counter: u64| match transfer.merge {
             true => counter,
-            false if self.is_corrected() && !planted::on(Bug::HalvedAsHuge) => half(counter),
+            false if self.has_apply_fixes().or_bug(Bug::HalvedAsUnsigned, || false) => half(counter),
             false => counter / 2,
         };
-        let after_gainer = takeover.moving.start == prepare.gainer.range.end;
-        let outer = if after_gainer { &self.links.successor } else { &self.links.predecessor };
-        let surrender = Surrender {
+        let after_target = transfer.moving.start == prepare.target.range.end;
+        let outer = if after_target { &self.links.successor } else { &self.links.predecessor };
+        let sealed_range = SealedRange {
             seal: slot,
-            stamp: self.stamp,
-            forgotten: self.forgotten,
+            revision: self.revision,
+            evicted_revision: self.evicted_revision,
             log_time: self.log_time,
             feature_level: self.feature_level,
             keys: part(self.keys),
             bytes: part(self.bytes),
             idempotency_records: part(idempotency_records),
-            outer: takeover.merge.then(|| outer.clone()),
-            absorbed: self.absorbed.iter().filter(|_| takeover.merge).map(|(group, _)| *group).collect(),
-            lanes: if takeover.merge { Bytes::new() } else { lanes() },
+            outer: transfer.merge.then(|| outer.clone()),
+            absorbed: self.absorbed.iter().filter(|_| transfer.merge).map(|(group, _)| *group).collect(),
+            lanes: if transfer.merge { Bytes::new() } else { lanes() },
         };
         self.operations = self.operations.next();
-        self.pending =
-            Some(Pending::Loses { operation: prepare.operation, takeover, gainer: prepare.gainer.clone(), surrender });
+        self.pending = Some(Pending::Source {
+            operation: prepare.operation,
+            transfer,
+            target: prepare.target.clone(),
+            sealed_range,
+        });
         true
     }
 
-    /// Applies a Decide entry at `slot`. The first for an operation wins. What is gained, if anything.
-    pub fn decide(&mut self, decide: &Decide, slot: Slot) -> Option<Reshaped> {
-        let Some(Pending::Gains { operation, takeover, loser }) = &self.pending else {
+    /// Applies a `TransferDecide` entry, and returns the range to import if the entry commits the transfer. Only the
+    /// first decision for a transfer takes effect.
+    pub fn decide(&mut self, decide: &Decide, slot: Slot) -> Option<RangeChange> {
+        let Some(Pending::Target { operation, transfer, source }) = &self.pending else {
             return None;
         };
         if *operation != decide.operation {
             return None;
         }
-        let range = joined(&self.range, &takeover.moving)?;
-        let (operation, takeover, loser) = (*operation, takeover.clone(), loser.clone());
+        let range = joined(&self.range, &transfer.moving)?;
+        let (operation, transfer, source) = (*operation, transfer.clone(), source.clone());
         self.pending = None;
-        let Some(surrender) = &decide.commit else {
-            self.outbox.push(Obligation::Tell { operation, loser, committed: None });
+        let Some(sealed_range) = &decide.commit else {
+            self.outbox.push(OutboxItem::Deliver { operation, source, committed: None });
             return None;
         };
-        let after = self.range.end == takeover.moving.start;
+        let after = self.range.end == transfer.moving.start;
         self.range = range;
-        self.range_version = self.range_version.max(takeover.range_version).next();
-        self.reshaped = slot;
-        self.keys = self.keys.wrapping_add(surrender.keys);
-        self.bytes = self.bytes.wrapping_add(surrender.bytes);
-        self.counted = false;
-        if !planted::on(Bug::StampNotGained) {
-            self.stamp = self.stamp.max(surrender.stamp);
+        self.range_version = self.range_version.max(transfer.range_version).next();
+        self.range_changed_at = slot;
+        self.keys = self.keys.wrapping_add(sealed_range.keys);
+        self.bytes = self.bytes.wrapping_add(sealed_range.bytes);
+        self.has_exact_counts = false;
+        if !planted::on(Bug::RevisionNotImported) {
+            self.revision = self.revision.max(sealed_range.revision);
         }
-        self.forgotten = self.forgotten.max(surrender.forgotten);
-        self.feature_level = self.feature_level.max(surrender.feature_level);
-        self.relink_after_gain(&takeover, &loser, surrender, after);
-        self.gained.push(Gain { operation, at: slot, loser: takeover.loser, seal: surrender.seal });
-        let too_many = self.gained.len().saturating_sub(MAX_GAINED);
-        let corrected = self.is_corrected();
-        for gain in self.gained.drain(..too_many) {
-            // Those of a group that this one was recovered from have slots of another log.
-            if gain.operation.coordinator == self.group || !corrected || planted::on(Bug::ForgetsInOldSlots) {
-                self.forgotten_gains = self.forgotten_gains.max(gain.operation.slot);
+        self.evicted_revision = self.evicted_revision.max(sealed_range.evicted_revision);
+        self.feature_level = self.feature_level.max(sealed_range.feature_level);
+        self.relink_after_gain(&transfer, &source, sealed_range, after);
+        self.transfers_in.push(Import { operation, at: slot, source: transfer.source, seal: sealed_range.seal });
+        let too_many = self.transfers_in.len().saturating_sub(MAX_TRANSFERS_IN);
+        let corrected = self.has_apply_fixes();
+        for gain in self.transfers_in.drain(..too_many) {
+            // Skip operations from before a recovery. Their slots refer to the log of the group that the recovery
+            // replaced, not to this group's log.
+            if gain.operation.coordinator == self.group || (!corrected).or_bug(Bug::EvictionUsesOldSlots, || true) {
+                self.transfers_pruned_through = self.transfers_pruned_through.max(gain.operation.slot);
             }
         }
-        if takeover.merge {
-            let ended = surrender.absorbed.iter().chain([&takeover.loser]);
+        if transfer.merge {
+            let ended = sealed_range.absorbed.iter().chain([&transfer.source]);
             self.absorbed.extend(ended.map(|group| (*group, slot)));
             let too_many = self.absorbed.len().saturating_sub(MAX_ABSORBED);
             self.absorbed.drain(..too_many);
         }
-        self.outbox.push(if takeover.merge {
-            Obligation::Bury { operation, loser: takeover.loser, at: slot }
+        self.outbox.push(if transfer.merge {
+            OutboxItem::Tombstone { operation, source: transfer.source, at: slot }
         } else {
-            Obligation::Tell { operation, loser, committed: Some(slot) }
+            OutboxItem::Deliver { operation, source, committed: Some(slot) }
         });
-        let offset_micros = self.log_time.0.wrapping_sub(surrender.log_time.0).cast_signed();
+        let offset_micros = self.log_time.0.wrapping_sub(sealed_range.log_time.0).cast_signed();
         let offset_micros =
-            if corrected && !planted::on(Bug::OffsetsExact) { coarse(offset_micros) } else { offset_micros };
-        Some(Reshaped::Gained { operation, takeover, surrender: surrender.clone(), offset_micros })
+            if corrected.or_bug(Bug::OffsetsExact, || false) { round_offset(offset_micros) } else { offset_micros };
+        Some(RangeChange::Gained { operation, transfer, sealed_range: sealed_range.clone(), offset_micros })
     }
 
-    /// The links after positions came from a neighbour: of a merge its far neighbour is next, else what is left of it.
-    fn relink_after_gain(&mut self, takeover: &Takeover, loser: &Link, surrender: &Surrender, after: bool) {
+    /// Updates the neighbour links after this group has gained a range. After a repartition, the neighbour on that side
+    /// is still the source group, with a smaller range. After a merge, it is the source group's other neighbour.
+    fn relink_after_gain(&mut self, transfer: &RangeTransfer, source: &Link, sealed_range: &SealedRange, after: bool) {
         self.links.version = self.links.version.next();
-        let next = match &surrender.outer {
+        let next = match &sealed_range.outer {
             Some(outer) if outer.group != self.group => outer.clone(),
             Some(_) => self.link(),
             None => Link {
                 range_version: self.range_version,
-                range: remainder(&loser.range, &takeover.moving).unwrap_or_else(|| loser.range.clone()),
-                ..loser.clone()
+                range: remainder(&source.range, &transfer.moving).unwrap_or_else(|| source.range.clone()),
+                ..source.clone()
             },
         };
         if self.range.is_whole() {
@@ -445,12 +456,12 @@ impl GroupState {
             self.links.successor = own;
             return;
         }
-        self.take_neighbour(&next, after);
+        self.set_neighbour(&next, after);
     }
 
-    /// Sets the link of one side. On a ring of two the other group is the neighbour on both; but one that only was that, and has
-    /// other positions now, is not.
-    fn take_neighbour(&mut self, link: &Link, successor: bool) {
+    /// Sets the successor or the predecessor link. On a ring of two groups, also updates the opposite link if the
+    /// linked group is still adjacent on that side.
+    fn set_neighbour(&mut self, link: &Link, successor: bool) {
         let before = link.range.end == self.range.start;
         let behind = link.range.start == self.range.end;
         let sides = [(!successor, before, &mut self.links.predecessor), (successor, behind, &mut self.links.successor)];
@@ -461,75 +472,78 @@ impl GroupState {
         }
     }
 
-    /// Applies a Resolve entry. What is given up, if anything.
-    pub fn resolve(&mut self, resolve: &Resolve, slot: Slot) -> Option<Reshaped> {
+    /// Applies a `TransferResolve` entry. If a repartition was committed, returns the range that this group must
+    /// drop.
+    pub fn resolve(&mut self, resolve: &Resolve, slot: Slot) -> Option<RangeChange> {
         self.operations = self.operations.next();
-        let Some(Pending::Loses { operation, takeover, gainer, .. }) = &self.pending else {
+        let Some(Pending::Source { operation, transfer, target, .. }) = &self.pending else {
             return None;
         };
         if *operation != resolve.operation {
             return None;
         }
-        let (operation, takeover, gainer) = (*operation, takeover.clone(), gainer.clone());
+        let (operation, transfer, target) = (*operation, transfer.clone(), target.clone());
         let Some(committed) = resolve.committed else {
             self.pending = None;
             return None;
         };
-        if takeover.merge {
-            // A merged group is ended by its members' gainer, never by itself.
+        if transfer.merge {
+            // In a merge, this entry does not end the source group. Each source replica ends when the target group's
+            // replica on the same node takes over the data.
             return None;
         }
-        let range = remainder(&self.range, &takeover.moving)?;
+        let range = remainder(&self.range, &transfer.moving)?;
         self.pending = None;
-        let after = takeover.moving.start == gainer.range.end;
+        let after = transfer.moving.start == target.range.end;
         self.range = range;
-        self.range_version = self.range_version.max(gainer.range_version).next();
-        self.reshaped = slot;
+        self.range_version = self.range_version.max(target.range_version).next();
+        self.range_changed_at = slot;
         self.keys = self.keys.wrapping_sub(half(self.keys));
         self.bytes = self.bytes.wrapping_sub(half(self.bytes));
-        self.counted = false;
+        self.has_exact_counts = false;
         let wider = Link {
             range_version: self.range_version,
-            range: joined(&gainer.range, &takeover.moving).unwrap_or_else(|| gainer.range.clone()),
-            ..gainer
+            range: joined(&target.range, &transfer.moving).unwrap_or_else(|| target.range.clone()),
+            ..target
         };
         self.links.version = self.links.version.next();
-        self.take_neighbour(&wider, !after);
-        Some(Reshaped::Lost { operation, moving: takeover.moving, committed })
+        self.set_neighbour(&wider, !after);
+        Some(RangeChange::Lost { operation, moving: transfer.moving, committed })
     }
 
-    /// Whether entries come to what they do since [`FeatureLevel::CORRECTED`].
+    /// Returns true if entries are applied with the fixes of [`FeatureLevel::APPLY_FIXES`].
     #[must_use]
-    pub fn is_corrected(&self) -> bool {
-        self.feature_level >= FeatureLevel::CORRECTED && !planted::on(Bug::AppliedAsBefore)
+    pub fn has_apply_fixes(&self) -> bool {
+        (self.feature_level >= FeatureLevel::APPLY_FIXES).or_bug(Bug::LevelFixesIgnored, || false)
     }
 
-    /// Applies a Settle entry: an obligation is met.
+    /// Applies a `Settle` entry. Returns true if the operation was in the outbox.
     pub fn settle(&mut self, operation: OperationId) -> bool {
         let before = self.outbox.len();
-        self.outbox.retain(|obligation| obligation.operation() != operation);
+        self.outbox.retain(|item| item.operation() != operation);
         self.outbox.len() < before
     }
 
-    /// Whether a link tells more of a side than what is known: it must lie next to this group's arc.
+    /// Returns true if `link` is adjacent on the given side, and supersedes the link stored for that side.
     #[must_use]
-    pub fn is_news(&self, link: &Link, successor: bool) -> bool {
+    pub fn is_link_update(&self, link: &Link, successor: bool) -> bool {
         let known = if successor { &self.links.successor } else { &self.links.predecessor };
         let adjacent = |link: &Link| {
             if successor { link.range.start == self.range.end } else { link.range.end == self.range.start }
         };
-        // What does not lie there, or passes for this group's own link beside a part of the ring that it does not have, was
-        // handed on by somebody who was behind: its version says nothing of this side.
-        let right = adjacent(known) && known.group != self.group;
-        adjacent(link) && link.group != self.group && (!right || is_newer(link, known))
+        // The stored link is invalid if it names a group that is not adjacent, or this group itself. Such a link was
+        // inherited from a group with outdated links. Any link to an adjacent group replaces an invalid link,
+        // regardless of version.
+        let is_valid = adjacent(known) && known.group != self.group;
+        adjacent(link) && link.group != self.group && (!is_valid || is_newer(link, known))
     }
 
-    /// Applies a Links entry: news of neighbours. True if anything changed.
+    /// Applies a `Links` entry. Returns true if a link has changed.
     pub fn relink(&mut self, links: &[Link]) -> bool {
         let mut changed = false;
         for link in links {
             for successor in [false, true] {
-                if self.is_news(link, successor) {
+                if self.is_link_update(link, successor) {
                     let side = if successor { &mut self.links.successor } else { &mut self.links.predecessor };
                     *side = link.clone();
                     changed = true;
@@ -543,8 +557,9 @@ impl GroupState {
     }
 }
 
-/// Whether `link` was told later than `known`, of the same side of a group: for each position the range versions of its
-/// owners rise.
+/// Returns true if `link` is newer than `known`, where both describe the predecessor or both the successor. Range
+/// versions of different groups are comparable here, because the version increases whenever a ring position changes
+/// owner.
 #[must_use]
 pub fn is_newer(link: &Link, known: &Link) -> bool {
     if link.group == known.group {
@@ -554,7 +569,7 @@ pub fn is_newer(link: &Link, known: &Link) -> bool {
     }
 }
 
-/// Whether two groups have the same voters and no learners.
+/// Returns true if two groups have the same voters and no learners.
 #[must_use]
 pub fn same_voters(ours: &[Member], theirs: &[Member]) -> bool {
     let voters = |members: &[Member]| members.iter().all(|member| member.role == Role::Voter);

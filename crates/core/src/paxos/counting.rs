@@ -1,62 +1,65 @@
-//! A leader has its machine count what the group holds, while the counters are estimates.
+//! Recounts a group's keys and bytes after a range change has turned the counters into estimates.
 //!
-//! `group/count.rs` tells how, and why what is found holds at any later slot. Here it is asked for slice by slice, and the
-//! correction proposed. Whatever goes wrong on the way, it begins anew: a correction that comes twice or too late does nothing.
+//! The leader asks the applier to count the keys, one slice at a time, and then proposes an entry that corrects the
+//! counters. `group/count.rs` explains why the correction is valid at any later slot. After a failure the count
+//! restarts; a duplicate or late correction has no effect.
 
-use crate::effects::MachineOrder;
+use crate::effects::ApplierTask;
 use crate::entry::EntryKind;
-use crate::replica::{Context, Replica, Role};
+use crate::paxos::leader::{Activity, Leading};
+use crate::replica::Context;
 use crate::types::Slot;
 use bytes::Bytes;
 
-/// How far a leader is on the way to exact counters.
+/// The stage of a leader's recount.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Count {
-    /// Nothing is under way.
+    /// No recount is in progress.
     Idle,
-    /// The machine counts a slice.
-    Asked,
-    /// The correction waits for its place in the log.
-    Found,
-    /// It has one. What a change of the range made void is found anew once that is applied.
+    /// The state machine is counting a slice.
+    Counting,
+    /// The correction is queued for proposal.
+    Queued,
+    /// The entry that corrects the counters has been proposed at this slot. If a change of the key range invalidates
+    /// that entry, the count restarts.
     Proposed(Slot),
 }
 
-impl Replica {
-    /// Has the machine count what the group holds, if its counters are estimates and nothing more important is under way.
-    pub(crate) fn order_count(&mut self, cx: &mut Context<'_>) {
+impl Leading<'_> {
+    /// Starts a recount if the group's key and byte counters are only estimates and the leader is not busy.
+    pub(crate) fn request_count(&mut self, cx: &mut Context<'_>) {
         let unlocked = |state: &crate::group::GroupState| state.pending.is_none();
-        let estimated = self.report.as_ref().is_some_and(|report| !report.counted && unlocked(&report.state));
-        let (group, applied) = (self.name.group, self.applied);
-        // A recovery may part the range without a new version, which is all that makes a count void.
-        let recovers = self.recovery.is_some();
-        let Role::Leader(leader) = &mut self.role else { return };
-        let busy = recovers || leader.structural.is_some() || leader.change.is_some() || leader.hand_over.is_some();
-        let free = match leader.count {
+        let estimated =
+            self.state.report.as_ref().is_some_and(|report| !report.has_exact_counts && unlocked(&report.state));
+        let (group, applied) = (self.state.name.group, self.state.applied);
+        // Do not count during a recovery either. A recovery can split the range without raising the range version, and
+        // only a new range version invalidates an outdated count.
+        let busy = self.is_busy_with(Activity::EXCLUSIVE) || self.is_busy_with(&[Activity::Barrier]);
+        let free = match self.leader.count {
             Count::Idle => true,
             Count::Proposed(slot) => slot <= applied,
-            Count::Asked | Count::Found => false,
+            Count::Counting | Count::Queued => false,
         };
-        if estimated && free && !busy && leader.barrier <= applied {
-            leader.count = Count::Asked;
-            cx.effects.orders.push(MachineOrder::Count { group, count: 0 });
+        if estimated && free && !busy {
+            self.leader.count = Count::Counting;
+            cx.effects.tasks.push(ApplierTask::Count { group, count: 0 });
         }
     }
 
-    /// The machine has counted a slice.
+    /// Proposes the entry that corrects the key and byte counters if the recount is complete. Otherwise asks the
+    /// applier to count the next slice of keys.
     pub(crate) fn on_counted(&mut self, count: u64, correction: Option<Bytes>, cx: &mut Context<'_>) {
-        let group = self.name.group;
-        let Role::Leader(leader) = &mut self.role else { return };
-        if leader.count != Count::Asked {
+        let group = self.state.name.group;
+        if self.leader.count != Count::Counting {
             return;
         }
         match correction {
             Some(correction) => {
-                leader.count = Count::Found;
-                leader.propose_own(EntryKind::Correct, correction);
+                self.leader.count = Count::Queued;
+                self.leader.queue_internal(EntryKind::Correct, correction);
             }
-            None if count == 0 => leader.count = Count::Idle,
-            None => cx.effects.orders.push(MachineOrder::Count { group, count }),
+            None if count == 0 => self.leader.count = Count::Idle,
+            None => cx.effects.tasks.push(ApplierTask::Count { group, count }),
         }
     }
 }

@@ -1,136 +1,117 @@
-//! Elections: a replica that hears of no leader asks around, then runs phase 1.
+//! Leader election: a pre-vote after the election timeout, then Paxos phase 1.
 //!
 //! ```text
-//! candidate            others
-//!    | PreVote(b) ----->|   binds nobody: keeps a replica that cannot win from disturbing one that leads
+//! candidate            voters
+//!    | PreVote(b) ----->|   changes no state; keeps a hopeless candidate from disrupting a leader
 //!    | <---- PreVoted --|
-//!    | [promise b, sync]|
-//!    | Prepare(b) ----->|   [promise b unless a lease stands against it, sync]
-//!    | <---- Promise ---|   with every accepted entry above the acceptor's decided mark
-//!    | CatchUp -------->|   if anybody knows more decided than the candidate
+//!    | [promise b, fsync]
+//!    | Prepare(b) ----->|   [promise b unless a lease forbids it, fsync]
+//!    | <---- Promise ---|   with every accepted entry above the voter's decided slot
+//!    | CatchUp -------->|   if a voter has a higher decided slot
 //!    | <---- Decided ---|
-//!    | leads: proposes anew, in slot order, what it found
+//!    | leads, and proposes the reported entries again
 //! ```
 //!
-//! For each slot the candidate takes the value of the highest ballot reported, or nothing if none was. It stops at the
-//! first configuration it adopts so: entries behind it, if any, were decided by *another* set of members. Once that
-//! configuration is decided anew, phase 1 runs again with the new set.
+//! For each slot, the candidate adopts the entry with the highest ballot, or a no-op if none was reported. It stops at
+//! the first configuration entry, because different members decide the slots after it. Once that configuration is
+//! decided, phase 1 runs again with the new members.
 
-use crate::codec::Decode;
-use crate::entry::{Entry, EntryClock, EntryKind};
+mod prepare;
+
 use crate::group::Configuration;
-use crate::message::{AcceptedEntry, Message, Refusal, Ticket};
-use crate::paxos::acceptor::Unsynced;
-use crate::paxos::leader::Leader;
-use crate::planted::{self, Bug};
-use crate::replica::{Context, Replica, Role};
+use crate::message::{Message, Refusal, Ticket};
+use crate::paxos::leader::{Leading, StepDown};
+use crate::paxos::quorum::Quorum;
+use crate::planted::{Bug, OrBug};
+use crate::replica::{Context, Replica, ReplicaState, Role};
 use crate::time::Instant;
 use crate::types::{Ballot, ConfigurationVersion, NodeId, ReplicaName, Slot};
-use std::collections::{BTreeMap, BTreeSet};
+use prepare::Promises;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// A candidate that lacks more decided slots than this finds nobody: it would keep others from leading while it catches up.
-const MOST_BEHIND: u64 = 256;
+/// A voter rejects the pre-vote of a candidate that is more than this many decided slots behind.
+const MAX_CANDIDATE_LAG: u64 = 256;
 
-/// A member whose machine hangs lets all but one in so many of its turns to stand pass.
-const HUNG_STANDS_ONCE_IN: u64 = 16;
+/// A member with a hung state machine campaigns on average once per this many election timeouts.
+const HUNG_CAMPAIGN_ODDS: u64 = 16;
 
-/// A leader whose majority answers stands again for a higher promise at most once in so many times its patience.
-const REFUSAL_PATIENCES: u32 = 2;
+/// A leader that still hears from a quorum reacts to reports of a higher ballot at most once per this many quorum
+/// timeouts.
+const PREEMPTION_TIMEOUTS: u32 = 2;
 
-/// How often the patience of candidates doubles at most.
-const MOST_DOUBLED: u32 = 4;
+/// The limit of the exponential backoff of election timeouts, in doublings.
+const MAX_BACKOFF_DOUBLINGS: u32 = 4;
 
-/// Waiting for a leader, or behind one.
+/// The state of the follower role.
 #[derive(Clone, Debug)]
 pub(crate) struct Follower {
-    /// Whom it follows, if anybody.
+    /// The current leader, if known.
     pub(crate) leader: Option<ReplicaName>,
-    /// When it last heard from them.
-    pub(crate) heard_at: Instant,
-    /// When it stands for election.
+    /// The time of the leader's last message.
+    pub(crate) last_contact: Instant,
+    /// The time at which the election timeout expires.
     pub(crate) election_at: Instant,
 }
 
 impl Follower {
-    /// A follower of nobody, with a timeout drawn anew.
+    /// Creates a follower without a leader. Every call draws a new random election timeout.
     pub(crate) fn waiting(cx: &mut Context<'_>) -> Self {
-        let wait = cx.rng.span(cx.config.election_min, cx.config.election_max);
-        Self { leader: None, heard_at: cx.now.instant, election_at: cx.now.instant.after(wait) }
+        let wait = cx.rng.duration_between(cx.config.election_min, cx.config.election_max);
+        Self { leader: None, last_contact: cx.now.instant, election_at: cx.now.instant.after(wait) }
     }
 }
 
-/// What a candidate is doing.
+/// The stage of a campaign.
 #[derive(Clone, Debug)]
-pub(crate) enum Stage {
-    /// Asking who would promise.
-    Asking(BTreeSet<NodeId>),
-    /// Its own promise is on the way to its disk.
-    Binding,
+pub(crate) enum CampaignStage {
+    /// Collecting pre-votes.
+    PreVoting(BTreeSet<NodeId>),
+    /// Waiting for the fsync of the candidate's own promise.
+    Persisting,
     /// Collecting promises.
     Preparing(Promises),
 }
 
-/// The promises of one ballot.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Promises {
-    /// How far each knows the log to be decided.
-    from: BTreeMap<NodeId, Slot>,
-    /// The highest ballot and its entry for each slot.
-    accepted: BTreeMap<Slot, (Ballot, Entry)>,
-    /// The most anybody knows decided, and who.
-    decided: (Slot, Option<ReplicaName>),
-}
-
-/// Standing for election.
+/// The state of the candidate role.
 #[derive(Clone, Debug)]
 pub(crate) struct Candidate {
     pub(crate) ballot: Ballot,
-    pub(crate) stage: Stage,
-    /// Lets it pass over the leases of the leader that handed over.
+    pub(crate) stage: CampaignStage,
+    /// Proof that the previous leader has released its leases.
     pub(crate) ticket: Option<Ticket>,
-    /// When it starts over.
+    /// The time at which the campaign restarts.
     pub(crate) deadline: Instant,
-    /// How long it waits for promises, once its own is on disk.
-    patience: Duration,
-    /// Who would vote for it and lacks what its log no longer holds: it would have to be given a copy of everything.
+    /// The time to wait for promises, counted from the fsync of the candidate's own promise.
+    timeout: Duration,
+    /// Voters that granted a pre-vote but would need a snapshot from this candidate.
     behind: BTreeSet<NodeId>,
-    /// How often in a row it asked for votes and had too few without those.
-    spared: u32,
+    /// The number of consecutive pre-vote rounds that failed although lagging voters (`behind`) had granted pre-votes.
+    rounds_without_laggards: u32,
 }
 
-/// How often a candidate does without those who are behind at most, if they could elect one of their own.
-const MOST_SPARED: u32 = 8;
+/// The number of pre-vote rounds in which a candidate ignores the votes of lagging voters, if those voters form a
+/// majority on their own.
+const MAX_ROUNDS_WITHOUT_LAGGARDS: u32 = 8;
 
 impl Candidate {
-    /// Whether the votes of those who are behind count. Not at first, nor soon if they are a majority by themselves: whoever they elect
-    /// serves at once, while this one would have to copy all that the group holds.
+    /// Returns true if the pre-votes of lagging voters (`behind`) count. Those pre-votes never count in the first
+    /// round. If the lagging voters form a majority, their pre-votes are ignored for `MAX_ROUNDS_WITHOUT_LAGGARDS`
+    /// rounds. The delay lets the lagging voters elect one of themselves, and such a leader can serve without first
+    /// sending snapshots.
     fn counts_laggards(&self, configuration: &Configuration) -> bool {
-        let without = majority(configuration, |node| self.behind.contains(&node));
-        let enough = if without { MOST_SPARED } else { 1 };
-        self.spared >= enough
+        let without = Quorum::majority(configuration).is_met(|node| self.behind.contains(&node));
+        let enough = if without { MAX_ROUNDS_WITHOUT_LAGGARDS } else { 1 };
+        self.rounds_without_laggards >= enough
     }
 }
 
 impl Replica {
-    /// How long a candidate waits for answers: longer, the more promises in a row brought no leader. Disks may be slow, and ways
-    /// long.
-    fn candidate_patience(&self, cx: &Context<'_>) -> Duration {
-        let doubled = if planted::on(Bug::PatienceFixed) { 0 } else { self.fruitless.saturating_sub(1) };
-        cx.config.candidate_patience * (1 << doubled.min(MOST_DOUBLED))
-    }
-
-    /// How long a leader goes on without an answer from a majority: longer, the more ballots in a row came to nothing. What they have to bring to
-    /// the others may take long on its way, and each new leader begins with it.
-    pub(crate) fn leader_patience(&self, cx: &Context<'_>) -> Duration {
-        cx.config.election_max * (2 << self.barren.saturating_sub(1).min(MOST_DOUBLED))
-    }
-
-    /// Heard from the leader of the promised ballot.
+    /// Resets the election timeout after a message from the leader of the promised ballot.
     pub(crate) fn follow(&mut self, leader: ReplicaName, cx: &mut Context<'_>) {
-        self.conclude_hand_over(Some(leader.node), cx);
-        self.fruitless = 0;
-        self.ask_at = cx.now.instant.after(cx.config.membership_patience);
+        self.state.conclude_leader_transfer(Some(leader.node), cx);
+        self.state.failed_elections = 0;
+        self.state.membership_query_at = cx.now.instant.after(cx.config.membership_timeout);
         let mut follower = Follower::waiting(cx);
         follower.leader = Some(leader);
         match &self.role {
@@ -139,42 +120,47 @@ impl Replica {
         }
     }
 
-    /// Promised to somebody: gives them time, and more if those before them had too little.
+    /// Resets the election timeout after a promise to a candidate, with backoff if earlier elections failed.
     pub(crate) fn postpone_election(&mut self, cx: &mut Context<'_>) {
         let mut follower = Follower::waiting(cx);
-        let more = self.candidate_patience(cx).saturating_sub(cx.config.candidate_patience);
+        let more = self.state.candidate_timeout(cx).saturating_sub(cx.config.candidate_timeout);
         if !more.is_zero() {
-            follower.election_at = follower.election_at.after(cx.rng.span(more, more * 2));
+            follower.election_at = follower.election_at.after(cx.rng.duration_between(more, more * 2));
         }
         if matches!(self.role, Role::Follower(_) | Role::Candidate(_)) {
             self.role = Role::Follower(follower);
         }
     }
 
-    /// A candidate's time is over, and it stands again. One that could not catch up with its voters lets them try first: each of its ballots puts their
-    /// own elections off.
+    /// Restarts a campaign that has timed out. If the candidate still lacks decided entries, it pauses before the
+    /// restart, because each of its ballots delays the campaigns of more up-to-date candidates.
     pub(crate) fn end_candidacy(&mut self, cx: &mut Context<'_>) {
-        let is_behind =
-            |stage: &Stage| matches!(stage, Stage::Preparing(promises) if promises.decided.0 > self.decided);
+        let decided = self.state.decided;
+        let is_behind = |stage: &_| matches!(stage, CampaignStage::Preparing(promises) if promises.decided.0 > decided);
         let is_behind = matches!(&self.role, Role::Candidate(candidate) if is_behind(&candidate.stage));
-        let stands_on = planted::on(Bug::LaggardStandsOn) || planted::on(Bug::LaggardElected);
-        if !is_behind || self.recovery.is_some() || stands_on {
-            return self.stand(cx);
+        let yields = is_behind && self.state.recovery.is_none();
+        if !yields.or_bug(Bug::LaggardNeverYields, || false).or_bug(Bug::LaggardElected, || false) {
+            return self.campaign(cx);
         }
-        let pause = cx.config.election_max + self.candidate_patience(cx) * 2;
+        let pause = cx.config.election_max + self.state.candidate_timeout(cx) * 2;
+        self.step_down_for(pause, cx);
+    }
+
+    /// Steps down, and delays this replica's next campaign by `pause` so that other members campaign first.
+    pub(super) fn step_down_for(&mut self, pause: Duration, cx: &mut Context<'_>) {
         self.step_down(None, cx);
         if let Role::Follower(follower) = &mut self.role {
             follower.election_at = follower.election_at.after(pause);
         }
     }
 
-    /// Stops leading or standing, in favour of `leader` if somebody is known to lead.
+    /// Turns a leader or candidate into a follower of `leader`.
     pub(crate) fn step_down(&mut self, leader: Option<ReplicaName>, cx: &mut Context<'_>) {
-        self.vouch_for_itself(cx);
+        self.if_leading(|leading| leading.record_own_freshness(cx));
         let mut follower = Follower::waiting(cx);
         follower.leader = leader;
         match std::mem::replace(&mut self.role, Role::Follower(follower)) {
-            Role::Leader(old) => self.leave_office(*old, cx),
+            Role::Leader(old) => self.end_leadership(*old, cx),
             Role::Retired(retired) => self.role = Role::Retired(retired),
             Role::Merged(merger) => self.role = Role::Merged(merger),
             Role::Follower(_) | Role::Candidate(_) => {}
@@ -182,109 +168,116 @@ impl Replica {
     }
 
     pub(crate) fn tick_follower(&mut self, cx: &mut Context<'_>) {
-        let votes = self.votes();
-        if self.configuration.is_none() {
+        let votes = self.state.is_voter();
+        if self.state.configuration.is_none() {
             return;
         }
         let Role::Follower(follower) = &self.role else { return };
         if !votes || cx.now.instant < follower.election_at {
             return;
         }
-        // Elected, it would only hand on, perhaps to the one that has just given way. It stands now and then, should nobody else be able to.
-        if self.machine_hangs(cx) && self.stalled.is_none() && !cx.rng.next().is_multiple_of(HUNG_STANDS_ONCE_IN) {
+        // A replica with a hung state machine usually skips its campaign, because it would only give up leadership
+        // again. It still campaigns occasionally, in case no other member can.
+        if self.state.is_apply_hung(cx)
+            && self.state.stalled.is_none()
+            && !cx.rng.next().is_multiple_of(HUNG_CAMPAIGN_ODDS)
+        {
             self.step_down(None, cx);
         } else {
-            self.stand(cx);
+            self.campaign(cx);
         }
     }
 
-    /// A replica that hears no leader, whether it waits or stands, asks now and then whether it is still a member.
+    /// Periodically asks peers whether this replica is still a member, while it has no working leader.
     pub(crate) fn tick_membership(&mut self, cx: &mut Context<'_>) {
-        if cx.now.instant < self.ask_at {
+        if cx.now.instant < self.state.membership_query_at {
             return;
         }
-        // Who has heard that it was removed waits for others to say so, too.
-        let patience = cx.config.membership_patience;
-        self.ask_at = cx.now.instant.after(if self.removal.is_some() { patience / 3 } else { patience });
+        // Once a peer has reported that this replica was removed, query the membership more often to confirm the
+        // removal.
+        let timeout = cx.config.membership_timeout;
+        self.state.membership_query_at =
+            cx.now.instant.after(if self.state.removal.is_some() { timeout / 3 } else { timeout });
         let waits = match &self.role {
             Role::Follower(_) | Role::Candidate(_) => true,
-            // A gainer here that is no member, and may never be one, does not hear when all members have assembled.
-            Role::Merged(merger) => cx.beside.get(&merger.into).is_some_and(|gainer| gainer.is_no_member()),
-            // What it adopted may have been decided long ago, and all who did may be gone.
-            Role::Leader(leader) => {
-                leader.structural.is_some_and(|structural| structural.adopted) && !planted::on(Bug::AdoptedAsksNobody)
+            // This replica's group was absorbed by another group. The absorbing group's replica on this node normally
+            // tells this replica once all voters have imported the data. If that replica is not a member of the
+            // absorbing group, this replica must ask its own peers instead.
+            Role::Merged(merger) => {
+                cx.local_replicas.get(&merger.into).is_some_and(|target| target.state.is_excluded())
             }
+            // A leader also asks whether it is still a member, as long as a configuration entry that it found in phase
+            // 1 appears undecided. That entry may have been decided long ago, by members that have all left since.
+            Role::Leader(leader) => leader.awaits_adopted_configuration().or_bug(Bug::AdopterSkipsQuery, || false),
             Role::Retired(_) => false,
         };
         if !waits {
             return;
         }
-        match self.inviter {
-            // It knows nobody but the one that first spoke to it, and the one that it made a promise to.
-            Some(inviter) if self.configuration.is_none() => {
-                self.ask_membership_of(inviter, cx);
-                self.ask_successors(cx);
-                let Ballot { node, incarnation, .. } = self.promised;
-                let promised = ReplicaName { node, incarnation, ..self.name };
-                if self.promised > Ballot::default() && promised != inviter {
-                    self.ask_membership_of(promised, cx);
+        match self.state.inviter {
+            // Without a configuration, this replica knows only two peers: the owner of the promised ballot, and the
+            // inviter. The inviter is usually the peer that asked this node to create the replica.
+            Some(inviter) if self.state.configuration.is_none() => {
+                self.state.ask_membership_of(inviter, cx);
+                self.state.ask_successors(cx);
+                let Ballot { node, incarnation, .. } = self.state.promised;
+                let promised = ReplicaName { node, incarnation, ..self.state.name };
+                if self.state.promised > Ballot::default() && promised != inviter {
+                    self.state.ask_membership_of(promised, cx);
                 }
-                // Both may be lost. Who is near in other groups may have been a member and know that the group is gone.
+                // Both peers asked above may be dead. Also ask a random node that shares another group with this node.
+                // That node may know that this group no longer exists.
                 let near: Vec<NodeId> =
-                    cx.beside.values().flat_map(|beside| beside.others()).map(|other| other.node).collect();
+                    cx.local_replicas.values().flat_map(|local| local.state.others()).map(|other| other.node).collect();
                 if let Some(most) = near.len().checked_sub(1) {
                     let node = near[(cx.rng.next() % (most as u64 + 1)) as usize];
-                    self.ask_membership_of(ReplicaName { node, ..inviter }, cx);
+                    self.state.ask_membership_of(ReplicaName { node, ..inviter }, cx);
                 }
             }
-            Some(_) | None => self.ask_membership(cx),
+            Some(_) | None => self.state.ask_membership(cx),
         }
     }
 
-    /// Asks the others whether they would promise.
-    pub(crate) fn stand(&mut self, cx: &mut Context<'_>) {
-        self.stand_with(None, cx);
+    /// Starts a campaign with a pre-vote round.
+    pub(crate) fn campaign(&mut self, cx: &mut Context<'_>) {
+        self.campaign_with(None, cx);
     }
 
-    pub(crate) fn stand_with(&mut self, ticket: Option<Ticket>, cx: &mut Context<'_>) {
-        let Some(configuration) = &self.configuration else { return };
+    pub(crate) fn campaign_with(&mut self, ticket: Option<Ticket>, cx: &mut Context<'_>) {
+        let Some(configuration) = &self.state.configuration else { return };
         let version = configuration.version;
-        if !self.votes() || self.report.is_none() {
+        if !self.state.is_voter() || self.state.report.is_none() {
             self.step_down(None, cx);
             return;
         }
         let ballot = Ballot {
-            round: self.promised.round.max(self.seen_round).saturating_add(1),
-            node: self.name.node,
-            incarnation: self.name.incarnation,
+            round: self.state.promised.round.max(self.state.seen_round).saturating_add(1),
+            node: self.state.name.node,
+            incarnation: self.state.name.incarnation,
         };
-        if self.promise_refusal(ballot, ticket, cx).is_some() || cx.disk_stalled {
+        if self.state.promise_refusal(ballot, ticket, cx).is_some() || cx.disk_stalled {
             let mut follower = Follower::waiting(cx);
-            follower.election_at = follower.election_at.max(self.no_promise_before);
+            follower.election_at = follower.election_at.max(self.state.no_promise_before);
             self.step_down(None, cx);
             self.role = Role::Follower(follower);
             return;
         }
-        let patience = self.candidate_patience(cx);
-        let deadline = cx.now.instant.after(cx.rng.span(patience / 2, patience * 3 / 2));
-        let spared = match &self.role {
-            Role::Candidate(former) if !former.behind.is_empty() => former.spared + 1,
+        let timeout = self.state.candidate_timeout(cx);
+        let deadline = cx.now.instant.after(cx.rng.duration_between(timeout / 2, timeout * 3 / 2));
+        let rounds_without_laggards = match &self.role {
+            Role::Candidate(former) if !former.behind.is_empty() => former.rounds_without_laggards + 1,
             Role::Candidate(_) | Role::Follower(_) | Role::Leader(_) | Role::Retired(_) | Role::Merged(_) => 0,
         };
-        let (stage, behind) = (Stage::Asking(BTreeSet::from([self.name.node])), BTreeSet::new());
-        self.role = Role::Candidate(Candidate { ballot, stage, ticket, deadline, patience, behind, spared });
-        let decided = self.decided;
-        for other in self.others() {
-            if self.member_votes(other.node) {
-                self.send(other, Message::PreVote { ballot, configuration: version, decided, ticket }, cx);
+        let (stage, behind) = (CampaignStage::PreVoting(BTreeSet::from([self.state.name.node])), BTreeSet::new());
+        self.role =
+            Role::Candidate(Candidate { ballot, stage, ticket, deadline, timeout, behind, rounds_without_laggards });
+        let decided = self.state.decided;
+        for other in self.state.others() {
+            if self.state.member_votes(other.node) {
+                self.state.send(other, Message::PreVote { ballot, configuration: version, decided, ticket }, cx);
             }
         }
         self.consider_pre_votes(cx);
-    }
-
-    pub(crate) fn member_votes(&self, node: NodeId) -> bool {
-        self.member_name(node)
-            .is_some_and(|name| self.configuration.as_ref().is_some_and(|configuration| configuration.is_voter(name)))
     }
 
     pub(crate) fn on_pre_vote(
@@ -296,36 +289,44 @@ impl Replica {
         ticket: Option<Ticket>,
         cx: &mut Context<'_>,
     ) {
-        if self.report.is_none() {
-            // It has the state that this replica waits for, and may not find a majority without it.
-            return self.ask_for_state(from, cx);
+        if self.state.report.is_none() {
+            // This replica has no state machine yet, so it cannot vote. The candidate has one and may need the vote, so
+            // ask the candidate for the group's state.
+            return self.state.ask_for_state(from, cx);
         }
         if !self.may_elect(from, configuration, cx) {
             return;
         }
-        // Whoever knows a later set may be needed by it, while the one heard here waits for a former one that is gone.
-        let later = self.configuration.as_ref().is_some_and(|known| configuration > known.version);
-        let lives = (!later && self.leader_lives(ticket, cx)).then_some(Refusal::Lease);
-        // It could not lead before it has caught up, and would keep those who could from standing for as long as that takes. Whoever
-        // has most is refused by nobody.
-        let lags = decided < self.log.truncated() || decided.0.saturating_add(MOST_BEHIND) < self.decided.0;
-        let lags = (lags && self.votes() && !planted::on(Bug::LaggardElected)).then_some(Refusal::Promised);
-        let refusal = self.promise_refusal(ballot, ticket, cx).or(lives).or(lags);
-        let answer = Message::PreVoted { ballot, refusal, promised: self.promised, decided: self.decided };
-        self.send(from, answer, cx);
+        // Do not reject a candidate with a newer configuration just because a leader is active. That leader's quorum
+        // may depend on former members.
+        let later = self.state.configuration.as_ref().is_some_and(|known| configuration > known.version);
+        let active = (!later && self.has_active_leader(ticket, cx)).then_some(Refusal::Lease);
+        // Reject a candidate that is far behind, because it would block more up-to-date candidates while it catches up.
+        // This rule never rejects the most advanced replica.
+        let lags =
+            decided < self.state.log.truncated() || decided.0.saturating_add(MAX_CANDIDATE_LAG) < self.state.decided.0;
+        let lags = (lags && self.state.is_voter().or_bug(Bug::LaggardElected, || false)).then_some(Refusal::Promised);
+        let refusal = self.state.promise_refusal(ballot, ticket, cx).or(active).or(lags);
+        let answer = Message::PreVoted { ballot, refusal, promised: self.state.promised, decided: self.state.decided };
+        self.state.send(from, answer, cx);
     }
 
-    /// Whether somebody leads as far as this replica can tell, other than whom the ticket lets go. Without it two replicas
-    /// that cannot reach each other would depose one another for ever where no lease stands against it.
-    pub(crate) fn leader_lives(&self, ticket: Option<Ticket>, cx: &Context<'_>) -> bool {
-        let lately = cx.config.heartbeat * 3;
-        let released = ticket.is_some_and(|ticket| ticket.ballot == self.promised);
-        let lives = match &self.role {
-            Role::Follower(follower) => follower.leader.is_some() && cx.now.instant.since(follower.heard_at) < lately,
-            Role::Leader(_) => self.hears_majority(lately, cx),
+    /// Returns true if a leader is active, unless `ticket` shows that the leader gave up its ballot in a leadership
+    /// transfer. A voter rejects pre-votes while the result is true.
+    ///
+    /// Two replicas that cannot reach each other could otherwise take turns deposing each other forever. If leases are
+    /// disabled, this check is the only protection against that.
+    pub(crate) fn has_active_leader(&self, ticket: Option<Ticket>, cx: &Context<'_>) -> bool {
+        let window = cx.config.heartbeat * 3;
+        let released = ticket.is_some_and(|ticket| ticket.ballot == self.state.promised);
+        let active = match &self.role {
+            Role::Follower(follower) => {
+                follower.leader.is_some() && cx.now.instant.since(follower.last_contact) < window
+            }
+            Role::Leader(leader) => leader.has_active_quorum(&self.state, window, cx),
             Role::Candidate(_) | Role::Retired(_) | Role::Merged(_) => false,
         };
-        lives && !released
+        active && !released
     }
 
     pub(crate) fn on_pre_voted(
@@ -337,15 +338,15 @@ impl Replica {
         decided: Slot,
         cx: &mut Context<'_>,
     ) {
-        let member = self.member_name(from.node) == Some(from);
-        let truncated = self.log.truncated();
+        let member = self.state.member_name(from.node) == Some(from);
+        let truncated = self.state.log.truncated();
         let Role::Candidate(candidate) = &mut self.role else { return };
         if candidate.ballot != ballot || !member {
             return;
         }
         match refusal {
             None => {
-                if let Stage::Asking(granted) = &mut candidate.stage {
+                if let CampaignStage::PreVoting(granted) = &mut candidate.stage {
                     let votes = if decided < truncated { &mut candidate.behind } else { granted };
                     votes.insert(from.node);
                 }
@@ -356,121 +357,23 @@ impl Replica {
     }
 
     fn consider_pre_votes(&mut self, cx: &mut Context<'_>) {
-        let Some(configuration) = self.configuration.clone() else { return };
+        let Some(configuration) = self.state.configuration.clone() else { return };
         let Role::Candidate(candidate) = &self.role else { return };
-        let Stage::Asking(granted) = &candidate.stage else { return };
+        let CampaignStage::PreVoting(granted) = &candidate.stage else { return };
         let laggards = candidate.counts_laggards(&configuration);
         let votes = |node| granted.contains(&node) || laggards && candidate.behind.contains(&node);
-        if !self.is_quorum(&configuration, votes) {
+        if !self.state.quorum(&configuration).is_met(votes) {
             return;
         }
         let (ballot, ticket) = (candidate.ballot, candidate.ticket);
-        self.bind(ballot, ticket, cx);
+        self.promise_own_ballot(ballot, ticket, cx);
     }
 
-    /// Promises to itself, durably; then asks the others.
-    fn bind(&mut self, ballot: Ballot, ticket: Option<Ticket>, cx: &mut Context<'_>) {
-        if self.promise_refusal(ballot, ticket, cx).is_some() {
-            self.step_down(None, cx);
-            return;
-        }
-        self.promise(ballot, cx);
-        let patience = self.candidate_patience(cx);
-        let patience = cx.rng.span(patience, patience * 2);
-        let deadline = cx.now.instant.after(patience);
-        let (stage, behind) = (Stage::Binding, BTreeSet::new());
-        self.role = Role::Candidate(Candidate { ballot, stage, ticket, deadline, patience, behind, spared: 0 });
-        self.unsynced.push_back((cx.write, Unsynced::Candidacy(ballot)));
-        if planted::on(Bug::PrepareBeforeSync) {
-            self.on_candidacy_durable(ballot, cx);
-        }
-    }
-
-    /// The candidate's own promise is on disk: phase 1 begins.
-    pub(crate) fn on_candidacy_durable(&mut self, ballot: Ballot, cx: &mut Context<'_>) {
-        let Some(configuration) = &self.configuration else { return };
-        let version = configuration.version;
-        let own = self.accepted_above(self.decided);
-        let (decided, name) = (self.decided, self.name);
-        let Role::Candidate(candidate) = &mut self.role else { return };
-        if candidate.ballot != ballot || !matches!(candidate.stage, Stage::Binding) || self.promised != ballot {
-            return;
-        }
-        let mut promises = Promises { decided: (decided, None), ..Promises::default() };
-        promises.add(name.node, decided, own);
-        if ballot.round == 1 {
-            // The first ballot of a child: nobody can have accepted anything below it, so there is nothing to ask.
-            return self.lead(ballot, BTreeMap::new(), cx);
-        }
-        candidate.stage = Stage::Preparing(promises);
-        // The others' disks take their time, too.
-        candidate.deadline = cx.now.instant.after(candidate.patience);
-        let ticket = candidate.ticket;
-        for other in self.others() {
-            if self.member_votes(other.node) {
-                self.send(other, Message::Prepare { ballot, configuration: version, decided, ticket }, cx);
-            }
-        }
-        self.consider_promises(cx);
-    }
-
-    pub(crate) fn on_promise(
-        &mut self,
-        from: ReplicaName,
-        ballot: Ballot,
-        decided: Slot,
-        truncated: Slot,
-        accepted: Vec<AcceptedEntry>,
-        cx: &mut Context<'_>,
-    ) {
-        let member = self.member_name(from.node) == Some(from);
-        let Role::Candidate(candidate) = &mut self.role else { return };
-        let stale = candidate.ballot != ballot && !planted::on(Bug::StalePromise);
-        if stale || !member || truncated > decided {
-            return;
-        }
-        let Stage::Preparing(promises) = &mut candidate.stage else { return };
-        promises.add(from.node, decided, accepted);
-        if decided > promises.decided.0 {
-            promises.decided = (decided, Some(from));
-        }
-        self.consider_promises(cx);
-    }
-
-    /// Leads, once a majority has promised and nobody among them knows more decided.
-    pub(crate) fn consider_promises(&mut self, cx: &mut Context<'_>) {
-        let Some(configuration) = self.configuration.clone() else { return };
-        let Role::Candidate(candidate) = &self.role else { return };
-        let Stage::Preparing(promises) = &candidate.stage else { return };
-        let enough = if planted::on(Bug::SmallerPrepareQuorum) {
-            promises.from.len() + 1 >= configuration.majority()
-        } else {
-            self.is_quorum(&configuration, |node| promises.from.contains_key(&node))
-        };
-        if !enough {
-            return;
-        }
-        // What somebody ahead knows decided, a majority has accepted: any other that has promised reports it. So those who are ahead are needed
-        // only where the others are too few.
-        let no_further = |node| promises.from.get(&node).is_some_and(|decided| *decided <= self.decided);
-        let others = self.is_quorum(&configuration, no_further);
-        let (known, who) = promises.decided;
-        if known > self.decided && !others && !planted::on(Bug::CandidateSkipsCatchUp) {
-            if let Some(who) = who {
-                let first = self.decided.next();
-                self.send(who, Message::CatchUp { first }, cx);
-            }
-            return;
-        }
-        let (ballot, accepted) = (candidate.ballot, promises.accepted.clone());
-        self.lead(ballot, accepted, cx);
-    }
-
-    /// The configuration changed while standing: the promises asked for are of the wrong set.
+    /// Restarts the campaign if the configuration has changed, because the promises would be from the wrong voters.
     pub(crate) fn restart_candidacy(&mut self, version: ConfigurationVersion, cx: &mut Context<'_>) {
-        let changed = self.configuration.as_ref().is_some_and(|configuration| configuration.version != version);
+        let changed = self.state.configuration.as_ref().is_some_and(|configuration| configuration.version != version);
         if changed && matches!(self.role, Role::Candidate(_)) {
-            self.stand(cx);
+            self.campaign(cx);
         }
     }
 
@@ -483,165 +386,99 @@ impl Replica {
         decided: Slot,
         cx: &mut Context<'_>,
     ) {
-        let first = self.decided.next();
+        let first = self.state.decided.next();
         match &self.role {
             Role::Candidate(candidate) => {
-                if refusal == Refusal::Configuration || decided > self.decided {
-                    self.send(from, Message::CatchUp { first }, cx);
+                if refusal == Refusal::Configuration || decided > self.state.decided {
+                    self.state.send(from, Message::CatchUp { first }, cx);
                 }
                 if promised > candidate.ballot && candidate.ballot == ballot {
-                    self.outbid(promised, cx);
+                    self.abandon_campaign(promised, cx);
                 }
             }
-            Role::Leader(leader) if leader.ballot == ballot && refusal == Refusal::NoRoom => self.on_no_room(from.node),
-            Role::Leader(leader) if leader.ballot == ballot && promised > ballot => {
-                // A member that cannot learn the set may carry ballots between this leader and former members. It is outbid only now and then.
-                let pause = self.leader_patience(cx) * REFUSAL_PATIENCES;
-                let is_repeat = self.refused_at.is_some_and(|(at, _)| cx.now.instant.since(at) < pause);
-                if is_repeat && self.hears_majority(cx.config.election_min, cx) && !planted::on(Bug::EachRefusalDeposes)
+            Role::Leader(leader) if leader.ballot == ballot => {
+                if refusal == Refusal::NoCapacity {
+                    self.if_leading(|leading| leading.on_replica_rejected(from.node));
+                } else if promised > ballot
+                    && let Some(how) = self.leading().and_then(|leading| leading.on_preempted(promised, cx))
                 {
-                    return;
+                    self.resign(how, cx);
                 }
-                let is_barren = self.refused_at.is_some_and(|(_, decided)| decided == self.decided);
-                self.refused_at = Some((cx.now.instant, self.decided));
-                self.seen_round = self.seen_round.max(promised.round);
-                // Nothing was decided since the last time. No ballot would last long enough to be found fruitless.
-                let stands_again = planted::on(Bug::BarrenStandsAgain) || planted::on(Bug::EachRefusalDeposes);
-                if is_barren && self.recovery.is_none() && !stands_again {
-                    self.step_back(cx);
-                    return;
-                }
-                // Somebody was elected over this leader, or tried to be: only a new election settles it. It lets go of its
-                // own lease for good, so that nobody has to wait for it.
-                let ticket = Ticket { ballot, stamp: leader.last_stamp };
-                self.step_down(None, cx);
-                self.stand_with(Some(ticket), cx);
             }
-            Role::Follower(_) if decided > self.decided && refusal == Refusal::Configuration => {
-                self.send(from, Message::CatchUp { first }, cx);
+            Role::Follower(_) if decided > self.state.decided && refusal == Refusal::Configuration => {
+                self.state.send(from, Message::CatchUp { first }, cx);
             }
             Role::Leader(_) | Role::Follower(_) | Role::Retired(_) | Role::Merged(_) => {}
         }
     }
 
-    /// Somebody promised a higher ballot: the next one stood with must be higher still. Nothing is promised by this.
-    fn outbid(&mut self, promised: Ballot, cx: &mut Context<'_>) {
+    /// Ends a campaign that a higher ballot has preempted. The next campaign uses a higher round.
+    fn abandon_campaign(&mut self, promised: Ballot, cx: &mut Context<'_>) {
         let mut follower = Follower::waiting(cx);
-        let patience = self.candidate_patience(cx);
-        follower.election_at = cx.now.instant.after(cx.rng.span(patience / 4, patience));
+        let timeout = self.state.candidate_timeout(cx);
+        follower.election_at = cx.now.instant.after(cx.rng.duration_between(timeout / 4, timeout));
         if matches!(self.role, Role::Candidate(_) | Role::Follower(_)) {
             self.role = Role::Follower(follower);
         }
-        self.seen_round = self.seen_round.max(promised.round);
+        self.state.seen_round = self.state.seen_round.max(promised.round);
     }
 
-    pub(crate) fn on_hand_over(&mut self, from: ReplicaName, ticket: Ticket, cx: &mut Context<'_>) {
+    pub(crate) fn on_transfer_leader(&mut self, from: ReplicaName, ticket: Ticket, cx: &mut Context<'_>) {
         let follows = matches!(&self.role, Role::Follower(_));
-        if follows && ticket.ballot == self.promised && ticket.ballot.node == from.node && self.votes() {
-            self.stand_with(Some(ticket), cx);
+        if follows && ticket.ballot == self.state.promised && ticket.ballot.node == from.node && self.state.is_voter() {
+            self.campaign_with(Some(ticket), cx);
         }
     }
+}
 
-    /// Whether an entry found in phase 1 may have been decided. A configuration that does not follow the one in force was
-    /// proposed behind a slot that took another value since; acknowledgements are cumulative, so had it been decided, that
-    /// slot would have kept its value.
-    fn may_adopt(&self, entry: &Entry) -> bool {
-        if !self.may_recover_with(entry) {
-            return false;
-        }
-        if entry.kind != EntryKind::Configuration || planted::on(Bug::AdoptsStaleConfiguration) {
-            return true;
-        }
-        let proposed = Configuration::from_all(entry.body.clone());
-        let current = self.configuration.as_ref().map(|configuration| configuration.version);
-        proposed.is_ok_and(|proposed| current.is_some_and(|current| proposed.version == current.next()))
-    }
-
-    /// A split gave birth to this replica and names it as the leader of the first ballot. It leads once the disk holds its
-    /// promise, and so never again: whoever finds the promise after a restart stands for a later one.
-    pub(crate) fn lead_first_ballot(&mut self, cx: &mut Context<'_>) {
-        let ballot = Ballot { round: 1, node: self.name.node, incarnation: self.name.incarnation };
-        if self.promise_refusal(ballot, None, cx).is_none() && self.votes() {
-            self.bind(ballot, None, cx);
-        }
-    }
-
-    /// Since when time counts that no entry tells of, once these stand behind what is decided. Time without a leader does: since the last entry
-    /// that this replica had all the while, but for what those tell that have just come from other logs.
-    pub(crate) fn entered_with(&self, entries: &[Entry], cx: &Context<'_>) -> Instant {
-        let own = self.log.above(self.decided).map(|(_, _, entry)| entry);
-        let had = own.zip(entries).take_while(|(own, entry)| own == entry).count();
-        let next = Slot(self.decided.0 + had as u64 + 1);
-        if had < entries.len() && self.log.get(next).is_some() {
-            // It had something else there, and may have had that for less long.
-            return cx.now.instant;
-        }
-        let lacked = &entries[had..];
-        if lacked.iter().any(Entry::may_set_deadline) && !planted::on(Bug::DroppedTimeCounted) {
-            // It may be younger than entries tell: time is lost with a restart, and with a barrier that is replaced.
-            return cx.now.instant;
-        }
-        let told = lacked.iter().fold(0_u64, |sum, entry| sum.saturating_add(entry.clock.advance_micros));
-        self.entered_at.after(Duration::from_micros(told)).min(cx.now.instant)
-    }
-
-    /// Phase 1 is done: proposes anew what it found, then an entry of its own.
-    fn lead(&mut self, ballot: Ballot, accepted: BTreeMap<Slot, (Ballot, Entry)>, cx: &mut Context<'_>) {
-        let first = self.decided.next();
-        let mut entries = Vec::new();
-        let mut adopted = None;
-        if let Some(last) =
-            accepted.keys().next_back().filter(|last| **last >= first && !planted::on(Bug::AdoptsNothing))
+impl Leading<'_> {
+    /// Handles a member's report that it has promised a ballot above this leader's.
+    fn on_preempted(self, promised: Ballot, cx: &Context<'_>) -> Option<StepDown> {
+        // A member that cannot learn the current configuration may keep making promises to former members, and reject
+        // this leader after each promise. A leader that still hears from a quorum therefore ignores a rejection that
+        // comes soon after the previous preemption.
+        let pause = self.state.quorum_timeout(cx) * PREEMPTION_TIMEOUTS;
+        let is_repeat = self.state.preempted_at.is_some_and(|(at, _)| cx.now.instant.since(at) < pause);
+        if is_repeat
+            && self
+                .leader
+                .has_active_quorum(self.state, cx.config.election_min, cx)
+                .or_bug(Bug::EachRejectionDeposes, || false)
         {
-            for slot in (first.0..=last.0).map(Slot) {
-                let found = accepted.get(&slot).map(|(_, entry)| entry).filter(|entry| self.may_adopt(entry));
-                let entry = found.cloned().unwrap_or_else(|| Entry::noop(EntryClock::default()));
-                let members = entry.kind.changes_members();
-                entries.push(entry);
-                if members && !planted::on(Bug::ProposesPastAdoptedConfiguration) {
-                    adopted = Some(slot);
-                    break;
-                }
-            }
+            return None;
         }
-        let is_counted = entries.is_empty() || !planted::on(Bug::OutageNotCounted);
-        let entered_at = if is_counted { self.entered_with(&entries, cx) } else { cx.now.instant };
-        if !entries.is_empty() {
-            // However much that is: else nobody might lead. Others here take the less.
-            let adopted = entries.iter().filter(|entry| !cx.room.admits(entry)).map(Entry::weight);
-            *cx.taken += adopted.sum::<usize>();
-            self.append(ballot, first, entries, cx);
-            // Whoever leads next goes by it, too, if no entry has told of that time until then.
-            self.entered_at = entered_at;
-        }
-        self.fruitless = 0;
-        self.conclude_hand_over(Some(self.name.node), cx);
-        if self.stalled.is_none() {
-            // What it lacked has been found in the logs of others.
-            self.fetch = None;
-        }
-        let leader = Leader::new(ballot, self.followers(), first, adopted, entered_at, cx);
-        self.role = Role::Leader(Box::new(leader));
-        self.take_office(cx);
+        let is_stuck = self.state.preempted_at.is_some_and(|(_, decided)| decided == self.state.decided);
+        self.state.preempted_at = Some((cx.now.instant, self.state.decided));
+        self.state.seen_round = self.state.seen_round.max(promised.round);
+        // If nothing was decided since the last preemption, let other members campaign first. The normal timeout for a
+        // stuck leader would never expire, because each new ballot restarts it.
+        let yields = is_stuck
+            && self
+                .state
+                .recovery
+                .is_none()
+                .or_bug(Bug::PreemptedNeverYields, || false)
+                .or_bug(Bug::EachRejectionDeposes, || false);
+        Some(if yields { StepDown::Yield } else { StepDown::Campaign(self.leader.ticket()) })
     }
 }
 
-impl Promises {
-    fn add(&mut self, node: NodeId, decided: Slot, accepted: Vec<AcceptedEntry>) {
-        self.from.insert(node, decided);
-        for AcceptedEntry { slot, ballot, entry } in accepted {
-            let higher = self.accepted.get(&slot).is_none_or(|(known, _)| {
-                if planted::on(Bug::LowestBallotChosen) { ballot < *known } else { ballot > *known }
-            });
-            if higher {
-                self.accepted.insert(slot, (ballot, entry));
-            }
-        }
+impl ReplicaState {
+    /// Returns the time that a candidate waits for replies. It doubles with each failed election, to allow for slow
+    /// disks and networks.
+    fn candidate_timeout(&self, cx: &Context<'_>) -> Duration {
+        let doubled = self.failed_elections.saturating_sub(1).or_bug(Bug::NoElectionBackoff, || 0);
+        cx.config.candidate_timeout * (1 << doubled.min(MAX_BACKOFF_DOUBLINGS))
     }
-}
 
-/// Whether the voters that `counted` names are a majority.
-pub(crate) fn majority(configuration: &crate::group::Configuration, counted: impl Fn(NodeId) -> bool) -> bool {
-    let counted = configuration.voters().filter(|member| counted(member.node)).count();
-    counted >= configuration.majority()
+    /// Returns the time after which a leader without replies from a quorum steps down. It doubles with each ballot that
+    /// decided nothing, because every new leader must first resend the same, possibly large, entries.
+    pub(crate) fn quorum_timeout(&self, cx: &Context<'_>) -> Duration {
+        cx.config.election_max * (2 << self.ballots_without_decision.saturating_sub(1).min(MAX_BACKOFF_DOUBLINGS))
+    }
+
+    pub(crate) fn member_votes(&self, node: NodeId) -> bool {
+        self.member_name(node)
+            .is_some_and(|name| self.configuration.as_ref().is_some_and(|configuration| configuration.is_voter(name)))
+    }
 }

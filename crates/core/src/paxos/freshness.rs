@@ -1,137 +1,144 @@
-//! How old the data of a replica that does not lead may be, for reads that allow for some age.
+//! Bounded-staleness reads: tracks how old a replica's data can be.
 //!
 //! ```text
-//! follower                                      leader
-//!   | own clock 5.000: Accepted(…, ask 17) ------> |
-//!   | <------ Accept(…, decided 40, vouches 17) -- |   while its lease holds
-//!   | applied 40: holds all that was acknowledged before 5.000
+//! follower                                                  leader
+//!   | at 5.000: Accepted(freshness request 17) ------------> |
+//!   | <------------ Accept(decided 40, freshness reply 17) - |  only with a lease or a confirmed round
+//!   | after applying slot 40, holds every write acknowledged before 5.000
 //! ```
 //!
-//! Why that is so: the leader answered after 5.000, and while its lease held nobody else had decided anything, so whatever
-//! had been acknowledged by then lies at or below what it knew decided. The moment is one of the follower's own clock, taken
-//! *before* it asked; no two clocks are compared, and a late message makes data look older than it is, never younger.
+//! The leader replies after 5.000 and knows that it still leads, so its decided slot covers every earlier write. The
+//! follower reads its own clock before it sends the request. No two clocks are compared, and a delayed message only
+//! makes the data look older.
 //!
-//! An ask is a number that no process of this node uses twice, so an answer to somebody's former self counts for nothing.
+//! Request numbers are unique across restarts, so a reply to an earlier process is ignored.
 
-use crate::planted::{self, Bug};
-use crate::replica::{Context, Replica, Role};
+use crate::paxos::leader::{Activity, Leading};
+use crate::planted::{Bug, OrBug};
+use crate::replica::{Context, ReplicaState};
 use crate::time::Instant;
 use crate::types::Slot;
 use std::collections::VecDeque;
 
-/// Asks that may still be answered, and answers that wait for the machine: the oldest make room.
-const MOST_KEPT: usize = 16;
+/// The limit on a follower's unanswered freshness requests. It also limits the stored replies whose decided slot is not
+/// applied yet.
+const MAX_OPEN_REQUESTS: usize = 16;
 
-/// What a replica knows of its own age.
+/// A replica's evidence about the age of its data.
 #[derive(Debug, Default)]
 pub(crate) struct Freshness {
-    /// Asks sent, rising, with when each was sent first.
-    asks: VecDeque<(u64, Instant)>,
-    /// Everything acknowledged before the moment lies at or below the slot, which is not applied yet.
-    vouched: VecDeque<(Slot, Instant)>,
+    /// The open request numbers in ascending order, each with the time at which it was first sent.
+    requests: VecDeque<(u64, Instant)>,
+    /// Confirmed slots that are not applied yet, each with a time. The slot covers all writes acknowledged before that
+    /// time.
+    confirmed: VecDeque<(Slot, Instant)>,
 }
 
 impl Freshness {
-    /// The ask to send along. A new one now and then: each costs its leader a look at the lease.
-    pub(crate) fn ask(&mut self, cx: &Context<'_>) -> u64 {
+    /// Returns the number that identifies the freshness request in the next `Accepted` message. New requests are
+    /// rate-limited, because each one makes the leader check its lease.
+    pub(crate) fn next_request(&mut self, cx: &Context<'_>) -> u64 {
         let now = cx.now.instant;
-        if let Some((ask, at)) = self.asks.back()
+        if let Some((ask, at)) = self.requests.back()
             && now.since(*at) < cx.config.heartbeat / 4
         {
             return *ask;
         }
-        // Those that are kept may still be answered; a newer one would take the place of what is under way on a long way.
-        if self.asks.len() >= MOST_KEPT
-            && let Some((ask, at)) = self.asks.back()
+        // Repeat the last request if the queue is full. On a slow network, a new request would evict one whose reply is
+        // still in flight.
+        if self.requests.len() >= MAX_OPEN_REQUESTS
+            && let Some((ask, at)) = self.requests.back()
             && now.since(*at) < cx.config.election_max * 2
         {
             return *ask;
         }
-        let last = self.asks.back().map_or(cx.record.numbers_after(), |(ask, _)| *ask);
-        if self.asks.len() >= MOST_KEPT {
-            self.asks.pop_front();
+        let last = self.requests.back().map_or(cx.record.numbers_after(), |(ask, _)| *ask);
+        if self.requests.len() >= MAX_OPEN_REQUESTS {
+            self.requests.pop_front();
         }
-        self.asks.push_back((last + 1, now));
+        self.requests.push_back((last + 1, now));
         last + 1
     }
 
-    /// A leader vouches that `decided` covers all that was acknowledged when it heard the ask.
-    pub(crate) fn vouched(&mut self, ask: u64, decided: Slot, now: Instant) {
-        let Some(index) = self.asks.iter().position(|(asked, _)| *asked == ask) else { return };
-        let at = self.asks[index].1;
-        // The newest stays, so that the next is a new number.
-        self.asks.drain(..index);
-        let at = if planted::on(Bug::FreshFromArrival) { now } else { at };
+    /// Handles a freshness reply: `decided` covers every write acknowledged before the request was sent.
+    pub(crate) fn confirmed(&mut self, ask: u64, decided: Slot, now: Instant) {
+        let Some(index) = self.requests.iter().position(|(asked, _)| *asked == ask) else { return };
+        let at = self.requests[index].1;
+        // The answered request stays in the queue, so that its number is not reused.
+        self.requests.drain(..index);
+        let at = at.or_bug(Bug::FreshFromArrival, || now);
         self.note(decided, at);
     }
 
-    /// Everything acknowledged before the moment lies at or below `decided`.
+    /// Records that `decided` covers every write acknowledged before `at`.
     pub(crate) fn note(&mut self, decided: Slot, at: Instant) {
-        let known = self.vouched.back().is_some_and(|(_, known)| *known >= at);
-        if !known && self.vouched.len() < MOST_KEPT {
-            self.vouched.push_back((decided, at));
+        let known = self.confirmed.back().is_some_and(|(_, known)| *known >= at);
+        if !known && self.confirmed.len() < MAX_OPEN_REQUESTS {
+            self.confirmed.push_back((decided, at));
         }
     }
 
-    /// The newest moment before which everything acknowledged is applied, if it has moved.
-    pub(crate) fn settle(&mut self, applied: Slot) -> Option<Instant> {
+    /// Returns the latest known time T such that every write acknowledged before T is applied. Returns `None` if T has
+    /// not advanced since the last call.
+    pub(crate) fn take_applied(&mut self, applied: Slot) -> Option<Instant> {
         let mut newest = None;
-        while let Some((slot, at)) = self.vouched.front().copied()
+        while let Some((slot, at)) = self.confirmed.front().copied()
             && slot <= applied
         {
             newest = Some(at);
-            self.vouched.pop_front();
+            self.confirmed.pop_front();
         }
         newest
     }
 }
 
-impl Replica {
-    /// Shows readers how old this replica's data may be.
-    pub(crate) fn settle_freshness(&mut self) {
-        if let Some(at) = self.freshness.settle(self.applied) {
-            self.word.set_fresh(at);
-        }
-    }
-
-    /// A leader vouches for itself, now and then and when it ceases to lead: as long as its lease held, or until it said what a majority
-    /// has answered, nobody else had decided anything. If nobody else leads, its data is the youngest there is.
-    pub(crate) fn vouch_for_itself(&mut self, cx: &Context<'_>) {
-        let Role::Leader(leader) = &self.role else { return };
-        if leader.structural.is_some() || self.applied < leader.barrier {
+impl Leading<'_> {
+    /// Records the latest time, up to now, at which the leader's own data is known to be current. The data is current
+    /// until the later of two times: the end of the lease, and the send time of the last message that a quorum has
+    /// confirmed.
+    pub(crate) fn record_own_freshness(&mut self, cx: &Context<'_>) {
+        if self.is_busy_with(&[Activity::Barrier, Activity::StructuralEntry]) {
             return;
         }
-        let until = self.lease_deadline(cx).max(self.confirmed_stamp()).min(cx.now.instant);
+        let until = self.lease_deadline(cx).max(self.confirmed_at()).min(cx.now.instant);
         if until > Instant(0) {
-            self.freshness.note(self.decided, until);
-            self.settle_freshness();
+            self.state.freshness.note(self.state.decided, until);
+            self.state.publish_freshness();
         }
     }
 
-    /// Whether this leader knows everything that was acknowledged before it let out the stamp: nobody else has led until then.
-    pub(crate) fn may_vouch(&self, asked_at: Instant, cx: &Context<'_>) -> bool {
-        let Role::Leader(leader) = &self.role else { return false };
-        let settled = leader.structural.is_none() && self.applied >= leader.barrier;
+    /// Returns true if this leader knows every write acknowledged before `asked_at`.
+    pub(crate) fn can_confirm_freshness(&self, asked_at: Instant, cx: &Context<'_>) -> bool {
+        let settled = !self.is_busy_with(&[Activity::Barrier, Activity::StructuralEntry]);
         let leads = || {
             cx.now.instant < self.lease_deadline(cx)
-                || self.confirmed_stamp() > asked_at
-                || planted::on(Bug::VouchedWithoutLease)
+                || (self.confirmed_at() > asked_at).or_bug(Bug::FreshWithoutLease, || true)
         };
         settled && leads()
     }
 
-    /// The ask of a member that the leader may answer with the message at hand; zero for none.
-    pub(crate) fn vouch_for(&mut self, node: crate::types::NodeId, cx: &Context<'_>) -> u64 {
-        let Role::Leader(leader) = &self.role else { return 0 };
-        let waiting = leader.peers.get(&node).filter(|peer| peer.ask != peer.vouched);
-        if waiting.is_none_or(|peer| !self.may_vouch(peer.asked_at, cx)) {
+    /// Returns the number that identifies `node`'s unanswered freshness request, for use in the next message to `node`,
+    /// and marks the request as answered. Returns zero if there is no such request, or if this leader cannot confirm
+    /// freshness yet.
+    pub(crate) fn take_freshness_reply(&mut self, node: crate::types::NodeId, cx: &Context<'_>) -> u64 {
+        let waiting = self.leader.peers.get(&node).filter(|peer| peer.freshness_request != peer.freshness_reply);
+        if waiting.is_none_or(|peer| !self.can_confirm_freshness(peer.freshness_requested_at, cx)) {
             return 0;
         }
-        let Role::Leader(leader) = &mut self.role else { return 0 };
-        leader.peers.get_mut(&node).map_or(0, |peer| {
-            peer.vouched = peer.ask;
-            peer.ask
+        self.leader.peers.get_mut(&node).map_or(0, |peer| {
+            peer.freshness_reply = peer.freshness_request;
+            peer.freshness_request
         })
+    }
+}
+
+impl ReplicaState {
+    /// Publishes the time as of which the applied data is known to be current. Other threads get this time from
+    /// `read_gate` when they serve bounded-staleness reads.
+    pub(crate) fn publish_freshness(&mut self) {
+        if let Some(at) = self.freshness.take_applied(self.applied) {
+            self.read_gate.set_fresh(at);
+        }
     }
 }
 
@@ -140,27 +147,27 @@ mod tests {
     use super::*;
 
     fn asked(asks: &[(u64, u64)]) -> Freshness {
-        Freshness { asks: asks.iter().map(|(ask, at)| (*ask, Instant(*at))).collect(), vouched: VecDeque::new() }
+        Freshness { requests: asks.iter().map(|(ask, at)| (*ask, Instant(*at))).collect(), confirmed: VecDeque::new() }
     }
 
     #[test]
-    fn an_answer_counts_from_when_it_was_asked_for_and_once_all_is_applied() {
+    fn freshness_dates_from_the_request_once_applied() {
         let mut freshness = asked(&[(7, 100), (8, 200)]);
-        freshness.vouched(7, Slot(40), Instant(900));
-        assert_eq!(freshness.settle(Slot(39)), None);
-        freshness.vouched(8, Slot(50), Instant(950));
-        assert_eq!(freshness.settle(Slot(40)), Some(Instant(100)));
-        assert_eq!(freshness.settle(Slot(60)), Some(Instant(200)));
-        assert_eq!(freshness.settle(Slot(60)), None);
+        freshness.confirmed(7, Slot(40), Instant(900));
+        assert_eq!(freshness.take_applied(Slot(39)), None);
+        freshness.confirmed(8, Slot(50), Instant(950));
+        assert_eq!(freshness.take_applied(Slot(40)), Some(Instant(100)));
+        assert_eq!(freshness.take_applied(Slot(60)), Some(Instant(200)));
+        assert_eq!(freshness.take_applied(Slot(60)), None);
     }
 
     #[test]
-    fn an_answer_to_another_process_or_heard_before_counts_for_nothing() {
+    fn unknown_and_old_replies_are_ignored() {
         let mut freshness = asked(&[(7, 100), (8, 200)]);
-        freshness.vouched(3, Slot(40), Instant(900));
-        freshness.vouched(8, Slot(50), Instant(950));
-        assert_eq!(freshness.settle(Slot(60)), Some(Instant(200)));
-        freshness.vouched(7, Slot(10), Instant(960));
-        assert_eq!(freshness.settle(Slot(90)), None);
+        freshness.confirmed(3, Slot(40), Instant(900));
+        freshness.confirmed(8, Slot(50), Instant(950));
+        assert_eq!(freshness.take_applied(Slot(60)), Some(Instant(200)));
+        freshness.confirmed(7, Slot(10), Instant(960));
+        assert_eq!(freshness.take_applied(Slot(90)), None);
     }
 }

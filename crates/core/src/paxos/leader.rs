@@ -1,115 +1,132 @@
-//! The leader: turns requests into entries, streams them, counts acknowledgements, keeps its lease.
+//! The leader: batches commands into entries, replicates them, and counts acknowledgements.
 //!
 //! ```text
-//! clients          leader                         followers
-//!   | put --------> | [waits for a place]
-//!   | put --------> | one entry for all that waits
-//!   |               | -- Accept(b, stamp, 8, decided 7) -> | [sync]
-//!   |               | [own sync]                           |
-//!   |               | <------ Accepted(b, stamp, 8) ------ |   8 is decided: a majority's disks hold it
-//!   | <- outcome -- | [machine applies 8]                  |
+//! clients          leader                               followers
+//!   | put --------> | [queued]
+//!   | put --------> | [one entry for all queued commands]
+//!   |               | -- Accept(b, slot 8, decided 7) ---> | [fsync]
+//!   |               | [fsync]                              |
+//!   |               | <------------------ Accepted(b, 8) - |   a quorum has fsynced slot 8: it is decided
+//!   | <- outcome -- | [the state machine applies slot 8]   |
 //! ```
 //!
-//! Everything a step brought in is proposed at its end, so batches grow by themselves with load. The decided mark rides
-//! on the next message. Every message asks for a lease; see [`crate::paxos::lease`].
+//! Commands are proposed at the end of each batch of inputs, so entries grow with the load. The decided slot is
+//! piggybacked on the next message. In lease mode, every message also renews the lease ([`crate::paxos::lease`]).
 
+mod activity;
 mod log_time;
 mod peer;
+mod proposals;
+mod read_index;
 mod reads;
 mod streaming;
 mod tally;
-mod vouching;
 
+pub(crate) use activity::Activity;
 pub(crate) use peer::Peer;
 pub(crate) use streaming::Accepted;
 
 use crate::config::ReadMode;
-use crate::effects::{Refused, Reply};
-use crate::entry::{Entry, EntryKind, MAX_ENTRY_BYTES, Room};
+use crate::effects::Reply;
+use crate::entry::{DiskSpace, EntryKind};
+use crate::message::Ticket;
 use crate::ops::coordinator::Operations;
 use crate::paxos::counting::Count;
-use crate::paxos::hand_over::HandingOver;
-use crate::paxos::membership::{Change, Structural};
+use crate::paxos::leader_transfer::LeaderTransfer;
+use crate::paxos::membership::{MembershipChange, Structural};
 use crate::paxos::round::{Due, Rounds};
-use crate::planted::{self, Bug};
-use crate::replica::{Context, Replica, Role};
+use crate::planted::{Bug, OrBug};
+use crate::replica::{Context, Replica, ReplicaState};
 use crate::time::Instant;
 use crate::types::{Ballot, NodeId, ReplicaName, RequestId, Slot};
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::Bytes;
 use reads::PendingRead;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-/// From how many commands in the last entry on the next ones wait for company: below it, waiting costs more than it saves.
-const LINGER_FROM: usize = 8;
-
-/// From how many other replicas of the node on entries are expected to have company on their way.
-const SHARED_FROM: usize = 7;
-
-/// What an entry may hold beside a command.
-const ENTRY_MARGIN: usize = 64 << 10;
-
-/// Bytes of commands under way, but for a first entry: a promise carries them, and what another leader had left, in one frame.
-const MOST_UNDECIDED_BYTES: usize = MAX_ENTRY_BYTES - ENTRY_MARGIN;
-
-/// Bytes in front of each command of an entry, and in front of all.
+/// The size of a command's length prefix, and of the command count at the start of an entry.
 const COMMAND_OVERHEAD: usize = 4;
 
-/// Leading in one ballot.
+/// A replica that is known to lead. Every leader duty is a method of this handle; see [`Replica::leading`].
+///
+/// The handle borrows the replica's role, so the role cannot change while the handle exists. A duty that ends the
+/// leadership returns a [`StepDown`]. Deciding a slot can also end the leadership, so [`Replica::try_decide`] is a
+/// method of the replica and not of this handle.
+pub(crate) struct Leading<'a> {
+    pub(crate) leader: &'a mut Leader,
+    pub(crate) state: &'a mut ReplicaState,
+}
+
+/// The way in which a leader must step down. [`Replica::resign`] carries it out.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum StepDown {
+    /// Become a follower with a normal election timeout.
+    Plain,
+    /// Become a follower, and campaign later than the other members.
+    Yield,
+    /// Follow the target of a leadership transfer.
+    Follow(ReplicaName),
+    /// Campaign at once with a higher ballot. The ticket releases the leases of the old ballot.
+    Campaign(Ticket),
+}
+
+/// The state of the leader role, valid for one ballot.
 #[derive(Debug)]
 pub(crate) struct Leader {
     pub(crate) ballot: Ballot,
     pub(crate) peers: BTreeMap<NodeId, Peer>,
-    /// The first fresh entry of this ballot: nothing is read before it is applied.
+    /// The slot of the first new entry of this ballot. The leader serves no read until that entry is applied.
     pub(crate) barrier: Slot,
-    /// The structural entry under way; nothing is proposed past it.
+    /// The undecided entry that changes the members or the key range. Nothing is proposed after it.
     pub(crate) structural: Option<Structural>,
-    /// Whether it asks for leases. Who adopted a change of members never does in that ballot: it was elected by members that may
-    /// have been replaced, whose successors may have granted a lease to somebody else.
+    /// True if this leader requests leases. False if it adopted a configuration entry in phase 1: the voters that
+    /// elected it may already have been replaced, and the new voters may have granted a lease to another leader.
     pub(crate) leases: bool,
     pub(super) queue: VecDeque<(RequestId, Bytes)>,
     pub(super) queue_bytes: usize,
-    /// How much room there is for what clients write on the disks of a majority.
-    pub(super) room: Room,
-    /// What waits in the queue has room where there is so much.
-    pub(super) queue_room: Room,
-    /// How many commands the last entry took, and when it was made.
+    /// The highest level of free disk space that every member of some quorum has.
+    pub(super) disk_space: DiskSpace,
+    /// The disk space level (such as `DiskSpace::Enough`) against which the queued commands were last checked.
+    pub(super) queue_disk_space: DiskSpace,
+    /// The number of commands in the last entry.
     last_batch: usize,
     batched_at: Instant,
-    /// Until when commands wait for more to share their entry.
+    /// The time until which queued commands wait for a larger batch.
     lingers_until: Option<Instant>,
-    /// Entries of the group's own, before client commands.
-    pub(super) own: VecDeque<(EntryKind, Bytes)>,
+    /// Queued internal entries, which are proposed before client commands.
+    pub(super) internal_queue: VecDeque<(EntryKind, Bytes)>,
     pub(crate) waiting: BTreeMap<Slot, Vec<RequestId>>,
     reads: VecDeque<PendingRead>,
-    pub(crate) last_stamp: Instant,
-    /// Only stamps after this count for the lease.
+    pub(crate) last_sent_at: Instant,
+    /// Only replies to messages sent after this time count towards the lease.
     pub(crate) lease_after: Instant,
     pub(crate) heartbeat_at: Instant,
     pub(crate) rounds: Rounds,
-    /// When the last entry was made, or came if somebody else led then, for the elapsed time of the next.
+    /// Each proposed entry adds elapsed time to log time, the group's replicated clock. This field is the local instant
+    /// up to which the elapsed time has been added.
     clocked_at: Option<Instant>,
-    /// Log time handed out in this ballot: the sum up to each slot not yet applied, and in all.
+    /// For each unapplied slot, the total log time that this ballot has added up to that slot, in microseconds.
     advances: VecDeque<(Slot, u64)>,
     advanced_micros: u64,
-    /// Log time at the beginning of this ballot; known once the barrier is applied.
+    /// The log time at the beginning of this ballot. It is `None` until the leader has applied its barrier entry.
     log_time_base: Option<u64>,
-    /// Whether anything has a time to live, as far as is applied.
+    /// True if the applied state has a key with a TTL.
     expires: bool,
     expiry_asked: bool,
     pub(crate) count: Count,
-    pub(crate) change: Option<Change>,
-    /// A newcomer whose addition was lost and that is about to be ruled out, and when it asked.
+    pub(crate) change: Option<MembershipChange>,
+    /// A replica that was invited to the group but whose addition was never decided. The `Instant` is the time at which
+    /// that replica last asked whether it is a member.
     pub(super) never_added: Option<(ReplicaName, Instant)>,
-    pub(crate) hand_over: Option<HandingOver>,
-    /// When its own machine last applied something.
+    pub(crate) leader_transfer: Option<LeaderTransfer>,
+    /// The time at which the leader's own state machine last applied an entry.
     pub(super) applied_at: Option<Instant>,
-    /// Since when its machine stands still, as long as it leads.
+    /// The time since which the leader's own state machine has been stalled.
     pub(crate) stalled_since: Option<Instant>,
-    /// The first undecided slot, and since when no majority accepts it though nobody is on the way there.
+    /// The first undecided slot, and the time since which it has made no progress towards a quorum.
     pub(super) unaccepted: Option<(Slot, Instant)>,
     level_proposed: bool,
-    /// Operations among groups.
+    /// The leader's volatile state for group operations.
     pub(crate) operations: Operations,
 }
 
@@ -127,19 +144,19 @@ impl Leader {
             ballot,
             peers: others.into_iter().map(|name| (name.node, Peer::new(name, next, now))).collect(),
             barrier: Slot(u64::MAX),
-            leases: adopted.is_none() || planted::on(Bug::LeaseOfAdopted),
+            leases: adopted.is_none().or_bug(Bug::LeaseAfterAdoption, || true),
             structural: adopted.map(|slot| Structural { slot, adopted: true, members: true }),
             queue: VecDeque::new(),
             queue_bytes: 0,
-            room: Room::Enough,
-            queue_room: Room::Enough,
+            disk_space: DiskSpace::Enough,
+            queue_disk_space: DiskSpace::Enough,
             last_batch: 0,
             batched_at: Instant(0),
             lingers_until: None,
-            own: VecDeque::new(),
+            internal_queue: VecDeque::new(),
             waiting: BTreeMap::new(),
             reads: VecDeque::new(),
-            last_stamp: now,
+            last_sent_at: now,
             lease_after: Instant(0),
             heartbeat_at: now,
             rounds: Rounds::default(),
@@ -152,7 +169,7 @@ impl Leader {
             count: Count::Idle,
             change: None,
             never_added: None,
-            hand_over: None,
+            leader_transfer: None,
             applied_at: None,
             stalled_since: None,
             unaccepted: None,
@@ -161,108 +178,109 @@ impl Leader {
         }
     }
 
-    pub(crate) fn deadline(&self, applied: Slot) -> Instant {
-        // What stands still has no deadline, or it would come again and again.
-        let goes_on = self.may_operate(applied) || planted::on(Bug::DeadlineAtStandstill);
+    pub(crate) fn deadline(&self, state: &ReplicaState) -> Instant {
+        // Ignore the timer of a paused group operation: it would fire in a busy loop.
+        let goes_on = (!self.is_busy_with(state, Activity::PAUSING)).or_bug(Bug::PausedTimerSpins, || true);
         let operations = self.operations.deadline().filter(|_| goes_on);
         let others = [self.lingers_until, self.rounds.widens_at, operations];
         others.into_iter().flatten().fold(self.heartbeat_at, Instant::min)
     }
 
-    /// Whether operations among groups may take their next step.
-    pub(crate) fn may_operate(&self, applied: Slot) -> bool {
-        applied >= self.barrier && self.structural.is_none() && self.hand_over.is_none()
+    /// Returns true if a read or one of the leader's tasks, such as a membership change, is waiting for the state
+    /// machine to apply entries.
+    pub(crate) fn waits_for_apply(&self, state: &ReplicaState) -> bool {
+        self.is_busy_with(
+            state,
+            &[Activity::Barrier, Activity::StructuralEntry, Activity::MembershipChange, Activity::LeaderTransfer],
+        ) || self.reads.iter().any(|read| read.index > state.applied)
+            || self.log_time_base.is_none()
     }
 
-    /// Whether the barrier, a read or an order waits until more is applied.
-    pub(crate) fn waits_for_machine(&self, applied: Slot) -> bool {
-        let orders = self.change.is_some() || self.hand_over.is_some() || self.structural.is_some();
-        let reads = self.reads.iter().any(|read| read.index > applied);
-        applied < self.barrier || reads || orders || self.log_time_base.is_none()
+    /// Returns true if a quorum has replied within `timeout` (etcd's CheckQuorum).
+    pub(crate) fn has_active_quorum(&self, state: &ReplicaState, timeout: Duration, cx: &Context<'_>) -> bool {
+        let Some(configuration) = &state.configuration else { return false };
+        let has_replied = |peer: &Peer| cx.now.instant.since(peer.replied_at) <= timeout;
+        state
+            .quorum(configuration)
+            .is_met(|node| node == state.name.node || self.peers.get(&node).is_some_and(has_replied))
     }
 
-    fn next_stamp(&mut self, now: Instant) -> Instant {
-        self.last_stamp = now.max(Instant(self.last_stamp.0 + 1));
-        self.last_stamp
+    /// Returns true while a configuration entry found in phase 1 is undecided.
+    pub(crate) fn awaits_adopted_configuration(&self) -> bool {
+        self.structural.is_some_and(|structural| structural.adopted)
     }
 
-    /// A member has answered a message of this stamp, and granted a lease from when it heard it.
-    pub(crate) fn granted(&mut self, from: NodeId, stamp: Instant, lease_nanos: u64, cx: &Context<'_>) {
+    /// Returns a ticket that releases every lease that this leader has requested so far.
+    pub(crate) fn ticket(&self) -> Ticket {
+        Ticket { ballot: self.ballot, sent_at: self.last_sent_at }
+    }
+
+    fn next_send_time(&mut self, now: Instant) -> Instant {
+        self.last_sent_at = now.max(Instant(self.last_sent_at.0 + 1));
+        self.last_sent_at
+    }
+
+    /// Records a member's reply to the message with the given send time, and any lease that the reply grants.
+    pub(crate) fn record_reply(&mut self, from: NodeId, sent_at: Instant, lease_nanos: u64, cx: &Context<'_>) {
         let Some(peer) = self.peers.get_mut(&from) else { return };
-        peer.answered_at = cx.now.instant;
-        if stamp <= self.lease_after {
+        peer.replied_at = cx.now.instant;
+        if sent_at <= self.lease_after {
             return;
         }
-        if stamp > peer.stamp {
-            peer.stamp = stamp;
-            peer.trip = cx.now.instant.since(stamp);
+        if sent_at > peer.echoed {
+            peer.echoed = sent_at;
+            peer.round_trip = cx.now.instant.since(sent_at);
         }
         if lease_nanos > 0 {
             let term = Duration::from_nanos(lease_nanos);
-            let term = if planted::on(Bug::LeaseNotCut) { term } else { cx.config.cut(term) };
-            let since = if planted::on(Bug::LeaseFromAnswer) { cx.now.instant } else { stamp };
+            let term = cx.config.usable_lease(term).or_bug(Bug::LeaseIgnoresDrift, || term);
+            let since = sent_at.or_bug(Bug::LeaseFromAnswer, || cx.now.instant);
             peer.granted_until = peer.granted_until.max(since.after(term));
         }
     }
 
-    /// Whether nobody waits for anything here.
-    pub(crate) fn is_quiet(&self) -> bool {
-        self.is_quiet_but_for_reads() && !self.has_readers()
+    /// Returns true if the leader has no work other than reads.
+    pub(crate) fn is_idle_except_reads(&self, state: &ReplicaState) -> bool {
+        let changes = self
+            .is_busy_with(state, &[Activity::StructuralEntry, Activity::MembershipChange, Activity::LeaderTransfer]);
+        !changes && self.queue.is_empty() && self.internal_queue.is_empty() && !self.rounds.wanted
     }
 
-    /// Whether at most reads wait here.
-    pub(crate) fn is_quiet_but_for_reads(&self) -> bool {
-        let changes = self.structural.is_some() || self.change.is_some() || self.hand_over.is_some();
-        !changes && self.queue.is_empty() && self.own.is_empty() && !self.rounds.wanted
-    }
-
-    /// Whether a read of its own or an ask of a member waits.
+    /// Returns true if a local read or a member's ReadIndex request is waiting.
     pub(crate) fn has_readers(&self) -> bool {
-        !self.reads.is_empty() || self.has_asks()
+        !self.reads.is_empty() || self.has_read_requests()
     }
 
-    /// What members granted so far counts no more: only what they grant to later stamps.
-    pub(crate) fn forget_lease(&mut self) {
-        self.lease_after = self.last_stamp;
+    /// Discards all lease grants. Only replies to messages sent after this call count towards a new lease.
+    pub(crate) fn discard_lease(&mut self) {
+        self.lease_after = self.last_sent_at;
         for peer in self.peers.values_mut() {
             peer.granted_until = Instant(0);
-            peer.stamp = Instant(0);
+            peer.echoed = Instant(0);
         }
     }
 
-    /// Queues an entry of the group's own.
-    pub(crate) fn propose_own(&mut self, kind: EntryKind, body: Bytes) {
-        self.own.push_back((kind, body));
+    /// Queues an internal entry.
+    pub(crate) fn queue_internal(&mut self, kind: EntryKind, body: Bytes) {
+        self.internal_queue.push_back((kind, body));
     }
 
-    /// The kinds of the group's own entries that wait for a slot.
-    pub(crate) fn own_kinds(&self) -> impl Iterator<Item = EntryKind> + '_ {
-        self.own.iter().map(|(kind, _)| *kind)
+    /// Returns the kinds of the queued internal entries.
+    pub(crate) fn queued_kinds(&self) -> impl Iterator<Item = EntryKind> + '_ {
+        self.internal_queue.iter().map(|(kind, _)| *kind)
     }
 
-    /// Whether an entry of this kind waits for a slot.
-    pub(crate) fn has_own(&self, kind: EntryKind) -> bool {
-        self.own_kinds().any(|own| own == kind)
+    /// Returns true if an internal entry of this kind is queued.
+    pub(crate) fn has_queued(&self, kind: EntryKind) -> bool {
+        self.queued_kinds().any(|own| own == kind)
     }
 }
 
 impl Replica {
-    /// Just elected: a barrier entry, unless an adopted configuration must be decided first.
-    pub(crate) fn take_office(&mut self, cx: &mut Context<'_>) {
-        let adopted = matches!(&self.role, Role::Leader(leader) if leader.structural.is_some());
-        self.word.withdraw();
-        if !adopted {
-            let slot = self.propose(EntryKind::Noop, Bytes::new(), Vec::new(), cx);
-            if let Role::Leader(leader) = &mut self.role {
-                leader.barrier = slot;
-            }
-        }
-        self.try_decide(cx);
-    }
-
-    /// No longer leads: nobody may read here, and those who wait are told what is known.
-    pub(crate) fn leave_office(&mut self, leader: Leader, cx: &mut Context<'_>) {
-        self.word.withdraw();
+    /// Stops lease reads on other threads by closing the read gate, and fails the waiting requests. Commands that were
+    /// already proposed are reported as having an unknown outcome.
+    pub(crate) fn end_leadership(&mut self, leader: Leader, cx: &mut Context<'_>) {
+        self.state.read_gate.revoke();
         let refused = self.refused_not_leader();
         for (request, _) in leader.queue {
             cx.reply(request, Reply::Refused(refused.clone()));
@@ -274,287 +292,143 @@ impl Replica {
             cx.reply(read.request, Reply::Refused(refused.clone()));
         }
         if let Some(change) = leader.change {
-            cx.reply_to(change.request, change.left_by_leader());
+            cx.reply_to(change.request, change.reply_on_step_down());
         }
-        if let Some(hand_over) = leader.hand_over {
-            cx.reply_to(hand_over.request, Reply::Refused(refused));
+        if let Some(transfer) = leader.leader_transfer {
+            cx.reply_to(transfer.request, Reply::Refused(refused));
         }
-        if let Some(order) = leader.operations.order {
-            let (request, reply) = order.left_by_leader();
+        if let Some(order) = leader.operations.admin_task {
+            let (request, reply) = order.reply_on_step_down();
             cx.reply(request, reply);
         }
     }
 
-    /// Makes an entry at the next slot and accepts it itself.
-    pub(crate) fn propose(
-        &mut self,
-        kind: EntryKind,
-        body: Bytes,
-        waiting: Vec<RequestId>,
-        cx: &mut Context<'_>,
-    ) -> Slot {
-        let slot = self.cursor.through.next();
-        let Role::Leader(leader) = &mut self.role else { return slot };
-        let clock = leader.clock(slot, self.decided < self.cursor.through, cx);
-        let ballot = leader.ballot;
-        if !waiting.is_empty() {
-            if planted::on(Bug::ReplyBeforeDecided) {
-                for request in &waiting {
-                    cx.effects.replies.push((*request, Reply::Done));
-                }
-            }
-            leader.waiting.insert(slot, waiting);
-        }
-        self.append(ballot, slot, vec![Entry { kind, clock, body }], cx);
-        slot
-    }
-
-    /// A client's command.
-    pub(crate) fn on_propose(&mut self, request: RequestId, command: Bytes, cx: &mut Context<'_>) {
-        let serves = self.recovery.is_none();
-        if matches!(&self.role, Role::Leader(leader) if leader.room < Room::Enough) {
-            self.look_for_room(cx);
-        }
-        let Some(leader) = self.role.leader_mut().filter(|_| serves) else {
-            let refused = self.refused_not_leader();
-            cx.reply(request, Reply::Refused(refused));
-            return;
-        };
-        let bytes = leader.queue_bytes + command.len();
-        let refused = if !leader.room.min(cx.room).admits_command(&command) {
-            // That others have room again is heard only from answers.
-            leader.rounds.wanted |= leader.room < cx.room;
-            Some(Refused::DiskFull)
-        } else if leader.queue.len() >= cx.config.queue_commands || bytes > cx.config.queue_bytes {
-            Some(Refused::Overloaded)
-        } else if command.len() > MAX_ENTRY_BYTES - ENTRY_MARGIN {
-            Some(Refused::Invalid("the command is larger than an entry".to_owned()))
-        } else {
-            None
-        };
-        match refused {
-            Some(refused) => cx.reply(request, Reply::Refused(refused)),
-            None => {
-                leader.queue_bytes = bytes;
-                leader.queue.push_back((request, command));
-            }
-        }
-    }
-
-    /// The leader's own disk has moved on.
-    pub(crate) fn leader_after_sync(&mut self, cx: &mut Context<'_>) {
-        if matches!(self.role, Role::Leader(_)) {
+    /// Updates a leader after its state machine has applied entries. The leader decides a configuration entry only
+    /// after applying all earlier entries, so a pending configuration entry may now become decided.
+    pub(crate) fn after_apply(&mut self, cx: &mut Context<'_>) {
+        let Some(mut leading) = self.leading() else { return };
+        leading.on_applied(cx);
+        if leading.leader.structural.is_some() {
             self.try_decide(cx);
         }
     }
 
-    /// The machine has moved on.
-    pub(crate) fn leader_after_apply(&mut self, cx: &mut Context<'_>) {
-        // Of much that is due at once only some is listed at a time.
-        self.order_expired(cx);
-        let applied = self.applied;
-        let log_time = self.report.as_ref().map(|report| report.log_time);
-        let expires = self.report.as_ref().is_none_or(|report| report.next_expiry.is_some());
-        let Role::Leader(leader) = &mut self.role else { return };
-        (leader.expires, leader.applied_at) = (expires, Some(cx.now.instant));
+    /// Ends this replica's leadership in the given way.
+    pub(crate) fn resign(&mut self, how: StepDown, cx: &mut Context<'_>) {
+        match how {
+            StepDown::Plain => self.step_down(None, cx),
+            StepDown::Yield => self.step_down_for(cx.config.election_max * 4, cx),
+            StepDown::Follow(successor) => self.step_down(Some(successor), cx),
+            StepDown::Campaign(ticket) => {
+                self.step_down(None, cx);
+                self.campaign_with(Some(ticket), cx);
+            }
+        }
+    }
+
+    /// Runs the periodic duties of a leader.
+    pub(crate) fn tick_leader(&mut self, cx: &mut Context<'_>) {
+        let Some(mut leading) = self.leading() else { return };
+        if let Some(how) = leading.check_health(cx) {
+            return self.resign(how, cx);
+        }
+        leading.transfer_if_stalled(cx);
+        leading.propose_level(cx);
+        leading.request_count(cx);
+        // A member's acknowledgement of a configuration entry counts only once the member has durably applied the last
+        // split or range transfer. A flush of the leader's own store can therefore complete the quorum without any new
+        // message.
+        if leading.leader.structural.is_some_and(|structural| structural.members) {
+            self.try_decide(cx);
+        }
+        let Some(mut leading) = self.leading() else { return };
+        leading.request_expired(cx);
+        leading.propose_clock_entry(cx);
+    }
+}
+
+impl Leading<'_> {
+    /// Proposes the barrier, a new leader's initial no-op, unless a configuration entry found in phase 1 must be
+    /// decided first.
+    pub(crate) fn propose_barrier(&mut self, cx: &mut Context<'_>) {
+        self.state.read_gate.revoke();
+        if self.leader.structural.is_none() {
+            self.leader.barrier = self.propose(EntryKind::Noop, Bytes::new(), Vec::new(), cx);
+        }
+    }
+
+    /// Updates log time and key expiry after the state machine has advanced.
+    pub(crate) fn on_applied(&mut self, cx: &mut Context<'_>) {
+        // Request the expired keys again. They are listed in batches, so the last batch may not have held all of them.
+        self.request_expired(cx);
+        let applied = self.state.applied;
+        let log_time = self.state.report.as_ref().map(|report| report.log_time);
+        let expires = self.state.report.as_ref().is_none_or(|report| report.next_expiry.is_some());
+        (self.leader.expires, self.leader.applied_at) = (expires, Some(cx.now.instant));
         let mut sum = None;
-        while let Some((slot, total)) = leader.advances.front().copied() {
+        while let Some((slot, total)) = self.leader.advances.front().copied() {
             if slot > applied {
                 break;
             }
             sum = Some(total);
-            leader.advances.pop_front();
+            self.leader.advances.pop_front();
         }
         if let (Some(sum), Some(log_time)) = (sum, log_time) {
-            leader.log_time_base = Some(log_time.0.saturating_sub(sum));
-        }
-        if matches!(&self.role, Role::Leader(leader) if leader.structural.is_some()) {
-            self.try_decide(cx);
+            self.leader.log_time_base = Some(log_time.0.saturating_sub(sum));
         }
     }
 
-    /// The end of a burst at the leader.
-    pub(crate) fn flush_leader(&mut self, cx: &mut Context<'_>) {
+    /// Runs the leader's duties at the end of a batch of inputs. Returns how to step down if the leadership has ended.
+    #[must_use]
+    pub(crate) fn flush(mut self, cx: &mut Context<'_>) -> Option<StepDown> {
         self.advance_change(cx);
         self.advance_ruling_out(cx);
         self.advance_operations(cx);
-        self.look_around(cx);
-        self.advance_recovery(cx);
-        self.look_for_room(cx);
+        self.probe_neighbours(cx);
+        if let Some(how) = self.advance_recovery(cx) {
+            return Some(how);
+        }
+        self.update_disk_space(cx);
         self.propose_waiting(cx);
         self.release_reads(cx);
-        if self.advance_hand_over(cx) {
-            return;
+        if let Some(how) = self.advance_leader_transfer(cx) {
+            return Some(how);
         }
-        let Role::Leader(leader) = &mut self.role else { return };
-        let due = cx.now.instant >= leader.heartbeat_at;
+        self.replicate(cx);
+        None
+    }
+
+    /// Sends entries and heartbeats, renews the lease, and updates the read gate.
+    fn replicate(&mut self, cx: &mut Context<'_>) {
+        let due = cx.now.instant >= self.leader.heartbeat_at;
         if due {
-            leader.heartbeat_at = cx.now.instant.after(cx.config.heartbeat);
+            self.leader.heartbeat_at = cx.now.instant.after(cx.config.heartbeat);
         }
-        let widens = leader.rounds.widens_at.take_if(|at| *at <= cx.now.instant).is_some();
+        let widens = self.leader.rounds.widens_at.take_if(|at| *at <= cx.now.instant).is_some();
         if cx.disk_stalled {
             return;
         }
-        let nodes: Vec<NodeId> = leader.peers.keys().copied().collect();
+        let nodes: Vec<NodeId> = self.leader.peers.keys().copied().collect();
         let round = self.begin_round(Due { heartbeat: due, widens }, cx);
-        let asks_few = matches!(&self.role, Role::Leader(leader) if leader.rounds.widens_at.is_some());
+        let asks_few = self.leader.rounds.widens_at.is_some();
         for node in nodes {
             let is_asked = round.as_ref().is_some_and(|asked| asked.contains(&node));
-            let is_asked = is_asked && !(asks_few && self.join_read_beat(node, cx));
+            let is_asked = is_asked && !(asks_few && self.join_read_round(node, cx));
             self.stream_to(node, due || is_asked, is_asked, cx);
         }
-        if (due || round.is_some()) && matches!(&self.role, Role::Leader(leader) if leader.peers.is_empty()) {
-            // Alone, the leader's own grant is the majority.
-            if let Role::Leader(leader) = &mut self.role {
-                leader.next_stamp(cx.now.instant);
-            }
+        if (due || round.is_some()) && self.leader.peers.is_empty() {
+            // A group of one sends no messages, but must still advance the send time: the lease that the leader grants
+            // itself counts as a majority.
+            self.leader.next_send_time(cx.now.instant);
         }
         self.renew_own_grant(cx);
         self.release_reads(cx);
-        self.publish(cx);
+        self.publish_lease(cx);
         if due {
-            self.note_rest(cx);
+            self.state.note_idle(cx);
         }
         if due && cx.config.read_mode == ReadMode::Quorum {
-            self.vouch_for_itself(cx);
+            self.record_own_freshness(cx);
         }
-    }
-
-    /// Turns what waits into entries, as far as the pipeline allows.
-    fn propose_waiting(&mut self, cx: &mut Context<'_>) {
-        loop {
-            let in_flight = self.cursor.through.0 - self.decided.0;
-            let Role::Leader(leader) = &mut self.role else { return };
-            leader.lingers_until = None;
-            let changes = leader.change.as_ref().is_some_and(Change::waits_for_decisions);
-            let closed = (leader.structural.is_some() || changes) && !planted::on(Bug::WindowOfTwo);
-            let window = if leader.owes_much_time(cx) { 1 } else { cx.config.pipeline_entries };
-            if closed || leader.hand_over.is_some() || in_flight >= window {
-                return;
-            }
-            // Whoever promises another leader tells of all that is undecided in one message, which must fit a frame.
-            let undecided = self.log.bytes_above(self.decided);
-            let next = match leader.own.front() {
-                Some((EntryKind::Expire | EntryKind::Decide, body)) => body.len(),
-                Some(_) => 0,
-                None => leader.next_batch_bytes(cx.config.entry_bytes),
-            };
-            if in_flight > 0 && undecided + next > MOST_UNDECIDED_BYTES && next > 0 {
-                return;
-            }
-            if let Some((kind, body)) = leader.own.pop_front() {
-                self.propose_one(kind, body, cx);
-                continue;
-            }
-            // While entries are under way, or right after the last, a further one is worth its messages and syncs only if it
-            // takes as many commands as the last: many small entries would cost more than they gain.
-            // Where many groups share a node, their entries share the messages and syncs: a small one costs little.
-            let alone = cx.beside.len() < SHARED_FROM || leader.last_batch >= LINGER_FROM;
-            let small = alone && leader.queue.len() < leader.last_batch && leader.queue_bytes < cx.config.entry_bytes;
-            if leader.queue.is_empty() || in_flight > 0 && small {
-                return;
-            }
-            if small && leader.last_batch >= LINGER_FROM && cx.now.instant < leader.batched_at.after(cx.config.linger) {
-                leader.lingers_until = Some(leader.batched_at.after(cx.config.linger));
-                return;
-            }
-            let (body, waiting) = leader.take_batch(cx.config.entry_bytes);
-            leader.last_batch = waiting.len();
-            leader.batched_at = cx.now.instant;
-            self.propose(EntryKind::Commands, body, waiting, cx);
-        }
-    }
-
-    /// Proposes an entry of the group's own. One that moves positions turns readers back first.
-    fn propose_one(&mut self, kind: EntryKind, body: Bytes, cx: &mut Context<'_>) {
-        let shown = planted::on(Bug::WordShownWhileMoving)
-            || (kind == EntryKind::Prepare && planted::on(Bug::WordShownWhileSealing));
-        let withdraws = kind.is_structural() && !shown;
-        if withdraws {
-            self.word.withdraw();
-        }
-        let slot = self.propose(kind, body, Vec::new(), cx);
-        if let Role::Leader(leader) = &mut self.role
-            && withdraws
-        {
-            leader.structural = Some(Structural { slot, adopted: false, members: false });
-        }
-        if let (EntryKind::Correct, Role::Leader(leader)) = (kind, &mut self.role) {
-            leader.count = Count::Proposed(slot);
-        }
-    }
-
-    pub(crate) fn tick_leader(&mut self, cx: &mut Context<'_>) {
-        if !self.hears_majority(self.leader_patience(cx), cx) {
-            self.step_down(None, cx);
-            return;
-        }
-        if self.hand_on_if_refused(cx) || self.hand_on_if_hung(cx) || self.step_down_if_fruitless(cx) {
-            return;
-        }
-        self.hand_on_if_stalled(cx);
-        self.propose_level(cx);
-        self.order_count(cx);
-        // What the members must have assembled may have become durable without a word from any of them.
-        if matches!(&self.role, Role::Leader(leader) if leader.structural.as_ref().is_some_and(|it| it.members)) {
-            self.try_decide(cx);
-        }
-        self.order_expired(cx);
-        self.keep_time(cx);
-    }
-
-    /// Whether a majority has answered lately; a leader cut off from it gives up, so that its clients look elsewhere.
-    pub(crate) fn hears_majority(&self, patience: Duration, cx: &Context<'_>) -> bool {
-        let Some(configuration) = &self.configuration else { return false };
-        let Role::Leader(leader) = &self.role else { return false };
-        self.is_quorum(configuration, |node| {
-            node == self.name.node
-                || leader.peers.get(&node).is_some_and(|peer| cx.now.instant.since(peer.answered_at) <= patience)
-        })
-    }
-
-    /// Raises the group's feature level once every member understands the next, and every node that may become one.
-    fn propose_level(&mut self, cx: &mut Context<'_>) {
-        let Some(report) = &self.report else { return };
-        let level = report.feature_level;
-        let Role::Leader(leader) = &mut self.role else { return };
-        let least = leader.peers.values().map(|peer| peer.level).min().unwrap_or(cx.config.feature_level);
-        let least = least.min(cx.config.feature_level).min(cx.cluster_level);
-        if least <= level {
-            leader.level_proposed = false;
-        } else if !leader.level_proposed && leader.structural.is_none() && leader.change.is_none() {
-            leader.level_proposed = true;
-            leader.propose_own(EntryKind::FeatureLevel, crate::codec::Encode::to_bytes(&least));
-        }
-    }
-}
-
-impl Leader {
-    /// About how many bytes the next entry of commands takes.
-    fn next_batch_bytes(&self, limit: usize) -> usize {
-        let first = self.queue.front().map_or(0, |(_, command)| command.len());
-        first.max(self.queue_bytes.min(limit))
-    }
-
-    /// The commands that fit one entry: a count, then each behind its length.
-    fn take_batch(&mut self, limit: usize) -> (Bytes, Vec<RequestId>) {
-        let mut size = COMMAND_OVERHEAD;
-        let mut count = 0;
-        for (_, command) in &self.queue {
-            if count > 0 && size + command.len() + COMMAND_OVERHEAD > limit {
-                break;
-            }
-            size += command.len() + COMMAND_OVERHEAD;
-            count += 1;
-        }
-        let mut body = BytesMut::with_capacity(size);
-        let mut waiting = Vec::with_capacity(count);
-        body.put_u32_le(u32::try_from(count).unwrap_or(u32::MAX));
-        for (request, command) in self.queue.drain(..count) {
-            self.queue_bytes -= command.len();
-            crate::codec::encode_bytes(&command, &mut body);
-            waiting.push(request);
-        }
-        (body.freeze(), waiting)
     }
 }

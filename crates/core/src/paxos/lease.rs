@@ -1,90 +1,86 @@
-//! The leader's lease: until when no other leader can have decided anything.
+//! The leader lease: the time until which no other leader can have decided anything.
 //!
-//! A follower that answers a message promises no other ballot for the lease's length, counted on *its* clock from when it
-//! took the message. The leader counts from when it *sent* the message, on its own clock, cut by twice the bound on clock
-//! rate drift. So its view ends first. A majority of voters must grant (learners do not count); any new leader needs a
-//! promise of one of them. The leader grants to itself like everybody else.
+//! A follower that grants a lease promises no other ballot for the lease's length, counted on its own clock from the
+//! arrival of the request. The leader counts from the send time, and subtracts twice the bound on clock drift. The
+//! lease therefore ends at the leader first. A lease needs grants from a majority of voters, so every new leader needs
+//! a promise from at least one voter that granted the lease.
 //!
-//! A reconfiguration zeroes the lease *before* it is proposed; grants count again only from stamps sent after it was
-//! decided, for the majority may be another.
+//! The leader discards its lease before it proposes a configuration, because the majority may change. Only messages
+//! sent after the configuration is decided can renew the lease.
 
 use crate::config::ReadMode;
+use crate::group::Member;
 use crate::paxos::acceptor::Grant;
-use crate::planted::{self, Bug};
-use crate::replica::{Context, Replica, Role};
+use crate::paxos::leader::{Activity, Leading};
+use crate::paxos::quorum::{Miscount, Quorum};
+use crate::planted::{Bug, OrBug};
+use crate::replica::Context;
 use crate::time::Instant;
 
-impl Replica {
-    /// Until when, by this clock, this leader alone may decide. Zero if it holds no lease.
+impl Leading<'_> {
+    /// Returns the end of the lease on the local clock; zero without a lease.
     pub(crate) fn lease_deadline(&self, cx: &Context<'_>) -> Instant {
-        let Some(configuration) = &self.configuration else { return Instant(0) };
-        let Role::Leader(leader) = &self.role else { return Instant(0) };
-        if self.recovery.is_some() {
-            // Nobody reads by the leave of too few.
+        let Some(configuration) = &self.state.configuration else { return Instant(0) };
+        if self.state.recovery.is_some() {
+            // No lease during unsafe recovery: the survivors are not a majority.
             return Instant(0);
         }
-        let structural = leader.structural.is_some() && !planted::on(Bug::WordNotWithdrawn);
+        let structural = self.is_busy_with(&[Activity::StructuralEntry]).or_bug(Bug::GateNotClosed, || false);
         if cx.config.read_mode == ReadMode::Quorum || structural {
             return Instant(0);
         }
-        let term = if planted::on(Bug::LeaseNotCut) { cx.config.lease } else { cx.config.cut(cx.config.lease) };
-        let mut until: Vec<Instant> = configuration
-            .members
-            .iter()
-            .filter(|member| member.role == crate::group::Role::Voter || planted::on(Bug::LearnerGrantCounts))
-            .map(|member| {
-                if member.node == self.name.node {
-                    let own = self.grant.ballot == leader.ballot && self.grant.stamp > leader.lease_after;
-                    return if own { self.grant.stamp.after(term) } else { Instant(0) };
-                }
-                leader.peers.get(&member.node).map_or(Instant(0), |peer| peer.granted_until)
-            })
-            .collect();
-        until.sort_unstable_by(|a, b| b.cmp(a));
-        until.get(configuration.majority() - 1).copied().unwrap_or_default()
-    }
-
-    /// The newest stamp that a majority has echoed: this leader still led after it was sent.
-    pub(crate) fn confirmed_stamp(&self) -> Instant {
-        let Role::Leader(leader) = &self.role else { return Instant(0) };
-        let pending = leader.structural.as_ref().and_then(|structural| self.proposed_configuration(structural.slot));
-        let confirmed = |configuration: &crate::group::Configuration| {
-            let mut stamps: Vec<Instant> = configuration
-                .voters()
-                .map(|member| {
-                    if member.node == self.name.node {
-                        return Instant(u64::MAX);
-                    }
-                    leader.peers.get(&member.node).map_or(Instant(0), |peer| peer.stamp)
-                })
-                .collect();
-            stamps.sort_unstable_by(|a, b| b.cmp(a));
-            stamps.get(configuration.majority() - 1).copied().unwrap_or_default()
+        let term = cx.config.usable_lease(cx.config.lease).or_bug(Bug::LeaseIgnoresDrift, || cx.config.lease);
+        let granted_until = |member: &Member| {
+            if member.node == self.state.name.node {
+                let own =
+                    self.state.grant.ballot == self.leader.ballot && self.state.grant.sent_at > self.leader.lease_after;
+                return if own { self.state.grant.sent_at.after(term) } else { Instant(0) };
+            }
+            self.leader.peers.get(&member.node).map_or(Instant(0), |peer| peer.granted_until)
         };
-        let current = self.configuration.as_ref().map_or(Instant(0), confirmed);
-        pending.as_ref().map_or(current, |next| current.min(confirmed(next)))
+        let quorum = Quorum::majority(configuration);
+        let quorum = quorum.or_bug(Bug::LearnerGrantCounts, || quorum.miscounted(Miscount::WithLearners));
+        quorum.value(granted_until).unwrap_or_default()
     }
 
-    /// The leader grants to itself what it asks of others.
+    /// Returns the latest time T such that a majority has replied to messages sent at or after T. This replica was
+    /// still the leader at T.
+    pub(crate) fn confirmed_at(&self) -> Instant {
+        let pending =
+            self.leader.structural.as_ref().and_then(|structural| self.state.proposed_configuration(structural.slot));
+        let Some(configuration) = &self.state.configuration else { return Instant(0) };
+        let echoed = |member: &Member| {
+            if member.node == self.state.name.node {
+                return Instant(u64::MAX);
+            }
+            self.leader.peers.get(&member.node).map_or(Instant(0), |peer| peer.echoed)
+        };
+        Quorum::majority(configuration).joint(pending.as_ref()).value(echoed).unwrap_or_default()
+    }
+
+    /// Renews the lease grant that the leader gives itself. As one of the voters, it too must promise no other ballot
+    /// during the lease.
     pub(crate) fn renew_own_grant(&mut self, cx: &Context<'_>) {
-        let Role::Leader(leader) = &self.role else { return };
-        if cx.config.read_mode == ReadMode::Quorum || !leader.leases || cx.disk_stalled {
+        if cx.config.read_mode == ReadMode::Quorum || !self.leader.leases || cx.disk_stalled {
             return;
         }
-        let until = leader.last_stamp.max(cx.now.instant).after(cx.config.lease);
-        self.grant = Grant { ballot: leader.ballot, stamp: leader.last_stamp, until: until.max(self.grant.until) };
+        let until = self.leader.last_sent_at.max(cx.now.instant).after(cx.config.lease);
+        self.state.grant = Grant {
+            ballot: self.leader.ballot,
+            sent_at: self.leader.last_sent_at,
+            until: until.max(self.state.grant.until),
+        };
     }
 
-    /// Shows readers beside the loop what they may do.
-    pub(crate) fn publish(&self, cx: &Context<'_>) {
-        let Role::Leader(leader) = &self.role else { return };
-        let structural = leader.structural.is_some() && !planted::on(Bug::WordNotWithdrawn);
-        let barred = self.applied < leader.barrier && !planted::on(Bug::NoBarrier);
-        if structural || barred || leader.hand_over.is_some() {
+    /// Publishes the lease and the decided slot in the read gate, for reads on other threads.
+    pub(crate) fn publish_lease(&self, cx: &Context<'_>) {
+        let structural = self.is_busy_with(&[Activity::StructuralEntry]).or_bug(Bug::GateNotClosed, || false);
+        let barred = self.is_busy_with(&[Activity::Barrier]).or_bug(Bug::NoBarrier, || false);
+        if structural || barred || self.is_busy_with(&[Activity::LeaderTransfer]) {
             return;
         }
         let deadline = self.lease_deadline(cx);
-        let floor = if planted::on(Bug::FloorNotRaised) { crate::types::Slot(0) } else { self.decided };
-        self.word.publish(floor, deadline);
+        let floor = self.state.decided.or_bug(Bug::FloorNotRaised, || crate::types::Slot(0));
+        self.state.read_gate.publish(floor, deadline);
     }
 }

@@ -1,16 +1,15 @@
-//! The part of a replica's log that is in memory: everything not yet applied, and a bounded tail of what is. Of the rest, which
-//! is on disk only, it knows how much that is.
+//! The in-memory part of a replica's log: all unapplied entries, and a bounded cache of applied ones. It also tracks
+//! the size of the entries that are only on disk.
 
 use crate::entry::Entry;
 use crate::types::{Ballot, Slot};
 use bytes::Bytes;
 use std::collections::{BTreeMap, VecDeque};
 
-/// Up to so many bytes a body is copied when it is kept. It may be a small part of the buffer that it was read into, all of
-/// which it would hold on to for as long as a quiet group keeps its last entries.
+/// Bodies up to this size are copied. A small slice would otherwise keep its whole network buffer allocated.
 const COPIED_BYTES: usize = 1024;
 
-/// How exactly it is known where in the log its bytes lie.
+/// The granularity at which the size of the log on disk is tracked.
 const STRETCH_BYTES: usize = 1 << 20;
 
 /// Accepted entries by slot.
@@ -18,27 +17,27 @@ const STRETCH_BYTES: usize = 1 << 20;
 pub struct Log {
     entries: BTreeMap<Slot, (Ballot, Entry)>,
     bytes: usize,
-    /// The last slot that is gone from the disk too.
+    /// The last slot that was truncated from the disk.
     truncated: Slot,
-    /// What is on disk, as far as it was accepted since the process started: consecutive slots, of each stretch the last one and
-    /// all its bytes.
+    /// The entries written since the process started, summarized in consecutive stretches of about `STRETCH_BYTES`.
+    /// Each element holds a stretch's last slot and its size in bytes.
     stretches: VecDeque<(Slot, usize)>,
 }
 
 impl Log {
-    /// An empty log above `truncated`.
+    /// Creates an empty log that starts after `truncated`.
     #[must_use]
     pub fn new(truncated: Slot) -> Self {
         Self { truncated, ..Self::default() }
     }
 
-    /// The entry at `slot`, if in memory.
+    /// Returns the entry at `slot`, if it is in memory.
     #[must_use]
     pub fn get(&self, slot: Slot) -> Option<&(Ballot, Entry)> {
         self.entries.get(&slot)
     }
 
-    /// Accepts an entry over whatever stood there.
+    /// Stores an entry, replacing any earlier entry in its slot.
     pub fn set(&mut self, slot: Slot, ballot: Ballot, mut entry: Entry) {
         if entry.body.len() <= COPIED_BYTES {
             entry.body = Bytes::copy_from_slice(&entry.body);
@@ -47,7 +46,8 @@ impl Log {
         let old = self.entries.insert(slot, (ballot, entry)).map_or(0, |(_, old)| old.weight());
         self.bytes = self.bytes + weight - old;
         match self.stretches.back_mut() {
-            // What is accepted again lies near the end.
+            // If the entry replaces another, add the size difference to the last stretch. This is accurate enough,
+            // because only entries near the end of the log are replaced.
             Some((last, bytes)) if slot <= *last || *bytes < STRETCH_BYTES => {
                 *last = slot.max(*last);
                 *bytes = (*bytes + weight).saturating_sub(old);
@@ -56,25 +56,25 @@ impl Log {
         }
     }
 
-    /// The last slot with an entry, if any is in memory.
+    /// Returns the last slot that is in memory.
     #[must_use]
     pub fn last(&self) -> Option<Slot> {
         self.entries.keys().next_back().copied()
     }
 
-    /// Entries above `slot`, rising.
+    /// Returns the entries above `slot` in ascending order.
     pub fn above(&self, slot: Slot) -> impl Iterator<Item = (Slot, Ballot, &Entry)> {
         self.entries.range(slot.next()..).map(|(slot, (ballot, entry))| (*slot, *ballot, entry))
     }
 
-    /// Bytes of the entries above `slot`.
+    /// Returns the total size of the entries above `slot`.
     #[must_use]
     pub fn bytes_above(&self, slot: Slot) -> usize {
         self.above(slot).map(|(_, _, entry)| entry.weight()).sum()
     }
 
-    /// Entries from `first` without a gap, up to and including `last`, about `bytes` of them but at least one. Empty if
-    /// the first is not in memory.
+    /// Returns contiguous entries from `first` to at most `last`. Their total size is limited to `bytes`, but the first
+    /// entry is included even if it is larger. The result is empty if `first` is not in memory.
     #[must_use]
     pub fn run(&self, first: Slot, last: Slot, bytes: usize) -> Vec<Entry> {
         let mut run = Vec::new();
@@ -92,13 +92,13 @@ impl Log {
         run
     }
 
-    /// The last slot that is gone from the disk.
+    /// Returns the last slot that was truncated from the disk.
     #[must_use]
     pub fn truncated(&self) -> Slot {
         self.truncated
     }
 
-    /// Forgets everything up to `through`, in memory and (by the caller's write) on disk.
+    /// Discards the entries up to `through`. The caller truncates the log on disk.
     pub fn truncate(&mut self, through: Slot) {
         self.truncated = self.truncated.max(through);
         self.drop_memory(through);
@@ -107,9 +107,10 @@ impl Log {
         }
     }
 
-    /// The last slot before the newest `bytes` of what is on disk; zero if there is no more than that.
+    /// Returns the slot at which to truncate so that about `bytes` bytes remain on disk. Returns slot 0 if the log
+    /// already fits in that size.
     #[must_use]
-    pub fn beyond(&self, bytes: usize) -> Slot {
+    pub fn truncation_slot(&self, bytes: usize) -> Slot {
         let mut left = bytes;
         for (last, taken) in self.stretches.iter().rev() {
             match left.checked_sub(*taken) {
@@ -120,7 +121,7 @@ impl Log {
         Slot(0)
     }
 
-    /// Lets go of the memory of slots up to `limit`, oldest first, while it takes more than `bytes`.
+    /// Evicts the oldest entries, up to the slot `limit`, until the memory use is at most `bytes`.
     pub fn trim(&mut self, limit: Slot, bytes: usize) {
         while self.bytes > bytes {
             match self.entries.first_key_value() {
@@ -164,26 +165,26 @@ mod tests {
     }
 
     #[test]
-    fn it_knows_where_its_newest_bytes_begin_though_they_are_on_disk_only() {
+    fn tracks_the_size_of_evicted_entries() {
         let mut log = log(11..=110);
         log.trim(Slot(110), 0);
-        assert_eq!((log.last(), log.beyond(200 * ENTRY_BYTES)), (None, Slot(0)));
+        assert_eq!((log.last(), log.truncation_slot(200 * ENTRY_BYTES)), (None, Slot(0)));
         for kept in [0, 10, 50, 90] {
-            let beyond = log.beyond(kept * ENTRY_BYTES).0;
+            let beyond = log.truncation_slot(kept * ENTRY_BYTES).0;
             let exact = 110 - kept as u64;
             assert!(beyond >= exact && beyond < exact + 5, "{beyond} of {exact}");
         }
         log.truncate(Slot(100));
-        assert_eq!(log.beyond(20 * ENTRY_BYTES), Slot(0));
-        assert_eq!(log.beyond(0), Slot(110));
+        assert_eq!(log.truncation_slot(20 * ENTRY_BYTES), Slot(0));
+        assert_eq!(log.truncation_slot(0), Slot(110));
     }
 
     #[test]
-    fn what_is_accepted_again_counts_once() {
+    fn replaced_entries_count_once() {
         let mut log = log(1..=20);
         for _ in 0..50 {
             (15..=20).for_each(|slot| accept(&mut log, slot));
         }
-        assert_eq!((log.beyond(20 * ENTRY_BYTES), log.bytes), (Slot(0), 20 * ENTRY_BYTES));
+        assert_eq!((log.truncation_slot(20 * ENTRY_BYTES), log.bytes), (Slot(0), 20 * ENTRY_BYTES));
     }
 }

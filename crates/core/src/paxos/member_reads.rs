@@ -1,105 +1,107 @@
-//! Linearizable reads at a voter that does not lead: the member's side. The leader's side is in `leader/vouching.rs`.
+//! Follower reads: linearizable reads at a follower. The leader's side is in `leader/read_index.rs`.
 //!
 //! ```text
-//! reads     member                              leader
-//!   | x, y --> | -- ReadAsk(ballot, 17) ---------> |  a majority confirms the leader; the asker is part of it
-//!   | z -----> | [z needs a later ask]             |
-//!   |          | <----- ReadVouch(ballot, 17, 40)  |  slot 40 covers all writes acknowledged before the ask
-//!   | <- x, y  | [once slot 40 is applied]         |
+//! reads     follower                                 leader
+//!   | x, y --> | -- ReadIndex(ballot, 17) ------------> |  a majority, including the sender, confirms the leader
+//!   | z -----> | [z needs a later request]              |
+//!   |          | <----- ReadIndexReply(ballot, 17, 40)  |  slot 40 covers all writes acknowledged before request 17
+//!   | <- x, y  | [once slot 40 is applied]              |
 //! ```
 //!
-//! An ask serves only the reads that arrived before it was sent, and no process of a node repeats an ask number. No
-//! clock takes part in the argument: timers only pace the asks and end the wait.
+//! A request serves only the reads that arrived before it was sent. Request numbers are unique across restarts. Safety
+//! does not depend on clocks: timers only pace requests and end waits.
 
 use crate::effects::{Effects, Refused, Reply};
 use crate::message::Message;
-use crate::planted::{self, Bug};
+use crate::planted::{self, Bug, OrBug};
 use crate::replica::{Context, Replica, Role};
 use crate::time::Instant;
 use crate::types::{Ballot, FeatureLevel, ReplicaName, RequestId, Slot};
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// The most asks that a member has open, and that a leader keeps for one member.
-pub(crate) const MAX_OPEN_ASKS: usize = 32;
+/// The maximum number of unanswered ReadIndex requests per member. Both the member and the leader enforce the limit.
+pub(crate) const MAX_OPEN_READ_REQUESTS: usize = 32;
 
-/// New reads wait at most this long for the answer to the previous ask before they get their own.
-const ASK_INTERVAL: Duration = Duration::from_millis(5);
+/// New reads wait at most this long for the previous reply before the member sends another request.
+const REQUEST_INTERVAL: Duration = Duration::from_millis(5);
 
 /// A read that waits at a member.
 #[derive(Clone, Copy, Debug)]
 struct WaitingRead {
     request: RequestId,
-    /// The first ask that is sent after the read arrived. A vouch for it or for a later one serves the read.
-    ask: u64,
+    /// The number of the first ReadIndex request sent after this read arrived. The reply to that request, or to a later
+    /// one, supplies the read index.
+    number: u64,
     expires_at: Instant,
 }
 
 /// The reads that wait at a member, in order of arrival.
 #[derive(Debug, Default)]
 pub(crate) struct MemberReads {
-    unvouched: VecDeque<WaitingRead>,
-    /// Each with the slot that must be applied first.
-    vouched: VecDeque<(Slot, WaitingRead)>,
-    /// How many asks this replica has sent in this process.
-    asks: u64,
-    /// The leader and ballot of the last ask.
+    awaiting_index: VecDeque<WaitingRead>,
+    /// Reads that have their read index, and wait until it is applied.
+    awaiting_apply: VecDeque<(Slot, WaitingRead)>,
+    /// The number of requests that this replica has sent since the process started.
+    requests_sent: u64,
+    /// The leader and ballot of the last request.
     asked: Option<(ReplicaName, Ballot)>,
     asked_at: Instant,
-    /// When the next ask is due, if a read needs one.
-    next_ask_at: Option<Instant>,
-    /// Client reads that no ask has reported yet.
+    /// The time of the next request, if a read needs one.
+    next_request_at: Option<Instant>,
+    /// The number of client reads that no request has reported to the leader yet.
     unreported: u32,
 }
 
 impl MemberReads {
     pub(crate) fn is_empty(&self) -> bool {
-        self.unvouched.is_empty() && self.vouched.is_empty()
+        self.awaiting_index.is_empty() && self.awaiting_apply.is_empty()
     }
 
-    /// Whether a read has its vouch and waits only for the state machine.
-    pub(crate) fn waits_for_machine(&self) -> bool {
-        !self.vouched.is_empty()
+    /// Returns true if a read has its read index and waits only for the state machine.
+    pub(crate) fn waits_for_apply(&self) -> bool {
+        !self.awaiting_apply.is_empty()
     }
 
-    /// When the oldest read expires or the next ask is due.
+    /// Returns the time at which the oldest read expires or the next request is due.
     pub(crate) fn deadline(&self) -> Option<Instant> {
-        let oldest = self.vouched.front().map(|(_, read)| read).or(self.unvouched.front())?;
-        Some(self.next_ask_at.map_or(oldest.expires_at, |at| at.min(oldest.expires_at)))
+        let oldest = self.awaiting_apply.front().map(|(_, read)| read).or(self.awaiting_index.front())?;
+        Some(self.next_request_at.map_or(oldest.expires_at, |at| at.min(oldest.expires_at)))
     }
 
-    /// Refuses the reads that expire at or before `until`.
+    /// Rejects the reads that expire at or before `until`.
     fn refuse_until(&mut self, until: Instant, refused: &Refused, effects: &mut Effects) {
-        while let Some((_, read)) = self.vouched.pop_front_if(|(_, read)| read.expires_at <= until) {
+        while let Some((_, read)) = self.awaiting_apply.pop_front_if(|(_, read)| read.expires_at <= until) {
             effects.replies.push((read.request, Reply::Refused(refused.clone())));
         }
-        while let Some(read) = self.unvouched.pop_front_if(|read| read.expires_at <= until) {
+        while let Some(read) = self.awaiting_index.pop_front_if(|read| read.expires_at <= until) {
             effects.replies.push((read.request, Reply::Refused(refused.clone())));
         }
     }
 
-    /// Refuses every read.
     pub(crate) fn refuse_all(&mut self, refused: &Refused, effects: &mut Effects) {
         self.refuse_until(Instant(u64::MAX), refused, effects);
     }
 
-    /// The number of the last ask. Numbers of earlier processes are lower than all of this one.
-    fn last_ask(&self, cx: &Context<'_>) -> u64 {
-        let base = if planted::on(Bug::AskNumbersRepeat) { 0 } else { cx.record.numbers_after() };
-        base + self.asks
+    /// Returns the number of the last request. Numbers increase across restarts.
+    fn last_number(&self, cx: &Context<'_>) -> u64 {
+        let base = cx.record.numbers_after().or_bug(Bug::ReadIndexNumbersRepeat, || 0);
+        base + self.requests_sent
     }
 
-    /// When the next ask to `leader` is due; `None` if no read needs one, or too many are open.
-    fn ask_due(&self, leader: (ReplicaName, Ballot), cx: &Context<'_>) -> Option<Instant> {
-        let (oldest, newest) = (self.unvouched.front()?, self.unvouched.back()?);
-        let last = self.last_ask(cx);
-        let open = last + 1 - oldest.ask;
+    /// Returns the time at which the next ReadIndex request to `leader` is due. Returns `None` if no read needs a
+    /// request, or if too many requests are unanswered.
+    fn request_due(&self, leader: (ReplicaName, Ballot), cx: &Context<'_>) -> Option<Instant> {
+        let (oldest, newest) = (self.awaiting_index.front()?, self.awaiting_index.back()?);
+        let last = self.last_number(cx);
+        let open = last + 1 - oldest.number;
         if open == 0 || self.asked != Some(leader) {
             return Some(cx.now.instant);
         }
-        // Without new reads, a further ask only replaces a message that may be lost.
-        let wait = if newest.ask > last { ASK_INTERVAL } else { cx.config.heartbeat };
-        (open < MAX_OPEN_ASKS as u64).then(|| self.asked_at.after(wait))
+        // If no read has arrived since the last request, the next request is only a retransmission, so it waits for a
+        // full heartbeat interval.
+        let wait = if newest.number > last { REQUEST_INTERVAL } else { cx.config.heartbeat };
+        (open < MAX_OPEN_READ_REQUESTS as u64).then(|| self.asked_at.after(wait))
     }
 }
 
@@ -107,83 +109,86 @@ impl Replica {
     /// See [`crate::Input::MemberRead`].
     pub(crate) fn on_member_read(&mut self, request: RequestId, reads: u32, cx: &mut Context<'_>) {
         if self.leader_to_ask().is_none() {
-            // A leader serves it as its own read, and any other replica refuses.
-            return self.on_read(request, cx);
+            // This replica cannot serve a follower read. If it is the leader, it serves the read directly; otherwise it
+            // rejects the read.
+            return self.serve_as_leader(request, cx, |leading, cx| leading.on_read(request, cx));
         }
-        let waiting = &mut self.member_reads;
-        if waiting.unvouched.len() + waiting.vouched.len() >= cx.config.queue_reads {
+        let waiting = &mut self.state.member_reads;
+        if waiting.awaiting_index.len() + waiting.awaiting_apply.len() >= cx.config.queue_reads {
             return cx.reply(request, Reply::Refused(Refused::Overloaded));
         }
-        let joins_sent = planted::on(Bug::ReadJoinsSentAsk) && !waiting.unvouched.is_empty();
-        let ask = waiting.unvouched.back().filter(|_| joins_sent).map_or(waiting.last_ask(cx) + 1, |read| read.ask);
+        let next = waiting.last_number(cx) + 1;
+        let number =
+            next.or_bug(Bug::ReadJoinsSentRequest, || waiting.awaiting_index.back().map_or(next, |read| read.number));
         let expires_at = cx.now.instant.after(cx.config.election_min);
-        waiting.unvouched.push_back(WaitingRead { request, ask, expires_at });
+        waiting.awaiting_index.push_back(WaitingRead { request, number, expires_at });
         waiting.unreported = waiting.unreported.saturating_add(reads);
     }
 
-    /// The leader of the promised ballot, if this replica may serve member reads.
+    /// Returns the leader of the promised ballot, if this replica may serve follower reads.
     fn leader_to_ask(&self) -> Option<(ReplicaName, Ballot)> {
         let Role::Follower(follower) = &self.role else { return None };
-        let level = self.report.as_ref()?.feature_level;
-        let is_enabled = level >= FeatureLevel::MEMBER_READS || planted::on(Bug::AskBelowLevel);
-        let votes = self.votes() || planted::on(Bug::LearnerAskCounts);
-        if !is_enabled || !votes || self.fetch.is_some() || self.recovery.is_some() {
+        let level = self.state.report.as_ref()?.feature_level;
+        let is_enabled = (level >= FeatureLevel::MEMBER_READS).or_bug(Bug::ReadIndexBelowLevel, || true);
+        let votes = self.state.is_voter().or_bug(Bug::LearnerReadIndexCounts, || true);
+        if !is_enabled || !votes || self.state.fetch.is_some() || self.state.recovery.is_some() {
             return None;
         }
-        if planted::on(Bug::AskAfterPromise) && self.member_reads.asked.is_some() {
-            return self.member_reads.asked;
-        }
-        // After a hand-over the successor is known before its ballot is.
-        follower.leader.filter(|leader| leader.node == self.promised.node).map(|leader| (leader, self.promised))
+
+        // Ask the known leader only if it owns the promised ballot. That is not always so: after a leadership transfer,
+        // the former leader knows its successor before it has promised the successor's ballot.
+        let leader = follower.leader.filter(|leader| leader.node == self.state.promised.node);
+        let current = leader.map(|leader| (leader, self.state.promised));
+        current.or_bug(Bug::ReadIndexAfterPromise, || self.state.member_reads.asked.or(current))
     }
 
-    /// The leader of `ballot` vouches that `slot` is decided and covers every write acknowledged before `ask` was sent.
-    pub(crate) fn on_read_vouch(&mut self, ballot: Ballot, ask: u64, slot: Slot, cx: &mut Context<'_>) {
-        if ask > self.member_reads.last_ask(cx) {
+    /// Handles a ReadIndex reply: `slot` is decided, and covers every write acknowledged before the request was sent.
+    pub(crate) fn on_read_index_reply(&mut self, ballot: Ballot, ask: u64, slot: Slot, cx: &mut Context<'_>) {
+        if ask > self.state.member_reads.last_number(cx) {
             return;
         }
-        // The vouch holds whichever ballot is promised by now.
-        let waiting = &mut self.member_reads;
-        while let Some(read) = waiting.unvouched.pop_front_if(|read| read.ask <= ask) {
-            waiting.vouched.push_back((slot, read));
+        // The reply stays valid even if this replica has promised another ballot since.
+        let waiting = &mut self.state.member_reads;
+        while let Some(read) = waiting.awaiting_index.pop_front_if(|read| read.number <= ask) {
+            waiting.awaiting_apply.push_back((slot, read));
         }
-        // Only entries that this leader sent are known to be the decided ones.
-        if matches!(self.role, Role::Follower(_)) && ballot == self.cursor.ballot {
-            self.heard_decided = self.heard_decided.max(slot);
-            let held = if planted::on(Bug::VouchDecidesOtherBallot) { slot } else { self.cursor.through };
+        // Mark entries as decided only if they were accepted in the replying leader's ballot. Entries from another
+        // ballot may differ from the decided ones.
+        if matches!(self.role, Role::Follower(_)) && ballot == self.state.cursor.ballot {
+            self.state.leader_decided = self.state.leader_decided.max(slot);
+            let held = self.state.cursor.through.or_bug(Bug::ReadIndexDecidesOtherBallot, || slot);
             self.advance_decided(slot.min(held), cx);
         }
     }
 
-    /// Ends a burst: answers the reads whose slot is applied, refuses those that cannot be served, and sends the next
-    /// ask.
+    /// Releases the reads whose index is applied, rejects reads that cannot be served, and sends the next request.
     pub(crate) fn flush_member_reads(&mut self, cx: &mut Context<'_>) {
-        if self.member_reads.is_empty() {
+        if self.state.member_reads.is_empty() {
             return;
         }
-        let (now, group) = (cx.now.instant, self.name.group);
+        let (now, group) = (cx.now.instant, self.state.name.group);
         let Some((leader, ballot)) = self.leader_to_ask() else {
             if planted::on(Bug::MemberReadsDropped) {
-                self.member_reads.unvouched.clear();
+                self.state.member_reads.awaiting_index.clear();
             }
             let refused = self.refused_not_leader();
-            return self.member_reads.refuse_all(&refused, cx.effects);
+            return self.state.member_reads.refuse_all(&refused, cx.effects);
         };
-        let applied = if planted::on(Bug::MemberReadUnapplied) { Slot(u64::MAX) } else { self.applied };
-        while let Some((_, read)) = self.member_reads.vouched.pop_front_if(|(slot, _)| *slot <= applied) {
+        let applied = self.state.applied.or_bug(Bug::MemberReadUnapplied, || Slot(u64::MAX));
+        while let Some((_, read)) = self.state.member_reads.awaiting_apply.pop_front_if(|(slot, _)| *slot <= applied) {
             cx.reply(read.request, Reply::ReadNow { group });
         }
-        if self.member_reads.deadline().is_some_and(|at| at <= now) {
+        if self.state.member_reads.deadline().is_some_and(|at| at <= now) {
             let refused = self.refused_not_leader();
-            self.member_reads.refuse_until(now, &refused, cx.effects);
+            self.state.member_reads.refuse_until(now, &refused, cx.effects);
         }
-        let waiting = &mut self.member_reads;
-        if waiting.ask_due((leader, ballot), cx).is_some_and(|at| at <= now) {
-            waiting.asks += 1;
+        let waiting = &mut self.state.member_reads;
+        if waiting.request_due((leader, ballot), cx).is_some_and(|at| at <= now) {
+            waiting.requests_sent += 1;
             (waiting.asked, waiting.asked_at) = (Some((leader, ballot)), now);
-            let (ask, reads) = (waiting.last_ask(cx), std::mem::take(&mut waiting.unreported));
-            self.send(leader, Message::ReadAsk { ballot, ask, reads }, cx);
+            let (number, reads) = (waiting.last_number(cx), std::mem::take(&mut waiting.unreported));
+            self.state.send(leader, Message::ReadIndex { ballot, number, reads }, cx);
         }
-        self.member_reads.next_ask_at = self.member_reads.ask_due((leader, ballot), cx);
+        self.state.member_reads.next_request_at = self.state.member_reads.request_due((leader, ballot), cx);
     }
 }

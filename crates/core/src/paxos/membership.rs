@@ -1,274 +1,220 @@
-//! Change of members.
+//! Membership changes: new members catch up as learners, then a joint quorum decides the final configuration.
 //!
 //! ```text
-//! order: add D, remove A            group {A, B, C}, led by B
-//!   1. propose {A, B, C, d}         d learns: receives the log, counts nowhere
-//!   2. d has caught up
-//!   3. propose {B, C, D}            decided by majorities of {A, B, C} *and* {B, C, D}
-//!      the operator hears that it is done when a majority of {B, C, D} has applied it
-//!   4. A learns that it is removed, keeps its data and answers catch-up
-//!   5. A asks {B, C, D}; a majority has applied the change: A deletes and leaves a tombstone
+//! add D, remove A                   group {A, B, C}, led by B
+//!   1. propose {A, B, C, d}         d is a learner: it receives the log but does not vote
+//!   2. d catches up
+//!   3. propose {B, C, D}            needs majorities of both {A, B, C} and {B, C, D}
+//!      reply to the operator once a majority of {B, C, D} has applied the entry
+//!   4. A retires: it keeps its data and serves catch-up
+//!   5. A learns that a majority has applied the entry, deletes its data and writes a tombstone
 //! ```
 //!
-//! A node takes in only so many replicas at once, however many leaders it is offered to by: it answers the first message to one
-//! more that there is no room. The change is then given up at once, and its newcomers leave again.
+//! A node limits how many replicas it receives at once, and rejects further ones. The leader then abandons the change
+//! and removes its new learners.
 //!
-//! Nothing is proposed past a configuration that is not decided. Before it is proposed the read word is withdrawn and the
-//! lease forgotten. A leader that is no longer a member hands over ([`super::hand_over`]) and retires like the
-//! others ([`super::retirement`]).
+//! The leader closes the read gate and discards its lease before it proposes a configuration. It proposes nothing
+//! further until the configuration is decided. A leader that has removed itself transfers leadership
+//! ([`super::leader_transfer`]) and retires ([`super::retirement`]).
+
+mod change;
+mod current_quorum;
+mod switch;
 
 use crate::codec::{Decode, Encode};
 use crate::effects::{Refused, Reply};
-use crate::entry::{EntryKind, Room};
-use crate::group::{Configuration, Member, Role as MemberRole};
-use crate::message::Ticket;
-use crate::ops::Obligation;
-use crate::ops::recovery::slot_here;
-use crate::paxos::election::majority;
-use crate::paxos::hand_over::HandingOver;
-use crate::paxos::leader::Peer;
-use crate::paxos::progress::Progress;
-use crate::paxos::room::may_take;
-use crate::planted::{self, Bug};
-use crate::replica::{Context, Replica, Role};
+use crate::entry::{DiskSpace, EntryKind};
+use crate::group::{Configuration, Role as MemberRole};
+use crate::paxos::leader::Activity;
+
+use crate::paxos::leader::{Leading, Peer, StepDown};
+use crate::planted::{self, Bug, OrBug};
+use crate::replica::{Context, Replica, ReplicaState, Role};
 use crate::time::Instant;
-use crate::types::{ConfigurationVersion, FeatureLevel, Incarnation, NodeId, ReplicaName, RequestId, Slot};
+use crate::types::{NodeId, ReplicaName, RequestId, Slot};
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// The structural entry a leader waits for.
+/// An undecided entry that changes the members or the key range.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Structural {
     pub(crate) slot: Slot,
-    /// It was found in phase 1, not made here: whatever follows it was decided by others, so phase 1 runs again.
+    /// True if this leader found the entry in Paxos phase 1 and adopted it. Phase 1 must then run again with the new
+    /// members.
     pub(crate) adopted: bool,
-    /// It changes the members; else it only moves positions.
+    /// True if the entry changes the members; false if it changes only the key range.
     pub(crate) members: bool,
 }
 
-/// An operator's order to change the members, under way.
+/// A membership change in progress.
 #[derive(Clone, Debug)]
-pub(crate) struct Change {
-    /// Who ordered it; nobody, if another group asked for it.
+pub(crate) struct MembershipChange {
+    /// The request to reply to; `None` if another group asked for the change.
     pub(crate) request: Option<RequestId>,
     add: Vec<(NodeId, String)>,
     remove: Vec<NodeId>,
-    /// When it is given up, unless a newcomer comes further until then.
+    /// The time at which the change is abandoned. This deadline moves later when the new learners make progress.
     deadline: Instant,
-    /// When it is given up at the latest.
+    /// The upper limit for `deadline`.
     limit: Instant,
-    /// What was decided at a moment, and at one before that.
-    marked: (Instant, Slot),
-    marked_before: Slot,
-    /// Only answers to later messages show that those who are to decide the set are alive.
+    /// A periodic sample of the decided slot, with its time. The next field holds the previous sample.
+    sample: (Instant, Slot),
+    previous_sample: Slot,
+    /// Only replies to messages sent after this time prove that a member is alive.
     asked: Option<Instant>,
-    /// When an empty entry was last made to see whose disks still write.
+    /// The time of the last no-op entry that tested the members' disks.
     probed: Option<Instant>,
-    /// A newcomer whose node takes in no more replicas.
-    no_room: Option<NodeId>,
-    /// The next set waits for all before it to be decided.
-    waits: bool,
-    /// Members with full disks that the present or the final set cannot do without. They are pressed to take what they lack.
+    /// A node that is being added but has refused to host a replica of this group.
+    rejected_by: Option<NodeId>,
+    /// True while writes are paused so that all entries before the next configuration get decided.
+    pauses_writes: bool,
+    /// Members whose disks are full, but without which the change has no quorum. They must catch up by writing into
+    /// their disk reserve.
     needed: Vec<NodeId>,
     stage: ChangeStage,
 }
 
-impl Change {
+impl MembershipChange {
     fn new(request: Option<RequestId>, add: Vec<(NodeId, String)>, remove: Vec<NodeId>, cx: &Context<'_>) -> Self {
         let now = cx.now.instant;
-        let (deadline, limit) = (now.after(cx.config.change_patience), now.after(cx.config.change_limit));
+        let (deadline, limit) = (now.after(cx.config.change_timeout), now.after(cx.config.change_limit));
         Self {
             request,
             add,
             remove,
             deadline,
             limit,
-            marked: (now, Slot(u64::MAX)),
-            marked_before: Slot(u64::MAX),
+            sample: (now, Slot(u64::MAX)),
+            previous_sample: Slot(u64::MAX),
             asked: None,
             probed: None,
-            no_room: None,
-            waits: false,
+            rejected_by: None,
+            pauses_writes: false,
             needed: Vec::new(),
             stage: ChangeStage::Inviting,
         }
     }
 
-    /// Whether nothing is to be proposed, so that the next set comes right behind what is decided.
+    /// Returns true if writes are paused. The pause lets all earlier entries be decided before the next configuration
+    /// is proposed.
     pub(crate) fn waits_for_decisions(&self) -> bool {
-        self.waits
+        self.pauses_writes
     }
 
-    /// Whether the next set waits for this member to take what it lacks out of its reserve.
-    pub(super) fn presses(&self, node: NodeId) -> bool {
+    /// Returns true if the change waits for `node` to catch up by using its disk reserve.
+    pub(super) fn needs_reserve_of(&self, node: NodeId) -> bool {
         matches!(self.stage, ChangeStage::Inviting | ChangeStage::Learning) && self.needed.contains(&node)
     }
 
-    /// Lets writes go on, and presses nobody: the next set is not about to be proposed.
-    fn stand_back(&mut self) {
-        self.waits = false;
+    /// Resumes writes, and stops members with full disks from catching up into their disk reserves. The pause and the
+    /// reserves are needed only when the leader is about to propose a configuration.
+    fn resume_writes(&mut self) {
+        self.pauses_writes = false;
         self.needed.clear();
     }
 
-    /// Whether it is time for another empty entry, which shows in a quiet group whose disks still write.
-    fn probes(&mut self, has_probe: bool, cx: &Context<'_>) -> bool {
-        let is_due = !has_probe && self.probed.is_none_or(|at| cx.now.instant.since(at) > cx.lately() / 2);
-        if is_due {
-            self.probed = Some(cx.now.instant);
-        }
-        is_due
-    }
-
-    /// Whether the next set must wait. Behind something undecided it could be left over: a later leader fills the slots before it with other
-    /// entries, and one after that adopts it, though its members may be gone. Full disks take meanwhile what is undecided out of
-    /// their reserves ([`super::room`]).
+    /// Returns true if the next configuration must wait for undecided entries, and pauses writes in that case.
+    ///
+    /// If a configuration were proposed while earlier entries were undecided, it could remain in a member's log after
+    /// those entries were replaced. A much later leader could then adopt the configuration, although the members that
+    /// it lists are gone. During the pause, members with full disks write into their disk reserve
+    /// ([`super::disk_space`]).
     fn must_wait(&mut self, undecided: bool) -> bool {
-        let never = planted::on(Bug::SetBehindUndecided) || planted::on(Bug::AdoptsStaleConfiguration);
-        self.waits = undecided && !never;
-        self.waits
+        self.pauses_writes = undecided
+            .or_bug(Bug::ConfigurationAfterUndecided, || false)
+            .or_bug(Bug::AdoptsStaleConfiguration, || false);
+        self.pauses_writes
     }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum ChangeStage {
-    /// Newcomers are to become learners.
+    /// The new members are about to be added as learners.
     Inviting,
-    /// Learners catch up.
+    /// The learners are catching up.
     Learning,
-    /// The final set is proposed.
+    /// The final configuration is proposed.
     Switching,
-    /// It is decided at this slot, and its members are told. Until a majority of them knows, they would still look for the
-    /// majority of the former set if they lost this leader.
-    Telling(Slot),
+    /// The final configuration is decided at this slot, and is being announced. Until a majority has learned of the
+    /// decision, an election would still need the old members.
+    Announcing(Slot),
 }
 
-impl Change {
-    /// What the operator hears if this leader goes.
-    pub(crate) fn left_by_leader(&self) -> Reply {
+impl MembershipChange {
+    /// Returns the reply that the operator receives if this leader steps down.
+    pub(crate) fn reply_on_step_down(&self) -> Reply {
         match self.stage {
             ChangeStage::Inviting => Reply::Refused(Refused::NotLeader { leader: None }),
-            ChangeStage::Telling(_) if planted::on(Bug::ChangeDoneUntold) => Reply::Done,
-            // Newcomers that learn stay. The next leader may decide the set, or find that it is.
-            ChangeStage::Learning | ChangeStage::Switching | ChangeStage::Telling(_) => Reply::Lost,
+
+            // The outcome is unknown: the learners stay, and the next leader may decide the configuration.
+            ChangeStage::Learning | ChangeStage::Switching => Reply::Lost,
+            ChangeStage::Announcing(_) => Reply::Lost.or_bug(Bug::ChangeDoneEarly, || Reply::Done),
         }
     }
 
-    /// A newcomer that is spoken to as a learner and has answered nothing for long: it is dead, or takes in no replica. While
-    /// it is waited for, the other newcomers count as busy, and other groups may find no node that fits.
-    fn silent(&self, peers: &BTreeMap<NodeId, Peer>, cx: &Context<'_>) -> Option<NodeId> {
-        let patience = (cx.config.change_patience / 4).max(cx.config.election_max * 2);
-        let is_silent = |peer: &Peer| cx.now.instant.since(peer.answered_at) > patience;
+    /// Returns a new learner that has stopped replying. The change must not keep waiting for that learner, because a
+    /// node receives only a limited number of new replicas at once. During the wait, the other new learners would count
+    /// towards their nodes' limits and block other groups' changes.
+    fn silent_learner(&self, peers: &BTreeMap<NodeId, Peer>, cx: &Context<'_>) -> Option<NodeId> {
+        let timeout = (cx.config.change_timeout / 4).max(cx.config.election_max * 2);
+        let is_silent = |peer: &Peer| cx.now.instant.since(peer.replied_at) > timeout;
         let learning = self.stage == ChangeStage::Learning;
-        let mut newcomers = self.add.iter().map(|(node, _)| *node).filter(|_| learning);
-        newcomers.find(|node| peers.get(node).is_some_and(is_silent))
+        let mut learners = self.add.iter().map(|(node, _)| *node).filter(|_| learning);
+        learners.find(|node| peers.get(node).is_some_and(is_silent))
     }
 
-    /// Whoever holds the log up to here has caught up: all but the last entries, or, where those are many and answers are long on their
-    /// way, what was decided a while ago. At least one slot: a newcomer that holds nothing has not caught up with a young group either.
-    fn near(&mut self, decided: Slot, cx: &Context<'_>) -> Slot {
+    /// Returns the slot that a learner must hold to count as caught up.
+    ///
+    /// The result is the lower of two slots: the decided slot minus `4 * pipeline_entries`, and `previous_sample`,
+    /// which was the decided slot a short while ago. The sample lets a learner on a slow link qualify under load. The
+    /// result is at least 1, so that an empty learner never counts as caught up.
+    fn caught_up_slot(&mut self, decided: Slot, cx: &Context<'_>) -> Slot {
         let now = cx.now.instant;
-        if now.since(self.marked.0) >= cx.config.election_min {
-            self.marked_before = self.marked.1;
-            self.marked = (now, decided);
+        if now.since(self.sample.0) >= cx.config.election_min {
+            self.previous_sample = self.sample.1;
+            self.sample = (now, decided);
         }
         let last = Slot(decided.0.saturating_sub(cx.config.pipeline_entries * 4));
-        last.min(self.marked_before).max(Slot(1))
+        last.min(self.previous_sample).max(Slot(1))
     }
 
-    /// Puts off the end while each newcomer that is still behind `near` comes further: a copy takes as long as there is much to copy.
-    fn wait_for(&mut self, near: Slot, peers: &BTreeMap<NodeId, Peer>, cx: &Context<'_>) {
-        let behind = self.add.iter().filter_map(|(node, _)| peers.get(node)).filter(|peer| peer.through < near);
-        if let Some(moved) = behind.map(|peer| peer.progress.excused_at()).min() {
-            self.deadline = self.deadline.max(moved.after(cx.config.change_patience)).min(self.limit);
+    /// Extends the deadline while every lagging learner makes progress, because a snapshot can be large. `caught_up` is
+    /// the slot that a learner must hold to count as caught up.
+    fn extend_deadline(&mut self, caught_up: Slot, peers: &BTreeMap<NodeId, Peer>, cx: &Context<'_>) {
+        let behind = self.add.iter().filter_map(|(node, _)| peers.get(node)).filter(|peer| peer.through < caught_up);
+        if let Some(moved) = behind.map(|peer| peer.progress.last_activity()).min() {
+            self.deadline = self.deadline.max(moved.after(cx.config.change_timeout)).min(self.limit);
         }
     }
 }
 
 impl Context<'_> {
-    /// For how long an entry that a member wrote or applied shows that it still can.
-    pub(super) fn lately(&self) -> Duration {
+    /// Returns how long a member's disk is assumed to work after the member has written or applied an entry.
+    pub(super) fn health_window(&self) -> Duration {
         self.config.election_max * 4
     }
 
     pub(super) fn is_recent(&self, at: Option<Instant>) -> bool {
-        at.is_some_and(|at| self.now.instant.since(at) <= self.lately())
+        at.is_some_and(|at| self.now.instant.since(at) <= self.health_window())
     }
 }
 
 impl Replica {
-    /// The configuration that the entry at `slot` proposes.
-    pub(crate) fn proposed_configuration(&self, slot: Slot) -> Option<Configuration> {
-        let (_, entry) = self.log.get(slot)?;
-        match entry.kind {
-            EntryKind::Configuration => Configuration::from_all(entry.body.clone()).ok(),
-            // Those it names are those who are counted anyway.
-            EntryKind::Recover => self.configuration.clone(),
-            EntryKind::Noop
-            | EntryKind::Commands
-            | EntryKind::Expire
-            | EntryKind::FeatureLevel
-            | EntryKind::Links
-            | EntryKind::Split
-            | EntryKind::Begin
-            | EntryKind::Prepare
-            | EntryKind::Decide
-            | EntryKind::Resolve
-            | EntryKind::Settle
-            | EntryKind::Correct => None,
-        }
-    }
-
-    /// Proposes a new set of members.
-    fn propose_configuration(&mut self, configuration: &Configuration, cx: &mut Context<'_>) {
-        if !planted::on(Bug::WordNotWithdrawn) {
-            self.word.withdraw();
-        }
-        let slot = self.propose(EntryKind::Configuration, configuration.to_bytes(), Vec::new(), cx);
-        let known = self.configuration.clone();
-        let name = self.name;
-        let Role::Leader(leader) = &mut self.role else { return };
-        leader.structural = Some(Structural { slot, adopted: false, members: true });
-        leader.forget_lease();
-        // Newcomers must acknowledge the entry too, so they are spoken to before it is decided.
-        for member in &configuration.members {
-            let is_new = known.as_ref().is_none_or(|known| known.member(member.node).is_none());
-            if is_new && member.node != name.node {
-                let peer = ReplicaName { group: name.group, node: member.node, incarnation: member.incarnation };
-                leader.peers.insert(member.node, Peer::new(peer, slot, cx.now.instant));
-            }
-        }
-    }
-
-    /// What follows once the structural entry is decided.
+    /// Runs the follow-up work once an entry that changes the members or the key range is decided. A new configuration
+    /// can end this replica's leadership.
     pub(crate) fn after_structural(&mut self, cx: &mut Context<'_>) {
-        let decided = self.decided;
-        let Role::Leader(leader) = &mut self.role else { return };
-        let Some(structural) = leader.structural.filter(|structural| structural.slot <= decided) else { return };
-        leader.structural = None;
-        if !structural.members {
-            leader.operations.nudged = true;
-            // Clients of what moved wait until the other members have applied this: a child's, for instance, for a majority.
-            // Hearing at the next heartbeat that it is decided is too late.
-            leader.rounds.wanted = true;
-            return;
-        }
-        leader.forget_lease();
-        self.reconsider_recovery(cx);
-        let Role::Leader(leader) = &mut self.role else { return };
-        if let Some(change) = leader.change.as_mut().filter(|change| change.stage == ChangeStage::Switching) {
-            change.stage = ChangeStage::Telling(structural.slot);
-            leader.rounds.wanted = true;
-        }
-        self.renew_peers(cx);
-        let removed = self.configuration.as_ref().is_some_and(|configuration| self.is_removed_by(configuration));
-        if removed || !self.votes() {
-            // The members that are left answer for what it ordered, once they know.
-            let telling = |change: &mut Change| {
-                matches!(change.stage, ChangeStage::Telling(_)) && !planted::on(Bug::ChangeDoneUntold)
+        let Some(mut leading) = self.leading() else { return };
+        let Some(structural) = leading.finish_structural(cx).filter(|structural| structural.members) else { return };
+        let removed = leading.state.is_removed();
+        if removed || !leading.state.is_voter() {
+            // A removed leader replies to the operator later, once the remaining members know the configuration.
+            let telling = |change: &mut MembershipChange| {
+                removed && (matches!(change.stage, ChangeStage::Announcing(_))).or_bug(Bug::ChangeDoneEarly, || false)
             };
-            let change = self.role.leader_mut().filter(|_| removed).and_then(|leader| leader.change.take_if(telling));
-            self.hand_over_to_best(|_| true, cx);
+            let change = leading.leader.change.take_if(telling);
+            leading.nominate_successor(|_| true, cx);
+            self.resign(StepDown::Plain, cx);
             if removed {
                 self.retire(cx);
             }
@@ -276,355 +222,103 @@ impl Replica {
                 retired.request = change.request;
             }
         } else if structural.adopted {
-            // Whatever was decided behind the adopted configuration was decided by its members: ask them. They have heard this one lead a moment
-            // ago, and need not wait for it.
-            let led = self.role.leader_mut().map(|leader| Ticket { ballot: leader.ballot, stamp: leader.last_stamp });
-            self.step_down(None, cx);
-            self.stand_with(led, cx);
+            // Only the new members can report what was decided after the adopted configuration, so phase 1 runs again.
+            let ticket = leading.leader.ticket();
+            self.resign(StepDown::Campaign(ticket), cx);
+        }
+    }
+}
+
+impl Leading<'_> {
+    /// Proposes a configuration, after closing the read gate.
+    fn propose_configuration(&mut self, configuration: &Configuration, cx: &mut Context<'_>) {
+        if !planted::on(Bug::GateNotClosed) {
+            self.state.read_gate.revoke();
+        }
+        let slot = self.propose(EntryKind::Configuration, configuration.to_bytes(), Vec::new(), cx);
+        let known = self.state.configuration.clone();
+        let name = self.state.name;
+        self.leader.structural = Some(Structural { slot, adopted: false, members: true });
+        self.leader.discard_lease();
+        // Replication to new members starts before the entry is decided, because they must acknowledge it too.
+        for member in &configuration.members {
+            let is_new = known.as_ref().is_none_or(|known| known.member(member.node).is_none());
+            if is_new && member.node != name.node {
+                let peer = ReplicaName { group: name.group, node: member.node, incarnation: member.incarnation };
+                self.leader.peers.insert(member.node, Peer::new(peer, slot, cx.now.instant));
+            }
         }
     }
 
-    /// Speaks to the members of the new configuration, and once more to those it does without.
+    /// Returns the pending entry that changes the members or the key range, if that entry is now decided. Also updates
+    /// the lease and the peers to match the change.
+    fn finish_structural(&mut self, cx: &mut Context<'_>) -> Option<Structural> {
+        let structural = self.leader.structural.take_if(|structural| structural.slot <= self.state.decided)?;
+        if !structural.members {
+            self.leader.operations.woken = true;
+            // Announce the decision without waiting for the next heartbeat, because clients of the moved range must
+            // wait until the other members have applied the entry.
+            self.leader.rounds.wanted = true;
+            return Some(structural);
+        }
+        self.leader.discard_lease();
+        self.state.reconsider_recovery(cx);
+        if let Some(change) = self.leader.change.as_mut().filter(|change| change.stage == ChangeStage::Switching) {
+            change.stage = ChangeStage::Announcing(structural.slot);
+            self.leader.rounds.wanted = true;
+        }
+        self.renew_peers(cx);
+        Some(structural)
+    }
+
+    /// Rebuilds the peer list for the new configuration, and sends a last heartbeat to removed members.
     fn renew_peers(&mut self, cx: &mut Context<'_>) {
-        let others = self.followers();
-        let next = self.cursor.through.next();
+        let others = self.state.followers();
+        let next = self.state.cursor.through.next();
         let now = cx.now.instant;
-        let Role::Leader(leader) = &mut self.role else { return };
-        let mut old = std::mem::take(&mut leader.peers);
+        let mut old = std::mem::take(&mut self.leader.peers);
         for name in others {
             let kept = old.remove(&name.node).filter(|peer| peer.name == name);
-            leader.peers.insert(name.node, kept.unwrap_or_else(|| Peer::new(name, next, now)));
+            self.leader.peers.insert(name.node, kept.unwrap_or_else(|| Peer::new(name, next, now)));
         }
         for departed in old.into_values() {
             self.send_accept(departed.name, departed.next, Vec::new(), cx);
         }
     }
 
-    /// An operator's order to change the members.
-    pub(crate) fn on_change_members(
-        &mut self,
-        request: RequestId,
-        add: Vec<(NodeId, String)>,
-        remove: Vec<NodeId>,
-        version: Option<ConfigurationVersion>,
-        cx: &mut Context<'_>,
-    ) {
-        let changed = self.configuration.as_ref().and_then(|own| other_version(own.version, version?));
-        if changed.is_none() {
-            self.give_way("the group's members are changed instead", cx);
-        }
-        let refused = match (&self.role, &self.configuration) {
-            (Role::Leader(_), Some(_)) if changed.is_some() => changed.map(Refused::Invalid),
-            (Role::Leader(leader), Some(configuration)) => {
-                let busy = leader.change.is_some() || leader.structural.is_some() || leader.operations.order.is_some();
-                let busy = busy || self.recovery.is_some();
-                invalid_change(configuration, &add, &remove, busy || self.is_locked()).map(Refused::Invalid)
-            }
-            _ => Some(self.refused_not_leader()),
-        };
-        if let Some(refused) = refused {
-            cx.reply(request, Reply::Refused(refused));
-            return;
-        }
-        if let Role::Leader(leader) = &mut self.role {
-            leader.change = Some(Change::new(Some(request), add, remove, cx));
-        }
-    }
-
-    /// Has the group have these members, led by that node, at nobody's order: one step at a time, whenever it is called.
-    pub(crate) fn align(&mut self, members: &[(NodeId, String)], leader: NodeId, cx: &mut Context<'_>) {
-        let Some(configuration) = self.configuration.clone() else { return };
-        let Role::Leader(own) = &mut self.role else { return };
-        let votes = |node: NodeId| configuration.member(node).is_some_and(|member| member.role == MemberRole::Voter);
-        let add: Vec<_> = members.iter().filter(|(node, _)| !votes(*node)).cloned().collect();
-        let wanted = |node: NodeId| members.iter().any(|(wanted, _)| *wanted == node);
-        let remove: Vec<NodeId> =
-            configuration.members.iter().map(|member| member.node).filter(|node| !wanted(*node)).collect();
-        if !(add.is_empty() && remove.is_empty()) {
-            if invalid_change(&configuration, &add, &remove, false).is_none() {
-                own.change = Some(Change::new(None, add, remove, cx));
-            }
-        } else if leader != self.name.node && votes(leader) {
-            let deadline = cx.now.instant.after(cx.config.election_max * 4);
-            own.hand_over = Some(HandingOver { request: None, to: leader, deadline });
-        }
-    }
-
-    /// Whether the ring neighbours would still find somebody after the change under way. It is put off until they do, but not
-    /// for ever: a neighbour that is gone must not keep the members as they are.
-    fn stays_reachable(&self, configuration: &Configuration, cx: &Context<'_>) -> bool {
-        let Role::Leader(leader) = &self.role else { return true };
-        let Some(change) = &leader.change else { return true };
-        let late = change.deadline.since(cx.now.instant) < cx.config.change_patience / 2
-            && !planted::on(Bug::RemovalWaitsForEver);
-        late || self.is_reachable_with(&with_voters(configuration, &change.add, &change.remove))
-    }
-
-    /// The last takeover of a part of a neighbour that this one has yet to hear of.
-    fn untold(&self) -> Option<Slot> {
-        let owed = self.report.as_ref()?.state.outbox.iter().filter_map(|owed| match owed {
-            Obligation::Tell { operation, committed, .. } => {
-                committed.map(|at| slot_here(self.name.group, operation, at))
-            }
-            Obligation::Bury { .. } => None,
-        });
-        owed.max()
-    }
-
-    /// Takes the next step of a change of members.
-    pub(crate) fn advance_change(&mut self, cx: &mut Context<'_>) {
-        if !matches!(&self.role, Role::Leader(leader) if leader.change.is_some()) {
-            return;
-        }
-        let Some(configuration) = self.configuration.clone() else { return };
-        let (barred, assembled) = (self.applied, self.assembled_through(cx));
-        let own = self.name.node;
-        // Members do not change under a lock, nor behind an entry that may lock.
-        let locked = self.is_locked();
-        let untold = self.untold();
-        let reachable = self.stays_reachable(&configuration, cx);
-        let (decided, undecided) = (self.decided, self.is_unsettled(&configuration, cx));
-        let can_decide = self.can_decide_a_set(&configuration, cx);
-        let full_laggards = if can_decide { Vec::new() } else { self.full_laggards(&configuration) };
-        let has_probe = matches!(&self.role, Role::Leader(leader) if leader.has_own(EntryKind::Noop));
-        // Else it is this leader that was silent, or stood still.
-        let hears = self.hears_majority(cx.config.election_min, cx);
-        let Role::Leader(leader) = &mut self.role else { return };
-        let Some(change) = &mut leader.change else { return };
-        if barred < leader.barrier && change.stage == ChangeStage::Inviting && cx.now.instant >= change.deadline {
-            // Nothing of it was proposed, and nobody can tell when anything will be.
-            let why = "the leader could not apply its first entry in time: a majority may have no room, or its own store lags";
-            let request = change.request;
-            leader.change = None;
-            cx.reply_to(request, Reply::Refused(Refused::GivenUp(why.to_owned())));
-            return;
-        }
-        if leader.structural.is_some() || barred < leader.barrier || leader.hand_over.is_some() {
-            return;
-        }
-        // A neighbour's replicas that lie beside those of former members may hold what moved. Should this group be lost before the neighbour has heard,
-        // somebody who had it must be left to tell.
-        let has = |node: &NodeId, at| match leader.peers.get(node) {
-            // Who is dead cannot tell anybody.
-            Some(peer) => {
-                let lives = cx.now.instant.since(peer.answered_at) <= cx.config.change_patience;
-                peer.applied >= at && (lives || planted::on(Bug::DeadHoldMembers))
-            }
-            None => *node == own && barred >= at,
-        };
-        let untold = untold.filter(|_| !planted::on(Bug::LeavesUntold));
-        let leaves_untold = untold.is_some_and(|at| change.remove.iter().any(|node| has(node, at)));
-        let locked = (locked || leaves_untold) && !matches!(change.stage, ChangeStage::Telling(_));
-        let request = change.request;
-        if let ChangeStage::Telling(slot) = change.stage {
-            let is_overdue = cx.now.instant >= change.deadline.after(cx.config.change_patience);
-            let is_overdue = is_overdue && !planted::on(Bug::TellsForEver);
-            let knows = |node: NodeId| {
-                if node == own {
-                    assembled >= slot
-                } else {
-                    leader.peers.get(&node).is_some_and(|peer| peer.applied >= slot)
-                }
-            };
-            if majority(&configuration, knows) {
-                leader.change = None;
-                cx.reply_to(request, Reply::Done);
-            } else if is_overdue {
-                // The set is decided, and a store of it may hang: the next order must be able to mend that.
-                leader.change = None;
-                cx.reply_to(request, Reply::Lost);
-            }
-            return;
-        }
-        let near = change.near(decided, cx);
-        if change.stage == ChangeStage::Learning {
-            change.wait_for(near, &leader.peers, cx);
-        }
-        let silent = change.silent(&leader.peers, cx).filter(|_| hears);
-        if cx.now.instant >= change.deadline || silent.is_some() {
-            let waits = change.waits;
-            leader.change = None;
-            let why = match silent {
-                Some(node) => format!("nothing is heard of node {node}"),
-                None if leaves_untold => {
-                    "a neighbour that this group has taken over from has yet to hear of it, and waits for members that are silent: remove those first".to_owned()
-                }
-                None if hears && !can_decide => "too few members that answer and write have applied the group's last split or takeover".to_owned(),
-                None if waits => "what was written before could not be decided".to_owned(),
-                None => "newcomers did not catch up, or no majority of the new set answers".to_owned(),
-            };
-            cx.reply_to(request, Reply::Refused(Refused::GivenUp(format!("{why}; newcomers stay learners"))));
-            return;
-        }
-        if locked || !can_decide {
-            // What lifts it has to be decided first, and so does what clients write meanwhile.
-            change.stand_back();
-            if !locked {
-                change.needed = full_laggards;
-                if hears && !undecided && change.probes(has_probe, cx) {
-                    leader.propose_own(EntryKind::Noop, Bytes::new());
-                }
-            }
-            return;
-        }
-        if let Some(node) = change.no_room {
-            if change.must_wait(undecided) {
-                return;
-            }
-            self.turn_back(node, &configuration, cx);
-            return;
-        }
-        match change.stage {
-            ChangeStage::Inviting => {
-                if change.must_wait(undecided) {
-                    return;
-                }
-                change.stage = ChangeStage::Learning;
-                // Who was left over from an earlier change may be farther away now than it was then.
-                for (node, _) in &change.add {
-                    if let Some(peer) = leader.peers.get_mut(node) {
-                        peer.progress = Progress::new(cx.now.instant);
-                    }
-                }
-                if let Some(next) = with_learners(&configuration, &change.add) {
-                    self.propose_configuration(&next, cx);
-                }
-            }
-            ChangeStage::Learning if reachable => self.switch_when_ready(near, &configuration, cx),
-            ChangeStage::Learning => change.stand_back(),
-            // Goes on when the entry is decided.
-            ChangeStage::Switching | ChangeStage::Telling(_) => {}
-        }
-    }
-
-    /// A newcomer's node takes in no more replicas.
-    pub(crate) fn on_no_room(&mut self, node: NodeId) {
-        let Role::Leader(leader) = &mut self.role else { return };
-        let change = leader.change.as_mut().filter(|change| change.stage == ChangeStage::Learning);
-        if let Some(change) = change.filter(|change| change.add.iter().any(|(newcomer, _)| *newcomer == node)) {
-            change.no_room = Some(node);
-        }
-    }
-
-    /// Gives the change up because a newcomer's node has no room, or does not understand the group. Its newcomers go again: that node would else take this one in
-    /// as soon as it has room, though nobody waits for it any more.
-    fn turn_back(&mut self, node: NodeId, configuration: &Configuration, cx: &mut Context<'_>) {
-        let level = self.report.as_ref().map(|report| report.feature_level).unwrap_or_default();
-        let Role::Leader(leader) = &mut self.role else { return };
-        let Some(change) = leader.change.take() else { return };
-        let old = leader.peers.get(&node).is_some_and(|peer| (FeatureLevel(1)..level).contains(&peer.level));
-        let learns =
-            |node: &NodeId| configuration.member(*node).is_some_and(|member| member.role == MemberRole::Learner);
-        let newcomers: Vec<NodeId> = change.add.iter().map(|(node, _)| *node).filter(learns).collect();
-        let why = if old {
-            "runs a release that is too old for this group"
-        } else {
-            "takes in no more replicas for the moment"
-        };
-        let why = format!("node {node} {why}; the newcomers are being taken out");
-        cx.reply_to(change.request, Reply::Refused(Refused::GivenUp(why)));
-        if !newcomers.is_empty() {
-            self.propose_configuration(&with_voters(configuration, &[], &newcomers), cx);
-        }
-    }
-
-    /// Proposes the final set once the members that are to decide it have shown that they can: it can be neither taken back nor replaced.
-    fn switch_when_ready(&mut self, near: Slot, configuration: &Configuration, cx: &mut Context<'_>) {
-        let level = self.report.as_ref().map(|report| report.feature_level).unwrap_or_default();
-        let (own, decided, undecided) = (self.name.node, self.decided, self.is_unsettled(configuration, cx));
-        let now = cx.now.instant;
-        let reshaped = if planted::on(Bug::SetNeedsUnassembled) { Slot(0) } else { self.to_assemble() };
-        let hung_counts = planted::on(Bug::HungMemberCounts);
-        let own_assembled = self.assembled_through(cx) >= reshaped;
-        let has_probe = matches!(&self.role, Role::Leader(leader) if leader.has_own(EntryKind::Noop));
-        let own_holds = own_assembled && (self.cursor.durable >= Some(decided) || planted::on(Bug::HungLeaderCounts));
-        let Role::Leader(leader) = &mut self.role else { return };
-        let Some(change) = &mut leader.change else { return };
-        let (add, next) = (change.add.clone(), with_voters(configuration, &change.add, &change.remove));
-        // Whoever was heard a moment ago may have died since, so only answers to what is said from now on count, and if the
-        // newcomers take their time all are asked anew.
-        let asked = *change.asked.get_or_insert_with(|| {
-            leader.rounds.wanted = true;
-            leader.last_stamp
-        });
-        let answers = |peer: &Peer| peer.stamp > asked && peer.has_answered_lately(cx);
-        // Whether all newcomers and a majority of the final set answer, have caught up, and fit.
-        let is_carried = |own_fits: bool, fits: &dyn Fn(&Peer) -> bool| {
-            let carries = |peer: &Peer| answers(peer) && peer.through >= near && peer.level >= level && fits(peer);
-            let counts =
-                |node: NodeId| if node == own { own_fits } else { leader.peers.get(&node).is_some_and(carries) };
-            add.iter().all(|(node, _)| counts(*node)) && majority(&next, counts)
-        };
-        let is_full = |peer: &Peer| peer.room < Room::Enough;
-        let is_behind = |peer: &Peer| is_full(peer) && peer.through < decided;
-        let has_assembled = |peer: &Peer| peer.applied >= reshaped;
-        // The present set has to decide it too. A leader that is cut off from it would leave behind a set that somebody adopts when the
-        // newcomers are long gone.
-        let decides = majority(configuration, |node| node == own || leader.peers.get(&node).is_some_and(answers));
-        if !(decides && is_carried(own_assembled, &|peer| has_assembled(peer) || is_behind(peer))) {
-            return change.stand_back();
-        }
-        // A member whose log or store hangs goes on answering, and in a quiet group lacks nothing.
-        let probed = change.probed;
-        let writes = |peer: &Peer| cx.is_recent(peer.wrote_at) || hung_counts;
-        let applies = |at| cx.is_recent(at) || planted::on(Bug::HungStoreCounts) || hung_counts;
-        let works = |peer: &Peer| has_assembled(peer) && writes(peer) && applies(peer.applied_at);
-        let own_applies = applies(leader.applied_at) || planted::on(Bug::HungLeaderCounts);
-        // All groups of a node share its reserve: only a full member's answer tells that it had room for what it lacked.
-        let estimated = planted::on(Bug::ReserveEstimated);
-        let is_fit = |peer: &Peer| if probed.is_some() { works(peer) } else { has_assembled(peer) };
-        let needs_full = !is_carried(own_assembled, &|peer| !is_full(peer) && is_fit(peer));
-        let is_needed = |node: &NodeId| needs_full && !estimated && leader.peers.get(node).is_some_and(is_full);
-        change.needed = next.voters().map(|voter| voter.node).filter(is_needed).collect();
-        let takes = |peer: &Peer| needs_full && (writes(peer) || estimated) && may_take(peer, &self.log, decided);
-        let will_hold = |peer: &Peer| if is_behind(peer) { takes(peer) } else { works(peer) };
-        let holds = |peer: &Peer| {
-            if is_behind(peer) { estimated } else { works(peer) && (peer.through >= decided || hung_counts) }
-        };
-        if !is_carried(own_assembled && own_applies, &will_hold) {
-            change.waits = false;
-            if change.probes(has_probe, cx) {
-                leader.propose_own(EntryKind::Noop, Bytes::new());
-            }
-        } else if !change.waits && now.since(asked) > cx.config.election_min {
-            change.asked = None;
-        } else if !change.must_wait(undecided || !is_carried(own_holds, &holds)) {
-            change.stage = ChangeStage::Switching;
-            self.propose_configuration(&next, cx);
-        }
-    }
-
-    /// A replica was invited by a leader whose change of members never came about. It cannot tell that from one that is still to come, and would
-    /// stay for ever; a later version of the same set, without it, tells.
+    /// Cleans up a replica that was created for a configuration entry that was never decided. That replica cannot tell
+    /// whether the entry is lost or only delayed. The leader therefore proposes the current members under a new
+    /// version, which proves to the replica that it is not a member.
     pub(super) fn on_never_added(&mut self, from: ReplicaName, cx: &mut Context<'_>) {
         let must_show = self.rule_out(from, cx);
-        if let Some(leader) = self.role.leader_mut().filter(|leader| must_show && leader.room == Room::Enough) {
-            leader.never_added = Some((from, cx.now.instant));
-            leader.propose_own(EntryKind::Noop, Bytes::new());
+        if must_show && self.leader.disk_space == DiskSpace::Enough {
+            self.leader.never_added = Some((from, cx.now.instant));
+            self.leader.queue_internal(EntryKind::Noop, Bytes::new());
         }
     }
 
-    /// Goes on with that once the members have written an empty entry.
+    /// Retries `rule_out` for a replica whose addition to the group was never decided. The retry can succeed once the
+    /// members have acknowledged a no-op, which shows that their disks work.
     pub(crate) fn advance_ruling_out(&mut self, cx: &mut Context<'_>) {
-        let Role::Leader(leader) = &mut self.role else { return };
-        leader.never_added.take_if(|(_, asked)| !cx.is_recent(Some(*asked)));
-        if let Some((from, _)) = leader.never_added {
+        self.leader.never_added.take_if(|(_, asked)| !cx.is_recent(Some(*asked)));
+        if let Some((from, _)) = self.leader.never_added {
             self.rule_out(from, cx);
         }
     }
 
-    /// Whether the set is left unproposed only because the members have yet to show that they can decide it.
+    /// Proposes the current members under a new configuration version, which proves to `from` that it is not a member.
+    /// Returns true if the proposal was not made, and the only reason is that the members have not yet shown that their
+    /// disks work.
     fn rule_out(&mut self, from: ReplicaName, cx: &mut Context<'_>) -> bool {
-        let Some(configuration) = self.configuration.clone() else { return false };
-        let rests = !self.is_unsettled(&configuration, cx) && !self.is_locked() && self.recovery.is_none();
-        let Role::Leader(leader) = &self.role else { return false };
-        let busy = leader.change.is_some() || leader.hand_over.is_some() || leader.operations.order.is_some();
-        let settled = leader.structural.is_none() && self.applied >= leader.barrier && !busy;
+        let Some(configuration) = self.state.configuration.clone() else { return false };
+        let is_idle = !self.is_unsettled(&configuration, cx) && !self.has_pending_operation();
+        let settled = !self.is_busy_with(Activity::EXCLUSIVE)
+            && !self.is_busy_with(&[Activity::Barrier, Activity::AdminOperation]);
         let invited = from.incarnation.0 > configuration.version.0 && configuration.member(from.node).is_none();
-        if !(invited && rests && settled) {
+        if !(invited && is_idle && settled) {
             return false;
         }
-        let can_decide = self.can_decide_a_set(&configuration, cx);
+        let can_decide = self.can_decide_configuration(&configuration, cx);
         if can_decide {
             self.propose_configuration(&with_voters(&configuration, &[], &[]), cx);
         }
@@ -632,54 +326,32 @@ impl Replica {
     }
 }
 
-/// Why an order for members of one version is not carried out on another.
-fn other_version(own: ConfigurationVersion, wanted: ConfigurationVersion) -> Option<String> {
-    (own != wanted).then(|| format!("the group's members have changed: their version is {own}, not {wanted}"))
-}
-
-/// Why an order makes no sense, if it does not.
-fn invalid_change(
-    configuration: &Configuration,
-    add: &[(NodeId, String)],
-    remove: &[NodeId],
-    busy: bool,
-) -> Option<String> {
-    let voter = |node: NodeId| configuration.member(node).is_some_and(|member| member.role == MemberRole::Voter);
-    let mut nodes: Vec<NodeId> = add.iter().map(|(node, _)| *node).chain(remove.iter().copied()).collect();
-    nodes.sort_unstable();
-    if busy {
-        Some("the group is busy with another change of members".to_owned())
-    } else if nodes.is_empty() {
-        Some("the order names no node".to_owned())
-    } else if nodes.windows(2).any(|pair| pair[0] == pair[1]) {
-        Some("the order names a node twice".to_owned())
-    } else if let Some((node, _)) = add.iter().find(|(node, _)| voter(*node)) {
-        Some(format!("node {node} is a voter already"))
-    } else if let Some(node) = remove.iter().find(|node| configuration.member(**node).is_none()) {
-        Some(format!("node {node} is no member"))
-    } else if configuration.members.len() + add.len() > crate::group::state::MAX_MEMBERS {
-        Some(format!("a group has at most {} members", crate::group::state::MAX_MEMBERS))
-    } else {
-        let left = configuration.voters().filter(|member| !remove.contains(&member.node)).count() + add.len();
-        (left == 0).then(|| "the order leaves no voter".to_owned())
-    }
-}
-
-/// The set with newcomers as learners, or `None` if all of them are learners already.
-fn with_learners(configuration: &Configuration, add: &[(NodeId, String)]) -> Option<Configuration> {
-    let mut next = configuration.clone();
-    next.version = next.version.next();
-    for (node, address) in add {
-        if next.member(*node).is_none() {
-            let incarnation = Incarnation(next.version.0);
-            next.members.push(Member { node: *node, incarnation, role: MemberRole::Learner, address: address.clone() });
+impl ReplicaState {
+    /// Returns the configuration that the entry at `slot` proposes.
+    pub(crate) fn proposed_configuration(&self, slot: Slot) -> Option<Configuration> {
+        let (_, entry) = self.log.get(slot)?;
+        match entry.kind {
+            EntryKind::Configuration => Configuration::from_all(entry.body.clone()).ok(),
+            // A `Recover` entry needs no joint quorum, so return the current configuration. During a recovery, the
+            // quorum of that configuration already consists of the surviving members.
+            EntryKind::Recover => self.configuration.clone(),
+            EntryKind::Noop
+            | EntryKind::Commands
+            | EntryKind::Expire
+            | EntryKind::FeatureLevel
+            | EntryKind::Links
+            | EntryKind::Split
+            | EntryKind::TransferBegin
+            | EntryKind::TransferPrepare
+            | EntryKind::TransferDecide
+            | EntryKind::TransferResolve
+            | EntryKind::Settle
+            | EntryKind::Correct => None,
         }
     }
-    next.members.sort_by_key(|member| member.node);
-    (next.members.len() > configuration.members.len()).then_some(next)
 }
 
-/// The set with newcomers voting and the removed gone.
+/// Returns the next configuration, with `add` promoted to voters and `remove` left out.
 fn with_voters(configuration: &Configuration, add: &[(NodeId, String)], remove: &[NodeId]) -> Configuration {
     let mut next = configuration.clone();
     next.version = next.version.next();

@@ -1,18 +1,18 @@
-//! Multi-Paxos in one group, by role.
+//! Multi-Paxos within one group. Ballot, slot and decided correspond to Raft's term, index and committed.
 
 pub(crate) mod acceptor;
 pub(crate) mod catch_up;
 pub(crate) mod counting;
+pub(crate) mod disk_space;
 pub(crate) mod election;
 pub(crate) mod freshness;
-pub(crate) mod hand_over;
 pub(crate) mod leader;
+pub(crate) mod leader_transfer;
 pub(crate) mod lease;
 pub mod log;
 pub(crate) mod member_reads;
 pub(crate) mod membership;
-mod present_set;
 pub(crate) mod progress;
+pub mod quorum;
 pub(crate) mod retirement;
-pub(crate) mod room;
 pub(crate) mod round;

@@ -1,40 +1,40 @@
-//! How a member comes nearer to what its leader has, for a change of members to know whether to wait for it.
+//! Tracks whether a lagging member is catching up, so that the leader knows whether to wait for it.
 
 use crate::planted::{self, Bug};
 use crate::time::Instant;
 use bytes::Bytes;
 
-/// How many snapshots a member may begin and still count as one that comes further.
-const MOST_SNAPSHOTS: u32 = 4;
+/// After this many snapshot attempts, further chunk requests no longer count as progress.
+const MAX_SNAPSHOT_ATTEMPTS: u32 = 4;
 
-/// A member on its way.
+/// The catch-up progress of one member.
 #[derive(Clone, Debug)]
 pub(super) struct Progress {
-    /// When it last came nearer: it lacked less of the log than ever, or asked for another piece of a snapshot.
+    /// The time at which the member last reduced its lag or requested a new snapshot chunk.
     pub(super) at: Instant,
-    /// When it was last told to wait for a snapshot.
+    /// The time at which the member last had to wait because no snapshot was available.
     waited_at: Instant,
-    /// How many slots it lacked when that were fewest.
-    least_gap: u64,
-    /// The snapshot, and the piece of it that it asked for last.
+    /// The smallest lag so far, in slots.
+    min_gap: u64,
+    /// The snapshot id and the cursor of the last chunk request.
     pulled: (u64, Option<Bytes>),
-    /// How many snapshots it began.
+    /// The number of snapshots that the member has started to fetch.
     snapshots: u32,
 }
 
 impl Progress {
     pub(super) fn new(now: Instant) -> Self {
-        Self { at: now, waited_at: now, least_gap: u64::MAX, pulled: (0, None), snapshots: 0 }
+        Self { at: now, waited_at: now, min_gap: u64::MAX, pulled: (0, None), snapshots: 0 }
     }
 
-    /// It lacks so many slots of what is decided.
+    /// Records that the member lacks `gap` decided slots.
     pub(super) fn on_gap(&mut self, gap: u64, now: Instant) {
-        if gap < self.least_gap {
-            (self.least_gap, self.at) = (gap, now);
+        if gap < self.min_gap {
+            (self.min_gap, self.at) = (gap, now);
         }
     }
 
-    /// It waits for a snapshot while others read theirs, which is no fault of its own.
+    /// Records that the member must wait until other snapshot transfers finish.
     pub(super) fn on_wait(&mut self, now: Instant) {
         self.waited_at = now;
         if planted::on(Bug::WaitingKeepsLeader) {
@@ -42,18 +42,20 @@ impl Progress {
         }
     }
 
-    /// When it last came nearer or waited for its turn. A change of members can afford that patience; a group that decides nothing cannot.
-    pub(super) fn excused_at(&self) -> Instant {
+    /// Returns the time at which the member last made progress or had to wait for a snapshot. Membership changes use
+    /// this time to extend their deadline. In contrast, `check_undecided_timeout` uses the field `at`, which waiting
+    /// for a snapshot does not update.
+    pub(super) fn last_activity(&self) -> Instant {
         self.at.max(self.waited_at)
     }
 
-    /// It asks for a piece of a snapshot. The same one again does not bring it further, nor does one snapshot after the other.
+    /// Records a chunk request. A retry of the same chunk is not progress.
     pub(super) fn on_pull(&mut self, snapshot: u64, cursor: Option<&Bytes>, now: Instant) {
         if cursor.is_none() {
             return;
         }
         self.snapshots += u32::from(self.pulled.0 != snapshot);
-        if self.snapshots <= MOST_SNAPSHOTS && self.pulled.1.as_ref() != cursor {
+        if self.snapshots <= MAX_SNAPSHOT_ATTEMPTS && self.pulled.1.as_ref() != cursor {
             self.at = now;
         }
         self.pulled = (snapshot, cursor.cloned());
@@ -67,7 +69,7 @@ mod tests {
     use bytes::Bytes;
 
     #[test]
-    fn who_comes_nearer_has_moved_and_who_keeps_its_distance_or_begins_again_has_not() {
+    fn only_less_lag_or_a_new_chunk_is_progress() {
         let mut progress = Progress::new(Instant(1));
         progress.on_gap(40, Instant(2));
         progress.on_gap(41, Instant(3));

@@ -1,56 +1,65 @@
-//! The end of a replica: it learns that it was removed or its group merged away, stays while anybody needs it, and
-//! leaves a tombstone.
+//! The end of a replica: it learns of its removal or merge, stays while peers need it, and then writes a tombstone.
 
-use crate::durable::{Merger, Write};
+use crate::durable::{MergeTarget, Write};
 use crate::effects::Reply;
 use crate::group::Configuration;
 use crate::message::Message;
-use crate::paxos::election::majority;
-use crate::planted::{self, Bug};
-use crate::replica::{Context, Replica, Role};
+use crate::paxos::leader::Leader;
+use crate::paxos::quorum::Quorum;
+use crate::planted::{self, Bug, OrBug};
+use crate::replica::{Context, Replica, ReplicaState, Role};
 use crate::time::Instant;
 use crate::types::{ConfigurationVersion, Incarnation, NodeId, ReplicaName, RequestId, Slot};
 use std::collections::BTreeMap;
 
-/// What a member was told by members of a set that does without it. Until a majority of them has said so it goes on as if it had not been told: the
-/// one who said it may be lost before anybody else knows, and then the others need its vote.
+/// Unconfirmed reports that this replica was removed.
+///
+/// The replica keeps voting until a majority of the new configuration confirms the removal. One report is not enough:
+/// its sender could fail before the other members learn of the change, and those members would then need this replica's
+/// vote.
 #[derive(Clone, Debug)]
 pub(crate) struct Removal {
-    /// The first set that it was told of.
+    /// The version of the first reported configuration.
     removed_by: ConfigurationVersion,
-    /// The newest one.
+    /// The newest reported configuration.
     newest: Configuration,
-    /// Who has said that they applied it.
-    told: BTreeMap<NodeId, ConfigurationVersion>,
+    /// The members that have confirmed the removal, each with the configuration version that it has applied.
+    confirmed_by: BTreeMap<NodeId, ConfigurationVersion>,
 }
 
-/// Removed: waits until the others hold what it holds.
+/// The state of a removed replica, which waits until the new members no longer need its data.
 #[derive(Clone, Debug)]
 pub(crate) struct Retired {
-    /// The configuration that does without it.
+    /// The version of the configuration that removed the replica.
     removed_by: ConfigurationVersion,
-    /// Which members have told that they applied it.
-    told: BTreeMap<NodeId, ConfigurationVersion>,
+    /// The members that have confirmed the removal, each with the configuration version that it has applied.
+    confirmed_by: BTreeMap<NodeId, ConfigurationVersion>,
     pub(crate) since: Instant,
     pub(crate) ask_at: Instant,
-    /// Who ordered, of the leader that this was, the change that removed it: done once the others know.
+    /// The request with which this replica, as leader, removed itself. The request succeeds once a majority confirms
+    /// the removal.
     pub(super) request: Option<RequestId>,
 }
 
 impl Replica {
-    /// Becomes a removed replica.
+    /// Enters the retired role after a removal.
     pub(crate) fn retire(&mut self, cx: &mut Context<'_>) {
-        let Some(configuration) = &self.configuration else { return };
+        let Some(configuration) = &self.state.configuration else { return };
         let removed_by = configuration.version;
-        self.word.withdraw();
+        self.state.read_gate.revoke();
         self.step_down(None, cx);
-        self.fetch = None;
-        self.owed = None;
+        self.state.fetch = None;
+        self.state.pending_ack = None;
         let now = cx.now.instant;
-        self.role =
-            Role::Retired(Retired { removed_by, told: BTreeMap::new(), since: now, ask_at: now, request: None });
-        if planted::on(Bug::RemovedForgetsAtOnce) {
-            self.bury_with(None, cx);
+        self.role = Role::Retired(Retired {
+            removed_by,
+            confirmed_by: BTreeMap::new(),
+            since: now,
+            ask_at: now,
+            request: None,
+        });
+        if planted::on(Bug::RemovedDeletesAtOnce) {
+            self.write_tombstone(None, cx);
         }
     }
 
@@ -59,19 +68,232 @@ impl Replica {
         if cx.now.instant < retired.ask_at {
             return;
         }
-        let is_overdue = cx.now.instant.since(retired.since) >= cx.config.change_patience * 2;
-        if is_overdue && !planted::on(Bug::RetiredAwaitsForEver) {
-            // The set is decided, and its stores may hang.
+        let is_overdue = cx.now.instant.since(retired.since) >= cx.config.change_timeout * 2;
+        if is_overdue.or_bug(Bug::RetiredNeverTimesOut, || false) {
+            // Report an unknown outcome to the operator. The removal is decided, but the remaining members may never
+            // confirm it if their data stores hang.
             cx.reply_to(retired.request.take(), Reply::Lost);
         }
-        // Who ordered its removal waits for the answer.
+        // Poll more often while an operator waits for the reply.
         let awaited = retired.request.is_some();
-        let patience = if awaited { cx.config.heartbeat * 2 } else { cx.config.membership_patience / 3 };
-        retired.ask_at = cx.now.instant.after(patience);
-        self.ask_membership(cx);
+        let timeout = if awaited { cx.config.heartbeat * 2 } else { cx.config.membership_timeout / 3 };
+        retired.ask_at = cx.now.instant.after(timeout);
+        self.state.ask_membership(cx);
     }
 
-    /// Asks everybody what configuration they have applied.
+    pub(crate) fn on_ask_membership(&mut self, from: ReplicaName, version: ConfigurationVersion, cx: &mut Context<'_>) {
+        self.if_leading(|leading| leading.on_never_added(from, cx));
+        self.catch_up_from_peer(from, version, cx);
+        let Some(report) = &self.state.report else { return };
+        let configuration = report.state.configuration.clone();
+        // This reply makes a removed replica delete its data, so confirm a removal only after persisting that the
+        // removal is decided. Otherwise, after a crash, the local replica could see the configuration as undecided and
+        // need votes from replicas that no longer exist.
+        let newest = self.state.configuration.as_ref().is_some_and(|known| known.version == configuration.version);
+        let has_imported = self.state.durably_applied(cx) >= report.applied;
+        let confirmed = newest && self.state.is_configuration_durable() && has_imported;
+        if !configuration.has(from) && !confirmed {
+            return;
+        }
+        // Reply only if the sender has an older configuration or is not a member. A removed replica needs the reply as
+        // confirmation, even if it already knows this version.
+        if configuration.version > version || !configuration.has(from) {
+            self.state.send(from, Message::Membership { configuration }, cx);
+        }
+    }
+
+    /// Catches up from a peer that has a newer configuration, if no leader supplies that configuration within an
+    /// election timeout. The peer may be the only replica that knows the configuration.
+    fn catch_up_from_peer(&mut self, from: ReplicaName, version: ConfigurationVersion, cx: &mut Context<'_>) {
+        let Some(known) = self.state.configuration.as_ref().map(|known| known.version).filter(|known| *known < version)
+        else {
+            return;
+        };
+        let now = cx.now.instant;
+        let since = self.state.outdated.filter(|(then, _)| *then == known).map_or(now, |(_, since)| since);
+        self.state.outdated = Some((known, since));
+        if now.since(since) > cx.config.election_max
+            && (!self.ignores_catch_up()).or_bug(Bug::NewerConfigurationIgnored, || false)
+        {
+            self.state.send(from, Message::CatchUp { first: self.state.decided.next() }, cx);
+        }
+    }
+
+    /// Sends the configuration to `from` if `from` or this replica was removed. Returns true if this replica is
+    /// retired.
+    pub(crate) fn send_membership_if_removed(&mut self, from: ReplicaName, cx: &mut Context<'_>) -> bool {
+        let retired = matches!(self.role, Role::Retired(_));
+        let Some(report) = &self.state.report else { return false };
+        let known = if retired { self.state.configuration.as_ref() } else { Some(&report.state.configuration) };
+        // This message can make the recipient delete its data. An active member therefore sends it only after it has
+        // persisted the configuration as decided.
+        let is_durable = self.state.is_configuration_durable().or_bug(Bug::RemovalSentBeforeSync, || true);
+        if let Some(known) = known.filter(|known| retired || is_durable && !known.has(from)) {
+            let configuration = known.clone();
+            self.state.send(from, Message::Membership { configuration }, cx);
+            return retired;
+        }
+        false
+    }
+
+    /// Handles a peer's report of its applied configuration.
+    pub(crate) fn on_membership(&mut self, from: ReplicaName, configuration: Configuration, cx: &mut Context<'_>) {
+        let version = configuration.version;
+        let known = self.state.configuration.as_ref().map(|known| known.version).unwrap_or_default();
+        let mut reporters = None;
+        if version > known {
+            let adopted = self.as_leader().is_some_and(Leader::awaits_adopted_configuration);
+            if !self.state.is_removed_by(&configuration) {
+                if adopted && version > known.next() {
+                    // The group already has a newer configuration than the one that this leader found in phase 1. Step
+                    // down, so that followers need not wait for this leader to catch up.
+                    self.step_down_for(cx.config.election_max * 2, cx);
+                }
+                self.state.catch_up_with(from, &configuration, cx);
+                return;
+            }
+            // An initial member is a voter even before it has replayed its group's creation, so peers may need its
+            // vote.
+            let is_initial = self.state.name.incarnation == Incarnation(1);
+            let knows =
+                self.state.configuration.is_some() || is_initial.or_bug(Bug::ChildRetiresBeforeReplay, || false);
+            let counts = knows && !matches!(self.role, Role::Retired(_) | Role::Merged(_));
+            if adopted {
+                // The configuration that this leader adopted in phase 1 is already decided. Fetch the decided entries
+                // from the reporter, which may be the only reachable replica that has them.
+                self.state.send(from, Message::CatchUp { first: self.state.decided.next() }, cx);
+            }
+            if counts {
+                reporters = self.state.record_removal_report(from, &configuration, cx);
+                if reporters.is_none() {
+                    return;
+                }
+            }
+            if let Role::Leader(leader) = &mut self.role {
+                // Lease grants from the old members do not count in the new configuration.
+                leader.discard_lease();
+            }
+            // This replica receives no more entries. From now on it polls the members of the newer configuration.
+            self.state.configuration = Some(configuration);
+            self.state.configuration_slot = self.state.configuration_slot.max(self.state.decided);
+            if !matches!(self.role, Role::Retired(_) | Role::Merged(_)) {
+                self.retire(cx);
+            }
+        }
+        let Some(newest) = self.state.configuration.clone() else { return };
+        let Role::Retired(retired) = &mut self.role else { return };
+        retired.confirmed_by.extend(reporters.unwrap_or_default());
+        if version >= retired.removed_by {
+            retired.confirmed_by.insert(from.node, version);
+        }
+        let confirmed = &retired.confirmed_by;
+        if Quorum::majority(&newest).is_met(|node| confirmed.contains_key(&node)) {
+            self.answer_for_removal(cx);
+            self.dismiss(cx);
+        }
+    }
+
+    /// Reports success for the request with which this replica, as leader, removed itself.
+    fn answer_for_removal(&mut self, cx: &mut Context<'_>) {
+        if let Role::Retired(retired) = &mut self.role {
+            cx.reply_to(retired.request.take(), Reply::Done);
+        }
+    }
+
+    /// Deletes the replica, now that no other node needs its data.
+    fn dismiss(&mut self, cx: &mut Context<'_>) {
+        self.state.dismissed = true;
+        // Keep the replica while another group on this node would need it after a crash, to repeat a split or a range
+        // transfer that is not flushed yet.
+        if !self.state.is_needed_here(cx) {
+            self.write_tombstone(None, cx);
+        }
+    }
+
+    /// Writes the replica's tombstone.
+    fn write_tombstone(&mut self, merged: Option<MergeTarget>, cx: &mut Context<'_>) {
+        if std::mem::replace(&mut self.state.tombstoned, true) {
+            return;
+        }
+        if self.is_leader() {
+            self.step_down(None, cx);
+        }
+        self.answer_for_removal(cx);
+        self.state.conclude_leader_transfer(None, cx);
+        self.state.merger = merged;
+        if !planted::on(Bug::TombstoneForgotten) {
+            let (replica, removed_by, configuration) =
+                (self.state.name, self.state.ruled_out(), self.state.configuration.clone());
+            cx.write(Write::Tombstone { replica, removed_by, merged, configuration });
+        }
+    }
+
+    /// Enters the merged role. Another group has absorbed this group, and the absorbing group's replica on this node
+    /// has taken over the data.
+    pub(crate) fn on_merged(&mut self, merger: MergeTarget, cx: &mut Context<'_>) {
+        self.state.read_gate.revoke();
+        self.state.persist_decided(cx);
+        self.state.conclude_recovery(merger, cx);
+        self.step_down(None, cx);
+        self.state.fetch = None;
+        self.state.pending_ack = None;
+        self.state.stalled = None;
+        self.state.report = None;
+        self.answer_for_removal(cx);
+        self.role = Role::Merged(merger);
+    }
+
+    /// Deletes the replica of a merged group, whose data is no longer needed.
+    pub(crate) fn on_settled(&mut self, merger: MergeTarget, cx: &mut Context<'_>) {
+        self.state.read_gate.revoke();
+        self.write_tombstone(Some(merger), cx);
+    }
+
+    /// Handles a report that the group's merge is complete. If another group on this node still needs this replica, the
+    /// replica stays and asks about the merge again later.
+    pub(crate) fn on_gone(&mut self, merger: MergeTarget, cx: &mut Context<'_>) {
+        self.state.dismissed = true;
+        if !self.state.is_needed_here(cx) {
+            self.on_settled(merger, cx);
+        }
+    }
+
+    /// Deletes the replica because its group was recovered without it.
+    pub(crate) fn on_left_out(&mut self, cx: &mut Context<'_>) {
+        self.state.read_gate.revoke();
+        self.write_tombstone(None, cx);
+    }
+
+    /// Handles a message in the merged role: the replica no longer votes, but still serves catch-up.
+    pub(crate) fn answer_merged(&mut self, from: ReplicaName, message: Message, cx: &mut Context<'_>) {
+        match message {
+            Message::CatchUp { first } => self.on_catch_up(from, first, cx),
+            Message::PreVote { .. }
+            | Message::Prepare { .. }
+            | Message::Accept { .. }
+            | Message::AskMembership { .. }
+            | Message::SnapshotPull { .. } => {
+                let decided = self.state.decided;
+                self.state.send(from, Message::Merged { decided }, cx);
+            }
+            Message::PreVoted { .. }
+            | Message::Promise { .. }
+            | Message::Refuse { .. }
+            | Message::Accepted { .. }
+            | Message::Decided { .. }
+            | Message::Truncated { .. }
+            | Message::SnapshotChunk { .. }
+            | Message::TransferLeader { .. }
+            | Message::Membership { .. }
+            | Message::ReadIndex { .. }
+            | Message::ReadIndexReply { .. }
+            | Message::Merged { .. } => {}
+        }
+    }
+}
+
+impl ReplicaState {
+    /// Asks all known members for their applied configuration.
     pub(crate) fn ask_membership(&mut self, cx: &mut Context<'_>) {
         for other in self.others() {
             self.ask_membership_of(other, cx);
@@ -79,128 +301,20 @@ impl Replica {
         self.ask_successors(cx);
     }
 
-    /// Asks one replica what configuration it has applied.
+    /// Asks one replica for its applied configuration.
     pub(crate) fn ask_membership_of(&mut self, other: ReplicaName, cx: &mut Context<'_>) {
         let configuration = self.configuration.as_ref().map(|known| known.version).unwrap_or_default();
         self.send(other, Message::AskMembership { configuration }, cx);
     }
 
-    pub(crate) fn on_ask_membership(&mut self, from: ReplicaName, version: ConfigurationVersion, cx: &mut Context<'_>) {
-        self.on_never_added(from, cx);
-        self.learn_of_asker(from, version, cx);
-        let Some(report) = &self.report else { return };
-        let configuration = report.state.configuration.clone();
-        // A removed replica forgets what it holds on the strength of this answer, so it must outlive a crash of this node:
-        // what was applied in memory alone would leave the one that is asked with an undecided entry and nobody to ask.
-        let newest = self.configuration.as_ref().is_some_and(|known| known.version == configuration.version);
-        let assembled = self.assembled_through(cx) >= report.applied;
-        let told = newest && self.is_configured_for_good() && assembled;
-        if !configuration.has(from) && !told {
-            return;
-        }
-        // Silence would do for a member that knows as much; a removed one waits for the answer.
-        if configuration.version > version || !configuration.has(from) {
-            self.send(from, Message::Membership { configuration }, cx);
-        }
-    }
-
-    /// An asker knows of a later set. A leader usually tells of it within a moment; if none does, the asker may be the only one to know.
-    fn learn_of_asker(&mut self, from: ReplicaName, version: ConfigurationVersion, cx: &mut Context<'_>) {
-        let Some(known) = self.configuration.as_ref().map(|known| known.version).filter(|known| *known < version)
-        else {
-            return;
-        };
-        let now = cx.now.instant;
-        let since = self.outdated.filter(|(then, _)| *then == known).map_or(now, |(_, since)| since);
-        self.outdated = Some((known, since));
-        if now.since(since) > cx.config.election_max && !self.needs_no_news() && !planted::on(Bug::SuccessorUntold) {
-            self.send(from, Message::CatchUp { first: self.decided.next() }, cx);
-        }
-    }
-
-    /// Whether the newest configuration known here is still known to be decided after a crash.
-    pub(crate) fn is_configured_for_good(&self) -> bool {
+    /// Returns true if the newest configuration would still be known as decided after a crash.
+    pub(crate) fn is_configuration_durable(&self) -> bool {
         self.configuration_slot <= self.decided_on_disk.max(self.flushed)
     }
 
-    /// Tells a replica that speaks as a member that this one knows better. True if this replica is retired.
-    pub(crate) fn tell_membership_if_removed(&mut self, from: ReplicaName, cx: &mut Context<'_>) -> bool {
-        let retired = matches!(self.role, Role::Retired(_));
-        let Some(report) = &self.report else { return false };
-        let known = if retired { self.configuration.as_ref() } else { Some(&report.state.configuration) };
-        // Whoever is told so may forget all it holds: the disk must know, as for an answer to somebody who asks.
-        let for_good = self.is_configured_for_good() || planted::on(Bug::RemovalToldUnsynced);
-        if let Some(known) = known.filter(|known| retired || for_good && !known.has(from)) {
-            let configuration = known.clone();
-            self.send(from, Message::Membership { configuration }, cx);
-            return retired;
-        }
-        false
-    }
-
-    /// A member told what configuration it has applied.
-    pub(crate) fn on_membership(&mut self, from: ReplicaName, configuration: Configuration, cx: &mut Context<'_>) {
-        let version = configuration.version;
-        let known = self.configuration.as_ref().map(|known| known.version).unwrap_or_default();
-        let mut heard = None;
-        if version > known {
-            let adopted = matches!(&self.role, Role::Leader(leader) if leader.structural.is_some_and(|it| it.adopted));
-            if !self.is_removed_by(&configuration) {
-                if adopted && version > known.next() {
-                    self.make_way(cx);
-                }
-                self.catch_up_with(from, &configuration, cx);
-                return;
-            }
-            // Who does not know that it votes may do so all the same: a member from the beginning may have yet to replay how its group was
-            // born, and others may need its vote though it holds nothing.
-            let from_birth = self.name.incarnation == Incarnation(1);
-            let knows = self.configuration.is_some() || from_birth && !planted::on(Bug::UnbornRetires);
-            let counts = knows && !matches!(self.role, Role::Retired(_) | Role::Merged(_));
-            if adopted {
-                // What it adopted was decided long ago, and whoever says so may be the only one that it reaches.
-                self.send(from, Message::CatchUp { first: self.decided.next() }, cx);
-            }
-            if counts {
-                heard = self.hear_of_removal(from, &configuration, cx);
-                if heard.is_none() {
-                    return;
-                }
-            }
-            if let Role::Leader(leader) = &mut self.role {
-                // Answers that it had are not those of a majority of another set.
-                leader.forget_lease();
-            }
-            // The others went on without this replica; what it lacks it will never get. The set to ask is the newer one.
-            self.configuration = Some(configuration);
-            self.configuration_slot = self.configuration_slot.max(self.decided);
-            if !matches!(self.role, Role::Retired(_) | Role::Merged(_)) {
-                self.retire(cx);
-            }
-        }
-        let Some(newest) = self.configuration.clone() else { return };
-        let Role::Retired(retired) = &mut self.role else { return };
-        retired.told.extend(heard.unwrap_or_default());
-        if version >= retired.removed_by {
-            retired.told.insert(from.node, version);
-        }
-        let told = &retired.told;
-        if majority(&newest, |node| told.contains_key(&node)) {
-            self.answer_for_removal(cx);
-            self.forget(cx);
-        }
-    }
-
-    /// The group has gone past the set that this leader adopted. Members that know better follow it, and must not wait until it has caught up.
-    fn make_way(&mut self, cx: &mut Context<'_>) {
-        self.step_down(None, cx);
-        if let Role::Follower(follower) = &mut self.role {
-            follower.election_at = follower.election_at.after(cx.config.election_max * 2);
-        }
-    }
-
-    /// A member of a later set says that this voter is not in it. Who said so, once those are a majority of the newest set told of.
-    fn hear_of_removal(
+    /// Records a report of this replica's removal. Returns the reporters once they form a majority of the newest
+    /// reported configuration.
+    fn record_removal_report(
         &mut self,
         from: ReplicaName,
         configuration: &Configuration,
@@ -210,27 +324,27 @@ impl Replica {
         let removal = self.removal.get_or_insert_with(|| Removal {
             removed_by: version,
             newest: Configuration { version: ConfigurationVersion(0), ..configuration.clone() },
-            told: BTreeMap::new(),
+            confirmed_by: BTreeMap::new(),
         });
         if version >= removal.removed_by {
-            removal.told.insert(from.node, version);
+            removal.confirmed_by.insert(from.node, version);
         }
         let is_newer = version > removal.newest.version;
         if is_newer {
             removal.newest = configuration.clone();
         }
-        let (newest, told) = (&removal.newest, &removal.told);
-        if majority(newest, |node| told.contains_key(&node)) {
-            return self.removal.take().map(|removal| removal.told);
+        let (newest, confirmed) = (&removal.newest, &removal.confirmed_by);
+        if Quorum::majority(newest).is_met(|node| confirmed.contains_key(&node)) {
+            return self.removal.take().map(|removal| removal.confirmed_by);
         }
         if is_newer {
-            self.ask_at = cx.now.instant.after(cx.config.heartbeat * 2);
+            self.membership_query_at = cx.now.instant.after(cx.config.heartbeat * 2);
             self.ask_successors(cx);
         }
         None
     }
 
-    /// Asks the members of the set that this voter is said not to be in.
+    /// Asks the members of the reported configuration to confirm this replica's removal.
     pub(crate) fn ask_successors(&mut self, cx: &mut Context<'_>) {
         let Some(removal) = &self.removal else { return };
         let known = self.configuration.as_ref().map(|known| known.version).unwrap_or_default();
@@ -240,19 +354,12 @@ impl Replica {
         }
     }
 
-    /// The members that are left know that they are: who ordered it of the leader that this was hears that it is done.
-    fn answer_for_removal(&mut self, cx: &mut Context<'_>) {
-        if let Role::Retired(retired) = &mut self.role {
-            cx.reply_to(retired.request.take(), Reply::Done);
-        }
-    }
-
-    /// A later configuration has this replica: asks whoever told of it for what lies between. A teller that is no member there
-    /// may hold nothing any more, or be the last that does; so all those are asked as well that are.
-    fn catch_up_with(&self, teller: ReplicaName, configuration: &Configuration, cx: &mut Context<'_>) {
+    /// Asks `reporter` for the entries up to a newer configuration that includes this replica. If `reporter` is no
+    /// longer a member, it may have deleted those entries, so all members are asked too.
+    fn catch_up_with(&self, reporter: ReplicaName, configuration: &Configuration, cx: &mut Context<'_>) {
         let first = self.decided.next();
-        self.send(teller, Message::CatchUp { first }, cx);
-        if configuration.has(teller) {
+        self.send(reporter, Message::CatchUp { first }, cx);
+        if configuration.has(reporter) {
             return;
         }
         for member in configuration.members.iter().filter(|member| member.node != self.name.node) {
@@ -261,14 +368,19 @@ impl Replica {
         }
     }
 
-    /// Whether `configuration` does without this replica. One from before it was added says nothing; the one that it is named
-    /// after has it, if it was ever a member.
+    /// Returns true if `configuration` excludes this replica. Configurations from before the replica was added do not
+    /// count.
     pub(crate) fn is_removed_by(&self, configuration: &Configuration) -> bool {
         configuration.version.0 >= self.name.incarnation.0 && !configuration.has(self.name)
     }
 
-    /// The last incarnation on this node that the removal of this replica rules out. The newest configuration it was told of
-    /// may have the node again, under a later incarnation: that one may live.
+    /// Returns true if the newest known configuration removes this replica.
+    pub(crate) fn is_removed(&self) -> bool {
+        self.configuration.as_ref().is_some_and(|configuration| self.is_removed_by(configuration))
+    }
+
+    /// Returns the highest incarnation that this replica's tombstone forbids. The node may have been added again with a
+    /// later incarnation, which must stay allowed.
     pub(crate) fn ruled_out(&self) -> Incarnation {
         let Some(configuration) = &self.configuration else { return self.name.incarnation };
         match configuration.member(self.name.node) {
@@ -277,96 +389,10 @@ impl Replica {
         }
     }
 
-    /// Everything this replica holds is safe with others: it goes for good.
-    fn forget(&mut self, cx: &mut Context<'_>) {
-        self.dismissed = true;
-        // What other machines here were made of from this log must outlive it.
-        if !self.is_needed_here(cx) {
-            self.bury_with(None, cx);
-        }
-    }
-
-    /// Ends this replica for good.
-    fn bury_with(&mut self, merged: Option<Merger>, cx: &mut Context<'_>) {
-        if std::mem::replace(&mut self.gone, true) {
-            return;
-        }
-        if matches!(self.role, Role::Leader(_)) {
-            self.step_down(None, cx);
-        }
-        self.answer_for_removal(cx);
-        self.conclude_hand_over(None, cx);
-        self.merger = merged;
-        if !planted::on(Bug::TombstoneForgotten) {
-            let (replica, removed_by, configuration) = (self.name, self.ruled_out(), self.configuration.clone());
-            cx.write(Write::Tombstone { replica, removed_by, merged, configuration });
-        }
-    }
-
-    /// The machine was taken over by the group's gainer beside it.
-    pub(crate) fn on_merged(&mut self, merger: Merger, cx: &mut Context<'_>) {
-        self.word.withdraw();
-        self.settle(cx);
-        self.conclude_recovery(merger, cx);
-        self.step_down(None, cx);
-        self.fetch = None;
-        self.owed = None;
-        self.stalled = None;
-        self.report = None;
-        self.answer_for_removal(cx);
-        self.role = Role::Merged(merger);
-    }
-
-    /// Nobody needs what this replica of a merged group holds any more.
-    pub(crate) fn on_settled(&mut self, merger: Merger, cx: &mut Context<'_>) {
-        self.word.withdraw();
-        self.bury_with(Some(merger), cx);
-    }
-
-    /// Its group is gone elsewhere, with all that it had. Who is needed here for something else asks again.
-    pub(crate) fn on_gone(&mut self, merger: Merger, cx: &mut Context<'_>) {
-        self.dismissed = true;
-        if !self.is_needed_here(cx) {
-            self.on_settled(merger, cx);
-        }
-    }
-
-    /// The survivors of its group go on without this replica.
-    pub(crate) fn on_left_out(&mut self, cx: &mut Context<'_>) {
-        self.word.withdraw();
-        self.bury_with(None, cx);
-    }
-
-    /// A replica whose group ended here votes no more. It helps those that lag.
-    pub(crate) fn answer_merged(&mut self, from: ReplicaName, message: Message, cx: &mut Context<'_>) {
-        match message {
-            Message::CatchUp { first } => self.on_catch_up(from, first, cx),
-            Message::PreVote { .. }
-            | Message::Prepare { .. }
-            | Message::Accept { .. }
-            | Message::AskMembership { .. }
-            | Message::SnapshotPull { .. } => {
-                let decided = self.decided;
-                self.send(from, Message::Merged { decided }, cx);
-            }
-            Message::PreVoted { .. }
-            | Message::Promise { .. }
-            | Message::Refuse { .. }
-            | Message::Accepted { .. }
-            | Message::Decided { .. }
-            | Message::Truncated { .. }
-            | Message::SnapshotChunk { .. }
-            | Message::HandOver { .. }
-            | Message::Membership { .. }
-            | Message::ReadAsk { .. }
-            | Message::ReadVouch { .. }
-            | Message::Merged { .. } => {}
-        }
-    }
-
-    /// Another member's group ended there: what this one lacks up to the seal is still to be had from it.
+    /// Handles a peer's report that this group was merged into another. Requests any missing decided entries from that
+    /// peer, up to the entry that sealed (froze) the range for the merge.
     pub(crate) fn on_merged_away(&mut self, from: ReplicaName, decided: Slot, cx: &mut Context<'_>) {
-        self.told_merged = true;
+        self.reported_merged = true;
         if decided > self.decided {
             let first = self.decided.next();
             self.send(from, Message::CatchUp { first }, cx);

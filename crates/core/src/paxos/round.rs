@@ -1,95 +1,97 @@
-//! Heartbeat rounds: how a leader finds out that it still leads, whatever clocks do.
+//! ReadIndex rounds: the leader confirms its leadership with heartbeats, without relying on clocks.
 //!
 //! ```text
-//! reads     leader                     B         C
-//!   | x ----> | -- Accept(stamp 7) ---> |         |    whoever answers soonest will do
-//!   | y ----> | [waits for the end]     |         |
-//!   |         | <--- Accepted(7) ------ |         |    with itself a majority: x may be read
-//!   |         | -- Accept(stamp 8) ---> |         |    for y, and all that came since
+//! reads     leader                       B         C
+//!   | x ----> | -- Accept(sent at 7) ---> |         |    B has the lowest round-trip time
+//!   | y ----> | [y waits]                 |         |
+//!   |         | <-- Accepted(sent at 7) - |         |    the leader and B are a majority: x is confirmed
+//!   |         | -- Accept(sent at 8) ---> |         |    for y and all other waiting reads
 //! ```
 //!
-//! One round for reads is under way at a time, and all who come meanwhile share the next. For reads only as many are asked as make a majority:
-//! the others would answer for nothing. If those do not answer soon, everybody is asked.
+//! One round for reads is in flight at a time, and reads that arrive meanwhile share the next round. Such a round
+//! contacts only the fastest majority. After a short timeout it widens to all members.
 
 use crate::config::Config;
+use crate::paxos::leader::Leading;
 use crate::planted::{self, Bug};
-use crate::replica::{Context, Replica, Role};
+use crate::replica::Context;
 use crate::time::Instant;
 use crate::types::NodeId;
 use std::time::Duration;
 
-/// Everybody is asked once a few have not answered for this long.
-pub(crate) fn patience(config: &Config) -> Duration {
+/// Returns the timeout after which a round widens to all members.
+pub(crate) fn widen_timeout(config: &Config) -> Duration {
     config.heartbeat / 8
 }
 
-/// What a leader has asked, and who wants more.
+/// The state of the current round, and whether another round is needed.
 #[derive(Clone, Copy, Default, Debug)]
 pub(crate) struct Rounds {
-    /// Somebody waits for one that asks everybody.
+    /// True if the leader needs a round that contacts all members.
     pub(crate) wanted: bool,
-    /// A read waits for one.
+    /// True if a read waits for a new round.
     pub(crate) wanted_by_reads: bool,
-    /// The last stamp before the newest: it ends when a majority has echoed a later one.
+    /// The send time of the leader's last message before the current round. The round ends when a majority has replied
+    /// to a later message.
     before: Instant,
     began: Instant,
-    /// It asked only a few members, who have not answered: when everybody is to be asked.
+    /// The time at which the current round widens to all members.
     pub(crate) widens_at: Option<Instant>,
 }
 
-/// What is due at the end of a burst.
+/// The timers that have expired at the end of a batch of inputs.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Due {
-    /// The group's heartbeat.
+    /// True if the group's periodic heartbeat is due.
     pub(super) heartbeat: bool,
-    /// Those few that were asked have not answered soon.
+    /// True if the current round has timed out, and must now contact all members instead of only the fastest majority.
     pub(super) widens: bool,
 }
 
-impl Replica {
-    /// Begins the round that somebody waits for, unless one is under way that may end soon. Returns who is asked.
+impl Leading<'_> {
+    /// Starts a round if one is needed, and returns the members to contact. A round for reads first waits until the
+    /// current round has ended or timed out.
     pub(super) fn begin_round(&mut self, due: Due, cx: &Context<'_>) -> Option<Vec<NodeId>> {
-        let Role::Leader(leader) = &self.role else { return None };
-        let Rounds { wanted, wanted_by_reads, widens_at, .. } = leader.rounds;
+        let Rounds { wanted, wanted_by_reads, widens_at, .. } = self.leader.rounds;
         if !(wanted || wanted_by_reads || due.widens || widens_at.is_some()) {
             return None;
         }
-        let (now, confirmed) = (cx.now.instant, self.confirmed_stamp());
-        let Role::Leader(leader) = &mut self.role else { return None };
-        let rounds = &mut leader.rounds;
+        let (now, confirmed) = (cx.now.instant, self.confirmed_at());
+        let rounds = &mut self.leader.rounds;
         let has_ended = confirmed > rounds.before;
         rounds.widens_at = rounds.widens_at.filter(|_| !has_ended);
         let widens = due.widens && !has_ended;
         let may_end = !has_ended && !widens && now < rounds.began.after(cx.config.heartbeat);
         let is_wanted = rounds.wanted || rounds.wanted_by_reads || widens;
-        // Only reads can wait for the end of another: who asks everybody has something to say to them.
+        // A round on behalf of read requests waits for the current round to end. A round to all members starts at
+        // once, because it may announce a decision.
         if !is_wanted || may_end && !rounds.wanted {
             return None;
         }
         if widens {
-            // Others are asked from now on, until they turn out to be slower.
-            for peer in leader.peers.values_mut().filter(|peer| peer.stamp <= rounds.before) {
-                peer.trip = peer.trip.max(now.since(rounds.began));
+            // Raise the round-trip estimate of the slow members, so that later rounds prefer others.
+            for peer in self.leader.peers.values_mut().filter(|peer| peer.echoed <= rounds.before) {
+                peer.round_trip = peer.round_trip.max(now.since(rounds.began));
             }
         }
         let asks_all = rounds.wanted || widens || due.heartbeat;
-        let few = if asks_all { None } else { self.soonest_majority() };
-        let Role::Leader(leader) = &mut self.role else { return None };
+        let few = if asks_all { None } else { self.fastest_majority() };
         let awaited = few.as_ref().filter(|few| !few.is_empty());
-        let widens_at = awaited.map(|_| now.after(patience(cx.config)));
-        leader.rounds = Rounds { before: leader.last_stamp, began: now, widens_at, ..Rounds::default() };
-        if planted::on(Bug::RoundsPutOffClock) {
-            leader.heartbeat_at = now.after(cx.config.heartbeat);
+        let widens_at = awaited.map(|_| now.after(widen_timeout(cx.config)));
+        self.leader.rounds = Rounds { before: self.leader.last_sent_at, began: now, widens_at, ..Rounds::default() };
+        if planted::on(Bug::ReadsDelayTimer) {
+            self.leader.heartbeat_at = now.after(cx.config.heartbeat);
         }
-        Some(few.unwrap_or_else(|| leader.peers.keys().copied().collect()))
+        Some(few.unwrap_or_else(|| self.leader.peers.keys().copied().collect()))
     }
 
-    /// The members that answered soonest of late, as many as make a majority with this one; `None` while that may not be enough.
-    fn soonest_majority(&self) -> Option<Vec<NodeId>> {
-        let (Some(configuration), Role::Leader(leader)) = (&self.configuration, &self.role) else { return None };
-        let trip = |node: NodeId| Some((leader.peers.get(&node)?.trip, node));
+    /// Returns the fastest voters that form a majority with the leader. Returns `None` if they might not be a quorum,
+    /// for example while a configuration entry is undecided.
+    fn fastest_majority(&self) -> Option<Vec<NodeId>> {
+        let configuration = self.state.configuration.as_ref()?;
+        let trip = |node: NodeId| Some((self.leader.peers.get(&node)?.round_trip, node));
         let mut others: Vec<_> = configuration.voters().filter_map(|member| trip(member.node)).collect();
-        if leader.structural.is_some() || others.len() + 1 != configuration.voters().count() {
+        if self.leader.structural.is_some() || others.len() + 1 != configuration.voters().count() {
             return None;
         }
         others.sort_unstable();

@@ -1,8 +1,9 @@
-//! How long the members of a node's groups have been absent, and whether a new node has taken their address.
+//! Tracks how long each member of a node's groups has been absent, and whether a new node has taken the member's
+//! address.
 //!
-//! Every replica counts, so a new leader continues the count. The caller persists [`Absences::records`], so a restart
-//! does too. Only time that this node has observed is counted, and only while one of the member's groups has a leader:
-//! a cluster that was switched off, or that waits for its majority, gives up nobody.
+//! Every replica tracks absences, so the records survive a leader change. The node's policy runner persists
+//! [`Absences::records`], so the records survive a restart too. Time counts only while this node is running and one of
+//! the member's groups has a leader. A cluster that was shut down or lacks its majority therefore replaces no members.
 
 use super::nodes::{Health, NodeHint};
 use super::settings::Settings;
@@ -12,13 +13,15 @@ use crate::types::NodeId;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// The most time counted between two observations. A longer gap means that this process was suspended.
+/// The maximum time counted between two observations. A longer gap means that this process was suspended.
 const MAX_STEP: Duration = Duration::from_secs(2);
 
-/// How long a member whose address a new node has taken may take to appear at another address.
+/// After a new node has taken a member's address, the member is not replaced for this long, in case it reappears at
+/// another address.
 const SUCCESSOR_GRACE: Duration = Duration::from_secs(5);
 
-/// After a restart a member has `replace_dead_after` divided by this to appear: the restored record may be outdated.
+/// After this node restarts, it waits at least `replace_dead_after / RESTART_GRACE_DIVISOR` before it considers a
+/// member absent for too long. The member may have returned while this node was down.
 const RESTART_GRACE_DIVISOR: u32 = 10;
 
 /// The absence of one member.
@@ -36,11 +39,11 @@ pub type AbsenceRecords = BTreeMap<NodeId, Absence>;
 #[derive(Clone, Copy, Default, Debug)]
 struct Tracked {
     absence: Absence,
-    /// The part of the duration that this process has counted.
+    /// The part of `absence.duration` that was counted since this process started.
     observed: Duration,
 }
 
-/// One node's count. It has at most one entry for each member of the node's groups.
+/// The absences that one node tracks, with at most one entry per member of the node's groups.
 #[derive(Default, Debug)]
 pub struct Absences {
     members: BTreeMap<NodeId, Tracked>,
@@ -55,7 +58,8 @@ impl Absences {
         Self { members: members.collect(), observed_at: None }
     }
 
-    /// The records to persist, in whole seconds. They stop changing once a member is due for replacement.
+    /// Returns the records to persist, with durations rounded down to whole seconds. A record stops changing once its
+    /// member is due for replacement.
     #[must_use]
     pub fn records(&self, settings: &Settings) -> AbsenceRecords {
         let records = self.members.iter().map(|(node, Tracked { absence, .. })| {
@@ -65,11 +69,14 @@ impl Absences {
         records.filter(|(_, absence)| *absence != Absence::default()).collect()
     }
 
-    /// Counts the time since the last call. `members` comes from [`crate::Node::members`].
+    /// Adds the time since the last call to each absent member's duration. `members` comes from
+    /// [`crate::Node::members`].
     pub fn observe<'a>(&mut self, now: Instant, members: impl Iterator<Item = (&'a Member, bool)>, hints: &[NodeHint]) {
         let step = self.observed_at.replace(now).map_or(Duration::ZERO, |before| now.since(before).min(MAX_STEP));
         let by_id: BTreeMap<NodeId, &NodeHint> = hints.iter().map(|hint| (hint.node, hint)).collect();
-        // Nodes that swap addresses have restarted, so none of them is in its first boot.
+        // A member's successor is a new node that has taken over the member's address. Only nodes that have never
+        // restarted qualify. This rule excludes existing nodes that swapped addresses, because a swap requires a
+        // restart.
         let mut new_nodes: BTreeMap<&str, Vec<NodeId>> = BTreeMap::new();
         for hint in hints.iter().filter(|hint| hint.is_first_boot && hint.health == Health::Alive) {
             new_nodes.entry(&hint.address).or_default().push(hint.node);
@@ -77,18 +84,22 @@ impl Absences {
         let before = std::mem::take(&mut self.members);
         for (member, has_leader) in members {
             let hint = by_id.get(&member.node);
-            // The address in a configuration is the one that the member had when it was added.
+            // Prefer the gossiped address. The configuration has only the address that the member had when it was
+            // added.
             let address = hint.map_or(member.address.as_str(), |hint| &hint.address);
             let successor = new_nodes.get(address).into_iter().flatten().copied().find(|node| *node != member.node);
             let health = hint.map(|hint| hint.health);
             let earlier = match health {
                 Some(Health::Alive) if successor.is_none() => continue,
-                // The successor may restart before gossip has noticed the member's death.
+                // Record the successor (a new node at the member's address) even though the member still appears alive.
+                // A node counts as new only until its first restart, which may happen before gossip notices the
+                // member's death.
                 Some(Health::Alive) => Tracked::default(),
                 _ => before.get(&member.node).copied().unwrap_or_default(),
             };
             let tracked = self.members.entry(member.node).or_insert(earlier);
-            // A successor that was found by an outdated address is dropped once gossip knows better.
+            // Forget a recorded successor if gossip now shows different addresses for the successor and the member. The
+            // earlier match was based on an outdated address of the member.
             let is_elsewhere =
                 |node: &NodeId| hint.is_some() && by_id.get(node).is_some_and(|it| it.address != address);
             tracked.absence.successor = successor.or(tracked.absence.successor.filter(|node| !is_elsewhere(node)));
@@ -99,12 +110,13 @@ impl Absences {
         }
     }
 
-    /// The members that are due for replacement.
+    /// Returns the members that are due for replacement.
     pub(super) fn lost(&self, settings: &Settings, hints: &[NodeHint]) -> AbsenceRecords {
         let limit = settings.replace_dead_after;
         let is_alive = |node: &NodeId| hints.iter().any(|hint| hint.node == *node && hint.health == Health::Alive);
         let lost = self.members.iter().filter_map(|(node, &Tracked { absence, observed })| {
-            // An operator who has stopped the successor may be about to mount the right disk.
+            // The new node at the member's address justifies replacing the member only as long as the new node is
+            // alive. An operator may have stopped the new node in order to mount the member's original disk.
             let successor = absence.successor.filter(|node| observed >= SUCCESSOR_GRACE && is_alive(node));
             let is_overdue = absence.duration >= limit && observed >= limit / RESTART_GRACE_DIVISOR;
             (successor.is_some() || is_overdue).then_some((*node, Absence { successor, ..absence }))

@@ -4,15 +4,15 @@
 //! idle --a plan exists--> holding --for long enough--> moving --all pieces placed--> settling --> idle
 //! ```
 //!
-//! A plan lives only in memory. If the node crashes or a step fails, ordinary groups remain and the next plan starts
-//! from them.
+//! A plan lives only in memory. If the node crashes or a step fails, no cleanup is needed: the completed steps have
+//! left ordinary groups, and the next plan starts from those groups.
 
 use super::capacity::{estimate, leadership_weight};
-use super::median::HotSpot;
+use super::host::{Host, LedGroup};
 use super::nodes::{BUSY_PERMILLE, NodeHint, Nodes};
-use super::place::{has_room, incoming_limit};
+use super::placement::{has_capacity, incoming_limit};
 use super::plan::{Assignment, Movable, Plan, Planner};
-use super::runner::{Host, LedGroup};
+use super::sampler::HotSpot;
 use super::{Action, Measure, Outcome, Proposal, Settings};
 use crate::ring::Position;
 use crate::rng::Rng;
@@ -24,51 +24,58 @@ use std::time::Duration;
 /// How often a node plans.
 const PLAN_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The damping time of an urgent plan. It is longer than gossip needs to spread a change of load.
+/// How long an urgent imbalance must last before its plan starts. This is longer than gossip needs to spread a change
+/// of load.
 const URGENT_DAMPING: Duration = Duration::from_secs(4);
 
-/// How long rates and gossip take to reflect a finished plan.
+/// The delay between the end of a plan and the time at which the measured request rates and the gossiped loads show its
+/// effect.
 const SETTLE: Duration = Duration::from_secs(6);
 
-/// Leaders that saw the same imbalance start within this time of each other, and need not wait for one another.
+/// Leaders that saw the same imbalance start their plans within this time of each other. If a leader is already waiting
+/// to see whether an imbalance persists, it therefore ignores other nodes' load moves for this long.
 const START_SKEW: Duration = Duration::from_secs(3);
 
-/// Plans with splits that may follow each other at full speed. After that the pause between them doubles.
+/// The number of consecutive plans that may split groups without backoff. Each further plan doubles the pause before
+/// the next.
 const QUICK_PLANS: u32 = 3;
 
-/// A layout that has carried its load for so many damping times counts as accepted. An imbalance must then exceed the
-/// thresholds by a margin. Without it, noise would sooner or later lift one just below a threshold over it.
+/// The balancer accepts the placement of replicas as good enough once it has stayed unchanged under load for this
+/// multiple of the `damping` setting. From then on, a new plan needs an imbalance that exceeds the thresholds by the
+/// factor [`ACCEPTED_MARGIN`]. Without this margin, noise would eventually push a borderline imbalance over a
+/// threshold.
 const ACCEPTED_AFTER_DAMPINGS: u32 = 3;
 const ACCEPTED_MARGIN: f64 = 1.3;
 
-/// An assignment is dropped if it could not take a step for this long.
+/// A planned move is abandoned if its next step has been unable to start for this long.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How often a step is retried after a refusal, and the longest pause before each retry.
+/// The maximum number of retries of a rejected or failed step.
 const MAX_RETRIES: u32 = 5;
+/// The maximum pause before a retry.
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
 
-/// Why a busy node does not shed load at the moment.
+/// The reason why a busy node is not shedding load.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Blocked {
-    /// Load is being moved, or will be once the damping time has passed.
+    /// Load is being moved, or will be moved once the imbalance has lasted long enough.
     InProgress,
     /// A policy that would be needed is switched off.
     PolicyOff,
     /// A node runs a release that does not measure its load.
     OldRelease,
-    /// All nodes are about as busy.
+    /// All nodes are about equally busy.
     NoIdleNode,
     /// Some node is less busy, but cannot take the load.
     NoEligibleNode,
-    /// One key takes most operations of a group.
+    /// Most of a group's operations go to a single key.
     HotKey(GroupId),
     /// The node leads no group with load.
     Follower,
 }
 
 impl Blocked {
-    /// The name in the status JSON.
+    /// Returns the name used in the status JSON.
     #[must_use]
     pub const fn name(&self) -> &'static str {
         match self {
@@ -110,14 +117,15 @@ impl fmt::Display for Blocked {
 pub(super) struct Step {
     pub(super) state: LedGroup,
     pub(super) proposal: Proposal,
-    /// The boundary, if the step is a split.
+    /// The ring position at which to split the group, if the step is a split.
     pub(super) at: Option<Position>,
 }
 
 #[derive(Debug)]
-struct Open {
+struct ActiveAssignment {
     assignment: Assignment,
-    /// The group that carries out a step, and whether that step is the last.
+    /// The group that is executing a step of this assignment, if any. The flag is true for the final step, which moves
+    /// the load, and false for a split that prepares it.
     running: Option<(GroupId, bool)>,
     /// The earliest time for the next step.
     due: Instant,
@@ -130,32 +138,37 @@ pub(super) struct Round<'a> {
     pub(super) own: &'a NodeHint,
     pub(super) nodes: &'a Nodes,
     pub(super) settings: &'a Settings,
-    /// The most assignments that the node's budget allows.
+    /// The maximum number of assignments that the node's budget allows.
     pub(super) limit: usize,
 }
 
 /// One node's state of load balancing.
 #[derive(Debug, Default)]
 pub(super) struct Balancer {
-    open: Vec<Open>,
+    open: Vec<ActiveAssignment>,
     plan_at: Instant,
-    /// Since when every round has found a plan, and since when an urgent one.
+    /// The start of the current imbalance: every planning round since this time has found load to move.
     held_since: Option<Instant>,
+    /// The start of the current urgent imbalance: every planning round since this time has produced an urgent
+    /// assignment.
     urgent_since: Option<Instant>,
-    /// Since when another node's moves have made the hints unreliable.
+    /// The time since which some other node in the plan has been moving or receiving load. That node's gossiped load is
+    /// unreliable meanwhile.
     disturbed_since: Option<Instant>,
     /// The number of nodes that could take load in the last round.
     node_count: usize,
     settled_at: Instant,
     /// The last time at which the set of nodes changed, a plan ended or the node had little load.
     changed_at: Instant,
-    /// Plans that split or failed, since the cluster last changed or was calm.
+    /// The number of recent plans that split a group, plus the number of recent assignments that failed. It determines
+    /// the backoff between plans, and is reset when the number of usable nodes changes or no plan has run for
+    /// `merge_damping`.
     streak: u32,
     blocked: Option<Blocked>,
 }
 
 impl Balancer {
-    /// True from the start of a plan until its effect shows in the measurements.
+    /// Returns true from the start of a plan until its effect shows in the measurements.
     pub(super) fn is_unsettled(&self, now: Instant) -> bool {
         !self.open.is_empty() || now < self.settled_at
     }
@@ -164,14 +177,15 @@ impl Balancer {
         self.blocked
     }
 
-    /// Whether [`Self::plan`] is to be called.
+    /// Returns true if it is time to call [`Self::plan`].
     pub(super) fn is_due(&self, now: Instant) -> bool {
         self.open.is_empty() && now >= self.plan_at
     }
 
-    /// Plans, and starts the plan if it has held for long enough. Returns the number of assignments started.
+    /// Computes a plan, and starts it if the imbalance has lasted long enough. Returns the number of assignments
+    /// started.
     ///
-    /// `groups` are the movable groups, or the reason why there is none.
+    /// `groups` are the movable groups, or the reason why there are none.
     pub(super) fn plan(
         &mut self,
         round: &Round<'_>,
@@ -183,7 +197,8 @@ impl Balancer {
         self.plan_at = now.after(PLAN_INTERVAL);
         let node_count = nodes.hints().iter().filter(|hint| hint.usable() && hint.usage.is_some()).count();
         if std::mem::replace(&mut self.node_count, node_count) != node_count {
-            // Nodes that are started together are planned for together.
+            // Restart the timers that measure how long the imbalance has lasted, so that one plan covers all nodes that
+            // join at about the same time.
             (self.held_since, self.urgent_since, self.streak) = (None, None, 0);
             self.changed_at = now;
         }
@@ -230,12 +245,13 @@ impl Balancer {
         }
         (self.held_since, self.urgent_since, self.disturbed_since) = (None, None, None);
         self.streak += u32::from(plan.assignments.iter().any(|assignment| assignment.splits));
-        let open = |assignment| Open { assignment, running: None, due: now, retries: 0 };
+        let open = |assignment| ActiveAssignment { assignment, running: None, due: now, retries: 0 };
         self.open = plan.assignments.into_iter().map(open).collect();
         self.open.len()
     }
 
-    /// Whether the imbalance has lasted for its damping time, by hints that no other move distorts.
+    /// Returns true if the imbalance has lasted long enough to act on (the damping time). The timer can restart if
+    /// another node involved in the plan is moving load, because such moves make the gossiped loads unreliable.
     fn has_held(&mut self, round: &Round<'_>, assignments: &[Assignment]) -> bool {
         let Round { now, own, nodes, settings, .. } = *round;
         let is_unsettled = |node: NodeId| {
@@ -246,7 +262,8 @@ impl Balancer {
         self.disturbed_since = disturbed.then(|| self.disturbed_since.unwrap_or(now));
         if let Some(disturbed_for) = self.disturbed_since.map(|since| now.since(since)) {
             let starts_together = self.held_since.is_some() && disturbed_for <= START_SKEW;
-            // In a large cluster some node is always unsettled, so the wait is bounded.
+            // Wait for the other nodes' moves to end. The wait is limited to `cool_down`, because in a large cluster
+            // some node is always moving load.
             if !starts_together && disturbed_for < settings.cool_down {
                 (self.held_since, self.urgent_since) = (None, None);
                 return false;
@@ -258,7 +275,8 @@ impl Balancer {
         held_for >= settings.damping || self.urgent_since.is_some_and(|since| now.since(since) >= URGENT_DAMPING)
     }
 
-    /// The steps that can start now. `idle_owner` finds the group led here that owns a position, if it is not busy.
+    /// Returns the steps of the plan that can start now. `idle_owner` returns the group that owns a ring position, if
+    /// this node leads that group and the group is running no operation.
     pub(super) fn steps(
         &mut self,
         now: Instant,
@@ -267,7 +285,8 @@ impl Balancer {
     ) -> Vec<Step> {
         let mut steps: Vec<Step> = Vec::new();
         let was_open = !self.open.is_empty();
-        // Hints show the moves of this plan only seconds later.
+        // Collect the nodes to which this plan is already moving load, because gossip shows these moves only seconds
+        // later.
         let moving = self.open.iter().filter(|open| open.running.is_some_and(|(_, is_last)| is_last));
         let mut taken: Vec<NodeId> = moving.flat_map(|open| targets(&open.assignment.action)).collect();
         self.open.retain_mut(|open| {
@@ -306,20 +325,20 @@ impl Balancer {
         steps
     }
 
-    /// An operation on `group` has ended; it may have been a step.
+    /// Handles the end of an operation on `group`, which may have been a step of the plan.
     pub(super) fn ended(&mut self, now: Instant, group: GroupId, outcome: Outcome, settings: &Settings, rng: &mut Rng) {
-        let runs = |open: &Open| open.running.is_some_and(|(running, _)| running == group);
+        let runs = |open: &ActiveAssignment| open.running.is_some_and(|(running, _)| running == group);
         let Some(index) = self.open.iter().position(runs) else { return };
         let open = &mut self.open[index];
         let is_last = open.running.take().is_some_and(|(_, is_last)| is_last);
         match outcome {
             Outcome::Done if !is_last => return open.due = now,
             Outcome::Done => {}
-            Outcome::Refused | Outcome::Failed if open.retries < MAX_RETRIES => {
+            Outcome::Rejected | Outcome::Failed if open.retries < MAX_RETRIES => {
                 open.retries += 1;
-                return open.due = now.after(rng.span(RETRY_PAUSE / 4, RETRY_PAUSE));
+                return open.due = now.after(rng.duration_between(RETRY_PAUSE / 4, RETRY_PAUSE));
             }
-            Outcome::Refused | Outcome::Failed => self.streak += 1,
+            Outcome::Rejected | Outcome::Failed => self.streak += 1,
         }
         self.open.remove(index);
         if self.open.is_empty() {
@@ -335,7 +354,7 @@ impl Balancer {
     }
 }
 
-/// The nodes that gain work by an action.
+/// Returns the nodes that gain work through an action.
 fn targets(action: &Action) -> impl Iterator<Item = NodeId> {
     let (added, leader) = match action {
         Action::ChangeMembers { add, .. } => (add.as_slice(), None),
@@ -349,11 +368,12 @@ fn involved(assignment: &Assignment) -> impl Iterator<Item = NodeId> {
     assignment.voters.iter().copied().chain(targets(&assignment.action))
 }
 
-/// Whether a node can take its part of `action` now. The plan may be older than its free space, and a move that can
-/// wait leaves half of the slots for incoming replicas to repairs.
+/// Returns true if the node `to` can accept the replica or the leadership that `action` gives it. Free space is checked
+/// again, because it may have changed since the plan was made. A new replica may use only half of the node's limit on
+/// incoming replicas; the rest is reserved for repairs.
 fn is_ready_for(to: &NodeHint, action: &Action, bytes: u64, settings: &Settings) -> bool {
     if matches!(action, Action::ChangeMembers { .. }) {
-        to.incoming < incoming_limit(settings, false) && has_room(settings, to, bytes)
+        to.incoming < incoming_limit(settings, false) && has_capacity(settings, to, bytes)
     } else {
         to.free_disk_bytes > 0
     }

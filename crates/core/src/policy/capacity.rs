@@ -1,27 +1,32 @@
-//! Estimates how much work each node can do, and how full it is.
+//! Estimates each node's capacity for work, and how much of that capacity is in use.
 //!
-//! Measured load alone is a poor guide for dividing work. It stops at 100 %, and it is not proportional to the request
-//! rate, because batches grow with load. So capacity is taken to be proportional to a node's CPU limit, at the cost per
-//! unit of work that is typical for the cluster. A node whose measured load is clearly higher than that predicts, such
-//! as one with a slow disk, gets the capacity that its measurement implies.
+//! *Work* is a weighted request rate (see `traffic.rs`). *Load* is the measured utilization of a node's CPU or disk.
+//! Load alone does not show how much more work a node can take, for two reasons. Load cannot exceed 100 %, however
+//! overloaded the node is. Load also grows more slowly than work, because a busier node forms larger batches.
 //!
-//! The cost of leading is measured too. It is small behind a gateway, and several times a follower's whole cost where
-//! clients use the leader's HTTP port.
+//! A node's capacity is therefore estimated as its CPU limit divided by the cluster's typical CPU cost per unit of
+//! work. A node can have clearly more load than this estimate predicts, for example because its disk is slow. Its
+//! capacity is then computed from its own work and load instead.
+//!
+//! The extra cost of being a leader is estimated from measurements too. This cost is small if clients connect through a
+//! gateway. If they use the leader's HTTP port, it is several times the total cost of a follower.
 
 use super::nodes::{NodeHint, Nodes, Usage};
 use crate::types::NodeId;
 use std::collections::BTreeMap;
 
-/// Below this load a measurement says little about capacity: fixed costs dominate.
+/// The lowest load at which a measurement is trusted. At lower loads, fixed costs dominate, so the measurement says
+/// little about the node's capacity.
 const TRUSTED_FROM_PERMILLE: u32 = 500;
 
-/// A node's measured load may exceed the predicted one by this factor before it lowers the node's capacity.
+/// The tolerated ratio of a node's measured load to the load predicted from its work. Above this ratio, the estimate of
+/// the node's capacity is lowered.
 const SLACK: f64 = 1.15;
 
-/// The most by which measurements may raise the assumed cost of leading.
+/// The maximum factor by which measurements may raise the assumed cost of leading.
 const MAX_LEADERSHIP_WEIGHT: f64 = 20.0;
 
-/// The most member sets that are read to find out which nodes share groups.
+/// The maximum number of member sets that are read to find out which nodes share groups.
 pub const MAX_MEMBER_SETS: usize = 2048;
 
 /// One node that can take work.
@@ -29,12 +34,13 @@ pub const MAX_MEMBER_SETS: usize = 2048;
 pub(super) struct Estimate<'a> {
     pub(super) hint: &'a NodeHint,
     pub(super) usage: Usage,
-    /// The work at which the node is fully loaded.
+    /// The amount of work (weighted requests per second) that would fully load the node.
     pub(super) capacity: f64,
-    /// The node's work if leadership were spread evenly over it and its partners. Replicas are placed by this, since a
-    /// leadership transfer is the cheaper remedy for uneven leadership.
+    /// The work that the node would have if it and its `partners` shared the leadership work in proportion to their
+    /// capacities. Replica placement uses this value, so that no replica is moved for an imbalance that a cheaper
+    /// leadership transfer can fix.
     pub(super) placed_work: f64,
-    /// The other nodes with which it shares a group, sorted.
+    /// The other nodes that share a group with this node, sorted.
     pub(super) partners: Vec<NodeId>,
 }
 
@@ -43,25 +49,25 @@ impl Estimate<'_> {
         self.usage.work as f64
     }
 
-    /// `placed_work` as a fraction of the capacity.
+    /// Returns `placed_work` as a fraction of the capacity.
     pub(super) fn fill(&self) -> f64 {
         self.placed_work / self.capacity
     }
 }
 
-/// The usable nodes that report their usage.
+/// Returns the usable nodes that report their usage.
 fn measured(nodes: &Nodes) -> impl Iterator<Item = (&NodeHint, Usage)> {
     nodes.hints().iter().filter(|hint| hint.usable()).filter_map(|hint| Some((hint, hint.usage?)))
 }
 
-/// The millicores that a node's load amounts to.
+/// Converts a node's load to millicores.
 fn used_millicores(hint: &NodeHint, usage: Usage) -> f64 {
     f64::from(hint.load_permille.max(1)) / 1000.0 * f64::from(usage.cpu_millicores.max(1))
 }
 
-/// The factor by which leadership work costs more than its weights assume: a least-squares fit of the nodes' loads to
-/// their follower work and their leadership work. It is 1 where all nodes lead about equally, since the fit then cannot
-/// tell the two apart.
+/// Returns the ratio of the measured cost of leadership to the cost that `traffic.rs` assumes. The ratio comes from a
+/// least-squares fit of the nodes' loads to their follower work and leadership work. It is 1 if all nodes lead about
+/// equally, because the fit then cannot separate the two kinds of work.
 pub(super) fn leadership_weight(nodes: &Nodes) -> f64 {
     let sum = |product: fn([f64; 3]) -> f64| -> f64 {
         let terms = measured(nodes).map(|(hint, usage)| {
@@ -77,8 +83,8 @@ pub(super) fn leadership_weight(nodes: &Nodes) -> f64 {
     if is_determined { (leading / following).clamp(1.0, MAX_LEADERSHIP_WEIGHT) } else { 1.0 }
 }
 
-/// Estimates for all usable nodes that report their usage, with their leadership work multiplied by `weight`. Empty if
-/// none of them has work.
+/// Returns estimates for all usable nodes that report their usage, with their leadership work multiplied by `weight`.
+/// The result is empty if no node has work.
 pub(super) fn estimate<'a>(
     nodes: &'a Nodes,
     weight: f64,
@@ -124,7 +130,8 @@ fn placed_work(own: &Estimate<'_>, all: &BTreeMap<NodeId, Estimate<'_>>) -> f64 
     own.usage.work.saturating_sub(own.usage.leadership_work) as f64 + leadership * own.capacity / capacity
 }
 
-/// Millicores per unit of work: the median over all work in the cluster, which neither idle nor slow nodes distort.
+/// Returns the typical CPU cost of one unit of work, in millicores. This is the median over all nodes, weighted by
+/// their work, so that idle or slow nodes do not distort it.
 fn typical_cost<'a>(nodes: impl Iterator<Item = (&'a NodeHint, Usage)>) -> Option<f64> {
     let cost = |hint: &NodeHint, usage: Usage| used_millicores(hint, usage) / usage.work as f64;
     let working = nodes.filter(|(_, usage)| usage.work > 0);

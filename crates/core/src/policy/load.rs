@@ -1,32 +1,34 @@
-//! Splits, merges and boundary moves by fixed thresholds.
+//! The load policy: splits, merges and repartitions groups by fixed thresholds.
 //!
-//! | seen | done | why it does not come back |
+//! | condition | action | why it does not flap |
 //! | --- | --- | --- |
-//! | a group over a split threshold | split at the median of that measure | two halves together are over twice the merge threshold |
-//! | a group and its successor, together under both merge thresholds | merged | together they are under half of a split |
-//! | a neighbour over half of a split, four times busier, same members | the boundary moves, both carry the same | their ratio is 1 |
+//! | a group exceeds a split threshold | split at the median of that measure | the halves together exceed twice the merge threshold |
+//! | a group and its successor together are below both merge thresholds | merge | the result is below half of the split threshold |
+//! | a neighbour with the same members is above half of a split threshold and four times as loaded | move the boundary | both groups then have the same load |
 //!
 //! `spread.rs` evens out replicas, bytes and leaders.
 
+use super::damping::{Condition, Damping};
 use super::facts::{GroupLoad, Measure, Side};
-use super::memory::{Condition, Memory};
 use super::nodes::BUSY_PERMILLE;
-use super::roster::{Roster, Seat};
+use super::roster::{Roster, Voter};
 use super::spread::{migrate, spread_leaders};
 use super::{Action, Proposal, Reason, Situation};
 use crate::rng::Rng;
 
-/// A boundary moves only if the neighbour does so many times as much as the own group.
+/// This group takes over part of a neighbour's range only if the neighbour has at least this many times its load.
 const UNEQUAL_RATIO: u64 = 4;
 
-/// A group with less of its node's work is smaller than any piece that the balancer would split off.
+/// A group may be merged despite load on its leader's node if it causes less than this share of that node's work. The
+/// share is in thousandths. The balancer never splits off a subrange this small, so such a merge does not undo one of
+/// the balancer's splits.
 const MINOR_WORK_PERMILLE: u64 = 25;
 
-/// What load asks for, the most pressing first.
+/// Returns the load policy's proposals, most urgent first.
 pub(super) fn propose(
     situation: &Situation<'_>,
     roster: &Roster<'_>,
-    memory: &mut Memory,
+    memory: &mut Damping,
     rng: &mut Rng,
 ) -> Vec<Proposal> {
     let switches = situation.settings.switches;
@@ -43,14 +45,16 @@ pub(super) fn propose(
     if switches.repartition {
         proposals.extend(repartition(situation, roster, memory, rng));
     }
-    // Where each node serves one group, those that a merger sets free would have it split again.
+    // Do not merge if each node hosts only one group. The nodes freed by a merge would join the merged group, which
+    // would then split again.
     if switches.merge && !situation.settings.one_group_per_node() {
         proposals.extend(merge(situation, roster, memory, rng));
     }
     proposals
 }
 
-/// A load in thousandths of what is split, by its greater measure.
+/// Computes a group's size and request rate in thousandths of their split thresholds. Returns the higher value and its
+/// measure.
 fn permille(situation: &Situation<'_>, load: GroupLoad) -> (u64, Measure) {
     let part = |value: u64, whole: u64| value.saturating_mul(1000) / whole.max(1);
     let bytes = part(load.bytes, situation.settings.split_bytes);
@@ -58,38 +62,42 @@ fn permille(situation: &Situation<'_>, load: GroupLoad) -> (u64, Measure) {
     if operations > bytes { (operations, Measure::Operations) } else { (bytes, Measure::Bytes) }
 }
 
-fn split(situation: &Situation<'_>, roster: &Roster<'_>, memory: &mut Memory, rng: &mut Rng) -> Option<Proposal> {
+fn split(situation: &Situation<'_>, roster: &Roster<'_>, memory: &mut Damping, rng: &mut Rng) -> Option<Proposal> {
     let Situation { group, settings, now, .. } = *situation;
     let (_, by) = permille(situation, group.load);
     let (value, threshold) = match by {
         Measure::Operations => (group.load.operations_per_second, settings.split_operations_per_second),
         Measure::Bytes => (group.load.bytes, settings.split_bytes),
     };
-    // Both halves stay on every member, or the members are shared out between them.
-    let room = if settings.one_group_per_node() {
+    // If each node hosts only one group, the split divides the members, so there must be enough members for two groups.
+    // If nodes can host several groups, every member hosts both halves and needs capacity for one more replica.
+    let has_capacity = if settings.one_group_per_node() {
         roster.size() >= 2 * settings.min_size
     } else {
-        roster.seats.iter().filter_map(|seat| seat.hint).all(|hint| hint.replicas < settings.max_replicas_per_node)
+        roster.voters.iter().filter_map(|voter| voter.hint).all(|hint| hint.replicas < settings.max_replicas_per_node)
     };
-    let hot = value > threshold && room && group.load.keys > 1;
+    let hot = value > threshold && has_capacity && group.load.keys > 1;
     if !memory.has_held(Condition::Hot, hot, settings.damping, now, rng) {
         return None;
     }
     Some(Proposal { action: Action::Split { by }, reason: Reason::Hot { by, value, threshold } })
 }
 
-/// Takes over a successor if both have little to do. What comes of it has the own group's members: not if that leaves too few.
-fn merge(situation: &Situation<'_>, roster: &Roster<'_>, memory: &mut Memory, rng: &mut Rng) -> Option<Proposal> {
+/// Proposes a merge with the successor if the two groups together are below the merge thresholds. The merged group
+/// keeps this group's members. This group must therefore have at least `min_size` voters, or at least as many as the
+/// successor.
+fn merge(situation: &Situation<'_>, roster: &Roster<'_>, memory: &mut Damping, rng: &mut Rng) -> Option<Proposal> {
     let Situation { group, nodes, settings, now, .. } = *situation;
     let large_enough = |theirs: usize| roster.size() >= settings.min_size.min(theirs);
     let successor = group.neighbour(Side::Successor).filter(|known| large_enough(known.voters().count()));
     let (mine, theirs) = (group.load, successor.and_then(|successor| successor.load));
     let bytes = theirs.map(|theirs| mine.bytes.saturating_add(theirs.bytes));
     let operations = theirs.map(|theirs| mine.operations_per_second.saturating_add(theirs.operations_per_second));
-    // The successor would have to take in members that are dead.
-    let alive = roster.seats.iter().all(Seat::is_alive);
-    // Few operations can still be much load, as with large values. The balancer would split the merged group again.
-    let members = roster.seats.iter().map(Seat::node).chain(successor.iter().flat_map(|known| known.voters()));
+    // A merge first moves the successor's replicas to this group's nodes, so all of these nodes must be alive.
+    let alive = roster.voters.iter().all(Voter::is_alive);
+    // Check the nodes' measured load too, because the balancer would split the merged group again on busy nodes. Even a
+    // low request rate can cause high load, for example with large values.
+    let members = roster.voters.iter().map(Voter::node).chain(successor.iter().flat_map(|known| known.voters()));
     let is_light = members.filter_map(|node| situation.hint(node)).all(|hint| {
         let is_minor = operations.is_some_and(|operations| operations.saturating_mul(10) <= hint.operations_per_second);
         hint.load_permille < BUSY_PERMILLE / 2
@@ -100,7 +108,7 @@ fn merge(situation: &Situation<'_>, roster: &Roster<'_>, memory: &mut Memory, rn
         && is_light
         && bytes.is_some_and(|bytes| bytes < settings.merge_bytes)
         && operations.is_some_and(|operations| operations < settings.merge_operations_per_second)
-        && successor.is_some_and(|successor| successor.answers(nodes));
+        && successor.is_some_and(|successor| successor.has_live_majority(nodes));
     if !memory.has_held(Condition::Cold, cold, settings.merge_damping, now, rng) {
         return None;
     }
@@ -108,9 +116,15 @@ fn merge(situation: &Situation<'_>, roster: &Roster<'_>, memory: &mut Memory, rn
     Some(Proposal { action: Action::Merge { successor: successor?.group }, reason })
 }
 
-/// The idle group takes over: whoever gains coordinates. Only between groups on the same nodes, where no data is copied;
-/// elsewhere moving replicas does as much at the same price.
-fn repartition(situation: &Situation<'_>, roster: &Roster<'_>, memory: &mut Memory, rng: &mut Rng) -> Option<Proposal> {
+/// Proposes to take over part of a busier neighbour's range. The less busy group proposes, because the group that gains
+/// a range coordinates the transfer. Both groups must be on the same nodes, so that no data is copied. Between
+/// different nodes, a repartition would cost as much as moving replicas.
+fn repartition(
+    situation: &Situation<'_>,
+    roster: &Roster<'_>,
+    memory: &mut Damping,
+    rng: &mut Rng,
+) -> Option<Proposal> {
     let Situation { group, settings, now, .. } = *situation;
     let (own, _) = permille(situation, group.load);
     [Side::Successor, Side::Predecessor].into_iter().find_map(|side| {
@@ -120,12 +134,14 @@ fn repartition(situation: &Situation<'_>, roster: &Roster<'_>, memory: &mut Memo
         });
         let mut load = neighbour.and_then(|neighbour| neighbour.load).unwrap_or_default();
         if !neighbour.is_some_and(|neighbour| neighbour.led_here) {
-            // Nobody here knows where a boundary would halve them.
+            // Compare by data size only. Choosing a boundary by request rate needs a sample of the neighbour's
+            // requests, which only the node that leads the neighbour has.
             load.operations_per_second = 0;
         }
         let (theirs, by) = permille(situation, load);
-        // Over the threshold it splits by itself.
-        let alive = roster.seats.iter().all(Seat::is_alive);
+        // Help only a neighbour at 50 to 100 % of the split threshold. Above the threshold, the neighbour splits by
+        // itself.
+        let alive = roster.voters.iter().all(Voter::is_alive);
         let unequal =
             same_nodes && alive && (500..=1000).contains(&theirs) && own.saturating_mul(UNEQUAL_RATIO) <= theirs;
         if !memory.has_held(Condition::Unequal(side), unequal && load.keys > 1, settings.damping, now, rng) {

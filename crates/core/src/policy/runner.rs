@@ -1,19 +1,20 @@
-//! Runs the policies for all groups that one node leads. The node and the simulator both drive this type.
+//! Runs the policies for all groups that one node leads. The node and the simulator both drive the [`Runner`].
 //!
-//! The caller feeds [`Runner::meter`], calls [`Runner::poll`] about every [`POLL_INTERVAL`], carries out the commands
-//! that it returns like an operator's, and reports each result to [`Runner::ended`].
+//! The caller feeds [`Runner::meter`] and calls [`Runner::poll`] about every [`POLL_INTERVAL`]. It executes the
+//! returned commands as admin operations, and reports each result to [`Runner::ended`].
 
 use super::balancer::{Balancer, Blocked, Round, Step};
+use super::host::{Host, LedGroup};
 use super::nodes::{BUSY_PERMILLE, Usage};
 use super::plan::Movable;
-use super::roster::{Roster, Seat};
+use super::roster::{Roster, Voter};
 use super::traffic::{GroupWork, Meter};
 use super::{
-    Absences, Action, Budget, Busy, GroupFacts, GroupLoad, Measure, Memory, Neighbour, NodeHint, Nodes, Outcome,
-    Proposal, Reason, RoundTrips, Sampler, Settings, Side, Situation, decide, latency,
+    Absences, Action, Budget, Damping, GroupFacts, GroupLoad, Measure, Neighbour, NodeHint, Nodes, Outcome, Proposal,
+    Reason, RoundTrips, Settings, Side, Situation, decide, latency,
 };
-use crate::group::{Descriptor, Link, Links};
-use crate::ops::order::{self, Order};
+use crate::group::{Descriptor, Link};
+use crate::ops::admin::{self, AdminOperation};
 use crate::ring::Position;
 use crate::rng::Rng;
 use crate::time::Instant;
@@ -24,52 +25,21 @@ use std::time::Duration;
 /// How often a node polls its runner.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The most groups that load balancing considers: the heaviest ones.
+/// The maximum number of groups that load balancing considers. It takes the groups with the most work.
 const MAX_BALANCED_GROUPS: usize = 32;
 
-/// The applied state of a group that is led here.
-#[derive(Clone, Debug)]
-pub struct LedGroup {
-    /// Its members and range.
-    pub descriptor: Descriptor,
-    /// Its ring neighbours.
-    pub links: Links,
-    /// The number of user keys.
-    pub keys: u64,
-    /// Bytes of user keys and values.
-    pub bytes: u64,
-    /// The operation that occupies it, if any.
-    pub busy: Option<Busy>,
-    /// The loads that the leaders of the predecessor and the successor reported.
-    pub neighbour_loads: [Option<GroupLoad>; 2],
-}
-
-/// The runner's read-only view of its node.
-pub trait Host {
-    /// The node's id.
-    fn id(&self) -> NodeId;
-    /// The groups that it leads.
-    fn led(&self) -> Vec<GroupId>;
-    /// The state of a group, if the node leads it.
-    fn group(&self, group: GroupId) -> Option<LedGroup>;
-    /// The group with a replica here that owns a position.
-    fn owner(&self, position: &Position) -> Option<GroupId>;
-    /// Positions of recent operations on a group.
-    fn sample(&self, group: GroupId) -> Sampler;
-    /// The members of groups anywhere in the cluster, at most [`super::MAX_MEMBER_SETS`] sets.
-    fn member_sets(&self) -> Vec<Vec<NodeId>>;
-}
-
-/// Where a range is cut.
+/// The new boundary of a split or repartition.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Boundary {
-    /// At this position.
+    /// The given position.
     At(Position),
-    /// At the middle of this group's data. The caller reads its store to find it.
+    /// The middle of the given group's data. The code that executes the command finds this position by reading the
+    /// store.
     Middle(GroupId),
 }
 
-/// An operation for the caller to carry out. The versions guard against changes since the decision.
+/// An operation that the node or the simulator carries out for the runner. The `version` and `range_version` fields
+/// make the operation fail if the group's members or range have changed since the policy made its decision.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[allow(missing_docs, reason = "the fields are those of the core's inputs of the same names")]
 pub enum Command {
@@ -77,19 +47,19 @@ pub enum Command {
     ChangeMembers { add: Vec<(NodeId, String)>, remove: Vec<NodeId>, version: ConfigurationVersion },
     /// Transfer leadership.
     TransferLeader { to: NodeId },
-    /// Take over all of the successor.
+    /// Merge the successor into this group.
     Merge,
-    /// Cut a range at `boundary`: the group's own, or with `from` that of a neighbour.
-    Cut { boundary: Boundary, from: Option<order::Side>, range_version: RangeVersion },
+    /// Split the group at `boundary`. If `from` is set, take that neighbour's range up to `boundary` instead.
+    Cut { boundary: Boundary, from: Option<admin::Side>, range_version: RangeVersion },
 }
 
 impl Command {
-    /// The order for a [`Command::Cut`] whose boundary is `at`.
+    /// Returns the admin operation for a [`Command::Cut`] whose boundary is `at`.
     #[must_use]
-    pub fn cut(from: Option<order::Side>, at: Position) -> Order {
+    pub fn cut(from: Option<admin::Side>, at: Position) -> AdminOperation {
         match from {
-            None => Order::Split { at },
-            Some(from) => Order::TakeOver { from, boundary: Some(at) },
+            None => AdminOperation::Split { at },
+            Some(from) => AdminOperation::Transfer { from, boundary: Some(at) },
         }
     }
 }
@@ -99,21 +69,21 @@ impl Command {
 pub struct Decision {
     /// The group.
     pub group: GroupId,
-    /// The action and its reason, to be shown.
+    /// The action and its reason, for display.
     pub proposal: Proposal,
-    /// `None` if the policy only reports what it waits for.
+    /// The command to execute, or `None` if the proposal only reports a blocked action.
     pub command: Option<Command>,
 }
 
 #[derive(Debug)]
-struct Led {
-    memory: Memory,
+struct LedState {
+    memory: Damping,
     decide_at: Instant,
-    /// A command is being carried out.
+    /// True while a command is running.
     running: bool,
-    /// The group's bytes, if that command removes this node from the group.
+    /// The group's size in bytes, if the running command removes this node from the group.
     leaves: Option<u64>,
-    /// Clients should spread their reads over all voters.
+    /// True if clients should spread their reads over all voters.
     read_hot: bool,
 }
 
@@ -124,50 +94,50 @@ pub struct Runner {
     pub settings: Settings,
     /// The request rates of the node's replicas.
     pub meter: Meter,
-    /// The absent members of the node's groups. The caller updates it before each poll.
+    /// The absent members of the node's groups. The node or the simulator updates this field before each poll.
     pub absences: Absences,
     /// The mean time between two decisions about a group.
     interval: Duration,
-    led: BTreeMap<GroupId, Led>,
+    led: BTreeMap<GroupId, LedState>,
     budget: Budget,
     balancer: Balancer,
     rng: Rng,
 }
 
 impl Runner {
-    /// A runner that decides about each group once in `interval` on average.
+    /// Creates a runner that decides about each group once per `interval` on average.
     #[must_use]
     pub fn new(settings: Settings, interval: Duration, seed: u64) -> Self {
         let (meter, absences, led, budget, balancer) = Default::default();
         Self { settings, meter, absences, interval, led, budget, balancer, rng: Rng::new(seed) }
     }
 
-    /// Completes a node's measurements with its work, for gossip.
+    /// Returns `measured` with the node's work and the balancer's state filled in, ready to be gossiped.
     #[must_use]
     pub fn usage(&self, now: Instant, measured: Usage) -> Usage {
         let leadership_work = self.meter.led().map(|(_, work)| work.leadership).fold(0, u64::saturating_add);
         Usage { work: self.meter.work(), leadership_work, unsettled: self.balancer.is_unsettled(now), ..measured }
     }
 
-    /// Why the node does not shed load, if it is busy or has a plan.
+    /// Returns the reason why the node is not moving load to other nodes even though it is busy or has a plan to do so.
     #[must_use]
     pub fn blocked(&self) -> Option<Blocked> {
         self.balancer.blocked()
     }
 
-    /// Whether clients should spread their reads of a group over all its voters.
+    /// Returns true if clients should spread their reads of a group over all its voters.
     #[must_use]
     pub fn is_read_hot(&self, group: GroupId) -> bool {
         self.led.get(&group).is_some_and(|led| led.read_hot)
     }
 
-    /// The load of a group with so many keys and bytes, as its leader reports it to the neighbours.
+    /// Returns the load that a group's leader reports to its neighbours, given the group's size.
     #[must_use]
     pub fn load(&self, group: GroupId, keys: u64, bytes: u64) -> GroupLoad {
         GroupLoad { keys, bytes, operations_per_second: self.meter.operations(group) }
     }
 
-    /// Makes the decisions that are due. `hints` includes the node itself.
+    /// Makes the decisions that are due. `hints` must include a hint about this node itself.
     pub fn poll(
         &mut self,
         now: Instant,
@@ -177,7 +147,8 @@ impl Runner {
     ) -> Vec<Decision> {
         self.track(now, host.led());
         let Some(own) = hints.iter_mut().find(|hint| hint.node == host.id()) else { return Vec::new() };
-        // A replica that is moving away stays here while it is copied, but must not be shed twice.
+        // Subtract the replicas that are already moving to other nodes. They stay on this node until they have been
+        // copied, and counting them would make the node give up too many replicas.
         for bytes in self.led.values().filter_map(|led| led.leaves) {
             (own.replicas, own.bytes) = (own.replicas.saturating_sub(1), own.bytes.saturating_sub(bytes));
         }
@@ -201,13 +172,14 @@ impl Runner {
         }
     }
 
-    /// Keeps state for exactly the groups that are led here.
+    /// Creates policy state for the groups that this node has started to lead, and drops the state of the groups that
+    /// the node no longer leads.
     fn track(&mut self, now: Instant, groups: Vec<GroupId>) {
         let mut before = std::mem::take(&mut self.led);
         for group in groups {
-            let led = before.remove(&group).unwrap_or_else(|| Led {
-                memory: Memory::default(),
-                decide_at: now.after(self.rng.span(Duration::ZERO, self.interval)),
+            let led = before.remove(&group).unwrap_or_else(|| LedState {
+                memory: Damping::default(),
+                decide_at: now.after(self.rng.duration_between(Duration::ZERO, self.interval)),
                 running: false,
                 leaves: None,
                 read_hot: false,
@@ -235,7 +207,7 @@ impl Runner {
 
     /// Runs the per-group policies and starts the most urgent proposal that can be carried out.
     fn decide<H: Host>(&mut self, group: GroupId, poll: &mut Poll<'_, H>) {
-        let next = poll.now.after(self.rng.span(self.interval * 3 / 4, self.interval * 5 / 4));
+        let next = poll.now.after(self.rng.duration_between(self.interval * 3 / 4, self.interval * 5 / 4));
         let Some(led) = self.led.get_mut(&group) else { return };
         led.decide_at = next;
         let Some(state) = poll.host.group(group).filter(|_| !led.running) else { return };
@@ -244,7 +216,7 @@ impl Runner {
         let (settings, budget) = (&self.settings, &self.budget);
         let situation = Situation { group: &facts, own, nodes: &poll.nodes, settings, budget, now: poll.now };
         let resolve = |proposal: Proposal| match command(&proposal, &state, None, poll.host) {
-            None if proposal.action.is_order() => {
+            None if proposal.action.is_actionable() => {
                 let proposal = Proposal { action: Action::Nothing, reason: Reason::Indivisible };
                 Decision { group, proposal, command: None }
             }
@@ -270,8 +242,11 @@ impl Runner {
         poll.decisions.push(decision);
     }
 
-    /// A group becomes hot when its reads make much of a busy node's load and another voter is less busy. It stays hot
-    /// until the leader could answer all its reads with half as much load.
+    /// Updates which groups are *read-hot*, meaning that clients should spread their reads over all voters.
+    ///
+    /// A group becomes read-hot if this node is busy, another voter is clearly less busy, and the group's reads cause a
+    /// load of at least `load_gap_permille`. It stays read-hot until the load of its reads on all voters falls below
+    /// half of that value.
     fn mark_hot_reads<H: Host>(&mut self, poll: &Poll<'_, H>) {
         let measured = |node: NodeId| Some(poll.nodes.get(node).filter(|hint| hint.usable())?.usage?.load_permille);
         let load = measured(poll.host.id()).unwrap_or(0);
@@ -293,7 +268,7 @@ impl Runner {
         }
     }
 
-    /// Plans for the node's load, and starts the next steps of the plan.
+    /// Computes a plan for moving load off this node if one is due, and starts the next steps of the current plan.
     fn balance<H: Host>(&mut self, poll: &mut Poll<'_, H>) {
         let (now, host) = (poll.now, poll.host);
         if let Some(own) = poll.nodes.get(host.id()).filter(|_| self.balancer.is_due(now)) {
@@ -316,7 +291,7 @@ impl Runner {
         }
     }
 
-    /// The heaviest groups led here that are healthy and idle, or the reason why there is none.
+    /// Returns the busiest groups led here that are healthy and run no operation, or the reason why there are none.
     fn movable_groups<H: Host>(&mut self, own: &NodeHint, poll: &Poll<'_, H>) -> Result<Vec<Movable>, Blocked> {
         let mut heaviest: Vec<(GroupId, GroupWork)> = self.meter.led().collect();
         heaviest.sort_by_key(|(_, work)| std::cmp::Reverse(work.at_leader()));
@@ -346,8 +321,8 @@ impl Runner {
         let facts = self.facts(&state, poll);
         let (settings, budget) = (&self.settings, &self.budget);
         let situation = Situation { group: &facts, own, nodes: &poll.nodes, settings, budget, now: poll.now };
-        let roster = Roster::new(&situation, &mut Memory::default(), &mut self.rng);
-        let hints = || roster.seats.iter().map(|seat| seat.hint);
+        let roster = Roster::new(&situation, &mut Damping::default(), &mut self.rng);
+        let hints = || roster.voters.iter().map(|voter| voter.hint);
         if !roster.learners.is_empty() || !hints().all(|hint| hint.is_some_and(NodeHint::usable)) {
             return Err(Blocked::NoEligibleNode);
         }
@@ -355,11 +330,11 @@ impl Runner {
             return Err(Blocked::OldRelease);
         }
         let is_near = |node: &NodeId| !settings.switches.latency || latency::is_near(&situation, &roster, *node);
-        let able = roster.seats.iter().filter(|seat| seat.node() != own.node && seat.may_lead()).map(Seat::node);
+        let able = roster.voters.iter().filter(|voter| voter.node() != own.node && voter.may_lead()).map(Voter::node);
         Ok(Movable {
             group,
             range: state.descriptor.range.clone(),
-            voters: roster.seats.iter().map(Seat::node).collect(),
+            voters: roster.voters.iter().map(Voter::node).collect(),
             near: able.filter(is_near).collect(),
             work,
             bytes: state.bytes,
@@ -376,7 +351,8 @@ struct Poll<'a, H> {
     decisions: Vec<Decision>,
 }
 
-/// The command for a proposal; `None` if it is no order, or if it needs a boundary that the sample does not offer.
+/// Returns the command for a proposal. Returns `None` if the proposal has no action, or if it needs a new range
+/// boundary and the sampled requests show no suitable one.
 fn command(proposal: &Proposal, state: &LedGroup, at: Option<Position>, host: &impl Host) -> Option<Command> {
     let Descriptor { group, range, range_version, configuration, .. } = &state.descriptor;
     let cut = |boundary, from| Command::Cut { boundary, from, range_version: *range_version };
@@ -391,7 +367,8 @@ fn command(proposal: &Proposal, state: &LedGroup, at: Option<Position>, host: &i
         Action::Split { by: Measure::Operations } => {
             let boundary = match at.or_else(|| host.sample(*group).fair_quantile(range, 500)) {
                 Some(at) => Boundary::At(at),
-                // A full group must split to take in more nodes, wherever its load lies.
+                // A group with the maximum number of members must split so that more nodes can join, even if its load
+                // cannot be divided.
                 None if matches!(proposal.reason, Reason::AtMaximum { .. }) => Boundary::Middle(*group),
                 None => return None,
             };
@@ -399,14 +376,15 @@ fn command(proposal: &Proposal, state: &LedGroup, at: Option<Position>, host: &i
         }
         Action::Repartition { toward, by, take_permille } => {
             let (from, link, permille) = match toward {
-                Side::Successor => (order::Side::Successor, &state.links.successor, *take_permille),
+                Side::Successor => (admin::Side::Successor, &state.links.successor, *take_permille),
                 Side::Predecessor => {
-                    (order::Side::Predecessor, &state.links.predecessor, 1000_u16.saturating_sub(*take_permille))
+                    (admin::Side::Predecessor, &state.links.predecessor, 1000_u16.saturating_sub(*take_permille))
                 }
             };
             let boundary = match by {
                 Measure::Bytes => Boundary::Middle(link.group),
-                // The middle of the data is no substitute: all load might move, and the neighbour would take it back.
+                // If the sample has no suitable boundary, do not fall back to the middle of the data. That could move
+                // all of the load to this group, and the neighbour would then take it back.
                 Measure::Operations => Boundary::At(host.sample(link.group).fair_quantile(&link.range, permille)?),
             };
             cut(boundary, Some(from))

@@ -1,31 +1,32 @@
 //! Evens out replicas, bytes and leaders over the nodes.
 //!
-//! | seen at the own node | done | why it does not come back |
+//! | condition on this node | action | why it does not flap |
 //! | --- | --- | --- |
-//! | a disk that is 70 % full, and much fuller than another | a replica moves | it is at most half of the difference |
-//! | clearly more bytes than another | a replica moves | it is at most half of the difference |
-//! | clearly more replicas than another | a replica moves | the difference falls by 2, and was at least 2 |
-//! | 2 leaders more than another member's | the leader moves | the difference falls by 2 |
+//! | the disk is 70 % full and much fuller than another | move a replica | at most half of the difference is moved |
+//! | clearly more bytes than another node | move a replica | at most half of the difference is moved |
+//! | clearly more replicas than another node | move a replica | the difference was at least 2 and falls by 2 |
+//! | 2 more leaders than another member's node | transfer leadership | the difference falls by 2 |
 //!
-//! The rules are ranked, with measured load above them all: no move may create an imbalance that a higher rule would
-//! undo.
+//! The rules are listed by priority. The policy that balances the nodes' measured load ranks above all of them. No move
+//! may create an imbalance that a higher rule would undo.
 
+use super::damping::{Condition, Damping};
 use super::facts::GroupLoad;
 use super::latency;
-use super::memory::{Condition, Memory};
-use super::nodes::{BUSY_PERMILLE, NodeHint, below};
-use super::place::{Place, pick};
-use super::roster::{Roster, Seat};
+use super::nodes::{BUSY_PERMILLE, NodeHint, random_below};
+use super::placement::{Placement, pick};
+use super::roster::{Roster, Voter};
 use super::{Action, Proposal, Reason, Settings, Situation};
 use crate::rng::Rng;
 
-/// These rules put load on a node only up to here, which leaves a margin below busy.
+/// The highest utilization, in thousandths, to which the rules in this module may raise a node by moving load to it.
+/// The value leaves a margin below [`BUSY_PERMILLE`].
 const WARM_PERMILLE: u32 = 600;
 
-/// From this use of its disk's space a node sheds data to emptier disks.
+/// The disk usage, in thousandths of the capacity, at which a node starts to move data to nodes with emptier disks.
 const FILLING_PERMILLE: u32 = 700;
 
-/// Whether a group's load can move between two nodes without giving the balancer a reason to move it back.
+/// Returns true if a group's load can move between two nodes without causing the balancer to move it back.
 fn keeps_load_even(situation: &Situation<'_>, from: &NodeHint, to: &NodeHint) -> bool {
     let GroupLoad { operations_per_second: operations, .. } = situation.group.load;
     let share =
@@ -37,7 +38,7 @@ fn keeps_load_even(situation: &Situation<'_>, from: &NodeHint, to: &NodeHint) ->
     is_calm && (share == 0 || to_after <= WARM_PERMILLE && to_after < from_after.saturating_add(gap))
 }
 
-/// A node's data, before or after a move.
+/// A node's data size and disk space use, before or after a move.
 #[derive(Clone, Copy, Debug)]
 struct Data {
     bytes: u64,
@@ -45,7 +46,7 @@ struct Data {
 }
 
 impl Data {
-    /// The data of a node after `change` bytes have come or, if negative, gone.
+    /// Returns a node's data size and disk space use after adding `change` bytes, which may be negative.
     fn of(hint: &NodeHint, change: i64) -> Self {
         let disk_permille = hint.usage.map(|usage| {
             let free_permille = 1000.0 - f64::from(usage.disk_space_permille.min(1000));
@@ -62,26 +63,27 @@ impl Data {
         })
     }
 
-    /// Differences below a fifth, or below the size of a small group, do not matter.
+    /// Returns true if this node has clearly more data than `other`. The difference must exceed both a fifth of this
+    /// node's data and `merge_bytes`, the size of a small group.
     fn is_heavier(self, other: Self, settings: &Settings) -> bool {
         self.bytes.saturating_sub(other.bytes) > (self.bytes / 5).max(settings.merge_bytes)
     }
 }
 
-/// Whether a replica of `bytes` would leave the disk of `to` so much fuller than that of `from` that it would move
-/// back.
+/// Returns true if moving a replica of `bytes` bytes would make the disk of `to` so full that the disk space rule would
+/// move the replica back to `from`.
 pub(super) fn would_fill(settings: &Settings, from: &NodeHint, to: &NodeHint, bytes: u64) -> bool {
     let bytes = i64::try_from(bytes).unwrap_or(i64::MAX);
     Data::of(to, bytes).is_filling(Data::of(from, -bytes), settings)
 }
 
-/// The rule by which a replica of the group moves between two nodes, if there is one.
+/// Returns the reason to move the group's replica between two nodes, if any rule applies.
 fn reason_to_move(situation: &Situation<'_>, from: &NodeHint, to: &NodeHint) -> Option<Reason> {
     let settings = situation.settings;
     let bytes = i64::try_from(situation.group.load.bytes).unwrap_or(i64::MAX);
     let (source, target) = (Data::of(from, 0), Data::of(to, 0));
     let (source_after, target_after) = (Data::of(from, -bytes), Data::of(to, bytes));
-    // A group that holds next to nothing would change nothing.
+    // Moving a nearly empty group would not even out the data.
     let matters = situation.group.load.bytes.saturating_mul(4 * u64::from(from.replicas)) >= from.bytes.max(1);
     let (from_bytes, to_bytes) = (from.bytes, to.bytes);
     let by_count =
@@ -104,27 +106,30 @@ fn reason_to_move(situation: &Situation<'_>, from: &NodeHint, to: &NodeHint) -> 
     }
 }
 
-/// Moves a replica off the own node. Each node sheds by itself, because only it knows which moves it has already
-/// started: if other leaders acted on the same old hint, they would empty it.
+/// Proposes to move a replica off this node. Each node moves its own replicas away, because no other node knows which
+/// moves are already under way. If leaders on other nodes moved these replicas, they would all act on the same stale
+/// gossip hint and leave this node empty.
 pub(super) fn migrate<'a>(
     situation: &Situation<'a>,
     roster: &Roster<'a>,
-    memory: &mut Memory,
+    memory: &mut Damping,
     rng: &mut Rng,
 ) -> Option<Proposal> {
     let Situation { own, nodes, settings, now, .. } = *situation;
-    // A node that leads nothing cannot shed. The leaders of its groups act for it, about one at a time.
-    let others = roster.seats.iter().filter(|seat| seat.node() != own.node && seat.is_alive());
-    let helpless = others.filter_map(|seat| seat.hint).filter(|hint| hint.leaders == 0);
-    let fullest = helpless.max_by_key(|hint| (hint.replicas, hint.node));
-    let helped = fullest.filter(|hint| below(rng, usize::try_from(hint.replicas).unwrap_or(1)) == 0);
+    // Only a leader can move a replica, so a node that leads no group relies on the leaders of its groups to move its
+    // replicas away. Each of these leaders acts with probability `1 / replicas`, so about one acts at a time.
+    let others = roster.voters.iter().filter(|voter| voter.node() != own.node && voter.is_alive());
+    let non_leading = others.filter_map(|voter| voter.hint).filter(|hint| hint.leaders == 0);
+    let fullest = non_leading.max_by_key(|hint| (hint.replicas, hint.node));
+    let helped = fullest.filter(|hint| random_below(rng, usize::try_from(hint.replicas).unwrap_or(1)) == 0);
     let from = helped.unwrap_or(own);
     let emptiest = Data { bytes: nodes.fewest_bytes()?, disk_permille: nodes.least_disk_space_permille() };
     let data = Data::of(from, 0);
     let is_uneven = fuller(from.replicas, nodes.fewest_replicas()?)
         || data.is_heavier(emptiest, settings)
         || data.is_filling(emptiest, settings);
-    // With one group per node there is nothing to even out, but a borrowed member is given back.
+    // If each node should host only one group, there is nothing to even out. A replica then moves only if its node
+    // hosts a second group. That happens when a group with too few members has added the node for lack of idle nodes.
     let holds = from.replicas > settings.max_replicas_per_node || is_uneven && !settings.one_group_per_node();
     if !memory.has_held(Condition::Uneven, holds, settings.damping, now, rng) {
         return None;
@@ -136,13 +141,13 @@ pub(super) fn migrate<'a>(
     Some(Proposal { action, reason })
 }
 
-/// Whether one node has clearly more replicas than another: by 2, and by a tenth, so that ever larger nodes do not
-/// trade ever more replicas over differences that do not matter.
+/// Returns true if the replica count `from` exceeds `to` by at least 2 and by at least a tenth of `from`. The relative
+/// threshold keeps nodes with many replicas from reacting to insignificant differences.
 fn fuller(from: u32, to: u32) -> bool {
     from.saturating_sub(to) >= (from / 10).max(2)
 }
 
-/// A node for a replica that leaves `from`, in a zone with no more members than it had there.
+/// Picks a node for a replica that leaves `from`, without reducing zone diversity.
 fn target<'a>(
     situation: &Situation<'a>,
     roster: &Roster<'a>,
@@ -150,35 +155,38 @@ fn target<'a>(
     rng: &mut Rng,
     fits: impl Fn(&NodeHint) -> bool,
 ) -> Option<&'a NodeHint> {
-    let place = Place { beside: roster.staying(&[from.node]), zone: None, needed: false };
-    let crowd = place.crowd(from);
+    let place = Placement { others: roster.staying(&[from.node]), zone: None, needed: false };
+    let zone_peers = place.zone_peers(from);
     let zones = situation.settings.switches.zones;
-    pick(situation, roster, &place, rng, |to| fits(to) && (!zones || place.crowd(to) <= crowd))
+    pick(situation, roster, &place, rng, |to| fits(to) && (!zones || place.zone_peers(to) <= zone_peers))
 }
 
-/// Transfers leadership to a member whose node leads at least two groups fewer.
+/// Proposes to transfer leadership to a member whose node leads at least two fewer groups than this node does.
 pub(super) fn spread_leaders(
     situation: &Situation<'_>,
     roster: &Roster<'_>,
-    memory: &mut Memory,
+    memory: &mut Damping,
     rng: &mut Rng,
 ) -> Option<Proposal> {
     let Situation { own, settings, now, .. } = *situation;
-    let able = roster.seats.iter().filter(|seat| seat.node() != own.node && seat.may_lead());
+    let able = roster.voters.iter().filter(|voter| voter.node() != own.node && voter.may_lead());
     let best = able
-        .filter_map(|seat: &Seat<'_>| seat.hint)
+        .filter_map(|voter: &Voter<'_>| voter.hint)
         .filter(|to| to.leaders + 2 <= own.leaders && keeps_load_even(situation, own, to))
-        // The latency policy would move a distant leader back.
+        // Skip members with a clearly longer round trip to a majority, because the latency policy would move leadership
+        // away from them again.
         .filter(|to| !settings.switches.latency || latency::is_near(situation, roster, to.node))
         .min_by_key(|to| (to.leaders, to.node));
     if !memory.has_held(Condition::TopHeavy, best.is_some(), settings.damping, now, rng) {
         return None;
     }
     let to = best?;
-    // Many leaders see the same hint. Each draws once per hint, so that about as many act as the node lacks.
+    // Many leaders see the same gossip report about `to`, and would overload that node if they all transferred
+    // leadership to it. Each leader therefore makes a random draw, at most once per report. The probability is chosen
+    // so that `to` is expected to gain half of the difference between its leader count and this node's.
     let (lacks, givers) = (own.leaders.abs_diff(to.leaders).div_ceil(2), to.replicas.saturating_sub(to.leaders));
-    let drawn = below(rng, usize::try_from(givers).unwrap_or(1)) < usize::try_from(lacks).unwrap_or(1);
-    if !memory.is_first_draw(to.node, to.told) || !drawn {
+    let drawn = random_below(rng, usize::try_from(givers).unwrap_or(1)) < usize::try_from(lacks).unwrap_or(1);
+    if !memory.is_first_draw(to.node, to.reported_at) || !drawn {
         return None;
     }
     let reason = Reason::TopHeavy { leaders_here: own.leaders, leaders_there: to.leaders };

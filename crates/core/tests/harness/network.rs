@@ -1,14 +1,14 @@
-//! What lies between the nodes: delay, rules that lose or hold back messages, and connections that were greeted.
+//! The simulated network: latency, fault rules and handshake state.
 
 use super::render;
 use scatter_core::codec::Encode;
-use scatter_core::entry::Room;
+use scatter_core::entry::DiskSpace;
 use scatter_core::message::{Message, PeerMessage};
 use scatter_core::ops::messages::GroupMessage;
 use scatter_core::types::{Ballot, ConfigurationVersion, GroupId, Slot};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-/// A message on its way.
+/// A message in flight.
 pub(crate) struct Flight {
     due_ms: u64,
     pub(crate) from: char,
@@ -16,28 +16,28 @@ pub(crate) struct Flight {
     pub(crate) message: PeerMessage,
 }
 
-/// From one node to another, of one group.
-type Way = (char, char, GroupId);
+/// A sender, a receiver and a group.
+type Route = (char, char, GroupId);
 
-/// What a rule does to a message.
+/// The effect of a rule on a message.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Fate {
     Lost,
     Held,
-    /// It arrives, and a copy of it is held.
-    Twice,
-    /// The piece of a snapshot in it arrives with one bit turned.
-    Damaged,
+    /// The message is delivered, and a copy is held back.
+    Duplicated,
+    /// A snapshot chunk is delivered with one bit flipped.
+    Corrupted,
 }
 
-/// What is done to messages that match. `*` is every node.
+/// A fault for matching messages. `*` matches every node.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Rule {
     pub(crate) from: char,
     pub(crate) to: char,
-    /// To which group; `None`: to every.
+    /// The destination group; `None` matches all groups.
     pub(crate) group: Option<GroupId>,
-    /// Of which kind; `None`: of every.
+    /// The message type; `None` matches all types.
     pub(crate) kind: Option<String>,
     pub(crate) fate: Fate,
 }
@@ -48,12 +48,12 @@ impl Rule {
     }
 }
 
-/// What became of a message that was sent.
-pub(crate) struct Sent {
-    /// Said behind the message.
+/// The result of sending a message.
+pub(crate) struct SendResult {
+    /// The suffix of the message's trace line, such as " (lost)".
     pub(crate) fate: &'static str,
-    /// It says something that the last of its kind did not.
-    pub(crate) worth_telling: bool,
+    /// True if the message should appear in the trace.
+    pub(crate) is_traced: bool,
 }
 
 #[derive(Default)]
@@ -61,100 +61,101 @@ pub(crate) struct Network {
     flights: VecDeque<Flight>,
     held: Vec<Flight>,
     pub(crate) rules: Vec<Rule>,
-    /// How much longer than a millisecond a message takes.
-    pub(crate) slower_ms: u64,
-    greeted: BTreeSet<(char, char, (u64, u64))>,
-    /// Also tell of messages that repeat what the last one said.
-    pub(crate) tell_all: bool,
-    /// The last heartbeat, and the last answer, from one node to another.
-    heartbeats: BTreeMap<Way, (Ballot, Slot)>,
-    answers: BTreeMap<Way, (Ballot, Slot, Room)>,
-    /// The members of a group that one node last told another of, in answer to what was meant for its leader.
-    pointers: BTreeMap<Way, ConfigurationVersion>,
-    /// The beats told of.
-    beats: BTreeSet<(char, char, u64)>,
+    /// The latency in addition to the default of 1 ms.
+    pub(crate) extra_latency_ms: u64,
+    connected: BTreeSet<(char, char, (u64, u64))>,
+    /// True if the trace includes repeated messages, such as unchanged heartbeats.
+    pub(crate) trace_all: bool,
+    /// The last `Accept` for each sender, receiver and group, used to leave repeated messages out of the trace. `acks`
+    /// does the same for `Accepted`.
+    heartbeats: BTreeMap<Route, (Ballot, Slot)>,
+    acks: BTreeMap<Route, (Ballot, Slot, DiskSpace)>,
+    /// The configuration version in the last `Moved` redirect for each sender, receiver and group.
+    redirects: BTreeMap<Route, ConfigurationVersion>,
+    /// The sets of coalesced heartbeats that have already appeared in the trace.
+    node_heartbeats: BTreeSet<(char, char, u64)>,
 }
 
-/// The most that a connection between two nodes takes in one message.
+/// The maximum size of one message.
 const FRAME_BYTES: usize = 32 << 20;
 
 impl Network {
-    pub(crate) fn send(&mut self, now_ms: u64, from: char, to: char, message: PeerMessage) -> Sent {
+    pub(crate) fn send(&mut self, now_ms: u64, from: char, to: char, message: PeerMessage) -> SendResult {
         if message.to_bytes().len() > FRAME_BYTES {
-            return Sent { fate: " (larger than a frame: lost)", worth_telling: true };
+            return SendResult { fate: " (larger than a frame: lost)", is_traced: true };
         }
-        let worth_telling = self.is_news(from, to, &message) || self.tell_all;
+        let is_traced = self.has_changed(from, to, &message) || self.trace_all;
         let kind = render::kind(&message);
-        let group = render::addressed(&message);
+        let group = render::destination(&message);
         let applies = |rule: &&Rule| {
             let kinds = rule.kind.as_ref().is_none_or(|wanted| wanted == kind);
             rule.on(from, to) && kinds && (rule.group.is_none() || rule.group == group)
         };
         let rule = self.rules.iter().find(applies).cloned();
-        let mut flight = Flight { due_ms: now_ms + 1 + self.slower_ms, from, to, message };
+        let mut flight = Flight { due_ms: now_ms + 1 + self.extra_latency_ms, from, to, message };
         let fate = match rule.map(|rule| rule.fate) {
             Some(Fate::Held) => {
                 self.held.push(flight);
                 " (held)"
             }
-            Some(Fate::Twice) => {
+            Some(Fate::Duplicated) => {
                 self.held.push(Flight { message: flight.message.clone(), ..flight });
                 self.flights.push_back(flight);
                 " (a copy held)"
             }
             Some(Fate::Lost) => " (lost)",
-            Some(Fate::Damaged) => {
-                damage(&mut flight.message);
+            Some(Fate::Corrupted) => {
+                corrupt(&mut flight.message);
                 self.flights.push_back(flight);
-                " (damaged)"
+                " (corrupted)"
             }
             None => {
                 self.flights.push_back(flight);
                 ""
             }
         };
-        Sent { fate, worth_telling }
+        SendResult { fate, is_traced }
     }
 
-    fn is_news(&mut self, from: char, to: char, message: &PeerMessage) -> bool {
+    fn has_changed(&mut self, from: char, to: char, message: &PeerMessage) -> bool {
         let envelope = match message {
             PeerMessage::Replica { envelope } => envelope,
             PeerMessage::Group { envelope } => {
                 let GroupMessage::Moved { configuration } = &envelope.message else { return true };
-                let before = self.pointers.insert((from, to, envelope.from), configuration.version);
+                let before = self.redirects.insert((from, to, envelope.from), configuration.version);
                 return before != Some(configuration.version);
             }
             PeerMessage::Bind { .. }
             | PeerMessage::Bound { .. }
             | PeerMessage::Gone { .. }
-            | PeerMessage::Cover { .. }
-            | PeerMessage::Covered { .. }
-            | PeerMessage::Uncovered { .. }
+            | PeerMessage::HeartbeatSet { .. }
+            | PeerMessage::HeartbeatSetAck { .. }
+            | PeerMessage::HeartbeatSetDropped { .. }
             | PeerMessage::Gossip { .. } => return true,
-            PeerMessage::Beat { generation, .. } | PeerMessage::Beaten { generation, .. } => {
-                return self.beats.insert((from, to, *generation));
+            PeerMessage::NodeHeartbeat { generation, .. } | PeerMessage::NodeHeartbeatAck { generation, .. } => {
+                return self.node_heartbeats.insert((from, to, *generation));
             }
         };
-        let way = (from, to, envelope.to.group);
+        let route = (from, to, envelope.to.group);
         match &envelope.message {
             Message::Accept { ballot, entries, decided, .. } => {
-                let before = self.heartbeats.insert(way, (*ballot, *decided));
+                let before = self.heartbeats.insert(route, (*ballot, *decided));
                 !entries.is_empty() || before != Some((*ballot, *decided))
             }
-            Message::Accepted { ballot, through, want, room, .. } => {
-                let before = self.answers.insert(way, (*ballot, *through, *room));
-                want.is_some() || before != Some((*ballot, *through, *room))
+            Message::Accepted { ballot, through, resend_from, disk_space, .. } => {
+                let before = self.acks.insert(route, (*ballot, *through, *disk_space));
+                resend_from.is_some() || before != Some((*ballot, *through, *disk_space))
             }
             _ => true,
         }
     }
 
-    /// Whether an arbitrary message would get through.
+    /// Returns true unless a rule affects all messages from `from` to `to`.
     pub(crate) fn passes(&self, from: char, to: char) -> bool {
         !self.rules.iter().any(|rule| rule.on(from, to) && rule.kind.is_none() && rule.group.is_none())
     }
 
-    /// Messages that arrive.
+    /// Removes and returns the messages that are due for delivery.
     pub(crate) fn due(&mut self, now_ms: u64) -> Vec<Flight> {
         let mut due = Vec::new();
         while self.flights.front().is_some_and(|flight| flight.due_ms <= now_ms) {
@@ -163,7 +164,7 @@ impl Network {
         due
     }
 
-    /// Sends on what was held back between two nodes.
+    /// Stops holding messages from `from` to `to`, and sends the held messages.
     pub(crate) fn release(&mut self, now_ms: u64, from: char, to: char) -> Vec<PeerMessage> {
         self.rules.retain(|rule| !(rule.fate == Fate::Held && rule.from == from && rule.to == to));
         let pair = Rule { from, to, group: None, kind: None, fate: Fate::Held };
@@ -177,25 +178,26 @@ impl Network {
         messages
     }
 
-    /// A process died: nobody remembers what it said last.
+    /// Forgets the last messages to and from a crashed node, so that its next messages are not left out of the trace as
+    /// repeats.
     pub(crate) fn forget(&mut self, letter: char) {
         self.heartbeats.retain(|(from, to, _), _| *from != letter && *to != letter);
-        self.answers.retain(|(from, to, _), _| *from != letter && *to != letter);
-        self.pointers.retain(|(from, to, _), _| *from != letter && *to != letter);
+        self.acks.retain(|(from, to, _), _| *from != letter && *to != letter);
+        self.redirects.retain(|(from, to, _), _| *from != letter && *to != letter);
     }
 
-    pub(crate) fn greeted(&self, from: char, to: char, boots: (u64, u64)) -> bool {
-        self.greeted.contains(&(from, to, boots))
+    pub(crate) fn connected(&self, from: char, to: char, boots: (u64, u64)) -> bool {
+        self.connected.contains(&(from, to, boots))
     }
 
-    pub(crate) fn greet(&mut self, from: char, to: char, boots: (u64, u64)) {
-        self.greeted.insert((from, to, boots));
-        self.greeted.insert((to, from, (boots.1, boots.0)));
+    pub(crate) fn handshake(&mut self, from: char, to: char, boots: (u64, u64)) {
+        self.connected.insert((from, to, boots));
+        self.connected.insert((to, from, (boots.1, boots.0)));
     }
 }
 
-/// Turns a bit in the middle of a snapshot's piece.
-fn damage(message: &mut PeerMessage) {
+/// Flips a bit in the middle of a snapshot chunk.
+fn corrupt(message: &mut PeerMessage) {
     if let PeerMessage::Replica { envelope } = message
         && let Message::SnapshotChunk { piece, .. } = &mut envelope.message
         && !piece.chunk.is_empty()

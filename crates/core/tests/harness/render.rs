@@ -1,28 +1,34 @@
-//! Terse words for what happens between, on and at nodes.
+//! Formats messages, log records and replies for the trace of a golden test.
 //!
-//! Nodes are letters, learners small ones; `A.3` is A's third incarnation (the first is not named). `2@B` is a ballot,
-//! `c3` a configuration's version, `v2` a range's, `d7` "decided up to slot 7". Clocks, leases and versions of keys are left
-//! out.
+//! | notation | meaning |
+//! | --- | --- |
+//! | `A`, `a` | node A; lower case marks a learner |
+//! | `A.3` | incarnation 3 of A's replica; incarnation 1 has no suffix |
+//! | `2@B` | the ballot of B in round 2 |
+//! | `c3`, `v2` | configuration version 3, range version 2 |
+//! | `d7` | decided up to slot 7 |
+//! | `g2` | the second group to appear; lines about g1 have no group prefix |
+//! | `g1.5` | the group operation that g1 began at slot 5 |
+//! | `[80 -)` | a key range in hexadecimal; `-` is the ring's first position |
 //!
-//! Groups are `g1`, `g2`, .. in the order in which they are first seen. What is of the first group does not name it. `g1.5` is
-//! the operation that g1 began at slot 5. Boundaries of the ring are hexadecimal, and `-` is its first position.
+//! The trace omits clocks, leases and key versions.
 
 use bytes::Bytes;
 use scatter_core::codec::Decode;
 use scatter_core::command::{Command, Operation, Outcome};
 use scatter_core::durable::{Binding, NodeRecord, Write};
 use scatter_core::effects::{Refused, Reply};
-use scatter_core::entry::{Entry, EntryKind, Room};
+use scatter_core::entry::{DiskSpace, Entry, EntryKind};
 use scatter_core::group::{Configuration, GroupState, Link, Role};
 use scatter_core::message::{Message, PeerMessage, Refusal, Ticket};
-use scatter_core::ops::messages::{GroupEnvelope, GroupMessage, Standing, Vote};
-use scatter_core::ops::{Begin, Decide, OperationId, Pending, Prepare, Recover, Resolve, Split, Takeover};
+use scatter_core::ops::messages::{GroupEnvelope, GroupMessage, TransferStatus, Vote};
+use scatter_core::ops::{Begin, Decide, OperationId, Pending, Prepare, RangeTransfer, Recover, Resolve, Split};
 use scatter_core::policy::GroupLoad;
 use scatter_core::ring::{KeyRange, Position};
 use scatter_core::types::{Ballot, FeatureLevel, GroupId, Incarnation, NodeId, Slot};
 use std::cell::RefCell;
 
-/// What groups are called.
+/// Short names for groups, assigned in order of appearance.
 #[derive(Default)]
 pub(crate) struct Names {
     groups: RefCell<Vec<GroupId>>,
@@ -38,17 +44,17 @@ impl Names {
         })
     }
 
-    /// `g2`.
+    /// Returns a group's short name, such as `g2`.
     pub(crate) fn of(&self, group: GroupId) -> String {
         format!("g{}", self.number(group) + 1)
     }
 
-    /// What stands before something that is of a group: nothing, if it is the first.
+    /// Returns the line prefix for a group, which is empty for the first group.
     pub(crate) fn before(&self, group: GroupId) -> String {
         if self.number(group) == 0 { String::new() } else { format!("{}: ", self.of(group)) }
     }
 
-    /// The group that is called so.
+    /// Looks up a group by its short name.
     pub(crate) fn group(&self, name: &str) -> Option<GroupId> {
         let number: usize = name.strip_prefix('g')?.parse().ok()?;
         self.groups.borrow().get(number - 1).copied()
@@ -63,9 +69,9 @@ impl Names {
         format!("{} {} v{range_version} c{configuration_version}", self.of(*group), range(it))
     }
 
-    fn takeover(&self, takeover: &Takeover) -> String {
-        let what = if takeover.merge { "all".to_owned() } else { range(&takeover.moving) };
-        format!("{what} of {}", self.of(takeover.loser))
+    fn range_transfer(&self, transfer: &RangeTransfer) -> String {
+        let what = if transfer.merge { "all".to_owned() } else { range(&transfer.moving) };
+        format!("{what} of {}", self.of(transfer.source))
     }
 }
 
@@ -77,28 +83,29 @@ pub(crate) fn range(range: &KeyRange) -> String {
     format!("[{} {})", position(&range.start), position(&range.end))
 }
 
-/// What a group has and what it is about, but for what every group has that is alone.
+/// Formats a group's key range, its pending operation, and the number of transfer outcomes in its outbox. Omits any of
+/// the three that has its initial value.
 pub(crate) fn shape(names: &Names, state: &GroupState) -> String {
     let mut words = String::new();
     if !state.range.is_whole() || state.range_version.0 > 1 {
         words.push_str(&format!(", {} v{}", range(&state.range), state.range_version));
     }
     match &state.pending {
-        Some(Pending::Gains { operation, .. }) => {
-            words.push_str(&format!(", gains by {}", names.operation(*operation)))
+        Some(Pending::Target { operation, .. }) => {
+            words.push_str(&format!(", target of {}", names.operation(*operation)))
         }
-        Some(Pending::Loses { operation, takeover, .. }) => {
-            words.push_str(&format!(", sealed {} by {}", range(&takeover.moving), names.operation(*operation)));
+        Some(Pending::Source { operation, transfer, .. }) => {
+            words.push_str(&format!(", sealed {} by {}", range(&transfer.moving), names.operation(*operation)));
         }
         None => {}
     }
     if !state.outbox.is_empty() {
-        words.push_str(&format!(", owes {}", state.outbox.len()));
+        words.push_str(&format!(", outbox {}", state.outbox.len()));
     }
     words
 }
 
-/// The letter of a node: ids count from 1.
+/// Returns the letter for a node id; 1 is `A`.
 pub(crate) fn letter(node: NodeId) -> char {
     char::from(b'A' - 1 + u8::try_from(node.0).unwrap())
 }
@@ -138,7 +145,7 @@ fn command(bytes: Bytes) -> String {
         }
         Ok(Operation::Delete { key, .. }) => format!("delete {}", String::from_utf8_lossy(key.bytes())),
         Ok(Operation::Batch { .. }) => "batch".to_owned(),
-        Err(_) => "garbage".to_owned(),
+        Err(_) => "malformed".to_owned(),
     }
 }
 
@@ -150,20 +157,22 @@ pub(crate) fn entry(names: &Names, entry: &Entry) -> String {
             let commands: Vec<Bytes> = Decode::from_all(body).unwrap_or_default();
             commands.into_iter().map(command).collect::<Vec<_>>().join(" ")
         }
-        EntryKind::Configuration => Configuration::from_all(body).map_or("garbage".to_owned(), |it| configuration(&it)),
+        EntryKind::Configuration => {
+            Configuration::from_all(body).map_or("malformed".to_owned(), |it| configuration(&it))
+        }
         EntryKind::Expire => "expire".to_owned(),
         EntryKind::FeatureLevel => {
-            FeatureLevel::from_all(body).map_or("garbage".to_owned(), |it| format!("level {it}"))
+            FeatureLevel::from_all(body).map_or("malformed".to_owned(), |it| format!("level {it}"))
         }
         EntryKind::Links
         | EntryKind::Split
-        | EntryKind::Begin
-        | EntryKind::Prepare
-        | EntryKind::Decide
-        | EntryKind::Resolve
+        | EntryKind::TransferBegin
+        | EntryKind::TransferPrepare
+        | EntryKind::TransferDecide
+        | EntryKind::TransferResolve
         | EntryKind::Settle
-        | EntryKind::Recover => between_groups_entry(names, entry.kind, body).unwrap_or("garbage".to_owned()),
-        EntryKind::Correct => "correct".to_owned(),
+        | EntryKind::Recover => between_groups_entry(names, entry.kind, body).unwrap_or("malformed".to_owned()),
+        EntryKind::Correct => "correct counters".to_owned(),
     }
 }
 
@@ -183,16 +192,18 @@ fn between_groups_entry(names: &Names, kind: EntryKind, body: Bytes) -> Option<S
             let survivors: String = survivors.into_iter().map(letter).collect();
             format!("recover as {} with {survivors}, {} leads", names.of(child), letter(leader))
         }
-        EntryKind::Begin => format!("begin to take {}", names.takeover(&Begin::from_all(body).ok()?.takeover)),
-        EntryKind::Prepare => {
-            let Prepare { operation, takeover, .. } = Prepare::from_all(body).ok()?;
-            format!("prepare {}, {}", names.operation(operation), names.takeover(&takeover))
+        EntryKind::TransferBegin => {
+            format!("begin transfer of {}", names.range_transfer(&Begin::from_all(body).ok()?.transfer))
         }
-        EntryKind::Decide => {
+        EntryKind::TransferPrepare => {
+            let Prepare { operation, transfer, .. } = Prepare::from_all(body).ok()?;
+            format!("prepare {}, {}", names.operation(operation), names.range_transfer(&transfer))
+        }
+        EntryKind::TransferDecide => {
             let Decide { operation, commit } = Decide::from_all(body).ok()?;
             format!("{} {}", if commit.is_some() { "commit" } else { "abort" }, names.operation(operation))
         }
-        EntryKind::Resolve => {
+        EntryKind::TransferResolve => {
             let Resolve { operation, committed } = Resolve::from_all(body).ok()?;
             format!("resolve {}: {}", names.operation(operation), decided(committed))
         }
@@ -216,9 +227,9 @@ fn ticket(ticket: Option<Ticket>) -> String {
 fn refusal(refusal: Refusal) -> &'static str {
     match refusal {
         Refusal::Promised => "promised",
-        Refusal::Lease => "a lease stands",
-        Refusal::Configuration => "a later configuration",
-        Refusal::NoRoom => "no room",
+        Refusal::Lease => "lease active",
+        Refusal::Configuration => "newer configuration",
+        Refusal::NoCapacity => "no capacity",
     }
 }
 
@@ -227,11 +238,11 @@ pub(crate) fn kind(message: &PeerMessage) -> &'static str {
         PeerMessage::Bind { .. } => "Bind",
         PeerMessage::Bound { .. } => "Bound",
         PeerMessage::Gossip { .. } => "Gossip",
-        PeerMessage::Cover { .. } => "Cover",
-        PeerMessage::Covered { .. } => "Covered",
-        PeerMessage::Beat { .. } => "Beat",
-        PeerMessage::Beaten { .. } => "Beaten",
-        PeerMessage::Uncovered { .. } => "Uncovered",
+        PeerMessage::HeartbeatSet { .. } => "HeartbeatSet",
+        PeerMessage::HeartbeatSetAck { .. } => "HeartbeatSetAck",
+        PeerMessage::NodeHeartbeat { .. } => "NodeHeartbeat",
+        PeerMessage::NodeHeartbeatAck { .. } => "NodeHeartbeatAck",
+        PeerMessage::HeartbeatSetDropped { .. } => "HeartbeatSetDropped",
         PeerMessage::Replica { envelope } => match &envelope.message {
             Message::PreVote { .. } => "PreVote",
             Message::PreVoted { .. } => "PreVoted",
@@ -245,12 +256,12 @@ pub(crate) fn kind(message: &PeerMessage) -> &'static str {
             Message::Truncated { .. } => "Truncated",
             Message::SnapshotPull { .. } => "SnapshotPull",
             Message::SnapshotChunk { .. } => "SnapshotChunk",
-            Message::HandOver { .. } => "HandOver",
+            Message::TransferLeader { .. } => "TransferLeader",
             Message::AskMembership { .. } => "AskMembership",
             Message::Membership { .. } => "Membership",
             Message::Merged { .. } => "Merged",
-            Message::ReadAsk { .. } => "ReadAsk",
-            Message::ReadVouch { .. } => "ReadVouch",
+            Message::ReadIndex { .. } => "ReadIndex",
+            Message::ReadIndexReply { .. } => "ReadIndexReply",
         },
         PeerMessage::Group { envelope } => match &envelope.message {
             GroupMessage::Inspect => "Inspect",
@@ -260,20 +271,20 @@ pub(crate) fn kind(message: &PeerMessage) -> &'static str {
             GroupMessage::Voted { .. } => "Voted",
             GroupMessage::Resolve { .. } => "Resolve",
             GroupMessage::Resolved { .. } => "Resolved",
-            GroupMessage::Ask { .. } => "Ask",
-            GroupMessage::Answer { .. } => "Answer",
+            GroupMessage::QueryOutcome { .. } => "QueryOutcome",
+            GroupMessage::OutcomeReply { .. } => "OutcomeReply",
             GroupMessage::Neighbour { .. } => "Neighbour",
             GroupMessage::Moved { .. } => "Moved",
-            GroupMessage::Heard { .. } => "Heard",
-            GroupMessage::Look { .. } => "Look",
-            GroupMessage::Seen { .. } => "Seen",
+            GroupMessage::NeighbourAck { .. } => "NeighbourAck",
+            GroupMessage::Probe { .. } => "Probe",
+            GroupMessage::ProbeReply { .. } => "ProbeReply",
         },
         PeerMessage::Gone { .. } => "Gone",
     }
 }
 
-/// The group that a message is for, if it is for one.
-pub(crate) fn addressed(message: &PeerMessage) -> Option<GroupId> {
+/// Returns the message's destination group, if it has one.
+pub(crate) fn destination(message: &PeerMessage) -> Option<GroupId> {
     match message {
         PeerMessage::Replica { envelope } => Some(envelope.to.group),
         PeerMessage::Group { envelope } => Some(envelope.to),
@@ -281,11 +292,11 @@ pub(crate) fn addressed(message: &PeerMessage) -> Option<GroupId> {
         PeerMessage::Bind { .. }
         | PeerMessage::Bound { .. }
         | PeerMessage::Gossip { .. }
-        | PeerMessage::Cover { .. }
-        | PeerMessage::Covered { .. }
-        | PeerMessage::Beat { .. }
-        | PeerMessage::Beaten { .. }
-        | PeerMessage::Uncovered { .. } => None,
+        | PeerMessage::HeartbeatSet { .. }
+        | PeerMessage::HeartbeatSetAck { .. }
+        | PeerMessage::NodeHeartbeat { .. }
+        | PeerMessage::NodeHeartbeatAck { .. }
+        | PeerMessage::HeartbeatSetDropped { .. } => None,
     }
 }
 
@@ -298,20 +309,20 @@ pub(crate) fn message(names: &Names, message: &PeerMessage) -> String {
     let kind = kind(message);
     let (before, rest) = match message {
         PeerMessage::Gossip { .. } => (String::new(), String::new()),
-        PeerMessage::Cover { groups, .. } => {
+        PeerMessage::HeartbeatSet { groups, .. } => {
             let groups: Vec<String> = groups.iter().map(|covered| names.of(covered.group)).collect();
             (String::new(), groups.join(" "))
         }
-        PeerMessage::Covered { without, .. } => {
+        PeerMessage::HeartbeatSetAck { without, .. } => {
             let without: Vec<String> = without.iter().map(|group| names.of(*group)).collect();
             (
                 String::new(),
                 if without.is_empty() { "all".to_owned() } else { format!("all but {}", without.join(" ")) },
             )
         }
-        PeerMessage::Beat { .. } | PeerMessage::Beaten { .. } | PeerMessage::Uncovered { .. } => {
-            (String::new(), String::new())
-        }
+        PeerMessage::NodeHeartbeat { .. }
+        | PeerMessage::NodeHeartbeatAck { .. }
+        | PeerMessage::HeartbeatSetDropped { .. } => (String::new(), String::new()),
         PeerMessage::Bind { binding: it } | PeerMessage::Bound { binding: it } => (String::new(), binding(it)),
         PeerMessage::Replica { envelope } => {
             (names.before(envelope.to.group), between_replicas(names, &envelope.message))
@@ -336,11 +347,11 @@ fn between_groups(names: &Names, message: &GroupMessage) -> String {
             format!("{{{}}}, {} leads", members.join(" "), letter(*leader))
         }
         GroupMessage::Prepare { prepare } => {
-            format!("{}, {}", names.operation(prepare.operation), names.takeover(&prepare.takeover))
+            format!("{}, {}", names.operation(prepare.operation), names.range_transfer(&prepare.transfer))
         }
         GroupMessage::Voted { operation, vote } => {
             let vote = match vote {
-                Vote::Yes { surrender } => format!("yes, sealed at {}", surrender.seal),
+                Vote::Yes { sealed_range } => format!("yes, sealed at {}", sealed_range.seal),
                 Vote::No { reason } => format!("no, {reason}"),
             };
             format!("{}: {vote}", names.operation(*operation))
@@ -348,33 +359,33 @@ fn between_groups(names: &Names, message: &GroupMessage) -> String {
         GroupMessage::Resolve { operation, committed } => {
             format!("{}: {}", names.operation(*operation), decided(*committed))
         }
-        GroupMessage::Resolved { operation } | GroupMessage::Ask { operation } => names.operation(*operation),
-        GroupMessage::Answer { operation, standing } => {
-            let standing = match standing {
-                Standing::Undecided => "undecided".to_owned(),
-                Standing::Committed { at } => decided(Some(*at)),
-                Standing::Aborted => decided(None),
+        GroupMessage::Resolved { operation } | GroupMessage::QueryOutcome { operation } => names.operation(*operation),
+        GroupMessage::OutcomeReply { operation, status } => {
+            let status = match status {
+                TransferStatus::Undecided => "undecided".to_owned(),
+                TransferStatus::Committed { at } => decided(Some(*at)),
+                TransferStatus::Aborted => decided(None),
             };
-            format!("{}: {standing}", names.operation(*operation))
+            format!("{}: {status}", names.operation(*operation))
         }
         GroupMessage::Neighbour { link } => names.link(link),
         GroupMessage::Moved { configuration: it } => configuration(it),
-        GroupMessage::Heard { of, known, link } => {
-            let known = if *known { "is known" } else { "say it again" };
-            format!("{} {known}, I am {}", names.link(of), names.link(link))
+        GroupMessage::NeighbourAck { of, known, link } => {
+            let known = if *known { "is known" } else { "is not applied yet" };
+            format!("{} {known}, sender {}", names.link(of), names.link(link))
         }
-        GroupMessage::Look { level, load: it, .. } => format!("level {level}, I {}", load(*it)),
-        GroupMessage::Seen { level, own, link, load: it } => {
-            let link = link.as_ref().map_or_else(|| "nobody".to_owned(), |link| names.link(&link.link()));
-            format!("level {level} is {link}, I am {} and {}", names.link(&own.link()), load(*it))
+        GroupMessage::Probe { level, load: it, .. } => format!("level {level}, {}", load(*it)),
+        GroupMessage::ProbeReply { level, own, link, load: it } => {
+            let link = link.as_ref().map_or_else(|| "unknown".to_owned(), |link| names.link(&link.link()));
+            format!("level {level} is {link}, sender {}, {}", names.link(&own.link()), load(*it))
         }
     }
 }
 
 fn load(load: Option<GroupLoad>) -> String {
     load.map_or_else(
-        || "do not know my load".to_owned(),
-        |load| format!("hold {} bytes at {} a second", load.bytes, load.operations_per_second),
+        || "load unknown".to_owned(),
+        |load| format!("load {} bytes, {} ops/s", load.bytes, load.operations_per_second),
     )
 }
 
@@ -396,44 +407,46 @@ fn between_replicas(names: &Names, message: &Message) -> String {
                 .collect();
             format!("{} d{decided}{}", ballot(*it), accepted.join(""))
         }
-        Message::Accept { ballot: it, first, entries: list, decided, press, .. } => {
-            let presses = if *press >= *first && !list.is_empty() { ", presses" } else { "" };
+        Message::Accept { ballot: it, first, entries: list, decided, use_reserve_through, .. } => {
+            let reserve = if *use_reserve_through >= *first && !list.is_empty() { ", use reserve" } else { "" };
             match list.len() {
-                0 => format!("{} nothing d{decided}", ballot(*it)),
+                0 => format!("{} heartbeat d{decided}", ballot(*it)),
                 count => {
-                    format!("{} {} {} d{decided}{presses}", ballot(*it), slots(*first, count), entries(names, list))
+                    format!("{} {} {} d{decided}{reserve}", ballot(*it), slots(*first, count), entries(names, list))
                 }
             }
         }
-        Message::Accepted { ballot: it, through, want, room, .. } => {
-            let want = want.map(|slot| format!(", wants {slot}")).unwrap_or_default();
-            let room = match room {
-                Room::Reserve => ", full",
-                Room::Removals => ", short",
-                Room::Enough => "",
+        Message::Accepted { ballot: it, through, resend_from, disk_space, .. } => {
+            let resend_from = resend_from.map(|slot| format!(", resend from {slot}")).unwrap_or_default();
+            let disk_space = match disk_space {
+                DiskSpace::Reserve => ", disk full",
+                DiskSpace::Removals => ", disk low",
+                DiskSpace::Enough => "",
             };
-            format!("{} through {through}{want}{room}", ballot(*it))
+            format!("{} through {through}{resend_from}{disk_space}", ballot(*it))
         }
         Message::CatchUp { first } => format!("from {first}"),
         Message::Decided { first, entries: list, decided } => {
             format!("{} {} d{decided}", slots(*first, list.len()), entries(names, list))
         }
         Message::Truncated { through } => format!("through {through}"),
-        Message::SnapshotPull { cursor, .. } => {
-            if cursor.is_some() { "the next piece" } else { "the first piece" }.to_owned()
-        }
+        Message::SnapshotPull { cursor, .. } => if cursor.is_some() { "next chunk" } else { "first chunk" }.to_owned(),
         Message::SnapshotChunk { piece, .. } => format!("of slot {}", piece.slot),
-        Message::HandOver { ticket: it } => format!("releases {}", ballot(it.ballot)),
+        Message::TransferLeader { ticket: it } => format!("releases {}", ballot(it.ballot)),
         Message::AskMembership { configuration } => format!("c{configuration}"),
         Message::Membership { configuration: it } => configuration(it),
         Message::Merged { decided } => format!("d{decided}"),
-        Message::ReadAsk { ballot: it, ask, reads } => format!("{} ask {} for {reads}", ballot(*it), ask_number(*ask)),
-        Message::ReadVouch { ballot: it, ask, slot } => format!("{} ask {} d{slot}", ballot(*it), ask_number(*ask)),
+        Message::ReadIndex { ballot: it, number, reads } => {
+            format!("{} request {}, reads {reads}", ballot(*it), request_number(*number))
+        }
+        Message::ReadIndexReply { ballot: it, number, slot } => {
+            format!("{} request {} d{slot}", ballot(*it), request_number(*number))
+        }
     }
 }
 
-/// An ask number as the boot of its process and a count.
-fn ask_number(ask: u64) -> String {
+/// Formats a ReadIndex request number as `boot.counter`.
+fn request_number(ask: u64) -> String {
     const COUNT_BITS: u32 = 44;
     format!("{}.{}", ask >> COUNT_BITS, ask % (1 << COUNT_BITS))
 }
@@ -441,21 +454,23 @@ fn ask_number(ask: u64) -> String {
 fn node_record(record: &NodeRecord) -> String {
     let bound = record.binding.as_ref().map(|it| format!(", bound to {}", binding(it))).unwrap_or_default();
     let member = if record.cluster.is_some() { ", in a cluster" } else { "" };
-    let given_up = if record.given_up { ", id given up" } else { "" };
+    let given_up = if record.given_up { ", id abandoned" } else { "" };
     format!("boot {}{bound}{member}{given_up}", record.boot)
 }
 
 pub(crate) fn write(names: &Names, write: &Write) -> String {
     let (group, words) = match write {
         Write::Node { record } => return node_record(record),
-        Write::Peer { record } if record.condemned => return format!("peer {} condemned", letter(record.node)),
+        Write::Peer { record } if record.fenced => return format!("peer {} fenced", letter(record.node)),
         Write::Peer { record } => return format!("peer {} boot {}", letter(record.node), record.boot),
         Write::Create { replica, after, inviter } => {
             let inviter =
                 inviter.map(|by| format!(", invited by {}", name(by.node, by.incarnation))).unwrap_or_default();
             (replica.group, format!("create {} after {after}{inviter}", name(replica.node, replica.incarnation)))
         }
-        Write::Hard { group, state } => (*group, format!("promised {} d{}", ballot(state.promised), state.decided)),
+        Write::HardState { group, state } => {
+            (*group, format!("promised {} d{}", ballot(state.promised), state.decided))
+        }
         Write::Accept { group, ballot: it, first, entries: list } => {
             (*group, format!("accept {} {} {}", ballot(*it), slots(*first, list.len()), entries(names, list)))
         }
@@ -463,7 +478,7 @@ pub(crate) fn write(names: &Names, write: &Write) -> String {
         Write::Tombstone { replica, removed_by, merged, .. } => {
             let why = match merged {
                 Some(merger) => format!("merged into {} at {}", names.of(merger.into), merger.at),
-                None => format!("c{removed_by} does without it"),
+                None => format!("removed by c{removed_by}"),
             };
             (replica.group, format!("tombstone {} ({why})", name(replica.node, replica.incarnation)))
         }
@@ -474,18 +489,18 @@ pub(crate) fn write(names: &Names, write: &Write) -> String {
 pub(crate) fn reply(names: &Names, reply: &Reply) -> String {
     match reply {
         Reply::Done => "done".to_owned(),
-        Reply::Born { child } => format!("done, {} is born", names.of(*child)),
-        Reply::Lost => "lost, may or may not be applied".to_owned(),
+        Reply::GroupCreated { child } => format!("done, created {}", names.of(*child)),
+        Reply::Lost => "outcome unknown".to_owned(),
         Reply::ReadNow { .. } => "read now".to_owned(),
         Reply::Refused(refused) => match refused {
-            Refused::NoReplica => "refused, no replica here".to_owned(),
-            Refused::NotLeader { leader: None } => "refused, not the leader".to_owned(),
-            Refused::NotLeader { leader: Some((node, _)) } => format!("refused, {} leads", letter(*node)),
-            Refused::Overloaded => "refused, overloaded".to_owned(),
-            Refused::DiskFull => "refused, the disk is full".to_owned(),
-            Refused::Invalid(why) => format!("refused, {why}"),
-            Refused::GivenUp(why) => format!("given up, {why}"),
-            Refused::Later(why) => format!("not now, {why}"),
+            Refused::NoReplica => "rejected, no replica here".to_owned(),
+            Refused::NotLeader { leader: None } => "rejected, not the leader".to_owned(),
+            Refused::NotLeader { leader: Some((node, _)) } => format!("rejected, {} leads", letter(*node)),
+            Refused::Overloaded => "rejected, overloaded".to_owned(),
+            Refused::DiskFull => "rejected, the disk is full".to_owned(),
+            Refused::Invalid(why) => format!("rejected, {why}"),
+            Refused::GivenUp(why) => format!("abandoned, {why}"),
+            Refused::Later(why) => format!("retry later, {why}"),
         },
     }
 }

@@ -3,7 +3,8 @@
 use parking_lot::Mutex;
 use std::time::{Duration, Instant};
 
-/// A step that takes this long, retries included, makes the node unready.
+/// The node reports itself as not ready once the apply thread has spent this long on one step, such as a job or a store
+/// operation with all its retries.
 pub(super) const STALL_LIMIT: Duration = Duration::from_secs(5);
 
 /// The start of the thread's current step, or `None` while it waits for work.
@@ -19,7 +20,7 @@ impl Progress {
         *self.0.lock() = None;
     }
 
-    /// The duration of the current step, if it has reached the limit.
+    /// Returns the duration of the current step if it has reached [`STALL_LIMIT`].
     pub(super) fn stalled_for(&self, now: Instant) -> Option<Duration> {
         self.0.lock().map(|since| now.duration_since(since)).filter(|time| *time >= STALL_LIMIT)
     }

@@ -1,82 +1,82 @@
-//! Linearizable reads that the read word did not let through: they wait until a majority has confirmed that this node
-//! leads.
+//! ReadIndex reads: linearizable reads without a lease wait here until a majority has confirmed the leader.
 //!
 //! ```text
-//! HTTP worker              loop                            followers
-//!   | may I read? ---------> | [all who ask in this turn]      |
-//!   | may I read? ---------> | --------- one round ----------> |
+//! HTTP worker              driver                          followers
+//!   | read ----------------> | [batch of one iteration]        |
+//!   | read ----------------> | ----- one ReadIndex round ----> |
 //!   |                        | <------------------------------ |
-//!   | <-- both may --------- |
+//!   | <-- both confirmed --- |
 //!   | reads the store        |
 //! ```
 //!
-//! All who ask during one turn of the loop are one read to the core. Who stands beside the loop reads by himself when he may; for
-//! those who asked over the network the loop reads, as far as memory and [`TURN_BYTES`] go.
+//! All reads of a group in one event loop iteration form a single request to the core. After confirmation, tasks in
+//! this process, such as HTTP workers, read the store themselves. For clients on the peer port, the driver reads cached
+//! values, up to [`MAX_ITERATION_BYTES`] per iteration.
 //!
-//! Member reads take the same path at a voting follower. The core then asks the leader instead of running a round.
+//! Follower reads take the same path at a voting follower. The core then sends a ReadIndex request to the leader.
 
-use super::{Driver, Pending};
+use super::{Driver, PendingRequest};
 use crate::apply::{ApplyHandle, Job};
-use crate::events::{Leave, ReadAt, Reader, Waiter};
-use crate::follow::Step;
-use crate::service::{Here, failed};
-use crate::serving::{Depth, Served, Serving, Unread};
+use crate::events::{ReadAt, ReadGrant, Reader, Waiter, store_error_reply};
+use crate::request_trace::Step;
+use crate::service::LocalRead;
+use crate::serving::{ReadDepth, ReadError, ReplicaView, ServingState};
 use crate::transport::Responder;
 use scatter_core::Input;
 use scatter_core::config::ReadMode;
-use scatter_core::group::read_word::ReadWord;
+use scatter_core::group::read_gate::ReadGate;
 use scatter_core::ring::Key;
 use scatter_core::types::GroupId;
 use scatter_wire::{ReadSource, Refusal, ReplyBody};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// The most bytes that the loop reads in one turn. Reader threads take the rest.
-const TURN_BYTES: usize = 4 << 20;
+/// The maximum number of bytes that the driver reads in one iteration. Reader threads serve the remaining reads.
+const MAX_ITERATION_BYTES: usize = 4 << 20;
 
-/// The cost of a lookup, in bytes of a value.
+/// The fixed cost of a lookup, in bytes. This cost and the size of the value both count towards `MAX_ITERATION_BYTES`.
 const LOOKUP_BYTES: usize = 2 << 10;
 
-/// Who waits to read.
+/// The reads that are waiting for confirmation.
 #[derive(Default)]
-pub(super) struct Readers {
-    /// Those who came in the burst under way.
-    gathered: BTreeMap<(GroupId, ReadAt), Vec<Reader>>,
-    /// The part of [`TURN_BYTES`] that this turn has used.
-    turn_bytes: usize,
-    /// How many wait in all.
+pub(super) struct PendingReads {
+    /// The reads that arrived in this iteration.
+    batches: BTreeMap<(GroupId, ReadAt), Vec<Reader>>,
+    /// The part of [`MAX_ITERATION_BYTES`] used in this iteration.
+    iteration_bytes: usize,
+    /// The total number of waiting reads.
     pub(super) waiting: usize,
 }
 
 impl Driver {
-    /// Somebody wants to read.
-    pub(super) fn gather_reader(&mut self, group: GroupId, at: ReadAt, mut reader: Reader) {
-        reader.reach(Step::Handed);
+    /// Adds a read to this iteration's batch, or rejects it if too many reads are waiting.
+    pub(super) fn queue_read(&mut self, group: GroupId, at: ReadAt, mut reader: Reader) {
+        reader.record_step(Step::Submitted);
         if self.readers.waiting >= self.node.config().queue_reads {
-            return reader.refuse(|| ReplyBody::refused(Refusal::Overloaded));
+            return reader.reject(|| ReplyBody::refused(Refusal::Overloaded));
         }
         self.readers.waiting += 1;
-        self.readers.gathered.entry((group, at)).or_default().push(reader);
+        self.readers.batches.entry((group, at)).or_default().push(reader);
     }
 
-    /// Asks the core for all who came in this burst.
-    pub(super) fn ask_for_readers(&mut self) {
-        self.readers.turn_bytes = 0;
-        for ((group, at), readers) in std::mem::take(&mut self.readers.gathered) {
+    /// Submits this iteration's reads to the core.
+    pub(super) fn submit_reads(&mut self) {
+        self.readers.iteration_bytes = 0;
+        for ((group, at), readers) in std::mem::take(&mut self.readers.batches) {
             let reads = u32::try_from(readers.len()).unwrap_or(u32::MAX);
-            let request = self.request(Pending::Read(readers, group));
+            let request = self.register_request(PendingRequest::Read(readers, group));
             self.step(match at {
                 ReadAt::Leader => Input::Read { request, group },
                 ReadAt::Voter => Input::MemberRead { request, group, reads },
             });
-            if self.behind.holds(group) && self.node.awaits_apply_for_read(group) {
-                self.release_behind();
+            if self.deferred.holds(group) && self.node.awaits_apply_for_read(group) {
+                self.release_deferred();
             }
         }
     }
 
-    /// They may read.
-    pub(super) fn let_read(&mut self, group: GroupId, readers: Vec<Reader>) {
+    /// Serves a batch of reads that the core has confirmed.
+    pub(super) fn serve_reads(&mut self, group: GroupId, readers: Vec<Reader>) {
         self.readers.waiting -= readers.len();
         let leads = self.leadership.get(&group).is_some_and(|known| known.leader == Some(self.node.id()));
         let source = match self.node.config().read_mode {
@@ -84,98 +84,110 @@ impl Driver {
             ReadMode::Quorum => ReadSource::Member,
             ReadMode::Lease => ReadSource::MemberInLeaseMode,
         };
-        let (mut served, mut word, mut beside) = (None, None, Vec::new());
+        let (mut replica, mut gate, mut local_tasks) = (None, None, Vec::new());
         for mut reader in readers {
-            reader.reach(Step::Decided);
+            reader.record_step(Step::Decided);
             match reader {
-                Reader::Beside(reader) => beside.push(reader),
-                Reader::Lists(told) => drop(told.send(Ok(source))),
-                Reader::Asks(key, waiter) => {
-                    let served = served.get_or_insert_with(|| self.serving.group(group));
-                    let Some(word) = word.get_or_insert_with(|| self.node.read_word(group)).clone() else {
+                Reader::Task(reader) => local_tasks.push(reader),
+                Reader::Scan(sender) => drop(sender.send(Ok(source))),
+                Reader::Client(key, waiter) => {
+                    let replica = replica.get_or_insert_with(|| self.serving.group(group));
+                    let Some(gate) = gate.get_or_insert_with(|| self.node.read_gate(group)).clone() else {
                         waiter.answer(ReplyBody::refused(Refusal::NotOwner));
                         continue;
                     };
-                    match served {
-                        Some(served) => {
-                            let permit = Permit { served: served.clone(), word, source };
-                            self.read_for(permit, key, waiter);
+                    match replica {
+                        Some(replica) => {
+                            let permit = Permit { replica: replica.clone(), gate, source };
+                            self.serve_read(permit, key, waiter);
                         }
-                        None => self.apply.push(Job::Read(group, word, key, waiter)),
+                        None => self.apply.push(Job::Read(group, gate, key, waiter)),
                     }
                 }
             }
         }
-        Leave::give(beside);
+        ReadGrant::send_to_all(local_tasks);
     }
 
-    fn read_for(&mut self, permit: Permit, key: Key, waiter: Waiter) {
+    fn serve_read(&mut self, permit: Permit, key: Key, waiter: Waiter) {
         let Self { serving, apply, readers, .. } = self;
-        if readers.turn_bytes < TURN_BYTES {
-            readers.turn_bytes += LOOKUP_BYTES + permit.read(serving, apply, Depth::Memory, key, waiter);
+        if readers.iteration_bytes < MAX_ITERATION_BYTES {
+            readers.iteration_bytes += LOOKUP_BYTES + permit.read(serving, apply, ReadDepth::Memory, key, waiter);
         } else {
-            serving.read_later(waiter, permit.deferred(serving, apply, Depth::Memory, key));
+            serving.read_later(waiter, permit.deferred(serving, apply, ReadDepth::Memory, key));
         }
     }
 
-    /// They may not read.
-    pub(super) fn refuse_readers(&mut self, readers: Vec<Reader>, why: impl Fn(&Self) -> ReplyBody) {
+    /// Rejects a batch of reads.
+    pub(super) fn reject_reads(&mut self, readers: Vec<Reader>, why: impl Fn(&Self) -> ReplyBody) {
         self.readers.waiting -= readers.len();
         for reader in readers {
-            reader.refuse(|| why(self));
+            reader.reject(|| why(self));
         }
     }
 }
 
 /// The core's permission to read at one replica.
 struct Permit {
-    served: Arc<Served>,
-    /// Identifies the replica.
-    word: Arc<ReadWord>,
+    replica: Arc<ReplicaView>,
+    /// The read gate of the replica that confirmed the read. A replica that is removed and re-added gets a new gate.
+    gate: Arc<ReadGate>,
     source: ReadSource,
 }
 
 impl Permit {
-    /// Reads a key and answers, or passes the read on: to a reader thread if it must wait, and to the apply thread if
-    /// its data is moving. Returns the bytes that it read.
-    fn read(self, serving: &Arc<Serving>, apply: &ApplyHandle, depth: Depth, key: Key, mut waiter: Waiter) -> usize {
-        match serving.read_confirmed(&self.served, &key, depth) {
+    /// Reads a key and replies. A read that would block on the disk is passed to a reader thread. If the replica's data
+    /// is being moved, for example by a range transfer, the read is passed to the apply thread. Returns the number of
+    /// bytes read.
+    fn read(
+        self,
+        serving: &Arc<ServingState>,
+        apply: &ApplyHandle,
+        depth: ReadDepth,
+        key: Key,
+        mut waiter: Waiter,
+    ) -> usize {
+        match serving.read_confirmed(&self.replica, &key, depth) {
             Ok(found) => {
                 let bytes = found.as_ref().map_or(0, |found| found.value.len());
                 if waiter.try_reserve(bytes) {
-                    serving.on_read(&self.served, &key, self.source);
-                    waiter.answer(Here::confirmed(self.served, found, self.source).into_reply());
+                    serving.on_read(&self.replica, &key, self.source);
+                    waiter.answer(LocalRead::confirmed(self.replica, found, self.source).into_reply());
                 } else {
-                    serving.read_with_room(bytes, waiter, self.deferred(serving, apply, Depth::Memory, key));
+                    serving.read_after_reserving(bytes, waiter, self.deferred(serving, apply, ReadDepth::Memory, key));
                 }
                 return bytes;
             }
-            Err(Unread::Failed(error)) => waiter.answer(failed(&error)),
-            Err(Unread::Barred) => {
-                // The apply thread may lag, and other reads need the room meanwhile.
+            Err(ReadError::Failed(error)) => waiter.answer(store_error_reply(&error)),
+            Err(ReadError::NotPermitted) => {
+                // Release the space reserved in the connection's flow control window. The apply thread may take a long
+                // time, and other reads can use the space meanwhile.
                 waiter.responder().into_iter().for_each(Responder::release);
-                apply.push(Job::Read(self.served.group, self.word, key, waiter));
+                apply.push(Job::Read(self.replica.group, self.gate, key, waiter));
             }
-            Err(Unread::NotInMemory) => serving.read_later(waiter, self.deferred(serving, apply, Depth::Disk, key)),
+            Err(ReadError::NotInMemory) => {
+                serving.read_later(waiter, self.deferred(serving, apply, ReadDepth::Disk, key))
+            }
         }
         0
     }
 
-    /// [`Self::read`] for another thread.
+    /// Returns a closure that runs [`Self::read`] on another thread.
     fn deferred(
         self,
-        serving: &Arc<Serving>,
+        serving: &Arc<ServingState>,
         apply: &ApplyHandle,
-        depth: Depth,
+        depth: ReadDepth,
         key: Key,
     ) -> impl FnOnce(Waiter) + use<> {
         let (serving, apply) = (serving.clone(), apply.clone());
         move |waiter| _ = self.refreshed(&serving).read(&serving, &apply, depth, key, waiter)
     }
 
-    /// The permit with the replica's current tablets. A change to any group republishes those of all groups.
-    fn refreshed(self, serving: &Serving) -> Self {
-        let current = serving.group(self.served.group).filter(|served| Arc::ptr_eq(&served.word, &self.word));
-        Self { served: current.unwrap_or(self.served), ..self }
+    /// Returns this permit with the most recently published `ReplicaView` of its replica. The old view can be outdated
+    /// even if this group is unchanged, because a change to any group replaces the views of all groups.
+    fn refreshed(self, serving: &ServingState) -> Self {
+        let current = serving.group(self.replica.group).filter(|replica| Arc::ptr_eq(&replica.gate, &self.gate));
+        Self { replica: current.unwrap_or(self.replica), ..self }
     }
 }

@@ -1,8 +1,8 @@
-//! Reads of one key, from this node's HTTP port and from clients.
+//! Serves single-key reads for the local HTTP API and for clients on the peer port.
 
-use super::{NodeService, failed, whole_milliseconds};
-use crate::events::{Event, ReadAt, Reader, Waiter};
-use crate::serving::{Depth, Served, Unread};
+use super::{NodeService, whole_milliseconds};
+use crate::events::{Event, ReadAt, Reader, Waiter, store_error_reply};
+use crate::serving::{ReadDepth, ReadError, ReplicaView};
 use crate::transport::Responder;
 use scatter_core::command::Found;
 use scatter_core::policy::is_leader_sample;
@@ -13,110 +13,116 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 
-/// How many more periods of patience a read waits for a replica that answers other reads. Under overload, a second
-/// attempt elsewhere would only add work.
+/// How many times `stalled` extends its wait while the local replica is serving other reads. Such a replica is
+/// overloaded but not stuck, so a second attempt on another node would only add work.
 const MAX_EXTENSIONS: u32 = 9;
 
-/// A read that was answered where it arrived.
+/// The result of a read served by a local replica.
 #[derive(Debug)]
-pub struct Here {
-    /// The group that answered.
-    pub served: Arc<Served>,
+pub struct LocalRead {
+    /// The replica that served the read.
+    pub replica: Arc<ReplicaView>,
     /// The key's entry, if the key exists.
     pub found: Option<Found>,
-    /// How it was answered.
+    /// How the read was served.
     pub path: ReadSource,
-    /// How old the answer may be; `None` if that is not known.
+    /// The maximum staleness of the result, or `None` if unknown.
     pub staleness: Option<Duration>,
 }
 
-impl Here {
-    /// An answer by leave of a majority.
-    pub(crate) fn confirmed(served: Arc<Served>, found: Option<Found>, path: ReadSource) -> Self {
-        Self { served, found, path, staleness: Some(Duration::ZERO) }
+impl LocalRead {
+    /// Creates the result of a read that was confirmed by a majority.
+    pub(crate) fn confirmed(replica: Arc<ReplicaView>, found: Option<Found>, path: ReadSource) -> Self {
+        Self { replica, found, path, staleness: Some(Duration::ZERO) }
     }
 
-    /// The size of the value.
+    /// Returns the size of the value in bytes.
     pub(crate) fn bytes(&self) -> usize {
         self.found.as_ref().map_or(0, |found| found.value.len())
     }
 
-    /// For those who asked over the network.
+    /// Converts the result to a wire reply.
     pub(crate) fn into_reply(self) -> ReplyBody {
-        let Self { served, found, path, staleness } = self;
-        let (group, epoch, stamp) = (served.group, served.epoch(), served.stamp());
-        let path = served.marked(path);
+        let Self { replica, found, path, staleness } = self;
+        let (group, epoch, stamp) = (replica.group, replica.epoch(), replica.revision());
+        let path = replica.marked(path);
         ReplyBody::Value { found, group, epoch, path, staleness_ms: staleness.map(whole_milliseconds), stamp }
     }
 }
 
 impl NodeService {
-    /// Whether this node is a voting follower of the group that owns a position.
+    /// Returns true if this node is a voting follower of the group that owns `position`.
     #[must_use]
-    pub fn follows_at(&self, position: &Position) -> bool {
+    pub fn is_follower_for(&self, position: &Position) -> bool {
         let groups = self.serving.groups.load();
         groups
             .owner_at(position)
-            .is_some_and(|served| served.has_voter(self.node()) && !self.serving.leads(self.node(), served.group))
+            .is_some_and(|replica| replica.has_voter(self.node()) && !self.serving.leads(self.node(), replica.group))
     }
 
-    /// Whether this node is a voter of the group that owns a key.
+    /// Returns true if this node is a voter of the group that owns `key`.
     #[must_use]
-    pub fn votes_for(&self, key: &Key) -> bool {
-        self.serving.find(key).is_some_and(|served| served.has_voter(self.node()))
+    pub fn is_voter_for(&self, key: &Key) -> bool {
+        self.serving.find(key).is_some_and(|replica| replica.has_voter(self.node()))
     }
 
     /// Serves a read from this node's replica: at once, or as soon as a majority has confirmed the leader. Returns
-    /// `None` if the replica cannot serve it, or if its disk takes longer than `within`. The wait for the majority has
-    /// no limit here; see [`Self::stalled`].
-    pub async fn read_here(&self, key: &Key, consistency: Consistency, within: Duration) -> Option<Here> {
-        let here = self.find_here(key, consistency, within).await?;
-        self.serving.on_read(&here.served, key, here.path);
-        Some(here)
+    /// `None` if the replica cannot serve the read, or if reading from disk takes longer than `within`. The wait for
+    /// the majority has no timeout. Callers detect a stuck read with [`Self::stalled`].
+    pub async fn read_local(&self, key: &Key, consistency: Consistency, within: Duration) -> Option<LocalRead> {
+        let local = self.find_local(key, consistency, within).await?;
+        self.serving.on_read(&local.replica, key, local.path);
+        Some(local)
     }
 
-    async fn find_here(&self, key: &Key, consistency: Consistency, within: Duration) -> Option<Here> {
-        let served = self.serving.find(key)?;
-        match self.look(&served, key, consistency, Depth::Memory) {
-            Ok(here) => return Some(here),
-            Err(Unread::Barred) => {}
-            Err(Unread::NotInMemory) => {
-                let (service, served, key) = (self.clone(), served.clone(), key.clone());
-                let read = move || service.look(&served, &key, consistency, Depth::Disk);
-                match self.unhurried(read, within).await? {
-                    Ok(here) => return Some(here),
-                    Err(Unread::Barred) => {}
-                    Err(Unread::Failed(_) | Unread::NotInMemory) => return None,
+    async fn find_local(&self, key: &Key, consistency: Consistency, within: Duration) -> Option<LocalRead> {
+        let replica = self.serving.find(key)?;
+        match self.read_directly(&replica, key, consistency, ReadDepth::Memory) {
+            Ok(local) => return Some(local),
+            Err(ReadError::NotPermitted) => {}
+            Err(ReadError::NotInMemory) => {
+                let (service, replica, key) = (self.clone(), replica.clone(), key.clone());
+                let read = move || service.read_directly(&replica, &key, consistency, ReadDepth::Disk);
+                match self.read_from_disk(read, within).await? {
+                    Ok(local) => return Some(local),
+                    Err(ReadError::NotPermitted) => {}
+                    Err(ReadError::Failed(_) | ReadError::NotInMemory) => return None,
                 }
             }
-            // The slow path repeats the failed read and reports the error.
-            Err(Unread::Failed(_)) => return None,
+            // The store error can be discarded here. Returning `None` causes a retry of the read through the node's
+            // embedded client, and that retry reports the error.
+            Err(ReadError::Failed(_)) => return None,
         }
-        let (at, source) = if self.serving.leads(self.node(), served.group) {
+        let (at, source) = if self.serving.leads(self.node(), replica.group) {
             (ReadAt::Leader, ReadSource::Quorum)
-        } else if consistency == Consistency::Linearizable && served.has_voter(self.node()) && !is_sample() {
+        } else if consistency == Consistency::Linearizable && replica.has_voter(self.node()) && !is_sample() {
             (ReadAt::Voter, ReadSource::Member)
         } else {
             return None;
         };
-        let (reader, leave) = oneshot::channel();
-        self.courier.send(Event::Read { group: served.group, at, reader: Reader::Beside(reader) });
-        // Others may wait for it to be passed on, which need not wait for the store.
-        drop(leave.await.ok()?);
-        let found = match self.serving.read_confirmed(&served, key, Depth::Memory) {
-            Err(Unread::NotInMemory) => {
-                let (serving, served, key) = (self.serving.clone(), served.clone(), key.clone());
-                self.unhurried(move || serving.read_confirmed(&served, &key, Depth::Disk), within).await?
+        let (reader, grant) = oneshot::channel();
+        self.batcher.send(Event::Read { group: replica.group, at, reader: Reader::Task(reader) });
+        // Dropping the `ReadGrant` wakes the other tasks whose reads were confirmed together with this read. Drop it
+        // before reading the store, so that those tasks need not wait.
+        drop(grant.await.ok()?);
+        let found = match self.serving.read_confirmed(&replica, key, ReadDepth::Memory) {
+            Err(ReadError::NotInMemory) => {
+                let (serving, replica, key) = (self.serving.clone(), replica.clone(), key.clone());
+                self.read_from_disk(move || serving.read_confirmed(&replica, &key, ReadDepth::Disk), within).await?
             }
             found => found,
         };
-        Some(Here::confirmed(served, found.ok()?, source))
+        Some(LocalRead::confirmed(replica, found.ok()?, source))
     }
 
-    /// Completes when a read of `key` has waited for `within`, or longer while the replica is busy with other reads.
+    /// Sleeps until the local replica that owns `key` appears to be stalled. A read that is still pending on that
+    /// replica should then also be sent to another node.
+    ///
+    /// Checks the replica at intervals of `within`, and returns after an interval in which the replica served no read.
+    /// Also returns after `MAX_EXTENSIONS` extra intervals, or once `deadline` is at most three intervals away.
     pub async fn stalled(&self, key: &Key, within: Duration, deadline: Instant) {
-        let served = self.serving.find(key);
-        let answered = || served.as_ref().map(|served| served.figures.reads());
+        let replica = self.serving.find(key);
+        let answered = || replica.as_ref().map(|replica| replica.stats.reads());
         for _ in 0..=MAX_EXTENSIONS {
             let before = answered();
             tokio::time::sleep(within).await;
@@ -126,8 +132,8 @@ impl NodeService {
         }
     }
 
-    /// Reads the disk, which may take as long as it likes. Nothing if that is too long.
-    async fn unhurried<T: Send + 'static>(
+    /// Runs `read` on a disk reader thread. Returns `None` if it takes longer than `within`.
+    async fn read_from_disk<T: Send + 'static>(
         &self,
         read: impl FnOnce() -> T + Send + 'static,
         within: Duration,
@@ -141,50 +147,59 @@ impl NodeService {
         tokio::time::timeout(within, answered).await.ok()?.ok()
     }
 
-    /// A read beside the loop, as up to date as possible.
-    fn look(&self, served: &Arc<Served>, key: &Key, consistency: Consistency, depth: Depth) -> Result<Here, Unread> {
-        match self.serving.read(served, key, depth) {
+    /// Tries a lease read, and then a stale read if `consistency` allows it. Neither involves the driver.
+    fn read_directly(
+        &self,
+        replica: &Arc<ReplicaView>,
+        key: &Key,
+        consistency: Consistency,
+        depth: ReadDepth,
+    ) -> Result<LocalRead, ReadError> {
+        match self.serving.read_with_lease(replica, key, depth) {
             Ok(found) => {
-                let (served, staleness) = (served.clone(), Some(Duration::ZERO));
-                return Ok(Here { served, found, path: ReadSource::Lease, staleness });
+                let (replica, staleness) = (replica.clone(), Some(Duration::ZERO));
+                return Ok(LocalRead { replica, found, path: ReadSource::Lease, staleness });
             }
-            Err(Unread::Barred) => {}
+            Err(ReadError::NotPermitted) => {}
             Err(other) => return Err(other),
         }
-        let most = match consistency {
-            Consistency::Linearizable => return Err(Unread::Barred),
+        let max_age = match consistency {
+            Consistency::Linearizable => return Err(ReadError::NotPermitted),
             Consistency::Bounded { max_staleness_ms } => Some(Duration::from_millis(max_staleness_ms)),
             Consistency::Any => None,
         };
-        let (found, staleness) = self.serving.read_aged(served, key, most, depth)?;
-        Ok(Here { served: served.clone(), found, path: ReadSource::Stale, staleness })
+        let (found, staleness) = self.serving.read_stale(replica, key, max_age, depth)?;
+        Ok(LocalRead { replica: replica.clone(), found, path: ReadSource::Stale, staleness })
     }
 
-    /// Often called on the loop's thread, which waits for no disk.
-    pub(super) fn read(&self, key: Key, consistency: Consistency, at: ReadAt, depth: Depth, mut waiter: Waiter) {
-        let Some(served) = self.serving.find(&key) else { return waiter.answer(self.not_owner(Some(&key))) };
+    /// Handles a read request. With `ReadDepth::Memory`, a read that needs disk I/O moves to a reader thread, because
+    /// this method often runs on the consensus thread, which must not block.
+    pub(super) fn read(&self, key: Key, consistency: Consistency, at: ReadAt, depth: ReadDepth, mut waiter: Waiter) {
+        let Some(replica) = self.serving.find(&key) else { return waiter.answer(self.not_owner(Some(&key))) };
         let again = |key, depth| {
             let service = self.clone();
             move |waiter| service.read(key, consistency, at, depth, waiter)
         };
-        match self.look(&served, &key, consistency, depth) {
-            Ok(here) if waiter.try_reserve(here.bytes()) => {
-                self.serving.on_read(&served, &key, here.path);
-                waiter.answer(here.into_reply());
+        match self.read_directly(&replica, &key, consistency, depth) {
+            Ok(local) if waiter.try_reserve(local.bytes()) => {
+                self.serving.on_read(&replica, &key, local.path);
+                waiter.answer(local.into_reply());
             }
-            Ok(here) => self.serving.read_with_room(here.bytes(), waiter, again(key, Depth::Memory)),
-            Err(Unread::Barred) => {
-                // The quorum may take long, and other reads need the room meanwhile.
+            Ok(local) => self.serving.read_after_reserving(local.bytes(), waiter, again(key, ReadDepth::Memory)),
+            Err(ReadError::NotPermitted) => {
+                // Release the space reserved in the connection's flow control window. The ReadIndex round may take a
+                // long time, and other reads can use the space meanwhile.
                 waiter.responder().into_iter().for_each(Responder::release);
-                self.inbox.push(Event::Read { group: served.group, at, reader: Reader::Asks(key, waiter) });
+                self.inbox.push(Event::Read { group: replica.group, at, reader: Reader::Client(key, waiter) });
             }
-            Err(Unread::NotInMemory) => self.serving.read_later(waiter, again(key, Depth::Disk)),
-            Err(Unread::Failed(error)) => waiter.answer(failed(&error)),
+            Err(ReadError::NotInMemory) => self.serving.read_later(waiter, again(key, ReadDepth::Disk)),
+            Err(ReadError::Failed(error)) => waiter.answer(store_error_reply(&error)),
         }
     }
 }
 
-/// Whether a read that a follower could serve goes to the leader; see [`is_leader_sample`].
+/// Returns true for the small sample of reads that go to the leader although a follower could serve them. The leader
+/// uses the sampled keys to choose split points; see [`is_leader_sample`].
 fn is_sample() -> bool {
     static MEMBER_READS: AtomicU32 = AtomicU32::new(1);
     is_leader_sample(MEMBER_READS.fetch_add(1, Ordering::Relaxed))

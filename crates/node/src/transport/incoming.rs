@@ -1,10 +1,10 @@
-//! Connections that others open: the handshake, then a reader for peers or the service for clients.
+//! Accepts connections on the peer port, performs the handshake, and then serves the peer or client.
 
 use super::{Inner, Link, busy, check_target, clients, listen};
-use scatter_auth::Need;
+use scatter_auth::Permission;
 use scatter_core::types::NodeId;
 use scatter_tls::{Mode, Port, Program, Stream};
-use scatter_wire::handshake::{self, HandshakeError, Introduced};
+use scatter_wire::handshake::{self, HandshakeError, IncomingHandshake};
 use scatter_wire::{Channel, FrameBuffer, Hello, PeerHello, Refused, RefusedReason, socket};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, HashMap};
@@ -17,22 +17,23 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 
-/// The pause after the system refused to accept, which it does when it is out of descriptors.
+/// The pause after `accept` fails, which happens when file descriptors are exhausted.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
-/// The most bytes that are read of a browser that has lost its way.
-const HEARD_OUT_BYTES: u64 = 64 << 10;
+/// The maximum number of bytes read from an HTTP request that was sent to the peer port by mistake.
+const MAX_HTTP_DRAIN_BYTES: u64 = 64 << 10;
 
-/// The newest connection of each peer and channel. An older one is dead or about to be: it is closed.
+/// Maps each peer and channel to the signal that closes its newest incoming connection. A new connection uses the
+/// signal to close the connection that it replaces.
 type Readers = RefCell<HashMap<(NodeId, Channel), Rc<Notify>>>;
 
-/// The connections that have yet to say who they are, the oldest first, each with the way to end it.
-type Greeting = RefCell<BTreeMap<u64, Rc<Notify>>>;
+/// The incoming connections that are still in the handshake, oldest first. Notifying an entry closes its connection.
+type Handshakes = RefCell<BTreeMap<u64, Rc<Notify>>>;
 
-/// Accepts until it is dropped; then every connection it accepted is closed.
+/// Accepts connections. Dropping the future closes all accepted connections.
 pub(super) async fn accept(inner: Rc<Inner>, listeners: Vec<TcpListener>) {
     let readers = Rc::<Readers>::default();
-    let (mut connections, greeting) = (JoinSet::new(), Rc::<Greeting>::default());
+    let (mut connections, handshakes) = (JoinSet::new(), Rc::<Handshakes>::default());
     for number in 0.. {
         let accepted = tokio::select! {
             accepted = listen::accept(&listeners) => accepted,
@@ -42,13 +43,13 @@ pub(super) async fn accept(inner: Rc<Inner>, listeners: Vec<TcpListener>) {
             Ok((stream, from)) => {
                 if connections.len() >= inner.config.max_connections {
                     inner.metrics.accept_overflow.add(1);
-                    // A crowd that says nothing must not keep peers out.
-                    let Some((_, oldest)) = greeting.borrow_mut().pop_first() else { continue };
+                    // Evict the oldest unfinished handshake, so that silent connections cannot lock peers out.
+                    let Some((_, oldest)) = handshakes.borrow_mut().pop_first() else { continue };
                     oldest.notify_one();
                     tokio::task::yield_now().await;
                 }
                 inner.metrics.accepted.add(1);
-                let place = (Rc::clone(&greeting), number);
+                let place = (Rc::clone(&handshakes), number);
                 connections.spawn_local(connection(Rc::clone(&inner), Rc::clone(&readers), place, stream, from));
             }
             Err(error) => {
@@ -62,47 +63,49 @@ pub(super) async fn accept(inner: Rc<Inner>, listeners: Vec<TcpListener>) {
 async fn connection(
     inner: Rc<Inner>,
     readers: Rc<Readers>,
-    (greeting, number): (Rc<Greeting>, u64),
+    (handshakes, number): (Rc<Handshakes>, u64),
     socket: TcpStream,
     from: SocketAddr,
 ) {
     inner.metrics.accepted_open.add(1);
     let limit = inner.config.handshake_timeout;
-    let gives_way = Rc::clone(greeting.borrow_mut().entry(number).or_default());
+    let evicted = Rc::clone(handshakes.borrow_mut().entry(number).or_default());
     let result = tokio::select! {
-        result = tokio::time::timeout(limit, greet(&inner, socket, from)) => result,
-        () = gives_way.notified() => Ok(Ok(None)),
+        result = tokio::time::timeout(limit, accept_handshake(&inner, socket, from)) => result,
+        () = evicted.notified() => Ok(Ok(None)),
     };
-    greeting.borrow_mut().remove(&number);
+    handshakes.borrow_mut().remove(&number);
     match result {
         Ok(Ok(Some((stream, introduced)))) => established(&inner, &readers, stream, introduced, from).await,
         Ok(Ok(None)) => {}
         Ok(Err(error)) => {
             inner.metrics.handshake_failures.add(1);
-            tracing::debug!(%from, %error, "no handshake");
+            tracing::debug!(%from, %error, "handshake failed");
         }
         Err(_) => {
             inner.metrics.handshake_failures.add(1);
-            tracing::debug!(%from, "no handshake in time");
+            tracing::debug!(%from, "handshake timed out");
         }
     }
     inner.metrics.accepted_open.subtract(1);
 }
 
-/// The answering side of the handshake. `None` if this node refused.
-async fn greet(
+/// Performs the server side of the handshake. Returns `None` if this node rejected the connection.
+async fn accept_handshake(
     inner: &Inner,
     socket: TcpStream,
     from: SocketAddr,
-) -> Result<Option<(Stream, Introduced)>, HandshakeError> {
-    socket::prepare(&socket, inner.config.dead_after)?;
+) -> Result<Option<(Stream, IncomingHandshake)>, HandshakeError> {
+    socket::configure(&socket, inner.config.dead_after)?;
     let guard = &inner.config.guard;
     let mut stream = guard.tls().accept(Port::Peer, socket).await.inspect_err(|error| {
         if error.kind() == io::ErrorKind::InvalidData {
-            guard.auth().turned_away(Some(from.ip()), &format!("no TLS handshake on the peer port: {error}"));
+            guard
+                .auth()
+                .record_rejected_connection(Some(from.ip()), &format!("no TLS handshake on the peer port: {error}"));
         }
     })?;
-    send_browsers_away(&mut stream).await?;
+    reject_http(&mut stream).await?;
     let introduced = handshake::accept(&mut stream).await?;
     let identity = inner.gatekeeper.identity();
     let decision = check_certificate(inner, &stream, &introduced.hello, from).and_then(|()| match &introduced.hello {
@@ -117,38 +120,41 @@ async fn greet(
         Err(refused) => {
             inner.metrics.refused_here.add(1);
             let what = format!("{:?} {:?}", introduced.hello, refused.reason);
-            if inner.refusals.borrow_mut().is_news(what, std::time::Instant::now()) {
-                tracing::info!(hello = ?introduced.hello, reason = ?refused.reason, %refused, "refused a connection");
+            if inner.log_limiter.borrow_mut().should_log(what, std::time::Instant::now()) {
+                tracing::info!(hello = ?introduced.hello, reason = ?refused.reason, %refused, "rejected a connection");
             }
-            handshake::refuse(&mut stream, refused).await?;
+            handshake::reject(&mut stream, refused).await?;
             Ok(None)
         }
     }
 }
 
-/// Answers a GET with a sentence, and fails.
-async fn send_browsers_away(stream: &mut Stream) -> io::Result<()> {
+/// If the connection starts with an HTTP GET, sends an explanatory 400 response and returns an error.
+async fn reject_http(stream: &mut Stream) -> io::Result<()> {
     const ANSWER: &[u8] = b"HTTP/1.1 400 Bad Request\r\nconnection: close\r\ncontent-type: text/plain\r\n\r\n\
-        This is the peer port of a Scatter node (`peer.listen`). HTTP is served on another (`http.listen`).\n";
+        This is the peer port of a Scatter node (`peer.listen`). Send HTTP requests to `http.listen`.\n";
     let mut first = [0; 4];
     if stream.is_tls() || stream.socket().peek(&mut first).await? == 0 || first != *b"GET " {
         return Ok(());
     }
     stream.write_all(ANSWER).await?;
     stream.shutdown().await?;
-    // Closing with the request unread would destroy the answer on its way.
-    tokio::io::copy(&mut stream.take(HEARD_OUT_BYTES), &mut tokio::io::sink()).await?;
-    Err(io::Error::other("it speaks HTTP"))
+    // Closing with unread data would reset the connection and discard the response.
+    tokio::io::copy(&mut stream.take(MAX_HTTP_DRAIN_BYTES), &mut tokio::io::sink()).await?;
+    Err(io::Error::other("received an HTTP request on the peer port"))
 }
 
-/// Refuses a plain connection where TLS is required, a peer that is no node, and a client without any role. The reason is one that all releases know,
-/// and for which none gives up its id.
+/// Checks the connection's certificate. A peer needs a node certificate, and a client needs a certificate with at least
+/// one role. A plaintext connection is accepted unless TLS is required.
+///
+/// A rejection always has the reason `Malformed`. That reason is known to all releases, and never makes the rejected
+/// node abandon its ID.
 fn check_certificate(inner: &Inner, stream: &Stream, hello: &Hello, from: SocketAddr) -> Result<(), Refused> {
     let (guard, from) = (&inner.config.guard, Some(from.ip()));
     let refused = |text: &str| Refused::new(RefusedReason::Malformed, text);
     let why = match (stream.peer(), hello) {
         (None, _) if guard.tls().mode(Port::Peer) == Mode::Require => {
-            "this node takes no plain connection (`tls.peers`)"
+            "this node requires TLS and accepts no plain connections (`tls.peers`)"
         }
         (None, _) => return Ok(()),
         (Some(peer), Hello::Peer { .. }) if peer.program == Some(Program::Node) => return Ok(()),
@@ -157,12 +163,12 @@ fn check_certificate(inner: &Inner, stream: &Stream, hello: &Hello, from: Socket
             return guard
                 .auth()
                 .peer(Some(peer), from)
-                .allow(Need::Name)
+                .authorize(Permission::Authenticated)
                 .map(drop)
                 .map_err(|refusal| refused(&refusal.text));
         }
     };
-    guard.auth().turned_away(from, why);
+    guard.auth().record_rejected_connection(from, why);
     Err(refused(why))
 }
 
@@ -177,14 +183,21 @@ fn check_client(inner: &Inner, ours: &str, theirs: &str) -> Result<(), Refused> 
     Ok(())
 }
 
-async fn established(inner: &Rc<Inner>, readers: &Readers, stream: Stream, introduced: Introduced, from: SocketAddr) {
+async fn established(
+    inner: &Rc<Inner>,
+    readers: &Readers,
+    stream: Stream,
+    introduced: IncomingHandshake,
+    from: SocketAddr,
+) {
     let mut buffer = introduced.buffer;
     buffer.set_limit(inner.config.frame_limit);
     let result = match introduced.hello {
-        Hello::Peer { hello } if hello.to.is_some() => peer(inner, readers, stream, buffer, &hello, from).await,
-        // Somebody who only asked who is here, and told where it lives.
+        Hello::Peer { hello } if hello.to.is_some() => serve_peer(inner, readers, stream, buffer, &hello, from).await,
+        // A handshake without a target node ID is a probe, which only asks for this node's identity. No frames follow,
+        // but the handshake reveals the sender's address.
         Hello::Peer { hello } => {
-            remember(inner, &hello, from);
+            record_address(inner, &hello, from);
             Ok(())
         }
         Hello::Client { .. } => clients::serve(inner, stream, buffer, introduced.version, from.ip()).await,
@@ -192,31 +205,31 @@ async fn established(inner: &Rc<Inner>, readers: &Readers, stream: Stream, intro
     if let Err(error) = result {
         if error.kind() == io::ErrorKind::InvalidData {
             inner.metrics.protocol_errors.add(1);
-            tracing::warn!(%from, %error, "closed a connection that does not speak the protocol");
+            tracing::warn!(%from, %error, "closed a connection after a protocol error");
         } else {
             tracing::debug!(%from, %error, "a connection ended");
         }
     }
 }
 
-/// Where a node says that it lives; who says "everywhere" lives where its connection comes from.
-fn remember(inner: &Inner, hello: &PeerHello, from: SocketAddr) {
-    let told = &hello.from.peer_address;
-    let everywhere = told.parse().ok().filter(|told: &SocketAddr| told.ip().is_unspecified());
-    let address = match everywhere {
-        Some(told) => SocketAddr::new(from.ip().to_canonical(), told.port()).to_string(),
-        None => told.clone(),
+/// Records a peer's advertised address. A wildcard IP address is replaced by the connection's source address.
+fn record_address(inner: &Inner, hello: &PeerHello, from: SocketAddr) {
+    let advertised = &hello.from.peer_address;
+    let wildcard = advertised.parse().ok().filter(|advertised: &SocketAddr| advertised.ip().is_unspecified());
+    let address = match wildcard {
+        Some(advertised) => SocketAddr::new(from.ip().to_canonical(), advertised.port()).to_string(),
+        None => advertised.clone(),
     };
     if !address.is_empty() {
         inner.set_address(hello.from.node, address);
     }
-    if inner.sources.borrow_mut().record(hello.from.node, told, from) {
+    if inner.sources.borrow_mut().record(hello.from.node, advertised, from) {
         inner.for_links(hello.from.node, Link::readdress);
     }
 }
 
-/// Reads a peer's frames until it closes or opens a newer connection of the same kind.
-async fn peer(
+/// Reads a peer's frames until the peer closes the connection or opens a newer one for the same channel.
+async fn serve_peer(
     inner: &Inner,
     readers: &Readers,
     stream: Stream,
@@ -229,13 +242,14 @@ async fn peer(
     if let Some(older) = readers.borrow_mut().insert(key, Rc::clone(&superseded)) {
         older.notify_one();
     }
-    remember(inner, hello, from);
-    // It can reach this node, so this node may well reach it.
-    inner.hurry(hello.from.node);
+    record_address(inner, hello, from);
+    // The peer has connected to this node, so it is probably reachable again. Retry the outgoing connections to it
+    // without waiting for the backoff.
+    inner.skip_backoff(hello.from.node);
     let reads = async {
         match hello.channel {
             Channel::Control => read_peer(inner, stream, buffer, hello.from.node).await,
-            Channel::Bulk => hear_mover(inner, stream, buffer, hello.from.node).await,
+            Channel::Bulk => read_bulk_peer(inner, stream, buffer, hello.from.node).await,
         }
     };
     let result = tokio::select! {
@@ -263,23 +277,24 @@ async fn read_peer(inner: &Inner, mut stream: Stream, mut buffer: FrameBuffer, f
             }
         }
         let space = buffer.space();
-        let room = space.capacity() - space.len();
+        let capacity = space.capacity() - space.len();
         let read = stream.read_buf(space).await?;
         if read == 0 {
             return Ok(());
         }
         buffer.filled(read);
         inner.metrics.bytes_received.add(read);
-        if read == room {
-            // More is waiting. What has arrived is handled first, so that a fast sender cannot fill the node.
+        if read == capacity {
+            // The read filled the buffer, so more data is probably waiting. Let the consensus driver process the
+            // received frames first, so that a fast sender cannot exhaust memory.
             tokio::task::yield_now().await;
         }
     }
 }
 
-/// The same where another thread reads.
-async fn hear_mover(inner: &Inner, stream: Stream, buffer: FrameBuffer, from: NodeId) -> io::Result<()> {
-    let mut frames = inner.mover.read(stream, buffer)?;
+/// Like [`read_peer`], but the bulk thread reads the socket.
+async fn read_bulk_peer(inner: &Inner, stream: Stream, buffer: FrameBuffer, from: NodeId) -> io::Result<()> {
+    let mut frames = inner.bulk_io.read(stream, buffer)?;
     while let Some(frame) = frames.recv().await {
         inner.sink.frame(from, Channel::Bulk, frame?);
         inner.metrics.frames_received.add(1);

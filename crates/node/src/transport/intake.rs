@@ -1,48 +1,52 @@
-//! Batches client requests more, the scarcer the node's CPU is.
+//! Adaptive batching of client requests: the higher the node's CPU use, the larger the batches.
 //!
-//! Every batch has a fixed cost: socket calls, thread wake-ups, and a log entry with its fsync or a round that confirms
-//! the leader. The clients of a single group stay in step, because they are answered together. With many groups their
-//! requests trickle in, and a node can spend most of its CPU on that fixed cost. So a busy node takes the requests of
-//! all client connections together, once per interval. Replies and the messages of peers are never delayed.
+//! Every batch has a fixed cost: socket calls, thread wake-ups, and an fsync or a ReadIndex round. With a single group,
+//! batches form naturally: clients get their replies together, and so send their next requests together. With many
+//! groups, requests arrive one by one and the fixed cost can use most of the CPU. A busy node therefore dispatches the
+//! requests of all client connections together, once per interval. Replies and peer messages are never delayed.
 
 use std::cell::Cell;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// With fewer open requests a delay would only slow down the clients, since batches cannot grow.
+/// Below this many in-flight requests, batches cannot grow and a delay would only slow clients down.
 const MIN_OPEN_REQUESTS: usize = 16;
 
-/// The interval grows linearly between these uses of the CPU limit. A node that is short of CPU settles in between.
+/// The batching interval grows linearly from zero to its maximum between these two CPU utilisations. Batching saves
+/// CPU, so the utilisation of a CPU-bound node settles within this range.
 const GROWS_FROM_PERMILLE: u32 = 700;
 const LONGEST_AT_PERMILLE: u32 = 1000;
 
-/// The longest interval of a node with one core, in lingers. It is inversely proportional to the CPU limit, which keeps
-/// the fixed cost at the same share of every node.
+/// The maximum batching interval of a one-core node, as a multiple of `consensus.batch_linger_us`. The interval is
+/// divided by the number of cores, so that the fixed cost of batches takes the same share of the CPU on every node.
 const LINGERS_PER_CORE: u32 = 4;
 
-/// The limit is well below the client's default patience, so that a held request is not retried.
+/// The upper limit of the batching interval. It is well below the client's default attempt timeout, so the delay causes
+/// no retries.
 const MAX_INTERVAL: Duration = Duration::from_millis(40);
 
-/// Timers are no more precise than this.
+/// The shortest batching interval, which is the resolution of Tokio's timers.
 const MIN_INTERVAL: Duration = Duration::from_millis(1);
 
-/// A node that leads so many groups, on a host where its consensus thread waits so much for a core, uses at least one
-/// linger. Its own CPU use does not show that the host is full.
+/// These thresholds turn batching on when other processes keep the host's cores busy, because the node's own CPU use
+/// does not reveal such load. The batching interval is at least `consensus.batch_linger_us` if two conditions hold: the
+/// node leads at least `MANY_GROUPS` groups, and its consensus thread waits for a core for at least
+/// `CONTENDED_PERMILLE` thousandths of the time.
 const MANY_GROUPS: usize = 8;
 const CONTENDED_PERMILLE: u32 = 50;
 
-/// The measurements of about the last second that decide how long client requests are held.
+/// The load measurements that determine how long client requests are delayed. They cover about the last second.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct Pressure {
-    /// The use of the CPU limit, in thousandths.
+    /// The node's CPU use, in thousandths of its CPU limit.
     pub cpu_permille: u32,
     /// The CPU limit, in thousandths of a core.
     pub cpu_millicores: u32,
-    /// The share of time in which the consensus thread was runnable but had no core, in thousandths.
+    /// The share of time in which the consensus thread was runnable but waited for a CPU core, in thousandths.
     pub cpu_wait_permille: u32,
-    /// The most reads and writes that were open at once.
+    /// The peak number of in-flight reads and writes.
     pub peak_requests: usize,
-    /// The groups that the node leads.
+    /// The number of groups that the node leads.
     pub led_groups: usize,
 }
 
@@ -59,32 +63,34 @@ impl Pressure {
     }
 }
 
-/// The schedule on which client connections hand over their requests.
+/// The schedule on which client connections dispatch their requests.
 #[derive(Debug, Default)]
 pub(super) struct Intake {
     interval: Cell<Duration>,
-    /// The time of the next hand-over, or of the last one.
+    /// The time of the next dispatch, or of the last one if none is scheduled.
     tick: Cell<Option<Instant>>,
 }
 
 impl Intake {
-    /// Moves the interval towards the one that `pressure` calls for. A `linger` of zero turns batching off.
+    /// Moves the batching interval towards the length that suits the load in `pressure`. `linger` is the setting
+    /// `consensus.batch_linger_us`; zero turns batching off.
     pub(super) fn adapt(&self, pressure: Pressure, linger: Duration) {
         let (current, wanted) = (self.interval.get(), pressure.interval(linger));
-        // The CPU use depends on the interval, so full steps would oscillate.
+        // Changing the batching interval changes the CPU use, which in turn determines the wanted interval. Move only
+        // halfway to the wanted interval, so that this feedback does not oscillate.
         let is_off = pressure.peak_requests < MIN_OPEN_REQUESTS || linger.is_zero();
         let is_damped = !is_off && current.abs_diff(wanted) > MIN_INTERVAL;
         self.interval.set(if is_damped { (current + wanted) / 2 } else { wanted });
     }
 
-    /// When a request that arrives now is handed over; `None` for at once.
+    /// Returns the time at which to dispatch a request that arrives now, or `None` to dispatch it immediately.
     pub(super) fn hold_until(&self, now: impl FnOnce() -> Instant) -> Option<Instant> {
         let interval = self.interval.get();
         if interval < MIN_INTERVAL {
             return None;
         }
         let now = now();
-        // After a whole interval without a request, the first one need not wait.
+        // If no request has arrived for a whole batching interval, this request is dispatched immediately.
         let ticks = self.tick.get().into_iter().flat_map(|tick| [tick, tick + interval]);
         let next = ticks.filter(|tick| now < *tick).min();
         self.tick.set(next.or(Some(now)));

@@ -1,11 +1,11 @@
-//! One connection that this node opens to say something to a peer.
+//! An outgoing connection to a peer, with its send queue and reconnect loop.
 //!
-//! A link lives as long as somebody may want to send; its task connects, keeps the connection, and connects again.
-//! Frames are written by whoever sends as long as the socket takes them; the task only steps in when it does not. Those of
-//! a bulk channel are handed to the [`mover`](super::mover) in the same way, as long as it takes them.
+//! The code that sends a frame writes directly to the socket, as long as the socket accepts data. The link's background
+//! task takes over only when the socket blocks or fails. Bulk frames are handled in the same way, but go to the [bulk
+//! thread](super::bulk_io) instead of a socket.
 
 use super::Inner;
-use super::mover::Written;
+use super::bulk_io::BulkWriter;
 use super::queue::FrameQueue;
 use scatter_core::types::NodeId;
 use scatter_tls::Stream;
@@ -19,15 +19,16 @@ use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{Notify, mpsc};
 use tokio::task::AbortHandle;
 
-/// A node that cannot be reached is not sought any more once nobody has sent it anything for so long.
-const UNWANTED_AFTER: Duration = Duration::from_secs(300);
+/// If the node has had no new frame to send to an unreachable peer for this long, it stops reconnecting and removes the
+/// peer's `Link`.
+const UNUSED_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// What became of a frame given to the transport.
+/// The result of passing a frame to the transport.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Sent {
-    /// It is written or waits for its turn. It may still be lost.
-    Taken,
-    /// It is dropped: the bulk queue is full, the node's address unknown, or the frame too large.
+pub enum SendResult {
+    /// The frame was written or queued. It may still be lost.
+    Accepted,
+    /// The frame was dropped because the bulk queue is full, the address is unknown or the frame is too large.
     Dropped,
 }
 
@@ -38,32 +39,33 @@ pub(super) struct Link {
     queue: RefCell<FrameQueue>,
     writer: RefCell<Option<Rc<Writer>>>,
     remote_address: Cell<Option<SocketAddr>>,
-    /// The socket, or the mover, takes no more for the moment: the task waits until it does, and nobody else writes.
+    /// True while the socket or the bulk thread accepts no more data. Senders then only queue their frames, and this
+    /// connection's background task writes them later.
     blocked: Cell<bool>,
-    /// Tells the task that the socket is blocked or broken.
+    /// Notifies the connection's background task that the socket is blocked or broken.
     wake: Notify,
-    /// The last attempt found nobody, or somebody else.
+    /// True if the last connection attempt failed or reached the wrong node.
     failed: Cell<bool>,
-    /// When somebody last wanted to send anything.
-    wanted_at: Cell<Instant>,
-    /// Ends the pause before the next attempt.
-    hurry: Notify,
-    /// Ends an attempt at an address that is no longer the node's.
-    moved: Notify,
+    /// The time of the last attempt to send a frame.
+    last_send: Cell<Instant>,
+    /// Cuts the backoff short, so that the next connection attempt starts immediately.
+    skip_backoff: Notify,
+    /// Cancels a connection attempt to an outdated address.
+    address_changed: Notify,
     task: RefCell<Option<AbortHandle>>,
 }
 
-/// What takes a connection's frames.
+/// The destination of a connection's frames.
 enum Writer {
     Socket(Rc<Stream>),
-    /// Another thread writes them: see [`super::mover`].
-    Mover(Written),
+    /// The [bulk thread](super::bulk_io) writes the frames.
+    Bulk(BulkWriter),
 }
 
-/// What tells that a connection has ended.
-enum OtherEnd {
+/// Detects that a connection has closed.
+enum CloseWatcher {
     Socket(Rc<Stream>),
-    Mover(mpsc::Sender<Frame>),
+    Bulk(mpsc::Sender<Frame>),
 }
 
 impl Link {
@@ -82,9 +84,9 @@ impl Link {
             blocked: Cell::new(false),
             wake: Notify::new(),
             failed: Cell::new(false),
-            wanted_at: Cell::new(Instant::now()),
-            hurry: Notify::new(),
-            moved: Notify::new(),
+            last_send: Cell::new(Instant::now()),
+            skip_backoff: Notify::new(),
+            address_changed: Notify::new(),
             task: RefCell::new(None),
         });
         let task = tokio::task::spawn_local(Rc::clone(&link).run());
@@ -100,19 +102,19 @@ impl Link {
         self.disconnected();
     }
 
-    pub(super) fn hurry(&self) {
-        self.hurry.notify_waiters();
+    pub(super) fn skip_backoff(&self) {
+        self.skip_backoff.notify_waiters();
     }
 
-    /// The node lives elsewhere: neither a pause nor an attempt at the old address, whose name may take long to find, is worth
-    /// waiting for.
+    /// Reconnects immediately after an address change. This cancels the backoff and any attempt at the old address,
+    /// whose DNS lookup may be slow.
     pub(super) fn readdress(&self) {
         self.failed.set(false);
-        self.hurry();
-        self.moved.notify_waiters();
+        self.skip_backoff();
+        self.address_changed.notify_waiters();
     }
 
-    /// Whether nobody was found at the address that is known.
+    /// Returns true if the node was not reachable at its known address.
     pub(super) fn has_failed(&self) -> bool {
         self.failed.get()
     }
@@ -128,39 +130,40 @@ impl Link {
     pub(super) fn round_trip(&self) -> Option<Duration> {
         match &**self.writer.borrow().as_ref()? {
             Writer::Socket(stream) => socket::round_trip(stream.socket()),
-            Writer::Mover(_) => None,
+            Writer::Bulk(_) => None,
         }
     }
 
-    /// Frames that wait, and their bytes.
+    /// Returns the number and total size of the queued frames.
     pub(super) fn waiting(&self) -> (usize, usize) {
         let queue = self.queue.borrow();
         (queue.len(), queue.bytes())
     }
 
     /// Queues a frame.
-    pub(super) fn push(&self, frame: Frame) -> Sent {
-        self.wanted_at.set(Instant::now());
+    pub(super) fn push(&self, frame: Frame) -> SendResult {
+        self.last_send.set(Instant::now());
         let metrics = &self.inner.metrics;
         if frame.payload_len() > self.inner.config.frame_limit {
             metrics.dropped_oversized.add(1);
-            return Sent::Dropped;
+            return SendResult::Dropped;
         }
         let mut queue = self.queue.borrow_mut();
         match self.channel {
             Channel::Control => {
                 metrics.dropped_overflow.add(queue.push_newest(frame));
-                Sent::Taken
+                SendResult::Accepted
             }
-            Channel::Bulk if queue.push(frame) => Sent::Taken,
+            Channel::Bulk if queue.push(frame) => SendResult::Accepted,
             Channel::Bulk => {
                 metrics.dropped_overflow.add(1);
-                Sent::Dropped
+                SendResult::Dropped
             }
         }
     }
 
-    /// Writes what the socket takes. What it does not take, and every error, is left to the task.
+    /// Writes queued frames without blocking. The connection's background task writes the frames that do not fit now,
+    /// and handles write errors.
     pub(super) fn flush(&self) {
         if self.blocked.get() || self.queue.borrow().is_empty() {
             return;
@@ -173,7 +176,7 @@ impl Link {
         }
     }
 
-    /// Writes until nothing is left; fails with `WouldBlock` when whoever takes the frames is full.
+    /// Writes until the queue is empty. Fails with `WouldBlock` if the writer is full.
     fn write(&self, writer: &Writer) -> io::Result<()> {
         let mut queue = self.queue.borrow_mut();
         while !queue.is_empty() {
@@ -186,21 +189,21 @@ impl Link {
                     metrics.bytes_sent.add(written);
                     metrics.frames_sent.add(queue.advance(written));
                 }
-                Writer::Mover(Written { frames, .. }) => {
-                    let room = frames.try_reserve().map_err(|error| match error {
+                Writer::Bulk(BulkWriter { frames, .. }) => {
+                    let permit = frames.try_reserve().map_err(|error| match error {
                         TrySendError::Full(()) => io::ErrorKind::WouldBlock.into(),
-                        TrySendError::Closed(()) => ended(),
+                        TrySendError::Closed(()) => bulk_closed(),
                     })?;
                     if let Some(frame) = queue.pop() {
-                        room.send(frame);
+                        permit.send(frame);
                     }
                 }
             }
         }
         match writer {
-            // TLS may have taken more than the socket.
+            // TLS may have buffered data that the socket has not accepted yet.
             Writer::Socket(stream) => stream.try_flush(),
-            Writer::Mover(_) => Ok(()),
+            Writer::Bulk(_) => Ok(()),
         }
     }
 
@@ -209,13 +212,13 @@ impl Link {
         loop {
             let connected = tokio::select! {
                 connected = self.connect() => connected,
-                () = self.moved.notified() => continue,
+                () = self.address_changed.notified() => continue,
             };
             match connected {
                 Ok(stream) => {
                     self.failed.set(false);
                     failures = 0;
-                    let error = self.keep(stream).await;
+                    let error = self.serve(stream).await;
                     self.disconnected();
                     tracing::debug!(node = %self.node, channel = ?self.channel, %error, "connection to a peer ended");
                 }
@@ -224,27 +227,29 @@ impl Link {
                     self.inner.metrics.connect_failures.add(1);
                     self.drop_queue();
                     let what = format!("{} {:?} {error}", self.node, self.channel);
-                    if failures == 0 && self.inner.refusals.borrow_mut().is_news(what, std::time::Instant::now()) {
+                    if failures == 0 && self.inner.log_limiter.borrow_mut().should_log(what, std::time::Instant::now())
+                    {
                         tracing::info!(node = %self.node, channel = ?self.channel, %error, "cannot connect to a peer");
                     }
                     failures += 1;
-                    if self.wanted_at.get().elapsed() > UNWANTED_AFTER {
-                        // It may be gone for good. The next frame begins anew.
+                    if self.last_send.get().elapsed() > UNUSED_TIMEOUT {
+                        // The peer may be gone permanently, so stop reconnecting. Sending another frame to it creates a
+                        // new `Link`.
                         self.inner.links.borrow_mut().remove(&(self.node, self.channel));
                         return;
                     }
                 }
             }
             let pause = async {
-                // Questions about a node that stays down become ever rarer.
+                // Ask another peer for the node's current address, after 1, 2, 4, 8, ... failed attempts.
                 if self.channel == Channel::Control && failures.is_power_of_two() {
                     super::referral::find(&self.inner, self.node).await;
                 }
-                tokio::time::sleep(self.inner.pause(failures)).await;
+                tokio::time::sleep(self.inner.backoff(failures)).await;
             };
             tokio::select! {
                 () = pause => {}
-                () = self.hurry.notified() => {}
+                () = self.skip_backoff.notified() => {}
             }
         }
     }
@@ -258,10 +263,10 @@ impl Link {
         self.inner.connect(&address, Some(self.node), self.channel).await.map(|(stream, _)| stream)
     }
 
-    /// Keeps a connection until it breaks; says why it did.
-    async fn keep(&self, stream: Stream) -> io::Error {
+    /// Serves a connection until it breaks, and returns the error.
+    async fn serve(&self, stream: Stream) -> io::Error {
         self.remote_address.set(stream.socket().peer_addr().ok());
-        let (writer, mut other_end) = match self.take(stream) {
+        let (writer, mut other_end) = match self.split(stream) {
             Ok(halves) => halves,
             Err(error) => return error,
         };
@@ -285,33 +290,34 @@ impl Link {
         }
     }
 
-    /// Parts a connection, or gives it to the thread for what is large.
-    fn take(&self, stream: Stream) -> io::Result<(Rc<Writer>, OtherEnd)> {
+    /// Splits a connection into a writer and a watcher that detects when the connection closes. A bulk connection moves
+    /// to the bulk thread.
+    fn split(&self, stream: Stream) -> io::Result<(Rc<Writer>, CloseWatcher)> {
         Ok(match self.channel {
             Channel::Control => {
                 let stream = Rc::new(stream);
-                (Rc::new(Writer::Socket(Rc::clone(&stream))), OtherEnd::Socket(stream))
+                (Rc::new(Writer::Socket(Rc::clone(&stream))), CloseWatcher::Socket(stream))
             }
             Channel::Bulk => {
-                let written = self.inner.mover.write(stream)?;
+                let written = self.inner.bulk_io.write(stream)?;
                 let frames = written.frames.clone();
-                (Rc::new(Writer::Mover(written)), OtherEnd::Mover(frames))
+                (Rc::new(Writer::Bulk(written)), CloseWatcher::Bulk(frames))
             }
         })
     }
 
-    /// Writes whenever there is room, until nothing is left.
+    /// Writes whenever the writer becomes ready, until the queue is empty.
     async fn unblock(&self, writer: &Writer) -> io::Result<()> {
         loop {
             match writer {
                 Writer::Socket(stream) => {
                     match tokio::time::timeout(self.inner.config.stall_timeout, stream.socket().writable()).await {
                         Ok(ready) => ready?,
-                        Err(_) => return Err(io::Error::new(io::ErrorKind::TimedOut, "the peer takes no more bytes")),
+                        Err(_) => return Err(io::Error::new(io::ErrorKind::TimedOut, "writing to the peer timed out")),
                     }
                 }
-                // The thread itself gives a peer up that takes nothing.
-                Writer::Mover(Written { frames, .. }) => drop(frames.reserve().await.map_err(|_| ended())?),
+                // No timeout is needed, because the bulk thread disconnects a stalled peer.
+                Writer::Bulk(BulkWriter { frames, .. }) => drop(frames.reserve().await.map_err(|_| bulk_closed())?),
             }
             match self.write(writer) {
                 Ok(()) => break,
@@ -323,7 +329,7 @@ impl Link {
         Ok(())
     }
 
-    /// The connection is gone, and with it what waited for it: whatever still matters is sent again by the protocol.
+    /// Drops the connection and its queued frames. The protocol retransmits any message that is still needed.
     fn disconnected(&self) {
         if self.writer.borrow_mut().take().is_some() {
             self.inner.metrics.disconnected.add(1);
@@ -338,28 +344,28 @@ impl Link {
     }
 }
 
-impl OtherEnd {
+impl CloseWatcher {
     /// Waits until the connection ends.
     async fn broken(&mut self) -> io::Error {
         match self {
-            Self::Socket(stream) => silence(stream).await,
-            Self::Mover(frames) => {
+            Self::Socket(stream) => wait_for_close(stream).await,
+            Self::Bulk(frames) => {
                 frames.closed().await;
-                ended()
+                bulk_closed()
             }
         }
     }
 }
 
-fn ended() -> io::Error {
-    io::Error::new(io::ErrorKind::BrokenPipe, "the thread for what is large ended the connection")
+fn bulk_closed() -> io::Error {
+    io::Error::new(io::ErrorKind::BrokenPipe, "the bulk thread closed the connection")
 }
 
-/// Waits until the connection ends. The answering side has nothing to say on it.
-pub(super) async fn silence(stream: &Stream) -> io::Error {
+/// Waits until the connection closes. Any received data is an error, because peer connections are one-way.
+pub(super) async fn wait_for_close(stream: &Stream) -> io::Error {
     match stream.receive(&mut bytes::BytesMut::with_capacity(16)).await {
         Ok(0) => io::Error::new(io::ErrorKind::UnexpectedEof, "the peer closed the connection"),
-        Ok(_) => io::Error::new(io::ErrorKind::InvalidData, "the peer spoke where it should listen"),
+        Ok(_) => io::Error::new(io::ErrorKind::InvalidData, "the peer sent data on a one-way connection"),
         Err(error) => error,
     }
 }

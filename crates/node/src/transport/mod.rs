@@ -1,49 +1,47 @@
-//! Connections between nodes, and of clients to this node: everything on the peer port.
+//! The peer port: connections between nodes, and from native clients to this node.
 //!
-//! All of it runs as tasks of one thread, the thread of the driver that steps the core, so a message from or to a peer
-//! crosses no thread boundary. Only what goes over bulk channels another thread reads and writes (the `mover`).
-//! [`Transport::start`] must therefore be called where `tokio::task::spawn_local` works: in a [`tokio::runtime::LocalRuntime`]
-//! or a [`tokio::task::LocalSet`].
+//! The transport runs as tasks on the consensus thread, so peer messages cross no thread boundary. Only bulk
+//! connections are read and written on a separate thread. [`Transport::start`] must be called inside a
+//! [`tokio::runtime::LocalRuntime`] or a [`tokio::task::LocalSet`].
 //!
-//! Between two nodes there are up to four connections: each side opens two for what it has to say, one for each
-//! [`Channel`], and only listens on those the other side opened. A peer that restarts is thus noticed by both directions
-//! on their own, and a snapshot on the bulk connection never stands in front of a heartbeat.
+//! Two nodes share up to four one-way connections: each node opens one per [`Channel`] for sending. Each direction
+//! therefore detects a peer's restart independently, and a snapshot never delays a heartbeat.
 //!
-//! Messages may be lost, whole ones only: when a queue overflows, when a peer is away, when a connection breaks. Those that
-//! arrive on one connection arrive in order and unharmed. The consensus protocol asks for no more.
+//! Whole messages may be lost when a queue overflows, a peer is down or a connection breaks. Messages on one connection
+//! arrive intact and in order. The consensus protocol needs no stronger guarantee.
 
+mod bulk_io;
 mod clients;
 mod gatekeeper;
 mod incoming;
 mod intake;
 mod link;
 mod listen;
+mod log_limiter;
 mod metrics;
-mod mover;
+mod permissions;
 mod queue;
 mod referral;
-mod repeats;
 mod responder;
-mod rights;
 mod sources;
-mod turns;
+mod time_slices;
 
 pub use clients::ClientService;
 pub use gatekeeper::{Gatekeeper, check_introduction, check_target};
 pub use intake::Pressure;
-pub use link::Sent;
+pub use link::SendResult;
 pub use metrics::{Counter, TransportMetrics};
+pub use permissions::PeerPortRequest;
 pub use queue::QueueLimits;
-pub use responder::{Incoming, Responder};
-pub use rights::Asked;
+pub use responder::{IncomingRequest, Responder};
 
+use bulk_io::BulkThread;
 use bytes::Bytes;
 use intake::Intake;
 use link::Link;
-use mover::Mover;
+use log_limiter::LogLimiter;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
-use repeats::Repeats;
 use scatter_core::message::HelloError;
 use scatter_core::types::NodeId;
 use scatter_tls::Stream;
@@ -60,46 +58,47 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
+use time_slices::TimeSlices;
 use tokio::task::AbortHandle;
-use turns::Turns;
 
-/// Limits and times of the transport.
+/// The transport's limits and timeouts.
 #[derive(Clone, Debug)]
 pub struct TransportConfig {
-    /// Where to listen for peers and clients: all that are this machine's.
+    /// The listen addresses. Addresses that do not belong to this host are skipped.
     pub listen: Vec<SocketAddr>,
-    /// The most bytes of one frame, in either direction.
+    /// The maximum size of a frame in bytes, in either direction.
     pub frame_limit: usize,
-    /// How long the other side may take to say who it is.
+    /// The timeout for an incoming handshake.
     pub handshake_timeout: Duration,
-    /// Finds the way to peers that are known by name.
+    /// Resolves host names and opens outgoing connections.
     pub dialler: Dialler,
-    /// Shakes hands with those that connect, and judges clients.
-    pub guard: scatter_service::Guard,
-    /// How long connecting to one address of a peer may take, handshake included.
+    /// Performs incoming TLS handshakes and authorizes clients.
+    pub guard: scatter_service::SecurityContext,
+    /// The timeout for connecting to one address of a peer, including the handshake.
     pub connect_timeout: Duration,
-    /// After how long without an acknowledgement the kernel gives a connection up.
+    /// The time without a TCP acknowledgement after which the kernel closes a connection.
     pub dead_after: Duration,
     /// How long a write may make no progress before the connection counts as dead.
     pub stall_timeout: Duration,
-    /// The pause after a first failed connection attempt. It doubles with each failure, and each is shortened at random.
-    pub first_pause: Duration,
-    /// The longest pause between connection attempts.
-    pub longest_pause: Duration,
-    /// What may wait for one peer's control connection. The oldest is dropped for the newest.
+    /// The initial reconnect backoff. It doubles with each failure, and jitter shortens each delay.
+    pub min_backoff: Duration,
+    /// The maximum reconnect backoff.
+    pub max_backoff: Duration,
+    /// The limits of each peer's control queue. On overflow, the oldest frames are dropped.
     pub control_queue: QueueLimits,
-    /// What may wait for one peer's bulk connection. When it is full, sending is refused.
+    /// The limits of each peer's bulk queue. On overflow, the new frame is dropped.
     pub bulk_queue: QueueLimits,
-    /// The most connections that others opened: peers, clients, and those that have not said who they are.
+    /// The maximum number of incoming connections: peers, clients and unfinished handshakes.
     pub max_connections: usize,
-    /// The most of them that are clients.
+    /// The maximum number of client connections.
     pub max_clients: usize,
-    /// The most requests of one client connection that wait for a reply; then it is not read from.
+    /// The maximum number of in-flight requests per client connection. At the limit, the node stops reading from the
+    /// connection.
     pub max_client_requests: usize,
-    /// The most bytes of those requests.
+    /// The maximum size of the in-flight requests per client connection, in bytes.
     pub max_client_request_bytes: usize,
-    /// The most bytes of replies that wait for one client to read them. Past it large replies are withheld and the
-    /// client is told that the node is overloaded.
+    /// The maximum size of the unsent replies per client connection, in bytes. Above it, large replies are replaced by
+    /// `Overloaded`.
     pub max_client_reply_bytes: usize,
 }
 
@@ -110,12 +109,12 @@ impl Default for TransportConfig {
             frame_limit: DEFAULT_FRAME_LIMIT,
             handshake_timeout: Duration::from_secs(3),
             dialler: Dialler::default(),
-            guard: scatter_service::Guard::default(),
+            guard: scatter_service::SecurityContext::default(),
             connect_timeout: Duration::from_secs(1),
             dead_after: Duration::from_secs(5),
             stall_timeout: Duration::from_secs(5),
-            first_pause: Duration::from_millis(20),
-            longest_pause: Duration::from_secs(1),
+            min_backoff: Duration::from_millis(20),
+            max_backoff: Duration::from_secs(1),
             control_queue: QueueLimits { frames: 4096, bytes: 64 << 20 },
             bulk_queue: QueueLimits { frames: 64, bytes: 8 << 20 },
             max_connections: 4096,
@@ -127,49 +126,49 @@ impl Default for TransportConfig {
     }
 }
 
-/// Who hears what peers send. Called on the transport's thread, between two steps of nothing else: it must not block.
+/// Receives frames from peers. It is called on the transport's thread and must not block.
 pub trait PeerSink {
-    /// One frame, in the order of its connection. `frame` shares its buffer with its neighbours: what is to be kept for
-    /// long is better copied.
+    /// Handles one frame, in connection order. `frame` shares the receive buffer, so copy any data that is kept for
+    /// long.
     fn frame(&self, from: NodeId, channel: Channel, frame: Bytes);
 
-    /// Everything that one read brought has been handed over: the moment to act on all of it together. Whether the peer is to be
-    /// listened to any longer.
+    /// Called after all frames of one socket read, so that they can be processed together. Returns false to close the
+    /// connection.
     fn batch_end(&self, from: NodeId) -> bool;
 }
 
-/// The handle of the driver. Clones share the transport; it stops when the last one is dropped.
+/// A handle to the transport. The transport stops when the last clone is dropped.
 #[derive(Clone)]
 pub struct Transport {
     inner: Rc<Inner>,
-    guard: Rc<Guard>,
+    guard: Rc<StopOnDrop>,
 }
 
-/// What every task of the transport shares.
+/// The state shared by all transport tasks.
 struct Inner {
     config: TransportConfig,
     gatekeeper: Rc<dyn Gatekeeper>,
     sink: Rc<dyn PeerSink>,
     service: Rc<dyn ClientService>,
     metrics: Arc<TransportMetrics>,
-    mover: Mover,
+    bulk_io: BulkThread,
     intake: Intake,
-    turns: Turns,
+    time_slices: TimeSlices,
     addresses: RefCell<HashMap<NodeId, String>>,
     sources: RefCell<Sources>,
     links: RefCell<HashMap<(NodeId, Channel), Rc<Link>>>,
     random: RefCell<SmallRng>,
-    refusals: RefCell<Repeats>,
+    log_limiter: RefCell<LogLimiter>,
 }
 
-/// Stops every task when the last [`Transport`] goes.
-struct Guard {
+/// Stops all tasks when the last [`Transport`] is dropped.
+struct StopOnDrop {
     inner: Rc<Inner>,
     accepting: AbortHandle,
     local_address: SocketAddr,
 }
 
-impl Drop for Guard {
+impl Drop for StopOnDrop {
     fn drop(&mut self) {
         self.accepting.abort();
         let links = std::mem::take(&mut *self.inner.links.borrow_mut());
@@ -178,7 +177,7 @@ impl Drop for Guard {
 }
 
 impl Transport {
-    /// Listens, and starts to accept connections.
+    /// Binds the listeners and starts accepting connections.
     pub fn start(
         config: TransportConfig,
         gatekeeper: Rc<dyn Gatekeeper>,
@@ -188,52 +187,53 @@ impl Transport {
         let listeners = listen::listen(&config.listen)?;
         let local_address = listeners.first().ok_or(io::ErrorKind::AddrNotAvailable)?.local_addr()?;
         let metrics = Arc::<TransportMetrics>::default();
-        let mover = Mover::start(Arc::clone(&metrics), config.stall_timeout)?;
+        let bulk_io = BulkThread::start(Arc::clone(&metrics), config.stall_timeout)?;
         let inner = Rc::new(Inner {
             config,
             gatekeeper,
             sink,
             service,
             metrics,
-            mover,
+            bulk_io,
             intake: Intake::default(),
-            turns: Turns::default(),
+            time_slices: TimeSlices::default(),
             addresses: RefCell::default(),
             sources: RefCell::default(),
             links: RefCell::default(),
             random: RefCell::new(SmallRng::from_rng(&mut rand::rng())),
-            refusals: RefCell::default(),
+            log_limiter: RefCell::default(),
         });
         let accepting = tokio::task::spawn_local(incoming::accept(Rc::clone(&inner), listeners)).abort_handle();
-        Ok(Self { guard: Rc::new(Guard { inner: Rc::clone(&inner), accepting, local_address }), inner })
+        Ok(Self { guard: Rc::new(StopOnDrop { inner: Rc::clone(&inner), accepting, local_address }), inner })
     }
 
-    /// Where the transport listens, or the first of several places; tells the port if the setting left it open.
+    /// Returns the first listener's address, with the actual port if port 0 was configured.
     #[must_use]
     pub fn local_address(&self) -> SocketAddr {
         self.guard.local_address
     }
 
-    /// Counts of everything that happened. May be read on any thread.
+    /// Returns the transport's counters, which any thread may read.
     #[must_use]
     pub fn metrics(&self) -> Arc<TransportMetrics> {
         Arc::clone(&self.inner.metrics)
     }
 
-    /// Adapts the batching of client requests to the node's load. To be called about once a second.
+    /// Adapts the batching of client requests to the node's load. Call this about once per second.
     pub fn adapt_intake(&self, pressure: Pressure, linger: Duration) {
         self.inner.intake.adapt(pressure, linger);
     }
 
-    /// Remembers where a node listens. A connection that stands is kept; the next attempt goes to the new address, at
-    /// once if the old one did not answer.
+    /// Sets a node's address. Open connections to the node are kept. A channel that is waiting to reconnect tries the
+    /// new address immediately.
     pub fn set_address(&self, node: NodeId, address: impl Into<String>) {
         self.inner.set_address(node, address.into());
     }
 
-    /// Remembers where a node may listen, unless a better place is known: one at which it was not looked for in vain.
+    /// Sets a node's address only if none is known or the known address has failed.
     pub fn suggest_address(&self, node: NodeId, address: impl Into<String>) {
-        // A connection that stands says nothing of where the next one can be made.
+        // The address counts as failed if a connection attempt has failed on either channel. An older connection that
+        // is still open on the other channel does not prove that the address is valid.
         let has_failed =
             |channel| self.inner.links.borrow().get(&(node, channel)).is_some_and(|link| link.has_failed());
         if has_failed(Channel::Control) || has_failed(Channel::Bulk) || self.address(node).is_none() {
@@ -241,13 +241,13 @@ impl Transport {
         }
     }
 
-    /// Where a node listens, as far as is known: told by the driver or by the node itself.
+    /// Returns a peer's last known address, which either the driver set or the peer announced in its handshake.
     #[must_use]
     pub fn address(&self, node: NodeId) -> Option<String> {
         self.inner.addresses.borrow().get(&node).cloned()
     }
 
-    /// Closes the connections to a node, drops what waits for it, and forgets its address.
+    /// Closes the connections to a node, drops its queued frames and forgets its address.
     pub fn forget(&self, node: NodeId) {
         self.inner.addresses.borrow_mut().remove(&node);
         for channel in [Channel::Control, Channel::Bulk] {
@@ -257,8 +257,8 @@ impl Transport {
         }
     }
 
-    /// Sends a frame to a node: written at once if the connection takes it, else left in the queue.
-    pub fn send(&self, to: NodeId, channel: Channel, frame: Frame) -> Sent {
+    /// Sends a frame to a node. The frame is queued if it cannot be written immediately.
+    pub fn send(&self, to: NodeId, channel: Channel, frame: Frame) -> SendResult {
         self.with_link(to, channel, |link| {
             let sent = link.push(frame);
             link.flush();
@@ -266,56 +266,57 @@ impl Transport {
         })
     }
 
-    /// Queues a frame that goes out with the next [`Transport::flush`] (or [`Transport::send`] to the same connection), for
-    /// callers that have more to say to the same node.
-    pub fn queue(&self, to: NodeId, channel: Channel, frame: Frame) -> Sent {
+    /// Queues a frame until the next [`Transport::flush`], or the next [`Transport::send`] on the same connection. Use
+    /// this to batch frames.
+    pub fn queue(&self, to: NodeId, channel: Channel, frame: Frame) -> SendResult {
         self.with_link(to, channel, |link| link.push(frame))
     }
 
-    /// Writes what [`Transport::queue`] left, one write for each connection.
+    /// Writes the queued frames, with one vectored write per connection.
     pub fn flush(&self) {
         for link in self.inner.links.borrow().values() {
             link.flush();
         }
     }
 
-    /// Whether a connection to the node stands.
+    /// Returns true if the outgoing connection to `node` on `channel` is open.
     #[must_use]
     pub fn is_connected(&self, node: NodeId, channel: Channel) -> bool {
         self.inner.links.borrow().get(&(node, channel)).is_some_and(|link| link.is_connected())
     }
 
-    /// The remote address of the control connection, if it is open. The node has proved its identity there.
+    /// Returns the remote address of the open control connection. The handshake has verified the node's ID at that
+    /// address.
     #[must_use]
     pub fn remote_address(&self, node: NodeId) -> Option<SocketAddr> {
         self.inner.links.borrow().get(&(node, Channel::Control))?.remote_address()
     }
 
-    /// The kernel's smoothed round-trip time on the control connection, if one stands.
+    /// Returns the kernel's smoothed round-trip time of the control connection, if it is open.
     #[must_use]
     pub fn round_trip(&self, node: NodeId) -> Option<Duration> {
         self.inner.links.borrow().get(&(node, Channel::Control)).and_then(|link| link.round_trip())
     }
 
-    /// Frames that wait for peers' connections, and their bytes.
+    /// Returns the number and total size of the frames queued for all peers.
     #[must_use]
     pub fn waiting(&self) -> (usize, usize) {
         let links = self.inner.links.borrow();
         links.values().map(|link| link.waiting()).fold((0, 0), |all, one| (all.0 + one.0, all.1 + one.1))
     }
 
-    /// Asks who is at `address`, as a peer. No message can follow on this connection.
+    /// Performs a peer handshake with `address` and returns the remote identity. The connection carries no messages.
     pub async fn probe(&self, address: &str) -> Result<Identity, ConnectError> {
         self.inner.connect(address, None, Channel::Control).await.map(|(_, identity)| identity)
     }
 
-    fn with_link(&self, to: NodeId, channel: Channel, act: impl FnOnce(&Link) -> Sent) -> Sent {
+    fn with_link(&self, to: NodeId, channel: Channel, act: impl FnOnce(&Link) -> SendResult) -> SendResult {
         if let Some(link) = self.inner.links.borrow().get(&(to, channel)) {
             return act(link);
         }
         if !self.inner.addresses.borrow().contains_key(&to) {
             self.inner.metrics.dropped_unaddressed.add(1);
-            return Sent::Dropped;
+            return SendResult::Dropped;
         }
         let link = Link::start(Rc::clone(&self.inner), to, channel);
         let sent = act(&link);
@@ -332,33 +333,35 @@ impl Inner {
         }
     }
 
-    /// Ends the pauses between connection attempts to a node: there is news of it.
-    fn hurry(&self, node: NodeId) {
-        self.for_links(node, Link::hurry);
+    /// Makes the outgoing connections to `node` reconnect now, instead of waiting for their backoff.
+    fn skip_backoff(&self, node: NodeId) {
+        self.for_links(node, Link::skip_backoff);
     }
 
-    fn for_links(&self, node: NodeId, tell: impl Fn(&Link)) {
+    fn for_links(&self, node: NodeId, action: impl Fn(&Link)) {
         for channel in [Channel::Control, Channel::Bulk] {
             if let Some(link) = self.links.borrow().get(&(node, channel)) {
-                tell(link);
+                action(link);
             }
         }
     }
 
-    /// Connects to `address` as a peer and checks who answers.
+    /// Connects to `address` as a peer and verifies the remote identity.
     async fn connect(
         &self,
         address: &str,
         to: Option<NodeId>,
         channel: Channel,
     ) -> Result<(Stream, Identity), ConnectError> {
-        let greet = |stream| self.greet(stream, address, to, channel);
+        let greet = |stream| self.start_handshake(stream, address, to, channel);
         let (dialler, limit) = (&self.config.dialler, self.config.connect_timeout);
         let hint = self.sources.borrow().hint(to, address);
         if let Some((node, socket)) = hint {
             match dialler.connect_with_hint(address, Some(socket), limit, greet).await {
                 Ok((stream, identity)) if identity.node == node => {
-                    // The name has won the race, so the hint would only delay later attempts.
+                    // `socket` is a hint: the address at which the peer was last seen. Discard the hint if the peer was
+                    // reached at an address from DNS instead. Trying the hint again would only delay later connection
+                    // attempts.
                     if stream.socket().peer_addr().is_ok_and(|reached| reached != socket) {
                         self.sources.borrow_mut().discard(node, socket);
                     }
@@ -370,7 +373,7 @@ impl Inner {
         dialler.connect(address, limit, greet).await
     }
 
-    async fn greet(
+    async fn start_handshake(
         &self,
         mut stream: Stream,
         address: &str,
@@ -379,7 +382,7 @@ impl Inner {
     ) -> Result<(Stream, Identity), ConnectError> {
         let io_error = |error| ConnectError::Io { address: address.to_owned(), error };
         let refuse = |error| ConnectError::Handshake { address: address.to_owned(), error };
-        socket::prepare(stream.socket(), self.config.dead_after).map_err(io_error)?;
+        socket::configure(stream.socket(), self.config.dead_after).map_err(io_error)?;
         if !self.gatekeeper.may_introduce_itself() {
             let refused = Refused::new(RefusedReason::Busy, HelloError::Unrecorded.to_string());
             return Err(refuse(HandshakeError::Refused(refused)));
@@ -390,16 +393,17 @@ impl Inner {
         let welcomed = handshake::connect(&mut stream, &hello).await.map_err(|error| {
             if let HandshakeError::Refused(refused) = &error {
                 self.metrics.refused_by_peers.add(1);
-                if self.refusals.borrow_mut().is_news(format!("{address} {refused}"), std::time::Instant::now()) {
-                    tracing::warn!(address, reason = %refused, "a node refused this one");
+                if self.log_limiter.borrow_mut().should_log(format!("{address} {refused}"), std::time::Instant::now()) {
+                    tracing::warn!(address, reason = %refused, "a peer rejected this node's handshake");
                 }
                 self.gatekeeper.refused(address, refused);
             }
             refuse(error)
         })?;
-        // A name may stand for all nodes, and this one is often the first of them.
+        // Reject the connection if it expected no particular peer and reached this node itself. That happens when one
+        // host name resolves to the addresses of all nodes, often with this node's address first.
         if to.is_none() && welcomed.identity.node == own {
-            let refused = Refused::new(RefusedReason::OtherNode, "this node itself answers there");
+            let refused = Refused::new(RefusedReason::OtherNode, "the address leads to this node itself");
             return Err(refuse(HandshakeError::Refused(refused)));
         }
         self.gatekeeper.check_answer(to, &welcomed.identity).map_err(|refused| {
@@ -409,15 +413,15 @@ impl Inner {
         Ok((stream, welcomed.identity))
     }
 
-    /// How long to wait before connection attempt number `failures + 1`: doubling, bounded, and somewhere in the upper
-    /// half, so that peers of a node that comes back do not come all at once.
-    fn pause(&self, failures: u32) -> Duration {
-        let pause = self.config.first_pause.saturating_mul(1 << failures.min(16)).min(self.config.longest_pause);
+    /// Returns the delay after `failures` failed attempts: a capped exponential backoff, multiplied by a random factor
+    /// between 0.5 and 1. This jitter keeps peers from reconnecting to a restarted node all at once.
+    fn backoff(&self, failures: u32) -> Duration {
+        let pause = self.config.min_backoff.saturating_mul(1 << failures.min(16)).min(self.config.max_backoff);
         pause.mul_f64(self.random.borrow_mut().random_range(0.5..1.0))
     }
 }
 
-/// A refusal because the limit on connections is reached.
+/// Returns the rejection for an exceeded connection limit.
 fn busy(limit: usize) -> Refused {
     Refused::new(RefusedReason::Busy, format!("all {limit} connections are in use"))
 }

@@ -1,5 +1,5 @@
 use super::*;
-use crate::Address;
+use crate::{Address, Flag};
 use serde::Deserialize;
 use std::io::Write as _;
 
@@ -24,10 +24,10 @@ struct Group {
 impl Settings for Sample {
     const SAMPLE: &'static str = r#"
 [group]
-# Milliseconds of a lease, 1 to
+# Lease duration in milliseconds, 1 to
 # 60000.
 lease_ms = 400
-# Where it is.
+# The availability zone.
 zone = "a"
 # Whether reads ask a majority: true or false.
 quorum = false
@@ -48,12 +48,12 @@ seeds = ["127.0.0.1:7001"]
     }
 
     fn drain(&self) -> Duration {
-        self.http.ending()
+        self.http.shutdown_timeout()
     }
 
-    fn check(&self) -> Result<(), Unacceptable> {
+    fn check(&self) -> Result<(), InvalidSetting> {
         self.http.check()?;
-        Unacceptable::unless_within("group.lease_ms", self.group.lease_ms, 1..=60_000)
+        InvalidSetting::check_range("group.lease_ms", self.group.lease_ms, 1..=60_000)
     }
 }
 
@@ -64,7 +64,7 @@ const PROGRAM: Program = Program {
     flags: &[Flag { name: "listen", key: "http.listen", help: "Where to listen" }],
 };
 
-fn load_with(arguments: &[&str], environment: &[(&str, &str)]) -> Result<Loaded<Sample>, ConfigurationError> {
+fn load_with(arguments: &[&str], environment: &[(&str, &str)]) -> Result<Invocation<Sample>, ConfigurationError> {
     let arguments = std::iter::once("scatter-sample").chain(arguments.iter().copied()).map(OsString::from);
     let environment = environment.iter().map(|(name, value)| (OsString::from(name), OsString::from(value)));
     load(&PROGRAM, arguments, environment)
@@ -72,21 +72,21 @@ fn load_with(arguments: &[&str], environment: &[(&str, &str)]) -> Result<Loaded<
 
 fn run(arguments: &[&str], environment: &[(&str, &str)]) -> Sample {
     match load_with(arguments, environment).expect("good settings") {
-        Loaded::Run(settings) => *settings,
-        Loaded::Check(_, probe) => panic!("asks {probe:?}"),
-        Loaded::Print(text) => panic!("prints {text}"),
+        Invocation::Run(settings) => *settings,
+        Invocation::Check(_, probe) => panic!("expected Run, got Check({probe:?})"),
+        Invocation::Print(text) => panic!("expected Run, got Print({text})"),
     }
 }
 
 fn print(arguments: &[&str], environment: &[(&str, &str)]) -> String {
     match load_with(arguments, environment).expect("good settings") {
-        Loaded::Run(settings) | Loaded::Check(settings, _) => panic!("takes {settings:?}"),
-        Loaded::Print(text) => text,
+        Invocation::Run(settings) | Invocation::Check(settings, _) => panic!("expected Print, got {settings:?}"),
+        Invocation::Print(text) => text,
     }
 }
 
 #[track_caller]
-fn refused(arguments: &[&str], environment: &[(&str, &str)], parts: &[&str]) {
+fn assert_rejected(arguments: &[&str], environment: &[(&str, &str)], parts: &[&str]) {
     let text = load_with(arguments, environment).expect_err("bad settings").to_string();
     for part in parts {
         assert!(text.contains(part), "`{part}` is missing in: {text}");
@@ -104,7 +104,7 @@ fn path(file: &tempfile::NamedTempFile) -> &str {
 }
 
 #[test]
-fn the_sample_alone_is_enough() {
+fn defaults_come_from_the_sample() {
     let settings = run(&[], &[]);
     assert_eq!(settings.group.lease_ms, 400);
     assert!(!settings.group.quorum);
@@ -119,7 +119,7 @@ fn flags_win_over_environment_over_file() {
         [("SCATTER_GROUP__ZONE", "007"), ("SCATTER_GROUP__LEASE_MS", "2"), ("SCATTER_HTTP__LISTEN", "b:2")];
     let settings = run(&["--config", path(&file), "--set", "group.lease_ms=3", "--listen", "c:3"], &environment);
     assert_eq!(settings.group.lease_ms, 3);
-    assert_eq!(settings.group.zone, "007", "text that looks like a number stays the text it is");
+    assert_eq!(settings.group.zone, "007", "a numeric-looking string must stay unchanged");
     assert_eq!(settings.http.listen.to_string(), "c:3");
 }
 
@@ -128,76 +128,89 @@ fn lists_are_separated_by_commas() {
     let seeds = |settings: Sample| settings.group.seeds.iter().map(Address::to_string).collect::<Vec<_>>();
     assert_eq!(seeds(run(&[], &[("SCATTER_GROUP__SEEDS", "a:1, b:2,")])), ["a:1", "b:2"]);
     assert!(seeds(run(&["--set", "group.seeds="], &[])).is_empty());
-    refused(&["--set", "group.seeds=a:1,b"], &[], &["`group.seeds`", "a:1,b", "`b` is not a host and port"]);
+    assert_rejected(&["--set", "group.seeds=a:1,b"], &[], &["`group.seeds`", "a:1,b", "`b` is not a host and port"]);
 }
 
 #[test]
-fn an_unknown_key_is_refused_with_what_there_is() {
-    refused(
+fn unknown_key_error_lists_valid_keys() {
+    assert_rejected(
         &["--set", "group.leese_ms=3"],
         &[],
         &["unknown setting `group.leese_ms`", "\"3\"", "--set", "lease_ms, quorum"],
     );
-    refused(&[], &[("SCATTER_GROUP__LEESE_MS", "3")], &["`group.leese_ms`", "SCATTER_GROUP__LEESE_MS", "lease_ms"]);
-    refused(&[], &[("SCATTER_GRUP__LEASE_MS", "3")], &["`grup.lease_ms`", "the sections are group, http, log"]);
+    assert_rejected(
+        &[],
+        &[("SCATTER_GROUP__LEESE_MS", "3")],
+        &["`group.leese_ms`", "SCATTER_GROUP__LEESE_MS", "lease_ms"],
+    );
+    assert_rejected(&[], &[("SCATTER_GRUP__LEASE_MS", "3")], &["`grup.lease_ms`", "the sections are group, http, log"]);
     let file = file("# top\n[group]\nlease_ms = 3\nleese_ms = 4\n");
     let line = format!("{} line 4", path(&file));
-    refused(&["--config", path(&file)], &[], &["`group.leese_ms` = 4", &line, "lease_ms"]);
-    refused(&["--set", "group=3"], &[], &["`group` is a section", "group.lease_ms"]);
+    assert_rejected(&["--config", path(&file)], &[], &["`group.leese_ms` = 4", &line, "lease_ms"]);
+    assert_rejected(&["--set", "group=3"], &[], &["`group` is a section", "group.lease_ms"]);
 }
 
 #[test]
-fn variables_of_another_form_are_somebody_elses() {
+fn ignores_unrelated_variables() {
     let others = [("SCATTER_CACHE", "x"), ("SCATTER_SERVICE_PORT_8080_TCP", "tcp://1"), ("OTHER_GROUP__ZONE", "x")];
     assert_eq!(run(&[], &others).group.zone, "a");
 }
 
 #[test]
-fn variables_for_another_program_are_left_to_it() {
+fn ignores_variables_for_other_programs() {
     let environment = [("SCATTER_POLICY__SPLIT", "false"), ("SCATTER_GROUP__ZONE", "b")];
     assert_eq!(run(&[], &environment).group.zone, "b");
-    // A flag is given to this program alone.
-    refused(&["--set", "policy.split=false"], &[], &["unknown setting `policy.split`"]);
+    // Unlike an environment variable, a flag is meant for only one program. A flag for another program's settings
+    // section is therefore an error.
+    assert_rejected(&["--set", "policy.split=false"], &[], &["unknown setting `policy.split`"]);
 }
 
 #[test]
-fn a_bad_value_is_refused_with_key_value_origin_and_meaning() {
-    let meaning = "Milliseconds of a lease, 1 to 60000.";
-    refused(&["--set", "group.lease_ms=soon"], &[], &["`group.lease_ms` = \"soon\"", "--set", "integer", meaning]);
-    refused(
+fn bad_value_error_has_key_value_origin_and_description() {
+    let description = "Lease duration in milliseconds, 1 to 60000.";
+    assert_rejected(
+        &["--set", "group.lease_ms=soon"],
+        &[],
+        &["`group.lease_ms` = \"soon\"", "--set", "integer", description],
+    );
+    assert_rejected(
         &[],
         &[("SCATTER_GROUP__LEASE_MS", "-1")],
-        &["`group.lease_ms` = \"-1\"", "SCATTER_GROUP__LEASE_MS", meaning],
+        &["`group.lease_ms` = \"-1\"", "SCATTER_GROUP__LEASE_MS", description],
     );
-    refused(&["--set", "group.lease_ms=0"], &[], &["`group.lease_ms` = \"0\"", "allowed is 1 to 60000", meaning]);
-    refused(&["--set", "group.quorum=perhaps"], &[], &["`group.quorum` = \"perhaps\"", "boolean"]);
-    refused(&["--set", "log.level=loud"], &[], &["`log.level` = \"loud\"", "off, error, warn"]);
-    refused(&["--set", "log.format=xml"], &[], &["`log.format` = \"xml\"", "text", "json"]);
-    refused(&["--listen", "nowhere"], &[], &["`http.listen` = \"nowhere\"", "--listen", "host and port"]);
-    refused(&["--set", "http.maximum_head_bytes=1"], &[], &["`http.maximum_head_bytes` = \"1\"", "8192"]);
+    assert_rejected(
+        &["--set", "group.lease_ms=0"],
+        &[],
+        &["`group.lease_ms` = \"0\"", "the allowed range is 1 to 60000", description],
+    );
+    assert_rejected(&["--set", "group.quorum=perhaps"], &[], &["`group.quorum` = \"perhaps\"", "boolean"]);
+    assert_rejected(&["--set", "log.level=loud"], &[], &["`log.level` = \"loud\"", "off, error, warn"]);
+    assert_rejected(&["--set", "log.format=xml"], &[], &["`log.format` = \"xml\"", "text", "json"]);
+    assert_rejected(&["--listen", "nowhere"], &[], &["`http.listen` = \"nowhere\"", "--listen", "host and port"]);
+    assert_rejected(&["--set", "http.maximum_head_bytes=1"], &[], &["`http.maximum_head_bytes` = \"1\"", "8192"]);
     let file = file("[group]\nzone = \"b\"\nlease_ms = [1]\n");
     let line = format!("{} line 3", path(&file));
-    refused(&["--config", path(&file)], &[], &["`group.lease_ms` = [1]", &line, meaning]);
+    assert_rejected(&["--config", path(&file)], &[], &["`group.lease_ms` = [1]", &line, description]);
 }
 
 #[test]
-fn a_bad_file_is_refused() {
-    refused(&["--config", "/nowhere/at all.toml"], &[], &["cannot read", "/nowhere/at all.toml"]);
+fn bad_file_is_rejected() {
+    assert_rejected(&["--config", "/nowhere/at all.toml"], &[], &["cannot read", "/nowhere/at all.toml"]);
     let bad = file("[group]\nlease_ms = = 3\n");
-    refused(&["--config", path(&bad)], &[], &["not valid TOML", "line 2", path(&bad)]);
+    assert_rejected(&["--config", path(&bad)], &[], &["not valid TOML", "line 2", path(&bad)]);
     let twice = file("[group]\nlease_ms = 3\nlease_ms = 4\n");
-    refused(&["--config", path(&twice)], &[], &["not valid TOML", "line 3"]);
+    assert_rejected(&["--config", path(&twice)], &[], &["not valid TOML", "line 3"]);
 }
 
 #[test]
-fn a_bad_command_line_is_refused() {
-    refused(&["--sett", "a=b"], &[], &["--sett"]);
-    refused(&["--set", "a"], &[], &["section.key=value", "`a`"]);
-    refused(&["stray"], &[], &["stray"]);
+fn bad_command_line_is_rejected() {
+    assert_rejected(&["--sett", "a=b"], &[], &["--sett"]);
+    assert_rejected(&["--set", "a"], &[], &["section.key=value", "`a`"]);
+    assert_rejected(&["stray"], &[], &["stray"]);
 }
 
 #[test]
-fn what_is_printed_reads_back() {
+fn printed_config_round_trips() {
     let text = print(&["--print-config", "--set", "group.seeds=x:1,y:2"], &[("SCATTER_GROUP__LEASE_MS", "7")]);
     let table: toml::Table = toml::from_str(&text).expect("TOML");
     assert_eq!(table["group"]["lease_ms"].as_integer(), Some(7), "{text}");
@@ -208,15 +221,22 @@ fn what_is_printed_reads_back() {
 #[test]
 fn help_and_version_are_printed() {
     let help = print(&["--help"], &[]);
-    for part in ["--config", "--set", "--listen", "--print-config", "group.lease_ms = 400", "SCATTER_", "Where it is."]
-    {
+    for part in [
+        "--config",
+        "--set",
+        "--listen",
+        "--print-config",
+        "group.lease_ms = 400",
+        "SCATTER_",
+        "The availability zone.",
+    ] {
         assert!(help.contains(part), "`{part}` is missing in: {help}");
     }
     assert_eq!(print(&["--version"], &[]), "scatter-sample 1.2.3\n");
 }
 
 #[test]
-fn a_sample_must_be_complete_and_explained() {
-    let error = check_sample::<Sample>().expect_err("the common keys are not in it").to_string();
+fn sample_must_be_complete_and_explained() {
+    let error = check_sample::<Sample>().expect_err("the sample lacks the common keys").to_string();
     assert!(error.contains("http.") && error.contains("comment"), "{error}");
 }

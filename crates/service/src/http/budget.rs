@@ -1,18 +1,20 @@
-//! A limited resource, such as bytes of memory or slots, that the clients of an HTTP port share fairly.
+//! Fair sharing of a limited resource, such as memory or request slots, among the clients of an HTTP port.
 //!
-//! A client is a user, or an IP address if the request has no user. One client may use the whole budget while nobody
-//! else needs it. When the budget is exhausted:
+//! A client is a user, or an IP address for anonymous requests. One client may use the whole budget as long as there is
+//! no contention. When the budget is exhausted:
 //!
-//! 1. Requests queue. The client that holds least goes first, and of its requests the smallest.
-//! 2. Leases of stalled transfers are revoked. This needs no identity, so it also works behind a proxy.
-//! 3. A request that has queued for [`GRACE`] preempts the client that holds most, down to an equal share.
+//! 1. Requests wait in a queue. The client that holds the least is served first, starting with its smallest request.
+//! 2. Stalled transfers lose their leases (reservations). This rule needs no client identity, so it also works behind a
+//!    proxy.
+//! 3. A request that has waited for [`GRACE`] revokes leases of the client that holds the most. That client keeps at
+//!    least as much as the requesting client will hold.
 
 mod ledger;
 #[cfg(test)]
 mod tests;
 
 use crate::problem::{Kind, Problem};
-use ledger::{Ledger, Signal};
+use ledger::{GRACE, Ledger, Signal};
 use parking_lot::{Mutex, MutexGuard};
 use scatter_auth::Caller;
 use std::hash::{BuildHasher as _, RandomState};
@@ -21,15 +23,12 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Replies up to this size need no lease. A connection has one at a time, so `http.maximum_connections` bounds them.
+/// Replies up to this size do not count against the memory budget. A connection sends one reply at a time, so
+/// `http.maximum_connections` bounds their total memory.
 pub const SMALL_REPLY_BYTES: usize = 64 << 10;
 
-/// A transfer is stalled if it has moved less than `PROGRESS_BYTES` within `GRACE`.
-const GRACE: Duration = Duration::from_secs(1);
-const PROGRESS_BYTES: usize = 64 << 10;
-
-/// How often a queued request checks for leases that can be revoked.
-const RECHECK: Duration = Duration::from_millis(100);
+/// How often a request that waits for budget checks whether it can revoke the reservations (leases) of other requests.
+const RECHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A shared limit. Clones refer to the same budget.
 #[derive(Clone)]
@@ -42,7 +41,7 @@ struct Shared {
 }
 
 impl Budget {
-    /// A budget of `capacity` units. `detail` is the error message for a request that gets none.
+    /// Creates a budget of `capacity` units. `detail` is the error message for rejected requests.
     #[must_use]
     pub fn new(capacity: usize, detail: &'static str) -> Self {
         Self::with_gauge(capacity, detail, Arc::default())
@@ -54,7 +53,8 @@ impl Budget {
         Self(Arc::new(Shared { ledger: Mutex::new(Ledger::new(capacity, gauge)), hasher: RandomState::new(), detail }))
     }
 
-    /// An empty lease for one request of `caller`.
+    /// Returns a lease (a reservation in this budget) for one request of `caller`. The lease initially holds zero
+    /// units.
     #[must_use]
     pub fn lease(&self, caller: &Caller) -> Lease {
         let (client, signal) = (self.0.hasher.hash_one(caller.identity()), Arc::<Signal>::default());
@@ -62,18 +62,21 @@ impl Budget {
         Lease { budget: self.clone(), id, client, signal }
     }
 
-    /// Takes `amount` without queuing, and revokes other leases at once if the rules allow it.
-    pub fn take_now(&self, caller: &Caller, amount: usize) -> Result<Lease, Problem> {
+    /// Reserves `amount` units without queuing. If too few are free, immediately revokes the leases of stalled uploads
+    /// or downloads, or of clients that hold more than their fair share.
+    pub fn acquire_now(&self, caller: &Caller, amount: usize) -> Result<Lease, Problem> {
         let lease = self.lease(caller);
-        let is_granted = lease.ledger().take_now(lease.id, amount);
+        let is_granted = lease.ledger().acquire_now(lease.id, amount);
         if is_granted { Ok(lease) } else { Err(lease.overloaded()) }
     }
 }
 
-/// One request's part of a [`Budget`], returned on drop. An amount above the capacity counts as the capacity.
+/// One request's reservation in a [`Budget`], released on drop. A request for more than the budget's capacity reserves
+/// exactly the capacity.
 ///
-/// The holder must free the resource when the lease is [revoked](Self::revoked). For a reply, put an `Arc<Lease>` into
-/// its extensions: the server then reports progress, and closes the connection on revocation.
+/// The holder must free the resource when the lease is [revoked](Self::revoked). If the lease covers an HTTP response,
+/// put an `Arc<Lease>` into the response's extensions. The server then records the transfer's progress in the lease,
+/// and closes the connection if the lease is revoked.
 pub struct Lease {
     budget: Budget,
     id: u64,
@@ -90,20 +93,23 @@ impl Lease {
         Problem::new(Kind::Overloaded, self.budget.0.detail).with_retry_after(Some(GRACE))
     }
 
-    /// Grows to `amount` if that much is free.
+    /// Grows the lease to `amount`. Returns false if too few units are free.
     #[must_use]
-    pub fn try_hold(&self, amount: usize) -> bool {
-        self.ledger().try_hold(self.id, amount)
+    pub fn try_reserve(&self, amount: usize) -> bool {
+        self.ledger().try_reserve(self.id, amount)
     }
 
-    /// Grows to `part` of an eventual `whole`, if the whole would fit into the first half of the budget. The other half
-    /// stays available for finishing transfers, so partial holdings cannot deadlock.
-    pub(super) fn try_hold_part(&self, part: usize, whole: usize) -> bool {
-        self.ledger().try_hold_part(self.id, part, whole)
+    /// Grows the lease to `part` units, for an upload that will need `whole` units in the end. Returns false if growing
+    /// to `whole` would make the budget more than half full.
+    ///
+    /// The other half stays available for uploads that reserve their full size at once. Without this rule, partly
+    /// received uploads could fill the budget and deadlock, each waiting for the others to finish.
+    pub(super) fn try_reserve_part(&self, part: usize, whole: usize) -> bool {
+        self.ledger().try_reserve_part(self.id, part, whole)
     }
 
-    /// Grows to `amount`, and queues for it until `deadline`. Time in the queue does not count as a stall.
-    pub async fn hold(&self, amount: usize, deadline: Instant) -> Result<(), Problem> {
+    /// Grows the lease to `amount`, queuing until `deadline` if necessary. Time in the queue does not count as a stall.
+    pub async fn reserve(&self, amount: usize, deadline: Instant) -> Result<(), Problem> {
         self.ledger().request(self.id, amount);
         loop {
             let changed = self.signal.changed.notified();
@@ -115,32 +121,35 @@ impl Lease {
                 return Err(self.overloaded());
             }
             // A timeout only means that it is time to check again.
-            let _ = tokio::time::timeout_at(deadline.min(Instant::now() + RECHECK), changed).await;
+            let _ = tokio::time::timeout_at(deadline.min(Instant::now() + RECHECK_INTERVAL), changed).await;
         }
     }
 
-    /// Returns all units. The lease can grow again afterwards.
+    /// Releases all units. The lease can grow again afterwards.
     pub fn release(&self) {
         self.ledger().shrink(self.id, 0);
     }
 
-    /// Starts stall detection: from now on the client determines how long the lease is held.
+    /// Starts stall detection. From now on, the lease can be revoked if the client sends or receives too slowly.
     pub fn start_transfer(&self) {
         self.ledger().start_transfer(self.id);
     }
 
-    /// Suspends stall detection while the server delays the transfer.
+    /// Suspends stall detection while the server itself delays the data, so that the delay is not blamed on the client.
     pub(super) fn pause_transfer(&self) {
         self.ledger().pause_transfer(self.id);
     }
 
     /// Records progress of the transfer.
-    pub(super) fn transferred(&self, bytes: usize) {
-        self.ledger().transferred(self.id, bytes);
+    pub(super) fn record_progress(&self, bytes: usize) {
+        self.ledger().record_progress(self.id, bytes);
     }
 
-    /// Adds a transfer of the same bytes to `caller`. A lease that serves several clients is never preempted, and is
-    /// stalled only if all its transfers are. Returns false if it is already revoked.
+    /// Shares this lease with a reply to `caller`. The reply sends the buffer that the lease already accounts for.
+    /// Returns false if the lease is revoked.
+    ///
+    /// A lease that serves several clients is never revoked for exceeding a client's fair share. Such a lease counts as
+    /// stalled only if all its replies stall.
     #[must_use]
     pub fn join(&self, caller: &Caller) -> bool {
         let mut ledger = self.ledger();
@@ -151,7 +160,8 @@ impl Lease {
         !self.is_revoked()
     }
 
-    /// Ends the transfer and keeps `amount`, which can no longer be revoked.
+    /// Ends stall detection, shrinks the lease to `amount` units and protects it from revocation. Fails if the lease
+    /// was already revoked.
     pub(super) fn commit(&self, amount: usize) -> Result<(), Problem> {
         let mut ledger = self.ledger();
         ledger.protect(self.id);
@@ -163,7 +173,7 @@ impl Lease {
         self.signal.is_revoked.load(Ordering::Acquire)
     }
 
-    /// Resolves with the error for the client once the units were given to another request.
+    /// Waits until the lease is revoked, and returns the error to send to the client.
     pub async fn revoked(&self) -> Problem {
         loop {
             let changed = self.signal.changed.notified();

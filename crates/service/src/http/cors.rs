@@ -26,7 +26,7 @@ pub(super) enum Cors {
 }
 
 impl Cors {
-    pub(super) fn of(headers: &HeaderMap, origins: &[String]) -> Self {
+    pub(super) fn from_headers(headers: &HeaderMap, origins: &[String]) -> Self {
         if origins.is_empty() {
             return Self::Off;
         }
@@ -38,10 +38,11 @@ impl Cors {
         }
     }
 
-    /// The reply if the request is a preflight. Browsers send those without credentials.
+    /// Returns the reply to a preflight request, or `None` for other requests. Browsers send preflights without
+    /// credentials.
     pub(super) fn preflight<B>(&self, request: &Request<B>) -> Option<Response<Body>> {
-        let asked = request.headers();
-        if request.method() != Method::OPTIONS || !asked.contains_key(header::ACCESS_CONTROL_REQUEST_METHOD) {
+        let requested = request.headers();
+        if request.method() != Method::OPTIONS || !requested.contains_key(header::ACCESS_CONTROL_REQUEST_METHOD) {
             return None;
         }
         match self {
@@ -55,7 +56,7 @@ impl Cors {
                 let headers = response.headers_mut();
                 headers.insert(header::ACCESS_CONTROL_ALLOW_METHODS, HeaderValue::from_static(METHODS));
                 headers.insert(header::ACCESS_CONTROL_MAX_AGE, MAX_AGE_SECONDS.into());
-                for names in asked.get_all(header::ACCESS_CONTROL_REQUEST_HEADERS) {
+                for names in requested.get_all(header::ACCESS_CONTROL_REQUEST_HEADERS) {
                     headers.append(header::ACCESS_CONTROL_ALLOW_HEADERS, names.clone());
                 }
                 Some(response)
@@ -63,7 +64,7 @@ impl Cors {
         }
     }
 
-    /// Adds the headers that every reply needs, errors included.
+    /// Adds the CORS headers to a reply. Error replies need these headers too.
     pub(super) fn add_headers(self, headers: &mut HeaderMap) {
         if !matches!(self, Self::Off) {
             headers.append(header::VARY, HeaderValue::from_static("Origin"));
@@ -75,7 +76,8 @@ impl Cors {
     }
 }
 
-/// Rejects a configured origin that would never match, or that any site could use.
+/// Validates an entry of `http.cors_origins`. Rejects an entry that could never equal a browser's `Origin` header. Also
+/// rejects wildcards and `null`, which would admit unknown sites.
 pub(super) fn check_origin(origin: &str) -> Result<(), &'static str> {
     let origin = origin.to_ascii_lowercase();
     if origin.contains('*') || origin == "null" {
@@ -103,7 +105,7 @@ mod tests {
     use crate::http::HttpSettings;
 
     #[test]
-    fn a_bad_origin_is_rejected_with_the_reason() {
+    fn bad_origin_is_rejected_with_the_reason() {
         let check = |origin: &str| HttpSettings { cors_origins: vec![origin.into()], ..Default::default() }.check();
         for origin in ["https://App.example", "http://localhost:3000", "http://[::1]", "http://[::1]:81", "tauri://a"] {
             check(origin).expect(origin);

@@ -1,7 +1,7 @@
-//! A program's own routes. Each is added with the right that it takes, and judged before its body is read or its handler sees it.
+//! Program-specific routes. Each route declares a permission, which is checked before the body is read.
 
-use super::door::is_upload;
-use super::{BodyLimits, Budget, read_body, refuse_encoded};
+use super::admission::is_upload;
+use super::{BodyLimits, Budget, read_body, reject_content_encoding};
 use crate::problem::{Kind, Problem, WriteOutcome};
 use axum::body::Body;
 use axum::extract::{Request, State};
@@ -11,50 +11,60 @@ use axum::routing::MethodRouter;
 use axum::{Extension, Router};
 use bytes::Bytes;
 use http::Method;
-use scatter_auth::{Caller, Need};
+use scatter_auth::{Caller, Permission};
 use serde_json::{Value, json};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Most bytes of a request's body, and how long it may take in all.
 const MAX_BODY_BYTES: usize = 1 << 20;
-const MAX_BODY_TIME: Duration = Duration::from_secs(60);
+const BODY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The most bytes of an order, or of its answer, in a line of the audit log.
-const MOST_AUDITED: usize = 8 << 10;
+/// The maximum size of an admin operation's path, body or response in an audit line.
+const MAX_AUDITED_BYTES: usize = 8 << 10;
 
-/// The circumstances of a request, which the site adds to it.
+/// Per-request state that [`super::CommonHandler`] passes to the routes as a request extension.
 #[derive(Clone)]
-pub(super) struct Asked {
+pub(super) struct RouteContext {
     pub(super) caller: Caller,
     pub(super) body_idle: Duration,
     pub(super) bodies: Budget,
 }
 
-/// Routes whose handlers share `S`. They get bodies read whole, none where no right is needed, and the [`Caller`] as an extension.
+/// A set of routes whose handlers share the state `S`.
+///
+/// Handlers receive a fully buffered body, and the [`Caller`] as an extension. Routes that need no permission always
+/// receive an empty body.
 pub struct Routes<S = ()>(Router<S>);
 
 impl<S: Clone + Send + Sync + 'static> Default for Routes<S> {
     fn default() -> Self {
-        let unknown = async |Extension(asked): Extension<Asked>, uri: http::Uri| match asked.caller.allow(Need::Name) {
+        let unknown = async |Extension(context): Extension<RouteContext>, uri: http::Uri| match context
+            .caller
+            .authorize(Permission::Authenticated)
+        {
             Ok(_) => Problem::unknown_path(uri.path()),
-            Err(refusal) => refusal.into(),
+            Err(rejection) => rejection.into(),
         };
         Self(Router::new().fallback(unknown))
     }
 }
 
 impl<S: Clone + Send + Sync + 'static> Routes<S> {
-    /// Adds a path.
+    /// Adds a route that requires the given permission.
     #[must_use]
-    pub fn route(self, path: &str, need: Need<'static>, methods: MethodRouter<S>) -> Self {
-        let wrong_method = async |Extension(caller): Extension<Caller>, method: Method| match caller.allow(Need::Name) {
+    pub fn route(self, path: &str, permission: Permission<'static>, methods: MethodRouter<S>) -> Self {
+        let wrong_method = async |Extension(caller): Extension<Caller>, method: Method| match caller
+            .authorize(Permission::Authenticated)
+        {
             Ok(_) => {
-                Problem::new(Kind::MethodNotAllowed, format!("this path does not take {method}; see the header Allow"))
+                Problem::new(Kind::MethodNotAllowed, format!("this path does not allow {method}; see the Allow header"))
             }
-            Err(refusal) => refusal.into(),
+            Err(rejection) => rejection.into(),
         };
-        Self(self.0.route(path, methods.fallback(wrong_method).layer(from_fn_with_state(need, judge))))
+        Self(
+            self.0
+                .route(path, methods.fallback(wrong_method).layer(from_fn_with_state(permission, authorize_and_audit))),
+        )
     }
 
     /// Gives the handlers their state.
@@ -65,7 +75,7 @@ impl<S: Clone + Send + Sync + 'static> Routes<S> {
 }
 
 impl Routes {
-    /// Has every reply go through `change`, refusals and unknown paths included.
+    /// Applies `change` to every reply, including authorization errors and the 404 for unknown paths.
     #[must_use]
     pub fn map_replies(self, change: fn(Response) -> Response) -> Self {
         Self(self.0.layer(axum::middleware::map_response(move |response| std::future::ready(change(response)))))
@@ -76,73 +86,75 @@ impl Routes {
     }
 }
 
-async fn judge(
-    State(need): State<Need<'static>>,
-    Extension(asked): Extension<Asked>,
+async fn authorize_and_audit(
+    State(permission): State<Permission<'static>>,
+    Extension(context): Extension<RouteContext>,
     request: Request,
     next: Next,
 ) -> Response {
-    let (Asked { caller, body_idle, bodies }, (mut head, mut body)) = (asked, request.into_parts());
-    if let Err(refusal) = caller.allow(need) {
-        return Problem::from(refusal).into_response();
+    let (RouteContext { caller, body_idle, bodies }, (mut head, mut body)) = (context, request.into_parts());
+    if let Err(rejection) = caller.authorize(permission) {
+        return Problem::from(rejection).into_response();
     }
     let limits = BodyLimits {
         maximum_bytes: MAX_BODY_BYTES,
         setting: None,
         idle: body_idle,
-        deadline: Instant::now() + MAX_BODY_TIME,
+        deadline: Instant::now() + BODY_TIMEOUT,
     };
     let upload = async {
-        // Unauthenticated clients must not be able to fill the memory.
-        if need == Need::Nothing || !is_upload(&head.method) {
+        // Do not read the body on public routes, so that unauthenticated clients cannot fill the memory.
+        if permission == Permission::Public || !is_upload(&head.method) {
             return Ok((Bytes::new(), caller, None, None));
         }
         if !http_body::Body::is_end_stream(&body) {
-            refuse_encoded(&head.headers)?;
+            reject_content_encoding(&head.headers)?;
         }
         let (body, lease) = read_body(&mut body, limits, &bodies, &caller).await?;
         // The credential may have expired or been revoked during the upload.
-        let caller = caller.renewed();
-        caller.foresee(need)?;
-        let turn = caller.turn()?;
-        Ok::<_, Problem>((body, caller, lease, turn))
+        let caller = caller.refreshed();
+        caller.precheck(permission)?;
+        let permit = caller.acquire_permit()?;
+        Ok::<_, Problem>((body, caller, lease, permit))
     };
-    let (body, caller, _lease, _turn) = match upload.await {
+    let (body, caller, _lease, _permit) = match upload.await {
         Ok(upload) => upload,
         Err(problem) => return problem.with_outcome(WriteOutcome::NotApplied).into_response(),
     };
     head.extensions.insert(caller.clone());
-    let (Need::Order(order), &Method::POST) = (need, &head.method) else {
+    let (Permission::AdminOperation(operation), &Method::POST) = (permission, &head.method) else {
         return next.run(Request::from_parts(head, body.into())).await;
     };
-    // Two lines, since an order goes on when its caller has gone.
+    // Audit the start and the end separately, because an admin operation continues if its client disconnects.
     let id = crate::trace::with_id(str::to_owned);
-    let path = head.uri.path_and_query().map(|path| path.as_str().chars().take(MOST_AUDITED).collect::<String>());
-    caller.audit("order", json!({ "order": order.name(), "request_id": id, "path": path, "body": audited(&body) }));
-    let mut ended = Ended { caller, facts: json!({ "order": order.name(), "request_id": id, "status": "abandoned" }) };
+    let path = head.uri.path_and_query().map(|path| path.as_str().chars().take(MAX_AUDITED_BYTES).collect::<String>());
+    caller.audit("order", json!({ "order": operation.name(), "request_id": id, "path": path, "body": audited(&body) }));
+    let mut ended =
+        AuditOnDrop { caller, fields: json!({ "order": operation.name(), "request_id": id, "status": "abandoned" }) };
     let (head, body) = next.run(Request::from_parts(head, body.into())).await.into_parts();
     let Ok(body) = axum::body::to_bytes(body, usize::MAX).await else {
-        return Problem::new(Kind::Internal, "the answer broke off")
+        return Problem::new(Kind::Internal, "the response was interrupted")
             .with_outcome(WriteOutcome::Unknown)
             .into_response();
     };
-    (ended.facts["status"], ended.facts["answer"]) = (head.status.as_u16().into(), audited(&body));
+    (ended.fields["status"], ended.fields["answer"]) = (head.status.as_u16().into(), audited(&body));
     Response::from_parts(head, Body::from(body))
 }
 
-/// Audits the end of an order, however its request ends.
-struct Ended {
+/// A drop guard that writes an audit record when a request for an admin operation ends, even if the request is
+/// cancelled.
+struct AuditOnDrop {
     caller: Caller,
-    facts: Value,
+    fields: Value,
 }
 
-impl Drop for Ended {
+impl Drop for AuditOnDrop {
     fn drop(&mut self) {
-        self.caller.audit("order_ended", self.facts.take());
+        self.caller.audit("order_ended", self.fields.take());
     }
 }
 
 fn audited(body: &Bytes) -> Value {
-    let body = &body[..body.len().min(MOST_AUDITED)];
+    let body = &body[..body.len().min(MAX_AUDITED_BYTES)];
     serde_json::from_slice(body).unwrap_or_else(|_| String::from_utf8_lossy(body).into())
 }

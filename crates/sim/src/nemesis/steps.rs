@@ -1,110 +1,111 @@
-//! Crashes and partitions placed at a step: a kind of step is drawn, and the next time that any group takes one of that kind,
-//! whoever took it dies at that moment or is cut off, or its leader, or all its members, or those of the other group of the
-//! operation.
+//! Injects crashes and network partitions at an exact step of a group operation.
+//!
+//! The nemesis picks a random kind of step and waits until any group takes such a step. The fault then hits either the
+//! host that took the step or one of the groups in the operation. In a group, the fault hits the leader or all voters.
 
-use super::Undo;
+use super::Action;
 use crate::history::Time;
 use crate::invariants::voters;
 use crate::network::Cut;
 use crate::plan::{MICROSECOND, MILLISECOND, SECOND};
 use crate::world::{Event, World};
+use scatter_core::applier::ApplyOutput;
 use scatter_core::durable::Write;
 use scatter_core::entry::EntryKind;
 use scatter_core::input::Input;
 use scatter_core::ops::Pending;
-use scatter_core::stage::Done;
 use scatter_core::types::GroupId;
 
-/// A step that a host takes on a group's behalf.
+/// A step that a host takes in a group operation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Step {
-    /// It proposes an entry of this kind: not even its own disk holds it yet.
+    /// The host proposes an entry of this kind, which is not yet on any disk.
     Proposed(EntryKind),
-    /// It has accepted an entry of this kind, on disk.
+    /// The host has durably accepted an entry of this kind.
     Accepted(EntryKind),
-    /// It has applied one: its store may not hold that durably yet.
+    /// The host has applied an entry of this kind, but may not have flushed it.
     Applied(EntryKind),
-    /// A split gave birth to a machine there.
-    Born,
-    /// Its machine waits for what it is to take over.
+    /// A split has created the child's state machine on the host.
+    ChildCreated,
+    /// In a range transfer, the target group's state machine is waiting for the source group's data.
     Stalled,
-    /// Its machine was taken over by another one: it has assembled.
-    Assembled,
-    /// It buries a replica.
-    Buried,
+    /// In a merge, the target group's state machine has taken over (imported) the data of the absorbed group.
+    Imported,
+    /// The host writes a replica's tombstone.
+    Tombstoned,
 }
 
-/// The kinds of entries that operations consist of.
+/// The entry kinds used by group operations, membership changes and recovery.
 const KINDS: [EntryKind; 8] = [
     EntryKind::Split,
-    EntryKind::Begin,
-    EntryKind::Prepare,
-    EntryKind::Decide,
-    EntryKind::Resolve,
+    EntryKind::TransferBegin,
+    EntryKind::TransferPrepare,
+    EntryKind::TransferDecide,
+    EntryKind::TransferResolve,
     EntryKind::Settle,
     EntryKind::Configuration,
     EntryKind::Recover,
 ];
 
-/// Whom it befalls.
+/// The hosts that a step fault hits.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Victims {
-    /// Whoever took the step.
+    /// The host that took the step.
     Itself,
-    /// The leader of the group, or of the other group of the operation.
+    /// The leader of one group in the operation.
     Leader {
-        /// Whether it is the other group's.
+        /// True to hit the other group instead of the group that took the step.
         other: bool,
     },
-    /// All members of the group, or of the other group.
+    /// All voters of one group in the operation.
     All {
-        /// Whether they are the other group's.
+        /// True to hit the other group instead of the group that took the step.
         other: bool,
     },
 }
 
-/// What becomes of them.
+/// The effect of a step fault on its victims.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Fate {
-    /// They die, and come back.
-    Dead,
-    /// They and the others do not hear each other, for a while.
-    Parted,
-    /// They hear nobody else, for a while.
-    Deaf,
-    /// Nobody else hears them, for a while.
-    Mute,
+pub enum FailureMode {
+    /// The victims crash and restart.
+    Crash,
+    /// The victims are temporarily partitioned from all other hosts.
+    Partition,
+    /// Messages from other hosts to the victims are temporarily dropped.
+    DropInbound,
+    /// Messages from the victims to other hosts are temporarily dropped.
+    DropOutbound,
 }
 
-/// What becomes of whom at which step.
+/// A fault tied to a step of a group operation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Blow {
-    /// The step.
+pub struct StepFault {
+    /// The step that triggers the fault.
     pub step: Step,
-    /// Whom it befalls.
+    /// The hosts that are hit.
     pub victims: Victims,
-    /// What becomes of them.
-    pub fate: Fate,
+    /// The effect on the victims.
+    pub mode: FailureMode,
 }
 
-impl Blow {
-    /// Each fate of each victim at each step.
+impl StepFault {
+    /// Returns every combination of step, victims and failure mode.
     pub fn all() -> impl Iterator<Item = Self> {
-        let ways = || Victims::ALL.into_iter().flat_map(|victims| Fate::ALL.map(|fate| (victims, fate)));
-        Step::all().flat_map(move |step| ways().map(move |(victims, fate)| Self { step, victims, fate }))
+        let ways = || Victims::ALL.into_iter().flat_map(|victims| FailureMode::ALL.map(|mode| (victims, mode)));
+        Step::all().flat_map(move |step| ways().map(move |(victims, mode)| Self { step, victims, mode }))
     }
 }
 
-impl Fate {
-    const ALL: [Self; 4] = [Self::Dead, Self::Parted, Self::Deaf, Self::Mute];
+impl FailureMode {
+    const ALL: [Self; 4] = [Self::Crash, Self::Partition, Self::DropInbound, Self::DropOutbound];
 }
 
 impl Step {
-    /// All of them.
+    /// Returns all steps.
     pub fn all() -> impl Iterator<Item = Self> {
         let entries =
             KINDS.into_iter().flat_map(|kind| [Self::Proposed(kind), Self::Accepted(kind), Self::Applied(kind)]);
-        entries.chain([Self::Born, Self::Stalled, Self::Assembled, Self::Buried])
+        entries.chain([Self::ChildCreated, Self::Stalled, Self::Imported, Self::Tombstoned])
     }
 }
 
@@ -118,27 +119,27 @@ impl Victims {
     ];
 }
 
-/// What the nemesis waits for.
+/// A fault that will be injected when a host next takes the given step of a group operation.
 #[derive(Clone, Copy, Debug)]
-pub struct Armed {
-    blow: Blow,
-    /// How long after the step.
+pub struct ArmedFault {
+    fault: StepFault,
+    /// The delay between the step and the fault.
     after: Time,
 }
 
 impl World {
-    /// Draws the step to wait for.
-    pub(super) fn arm(&mut self) {
+    /// Draws the next step fault.
+    pub(super) fn arm_step_fault(&mut self) {
         let random = &mut self.nemesis.random;
         let kind = *random.pick(&KINDS);
         let step = match random.below(13) {
             0..3 => Step::Proposed(kind),
             3..6 => Step::Accepted(kind),
             6..9 => Step::Applied(kind),
-            9 => Step::Born,
+            9 => Step::ChildCreated,
             10 => Step::Stalled,
-            11 => Step::Assembled,
-            _ => Step::Buried,
+            11 => Step::Imported,
+            _ => Step::Tombstoned,
         };
         let other = random.permille(300);
         let victims = match random.below(3) {
@@ -147,26 +148,30 @@ impl World {
             _ => Victims::All { other },
         };
         let after = if random.permille(500) { 0 } else { random.spread(MICROSECOND, 100 * MILLISECOND) };
-        let (further, random) = &mut self.nemesis.further;
-        let fate = if !further.is_empty() && random.permille(500) { *random.pick(&Fate::ALL) } else { Fate::Dead };
-        let armed = Armed { blow: Blow { step, victims, fate }, after };
+        let (extra, random) = &mut self.nemesis.extra;
+        let mode = if !extra.is_empty() && random.permille(500) {
+            *random.pick(&FailureMode::ALL)
+        } else {
+            FailureMode::Crash
+        };
+        let armed = ArmedFault { fault: StepFault { step, victims, mode }, after };
         self.note([31, 0, 0], || format!("armed: {armed:?}"));
         self.nemesis.armed = Some(armed);
     }
 
-    /// A host has taken a step of a group. Nothing happens before the event under way has ended.
+    /// Schedules the armed fault if `step` matches it. The fault takes effect after the current event.
     fn step_taken(&mut self, host: usize, group: GroupId, step: Step) {
-        let Some(armed) = self.nemesis.armed.filter(|armed| armed.blow.step == step && !self.nemesis.stopped) else {
+        let Some(armed) = self.nemesis.armed.filter(|armed| armed.fault.step == step && !self.nemesis.stopped) else {
             return;
         };
         self.nemesis.armed = None;
-        let victims = self.victims(host, group, armed.blow.victims);
+        let victims = self.victims(host, group, armed.fault.victims);
         self.note([32, host as u64, group.0], || {
-            format!("struck at {step:?} of group {group} on host {host}: {:?}, hosts {victims:?}", armed.blow)
+            format!("fault at {step:?} of group {group} on host {host}: {:?}, hosts {victims:?}", armed.fault)
         });
-        self.at(self.now + armed.after, Event::Undo(Undo::Strike(victims, armed.blow)));
+        self.at(self.now + armed.after, Event::Action(Action::InjectStepFault(victims, armed.fault)));
         if self.nemesis.random.permille(600) {
-            self.arm();
+            self.arm_step_fault();
         }
     }
 
@@ -185,17 +190,17 @@ impl World {
         }
     }
 
-    /// The other group of the operation that a group is in.
+    /// Returns the other group in the pending operation, or the successor if no operation is pending.
     fn other_group(&self, group: GroupId) -> Option<GroupId> {
         let state = self.observer.newest(group)?;
         Some(match state.pending.as_ref() {
-            Some(Pending::Gains { loser, .. }) => loser.group,
-            Some(Pending::Loses { gainer, .. }) => gainer.group,
+            Some(Pending::Target { source, .. }) => source.group,
+            Some(Pending::Source { target, .. }) => target.group,
             None => state.links.successor.group,
         })
     }
 
-    /// A host hands writes to its disk; `own` are those that it proposes itself.
+    /// Detects proposals and tombstones among the writes that a host submits to its log.
     pub(crate) fn watch_proposals(&mut self, host: usize, writes: &[Write]) {
         let Some(own) = self.hosts[host].node_id().filter(|_| self.nemesis.armed.is_some()) else { return };
         for write in writes {
@@ -203,13 +208,13 @@ impl World {
                 Write::Accept { group, ballot, entries, .. } if ballot.node == own => {
                     entries.iter().for_each(|entry| self.step_taken(host, *group, Step::Proposed(entry.kind)));
                 }
-                Write::Tombstone { replica, .. } => self.step_taken(host, replica.group, Step::Buried),
+                Write::Tombstone { replica, .. } => self.step_taken(host, replica.group, Step::Tombstoned),
                 _ => {}
             }
         }
     }
 
-    /// A host's disk holds writes.
+    /// Detects accepted entries among the writes that became durable.
     pub(crate) fn watch_synced(&mut self, host: usize, writes: &[Write]) {
         for write in writes {
             if let Write::Accept { group, entries, .. } = write {
@@ -218,43 +223,44 @@ impl World {
         }
     }
 
-    /// A host's apply stage did something.
-    pub(crate) fn watch_applied(&mut self, host: usize, done: &Done) {
+    /// Detects steps among the applier's results.
+    pub(crate) fn watch_applied(&mut self, host: usize, done: &ApplyOutput) {
         if self.nemesis.armed.is_none() {
             return;
         }
-        for applied in &done.results {
+        for applied in &done.entries {
             self.step_taken(host, applied.group, Step::Applied(applied.entry.kind));
         }
         for input in &done.inputs {
             match input {
-                Input::Born { child, .. } => self.step_taken(host, child.group, Step::Born),
+                Input::ChildCreated { child, .. } => self.step_taken(host, child.group, Step::ChildCreated),
                 Input::Stalled { group, .. } => self.step_taken(host, *group, Step::Stalled),
-                Input::Merged { into, .. } => self.step_taken(host, *into, Step::Assembled),
+                Input::Merged { into, .. } => self.step_taken(host, *into, Step::Imported),
                 _ => {}
             }
         }
     }
 
-    /// What was to become of them does.
-    pub(super) fn strike(&mut self, victims: &[usize], blow: Blow) {
-        let lives = victims.iter().any(|host| self.hosts[*host].process.is_some());
-        if lives && !self.nemesis.struck.contains(&blow) {
-            self.nemesis.struck.push(blow);
+    /// Crashes or partitions the victims of a step fault.
+    pub(super) fn inject_step_fault(&mut self, victims: &[usize], fault: StepFault) {
+        let is_running = victims.iter().any(|host| self.hosts[*host].process.is_some());
+        if is_running && !self.nemesis.step_faults.contains(&fault) {
+            self.nemesis.step_faults.push(fault);
         }
-        if blow.fate == Fate::Dead {
+        if fault.mode == FailureMode::Crash {
             victims.iter().for_each(|host| self.crash_and_start(*host));
             return;
         }
         let others: Vec<usize> = (0..self.hosts.len()).filter(|host| !victims.contains(host)).collect();
         let pairs = || victims.iter().flat_map(|victim| others.iter().map(move |other| (*victim, *other)));
-        let hear = pairs().filter(|_| blow.fate != Fate::Mute).map(|(victim, other)| (other, victim));
-        let speak = pairs().filter(|_| blow.fate != Fate::Deaf);
-        let links: Vec<(usize, usize)> = hear.chain(speak).collect();
+        let inbound =
+            pairs().filter(|_| fault.mode != FailureMode::DropOutbound).map(|(victim, other)| (other, victim));
+        let speak = pairs().filter(|_| fault.mode != FailureMode::DropInbound);
+        let links: Vec<(usize, usize)> = inbound.chain(speak).collect();
         for (from, to) in &links {
             self.network.cut(*from, *to, Cut::Drop);
         }
-        let end = self.now + self.nemesis.further.1.spread(50 * MILLISECOND, 6 * SECOND);
-        self.at(end, Event::Undo(Undo::Mend(links, Cut::Drop)));
+        let end = self.now + self.nemesis.extra.1.spread(50 * MILLISECOND, 6 * SECOND);
+        self.at(end, Event::Action(Action::RestoreLinks(links, Cut::Drop)));
     }
 }

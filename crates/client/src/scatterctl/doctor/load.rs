@@ -1,22 +1,24 @@
-//! Notes about load: saturated nodes, the reasons why other nodes idle, and hot keys.
+//! The informational notes that `scatterctl doctor` prints about load: saturated nodes, the reasons why idle nodes
+//! cannot take over their load, and hot keys.
 //!
 //! A saturated cluster still works, so these notes do not change the exit code.
 
 use super::Findings;
+use crate::admin_api::list;
 use crate::load::percent;
 use crate::output::cell;
-use crate::ring::list;
 use serde_json::Value;
 
 /// A node above this load is busy and has no capacity to spare.
 const BUSY_PERMILLE: u64 = 700;
 
-/// Examines the `nodes` of `/v1/nodes` together with the `health` of `/v1/health`.
+/// Returns the notes about load, given the node lists from `/v1/nodes` and `/v1/health`.
 pub(super) fn notes(nodes: &[Value], health: &[Value]) -> Findings {
     let mut notes = Findings::default();
     let running = nodes.iter().filter(|node| node["state"] != "dead" && node["state"] != "unreachable");
     let (saturated, others): (Vec<&Value>, Vec<&Value>) = running.partition(|node| node["load"]["saturated"] == true);
-    // Spare capacity elsewhere does not help a node that a hot spot limits.
+    // Do not count a node as overloaded if its bottleneck is a single hot key or partition. Spare capacity on other
+    // nodes cannot relieve such a node.
     let mut overloaded = Vec::new();
     for node in saturated {
         if !note_hot_spot(node, &mut notes) {
@@ -55,7 +57,7 @@ fn saturation(node: &Value) -> String {
     let load = &node["load"];
     let resource = match load["resource"].as_str() {
         Some("cpu") => "its CPU".to_owned(),
-        Some("disk_time") => "its disk's time".to_owned(),
+        Some("disk_time") => "its disk I/O time".to_owned(),
         Some("operations") => "`policy.node_operations_per_second`".to_owned(),
         _ => cell(&load["resource"]),
     };
@@ -63,13 +65,13 @@ fn saturation(node: &Value) -> String {
     load["blocked"]["text"].as_str().map_or_else(|| text.clone(), |blocked| format!("{text}: {blocked}"))
 }
 
-/// Adds a note and returns true if a single key or partition is the limit of a saturated node.
+/// Adds a note and returns true if a single key or partition is the bottleneck of a saturated node.
 fn note_hot_spot(node: &Value, notes: &mut Findings) -> bool {
     let (id, load) = (cell(&node["id"]), &node["load"]);
     let is_blocked = load["blocked"]["reason"] == "hot_key";
     let share = |replica: &Value| replica["load_permille"].as_u64().unwrap_or(0);
     let hot = list(node, "replicas").iter().filter(|replica| replica["hot_spot"].is_object());
-    // A hot spot in a group that causes little of the node's load is not the limit.
+    // A hot spot is the bottleneck only if its group causes at least half of the node's load.
     let dominates = |replica: &&Value| share(replica) >= load["permille"].as_u64().unwrap_or(0) / 2;
     match hot.max_by_key(|replica| share(replica)).filter(|replica| is_blocked || dominates(replica)) {
         Some(replica) => {
@@ -85,7 +87,7 @@ fn note_hot_spot(node: &Value, notes: &mut Findings) -> bool {
     true
 }
 
-/// The reason why a node that is not busy cannot take load.
+/// Returns the reason why a node with spare capacity cannot take load, if there is one.
 fn obstacle(node: &Value, health: Option<&Value>) -> Option<String> {
     if node["state"] != "alive" {
         Some(format!("it is {}", cell(&node["state"])))

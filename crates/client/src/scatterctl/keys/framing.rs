@@ -1,21 +1,23 @@
-//! Marks the first and last line of an export, so that a truncated export can be told from a complete one.
+//! Marks the first and last line of an export, so that `import` can detect truncation.
 //!
-//! The marks are spaces before the closing brace. Released versions of `import` reject any extra field or line, and
-//! white space is the one addition that no JSON parser sees.
+//! The marks are spaces before the closing brace. Spaces are used because all JSON parsers ignore them, whereas earlier
+//! releases of `import` would reject an extra field or line.
 //!
-//! A line stays open until the next row or the end of the scan is known. The output of an export that fails or is
-//! killed between two pages therefore ends in invalid JSON, which also stops readers that ignore the marks.
+//! A line's closing brace is written only once the next row has arrived or the scan has ended. An export that fails or
+//! is killed between two pages therefore ends in invalid JSON, so even a reader that ignores the marks reports an
+//! error.
 
 use super::Row;
 
 const FIRST_MARK: &[u8] = b"  ";
 const LAST_MARK: &[u8] = b"    ";
-/// The bytes that an open line lacks.
+/// The bytes that complete an unfinished line.
 pub(super) const LINE_END: &[u8] = b"}\n";
 /// The start of every line.
 pub(super) const LINE_START: &[u8] = b"{\"key";
 
-/// Encodes rows that follow `written` earlier ones, and leaves the last line open.
+/// Encodes `rows` as JSON lines, omitting `LINE_END` from the last line. `written` is the number of rows that the
+/// export already contains.
 pub(super) fn encode(rows: &[Row], written: u64) -> Vec<u8> {
     let mut text = Vec::new();
     for (index, row) in (written..).zip(rows) {
@@ -31,12 +33,14 @@ pub(super) fn encode(rows: &[Row], written: u64) -> Vec<u8> {
     text
 }
 
-/// The bytes that complete an export of `written` rows.
+/// Returns the bytes that complete an export of `written` rows.
 pub(super) fn ending(written: u64) -> Vec<u8> {
     if written == 0 { Vec::new() } else { [LAST_MARK, LINE_END].concat() }
 }
 
-/// Counts first lines against last lines. Their order is ignored, so exports may be concatenated and sorted.
+/// The number of input lines that are marked as the first or the last line of an export. The input is truncated if it
+/// has more first lines than last lines. The order of the lines does not matter, so exports may be concatenated and
+/// sorted.
 #[derive(Default)]
 pub(super) struct Marks {
     first: u64,
@@ -44,7 +48,7 @@ pub(super) struct Marks {
 }
 
 impl Marks {
-    /// Takes a valid line without the white space around it.
+    /// Counts `line` if it is marked as the first or the last line of an export. The line must be valid and trimmed.
     pub(super) fn note(&mut self, line: &str) {
         let open = line.strip_suffix('}').unwrap_or(line);
         let count = match &open.as_bytes()[open.trim_ascii_end().len()..] {
@@ -52,7 +56,8 @@ impl Marks {
             LAST_MARK => &mut self.last,
             _ => return,
         };
-        // A hand-written line may have the same spaces for alignment.
+        // Count the mark only if the line has the format that `export` writes. A hand-written line could have the same
+        // spaces before its closing brace by chance.
         *count += u64::from(line.as_bytes().starts_with(LINE_START) && line.contains(r#","modified":"#));
     }
 

@@ -1,130 +1,135 @@
-//! Log time as the leader hands it out, and the expiry of keys by it.
+//! Advances log time (the group's replicated clock) at the leader, and proposes the deletion of keys whose TTL has
+//! expired.
 
 use super::{COMMAND_OVERHEAD, Leader};
-use crate::effects::MachineOrder;
-use crate::entry::{EntryClock, EntryKind, Room};
+use crate::effects::ApplierTask;
+use crate::entry::{DiskSpace, EntryClock, EntryKind};
 use crate::group::GroupState;
-use crate::planted::{self, Bug};
-use crate::replica::{Context, Replica, Role};
+use crate::paxos::leader::Leading;
+use crate::planted::{Bug, OrBug};
+use crate::replica::Context;
 use crate::time::LogTime;
 use crate::types::{Slot, Version};
 use bytes::Bytes;
 use std::time::Duration;
 
-/// The last moment a stamp may name: the end of the year 9999. A clock beyond it is not believed.
-const LATEST_STAMP: u64 = 253_402_300_799_000_000;
+/// The upper limit for wall clock readings: the end of the year 9999, in microseconds.
+const MAX_WALL_MICROS: u64 = 253_402_300_799_000_000;
 
-/// Log time is slewed toward the wall clock by at most one part in this many.
+/// To approach the wall clock, log time runs faster or slower than real time by at most the fraction `1 / SLEW`.
 const SLEW: u64 = 20;
 
-/// The same while keys have a time to live, which may be off by so much.
+/// Replaces `SLEW` as long as any key has a TTL. Adjusting log time then lengthens or shortens a TTL by at most the
+/// fraction `1 / SLEW_WITH_DEADLINES`.
 const SLEW_WITH_DEADLINES: u64 = 2_000;
 
-/// The most time that an entry tells of while others before it are undecided. It may be left over behind another leader's entry that tells of the same
-/// time, which then counts twice.
-const MOST_ADVANCE_BEHIND: Duration = Duration::from_secs(2);
+/// The maximum amount that an entry adds to log time while earlier entries are undecided. After a leader change, such
+/// an entry can follow another leader's entry that accounts for the same period of time. That period then counts twice,
+/// and this limit bounds the error.
+const MAX_PIPELINED_ADVANCE: Duration = Duration::from_secs(2);
 
-/// Microseconds for which a key outlives its deadline: of one that came from another group it may be told too early by as much.
-const EXPIRY_GRACE_MICROS: u64 = crate::ops::transitions::TAKEOVER_MICROS.unsigned_abs();
+/// How long a key is kept after its TTL deadline. This grace period is needed because a range transfer can move a
+/// deadline earlier by the same amount.
+const EXPIRY_GRACE_MICROS: u64 = crate::ops::transitions::TRANSFER_MICROS.unsigned_abs();
 
-/// How often a quiet group makes an entry for the sake of log time, which else falls behind with each member that is started anew.
-const IDLE_CLOCK_ENTRY_EVERY: Duration = Duration::from_secs(3600);
+/// The interval at which an idle group logs a no-op to advance log time. A restart loses the elapsed time that no entry
+/// has recorded.
+const IDLE_CLOCK_ENTRY_INTERVAL: Duration = Duration::from_secs(3600);
 
-/// The same if it has deadlines.
-const CLOCK_ENTRY_EVERY: Duration = Duration::from_secs(60);
+/// The interval of the no-op entries that advance log time, in a group whose keys have a TTL.
+const CLOCK_ENTRY_INTERVAL: Duration = Duration::from_secs(60);
 
 impl Leader {
-    /// Microseconds that the next entry adds to log time, and what log time will then be.
+    /// Returns the microseconds that the next entry adds to log time, and the resulting log time if known.
     fn advance(&self, cx: &Context<'_>) -> (u64, Option<LogTime>) {
         let Some(clocked_at) = self.clocked_at else { return (0, None) };
         let elapsed = crate::time::nanos(cx.now.instant.since(clocked_at)) / 1_000;
         let Some(base) = self.log_time_base else { return (elapsed, None) };
         let plain = base.saturating_add(self.advanced_micros).saturating_add(elapsed);
-        let wall = cx.now.wall.0.min(LATEST_STAMP);
+        let wall = cx.now.wall.0.min(MAX_WALL_MICROS);
         let slew = elapsed / if self.expires { SLEW_WITH_DEADLINES } else { SLEW };
-        let advance = if planted::on(Bug::LogTimeJumps) {
-            elapsed + wall.saturating_sub(plain)
-        } else if wall > plain {
-            elapsed + slew.min(wall - plain)
-        } else {
-            elapsed - slew.min(plain - wall)
-        };
+        let advance = if wall > plain { elapsed + slew.min(wall - plain) } else { elapsed - slew.min(plain - wall) };
+        let advance = advance.or_bug(Bug::LogTimeJumps, || elapsed + wall.saturating_sub(plain));
         (advance, Some(LogTime(base.saturating_add(self.advanced_micros).saturating_add(advance))))
     }
 
-    /// Whether the next entry would tell of more than [`MOST_ADVANCE_BEHIND`].
-    pub(super) fn owes_much_time(&self, cx: &Context<'_>) -> bool {
-        self.clocked_at.is_some_and(|at| cx.now.instant.since(at) > MOST_ADVANCE_BEHIND)
-            && !planted::on(Bug::TimeToldBehind)
+    /// Returns true if the next entry would add more than [`MAX_PIPELINED_ADVANCE`].
+    pub(super) fn has_large_advance(&self, cx: &Context<'_>) -> bool {
+        self.clocked_at
+            .is_some_and(|at| cx.now.instant.since(at) > MAX_PIPELINED_ADVANCE)
+            .or_bug(Bug::TimeAdvancePipelined, || false)
     }
 
     pub(super) fn clock(&mut self, slot: Slot, behind_undecided: bool, cx: &Context<'_>) -> EntryClock {
         let mut advance_micros = 0;
-        if behind_undecided && self.owes_much_time(cx) {
-            // A barrier cannot wait for what it adopts. The next entry does, and tells of the time.
-            self.propose_own(EntryKind::Noop, Bytes::new());
+        if behind_undecided && self.has_large_advance(cx) {
+            // An entry must not add a large amount to log time while earlier entries are undecided. A new leader's
+            // first entry (the barrier) cannot wait until they are decided. The barrier therefore adds no time, and a
+            // later no-op adds the elapsed time instead.
+            self.queue_internal(EntryKind::Noop, Bytes::new());
         } else {
             (advance_micros, _) = self.advance(cx);
             self.clocked_at = Some(cx.now.instant);
         }
         self.advanced_micros = self.advanced_micros.saturating_add(advance_micros);
         self.advances.push_back((slot, self.advanced_micros));
-        EntryClock { stamp: Version(cx.now.wall.0.min(LATEST_STAMP)), advance_micros }
+        EntryClock { revision: Version(cx.now.wall.0.min(MAX_WALL_MICROS)), advance_micros }
     }
 }
 
-impl Replica {
-    /// The log time that an entry made now would have, if this replica leads and knows it.
+impl Leading<'_> {
+    /// Returns the log time that an entry proposed now would have, if known.
     pub(crate) fn log_time_now(&self, cx: &Context<'_>) -> Option<LogTime> {
-        let Role::Leader(leader) = &self.role else { return None };
-        leader.advance(cx).1
+        self.leader.advance(cx).1
     }
 
-    /// Time that passes without an entry only the members remember, and lose when they are started anew. So a group makes an entry now and then that
-    /// tells of nothing else: often if it has deadlines.
-    pub(super) fn keep_time(&mut self, cx: &Context<'_>) {
-        let expires = self.report.as_ref().is_some_and(|report| report.next_expiry.is_some());
-        let Role::Leader(leader) = &mut self.role else { return };
-        let every = if expires { CLOCK_ENTRY_EVERY } else { IDLE_CLOCK_ENTRY_EVERY };
-        let late = leader.clocked_at.is_some_and(|at| cx.now.instant.since(at) >= every);
-        // Many idle groups would use up the reserve of a full log.
-        let has_room = || leader.peers.values().map(|peer| peer.room).fold(cx.room, Room::min) > Room::Reserve;
-        if late && (expires || has_room()) && leader.queue.is_empty() && leader.own.is_empty() {
-            leader.propose_own(EntryKind::Noop, Bytes::new());
+    /// Proposes a periodic no-op to record elapsed time, which otherwise exists only in the members' memory.
+    pub(super) fn propose_clock_entry(&mut self, cx: &Context<'_>) {
+        let expires = self.state.report.as_ref().is_some_and(|report| report.next_expiry.is_some());
+        let every = if expires { CLOCK_ENTRY_INTERVAL } else { IDLE_CLOCK_ENTRY_INTERVAL };
+        let late = self.leader.clocked_at.is_some_and(|at| cx.now.instant.since(at) >= every);
+        // If no key in the group has a TTL, skip the no-op as long as any member's disk is full. The no-ops of many
+        // idle groups would use up the disk reserve.
+        let fits = || {
+            self.leader.peers.values().map(|peer| peer.disk_space).fold(cx.disk_space, DiskSpace::min)
+                > DiskSpace::Reserve
+        };
+        if late && (expires || fits()) && self.leader.queue.is_empty() && self.leader.internal_queue.is_empty() {
+            self.leader.queue_internal(EntryKind::Noop, Bytes::new());
         }
     }
 
-    /// Has the machine list what is due, unless something that was is still on its way.
-    pub(super) fn order_expired(&mut self, cx: &mut Context<'_>) {
-        let under_way = self.under_way(EntryKind::Expire)
-            || planted::on(Bug::ExpiryAwaitsRest) && self.applied < self.cursor.through;
+    /// Asks the state machine for expired keys, unless an expiry is already in progress.
+    pub(super) fn request_expired(&mut self, cx: &mut Context<'_>) {
+        let in_flight = self.is_in_flight(EntryKind::Expire);
+        let in_flight =
+            in_flight.or_bug(Bug::ExpiryOnlyWhenIdle, || in_flight || self.state.applied < self.state.cursor.through);
         let sealed = |state: &GroupState| state.pending.as_ref().is_some_and(|pending| pending.sealed().is_some());
-        let report = self.report.as_ref().filter(|report| !planted::on(Bug::SealStopsExpiry) || !sealed(&report.state));
+        let report = self.state.report.as_ref();
+        let report = report.or_bug(Bug::SealStopsExpiry, || report.filter(|report| !sealed(&report.state)));
         let next_expiry = report.and_then(|report| report.next_expiry);
-        let group = self.name.group;
-        let Role::Leader(leader) = &mut self.role else { return };
-        if let (Some(next), (_, Some(now))) = (next_expiry, leader.advance(cx))
+        let group = self.state.name.group;
+        if let (Some(next), (_, Some(now))) = (next_expiry, self.leader.advance(cx))
             && let due = LogTime(now.0.saturating_sub(EXPIRY_GRACE_MICROS))
             && next <= due
-            && !under_way
-            && !leader.expiry_asked
+            && !in_flight
+            && !self.leader.expiry_asked
         {
-            leader.expiry_asked = true;
-            cx.effects.orders.push(MachineOrder::Expired { group, due });
+            self.leader.expiry_asked = true;
+            cx.effects.tasks.push(ApplierTask::Expired { group, due });
         }
     }
 
-    /// The machine lists what has expired.
+    /// Proposes the deletion of the expired keys that the state machine has listed.
     pub(crate) fn on_expired(&mut self, body: Bytes, next_expiry: Option<LogTime>) {
-        let Role::Leader(leader) = &mut self.role else { return };
-        leader.expiry_asked = false;
-        if let Some(report) = &mut self.report {
-            // What was found spares further orders, though nothing be applied.
+        self.leader.expiry_asked = false;
+        if let Some(report) = &mut self.state.report {
+            // Remember the next deadline, so that an empty result does not trigger another request.
             report.next_expiry = next_expiry;
         }
-        // An encoded empty list is its length alone.
+        // Propose nothing if the list of keys is empty. An encoded empty list contains only its length prefix.
         if body.len() > COMMAND_OVERHEAD {
-            leader.propose_own(EntryKind::Expire, body);
+            self.leader.queue_internal(EntryKind::Expire, body);
         }
     }
 }

@@ -1,66 +1,70 @@
-//! A member as its leader knows it.
+//! The leader's replication state for each other member (etcd's `Progress`).
 
-use super::vouching::PendingAsk;
+use super::read_index::PendingReadIndex;
 use crate::config::ReadMode;
 use crate::durable::{BOOT_BITS, FIRST_BOOT_BITS};
-use crate::entry::{Entry, Room};
+use crate::entry::{DiskSpace, Entry};
 use crate::paxos::progress::Progress;
-use crate::planted::{self, Bug};
+use crate::planted::{Bug, OrBug};
 use crate::replica::Context;
 use crate::time::Instant;
 use crate::types::{FeatureLevel, ReplicaName, Slot};
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// What the leader knows of another member.
+/// The leader's view of another member.
 #[derive(Clone, Debug)]
 pub(crate) struct Peer {
     pub(crate) name: ReplicaName,
     /// The next slot to send.
     pub(crate) next: Slot,
-    /// Acknowledged: on its disk.
+    /// The last slot that the member has acknowledged as fsynced (Raft's match index).
     pub(crate) through: Slot,
     pub(crate) applied: Slot,
-    /// The newest stamp it echoed, and until when (by the leader's clock) it promises nobody else.
-    pub(crate) stamp: Instant,
+    /// The send time, on the leader's clock, of the newest message that the member has replied to.
+    pub(crate) echoed: Instant,
     pub(crate) granted_until: Instant,
-    /// Until when beats say what the group's own heartbeat would ([`crate::cover`]).
-    pub(crate) spared_until: Instant,
-    pub(crate) answered_at: Instant,
-    /// When it last told of a further entry of this leader's on its disk.
+    /// The time until which the leader omits this group's heartbeats to the member, because one heartbeat between the
+    /// two nodes covers many groups ([`crate::heartbeats`]).
+    pub(crate) coalesced_until: Instant,
+    pub(crate) replied_at: Instant,
+    /// The time at which the member last acknowledged a new entry of this ballot.
     pub(in crate::paxos) wrote_at: Option<Instant>,
-    /// When it last told of having applied a further entry of this leader's.
+    /// The time at which the member last reported applying a new entry of this ballot.
     pub(in crate::paxos) applied_at: Option<Instant>,
     pub(crate) level: FeatureLevel,
-    /// How much room its disk has, as it said last.
-    pub(crate) room: Room,
-    /// The boot of its process, as its asks tell.
-    pub(super) process: u64,
-    /// What it asked, the last stamp before that, and which of its asks was answered last.
-    pub(crate) ask: u64,
-    pub(crate) asked_at: Instant,
-    pub(crate) vouched: u64,
-    /// Its asks for member reads that wait, oldest first, and the highest number heard.
-    pub(super) read_asks: VecDeque<PendingAsk>,
-    pub(super) last_read_ask: u64,
-    /// Sent and not acknowledged: last slot and bytes of each message.
+    /// The free disk space that the member last reported.
+    pub(crate) disk_space: DiskSpace,
+    /// The member's boot counter, which increases with each restart. It is taken from the high bits of the member's
+    /// freshness request numbers.
+    pub(super) boot: u64,
+    /// The number of the member's current freshness request.
+    pub(crate) freshness_request: u64,
+    pub(crate) freshness_requested_at: Instant,
+    pub(crate) freshness_reply: u64,
+    /// The member's waiting ReadIndex requests, oldest first.
+    pub(super) read_requests: VecDeque<PendingReadIndex>,
+    pub(super) last_read_request: u64,
+    /// The last slot and the size of each unacknowledged message.
     in_flight: VecDeque<(Slot, usize)>,
     pub(super) in_flight_bytes: usize,
-    /// Gaps reported with an older stamp were mended by the last rewind.
+    /// The send time of the leader's last message before `next` was last moved back to resend entries. The leader
+    /// ignores gaps reported in replies to that message or earlier ones, because the resend covers those gaps.
     pub(super) rewound: Instant,
-    /// Old entries are being read from disk for it.
+    /// True while old entries are being read from disk for the member.
     pub(super) reading: bool,
-    /// How often in a row they could not be.
-    pub(super) unread: u32,
-    /// Its disk had no room for what was read or pressed: not before then is either tried again.
-    pub(in crate::paxos) again_at: Instant,
-    /// The first slot that it was pressed to take and did not.
-    pub(super) pressed: Slot,
-    /// The last that it refused so, and since when.
+    /// The number of consecutive disk reads that returned no entries.
+    pub(super) failed_reads: u32,
+    /// The earliest time to resend entries that did not fit on the member's disk.
+    pub(in crate::paxos) retry_at: Instant,
+    /// The first unacknowledged slot that the member was instructed to write into its disk reserve (emergency log
+    /// space).
+    pub(super) reserve_from: Slot,
+    /// The last slot that did not fit into the member's disk reserve, and the time at which the member first rejected
+    /// that slot.
     pub(super) refused: (Slot, Instant),
-    /// How long it took for its newest answer.
-    pub(crate) trip: Duration,
-    /// Whether it comes nearer.
+    /// The round-trip time of the member's newest reply.
+    pub(crate) round_trip: Duration,
     pub(in crate::paxos) progress: Progress,
 }
 
@@ -71,68 +75,71 @@ impl Peer {
             next,
             through: Slot(0),
             applied: Slot(0),
-            stamp: Instant(0),
+            echoed: Instant(0),
             granted_until: Instant(0),
-            spared_until: Instant(0),
-            answered_at: now,
+            coalesced_until: Instant(0),
+            replied_at: now,
             wrote_at: None,
             applied_at: None,
             level: FeatureLevel(0),
-            room: Room::Enough,
-            process: 0,
-            ask: 0,
-            asked_at: Instant(0),
-            vouched: 0,
-            read_asks: VecDeque::new(),
-            last_read_ask: 0,
+            disk_space: DiskSpace::Enough,
+            boot: 0,
+            freshness_request: 0,
+            freshness_requested_at: Instant(0),
+            freshness_reply: 0,
+            read_requests: VecDeque::new(),
+            last_read_request: 0,
             in_flight: VecDeque::new(),
             in_flight_bytes: 0,
             rewound: Instant(0),
             reading: false,
-            unread: 0,
-            again_at: Instant(0),
-            pressed: Slot(0),
+            failed_reads: 0,
+            retry_at: Instant(0),
+            reserve_from: Slot(0),
             refused: (Slot(0), now),
-            trip: Duration::ZERO,
+            round_trip: Duration::ZERO,
             progress: Progress::new(now),
         }
     }
 
-    /// Whether it has said anything to this leader yet.
-    pub(crate) fn has_answered(&self) -> bool {
+    /// Returns true if the member has replied to this leader at least once.
+    pub(crate) fn has_replied(&self) -> bool {
         self.level > FeatureLevel(0)
     }
 
-    /// The boot of the process that gave out a number.
+    /// Extracts the member's boot counter from the high bits of one of its request numbers.
     pub(super) fn boot_of(&self, number: u64) -> u64 {
         number >> if self.level <= FeatureLevel::FIRST { FIRST_BOOT_BITS } else { BOOT_BITS }
     }
 
-    /// Whether the process that gave out a number is the one that told how far it is.
-    pub(crate) fn gave(&self, number: u64) -> bool {
-        self.process == self.boot_of(number) || planted::on(Bug::FreshBeforeReplay)
+    /// Returns true if the member has not restarted between issuing the request number `number` and sending its last
+    /// progress report.
+    pub(crate) fn is_same_boot(&self, number: u64) -> bool {
+        (self.boot == self.boot_of(number)).or_bug(Bug::FreshBeforeReplay, || true)
     }
 
-    /// Whether it has said anything a moment ago.
-    pub(in crate::paxos) fn has_answered_lately(&self, cx: &Context<'_>) -> bool {
-        cx.now.instant.since(self.answered_at) <= cx.config.election_min
+    /// Returns true if the member has replied within the minimum election timeout.
+    pub(in crate::paxos) fn has_replied_recently(&self, cx: &Context<'_>) -> bool {
+        cx.now.instant.since(self.replied_at) <= cx.config.election_min
     }
 
-    /// It asks to be vouched for. Without a lease the ask that waits is answered first: until a round has shown that this leader still
-    /// leads, there may always be a newer one.
-    pub(super) fn asked(&mut self, ask: u64, last_stamp: Instant, cx: &Context<'_>) {
-        let waits = self.ask != self.vouched && cx.config.read_mode == ReadMode::Quorum;
-        if self.ask != ask && !waits {
-            (self.ask, self.asked_at) = (ask, last_stamp);
+    /// Records a freshness request, which a follower sends to learn how stale its data can be. Without leases, a new
+    /// request is ignored as long as an older one waits for a majority to confirm the leader. If each request replaced
+    /// the previous one, the leader might never answer any of them.
+    pub(super) fn on_freshness_request(&mut self, ask: u64, last_stamp: Instant, cx: &Context<'_>) {
+        let waits = self.freshness_request != self.freshness_reply && cx.config.read_mode == ReadMode::Quorum;
+        if self.freshness_request != ask && !waits {
+            (self.freshness_request, self.freshness_requested_at) = (ask, last_stamp);
         }
     }
 
-    /// Whether its disk takes the entry at a slot, all up to `press` being taken out of the reserve.
-    pub(super) fn takes(&self, slot: Slot, entry: &Entry, press: Slot) -> bool {
-        slot <= press || self.room.admits(entry)
+    /// Returns true if the member has disk space for the entry, or may write it into the reserve.
+    pub(super) fn has_space_for(&self, slot: Slot, entry: &Entry, use_reserve_through: Slot) -> bool {
+        slot <= use_reserve_through || self.disk_space.admits(entry)
     }
 
-    /// Since when it refuses what it is pressed to take, if it does.
+    /// Returns the time at which the member first rejected an entry that did not fit into its disk reserve. Returns
+    /// `None` unless the member still lacks that entry.
     pub(in crate::paxos) fn refuses_since(&self) -> Option<Instant> {
         let (slot, since) = self.refused;
         (slot > self.through).then_some(since)
@@ -156,9 +163,9 @@ impl Peer {
         }
     }
 
-    pub(super) fn rewind(&mut self, to: Slot, stamp: Instant) {
+    pub(super) fn rewind(&mut self, to: Slot, sent_at: Instant) {
         self.next = to.max(self.through.next());
-        self.rewound = stamp;
+        self.rewound = sent_at;
         self.in_flight.clear();
         self.in_flight_bytes = 0;
     }

@@ -1,57 +1,65 @@
-//! Linearizable reads that wait at the leader until a majority has confirmed it.
+//! Linearizable reads at the leader (ReadIndex).
+//!
+//! The leader may answer a read once a quorum or a lease has confirmed its leadership, and its state machine has
+//! applied the read index. [`crate::paxos::member_reads`] covers reads at followers.
 
 use crate::effects::{Refused, Reply};
-use crate::planted::{self, Bug};
-use crate::replica::{Context, Replica, Role};
+use crate::paxos::leader::Leading;
+use crate::planted::{Bug, OrBug};
+use crate::replica::Context;
 use crate::time::Instant;
 use crate::types::{RequestId, Slot};
 use std::collections::VecDeque;
 
-/// A linearizable read that waits for a heartbeat round, the barrier or the machine.
+/// A linearizable read that waits for a ReadIndex round or for the state machine.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct PendingRead {
     pub(super) request: RequestId,
-    /// A majority must echo a stamp later than this, or the lease hold.
+    /// Without a lease, the read waits until a majority has replied to a message sent after this time.
     after: Instant,
-    /// And this slot be applied.
+    /// The read index: the slot that must be applied before the read is served.
     pub(super) index: Slot,
     confirmed: bool,
 }
 
-impl Replica {
-    /// A linearizable read that the read word did not let through.
+impl Leading<'_> {
+    /// Queues a linearizable read that could not be served under a lease.
     pub(crate) fn on_read(&mut self, request: RequestId, cx: &mut Context<'_>) {
-        let (decided, serves) = (self.decided, self.recovery.is_none());
-        let Some(leader) = self.role.leader_mut().filter(|_| serves) else {
-            let refused = self.refused_not_leader();
-            cx.reply(request, Reply::Refused(refused));
-            return;
-        };
-        if leader.reads.len() >= cx.config.queue_reads {
+        if self.state.recovery.is_some() {
+            return cx.reply(request, Reply::Refused(Refused::NotLeader { leader: None }));
+        }
+        let decided = self.state.decided;
+        if self.leader.reads.len() >= cx.config.queue_reads {
             cx.reply(request, Reply::Refused(Refused::Overloaded));
             return;
         }
-        let index = if planted::on(Bug::NoBarrier) { decided } else { decided.max(leader.barrier) };
-        let read =
-            PendingRead { request, after: leader.last_stamp, index, confirmed: planted::on(Bug::ReadWithoutRound) };
-        leader.reads.push_back(read);
-        leader.rounds.wanted_by_reads = true;
+        let index = decided.max(self.leader.barrier).or_bug(Bug::NoBarrier, || decided);
+        let read = PendingRead {
+            request,
+            after: self.leader.last_sent_at,
+            index,
+            confirmed: false.or_bug(Bug::ReadWithoutRound, || true),
+        };
+        self.leader.reads.push_back(read);
+        self.leader.rounds.wanted_by_reads = true;
     }
 
-    /// Lets reads go that a majority has confirmed and the machine has reached, and answers the asks of members.
+    /// Lets each queued read proceed once leadership is confirmed for it and its read index is applied. Also answers
+    /// members' ReadIndex requests.
     pub(crate) fn release_reads(&mut self, cx: &mut Context<'_>) {
-        self.release_asks(cx);
-        if !matches!(&self.role, Role::Leader(leader) if !leader.reads.is_empty()) {
+        self.answer_read_requests(cx);
+        if self.leader.reads.is_empty() {
             return;
         }
         let leased = cx.now.instant < self.lease_deadline(cx);
-        let round = self.confirmed_stamp();
-        let (applied, group) = (self.applied, self.name.group);
-        let Role::Leader(leader) = &mut self.role else { return };
-        let barrier = leader.barrier;
+        let round = self.confirmed_at();
+        let (applied, group) = (self.state.applied, self.state.name.group);
+        let barrier = self.leader.barrier;
         let mut kept = VecDeque::new();
-        for mut read in std::mem::take(&mut leader.reads) {
-            // An adopted configuration postpones the barrier; the read waits for whatever it turns out to be.
+        for mut read in std::mem::take(&mut self.leader.reads) {
+            // An index of `u64::MAX` marks a read that arrived before this leader proposed its first new entry (the
+            // barrier). The barrier was delayed because a configuration entry adopted in phase 1 had to be decided
+            // first. Once the barrier's slot is known, use it as the read index.
             if read.index == Slot(u64::MAX) {
                 read.index = barrier;
             }
@@ -62,7 +70,8 @@ impl Replica {
                 kept.push_back(read);
             }
         }
-        leader.rounds.wanted_by_reads |= kept.iter().any(|read| !read.confirmed && read.after == leader.last_stamp);
-        leader.reads = kept;
+        self.leader.rounds.wanted_by_reads |=
+            kept.iter().any(|read| !read.confirmed && read.after == self.leader.last_sent_at);
+        self.leader.reads = kept;
     }
 }

@@ -1,60 +1,73 @@
-//! Entries on their way to each member, and its answers.
+//! Log replication: streams entries to each member with flow control, and handles the acknowledgements.
 
 use crate::config::ReadMode;
-use crate::entry::{Entry, Room};
+use crate::entry::{DiskSpace, Entry};
 use crate::message::Message;
-use crate::planted::{self, Bug};
-use crate::replica::{Context, Replica, Role};
+use crate::paxos::leader::Leading;
+use crate::planted::{Bug, OrBug};
+use crate::replica::{Context, Replica};
 use crate::time::Instant;
 use crate::types::{Ballot, FeatureLevel, NodeId, ReplicaName, Slot};
 use std::time::Duration;
 
-/// How long what a member's disk had no room for is neither read from this one's nor sent again.
-const TRY_AGAIN: Duration = Duration::from_secs(1);
+/// The delay before the leader resends entries that did not fit on a member's disk.
+const FULL_DISK_RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// How often entries that the disk should have are read in vain before a member is sent a snapshot instead.
-const MOST_UNREAD: u32 = 5;
+/// The number of failed log reads after which a lagging member must fetch a snapshot.
+const MAX_FAILED_READS: u32 = 5;
 
-/// Phase 2b, unpacked.
+/// The fields of [`Message::Accepted`] (phase 2b).
 pub(crate) struct Accepted {
     pub(crate) ballot: Ballot,
-    pub(crate) stamp: Instant,
+    pub(crate) sent_at: Instant,
     pub(crate) lease_nanos: u64,
     pub(crate) through: Slot,
-    pub(crate) want: Option<Slot>,
+    pub(crate) resend_from: Option<Slot>,
     pub(crate) applied: Slot,
     pub(crate) level: FeatureLevel,
-    pub(crate) ask: u64,
-    pub(crate) room: Room,
+    pub(crate) freshness_request: u64,
+    pub(crate) disk_space: DiskSpace,
 }
 
 impl Replica {
-    /// Sends a member what it lacks, or a heartbeat if one is due: for a round that somebody waits for, or else unless a cover
-    /// spares it.
-    pub(super) fn stream_to(&mut self, node: NodeId, beat: bool, round: bool, cx: &mut Context<'_>) {
-        let (last, truncated) = (self.cursor.through, self.log.truncated());
-        let press = self.press_for(node, cx);
+    /// Sends old entries that were read from the disk to a lagging member.
+    pub(crate) fn on_log_read(&mut self, to: ReplicaName, first: Slot, entries: Vec<Entry>, cx: &mut Context<'_>) {
+        if let Some(mut leading) = self.leading() {
+            leading.stream_read_entries(to, first, entries, cx);
+        } else if !entries.is_empty() {
+            // A replica that does not lead reads its log only to answer a catch-up request.
+            self.state.send(to, Message::Decided { first, entries, decided: self.state.decided }, cx);
+        }
+    }
+}
+
+impl Leading<'_> {
+    /// Sends a member its missing entries, or a heartbeat if one is due. A periodic heartbeat is skipped if the shared
+    /// heartbeat between the two nodes covers this group. The heartbeat of a ReadIndex round is not skipped.
+    pub(super) fn stream_to(&mut self, node: NodeId, heartbeat: bool, round: bool, cx: &mut Context<'_>) {
+        let (last, truncated) = (self.state.cursor.through, self.state.log.truncated());
+        let use_reserve_through = self.reserve_slot_for(node, cx);
         let mut sent = false;
         loop {
-            let Role::Leader(leader) = &mut self.role else { return };
-            let Some(peer) = leader.peers.get_mut(&node) else { return };
+            let Some(peer) = self.leader.peers.get_mut(&node) else { return };
             if peer.next > last || peer.in_flight_bytes >= cx.config.peer_window_bytes {
                 break;
             }
             let (name, first) = (peer.name, peer.next);
-            let mut entries = self.log.run(first, last, cx.config.message_bytes);
+            let mut entries = self.state.log.run(first, last, cx.config.message_bytes);
             if entries.is_empty() {
-                // What has no room would be read again and again.
-                let reads = !peer.reading && (peer.room == Room::Enough || cx.now.instant >= peer.again_at);
-                if first <= truncated && beat {
-                    self.send(name, Message::Truncated { through: truncated }, cx);
+                // Wait until `retry_at` if the member's disk is full. Without the delay, the leader would read the same
+                // entries in a loop and never be able to send them.
+                let reads = !peer.reading && (peer.disk_space == DiskSpace::Enough || cx.now.instant >= peer.retry_at);
+                if first <= truncated && heartbeat {
+                    self.state.send(name, Message::Truncated { through: truncated }, cx);
                 } else if first > truncated && reads {
                     peer.reading = true;
-                    self.read_log(name, first, cx);
+                    self.state.read_log(name, first, cx);
                 }
                 break;
             }
-            let takes = |(slot, entry): &(u64, &Entry)| peer.takes(Slot(*slot), entry, press);
+            let takes = |(slot, entry): &(u64, &Entry)| peer.has_space_for(Slot(*slot), entry, use_reserve_through);
             entries.truncate((first.0..).zip(&entries).take_while(takes).count());
             if entries.is_empty() {
                 break;
@@ -64,12 +77,12 @@ impl Replica {
             self.send_accept(name, first, entries, cx);
             sent = true;
         }
-        let Role::Leader(leader) = &self.role else { return };
-        // Entries are answered once they are on disk, and readers need not wait for that.
-        let read_for = round && leader.has_readers();
-        if beat && !sent || read_for {
-            let Some(peer) = leader.peers.get(&node) else { return };
-            if !round && self.decided == last && peer.is_spared(self.decided, cx.now.instant) {
+        // If reads are waiting for this ReadIndex round, send an empty `Accept` even if entries were just sent. The
+        // member acknowledges entries only after an fsync, which would delay the reads.
+        let read_for = round && self.leader.has_readers();
+        if heartbeat && !sent || read_for {
+            let Some(peer) = self.leader.peers.get(&node) else { return };
+            if !round && self.state.decided == last && peer.is_heartbeat_redundant(self.state.decided, cx.now.instant) {
                 return;
             }
             let (name, first) = (peer.name, peer.next);
@@ -78,54 +91,62 @@ impl Replica {
     }
 
     pub(crate) fn send_accept(&mut self, to: ReplicaName, first: Slot, entries: Vec<Entry>, cx: &mut Context<'_>) {
-        let press = self.press_for(to.node, cx);
-        self.send_pressing(to, first, entries, press, cx);
+        let use_reserve_through = self.reserve_slot_for(to.node, cx);
+        self.send_accept_with_reserve(to, first, entries, use_reserve_through, cx);
     }
 
-    /// The same, with the slot up to which a full disk is to take entries out of its reserve.
-    fn send_pressing(&mut self, to: ReplicaName, first: Slot, entries: Vec<Entry>, press: Slot, cx: &mut Context<'_>) {
-        let decided = self.decided;
-        let vouches = self.vouch_for(to.node, cx);
-        let Role::Leader(leader) = &mut self.role else { return };
-        if press >= first
+    /// Sends an `Accept`. A member whose disk is full must write the entries up to `use_reserve_through` into its disk
+    /// reserve.
+    fn send_accept_with_reserve(
+        &mut self,
+        to: ReplicaName,
+        first: Slot,
+        entries: Vec<Entry>,
+        use_reserve_through: Slot,
+        cx: &mut Context<'_>,
+    ) {
+        let decided = self.state.decided;
+        let freshness_reply = self.take_freshness_reply(to.node, cx);
+        if use_reserve_through >= first
             && !entries.is_empty()
-            && let Some(peer) = leader.peers.get_mut(&to.node)
-            && (peer.pressed <= peer.through || first < peer.pressed)
+            && let Some(peer) = self.leader.peers.get_mut(&to.node)
+            && (peer.reserve_from <= peer.through || first < peer.reserve_from)
         {
-            peer.pressed = first;
+            peer.reserve_from = first;
         }
-        let leased = cx.config.read_mode == ReadMode::Lease && leader.leases;
+        let leased = cx.config.read_mode == ReadMode::Lease && self.leader.leases;
         let lease_nanos = if leased { crate::time::nanos(cx.config.lease) } else { 0 };
-        let (ballot, stamp) = (leader.ballot, leader.next_stamp(cx.now.instant));
-        let accept = Message::Accept { ballot, stamp, lease_nanos, first, entries, decided, vouches, press };
-        self.send(to, accept, cx);
+        let (ballot, sent_at) = (self.leader.ballot, self.leader.next_send_time(cx.now.instant));
+        let accept = Message::Accept {
+            ballot,
+            sent_at,
+            lease_nanos,
+            first,
+            entries,
+            decided,
+            freshness_reply,
+            use_reserve_through,
+        };
+        self.state.send(to, accept, cx);
     }
 
-    /// Old entries came back from the disk for a member that lags.
-    pub(crate) fn on_log_read(&mut self, to: ReplicaName, first: Slot, mut entries: Vec<Entry>, cx: &mut Context<'_>) {
-        let decided = self.decided;
-        let press = self.press_with(to.node, first, &entries, cx);
-        let Role::Leader(leader) = &mut self.role else {
-            // It was read to help a candidate or follower that asked to catch up.
-            if !entries.is_empty() {
-                self.send(to, Message::Decided { first, entries, decided }, cx);
-            }
-            return;
-        };
-        let Some(peer) = leader.peers.get_mut(&to.node).filter(|peer| peer.name == to) else { return };
+    /// Continues a lagging member's stream with entries that were read from the log on disk.
+    fn stream_read_entries(&mut self, to: ReplicaName, first: Slot, mut entries: Vec<Entry>, cx: &mut Context<'_>) {
+        let use_reserve_through = self.reserve_slot_with(to.node, first, &entries, cx);
+        let Some(peer) = self.leader.peers.get_mut(&to.node).filter(|peer| peer.name == to) else { return };
         peer.reading = false;
-        // What its own log cannot give a member has from a snapshot.
-        let readable = first > self.decided_on_disk || !entries.is_empty();
-        peer.unread = if readable { 0 } else { peer.unread + 1 };
-        if peer.unread >= MOST_UNREAD {
-            peer.unread = 0;
-            self.send(to, Message::Truncated { through: first }, cx);
+        // If the leader cannot read its own log, the member must fetch a snapshot.
+        let readable = first > self.state.decided_on_disk || !entries.is_empty();
+        peer.failed_reads = if readable { 0 } else { peer.failed_reads + 1 };
+        if peer.failed_reads >= MAX_FAILED_READS {
+            peer.failed_reads = 0;
+            self.state.send(to, Message::Truncated { through: first }, cx);
             return;
         }
-        let takes = |(slot, entry): &(u64, &Entry)| peer.takes(Slot(*slot), entry, press);
+        let takes = |(slot, entry): &(u64, &Entry)| peer.has_space_for(Slot(*slot), entry, use_reserve_through);
         let count = (first.0..).zip(&entries).take_while(takes).count();
         if count == 0 {
-            peer.again_at = cx.now.instant.after(TRY_AGAIN);
+            peer.retry_at = cx.now.instant.after(FULL_DISK_RETRY_DELAY);
         }
         entries.truncate(count);
         if entries.is_empty() || peer.next != first {
@@ -133,50 +154,53 @@ impl Replica {
         }
         let weight = entries.iter().map(Entry::weight).sum();
         peer.sent(Slot(first.0 + entries.len() as u64 - 1), weight);
-        self.send_pressing(to, first, entries, press, cx);
+        self.send_accept_with_reserve(to, first, entries, use_reserve_through, cx);
     }
 
-    pub(crate) fn on_accepted(&mut self, from: ReplicaName, accepted: Accepted, cx: &mut Context<'_>) {
-        let decided = self.decided;
-        let Role::Leader(leader) = &mut self.role else { return };
-        if leader.ballot != accepted.ballot || accepted.stamp > leader.last_stamp {
-            return;
+    /// Records an acknowledgement. Returns false if it belongs to another ballot or to an unknown member.
+    pub(crate) fn on_accepted(&mut self, from: ReplicaName, accepted: Accepted, cx: &Context<'_>) -> bool {
+        let decided = self.state.decided;
+        if self.leader.ballot != accepted.ballot || accepted.sent_at > self.leader.last_sent_at {
+            return false;
         }
-        let Some(peer) = leader.peers.get_mut(&from.node).filter(|peer| peer.name == from) else { return };
-        // After a silence nobody can tell when it wrote what it tells of.
-        let was_heard = cx.now.instant.since(peer.answered_at) <= cx.lately();
+        let Some(peer) = self.leader.peers.get_mut(&from.node).filter(|peer| peer.name == from) else { return false };
+        // If the member was silent for a long time, the progress that it now reports may be old. Such progress does not
+        // prove that the member's disk still works.
+        let was_responsive = cx.now.instant.since(peer.replied_at) <= cx.health_window();
         peer.level = accepted.level;
-        peer.room = accepted.room;
-        let process = peer.boot_of(accepted.ask);
-        // A process that started anew may have yet to apply what its former self had.
-        let since = if peer.process == process { peer.applied } else { Slot(0) };
-        let is_idle = accepted.applied >= decided.min(accepted.through) && planted::on(Bug::IdleStoreCounts);
-        if was_heard && accepted.applied > since && accepted.applied >= leader.barrier || is_idle {
+        peer.disk_space = accepted.disk_space;
+        let process = peer.boot_of(accepted.freshness_request);
+        // If the member has restarted, ignore the applied slot that it reported before, because it may have to apply
+        // entries again.
+        let since = if peer.boot == process { peer.applied } else { Slot(0) };
+        let has_applied = was_responsive && accepted.applied > since && accepted.applied >= self.leader.barrier;
+        if has_applied.or_bug(Bug::IdleStoreCounts, || has_applied || accepted.applied >= decided.min(accepted.through))
+        {
             peer.applied_at = Some(cx.now.instant);
         }
-        (peer.process, peer.applied) = (process, since.max(accepted.applied));
-        leader.granted(from.node, accepted.stamp, accepted.lease_nanos, cx);
-        let last_stamp = leader.last_stamp;
-        let Some(peer) = leader.peers.get_mut(&from.node) else { return };
-        peer.asked(accepted.ask, last_stamp, cx);
-        if was_heard && accepted.through > peer.through && accepted.through >= leader.barrier {
+        (peer.boot, peer.applied) = (process, since.max(accepted.applied));
+        self.leader.record_reply(from.node, accepted.sent_at, accepted.lease_nanos, cx);
+        let last_stamp = self.leader.last_sent_at;
+        let Some(peer) = self.leader.peers.get_mut(&from.node) else { return false };
+        peer.on_freshness_request(accepted.freshness_request, last_stamp, cx);
+        if was_responsive && accepted.through > peer.through && accepted.through >= self.leader.barrier {
             peer.wrote_at = Some(cx.now.instant);
         }
         peer.acknowledged(accepted.through);
         peer.progress.on_gap(decided.0.saturating_sub(peer.through.0), cx.now.instant);
-        if let Some(want) = accepted.want
-            && accepted.stamp > peer.rewound
+        if let Some(want) = accepted.resend_from
+            && accepted.sent_at > peer.rewound
         {
-            if want == peer.pressed {
-                // Its node has taken as much as it may, perhaps of other groups.
-                peer.pressed = Slot(0);
-                peer.again_at = cx.now.instant.after(TRY_AGAIN);
+            if want == peer.reserve_from {
+                // The member's disk reserve (emergency log space) is used up, possibly by other groups on its node.
+                peer.reserve_from = Slot(0);
+                peer.retry_at = cx.now.instant.after(FULL_DISK_RETRY_DELAY);
                 if peer.refused.0 != want {
                     peer.refused = (want, cx.now.instant);
                 }
             }
-            peer.rewind(want, leader.last_stamp);
+            peer.rewind(want, self.leader.last_sent_at);
         }
-        self.try_decide(cx);
+        true
     }
 }

@@ -1,87 +1,98 @@
-//! The count of acknowledgements, by which slots are decided.
+//! The commit rule: a slot is decided once a quorum has fsynced it.
 
-use crate::planted::{self, Bug};
-use crate::replica::{Context, Replica, Role};
+use crate::group::{Configuration, Member};
+use crate::paxos::leader::Leading;
+use crate::paxos::quorum::{Miscount, Quorum};
+use crate::planted::{Bug, OrBug};
+use crate::replica::{Context, Replica, ReplicaState};
 use crate::types::{NodeId, Slot};
 
 impl Replica {
-    /// Counts acknowledgements.
+    /// Decides the slots that a quorum has fsynced, if this replica leads. Deciding a configuration entry can end this
+    /// replica's leadership.
     pub(crate) fn try_decide(&mut self, cx: &mut Context<'_>) {
-        let Some(configuration) = &self.configuration else { return };
-        let Role::Leader(leader) = &self.role else { return };
-        let tally = self.tally(configuration);
-        let decided = match &leader.structural {
-            Some(structural) if structural.members && !planted::on(Bug::OldMajorityDecidesConfiguration) => {
-                let before = Slot(structural.slot.0 - 1);
-                let next = self.proposed_configuration(structural.slot);
-                let held = |set| self.assembled_tally(set, cx) >= structural.slot;
-                // Only who has applied all before it knows of what the members must have assembled.
-                let knows = self.applied >= before || planted::on(Bug::UnassembledCounts);
-                let both = knows && held(configuration) && next.as_ref().is_some_and(held);
-                if both { structural.slot } else { tally.min(before) }
-            }
-            _ => tally,
-        };
-        let decided = decided.min(self.cursor.through);
-        if decided > self.decided {
+        if let Some(decided) = self.leading().and_then(|leading| leading.decidable(cx)) {
             self.advance_decided(decided, cx);
             self.after_structural(cx);
         }
     }
+}
 
-    /// Whether every majority that has to decide a slot has it on disk. For a set of members only those count that have assembled.
+impl Leading<'_> {
+    /// Returns true if a majority has applied `slot` in a way that survives crashes.
+    pub(crate) fn majority_has_applied(&self, configuration: &Configuration, slot: Slot, cx: &Context<'_>) -> bool {
+        Quorum::majority(configuration).is_met(|node: NodeId| match self.leader.peers.get(&node) {
+            Some(peer) => peer.applied >= slot,
+            None => node == self.state.name.node && self.state.durably_applied(cx) >= slot,
+        })
+    }
+
+    /// Returns the last slot that a quorum has fsynced, if that is above the decided slot.
+    fn decidable(&self, cx: &Context<'_>) -> Option<Slot> {
+        let configuration = self.state.configuration.as_ref()?;
+        let quorum = self.state.quorum(configuration);
+        let tally = self.tally(quorum);
+        let decided = match &self.leader.structural {
+            Some(structural) if structural.members.or_bug(Bug::OldMajorityDecidesConfiguration, || false) => {
+                let before = Slot(structural.slot.0 - 1);
+                let next = self.state.proposed_configuration(structural.slot);
+                let held = |next| self.tally_with_data(quorum.joint(Some(next)), cx) >= structural.slot;
+                // Only members that have applied the last split or range transfer count towards a configuration's
+                // quorum. The leader can identify the last split or range transfer only after applying every entry
+                // before the configuration.
+                let knows = (self.state.applied >= before).or_bug(Bug::VoteWithoutDataCounts, || true);
+                let both = knows && next.as_ref().is_some_and(held);
+                if both { structural.slot } else { tally.min(before) }
+            }
+            _ => tally,
+        };
+        let decided = decided.min(self.state.cursor.through);
+        (decided > self.state.decided).then_some(decided)
+    }
+
+    /// Returns true if the required quorum has fsynced `slot`. A configuration needs a joint quorum of members that
+    /// hold the group's whole key range.
     pub(in crate::paxos) fn is_accepted(&self, slot: Slot, cx: &Context<'_>) -> bool {
-        let next = self.proposed_configuration(slot);
-        let assembles = next.is_some() && !planted::on(Bug::UnassembledKeepsLeader);
-        let tally = |set| if assembles { self.assembled_tally(set, cx) } else { self.tally(set) };
-        self.configuration.iter().chain(&next).all(|set| tally(set) >= slot)
+        let next = self.state.proposed_configuration(slot);
+        let assembles = next.is_some().or_bug(Bug::UncountedVotesKeepLeader, || false);
+        let Some(configuration) = &self.state.configuration else { return true };
+        let quorum = self.state.quorum(configuration).joint(next.as_ref());
+        slot <= if assembles { self.tally_with_data(quorum, cx) } else { self.tally(quorum) }
     }
 
-    /// The last slot that a majority of `configuration` has on disk, with everything before it.
-    fn tally(&self, configuration: &crate::group::Configuration) -> Slot {
-        self.tally_of(configuration, Slot(0), self.applied)
+    /// Returns the slot up to which `quorum` has fsynced the log.
+    fn tally(&self, quorum: Quorum<'_>) -> Slot {
+        self.tally_of(quorum, Slot(0), self.state.applied)
     }
 
-    /// The same, of those that hold all the positions the group has: what decides who may leave.
-    fn assembled_tally(&self, configuration: &crate::group::Configuration, cx: &Context<'_>) -> Slot {
-        self.tally_of(configuration, self.to_assemble(), self.assembled_through(cx))
+    /// Like [`Self::tally`], but counts only members that have applied the last split or range transfer. They hold the
+    /// data of the whole key range, so removing other members loses no data.
+    fn tally_with_data(&self, quorum: Quorum<'_>, cx: &Context<'_>) -> Slot {
+        self.tally_of(quorum, self.state.last_range_change(), self.state.durably_applied(cx))
     }
 
-    /// The slot that a member must have applied to hold all the positions of the group.
-    pub(in crate::paxos) fn to_assemble(&self) -> Slot {
-        let reshaped = self.report.as_ref().map(|report| report.state.reshaped).unwrap_or_default();
-        if planted::on(Bug::UnassembledCounts) { Slot(0) } else { reshaped }
-    }
-
-    /// The last slot that a majority of `configuration` has on disk, of members that have applied `needed`.
-    fn tally_of(&self, configuration: &crate::group::Configuration, needed: Slot, own_applied: Slot) -> Slot {
-        let Role::Leader(leader) = &self.role else { return Slot(0) };
-        let held_by = |member: &crate::group::Member| {
-            if member.node == self.name.node {
-                let own =
-                    if planted::on(Bug::OwnVoteBeforeSync) { Some(self.cursor.through) } else { self.cursor.durable };
-                let counts = member.incarnation == self.name.incarnation && own_applied >= needed;
+    /// Returns the slot up to which `quorum` has fsynced the log, counting only members that have applied `needed`.
+    fn tally_of(&self, quorum: Quorum<'_>, needed: Slot, own_applied: Slot) -> Slot {
+        let held_by = |member: &Member| {
+            if member.node == self.state.name.node {
+                let own = self.state.cursor.durable.or_bug(Bug::OwnVoteBeforeSync, || Some(self.state.cursor.through));
+                let counts = member.incarnation == self.state.name.incarnation && own_applied >= needed;
                 return if counts { own.unwrap_or_default() } else { Slot(0) };
             }
-            let peer = leader.peers.get(&member.node).filter(|peer| peer.name.incarnation == member.incarnation);
+            let peer = self.leader.peers.get(&member.node).filter(|peer| peer.name.incarnation == member.incarnation);
             peer.filter(|peer| peer.applied >= needed).map_or(Slot(0), |peer| peer.through)
         };
-        let survivors = self.recovery.as_ref().map(|recovery| {
-            let voter = |node: NodeId| configuration.voters().find(|member| member.node == node);
-            let held = recovery.quorum(self.name.node).map(|node| voter(node).map_or(Slot(0), held_by));
-            (held.min().unwrap_or_default(), recovery.stands_for(configuration))
-        });
-        if let Some((held, true)) = survivors {
-            return held;
-        }
-        let counts = |member: &&crate::group::Member| {
-            member.role == crate::group::Role::Voter || planted::on(Bug::LearnerVoteCounts)
-        };
-        let mut through: Vec<Slot> = configuration.members.iter().filter(counts).map(held_by).collect();
-        through.sort_unstable_by(|a, b| b.cmp(a));
-        let needed =
-            configuration.majority() - usize::from(planted::on(Bug::SmallerQuorum) && configuration.majority() > 1);
-        let majority = through.get(needed - 1).copied().unwrap_or_default();
-        survivors.map_or(majority, |(held, _)| majority.max(held))
+        let quorum = quorum
+            .or_bug(Bug::LearnerVoteCounts, || quorum.miscounted(Miscount::WithLearners))
+            .or_bug(Bug::SmallerQuorum, || quorum.miscounted(Miscount::OneShort));
+        quorum.value(held_by).unwrap_or_default()
+    }
+}
+
+impl ReplicaState {
+    /// Returns the slot of the last split or range transfer. A member that has applied it holds the whole key range.
+    pub(in crate::paxos) fn last_range_change(&self) -> Slot {
+        let reshaped = self.report.as_ref().map(|report| report.state.range_changed_at).unwrap_or_default();
+        reshaped.or_bug(Bug::VoteWithoutDataCounts, || Slot(0))
     }
 }

@@ -1,9 +1,9 @@
-//! The runner on every node of a modelled cluster under closed-loop load: the rate rises until one node is saturated.
+//! Load balancing tests on a model cluster under closed-loop load: the rate rises until one node is saturated.
 //!
-//! The model is hard on the policies in the ways that real nodes are. Measured load is noisy and not proportional to
-//! work, hints are seconds old, moves take time, and a removed leader picks its successor at random.
+//! The model reproduces the difficulties of real nodes. Measured load is noisy and not proportional to work, hints are
+//! seconds old, moves take time, and a removed leader picks its successor at random.
 
-use super::scene::{descriptor, hint, member};
+use super::fixture::{descriptor, hint, member};
 use crate::group::{Link, Links};
 use crate::policy::{
     Blocked, Boundary, Busy, Command, GroupLoad, Host, LedGroup, NodeHint, Outcome, POLL_INTERVAL, ReplicaCounters,
@@ -16,18 +16,19 @@ use crate::types::{GroupId, LinksVersion, NodeId};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-/// The CPU time of a request in microseconds. The ratios differ from the weights that the policies assume.
+/// Simulated CPU microseconds per follower write, leader write and read. The ratios differ from the weights that the
+/// policies assume.
 const FOLLOWER_WRITE: f64 = 10.0;
 const LEADER_WRITE: f64 = 12.0;
 const READ: f64 = 5.0;
 
-/// How many polls old the hints about other nodes are at most.
+/// The maximum age of a node's gossiped view of the other nodes, counted in calls to `Runner::poll`.
 const HINT_AGE: usize = 5;
 
 struct Node {
     runner: Runner,
     millicores: u32,
-    /// The factor by which its requests cost more.
+    /// A multiplier for the CPU cost of each request on this node.
     slowness: f64,
     zone: String,
     is_old_release: bool,
@@ -47,11 +48,11 @@ struct Group {
 struct Cluster {
     nodes: BTreeMap<NodeId, Node>,
     groups: Vec<Group>,
-    /// The position of each of a number of equally frequent requests.
+    /// The ring positions that clients access. Each entry is requested equally often.
     requests: Vec<Position>,
     writes: f64,
     leader_write: f64,
-    /// The rate that clients ask for at most.
+    /// The maximum request rate of the clients.
     demand: f64,
     rate: f64,
     settings: Settings,
@@ -176,7 +177,8 @@ impl Cluster {
         (end - before(&group.range.start)) as f64 / self.requests.len() as f64
     }
 
-    /// Writes, reads and member reads at one replica, for each request to the cluster.
+    /// Returns the writes, reads and follower reads that one replica counts, on average, for each request to the
+    /// cluster.
     fn traffic(&self, group: &Group, node: NodeId) -> [f64; 3] {
         let (writes, reads) = (self.share(group) * self.writes, self.share(group) * (1.0 - self.writes));
         let own = reads / group.members.len() as f64;
@@ -186,7 +188,7 @@ impl Cluster {
         }
     }
 
-    /// The fraction of a node's CPU that one request per second to the cluster takes.
+    /// Returns the fraction of a node's CPU that is used if the cluster receives one request per second.
     fn cost(&self, id: NodeId) -> f64 {
         let micros = self.groups.iter().filter(|group| group.members.contains(&id)).map(|group| {
             let [writes, reads, _] = self.traffic(group, id);
@@ -195,15 +197,15 @@ impl Cluster {
         micros.sum::<f64>() * self.nodes[&id].slowness / (f64::from(self.nodes[&id].millicores) * 1000.0)
     }
 
-    /// The rate as a fraction of that with perfectly even load.
+    /// Returns the throughput as a fraction of the throughput under perfectly even load.
     fn efficiency(&self) -> f64 {
         let speed: f64 = self.nodes.values().map(|node| f64::from(node.millicores) * 1000.0 / node.slowness).sum();
         let micros = self.writes * (self.leader_write + 2.0 * FOLLOWER_WRITE) + (1.0 - self.writes) * READ;
         self.rate / (speed / micros)
     }
 
-    fn noise(&mut self, most: f64) -> f64 {
-        1.0 + most * ((self.rng.next() % 2001) as f64 / 1000.0 - 1.0)
+    fn noise(&mut self, max: f64) -> f64 {
+        1.0 + max * ((self.rng.next() % 2001) as f64 / 1000.0 - 1.0)
     }
 
     fn serve(&mut self) {
@@ -211,7 +213,8 @@ impl Cluster {
         self.rate = (1.0 / ids.iter().map(|id| self.cost(*id)).fold(0.0, f64::max)).min(self.demand);
         let served = self.rate * self.noise(0.15) * POLL_INTERVAL.as_secs_f64();
         for id in ids {
-            // Smaller batches make a node look busier than its work is.
+            // The exponent models batching: a lightly loaded node forms smaller batches, so each request causes more
+            // load.
             let load = ((self.cost(id) * self.rate).powf(0.7) * self.noise(0.08) + 0.02).min(1.0);
             let hosted = self.groups.iter().filter(|group| group.members.contains(&id));
             let hosted: Vec<_> = hosted.map(|group| (group, self.traffic(group, id))).collect();
@@ -240,7 +243,7 @@ impl Cluster {
                 replicas: hosted.len() as u32,
                 incoming: self.groups.iter().filter(adds).count() as u32,
                 leaders: hosted.iter().filter(|(group, _)| group.leader == id).count() as u32,
-                told: self.now,
+                reported_at: self.now,
                 ..hint(id.0)
             });
             node.hints.truncate(HINT_AGE);
@@ -261,8 +264,11 @@ impl Cluster {
         for decision in runner.poll(self.now, &view, hints, &RoundTrips::default()) {
             let Some(command) = decision.command else { continue };
             let copies = matches!(command, Command::ChangeMembers { .. } | Command::Merge);
-            let takes =
-                if copies { self.rng.span(Duration::from_secs(1), Duration::from_secs(4)) } else { Duration::ZERO };
+            let takes = if copies {
+                self.rng.duration_between(Duration::from_secs(1), Duration::from_secs(4))
+            } else {
+                Duration::ZERO
+            };
             let group = self.groups.iter_mut().find(|group| group.id == decision.group).unwrap();
             assert!(group.running.replace((self.now.after(takes), command)).is_none());
             self.moves.push(self.now);
@@ -349,7 +355,8 @@ const SEEDS: std::ops::Range<u64> = 0..8;
 fn new_nodes_take_an_even_part_in_disjoint_member_sets() {
     for (seed, count) in SEEDS.flat_map(|seed| [(seed, 6), (seed, 9), (seed, 12)]) {
         let mut cluster = Cluster::new(seed);
-        // With expensive leadership the first three nodes have begun to share the group.
+        // With an odd seed, each write costs the leader more CPU, so the first three nodes start to split the group
+        // before the new nodes join.
         cluster.leader_write = if seed % 2 == 0 { LEADER_WRITE } else { 30.0 };
         cluster.run(60);
         cluster.grow_to(count);
@@ -437,7 +444,7 @@ fn unequal_nodes_get_unequal_parts() {
     for (seed, millicores) in SEEDS.flat_map(|seed| [(seed, 40), (seed, 250)]) {
         let mut cluster = Cluster::new(seed);
         cluster.grow_to(6);
-        // Half of the runs change the quota only after the cluster has settled.
+        // Half of the runs change the node's CPU limit only after the cluster has settled.
         cluster.run(seed % 2 * 200);
         cluster.node(seed % 6 + 1).millicores = millicores;
         cluster.run(600);

@@ -1,8 +1,9 @@
-//! Which of several claims to a position is believed.
+//! Resolves conflicts between descriptors. A *claim* is a descriptor's statement that its group owns a key range.
 //!
-//! Each part of a descriptor is taken by its own version: members by configuration version, the arc by range version, the
-//! leader by ballot. Where two groups claim a position, the claim with the higher range version is the later one, since
-//! whoever takes over positions takes a version above those of everybody they came from.
+//! Each part of a descriptor is versioned separately: the members by configuration version, the range by range version,
+//! and the leader by ballot. If two groups claim a position, the higher range version wins, because a group that
+//! acquires positions takes a version above those of all previous owners. A winning claim is *active*, and a losing
+//! claim is *shadowed*.
 
 use crate::group::Descriptor;
 use crate::ring::Position;
@@ -10,68 +11,70 @@ use crate::types::{Ballot, GroupId, RangeVersion};
 use std::borrow::Borrow;
 use std::collections::BTreeMap;
 
-/// The order in which claims are believed: the greatest first.
+/// The priority of a group's descriptor. If the key ranges of two descriptors overlap, routing uses the one with the
+/// greater rank.
 pub(super) type Rank = (RangeVersion, GroupId);
 
-/// The rank of a descriptor's claim.
 pub(super) fn rank(descriptor: &Descriptor) -> Rank {
     (descriptor.range_version, descriptor.group)
 }
 
-/// What hearing `heard` changes `known`, of the same group, to; `None` if it brings no news.
+/// Merges `received` into `known`, a descriptor of the same group. Returns `None` if `received` has nothing newer.
 #[must_use]
-pub fn merged(known: &Descriptor, heard: &Descriptor) -> Option<Descriptor> {
-    let members = heard.configuration.version > known.configuration.version;
-    let arc = heard.range_version > known.range_version;
-    // Whoever does not hear that it was replaced may go on calling itself the leader, under a ballot of its own.
-    let configuration = if members { &heard.configuration } else { &known.configuration };
-    let belongs = |descriptor: &Descriptor| {
+pub fn merge_descriptors(known: &Descriptor, received: &Descriptor) -> Option<Descriptor> {
+    let has_newer_members = received.configuration.version > known.configuration.version;
+    let has_newer_range = received.range_version > known.range_version;
+    // A removed leader that has not learned of its removal may still report itself as the leader.
+    let configuration = if has_newer_members { &received.configuration } else { &known.configuration };
+    let leader_is_member = |descriptor: &Descriptor| {
         descriptor
             .leader
             .is_none_or(|leader| configuration.member(leader).is_some() || configuration.members.is_empty())
     };
-    // Under one ballot only its own node can lead, so that name is better than any other.
-    let own = |descriptor: &Descriptor| descriptor.leader == Some(descriptor.ballot.node);
-    let better = heard.leader.is_some() && (known.leader.is_none() || (own(heard) && !own(known)));
-    let later = heard.ballot > known.ballot || (heard.ballot == known.ballot && better);
-    let leader = belongs(heard) && (later || !belongs(known));
-    if !members && !arc && !leader {
+    // A ballot contains the ID of the only node that can lead in it. At equal ballots, prefer the descriptor that names
+    // that node as the leader.
+    let leader_owns_ballot = |descriptor: &Descriptor| descriptor.leader == Some(descriptor.ballot.node);
+    let better = received.leader.is_some()
+        && (known.leader.is_none() || (leader_owns_ballot(received) && !leader_owns_ballot(known)));
+    let later = received.ballot > known.ballot || (received.ballot == known.ballot && better);
+    let leader = leader_is_member(received) && (later || !leader_is_member(known));
+    if !has_newer_members && !has_newer_range && !leader {
         return None;
     }
     let mut merged = known.clone();
-    if members {
-        merged.configuration = heard.configuration.clone();
+    if has_newer_members {
+        merged.configuration = received.configuration.clone();
     }
-    if arc {
-        merged.range_version = heard.range_version;
-        merged.range = heard.range.clone();
+    if has_newer_range {
+        merged.range_version = received.range_version;
+        merged.range = received.range.clone();
     }
     if leader {
-        merged.ballot = heard.ballot;
-        merged.leader = heard.leader;
-    } else if !belongs(known) {
+        merged.ballot = received.ballot;
+        merged.leader = received.leader;
+    } else if !leader_is_member(known) {
         (merged.ballot, merged.leader) = (Ballot::ZERO, None);
     }
     Some(merged)
 }
 
-/// The claims that stand, in ring order from the first position: claims are taken in falling range version, each standing
-/// unless one that stands already overlaps it. No two that stand overlap.
-pub fn standing<T: Borrow<Descriptor>>(claims: impl IntoIterator<Item = T>) -> Vec<T> {
+/// Selects the descriptors to route by (the active claims), and returns them in ring order. Descriptors are considered
+/// by descending range version. Each is selected unless its key range overlaps one that was already selected.
+pub fn active_claims<T: Borrow<Descriptor>>(claims: impl IntoIterator<Item = T>) -> Vec<T> {
     let mut claims: Vec<T> = claims.into_iter().collect();
     claims.sort_by_key(|claim| std::cmp::Reverse(rank(claim.borrow())));
-    let mut standing: BTreeMap<Position, T> = BTreeMap::new();
+    let mut active: BTreeMap<Position, T> = BTreeMap::new();
     for claim in claims {
         let range = &claim.borrow().range;
         let start = range.start.clone();
-        let before = standing.range(..=&start).next_back().or_else(|| standing.last_key_value());
+        let before = active.range(..=&start).next_back().or_else(|| active.last_key_value());
         let covered = before.is_some_and(|(_, route)| route.borrow().range.contains(&start));
-        // Whichever standing arc starts next must not start inside the claim.
-        let next = standing.range(&start..).next().or_else(|| standing.first_key_value());
+        // The other way to overlap is that the next selected range on the ring starts inside `range`.
+        let next = active.range(&start..).next().or_else(|| active.first_key_value());
         let covers = next.is_some_and(|(next, _)| range.contains(next));
         if !covered && !covers {
-            standing.insert(start, claim);
+            active.insert(start, claim);
         }
     }
-    standing.into_values().collect()
+    active.into_values().collect()
 }

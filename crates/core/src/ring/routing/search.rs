@@ -1,22 +1,24 @@
-//! The asking side of a lookup: which node to ask next, and when to stop.
+//! The client side of a lookup: decides which node to ask next, and when to stop.
 
 use crate::group::{Descriptor, Role};
 use crate::ring::Position;
 use crate::types::NodeId;
 use std::collections::BTreeSet;
 
-/// The most nodes that one search asks.
+/// The maximum number of nodes that one search asks.
 pub const MAX_HOPS: usize = 64;
 
-/// How many of the groups that start before the position are considered at each hop.
+/// At each hop, a search picks a node from at most this many groups: those that most closely precede the position on
+/// the ring.
 pub const MAX_CANDIDATES: usize = 16;
 
 /// The search for the owner of a position.
 ///
-/// The caller keeps the routes and adds every answer to them. The search picks a member of the group that starts
-/// closest before the position, and falls back to other members and earlier groups when nodes are silent. No node is
-/// asked twice, so a search ends whatever the answers say. It makes progress because a member of a group that does not
-/// own the position names the group's successor, which starts closer.
+/// The caller maintains the routing cache and adds every answer to that cache. The search picks a member of the group
+/// whose range start most closely precedes the position. If nodes do not reply, the search falls back to other members
+/// and then to groups earlier on the ring. No node is asked twice, so a search ends regardless of the answers. Each
+/// answer brings progress: if a member's group does not own the position, the member names the group's successor, whose
+/// range starts closer to the position.
 #[derive(Clone, Debug)]
 pub struct Search {
     position: Position,
@@ -24,19 +26,19 @@ pub struct Search {
 }
 
 impl Search {
-    /// A search that has asked nobody yet.
+    /// Starts a search for the owner of `position`.
     #[must_use]
     pub const fn new(position: Position) -> Self {
         Self { position, asked: BTreeSet::new() }
     }
 
-    /// The position whose owner is sought.
+    /// Returns the position being looked up.
     #[must_use]
     pub const fn position(&self) -> &Position {
         &self.position
     }
 
-    /// How many nodes were asked.
+    /// Returns the number of nodes asked so far.
     #[must_use]
     pub fn hops(&self) -> usize {
         self.asked.len()
@@ -44,8 +46,9 @@ impl Search {
 
     /// Picks the next node and counts it as asked. Returns `None` when no candidate is left or [`MAX_HOPS`] is reached.
     ///
-    /// `routes` are the caller's standing claims, beginning with the one that starts closest before the position.
-    pub fn ask<'a>(&mut self, routes: impl IntoIterator<Item = &'a Descriptor>) -> Option<NodeId> {
+    /// `routes` are the descriptors that the caller currently routes by. They begin with the group whose range start
+    /// most closely precedes the position.
+    pub fn next_node<'a>(&mut self, routes: impl IntoIterator<Item = &'a Descriptor>) -> Option<NodeId> {
         if self.hops() >= MAX_HOPS {
             return None;
         }
@@ -55,8 +58,8 @@ impl Search {
         Some(node)
     }
 
-    /// Whether `answer` ends the search: it names a leader for `owner`, the caller's best route after adding the
-    /// answer.
+    /// Returns true if the search is finished: `owner` contains the position, and `answer` names a leader for that
+    /// group. `owner` is the likeliest owner in the caller's routing cache after `answer` was added to the cache.
     #[must_use]
     pub fn is_resolved_by(&self, answer: &[Descriptor], owner: &Descriptor) -> bool {
         owner.range.contains(&self.position)
@@ -64,7 +67,8 @@ impl Search {
     }
 }
 
-/// The nodes of a group in the order of asking: the leader, which alone has the far links, then voters, then learners.
+/// Returns a group's nodes in the order to ask them: the leader, then voters, then learners. The leader comes first
+/// because only it has the group's finger table (far links).
 fn contacts(group: &Descriptor) -> impl Iterator<Item = NodeId> {
     let with_role = move |role| group.configuration.members.iter().filter(move |member| member.role == role);
     group.leader.into_iter().chain(with_role(Role::Voter).chain(with_role(Role::Learner)).map(|member| member.node))

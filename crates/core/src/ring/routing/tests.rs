@@ -1,4 +1,4 @@
-//! Rings of many groups, with links that are right, stale or missing.
+//! Routing tests on rings of many groups, with current, stale and missing links.
 
 use super::*;
 use crate::group::{Configuration, Descriptor, Member, Role};
@@ -28,7 +28,7 @@ fn descriptor(group: u64, start: u16, end: u16, range_version: u64) -> Descripto
     }
 }
 
-/// A ring cut at `starts`, which are sorted and distinct; group `i` owns the `i`-th arc.
+/// Builds a ring whose ranges begin at `starts`, which are sorted and distinct. Group `i` owns range `i`.
 fn ring(starts: &[u16], range_version: u64) -> Vec<Arc<Descriptor>> {
     (0..starts.len())
         .map(|i| descriptor(i as u64, starts[i], starts[(i + 1) % starts.len()], range_version))
@@ -36,7 +36,7 @@ fn ring(starts: &[u16], range_version: u64) -> Vec<Arc<Descriptor>> {
         .collect()
 }
 
-/// Lets every group ask until nobody learns more; returns the links and how many rounds it took.
+/// Refreshes all groups' far links until they converge. Returns the links and the number of rounds.
 fn fill(groups: &[Arc<Descriptor>]) -> (Vec<FarLinks>, usize) {
     let mut links = vec![FarLinks::default(); groups.len()];
     let mut rounds = 0;
@@ -47,10 +47,10 @@ fn fill(groups: &[Arc<Descriptor>]) -> (Vec<FarLinks>, usize) {
         let before: usize = links.iter().map(|links| links.links().count()).sum();
         let answers = links.clone();
         for (i, group) in groups.iter().enumerate() {
-            if let Some(question) = links[i].question() {
-                let asked = usize::try_from(question.ask.group.0).unwrap();
+            if let Some(question) = links[i].next_query() {
+                let asked = usize::try_from(question.target.group.0).unwrap();
                 let answer = answers[asked].level(question.level).cloned();
-                links[i].answered(group.group, &group.range, question.level, answer);
+                links[i].on_reply(group.group, &group.range, question.level, answer);
             }
         }
         rounds += 1;
@@ -64,17 +64,17 @@ fn owner_of(groups: &[Arc<Descriptor>], position: &Position) -> usize {
     groups.iter().position(|group| group.range.contains(position)).unwrap()
 }
 
-/// Hops of a request that groups pass on to each other.
-fn pass_on(groups: &[Arc<Descriptor>], links: &[FarLinks], from: usize, position: &Position) -> usize {
+/// Forwards a request from group to group until it reaches the owner. Returns the number of hops.
+fn forward(groups: &[Arc<Descriptor>], links: &[FarLinks], from: usize, position: &Position) -> usize {
     let (mut at, mut hops) = (from, 0);
     loop {
         match links[at].next_hop(&groups[at].range, position) {
             Hop::Here => return hops,
-            Hop::Ask(next) => at = usize::try_from(next.group.0).unwrap(),
-            Hop::NoWay => panic!("a group without a successor"),
+            Hop::Forward(next) => at = usize::try_from(next.group.0).unwrap(),
+            Hop::NoRoute => panic!("a group without a successor"),
         }
         hops += 1;
-        assert!(hops <= groups.len(), "the request goes in circles");
+        assert!(hops <= groups.len(), "routing loop");
     }
 }
 
@@ -102,7 +102,7 @@ fn a_group_alone_has_no_links_and_owns_everything() {
 }
 
 #[test]
-fn a_link_that_was_given_up_comes_back_and_the_successor_is_never_given_up() {
+fn dropped_link_is_relearned_and_successor_is_kept() {
     let starts: Vec<u16> = (0..32).map(|i| i * 2000).collect();
     let groups = ring(&starts, 1);
     let (filled, _) = fill(&groups);
@@ -111,37 +111,37 @@ fn a_link_that_was_given_up_comes_back_and_the_successor_is_never_given_up() {
     links.forget(GroupId(1));
     assert_eq!((links.level(2), links.links().count()), (None, 4));
     for _ in 0..5 {
-        let question = links.question().unwrap();
-        let asked = usize::try_from(question.ask.group.0).unwrap();
-        links.answered(groups[0].group, &groups[0].range, question.level, filled[asked].level(question.level).cloned());
+        let question = links.next_query().unwrap();
+        let asked = usize::try_from(question.target.group.0).unwrap();
+        links.on_reply(groups[0].group, &groups[0].range, question.level, filled[asked].level(question.level).cloned());
     }
     assert_eq!(links.level(2).map(|link| link.group), Some(GroupId(4)));
 }
 
 #[test]
-fn what_lies_right_beside_a_range_is_found_and_nothing_else() {
+fn table_finds_only_adjacent_routes() {
     let groups = ring(&[0, 10_000, 20_000, 30_000], 1);
     let beside = |table: &RoutingTable, index: usize| {
-        let found = table.beside(&groups[index].range).map(|route| route.group.0);
+        let found = table.adjacent(&groups[index].range).map(|route| route.group.0);
         found.collect::<Vec<_>>()
     };
     let mut table = RoutingTable::new(10);
     assert_eq!(beside(&table, 0), []);
     groups.iter().for_each(|group| assert!(table.learn(group)));
     assert_eq!((beside(&table, 0), beside(&table, 3)), (vec![3, 1], vec![2, 0]));
-    // Whatever overlaps the range, or leaves a gap, is not beside it.
+    // A route that overlaps the range or leaves a gap is not adjacent.
     table.forget(GroupId(0));
     assert!(table.learn(&descriptor(7, 15_000, 25_000, 2)));
     assert_eq!((beside(&table, 0), beside(&table, 3), beside(&table, 1)), (vec![3], vec![], vec![]));
 }
 
 #[test]
-fn a_group_never_asks_itself_although_others_remember_where_it_began() {
+fn stale_link_to_own_group_is_ignored() {
     let groups = ring(&[0, 10_000, 20_000, 30_000], 1);
     let (mut links, _) = fill(&groups);
-    // The first group gave its beginning away, and its opposite has yet to hear of it.
+    // Group 0 has given up the start of its range, but group 2 still replies with group 0's old descriptor.
     let own = descriptor(0, 5_000, 10_000, 2);
-    links[0].answered(own.group, &own.range, 1, Some(Arc::clone(&groups[0])));
+    links[0].on_reply(own.group, &own.range, 1, Some(Arc::clone(&groups[0])));
     assert_eq!(links[0].links().map(|link| link.group.0).collect::<Vec<_>>(), [1, 2]);
 }
 
@@ -154,13 +154,13 @@ fn a_thousand_groups_are_crossed_in_ten_hops() {
     let mut rng = Rng::new(1);
     for _ in 0..2000 {
         let position = position(rng.next() as u16);
-        let hops = pass_on(&groups, &links, (rng.next() % 1000) as usize, &position);
+        let hops = forward(&groups, &links, (rng.next() % 1000) as usize, &position);
         assert!(hops <= 10, "{hops} hops");
     }
 }
 
 #[test]
-fn the_table_keeps_what_is_used() {
+fn table_evicts_least_recently_used() {
     let mut table = RoutingTable::new(3);
     for i in 0..3 {
         assert!(table.learn(&descriptor(i, i as u16 * 100, i as u16 * 100 + 100, 1)));
@@ -175,74 +175,74 @@ fn the_table_keeps_what_is_used() {
 }
 
 #[test]
-fn a_displaced_claim_stands_again_when_its_rival_is_forgotten() {
+fn shadowed_claim_reactivates_when_conflict_is_removed() {
     let mut table = RoutingTable::new(10);
     table.learn(&descriptor(1, 0, 0, 1));
     table.learn(&descriptor(2, 100, 0, 2));
-    assert_eq!(table.owner(&position(50)), None, "the parent's old claim overlaps and falls");
-    assert_eq!(table.group(GroupId(1)).map(|known| known.group), Some(GroupId(1)), "its members may still help");
+    assert_eq!(table.owner(&position(50)), None, "the parent's old claim is shadowed");
+    assert_eq!(table.group(GroupId(1)).map(|known| known.group), Some(GroupId(1)), "a shadowed claim is kept");
     table.forget(GroupId(2));
     assert_eq!(table.owner(&position(150)).map(|route| route.group), Some(GroupId(1)));
-    assert!(!table.learn(&descriptor(1, 0, 0, 1)), "no news");
+    assert!(!table.learn(&descriptor(1, 0, 0, 1)), "the descriptor is already known");
 }
 
 #[test]
-fn a_leader_is_believed_and_distrusted_by_its_ballot() {
+fn cached_leader_is_updated_by_ballot() {
     let mut table = RoutingTable::new(10);
-    let heard = descriptor(1, 0, 0, 1);
-    table.learn(&heard);
-    table.distrust_leader(GroupId(1), NodeId(1), Ballot::ZERO);
+    let received = descriptor(1, 0, 0, 1);
+    table.learn(&received);
+    table.clear_leader(GroupId(1), NodeId(1), Ballot::ZERO);
     assert_eq!(table.owner(&position(5)).and_then(|route| route.leader), Some(NodeId(1)));
-    table.distrust_leader(GroupId(1), NodeId(1), heard.ballot);
+    table.clear_leader(GroupId(1), NodeId(1), received.ballot);
     assert_eq!(table.owner(&position(5)).and_then(|route| route.leader), None);
-    table.leader_says(GroupId(1), NodeId(9));
+    table.set_leader_if_unknown(GroupId(1), NodeId(9));
     assert_eq!(table.owner(&position(5)).and_then(|route| route.leader), Some(NodeId(9)));
-    assert!(table.learn(&heard), "the ballot's own node is the better name");
+    assert!(table.learn(&received), "the ballot's owner is preferred as the leader");
 }
 
 #[derive(Clone, Debug)]
-enum News {
-    Heard { group: u64, start: u16, end: u16, range_version: u64 },
-    Forgotten(u64),
+enum Update {
+    Learn { group: u64, start: u16, end: u16, range_version: u64 },
+    Forget(u64),
 }
 
-fn news() -> impl Strategy<Value = News> {
+fn update() -> impl Strategy<Value = Update> {
     prop_oneof![
         6 => (0..12_u64, 0..16_u16, 0..16_u16, 1..9_u64)
-            .prop_map(|(group, start, end, range_version)| News::Heard { group, start, end, range_version }),
-        1 => (0..12_u64).prop_map(News::Forgotten),
+            .prop_map(|(group, start, end, range_version)| Update::Learn { group, start, end, range_version }),
+        1 => (0..12_u64).prop_map(Update::Forget),
     ]
 }
 
 proptest! {
     #[test]
-    fn the_table_follows_the_rule(story in proptest::collection::vec(news(), 0..60)) {
+    fn table_matches_active_claims(updates in proptest::collection::vec(update(), 0..60)) {
         let mut table = RoutingTable::new(100);
-        for news in story {
-            match news {
-                News::Heard { group, start, end, range_version } => {
+        for update in updates {
+            match update {
+                Update::Learn { group, start, end, range_version } => {
                     table.learn(&descriptor(group, start, end, range_version));
                 }
-                News::Forgotten(group) => table.forget(GroupId(group)),
+                Update::Forget(group) => table.forget(GroupId(group)),
             }
-            let expected = standing(table.groups().cloned());
+            let expected = active_claims(table.groups().cloned());
             prop_assert_eq!(table.routes().cloned().collect::<Vec<_>>(), expected);
         }
     }
 
     #[test]
-    fn the_table_stays_within_its_limit(story in proptest::collection::vec(news(), 0..60), limit in 1..6_usize) {
+    fn the_table_stays_within_its_limit(updates in proptest::collection::vec(update(), 0..60), limit in 1..6_usize) {
         let mut table = RoutingTable::new(limit);
-        for news in story {
-            match news {
-                News::Heard { group, start, end, range_version } => {
-                    let is_news = table.learn(&descriptor(group, start, end, range_version));
-                    prop_assert!(!is_news || table.group(GroupId(group)).is_some());
+        for update in updates {
+            match update {
+                Update::Learn { group, start, end, range_version } => {
+                    let is_newer = table.learn(&descriptor(group, start, end, range_version));
+                    prop_assert!(!is_newer || table.group(GroupId(group)).is_some());
                 }
-                News::Forgotten(group) => table.forget(GroupId(group)),
+                Update::Forget(group) => table.forget(GroupId(group)),
             }
             prop_assert!(table.len() <= limit);
-            prop_assert_eq!(table.routes().cloned().collect::<Vec<_>>(), standing(table.groups().cloned()));
+            prop_assert_eq!(table.routes().cloned().collect::<Vec<_>>(), active_claims(table.groups().cloned()));
         }
     }
 
@@ -251,7 +251,7 @@ proptest! {
         let groups = ring(&starts, 1);
         let (links, _) = fill(&groups);
         let goal = position(goal);
-        let hops = pass_on(&groups, &links, from % groups.len(), &goal);
+        let hops = forward(&groups, &links, from % groups.len(), &goal);
         prop_assert!(hops <= groups.len().next_power_of_two().ilog2() as usize + 1, "{} hops", hops);
     }
 
@@ -267,11 +267,12 @@ proptest! {
                 }
             }
         }
-        pass_on(&groups, &links, 0, &position(goal));
+        forward(&groups, &links, 0, &position(goal));
     }
 
-    /// The ring was cut anew. The client's routes and the far links show the old ring, with the same groups elsewhere
-    /// and some that are gone. Both rings are small enough for the bounds of one search.
+    /// All range boundaries have changed. The client's routes and the far links describe the old ring, with outdated
+    /// ranges and some groups that no longer exist. Both rings are small enough that a search stays within
+    /// `MAX_CANDIDATES` and `MAX_HOPS`.
     #[test]
     fn a_search_ends_at_the_owner_whatever_the_hints_say(
         old in starts(), new in starts(), goal in any::<u16>(), seed in any::<u64>(),
@@ -285,7 +286,7 @@ proptest! {
         let mut routes = table(stale.iter().filter(|_| rng.next().is_multiple_of(4)).chain([first]));
         let mut search = Search::new(goal.clone());
         let found = loop {
-            let node = ask(&mut search, &routes).expect("the search goes on until the owner is found");
+            let node = ask(&mut search, &routes).expect("the search continues until the owner is found");
             let index = usize::try_from(node.0).unwrap();
             let Some(group) = groups.get(index) else { continue };
             if group.range.contains(&goal) {
@@ -311,11 +312,11 @@ fn table<'a>(known: impl IntoIterator<Item = &'a Arc<Descriptor>>) -> RoutingTab
 
 fn ask(search: &mut Search, routes: &RoutingTable) -> Option<NodeId> {
     let closest = routes.closest_before(&search.position().clone()).cloned().collect::<Vec<_>>();
-    search.ask(closest.iter().map(Arc::as_ref))
+    search.next_node(closest.iter().map(Arc::as_ref))
 }
 
-/// The nodes that a search for `goal` asks if none of them answers.
-fn asked_in_vain(known: impl IntoIterator<Item = Descriptor>, goal: u16) -> Vec<u64> {
+/// Runs a search for `goal` in which no node answers, and returns the nodes that were asked.
+fn asked_without_replies(known: impl IntoIterator<Item = Descriptor>, goal: u16) -> Vec<u64> {
     let routes = table(&known.into_iter().map(Arc::new).collect::<Vec<_>>());
     let mut search = Search::new(position(goal));
     std::iter::from_fn(|| ask(&mut search, &routes)).map(|node| node.0).collect()
@@ -337,15 +338,15 @@ fn a_search_asks_leader_voters_learners_then_earlier_groups_and_no_node_twice() 
     let members = [(1, Role::Learner), (2, Role::Voter), (3, Role::Voter)];
     let closest = with_members(descriptor(1, 30, 50, 1), Some(3), &members);
     let earlier = with_members(descriptor(2, 10, 20, 1), None, &[(2, Role::Voter), (4, Role::Voter)]);
-    assert_eq!(asked_in_vain([closest, earlier, descriptor(5, 80, 0, 1)], 60), [3, 2, 1, 4, 5]);
+    assert_eq!(asked_without_replies([closest, earlier, descriptor(5, 80, 0, 1)], 60), [3, 2, 1, 4, 5]);
 }
 
 #[test]
 fn a_search_is_bounded_in_candidates_and_in_hops() {
     let many = (0..100).map(|group| descriptor(group.into(), group, group + 1, 1));
-    assert_eq!(asked_in_vain(many, 500).len(), MAX_CANDIDATES);
+    assert_eq!(asked_without_replies(many, 500).len(), MAX_CANDIDATES);
     let members: Vec<_> = (0..100).map(|node| (node, Role::Voter)).collect();
-    assert_eq!(asked_in_vain([with_members(descriptor(1, 0, 10, 1), None, &members)], 500).len(), MAX_HOPS);
+    assert_eq!(asked_without_replies([with_members(descriptor(1, 0, 10, 1), None, &members)], 500).len(), MAX_HOPS);
 }
 
 #[test]
@@ -362,8 +363,9 @@ fn hinted(goal: u16, hosted: Vec<Descriptor>, routes: Vec<Descriptor>) -> Vec<u6
 }
 
 #[test]
-fn hints_begin_with_the_latest_claim_and_go_on_down_the_ring() {
-    // Group 1 took over group 2, whose replica here lags. Group 2 starts closer before the position.
+fn hints_rank_newest_claim_first_then_by_distance() {
+    // Group 2 was merged into group 1, but this node's replica of group 2 does not know that yet. Group 1 must rank
+    // first, although group 2's range starts nearer to the position.
     let hosted =
         vec![descriptor(2, 40, 60, 1), descriptor(4, 60, 10, 1), descriptor(1, 20, 60, 2), descriptor(3, 10, 20, 1)];
     assert_eq!(hinted(50, hosted, Vec::new()), [1, 2, 3, 4]);

@@ -1,10 +1,11 @@
-//! The log's directory: its lock, its files, and the mark.
+//! The files in the log directory: the lock file, the segments, and the mark file, which records how much of the log is
+//! known to be fsynced.
 
 use super::format::{MARK_BYTES, Mark};
 use super::{LogError, LogSettings};
-use crate::storage::descriptors::Kept;
-use crate::storage::file_system::{self, Special};
-use crate::storage::folders;
+use crate::storage::descriptors::DescriptorReserve;
+use crate::storage::directories;
+use crate::storage::file_system::{self, SpecialFileSystem};
 use std::fs::{File, OpenOptions, TryLockError};
 use std::io::ErrorKind;
 use std::os::unix::fs::FileExt;
@@ -16,39 +17,43 @@ const LOCK_NAME: &str = "LOCK";
 const MARK_NAME: &str = "mark";
 const SEGMENT_SUFFIX: &str = ".segment";
 const UNFINISHED_SUFFIX: &str = ".unfinished";
-/// The mark's two copies lie in different blocks, so that one write cannot hurt both.
+/// The distance in bytes between the two copies of the durable mark in the mark file. The copies are in different disk
+/// blocks, so one torn write cannot corrupt both.
 const MARK_SPACING: u64 = 4096;
-/// What the page cache keeps as one piece is as large as the write that made it, and every later sync of a byte in it
-/// goes over the whole piece: so a file is filled page by page.
+/// New files are zero-filled one page at a time. A larger write would make Linux cache many pages as one unit (a
+/// folio). Every later fsync would then process the whole folio, even if only one byte had changed.
 pub(super) const PAGE_BYTES: usize = 4096;
-/// How much of a new file is filled between syncs, so that the log's own never queue behind a whole file of zeroes.
+/// A new file is fsynced each time this many bytes have been zero-filled. An fsync of the log then never waits for the
+/// disk to write a whole new file.
 pub(super) const FILL_STEP_BYTES: u64 = 1 << 20;
 
-/// Descriptors kept back for segments, so that the log finds some when connections have taken all others.
-const KEPT_DESCRIPTORS: usize = 16;
+/// The number of file descriptors reserved for segments, in case connections exhaust the limit.
+const RESERVED_DESCRIPTORS: usize = 16;
 
-/// One preallocated file. What it holds is said by its header alone, so a recycled file keeps its name.
+/// A preallocated segment file. The segment ID is stored in the file's header and not in its name, so the file is not
+/// renamed when it is reused for a new segment.
 #[derive(Debug)]
 pub(super) struct SegmentFile {
     pub(super) file: File,
     pub(super) path: PathBuf,
     pub(super) capacity: u64,
-    /// The file system copies what is changed in it, as it does not have to: better replaced than used again.
+    /// True if the file still uses copy-on-write because it predates the directory's `NOCOW` flag. Such a file is
+    /// replaced instead of recycled.
     pub(super) is_copied: bool,
 }
 
 impl SegmentFile {
-    /// Writes at `offset`, all or an error.
+    /// Writes all of `bytes` at `offset`.
     pub(super) fn write_at(&self, bytes: &[u8], offset: u64) -> Result<(), LogError> {
         self.file.write_all_at(bytes, offset).map_err(|error| LogError::from_io("write", &self.path, &error))
     }
 
-    /// Waits until what was written is on disk.
-    pub(super) fn sync(&self) -> Result<(), LogError> {
+    /// Calls `fdatasync`. This system call makes promises and accepted entries durable.
+    pub(super) fn fsync(&self) -> Result<(), LogError> {
         self.file.sync_data().map_err(|error| LogError::from_io("sync", &self.path, &error))
     }
 
-    /// Reads exactly `length` bytes. That they are not there is damage; that they cannot be read may be over tomorrow.
+    /// Reads exactly `length` bytes. A file that is too short is corrupt; any other read error is transient.
     pub(super) fn read_at(&self, offset: u64, length: usize) -> Result<Vec<u8>, LogError> {
         let mut bytes = vec![0; length];
         self.file.read_exact_at(&mut bytes, offset).map_err(|error| unreadable(&self.path, &error))?;
@@ -58,29 +63,29 @@ impl SegmentFile {
 
 fn unreadable(path: &Path, error: &std::io::Error) -> LogError {
     let text = format!("cannot read {}: {error}", path.display());
-    if error.kind() == ErrorKind::UnexpectedEof { LogError::Damaged(text) } else { LogError::Passing(text) }
+    if error.kind() == ErrorKind::UnexpectedEof { LogError::Corrupt(text) } else { LogError::Transient(text) }
 }
 
-/// The directory, locked for this process.
+/// The log directory, exclusively locked by this process.
 #[derive(Debug)]
 pub(super) struct Directory {
     pub(super) path: PathBuf,
     handle: File,
     /// Dropping the file releases the lock.
     _lock: File,
-    pub(super) kept: Kept,
-    /// Files that were made before the folder was told otherwise may be copied on each change.
+    pub(super) descriptors: DescriptorReserve,
+    /// True on Btrfs, where files created before the directory got its `NOCOW` flag still use copy-on-write.
     may_copy: bool,
-    most_bytes: u64,
-    /// Bytes of all segment files, also of those under construction.
-    taken_bytes: AtomicU64,
+    max_bytes: u64,
+    /// The total size of all segment files, including those being preallocated.
+    total_bytes: AtomicU64,
     next_number: AtomicU64,
 }
 
 impl Directory {
-    /// Creates the directory if need be and locks it.
+    /// Creates the directory if necessary and locks it.
     pub(super) fn open(path: &Path, settings: &LogSettings) -> Result<Arc<Self>, LogError> {
-        folders::create(path).map_err(|error| LogError::from_io("create", path, &error))?;
+        directories::create(path).map_err(|error| LogError::from_io("create", path, &error))?;
         let lock_path = path.join(LOCK_NAME);
         let lock = OpenOptions::new()
             .read(true)
@@ -95,20 +100,21 @@ impl Directory {
             Err(TryLockError::Error(error)) => return Err(LogError::from_io("lock", &lock_path, &error)),
         }
         let handle = File::open(path).map_err(|error| LogError::from_io("open", path, &error))?;
-        let may_copy = holds_space(path, &handle) && Special::of(path) == Some(Special::Btrfs);
+        let may_copy =
+            disable_copy_on_write(path, &handle) && SpecialFileSystem::of(path) == Some(SpecialFileSystem::Btrfs);
         Ok(Arc::new(Self {
             path: path.to_owned(),
             handle,
             _lock: lock,
-            kept: Kept::new(KEPT_DESCRIPTORS),
+            descriptors: DescriptorReserve::new(RESERVED_DESCRIPTORS),
             may_copy,
-            most_bytes: settings.most_bytes,
-            taken_bytes: AtomicU64::new(0),
+            max_bytes: settings.max_bytes,
+            total_bytes: AtomicU64::new(0),
             next_number: AtomicU64::new(1),
         }))
     }
 
-    /// Opens every segment file there is and removes those that were never finished.
+    /// Opens all segment files and deletes incompletely preallocated ones.
     pub(super) fn segment_files(&self) -> Result<Vec<SegmentFile>, LogError> {
         let failed = |error: std::io::Error| LogError::from_io("list", &self.path, &error);
         let mut files = Vec::new();
@@ -122,8 +128,8 @@ impl Directory {
                 let file = OpenOptions::new().read(true).write(true).open(&path);
                 let file = file.map_err(|error| LogError::from_io("open", &path, &error))?;
                 let capacity = file.metadata().map_err(|error| LogError::from_io("inspect", &path, &error))?.len();
-                self.taken_bytes.fetch_add(capacity, Ordering::Relaxed);
-                let is_copied = self.may_copy && !file_system::is_changed_in_place(&file);
+                self.total_bytes.fetch_add(capacity, Ordering::Relaxed);
+                let is_copied = self.may_copy && !file_system::has_nocow(&file);
                 files.push(SegmentFile { file, path, capacity, is_copied });
             }
         }
@@ -131,24 +137,24 @@ impl Directory {
         Ok(files)
     }
 
-    /// Makes a new file of `capacity` bytes, every block of it written once: a later append then changes no metadata, so
-    /// that syncing it writes the data and nothing else. Takes long for a large file.
+    /// Creates a zero-filled file of `capacity` bytes, which is slow for a large file. Later appends change no
+    /// metadata, so their fsync writes only data.
     pub(super) fn create_segment(&self, capacity: u64) -> Result<SegmentFile, LogError> {
         self.create_segment_pausing(capacity, &|| {})
     }
 
-    /// The same; `pause` is called after each step.
+    /// Like [`Self::create_segment`], but calls `pause` after every [`FILL_STEP_BYTES`].
     pub(super) fn create_segment_pausing(&self, capacity: u64, pause: &dyn Fn()) -> Result<SegmentFile, LogError> {
-        let within = |taken: u64| taken.checked_add(capacity).filter(|taken| *taken <= self.most_bytes);
-        if self.taken_bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, within).is_err() {
+        let within = |taken: u64| taken.checked_add(capacity).filter(|taken| *taken <= self.max_bytes);
+        if self.total_bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, within).is_err() {
             return Err(LogError::NoSpace);
         }
         let number = self.next_number.fetch_add(1, Ordering::Relaxed);
         let unfinished = self.path.join(format!("{number:08}{UNFINISHED_SUFFIX}"));
         let path = self.path.join(format!("{number:08}{SEGMENT_SUFFIX}"));
         self.fill_segment(&unfinished, path.clone(), capacity, pause).inspect_err(|_| {
-            self.taken_bytes.fetch_sub(capacity, Ordering::Relaxed);
-            // Best effort: what stays behind is removed at the next start, or used.
+            self.total_bytes.fetch_sub(capacity, Ordering::Relaxed);
+            // Best effort: a leftover file is deleted or reused at the next startup.
             let _ = std::fs::remove_file(&unfinished).or_else(|_| std::fs::remove_file(&path));
         })
     }
@@ -163,7 +169,7 @@ impl Directory {
         let failed = |error: std::io::Error| LogError::from_io("prepare", unfinished, &error);
         let mut how = OpenOptions::new();
         how.read(true).write(true).create(true).truncate(true);
-        let file = self.kept.open(&how, unfinished).map_err(failed)?;
+        let file = self.descriptors.open(&how, unfinished).map_err(failed)?;
         let zeroes = [0; PAGE_BYTES];
         let mut offset = 0;
         while offset < capacity {
@@ -177,46 +183,50 @@ impl Directory {
         }
         file.sync_all().map_err(failed)?;
         std::fs::rename(unfinished, &path).map_err(failed)?;
-        self.sync()?;
+        self.fsync()?;
         Ok(SegmentFile { file, path, capacity, is_copied: false })
     }
 
-    /// Gives a file's space back.
+    /// Deletes a segment file.
     pub(super) fn remove_segment(&self, segment: &SegmentFile) {
-        // A file that cannot be removed stays counted, and is found and recycled after the next start.
+        // A file that cannot be deleted still counts towards `total_bytes`. It is recycled after the next startup.
         if std::fs::remove_file(&segment.path).is_ok() {
-            self.taken_bytes.fetch_sub(segment.capacity, Ordering::Relaxed);
-            // The id of a torn segment is given out again, so its file must not come back. A disk that fails here fails the next write too.
-            let _ = self.sync();
+            self.total_bytes.fetch_sub(segment.capacity, Ordering::Relaxed);
+            // Fsync the directory to make the deletion durable. The ID of a segment that a crash left incomplete is
+            // reused, so two files could have the same ID if the deleted file reappeared after another crash. An fsync
+            // error can be ignored here, because the next log write would fail too.
+            let _ = self.fsync();
         }
     }
 
-    /// Bytes of all segment files.
-    pub(super) fn taken_bytes(&self) -> u64 {
-        self.taken_bytes.load(Ordering::Relaxed)
+    /// Returns the total size of all segment files.
+    pub(super) fn total_bytes(&self) -> u64 {
+        self.total_bytes.load(Ordering::Relaxed)
     }
 
-    fn sync(&self) -> Result<(), LogError> {
+    fn fsync(&self) -> Result<(), LogError> {
         self.handle.sync_all().map_err(|error| LogError::from_io("sync", &self.path, &error))
     }
 }
 
-/// Has files in the folder keep the space that they were once filled with, and warns if they will not.
-fn holds_space(path: &Path, folder: &File) -> bool {
-    let name = match Special::of(path) {
-        None | Some(Special::Nfs) => return true,
-        Some(Special::CopiesOnWrite(name)) => name,
-        Some(Special::Btrfs) if file_system::change_in_place(folder).is_ok() => return true,
-        Some(Special::Btrfs) => "btrfs",
+/// Disables copy-on-write for new files in `dir`. If that is impossible, logs a warning and returns false. With
+/// copy-on-write, preallocating a file does not reserve space for later writes.
+fn disable_copy_on_write(path: &Path, dir: &File) -> bool {
+    let name = match SpecialFileSystem::of(path) {
+        None | Some(SpecialFileSystem::Nfs) => return true,
+        Some(SpecialFileSystem::CopiesOnWrite(name)) => name,
+        Some(SpecialFileSystem::Btrfs) if file_system::set_nocow(dir).is_ok() => return true,
+        Some(SpecialFileSystem::Btrfs) => "btrfs",
     };
     tracing::warn!(
         path = %path.display(),
-        "{name} copies what is changed, so nothing can be kept back for a full disk: the log then stands still until there is room"
+        "{name} uses copy-on-write, so the log cannot reserve space and will stall while the disk is full"
     );
     false
 }
 
-/// The mark's file: two copies, written in turn and synced each time.
+/// The file that stores the durable mark: the highest record sequence number known to be fsynced. Updates alternate
+/// between two copies of the mark, and each update is fsynced.
 #[derive(Debug)]
 pub(super) struct MarkFile {
     file: File,
@@ -225,7 +235,7 @@ pub(super) struct MarkFile {
 }
 
 impl MarkFile {
-    /// Opens the mark; `None` if there is none. A mark of which neither copy reads back is damage.
+    /// Opens the mark file, or returns `None` if it does not exist. Fails if neither copy is valid.
     pub(super) fn open(directory: &Directory) -> Result<Option<Self>, LogError> {
         let path = directory.path.join(MARK_NAME);
         let file = match OpenOptions::new().read(true).write(true).open(&path) {
@@ -234,7 +244,7 @@ impl MarkFile {
             Err(error) => return Err(LogError::from_io("open", &path, &error)),
         };
         let mut newest: Option<Mark> = None;
-        let mut why = LogError::Damaged(format!("neither copy in {} reads back", path.display()));
+        let mut why = LogError::Corrupt(format!("both copies in {} are invalid", path.display()));
         for copy in 0..2 {
             let mut bytes = [0; MARK_BYTES];
             if let Err(error) = file.read_exact_at(&mut bytes, copy * MARK_SPACING) {
@@ -252,7 +262,7 @@ impl MarkFile {
         newest.map(|mark| Some(Self { file, path, mark })).ok_or(why)
     }
 
-    /// Makes the mark of a new log.
+    /// Creates the mark file of a new log.
     pub(super) fn create(directory: &Directory, log: u64) -> Result<Self, LogError> {
         let path = directory.path.join(MARK_NAME);
         let unfinished = directory.path.join(format!("{MARK_NAME}{UNFINISHED_SUFFIX}"));
@@ -265,12 +275,13 @@ impl MarkFile {
         }
         file.sync_all().map_err(failed)?;
         std::fs::rename(&unfinished, &path).map_err(failed)?;
-        directory.sync()?;
+        directory.fsync()?;
         Ok(Self { file, path, mark })
     }
 
-    /// Remembers, durably, that everything up to `durable` is on disk. Spares the disk if it is known already.
-    pub(super) fn raise(&mut self, durable: u64) -> Result<(), LogError> {
+    /// Durably notes in the mark file that all log records through sequence number `durable` are on disk. Does nothing
+    /// if the file already holds that number or a higher one.
+    pub(super) fn advance(&mut self, durable: u64) -> Result<(), LogError> {
         if durable <= self.mark.durable {
             return Ok(());
         }

@@ -1,13 +1,13 @@
-//! The log engine: preallocated segments written front to back.
+//! The log's write path: appends records to the active segment, fsyncs it and rotates segments.
 
 use super::directory::{Directory, MarkFile, PAGE_BYTES, SegmentFile};
 use super::format::{
     FRAME_HEADER_BYTES, MAX_RECORD_BYTES, RECORD_HEADER_BYTES, RecordHeader, RecordKind, SEGMENT_HEADER_BYTES,
     SegmentHeader, aligned, frame_crc,
 };
-use super::pool::{Claim, Pool};
+use super::pool::{Pool, ReserveAccess};
 use super::reader::{LogReader, read_run};
-use super::state::{Extent, Place, Segment, State};
+use super::state::{Extent, FrameLocation, Segment, State};
 use super::{Log, LogError, LogSettings, Space, recovery};
 use bytes::{BufMut, BytesMut};
 use parking_lot::Mutex;
@@ -18,19 +18,19 @@ use std::collections::VecDeque;
 use std::path::Path;
 use std::sync::Arc;
 
-/// A buffer that a large batch made bigger than this is not kept.
+/// The write buffer is freed after use if it has grown beyond this size.
 const KEEP_BUFFER_BYTES: usize = 1 << 20;
 
 /// The segment being appended to.
 #[derive(Debug)]
-pub(super) struct Active {
+pub(super) struct ActiveSegment {
     pub(super) file: Arc<SegmentFile>,
     pub(super) header: SegmentHeader,
-    /// Bytes of the file that hold what was appended; the rest of it is in the pending buffer.
+    /// The number of bytes written to the file. Later records are still in the pending buffer.
     pub(super) written: usize,
 }
 
-/// A run to be written anew at the end of the log.
+/// A run of live entries to be copied from an old segment to the end of the log.
 #[derive(Clone, Copy, Debug)]
 struct Rewrite {
     group: GroupId,
@@ -38,50 +38,50 @@ struct Rewrite {
     segment: u32,
 }
 
-/// The consensus log over preallocated segments. See the module's page.
+/// The consensus log, stored in preallocated segments. See the [module documentation](super).
 #[derive(Debug)]
 pub struct SegmentLog {
     pub(super) settings: LogSettings,
-    /// Shared with readers.
+    /// The in-memory index, shared with readers.
     pub(super) state: Arc<Mutex<State>>,
     pub(super) pool: Pool,
     pub(super) mark: MarkFile,
-    /// `None` only until the first segment is begun.
-    pub(super) active: Option<Active>,
+    /// The active segment. It is `None` only until the first segment starts.
+    pub(super) active: Option<ActiveSegment>,
     /// The highest segment id ever seen.
     pub(super) last_id: u32,
-    /// The last record's sequence and checksum.
+    /// The last record's sequence number and checksum.
     pub(super) sequence: u64,
     pub(super) chain: u32,
-    /// Every record up to here is on disk.
+    /// All records through this sequence number are fsynced.
     pub(super) durable: u64,
     /// Records that are not in the file yet.
     pub(super) pending: BytesMut,
     /// Offset and length of each frame of the record under construction.
     frames: Vec<(usize, usize)>,
-    /// Segments that nothing needs once the newest checkpoint is synced.
+    /// The segments that become free once the newest checkpoint is fsynced.
     freeing: Vec<Arc<SegmentFile>>,
     rewrites: VecDeque<Rewrite>,
-    /// After an error of the disk nothing more is promised.
+    /// True after a fatal I/O error. All later appends and fsyncs fail.
     failed: bool,
-    /// Last, so that the lock is released when all else is closed.
+    /// Declared last, so that the directory lock is released after all other fields are dropped.
     pub(super) directory: Arc<Directory>,
 }
 
 impl SegmentLog {
-    /// Opens the log in `path`, creating it if there is none, and tells what it remembers. All of that is on disk. Entries are to
-    /// be read by whoever knows which are needed ([`LogReader::unapplied`]).
+    /// Opens or creates the log in `path`, and returns its recovered state, all of which is durable. The returned state
+    /// does not include the log entries; read those with [`LogReader::unapplied`].
     pub fn recover(path: &Path, settings: LogSettings) -> Result<(Self, Recovered), LogError> {
-        Self::recover_telling(path, settings, |_, _| {})
+        Self::recover_with_progress(path, settings, |_, _| {})
     }
 
-    /// The same; `tell` hears how many of how many files are read, as that may take long.
-    pub fn recover_telling(
+    /// Like [`Self::recover`], but calls `progress` with the number of files read so far and the total number of files.
+    pub fn recover_with_progress(
         path: &Path,
         settings: LogSettings,
-        tell: impl Fn(usize, usize),
+        progress: impl Fn(usize, usize),
     ) -> Result<(Self, Recovered), LogError> {
-        recovery::recover(path, settings, &tell)
+        recovery::recover(path, settings, &progress)
     }
 
     pub(super) fn new(
@@ -110,23 +110,24 @@ impl SegmentLog {
         }
     }
 
-    /// Reads entries back, from any thread.
+    /// Returns a reader that can be used from any thread.
     #[must_use]
     pub fn reader(&self) -> LogReader {
         LogReader { state: self.state.clone() }
     }
 
-    /// Bytes of all files.
+    /// Returns the total size of all segment files.
     #[must_use]
     pub fn disk_bytes(&self) -> u64 {
-        self.directory.taken_bytes()
+        self.directory.total_bytes()
     }
 
     fn append_writes(&mut self, writes: &[Write], may_use_reserve: bool) -> Result<(), LogError> {
         if self.failed {
-            return Err(LogError::Failed("an earlier error of the disk".to_owned()));
+            return Err(LogError::Failed("an earlier I/O error was fatal".to_owned()));
         }
-        // Ordinary batches leave what is left of the room to those that free some.
+        // Reject ordinary batches while the log is using one of the files that it reserves for a full disk. The
+        // remaining space is needed for batches that free segments.
         if !may_use_reserve && !self.pool.has_reserves() && self.freeing.is_empty() {
             self.pool.refill();
             self.restore_reserves()?;
@@ -147,7 +148,7 @@ impl SegmentLog {
         let active = self.active.as_ref().map_or(0, |active| active.header.id);
         let mut state = self.state.lock();
         for (write, (offset, length)) in writes.iter().zip(&self.frames) {
-            let place = Place {
+            let place = FrameLocation {
                 sequence: self.sequence,
                 segment: active,
                 offset: to_u32(base + offset),
@@ -164,8 +165,12 @@ impl SegmentLog {
         self.place(start, may_use_reserve)
     }
 
-    /// Has truncations that found no room count all the same, so that the next checkpoint tells of them and may take the last
-    /// reserve. Nobody asks for what they drop, and after a crash it is there again. Returns whether a segment is empty now.
+    /// Applies a batch of truncations only in memory, because the log has no space to append the batch. Returns true if
+    /// a segment now has no live entries.
+    ///
+    /// The next checkpoint makes the truncations durable. That checkpoint frees the emptied segment, so it is allowed
+    /// to use the last of the files reserved for a full disk. A crash before the checkpoint is harmless: recovery then
+    /// only restores entries that are no longer needed.
     fn truncate_early(&mut self, writes: &[Write]) -> bool {
         let mut state = self.state.lock();
         let truncations: Option<Vec<_>> = writes
@@ -203,8 +208,8 @@ impl SegmentLog {
         }
     }
 
-    /// Gives the record encoded at `start` of the pending buffer its place in the log, beginning a segment if it does not
-    /// fit, and completes it. Returns where in its segment it starts.
+    /// Assigns a place in the log to the record that begins at offset `start` of the pending buffer, and writes the
+    /// record's header. Starts a new segment if the record does not fit. Returns the record's offset in its segment.
     fn place(&mut self, start: usize, may_use_reserve: bool) -> Result<usize, LogError> {
         let payload = self.pending.len() - start - RECORD_HEADER_BYTES;
         let length = aligned(RECORD_HEADER_BYTES + payload);
@@ -213,7 +218,7 @@ impl SegmentLog {
             return Err(LogError::TooLarge(length));
         }
         self.pending.resize(start + length, 0);
-        let fits = |active: &Active| (active.written + start + length) as u64 <= active.file.capacity;
+        let fits = |active: &ActiveSegment| (active.written + start + length) as u64 <= active.file.capacity;
         let start = if self.active.as_ref().is_some_and(fits) {
             start
         } else {
@@ -230,7 +235,7 @@ impl SegmentLog {
         Ok(self.active.as_ref().map_or(0, |active| active.written) + start)
     }
 
-    /// Writes the header of the record whose payload is in place at `start` of the pending buffer.
+    /// Writes the header of the record at offset `start` of the pending buffer. The payload must already be there.
     fn complete(&mut self, start: usize, payload: usize) {
         self.sequence += 1;
         let header = RecordHeader {
@@ -243,8 +248,10 @@ impl SegmentLog {
         self.chain = header.write(&mut self.pending[start..]);
     }
 
-    /// Frees segments that nothing needs. They are in use until another has begun, and that may be a smaller one than is wanted.
-    /// False if there are none.
+    /// Frees the segments that have no live entries. Returns false if there is no such segment.
+    ///
+    /// Only the checkpoint at the start of a segment can free older segments, so this call might start a new segment.
+    /// The new segment is not guaranteed to have space for the caller's next record.
     fn recycle(&mut self) -> Result<bool, LogError> {
         if self.freeing.is_empty() {
             if self.state.lock().segments.values().all(|segment| segment.live_bytes > 0) {
@@ -256,11 +263,13 @@ impl SegmentLog {
         Ok(true)
     }
 
-    /// Begins a segment if that frees older ones for the reserves that were used, or for want of room: else a log that nobody may write to would
-    /// wait for the next write to do so.
+    /// Starts a new segment if disk space is low and the new segment's checkpoint would free older segments. The freed
+    /// files refill the reserve that the log keeps for a full disk. Normally only an append starts a segment, but a
+    /// full log receives no appends, so it would stay full without this step.
     fn restore_reserves(&mut self) -> Result<(), LogError> {
         let dead = || self.state.lock().segments.range(..self.last_id).filter(|(_, old)| old.live_bytes == 0).count();
-        // The new segment takes the place of one.
+        // Starting a new segment uses up one file, so the number of free files grows only if at least two old segments
+        // have no live entries.
         let gains = match self.pool.space() {
             Space::Full => !self.freeing.is_empty() || dead() > 0,
             Space::Low => dead() > 1,
@@ -272,8 +281,8 @@ impl SegmentLog {
         Ok(())
     }
 
-    /// Closes the active segment, synced, and begins another with room for `length` bytes after its checkpoint. Refuses
-    /// before it changes anything.
+    /// Fsyncs and closes the active segment, and starts a new one with space for `length` bytes after its checkpoint. A
+    /// non-fatal error, such as `NoSpace`, leaves the log unchanged.
     pub(super) fn begin_segment(&mut self, length: usize, may_use_reserve: bool) -> Result<(), LogError> {
         let (mut record, some_are_dead) = {
             let state = self.state.lock();
@@ -288,18 +297,19 @@ impl SegmentLog {
         if bytes > u64::from(u32::MAX) {
             return Err(LogError::TooLarge(length));
         }
-        let claim = match may_use_reserve {
-            // What becomes free by this will take the reserve's place.
-            _ if some_are_dead => Claim::Last,
-            true => Claim::Reserve,
-            false => Claim::Usual,
+        let access = match may_use_reserve {
+            // Even the last reserve file may be used, because a segment freed by this checkpoint will replace it.
+            _ if some_are_dead => ReserveAccess::All,
+            true => ReserveAccess::AllButLast,
+            false => ReserveAccess::None,
         };
-        let file = self.pool.take(bytes, claim)?;
+        let file = self.pool.take(bytes, access)?;
         if let Err(error) = self.close_active() {
-            self.pool.give_back(file);
+            self.pool.release(file);
             return Err(error);
         }
-        // The checkpoint again: closing has settled where the closed segment ends.
+        // Encode the checkpoint again. It records where the previous segment ends, which is final only now that the
+        // segment is closed.
         record.truncate(RECORD_HEADER_BYTES + 1);
         let mut state = self.state.lock();
         record.put_slice(&state.checkpoint());
@@ -325,18 +335,19 @@ impl SegmentLog {
         drop(state);
         self.pending.put_slice(&header.encode());
         self.pending.unsplit(record);
-        self.active = Some(Active { file, header, written: 0 });
+        self.active = Some(ActiveSegment { file, header, written: 0 });
         self.complete(SEGMENT_HEADER_BYTES, payload);
         self.choose_rewrites();
         Ok(())
     }
 
-    /// Writes and syncs what the active segment still lacks and notes its extent.
+    /// Writes and fsyncs the active segment's buffered records. Also stores the segment's end position, which later
+    /// checkpoints need.
     fn close_active(&mut self) -> Result<(), LogError> {
         self.write_pending()?;
         let Some(active) = &self.active else { return Ok(()) };
         if self.durable < self.sequence {
-            active.file.sync().map_err(|error| fatal(&mut self.failed, error))?;
+            active.file.fsync().map_err(|error| fatal(&mut self.failed, error))?;
             self.durable = self.sequence;
         }
         let mut state = self.state.lock();
@@ -348,15 +359,16 @@ impl SegmentLog {
         Ok(())
     }
 
-    /// Moves the pending bytes into the file. They stay pending if there is no room, as file systems say that write
-    /// every change to another place.
+    /// Writes the pending buffer to the file. The bytes stay pending on `NoSpace`, which a copy-on-write file system
+    /// can return even for a preallocated file.
     fn write_pending(&mut self) -> Result<(), LogError> {
         let Some(active) = &mut self.active else { return Ok(()) };
         if self.pending.is_empty() {
             return Ok(());
         }
         let end = active.written + self.pending.len();
-        // Up to the end of the page: a page that is written whole need not be read first, should the cache have lost it.
+        // Pad the write to the page boundary. To overwrite only part of an uncached page, the kernel would first have
+        // to read the page from disk.
         let capacity = usize::try_from(active.file.capacity).unwrap_or(usize::MAX);
         self.pending.resize(end.next_multiple_of(PAGE_BYTES).min(capacity) - active.written, 0);
         match active.file.write_at(&self.pending, active.written as u64) {
@@ -376,7 +388,8 @@ impl SegmentLog {
         Ok(())
     }
 
-    /// Picks the segments that are nearly empty and old enough to be emptied.
+    /// Queues the live entries of old, nearly empty segments to be copied to the end of the log, so that those segments
+    /// can be freed.
     fn choose_rewrites(&mut self) {
         if !self.rewrites.is_empty() {
             return;
@@ -393,7 +406,8 @@ impl SegmentLog {
         }
     }
 
-    /// Appends one run anew. Returns its bytes, zero if it is not live where it was.
+    /// Copies one run of consecutive entries from an old segment to the end of the log. Returns the run's size in
+    /// bytes, or zero if the old segment's copy of the run is no longer needed.
     fn rewrite(&mut self, rewrite: Rewrite) -> Result<u64, LogError> {
         let found = {
             let state = self.state.lock();
@@ -421,51 +435,52 @@ impl Log for SegmentLog {
 
     fn sync(&mut self) -> Result<(), LogError> {
         if self.failed {
-            return Err(LogError::Failed("an earlier error of the disk".to_owned()));
+            return Err(LogError::Failed("an earlier I/O error was fatal".to_owned()));
         }
         self.write_pending()?;
         let Some(active) = &self.active else { return Ok(()) };
         if self.durable < self.sequence {
-            active.file.sync().map_err(|error| fatal(&mut self.failed, error))?;
+            active.file.fsync().map_err(|error| fatal(&mut self.failed, error))?;
             self.durable = self.sequence;
         }
-        // From the first sync of a segment on, the mark proves that the segment was begun.
+        // On a segment's first fsync, store the durable sequence number in the separate mark file. If the whole segment
+        // file is later lost, recovery can tell from that number that records are missing.
         if self.mark.mark.durable < active.header.first_sequence {
-            raise(&mut self.mark, self.durable, &mut self.failed)?;
+            advance_mark(&mut self.mark, self.durable, &mut self.failed)?;
         }
         for file in self.freeing.drain(..) {
-            self.pool.give_back(file);
+            self.pool.release(file);
         }
         Ok(())
     }
 
-    fn tidy(&mut self) -> Result<(), LogError> {
+    fn maintain(&mut self) -> Result<(), LogError> {
         self.pool.refill();
         if self.active.as_ref().is_some_and(|active| active.written as u64 > active.file.capacity / 2) {
-            self.pool.hurry();
+            self.pool.unthrottle();
         }
-        unless_refused(self.restore_reserves())?;
+        ignore_rejection(self.restore_reserves())?;
         let mut rewritten = 0;
         while rewritten < self.settings.rewrite_step_bytes
             && let Some(rewrite) = self.rewrites.pop_front()
         {
             match self.rewrite(rewrite) {
                 Ok(bytes) => rewritten += bytes,
-                // The segment is chosen again later.
-                Err(error @ LogError::Passing(_)) => tracing::warn!(%error, "old entries stay where they are"),
-                Err(error) if error.is_refusal() => {
+                // Skip these entries for now. `choose_rewrites` will queue them for copying again.
+                Err(error @ LogError::Transient(_)) => tracing::warn!(%error, "cannot rewrite old log entries"),
+                Err(error) if error.is_rejection() => {
                     self.rewrites.push_front(rewrite);
                     break;
                 }
                 Err(error) => return Err(error),
             }
         }
-        // Not synced, but readable.
-        unless_refused(self.write_pending())
+        // Write the copied entries from the buffer to the file, so that readers can read them. They need no fsync yet.
+        ignore_rejection(self.write_pending())
     }
 
-    fn settle(&mut self) -> Result<(), LogError> {
-        unless_refused(raise(&mut self.mark, self.durable, &mut self.failed))
+    fn on_idle(&mut self) -> Result<(), LogError> {
+        ignore_rejection(advance_mark(&mut self.mark, self.durable, &mut self.failed))
     }
 
     fn space(&self) -> Space {
@@ -473,22 +488,25 @@ impl Log for SegmentLog {
     }
 }
 
-/// Raises the mark. That there is no room for it harms nothing but whoever has to wait for it.
-fn raise(mark: &mut MarkFile, durable: u64, failed: &mut bool) -> Result<(), LogError> {
-    mark.raise(durable).map_err(|error| if error.is_refusal() { error } else { fatal(failed, error) })
+/// Records in the mark file that the log is fsynced through sequence number `durable`. An error that leaves the log
+/// usable, such as a full disk, is not fatal.
+fn advance_mark(mark: &mut MarkFile, durable: u64, failed: &mut bool) -> Result<(), LogError> {
+    mark.advance(durable).map_err(|error| if error.is_rejection() { error } else { fatal(failed, error) })
 }
 
-/// For what can be done another time.
-fn unless_refused(result: Result<(), LogError>) -> Result<(), LogError> {
-    result.or_else(|error| if error.is_refusal() { Ok(()) } else { Err(error) })
+/// Turns an error that leaves the log unchanged and usable into `Ok`. Use this for operations that can be retried
+/// later.
+fn ignore_rejection(result: Result<(), LogError>) -> Result<(), LogError> {
+    result.or_else(|error| if error.is_rejection() { Ok(()) } else { Err(error) })
 }
 
-/// Notes that the disk failed in the middle of something: then even "no space" is no mere refusal.
+/// Marks the log as failed, and converts `NoSpace` and `Transient` to the fatal `Failed`. Call this when a failed write
+/// or fsync has left the file's contents unknown.
 fn fatal(failed: &mut bool, error: LogError) -> LogError {
     *failed = true;
     match error {
-        LogError::NoSpace => LogError::Failed("the disk has no space for a file that was prepared".to_owned()),
-        LogError::Passing(why) => LogError::Failed(why),
+        LogError::NoSpace => LogError::Failed("the disk has no space for a preallocated file".to_owned()),
+        LogError::Transient(why) => LogError::Failed(why),
         other => other,
     }
 }
@@ -499,7 +517,7 @@ fn encode_plain(buffer: &mut BytesMut, kind: RecordKind, body: &[u8]) {
     buffer.put_slice(body);
 }
 
-/// For offsets and lengths inside one segment, which is under 4 GiB.
+/// Converts an offset or length within a segment to `u32`. The value fits, because segments are smaller than 4 GiB.
 fn to_u32(number: usize) -> u32 {
     u32::try_from(number).unwrap_or(u32::MAX)
 }

@@ -1,4 +1,4 @@
-//! What the log holds, in memory: the small records themselves, and of each accepted run of entries where it lies.
+//! The log's in-memory state: the metadata of the node and its replicas, and an index of the entries' file locations.
 
 use super::LogError;
 use super::directory::SegmentFile;
@@ -10,28 +10,29 @@ use scatter_core::types::{GroupId, Incarnation, NodeId, ReplicaName, Slot};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-/// Consecutive slots accepted by one write: 24 bytes for each.
+/// The location of consecutive entries from one write. Each run uses 24 bytes of memory.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Run {
-    /// The first slot that counts here; the write itself may begin lower.
+    /// The first slot of this run. The write on disk can start at a lower slot, if its first entries have since been
+    /// truncated or overwritten.
     pub(super) first: u64,
-    /// How many slots count.
+    /// The number of live slots.
     pub(super) count: u32,
-    /// The segment with the write's frame.
+    /// The segment that contains the write's frame.
     pub(super) segment: u32,
-    /// Where the frame starts in it.
+    /// The frame's offset in the segment.
     pub(super) offset: u32,
-    /// Bytes of the frame.
+    /// The frame's size in bytes.
     pub(super) length: u32,
 }
 
 impl Run {
-    /// The slot after the last.
+    /// Returns the first slot after the run.
     pub(super) const fn end(&self) -> u64 {
         self.first.saturating_add(self.count as u64)
     }
 
-    /// The part of the run in `from..to`, if any.
+    /// Returns the part of the run in `from..to`, if any.
     fn part(&self, from: u64, to: u64) -> Option<Self> {
         let (first, end) = (self.first.max(from), self.end().min(to));
         let count = u32::try_from(end.checked_sub(first)?).ok().filter(|count| *count > 0)?;
@@ -46,14 +47,18 @@ pub(super) struct Replica {
     pub(super) inviter: Option<ReplicaName>,
     pub(super) hard: HardState,
     pub(super) truncated: Slot,
-    /// Which record created it, and where in the file: entries accepted before that are a former self's.
-    pub(super) born: (u64, u32),
-    /// Rising, without overlap.
+    /// The sequence number and file offset of the write that created the replica. Entries of this group that were
+    /// written earlier belong to a previous replica of the group on this node.
+    pub(super) created_at: (u64, u32),
+    /// The file locations of the replica's entries, as runs of consecutive slots. The runs are in slot order and do not
+    /// overlap.
     pub(super) runs: VecDeque<Run>,
 }
 
 impl Replica {
-    /// The runs with everything above `applied`, and with that slot, too, if the log holds all up to it.
+    /// Returns the file locations of the entries after slot `applied`. The entry at `applied` is included too if the
+    /// log contains every slot from its truncation point through `applied`. If the result includes that entry, the log
+    /// therefore has no gap before `applied`.
     pub(super) fn unapplied(&self, applied: Slot) -> impl Iterator<Item = Run> {
         let mut next = self.truncated.0.saturating_add(1);
         for run in self.runs.iter().take_while(|run| run.first <= applied.0) {
@@ -63,8 +68,9 @@ impl Replica {
         self.runs.iter().filter_map(move |run| run.part(from, u64::MAX))
     }
 
-    /// The last slot before the newest runs of so many `bytes`, if there are more.
-    pub(super) fn beyond(&self, bytes: u64) -> Option<Slot> {
+    /// Returns the last slot that must be truncated so that the remaining entries take at most `bytes`. Returns `None`
+    /// if all entries already fit.
+    pub(super) fn truncation_point(&self, bytes: u64) -> Option<Slot> {
         let mut left = bytes;
         for run in self.runs.iter().rev() {
             match left.checked_sub(run.length.into()) {
@@ -81,11 +87,12 @@ impl Replica {
 pub(super) struct Segment {
     pub(super) file: Arc<SegmentFile>,
     pub(super) extent: Extent,
-    /// Bytes of the frames that some run points to.
+    /// The total size of this segment's writes that still contain live entries. An entry is live until it is truncated,
+    /// overwritten or removed with its replica.
     pub(super) live_bytes: u64,
 }
 
-/// What a segment must hold, as the checkpoint of a later segment says.
+/// The expected contents of a closed segment, as recorded in later checkpoints.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Extent {
     pub(super) id: u32,
@@ -106,35 +113,36 @@ pub(super) struct CheckpointReplica {
     inviter: Option<ReplicaName>,
     hard: HardState,
     truncated: Slot,
-    born: (u64, u32),
+    created_at: (u64, u32),
 }
 
-codec_struct!(CheckpointReplica { name, inviter, hard, truncated, born });
+codec_struct!(CheckpointReplica { name, inviter, hard, truncated, created_at });
 
-/// A list of any length. Those of a checkpoint are what this node wrote, and it must read them back.
+/// A list that is exempt from the codec's length limit, because a node must be able to decode any checkpoint that it
+/// wrote, however large.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct Long<T>(Vec<T>);
+pub(super) struct UnboundedList<T>(Vec<T>);
 
-impl<T: Encode> Encode for Long<T> {
+impl<T: Encode> Encode for UnboundedList<T> {
     fn encode(&self, out: &mut BytesMut) {
         self.0.encode(out);
     }
 }
 
-impl<T: Decode> Decode for Long<T> {
+impl<T: Decode> Decode for UnboundedList<T> {
     fn decode(from: &mut Bytes) -> Result<Self, DecodeError> {
         let length = u32::decode(from)?;
         (0..length).map(|_| T::decode(from)).collect::<Result<_, _>>().map(Self)
     }
 }
 
-/// Everything but the entries, as the first record of each segment holds it.
+/// All log state except the entries. A checkpoint is the first record of each segment.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Checkpoint {
     node: Option<NodeRecord>,
     peers: Vec<PeerRecord>,
     replicas: Vec<CheckpointReplica>,
-    tombstones: Long<Tombstone>,
+    tombstones: UnboundedList<Tombstone>,
     /// The older segments that are still needed.
     pub(super) segments: Vec<Extent>,
 }
@@ -149,13 +157,13 @@ pub(super) struct State {
     pub(super) replicas: BTreeMap<GroupId, Replica>,
     pub(super) tombstones: Tombstones,
     pub(super) segments: BTreeMap<u32, Segment>,
-    /// Up to where the newest segment's file holds what was appended: readers stop here.
+    /// The segment ID and offset at which the written records end. Later records are still buffered and cannot be read.
     pub(super) written: (u32, u32),
 }
 
-/// Where the frame of a write lies.
+/// The location of a write's frame.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Place {
+pub(super) struct FrameLocation {
     pub(super) sequence: u64,
     pub(super) segment: u32,
     pub(super) offset: u32,
@@ -163,14 +171,14 @@ pub(super) struct Place {
 }
 
 impl State {
-    /// The state that a checkpoint tells of, without segments and entries.
+    /// Restores the state from a checkpoint, without segments or entries.
     pub(super) fn from_checkpoint(checkpoint: Checkpoint) -> Self {
         let replica = |from: CheckpointReplica| Replica {
             name: from.name,
             inviter: from.inviter,
             hard: from.hard,
             truncated: from.truncated,
-            born: from.born,
+            created_at: from.created_at,
             runs: VecDeque::new(),
         };
         Self {
@@ -183,7 +191,7 @@ impl State {
         }
     }
 
-    /// The checkpoint for a segment begun at this moment, which keeps those older segments that hold live entries.
+    /// Encodes a checkpoint of the current state. It lists the segments that have live entries.
     pub(super) fn checkpoint(&self) -> Bytes {
         let checkpoint = Checkpoint {
             node: self.node.clone(),
@@ -196,10 +204,10 @@ impl State {
                     inviter: replica.inviter,
                     hard: replica.hard,
                     truncated: replica.truncated,
-                    born: replica.born,
+                    created_at: replica.created_at,
                 })
                 .collect(),
-            tombstones: Long(self.tombstones.iter().cloned().collect()),
+            tombstones: UnboundedList(self.tombstones.iter().cloned().collect()),
             segments: self.segments.values().filter(|old| old.live_bytes > 0).map(|old| old.extent).collect(),
         };
         let mut out = BytesMut::new();
@@ -207,9 +215,10 @@ impl State {
         out.freeze()
     }
 
-    /// Refuses a batch that speaks of a replica which is not there: to answer for such a write would be a lie.
+    /// Rejects a batch that refers to a replica that is not in the log. If such a write were accepted, it would be
+    /// acknowledged and then ignored by recovery.
     pub(super) fn check(&self, writes: &[Write]) -> Result<(), LogError> {
-        // What this batch itself has changed so far: the group's live incarnation, or that there is none.
+        // The replicas created (`Some`) or removed (`None`) earlier in this batch.
         let mut changed: Vec<(GroupId, Option<Incarnation>)> = Vec::new();
         let live = |changed: &[(GroupId, Option<Incarnation>)], group: &GroupId| match changed
             .iter()
@@ -228,7 +237,7 @@ impl State {
                         changed.push((replica.group, None));
                     }
                 }
-                Write::Hard { group, .. } | Write::Accept { group, .. } | Write::Truncate { group, .. } => {
+                Write::HardState { group, .. } | Write::Accept { group, .. } | Write::Truncate { group, .. } => {
                     if live(&changed, group).is_none() {
                         return Err(LogError::NoReplica { group: *group });
                     }
@@ -238,8 +247,8 @@ impl State {
         Ok(())
     }
 
-    /// Takes one write in, whose frame lies at `place`.
-    pub(super) fn apply(&mut self, write: &Write, place: Place) {
+    /// Applies a write whose frame is at `place`.
+    pub(super) fn apply(&mut self, write: &Write, place: FrameLocation) {
         match write {
             Write::Node { record } => self.node = Some(record.clone()),
             Write::Peer { record } => {
@@ -247,17 +256,17 @@ impl State {
             }
             Write::Create { replica, after, inviter } => {
                 self.drop_replica(replica.group);
-                let born = Replica {
+                let created_at = Replica {
                     name: *replica,
                     inviter: *inviter,
                     hard: HardState::default(),
                     truncated: *after,
-                    born: (place.sequence, place.offset),
+                    created_at: (place.sequence, place.offset),
                     runs: VecDeque::new(),
                 };
-                self.replicas.insert(replica.group, born);
+                self.replicas.insert(replica.group, created_at);
             }
-            Write::Hard { group, state } => {
+            Write::HardState { group, state } => {
                 if let Some(replica) = self.replicas.get_mut(group) {
                     replica.hard = *state;
                 }
@@ -274,16 +283,17 @@ impl State {
         }
     }
 
-    /// Takes in the entries of a write in an older segment, of which the checkpoint has told all the rest.
-    pub(super) fn apply_old(&mut self, write: &Write, place: Place) {
+    /// Indexes the entries of an `Accept` write that recovery found in a closed segment. Other kinds of write are
+    /// ignored, because the newest checkpoint already includes their effects.
+    pub(super) fn apply_old(&mut self, write: &Write, place: FrameLocation) {
         if let Write::Accept { group, first, entries, .. } = write
-            && self.replicas.get(group).is_some_and(|replica| replica.born < (place.sequence, place.offset))
+            && self.replicas.get(group).is_some_and(|replica| replica.created_at < (place.sequence, place.offset))
         {
             self.accept(*group, *first, entries.len(), place);
         }
     }
 
-    fn accept(&mut self, group: GroupId, first: Slot, count: usize, place: Place) {
+    fn accept(&mut self, group: GroupId, first: Slot, count: usize, place: FrameLocation) {
         let Some(replica) = self.replicas.get_mut(&group) else { return };
         let whole = Run {
             first: first.0,
@@ -293,12 +303,13 @@ impl State {
             length: place.length,
         };
         let Some(run) = whole.part(replica.truncated.0.saturating_add(1), u64::MAX) else { return };
-        // Nearly always the run follows all others; a search would look at memory that nobody has touched for long.
+        // Fast path: the run almost always goes at the end, and a binary search would touch cold memory.
         let follows = replica.runs.back().is_none_or(|last| last.end() <= run.first);
         let after =
             if follows { replica.runs.len() } else { replica.runs.partition_point(|old| old.end() <= run.first) };
         if let Some(old) = replica.runs.get_mut(after).filter(|old| (old.first, old.count) == (run.first, run.count)) {
-            // Written anew at the end of the log: everything around it stays as it is.
+            // The new run covers exactly the slots of an existing run, so replace that run and leave its neighbours
+            // unchanged.
             discharge(&mut self.segments, old);
             charge(&mut self.segments, &run);
             *old = run;
@@ -350,18 +361,18 @@ impl State {
         }
     }
 
-    /// The live run that holds `slot`.
+    /// Returns the live run that contains `slot`.
     pub(super) fn run_at(&self, group: GroupId, slot: u64) -> Option<Run> {
         self.run_from(group, slot).filter(|run| run.first <= slot)
     }
 
-    /// The first live run that holds or follows `slot`.
+    /// Returns the first live run that contains or follows `slot`.
     pub(super) fn run_from(&self, group: GroupId, slot: u64) -> Option<Run> {
         let runs = &self.replicas.get(&group)?.runs;
         runs.get(runs.partition_point(|run| run.end() <= slot)).copied()
     }
 
-    /// The live runs in a segment: their groups and first slots.
+    /// Returns the group and first slot of each live run in `segment`.
     pub(super) fn runs_in(&self, segment: u32) -> Vec<(GroupId, u64)> {
         let of = |(group, replica): (&GroupId, &Replica)| {
             let group = *group;
@@ -371,7 +382,7 @@ impl State {
         self.replicas.iter().flat_map(of).collect()
     }
 
-    /// Whether a run's bytes are in the file already.
+    /// Returns true if the entries of `run` have been written to their segment file.
     pub(super) fn is_written(&self, run: &Run) -> bool {
         run.segment < self.written.0 || (run.segment == self.written.0 && run.offset < self.written.1)
     }
@@ -389,7 +400,6 @@ fn discharge(segments: &mut BTreeMap<u32, Segment>, run: &Run) {
     }
 }
 
-/// Reads a checkpoint back.
 pub(super) fn decode_checkpoint(body: &[u8]) -> Option<Checkpoint> {
     Checkpoint::from_all(Bytes::copy_from_slice(body)).ok()
 }

@@ -1,41 +1,44 @@
-//! From a directory to an open database: its tuning, and what is wrong with a directory that is none.
+//! Opens RocksDB: its tuning options, and the integrity checks at startup.
 
-use super::shape::Shape;
-use super::{LOAD_FOLDER, LOADED, RocksSettings, damage, format, store_error};
-use crate::storage::folders;
+use super::sizing::Shape;
+use super::{INGEST_DIRECTORY, INGEST_FILE, RocksSettings, corruption, format, store_error};
+use crate::storage::directories;
 use rocksdb::statistics::StatsLevel;
 use rocksdb::{BlockBasedOptions, Cache, DB, DBCompressionType, DataBlockIndexType, LogLevel, Options};
 use scatter_core::store::StoreError;
 use std::path::{Path, PathBuf};
 
 pub(super) const LEVELS: usize = 7;
-/// The size of a memtable's filter beside its own: 16 bits for a record of 200 bytes.
+/// The size of a memtable's Bloom filter relative to the memtable: 16 bits per 200-byte record.
 const MEMTABLE_FILTER_SHARE: f64 = 0.01;
-/// Out of reach of the limits at which writes are held back before they reach RocksDB.
+/// A stall threshold that RocksDB never reaches, because the write throttle acts earlier.
 const NEVER: i32 = 1000;
 /// The lowest limit on open files that RocksDB accepts.
 pub(super) const MIN_OPEN_FILES: i32 = 20;
 
-/// Opens the database in `path`, or begins one there.
+/// Opens or creates the database in `path`.
 pub(super) fn open(options: &Options, path: &Path) -> Result<DB, StoreError> {
-    folders::create(path).map_err(|error| StoreError::Failed(format!("cannot create {}: {error}", path.display())))?;
-    format::claim(path)?;
-    damage::refuse(path)?;
-    refuse_headless(path)?;
+    directories::create(path)
+        .map_err(|error| StoreError::Failed(format!("cannot create {}: {error}", path.display())))?;
+    format::record_format(path)?;
+    corruption::check(path)?;
+    check_current_file(path)?;
     let attempt = || check_tables(path).and_then(|()| Ok(DB::open(options, path)?));
-    let opened = attempt().or_else(|error| match put_back(path, &error) {
-        // The file may be another table. Its size is checked now, and its unique id when RocksDB first reads it.
+    let opened = attempt().or_else(|error| match restore_table(path, &error) {
+        // The missing SST file was restored from the hard link that an ingestion left behind, but that link may belong
+        // to a different file. The second attempt to open the store checks the file's size, and RocksDB checks its
+        // unique ID on the first read.
         Some(table) => attempt().inspect_err(|_| drop(std::fs::remove_file(table))),
         None => Err(error),
     });
     opened.map_err(|error| open_error(path, error))
 }
 
-/// Checks that every table in the manifest can be opened and has its recorded size. RocksDB checks at most 16 tables.
-/// Errors are worded like RocksDB's, so that both are classified alike.
+/// Checks that every SST file in the manifest can be opened and has its recorded size. RocksDB itself checks at most 16
+/// files. The error messages imitate RocksDB's, so that `open_error` can classify them.
 ///
-/// The manifest is opened read-only, because a compaction would race with the check and with [`put_back`]. That takes
-/// no lock: the node already holds the lock of its log.
+/// The database is opened read-only, because a compaction would race with this check and with [`restore_table`].
+/// Read-only mode does not lock the store, but the lock on the log directory already keeps other processes out.
 fn check_tables(path: &Path) -> Result<(), String> {
     if !path.join("CURRENT").exists() {
         return Ok(());
@@ -55,26 +58,28 @@ fn check_tables(path: &Path) -> Result<(), String> {
     Ok(())
 }
 
-/// Puts a table back that was being loaded when the manifest could not be synced: RocksDB has removed it, and the manifest may
-/// tell of it all the same. `error` says what is missing. Returns where it is.
-fn put_back(path: &Path, error: &str) -> Option<PathBuf> {
+/// Restores the missing SST file named in `error`, and returns its path. The contents come from the hard link that a
+/// failed ingestion left in the ingest directory.
+///
+/// If the manifest fsync fails during an ingestion, RocksDB deletes the SST file although the manifest may list it.
+fn restore_table(path: &Path, error: &str) -> Option<PathBuf> {
     let names = error.match_indices(".sst").filter_map(|(end, _)| error[..end].rsplit('/').next());
     let mut numbers = names.filter(|name| !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_digit()));
     let missing =
         numbers.find_map(|number| Some(path.join(format!("{number}.sst"))).filter(|table| !table.exists()))?;
-    std::fs::hard_link(path.join(LOAD_FOLDER).join(LOADED), &missing).ok()?;
-    tracing::warn!(table = %missing.display(), "a table that was being loaded when the disk failed is put back");
+    std::fs::hard_link(path.join(INGEST_DIRECTORY).join(INGEST_FILE), &missing).ok()?;
+    tracing::warn!(table = %missing.display(), "restored an SST file whose ingestion was interrupted");
     Some(missing)
 }
 
-/// The tuning: for two cores shared with everything else, one writer, point reads, small values, bounded memory.
+/// Returns options tuned for two shared cores, one writer, point reads, small values and bounded memory.
 pub(super) fn options(settings: &RocksSettings, shape: &Shape, cache: &Cache) -> Options {
     let mut table = BlockBasedOptions::default();
     table.set_block_cache(cache);
     table.set_block_size(8 << 10);
     table.set_bloom_filter(10.0, false);
     table.set_data_block_index_type(DataBlockIndexType::BinaryAndHash);
-    // In the cache, so that the setting bounds them too.
+    // Keep indexes and filters in the block cache, so that the cache size bounds them too.
     table.set_cache_index_and_filter_blocks(true);
     table.set_pin_l0_filter_and_index_blocks_in_cache(true);
     table.set_format_version(6);
@@ -83,7 +88,7 @@ pub(super) fn options(settings: &RocksSettings, shape: &Shape, cache: &Cache) ->
     options.create_if_missing(true);
     options.set_block_based_table_factory(&table);
     shape.set(&mut options);
-    // A read of a key that is not in a memtable does not search it.
+    // A Bloom filter lets reads skip memtables that do not contain the key.
     options.set_memtable_whole_key_filtering(true);
     options.set_memtable_prefix_bloom_ratio(MEMTABLE_FILTER_SHARE);
     options.set_max_write_buffer_number(NEVER);
@@ -91,22 +96,24 @@ pub(super) fn options(settings: &RocksSettings, shape: &Shape, cache: &Cache) ->
     options.set_level_zero_stop_writes_trigger(NEVER);
     options.set_soft_pending_compaction_bytes_limit(0);
     options.set_hard_pending_compaction_bytes_limit(0);
-    // One thread applies: the lock-free insert would cost it and help nobody.
+    // Only the apply thread writes, so concurrent memtable inserts would be pure overhead.
     options.set_allow_concurrent_memtable_write(false);
     options.set_enable_write_thread_adaptive_yield(false);
-    // One flush at a time: once the error of one is taken back, RocksDB would remove the table of another beside it, and count it as stored.
-    #[expect(deprecated, reason = "nothing else bounds flushes alone")]
+    // Allow only one flush at a time. If one of two concurrent flushes failed and the store's event listener cleared
+    // the error, data would be lost. RocksDB would delete the other flush's file but still consider that file's data
+    // stored.
+    #[expect(deprecated, reason = "no other option limits flushes separately")]
     {
         options.set_max_background_flushes(1);
         options.set_max_background_compactions(settings.background_jobs.saturating_sub(1).max(1));
     }
-    options.set_max_open_files(settings.most_open_files);
+    options.set_max_open_files(settings.max_open_files);
     options.set_level_compaction_dynamic_level_bytes(true);
-    // What is young is read and rewritten soon; what is deep stays.
+    // Level 0 is not compressed, because its files are soon read and rewritten.
     let levels: [DBCompressionType; LEVELS] =
         std::array::from_fn(|level| if level == 0 { DBCompressionType::None } else { DBCompressionType::Lz4 });
     options.set_compression_per_level(&levels);
-    // Table files are handed to the disk as they grow, so that no sync of the log queues behind a whole one.
+    // Write SST files to disk incrementally, so that an fsync of the log never waits for a whole SST file.
     options.set_bytes_per_sync(1 << 20);
     options.set_log_level(LogLevel::Warn);
     options.set_keep_log_file_num(2);
@@ -118,9 +125,9 @@ pub(super) fn options(settings: &RocksSettings, shape: &Shape, cache: &Cache) ->
     options
 }
 
-/// RocksDB takes a directory without `CURRENT` for an empty one and would begin anew beside the files of the old store. Without
-/// tables nothing was ever stored there: it was not begun to the end.
-fn refuse_headless(path: &Path) -> Result<(), StoreError> {
+/// Fails if the directory has SST files but no `CURRENT` file, because RocksDB would create an empty database there. If
+/// the directory has no SST files, a missing `CURRENT` file only means that the store's creation did not finish.
+fn check_current_file(path: &Path) -> Result<(), StoreError> {
     let failed = |error: std::io::Error| StoreError::Failed(format!("cannot list {}: {error}", path.display()));
     if path.join("CURRENT").exists() {
         return Ok(());
@@ -129,20 +136,20 @@ fn refuse_headless(path: &Path) -> Result<(), StoreError> {
         let name = entry.map_err(failed)?.file_name();
         let name = name.to_string_lossy();
         if name.ends_with(".sst") {
-            return Err(StoreError::Damaged(format!("{} holds {name} but no CURRENT", path.display())));
+            return Err(StoreError::Corrupt(format!("{} holds {name} but no CURRENT", path.display())));
         }
     }
     Ok(())
 }
 
 fn open_error(path: &Path, text: String) -> StoreError {
-    // Files that the store's own records name and that are not there.
+    // A file that the store's metadata refers to is missing.
     let is_missing = text.contains("No such file or directory");
     match store_error(text) {
         StoreError::Failed(text) if text.contains("lock") && text.contains("LOCK") => {
             StoreError::Failed(format!("{} is in use by another process: {text}", path.display()))
         }
-        StoreError::Failed(text) if is_missing => StoreError::Damaged(format!("{}: {text}", path.display())),
+        StoreError::Failed(text) if is_missing => StoreError::Corrupt(format!("{}: {text}", path.display())),
         other => other,
     }
 }

@@ -1,4 +1,4 @@
-mod damaged;
+mod corrupt_files;
 
 use super::*;
 
@@ -32,7 +32,7 @@ fn keys(from: &impl Read, start: &str, end: &str) -> Vec<String> {
     found
 }
 
-/// Values that do not compress, so that files have the size one expects.
+/// Returns incompressible bytes, so that file sizes are predictable.
 fn noise(seed: u64, length: usize) -> Vec<u8> {
     use rand::{RngCore, SeedableRng, rngs::SmallRng};
     let mut bytes = vec![0; length];
@@ -81,7 +81,7 @@ fn batches_read_back_and_scans_keep_their_bounds() {
 }
 
 #[test]
-fn a_view_stays_as_it_was_and_outlives_the_store() {
+fn view_is_immutable_and_outlives_store() {
     let directory = tempfile::tempdir().unwrap();
     let store = open(directory.path());
     put(&store, &[("a", "1"), ("b", "2")]);
@@ -100,14 +100,14 @@ fn a_view_stays_as_it_was_and_outlives_the_store() {
     })
     .join()
     .unwrap();
-    // The view is the last to hold the directory.
+    // The view still holds the directory lock.
     assert!(RocksStore::open(directory.path(), &small()).is_err());
     drop(view);
     open(directory.path());
 }
 
 #[test]
-fn a_crash_keeps_what_was_flushed_and_otherwise_a_prefix() {
+fn crash_keeps_flushed_batches_and_prefix_of_later_ones() {
     let directory = tempfile::tempdir().unwrap();
     let store = open(directory.path());
     for number in 0..10 {
@@ -118,7 +118,7 @@ fn a_crash_keeps_what_was_flushed_and_otherwise_a_prefix() {
     for number in 10..20 {
         put(&store, &[(&format!("data{number}"), "x"), ("applied", &number.to_string())]);
     }
-    // As a crash leaves it: only what is in files. No compaction may take files away while they are copied.
+    // Simulate a crash by copying the files. No compaction may delete files during the copy.
     store.inner.db.wait_for_compact(&rocksdb::WaitForCompactOptions::default()).unwrap();
     let crashed = tempfile::tempdir().unwrap();
     copy_files(directory.path(), crashed.path());
@@ -128,16 +128,18 @@ fn a_crash_keeps_what_was_flushed_and_otherwise_a_prefix() {
     assert_eq!(keys(&store, "data", "datb").len() as u64, applied + 1, "data and applied mark agree");
 }
 
-/// Copies the files of a store that goes on changing: table files and the manifest that names them.
+/// Copies the manifest and SST files of an open store.
 fn copy_files(from: &Path, to: &Path) {
-    // CURRENT and the manifest first: the table files that they name are only ever added.
+    // Copy CURRENT and the manifest first. SST files are added but not removed during the copy, so every file listed in
+    // the copied manifest gets copied too.
     let mut paths: Vec<_> = std::fs::read_dir(from).unwrap().map(|file| file.unwrap().path()).collect();
     paths.sort_by_key(|path| path.extension().is_some_and(|extension| extension == "sst"));
     for path in paths {
         let name = path.file_name().unwrap();
         if name != "LOCK" {
             match std::fs::copy(&path, to.join(name)) {
-                // RocksDB clears away files that nothing names any more; one that is named is missed when the copy is opened.
+                // RocksDB can delete an obsolete file during the copy, so a missing file is ignored. If the file was
+                // still needed, the test fails when it opens the copy.
                 Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
                 copied => drop(copied.unwrap()),
             }
@@ -145,21 +147,21 @@ fn copy_files(from: &Path, to: &Path) {
     }
 }
 
-fn compacted(store: &RocksStore) {
+fn compact_all(store: &RocksStore) {
     store.flush().unwrap();
-    // Files are dropped from below the first level only.
+    // Move all files out of level 0, where they cannot be deleted by range.
     store.inner.db.compact_range(None::<&[u8]>, None::<&[u8]>);
 }
 
-/// A file that a compaction is reading is not dropped.
-fn quiet(store: &RocksStore) {
+/// Waits until all compactions have finished, because a file cannot be deleted while a compaction uses it.
+fn wait_for_compactions(store: &RocksStore) {
     store.inner.db.wait_for_compact(&rocksdb::WaitForCompactOptions::default()).unwrap();
 }
 
-/// From now on no compaction begins by itself, which would keep the files it reads until it ends.
-fn without_compactions(store: &RocksStore) {
+/// Disables automatic compactions, which would pin their input files.
+fn disable_compactions(store: &RocksStore) {
     store.inner.db.set_options(&[("disable_auto_compactions", "true")]).unwrap();
-    quiet(store);
+    wait_for_compactions(store);
 }
 
 fn drop_all(store: &RocksStore, start: &str, end: &str) {
@@ -168,7 +170,7 @@ fn drop_all(store: &RocksStore, start: &str, end: &str) {
     store.write(batch).unwrap();
 }
 
-/// Writes a memtable's worth inside of so many scans, each of which keeps the memtable it began with.
+/// Fills one memtable inside each of `depth` nested scans. Each scan pins the memtable that it started with.
 fn write_inside_of_scans(store: &RocksStore, depth: u64) {
     fill(store, &format!("depth{depth}/"), 300);
     store.flush().unwrap();
@@ -183,7 +185,7 @@ fn write_inside_of_scans(store: &RocksStore, depth: u64) {
 }
 
 #[test]
-fn memtables_that_are_only_read_hold_no_writes_back() {
+fn pinned_memtables_do_not_block_writes() {
     let directory = tempfile::tempdir().unwrap();
     let store = open(directory.path());
     let (ended, end) = std::sync::mpsc::channel();
@@ -191,11 +193,11 @@ fn memtables_that_are_only_read_hold_no_writes_back() {
         write_inside_of_scans(&store, 6);
         ended.send(store.statistics().memtable_bytes).unwrap();
     });
-    end.recv_timeout(Duration::from_secs(60)).expect("writes go on");
+    end.recv_timeout(Duration::from_secs(60)).expect("writes are not blocked");
 }
 
 #[test]
-fn a_value_of_several_memtables_holds_no_writes_back() {
+fn value_larger_than_memtable_does_not_block_writes() {
     let directory = tempfile::tempdir().unwrap();
     let store = open(directory.path());
     let (ended, end) = std::sync::mpsc::channel();
@@ -207,53 +209,53 @@ fn a_value_of_several_memtables_holds_no_writes_back() {
         }
         ended.send(()).unwrap();
     });
-    end.recv_timeout(Duration::from_secs(60)).expect("writes go on");
+    end.recv_timeout(Duration::from_secs(60)).expect("writes are not blocked");
 }
 
 #[test]
-fn what_is_dropped_is_hidden_at_once_and_its_space_comes_back_in_slices_once_no_view_needs_it() {
+fn dropped_range_is_hidden_at_once_and_reclaimed_after_last_view() {
     let directory = tempfile::tempdir().unwrap();
     let store = open(directory.path());
     fill(&store, "t1/", 3000);
     fill(&store, "t2/", 100);
-    compacted(&store);
-    without_compactions(&store);
+    compact_all(&store);
+    disable_compactions(&store);
     let before = store.statistics().file_bytes;
     assert!(before > 3 << 20, "{before}");
     let view = store.view();
     drop_all(&store, "t1/", "t10");
     assert_eq!(keys(&store, "t1/", "t10"), Vec::<String>::new());
-    store.give_back(1 << 20, &mut |_| panic!("a view still reads")).unwrap();
+    store.reclaim(1 << 20, &mut |_| panic!("a view still pins the range")).unwrap();
     assert_eq!(keys(&view, "t1/", "t10").len(), 3000);
     drop(view);
 
     let mut slices = Vec::new();
-    store.give_back(1 << 20, &mut |bytes| slices.push(bytes)).unwrap();
+    store.reclaim(1 << 20, &mut |bytes| slices.push(bytes)).unwrap();
     assert!(slices.len() > 2 && slices.iter().all(|bytes| *bytes <= 1 << 20), "{slices:?}");
     let statistics = store.statistics();
-    assert_eq!((statistics.waiting_bytes, statistics.given_back_bytes), (0, slices.iter().sum()));
+    assert_eq!((statistics.reclaimable_bytes, statistics.reclaimed_bytes), (0, slices.iter().sum()));
     assert!(statistics.file_bytes < before / 3, "{} of {before}", statistics.file_bytes);
     assert_eq!(keys(&store, "t1/", "t10"), Vec::<String>::new());
     assert_eq!(keys(&store, "t2/", "t20").len(), 100);
-    store.give_back(1 << 20, &mut |_| panic!("all is gone")).unwrap();
+    store.reclaim(1 << 20, &mut |_| panic!("nothing is left to reclaim")).unwrap();
 }
 
 #[test]
-fn a_crash_in_the_middle_leaves_the_rest_to_the_next_start() {
+fn reclamation_resumes_after_crash() {
     let directory = tempfile::tempdir().unwrap();
     let store = open(directory.path());
     fill(&store, "t1/", 3000);
     put(&store, &[("t10", "kept"), ("t0", "kept")]);
-    compacted(&store);
+    compact_all(&store);
     let before = store.statistics().file_bytes;
-    // A compaction would take files away while they are copied, that the manifest just copied names.
-    without_compactions(&store);
+    // Disable compactions, because they could delete files while the test copies the store.
+    disable_compactions(&store);
     drop_all(&store, "t1/", "t10");
-    // What a crash leaves after the first slice.
+    // Simulate a crash after the first slice.
     let crashed = tempfile::tempdir().unwrap();
     let mut slices = 0;
     store
-        .give_back(512 << 10, &mut |_| {
+        .reclaim(512 << 10, &mut |_| {
             slices += 1;
             if slices == 1 {
                 copy_files(directory.path(), crashed.path());
@@ -264,28 +266,28 @@ fn a_crash_in_the_middle_leaves_the_rest_to_the_next_start() {
     drop(store);
 
     let store = open(crashed.path());
-    assert_eq!(keys(&store, "t", "u"), ["t0", "t10"], "the removal was durable before anything went");
+    assert_eq!(keys(&store, "t", "u"), ["t0", "t10"], "the tombstone was flushed before any file was deleted");
     let left = store.statistics().file_bytes;
     assert!(left > before / 2, "{left} of {before}");
-    store.give_back_later(vec![(b"t1/".to_vec(), b"t10".to_vec())]);
-    quiet(&store);
-    store.give_back(1 << 20, &mut |_| {}).unwrap();
+    store.reclaim_later(vec![(b"t1/".to_vec(), b"t10".to_vec())]);
+    wait_for_compactions(&store);
+    store.reclaim(1 << 20, &mut |_| {}).unwrap();
     assert!(store.statistics().file_bytes < before / 3);
     assert_eq!(keys(&store, "t", "u"), ["t0", "t10"]);
 }
 
 #[test]
-fn a_thread_gives_back_no_faster_than_it_may() {
+fn reclamation_respects_rate_limit() {
     let directory = tempfile::tempdir().unwrap();
     let store = open(directory.path());
     fill(&store, "t1/", 2000);
-    compacted(&store);
+    compact_all(&store);
     drop_all(&store, "t1/", "t10");
-    quiet(&store);
+    wait_for_compactions(&store);
     let begun = Instant::now();
-    drops::start(store.clone(), 1 << 20).unwrap();
+    reclaim::start(store.clone(), 1 << 20).unwrap();
     let wanted = 1 << 20;
-    while store.statistics().given_back_bytes <= wanted {
+    while store.statistics().reclaimed_bytes <= wanted {
         assert!(begun.elapsed() < Duration::from_secs(60));
         std::thread::sleep(Duration::from_millis(10));
     }
@@ -293,7 +295,7 @@ fn a_thread_gives_back_no_faster_than_it_may() {
 }
 
 #[test]
-fn statistics_count() {
+fn statistics_reflect_activity() {
     let directory = tempfile::tempdir().unwrap();
     let store = open(directory.path());
     fill(&store, "k", 1000);
@@ -315,20 +317,20 @@ fn get_raw(store: &RocksStore, key: &str) -> Option<Bytes> {
 }
 
 #[test]
-fn errors_that_pass_and_what_is_unknown_are_no_damage() {
+fn transient_and_format_errors_are_not_corruption() {
     let directory = tempfile::tempdir().unwrap();
     let store = open(directory.path());
     for text in
         ["IO error: While pread: 12.sst: Input/output error", "Corruption: Corrupt or unsupported format_version 99"]
     {
-        store.inner.background.met(&store_error(text));
+        store.inner.background.record_if_corrupt(&store_error(text));
     }
     drop(store);
     open(directory.path());
 }
 
 #[test]
-fn the_directory_is_one_process_s_and_must_be_one() {
+fn locked_or_invalid_directory_is_rejected() {
     let directory = tempfile::tempdir().unwrap();
     let _store = open(directory.path());
     match RocksStore::open(directory.path(), &small()).map(drop) {
@@ -348,7 +350,7 @@ fn pairs(numbers: std::ops::Range<u64>) -> Vec<(Vec<u8>, Bytes)> {
 }
 
 #[test]
-fn loaded_tables_are_read_outlive_a_crash_and_are_not_compacted() {
+fn ingested_tables_survive_crash_and_need_no_compaction() {
     let directory = tempfile::tempdir().unwrap();
     let store = open(directory.path());
     put(&store, &[("s", "1"), ("u", "1")]);
@@ -364,14 +366,14 @@ fn loaded_tables_are_read_outlive_a_crash_and_are_not_compacted() {
     assert_eq!(statistics.files_per_level, [0, 0, 0, 0, 0, 0, 4]);
     drop(view);
 
-    // What a crash would leave: the files as they are. All are on the last level, so none of them is about to go.
+    // Simulate a crash by copying the files. They are all on the last level, so no compaction deletes them.
     let copy = tempfile::tempdir().unwrap();
     for file in files(directory.path(), "") {
         if file.is_file() {
             std::fs::copy(&file, copy.path().join(file.file_name().unwrap())).unwrap();
         }
     }
-    // The same again, as after a crash, changes nothing.
+    // Ingesting the same keys again, as happens after a crash, changes nothing.
     store.load(&pairs(250..750)).unwrap();
     assert_eq!(keys(&store, "t", "u").len(), 2000);
     drop(store);
@@ -379,17 +381,17 @@ fn loaded_tables_are_read_outlive_a_crash_and_are_not_compacted() {
     let store = open(copy.path());
     assert_eq!(keys(&store, "t", "u").len(), 2000);
     assert_eq!(get(&store, "s"), None, "a batch that was never flushed");
-    without_compactions(&store);
+    disable_compactions(&store);
     let mut batch = RocksBatch::default();
     batch.drop_range(b"t", b"u");
     store.write(batch).unwrap();
     assert_eq!(keys(&store, "t", "u"), Vec::<String>::new());
-    store.give_back(1 << 20, &mut |_| {}).unwrap();
+    store.reclaim(1 << 20, &mut |_| {}).unwrap();
     assert!(store.statistics().file_bytes < 100 << 10);
 }
 
 #[test]
-fn what_is_loaded_lies_over_what_is_in_memory() {
+fn ingested_value_overrides_memtable() {
     let directory = tempfile::tempdir().unwrap();
     let store = open(directory.path());
     put(&store, &[("t000003", "earlier")]);
@@ -399,12 +401,12 @@ fn what_is_loaded_lies_over_what_is_in_memory() {
 }
 
 #[test]
-fn a_second_name_that_a_crash_left_of_a_loaded_table_does_not_harm_it() {
+fn leftover_hard_link_does_not_corrupt_ingested_table() {
     let directory = tempfile::tempdir().unwrap();
     let store = open(directory.path());
     store.load(&pairs(0..500)).unwrap();
     let table = files(directory.path(), ".sst").pop().unwrap();
-    std::fs::hard_link(table, directory.path().join(LOAD_FOLDER).join(LOADED)).unwrap();
+    std::fs::hard_link(table, directory.path().join(INGEST_DIRECTORY).join(INGEST_FILE)).unwrap();
     store.load(&pairs(500..1000)).unwrap();
     drop(store);
     let store = open(directory.path());
@@ -412,28 +414,28 @@ fn a_second_name_that_a_crash_left_of_a_loaded_table_does_not_harm_it() {
     assert_eq!(store.get(b"t000123").unwrap().unwrap(), noise(123, 1000));
 }
 
-/// Takes the names of the next tables, so that none can be made until the folders are gone.
-fn without_tables(path: &Path, numbers: std::ops::Range<u32>) -> Vec<std::path::PathBuf> {
+/// Creates directories with the names of the next SST files, so that flushes fail until the directories are removed.
+fn block_table_names(path: &Path, numbers: std::ops::Range<u32>) -> Vec<std::path::PathBuf> {
     let names = numbers.map(|number| path.join(format!("{number:06}.sst"))).filter(|table| !table.exists());
     names.inspect(|table| std::fs::create_dir(table).unwrap()).collect()
 }
 
 #[test]
-fn small_writes_are_refused_before_failed_flushes_stop_the_store_for_good() {
+fn writes_are_rejected_before_failed_flushes_deadlock_store() {
     let directory = tempfile::tempdir().unwrap();
     let store = open(directory.path());
-    let in_the_way = without_tables(directory.path(), 1..1000);
+    let in_the_way = block_table_names(directory.path(), 1..1000);
     let write = |number: u32| {
         let mut batch = RocksBatch::default();
         batch.put(format!("k{number:04}").as_bytes(), b"1");
         store.write(batch)
     };
-    // Without the pause that others make after a failure.
+    // Bypass the retry delay after a failed flush.
     let flush = || store.inner.flush_once();
     let taken = (0..400).take_while(|number| write(*number).is_ok() && flush().is_err()).count();
-    assert!((3..10).contains(&taken), "{taken} writes were taken");
+    assert!((3..10).contains(&taken), "{taken} writes were accepted");
     assert!(matches!(write(1000), Err(StoreError::Failed(_))));
-    assert_eq!(store.final_error(), None);
+    assert_eq!(store.fatal_error(), None);
     in_the_way.iter().for_each(|table| std::fs::remove_dir(table).unwrap());
     flush().unwrap();
     write(1000).unwrap();
@@ -441,11 +443,11 @@ fn small_writes_are_refused_before_failed_flushes_stop_the_store_for_good() {
 }
 
 #[test]
-fn writes_go_on_where_compactions_are_left_out() {
+fn writes_continue_when_compactions_are_skipped() {
     let directory = tempfile::tempdir().unwrap();
     let store = open(directory.path());
-    // As where the disk has no room for them.
-    without_compactions(&store);
+    // Simulate a disk that has no space for compactions.
+    disable_compactions(&store);
     for number in 0..40 {
         put(&store, &[("k", &number.to_string())]);
         store.flush().unwrap();
@@ -455,13 +457,13 @@ fn writes_go_on_where_compactions_are_left_out() {
         fill(&store, "t", 100);
         ended.send(()).unwrap();
     });
-    end.recv_timeout(Duration::from_secs(60)).expect("writes go on");
+    end.recv_timeout(Duration::from_secs(60)).expect("writes are not blocked");
 }
 
 #[test]
-fn a_store_that_was_not_begun_to_the_end_is_none() {
+fn interrupted_store_creation_is_retried() {
     let directory = tempfile::tempdir().unwrap();
-    // Where the name of the first manifest was to be written.
+    // RocksDB creates `CURRENT` from a temporary file. Put a directory at that file's path, so that the creation fails.
     let in_the_way = directory.path().join("000001.dbtmp");
     std::fs::create_dir(&in_the_way).unwrap();
     RocksStore::open(directory.path(), &small()).map(drop).unwrap_err();
@@ -472,12 +474,12 @@ fn a_store_that_was_not_begun_to_the_end_is_none() {
 }
 
 #[test]
-fn what_is_not_in_memory_is_told_apart_from_what_is_not_there() {
+fn cache_miss_differs_from_missing_key() {
     let directory = tempfile::tempdir().unwrap();
     let store = open(directory.path());
     put(&store, &[("there", "1")]);
     let look = |store: &RocksStore, key: &str| {
-        let memory = InMemory::of(store);
+        let memory = CacheReader::of(store);
         (get(&memory, key), memory.has_missed())
     };
     assert_eq!(look(&store, "there"), (Some("1".to_owned()), false));
@@ -486,12 +488,12 @@ fn what_is_not_in_memory_is_told_apart_from_what_is_not_there() {
     let store = open(directory.path());
     assert_eq!(look(&store, "there"), (None, true));
     assert_eq!(get(&store, "there").as_deref(), Some("1"));
-    assert_eq!(look(&store, "there"), (Some("1".to_owned()), false), "a reader has brought it into memory");
+    assert_eq!(look(&store, "there"), (Some("1".to_owned()), false), "the previous read cached the block");
     assert_eq!(look(&store, "thereabouts"), (None, false));
 }
 
 #[test]
-fn readers_in_memory_never_see_a_value_go_back_while_it_is_written() {
+fn cached_reads_are_monotonic_during_writes() {
     use std::sync::atomic::AtomicU64;
     const WRITES: u64 = 20_000;
     let directory = tempfile::tempdir().unwrap();
@@ -507,17 +509,17 @@ fn readers_in_memory_never_see_a_value_go_back_while_it_is_written() {
     let seen = AtomicU64::new(0);
     let read = || {
         loop {
-            // What somebody has seen, or was told is written, everybody sees from then on.
-            let least = seen.load(Ordering::SeqCst).max(written.load(Ordering::SeqCst));
-            let memory = InMemory::of(&store);
+            // Once a value has been read or acknowledged, no reader may see an older one.
+            let min = seen.load(Ordering::SeqCst).max(written.load(Ordering::SeqCst));
+            let memory = CacheReader::of(&store);
             let Some(found) = memory.get(b"key").unwrap() else {
-                // Just after a flush it is in a table alone.
-                assert!(memory.has_missed(), "it is there");
-                store.get(b"key").unwrap().expect("it is there");
+                // Right after a flush, the value is only on disk.
+                assert!(memory.has_missed(), "the key exists");
+                store.get(b"key").unwrap().expect("the key exists");
                 continue;
             };
             let number = u64::from_be_bytes(found[..].try_into().unwrap());
-            assert!(number >= least, "{number} after {least}");
+            assert!(number >= min, "{number} after {min}");
             seen.fetch_max(number, Ordering::SeqCst);
             if number == WRITES {
                 return;
@@ -534,10 +536,10 @@ fn readers_in_memory_never_see_a_value_go_back_while_it_is_written() {
 }
 
 #[test]
-fn what_was_written_is_recalled_until_it_goes() {
+fn written_key_is_indexed_until_deleted() {
     let directory = tempfile::tempdir().unwrap();
     let store = open(directory.path());
-    let recalled = |key: &str| store.recall(key.as_bytes()).map(|summary| (summary.head, summary.length));
+    let recalled = |key: &str| store.cached_summary(key.as_bytes()).map(|summary| (summary.head, summary.length));
     put(&store, &[("a", "the first value"), ("b", "another value"), ("c", "yet another"), ("d", "the last of them")]);
     put(&store, &[("a", "a later value of it"), ("b", "short")]);
     store.faults().plan(&(0..1));
@@ -557,20 +559,20 @@ fn memtables_grow_while_the_store_is_open_but_not_after_a_failed_manifest() {
     let directory = tempfile::tempdir().unwrap();
     let store =
         RocksStore::open(directory.path(), &RocksSettings { memtables: Memtables::UpTo(32 << 20), ..small() }).unwrap();
-    let least = store.needed_bytes();
+    let min = store.needed_bytes();
     store
         .inner
         .background
         .load_failed("IO error: No space left on device: While appending to file: MANIFEST-000005".into());
-    store.fit_shape_to(1 << 30, 1 << 40);
-    assert_eq!(store.needed_bytes(), least);
+    store.adapt_sizing_to(1 << 30, 1 << 40);
+    assert_eq!(store.needed_bytes(), min);
     put(&store, &[("a", "1")]);
     store.flush().unwrap();
-    while store.needed_bytes() == least {
-        store.fit_shape_to(1 << 30, 1 << 40);
+    while store.needed_bytes() == min {
+        store.adapt_sizing_to(1 << 30, 1 << 40);
         std::thread::yield_now();
     }
-    // The memtable in use keeps its size.
+    // The current memtable keeps its old size. Flush it to get a memtable of the new size.
     put(&store, &[("a", "2")]);
     store.flush().unwrap();
     let flushed = store.statistics().flushed_bytes;
@@ -580,14 +582,14 @@ fn memtables_grow_while_the_store_is_open_but_not_after_a_failed_manifest() {
 }
 
 #[test]
-fn a_few_removals_have_nothing_written_again_and_many_give_their_room_back() {
+fn only_many_deletes_trigger_compaction() {
     let directory = tempfile::tempdir().unwrap();
-    // So large that RocksDB sees no reason of its own to compact.
+    // The memtable is large enough that RocksDB does not compact by itself.
     let settings = RocksSettings { memtables: Memtables::Fixed(16 << 20), ..small() };
     let store = RocksStore::open(directory.path(), &settings).unwrap();
     fill(&store, "k", 8000);
-    compacted(&store);
-    quiet(&store);
+    compact_all(&store);
+    wait_for_compactions(&store);
     let remove = |numbers: std::ops::Range<u64>| {
         let mut batch = RocksBatch::default();
         numbers.for_each(|number| batch.delete(format!("k{number:06}").as_bytes()));
@@ -596,22 +598,22 @@ fn a_few_removals_have_nothing_written_again_and_many_give_their_room_back() {
     };
     let before = store.statistics();
     remove(0..600);
-    store.heed_removals();
-    quiet(&store);
+    store.compact_if_many_tombstones();
+    wait_for_compactions(&store);
     assert_eq!(store.statistics().compaction_written_bytes, before.compaction_written_bytes);
     remove(600..8000);
     drop(store);
     let store = RocksStore::open(directory.path(), &settings).unwrap();
-    let patience = Instant::now() + Duration::from_secs(120);
+    let deadline = Instant::now() + Duration::from_secs(120);
     while store.statistics().file_bytes > before.file_bytes / 2 {
-        assert!(Instant::now() < patience, "{:?}", store.statistics());
-        store.heed_removals();
-        quiet(&store);
+        assert!(Instant::now() < deadline, "{:?}", store.statistics());
+        store.compact_if_many_tombstones();
+        wait_for_compactions(&store);
     }
 }
 
 #[test]
-fn one_memtable_is_flushed_at_a_time_however_many_threads_there_are() {
+fn only_one_flush_runs_at_a_time() {
     let directory = tempfile::tempdir().unwrap();
     let _store = RocksStore::open(directory.path(), &RocksSettings { background_jobs: 16, ..small() }).unwrap();
     let mut paths = std::fs::read_dir(directory.path()).unwrap().map(|file| file.unwrap().path());
@@ -623,19 +625,19 @@ fn one_memtable_is_flushed_at_a_time_however_many_threads_there_are() {
 }
 
 #[test]
-fn replaced_tables_wait_in_the_trash_which_the_next_opening_empties() {
+fn obsolete_tables_stay_in_trash_until_reopen() {
     let directory = tempfile::tempdir().unwrap();
     let trashed = || files(directory.path(), ".sst.trash").len();
     let store = open(directory.path());
     fill(&store, "k", 8000);
-    compacted(&store);
-    quiet(&store);
+    compact_all(&store);
+    wait_for_compactions(&store);
     assert_eq!(trashed(), 0);
-    // After the first file it rests for days.
-    store.inner.trash.tell(1);
+    // At 1 byte per second, deletion pauses for days after the first file.
+    store.inner.trash.set_rate(1);
     fill(&store, "k", 8000);
-    compacted(&store);
-    quiet(&store);
+    compact_all(&store);
+    wait_for_compactions(&store);
     assert!(store.inner.trash.bytes() > 0);
     drop(store);
     assert!(trashed() > 0);

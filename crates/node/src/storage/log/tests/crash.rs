@@ -1,24 +1,26 @@
-//! Torn tails and damage: what was synced is there, or the log says that it is damaged. Nothing is invented.
+//! Tests of torn tails and corruption. Recovery must return all fsynced data or report corruption, and must never
+//! invent data.
 
 use super::super::directory::MarkFile;
 use super::super::format::{FORMAT_VERSION, RECORD_HEADER_BYTES, SEGMENT_HEADER_BYTES, SegmentHeader};
 use super::*;
 
-/// A log in one segment: `synced` batches under the mark, then `loose` ones written and never synced.
-struct Torn {
+/// A single-segment log. The first `synced` batches are fsynced and covered by the durable mark. The remaining batches
+/// were written but not fsynced.
+struct TornLog {
     directory: tempfile::TempDir,
-    /// The model after each batch, from none on.
+    /// The model after each batch, starting with the empty model.
     models: Vec<Model>,
-    /// Where each batch's record ends; the first number is where the records of the opening end.
+    /// The offset at which the newly opened log ended, followed by the end offset of each batch's record.
     ends: Vec<usize>,
     synced: usize,
 }
 
-fn torn(synced: usize, loose: usize) -> Torn {
+fn torn(synced: usize, unsynced: usize) -> TornLog {
     let directory = scratch();
     let (mut log, _) = open(directory.path());
     let (mut models, mut ends) = (vec![Model::default()], vec![written(&log)]);
-    for batch in 0..synced + loose {
+    for batch in 0..synced + unsynced {
         let number = batch as u64;
         let mut writes = vec![accept(1, number, 1 + number, 2, 20), hard(1, number, number)];
         if batch == 0 {
@@ -29,9 +31,9 @@ fn torn(synced: usize, loose: usize) -> Torn {
         log.append(&writes).unwrap();
         if batch < synced {
             log.sync().unwrap();
-            log.settle().unwrap();
+            log.on_idle().unwrap();
         } else {
-            log.tidy().unwrap();
+            log.maintain().unwrap();
         }
         models.push(model);
         ends.push(written(&log));
@@ -39,7 +41,7 @@ fn torn(synced: usize, loose: usize) -> Torn {
     assert_eq!(log.active.as_ref().unwrap().header.id, 1, "all in one segment");
     let copied = scratch();
     copy(directory.path(), copied.path());
-    Torn { directory: copied, models, ends, synced }
+    TornLog { directory: copied, models, ends, synced }
 }
 
 fn written(log: &SegmentLog) -> usize {
@@ -51,19 +53,19 @@ fn segment_path(directory: &Path, id: u32) -> PathBuf {
         path.extension().is_some_and(|extension| extension == "segment")
             && SegmentHeader::decode(bytes).unwrap().is_some_and(|header| header.id == id)
     };
-    files(directory).find(of).expect("the segment is there").0
+    files(directory).find(of).expect("the segment exists").0
 }
 
-/// Opens a copy of `from` after `hurt` had its way with the bytes of the segment.
-fn reopen(from: &Path, hurt: impl FnOnce(&mut Vec<u8>)) -> Result<Recovered, LogError> {
+/// Recovers a copy of the log in `from` after `corrupt` has modified its first segment.
+fn reopen(from: &Path, corrupt: impl FnOnce(&mut Vec<u8>)) -> Result<Recovered, LogError> {
     let copied = scratch();
     copy(from, copied.path());
     let path = segment_path(copied.path(), 1);
     let mut bytes = std::fs::read(&path).unwrap();
-    hurt(&mut bytes);
+    corrupt(&mut bytes);
     std::fs::write(&path, bytes).unwrap();
     let (mut log, recovered) = recover(copied.path(), small())?;
-    // What was found stays found, and the log goes on.
+    // The recovered state must survive further appends and another restart.
     let (mut after, more) = (Model::default(), [create(9, 1, 0), accept(9, 1, 1, 1, 30)]);
     after.apply(&more);
     log.append(&more).unwrap();
@@ -77,16 +79,17 @@ fn reopen(from: &Path, hurt: impl FnOnce(&mut Vec<u8>)) -> Result<Recovered, Log
 }
 
 #[test]
-fn a_tail_cut_anywhere_keeps_what_is_whole_before_it() {
+fn torn_tail_keeps_complete_records() {
     let torn = torn(3, 3);
     let last = *torn.ends.last().unwrap();
     for cut in torn.ends[torn.synced]..=last {
         let whole = torn.ends.iter().filter(|end| **end <= cut).count() - 1;
-        // The padding after a record does not count.
+        // A record stays valid if the file is cut off within the padding after that record.
         let expected = |batches: usize| torn.models[batches].recovered();
         let fill: fn(&mut Vec<u8>, usize) = |bytes, cut| bytes[cut..].fill(0xEE);
-        for hurt in [fill, Vec::truncate] {
-            let recovered = reopen(torn.directory.path(), |bytes| hurt(bytes, cut)).expect("a torn tail is no damage");
+        for corrupt in [fill, Vec::truncate] {
+            let recovered =
+                reopen(torn.directory.path(), |bytes| corrupt(bytes, cut)).expect("a torn tail is recoverable");
             let nearly = (whole + 1).min(torn.models.len() - 1);
             let padding_only = recovered == expected(nearly) && torn.ends[nearly] - cut < 8;
             assert!(recovered == expected(whole) || padding_only, "cut at {cut} with {whole} whole batches");
@@ -95,10 +98,10 @@ fn a_tail_cut_anywhere_keeps_what_is_whole_before_it() {
 }
 
 #[test]
-fn any_byte_changed_in_the_tail_keeps_what_is_before_it() {
+fn corrupt_tail_keeps_earlier_records() {
     let torn = torn(2, 2);
     for at in torn.ends[torn.synced]..*torn.ends.last().unwrap() {
-        let recovered = reopen(torn.directory.path(), |bytes| bytes[at] ^= 0x41).expect("a torn tail is no damage");
+        let recovered = reopen(torn.directory.path(), |bytes| bytes[at] ^= 0x41).expect("a torn tail is recoverable");
         let whole = torn.ends.iter().filter(|end| **end <= at).count() - 1;
         let all = torn.models.last().unwrap().recovered();
         let harmless = torn.ends.iter().any(|end| (1..8).any(|padding| end - padding == at));
@@ -107,32 +110,33 @@ fn any_byte_changed_in_the_tail_keeps_what_is_before_it() {
 }
 
 #[test]
-fn any_byte_changed_below_the_mark_is_damage() {
+fn changed_byte_below_mark_is_corruption() {
     let torn = torn(3, 1);
-    let mut damaged = 0;
+    let mut detected = 0;
     for at in 0..torn.ends[torn.synced] {
         match reopen(torn.directory.path(), |bytes| bytes[at] ^= 0x41) {
-            Err(LogError::Damaged(_)) => damaged += 1,
-            // Unused bytes of the header are covered; only the padding between records is not.
+            Err(LogError::Corrupt(_)) => detected += 1,
+            // Recovery can succeed if the corrupted byte is padding between records, which no checksum covers. The
+            // recovered data must then be intact.
             Ok(recovered) => assert_eq!(recovered, torn.models.last().unwrap().recovered(), "byte {at}"),
             Err(error) => panic!("byte {at}: {error}"),
         }
     }
-    assert!(damaged > torn.ends[torn.synced] - 64, "{damaged} of {}", torn.ends[torn.synced]);
+    assert!(detected > torn.ends[torn.synced] - 64, "{detected} of {}", torn.ends[torn.synced]);
 }
 
 #[test]
-fn anything_cut_below_the_mark_is_damage() {
+fn truncation_below_mark_is_corruption() {
     let torn = torn(3, 0);
-    // The last record's end is padded; a cut in the padding cuts nothing.
+    // Do not cut the file off within the padding after the last fsynced record, because that would lose no data.
     for cut in 0..torn.ends[torn.synced] - 8 {
         let result = reopen(torn.directory.path(), |bytes| bytes.truncate(cut));
-        assert!(matches!(result, Err(LogError::Damaged(_))), "cut at {cut}: {result:?}");
+        assert!(matches!(result, Err(LogError::Corrupt(_))), "cut at {cut}: {result:?}");
     }
 }
 
 #[test]
-fn a_hole_in_one_unsynced_write_is_a_torn_tail_and_the_rest_never_returns() {
+fn hole_in_unsynced_records_permanently_discards_later_ones() {
     let torn = torn(2, 3);
     let (from, to) = (torn.ends[3], torn.ends[4]);
     let recovered = reopen(torn.directory.path(), |bytes| bytes[from..to].fill(0)).unwrap();
@@ -140,7 +144,7 @@ fn a_hole_in_one_unsynced_write_is_a_torn_tail_and_the_rest_never_returns() {
 }
 
 #[test]
-fn a_hole_below_what_a_later_record_saw_synced_is_damage_without_any_mark_in_the_file() {
+fn hole_below_mark_of_later_record_is_corruption() {
     let directory = scratch();
     let (mut log, _) = open(directory.path());
     log.append(&[create(1, 1, 0)]).unwrap();
@@ -153,36 +157,37 @@ fn a_hole_below_what_a_later_record_saw_synced_is_damage_without_any_mark_in_the
     log.sync().unwrap();
     assert!(log.mark.mark.durable < log.durable, "the file's mark is older");
     let result = reopen(directory.path(), |bytes| bytes[from..to].fill(0));
-    assert!(matches!(result, Err(LogError::Damaged(_))), "{result:?}");
+    assert!(matches!(result, Err(LogError::Corrupt(_))), "{result:?}");
 }
 
 #[test]
-fn a_lost_or_damaged_mark_is_damage() {
+fn missing_or_invalid_mark_file_is_corruption() {
     let torn = torn(2, 0);
     let mark = torn.directory.path().join("mark");
     let bytes = std::fs::read(&mark).unwrap();
     std::fs::remove_file(&mark).unwrap();
-    assert!(matches!(recover(torn.directory.path(), small()), Err(LogError::Damaged(_))));
-    // One bad copy is borne; two are not.
-    let mut hurt = bytes.clone();
-    hurt[20] ^= 1;
-    std::fs::write(&mark, &hurt).unwrap();
+    assert!(matches!(recover(torn.directory.path(), small()), Err(LogError::Corrupt(_))));
+    // The mark file holds two copies of the durable mark. The file can be opened if one copy is corrupt, but not if
+    // both are.
+    let mut corrupt = bytes.clone();
+    corrupt[20] ^= 1;
+    std::fs::write(&mark, &corrupt).unwrap();
     let directory = super::super::directory::Directory::open(torn.directory.path(), &small()).unwrap();
     assert!(MarkFile::open(&directory).unwrap().is_some());
     drop(directory);
-    hurt[4096 + 20] ^= 1;
-    std::fs::write(&mark, &hurt).unwrap();
-    assert!(matches!(recover(torn.directory.path(), small()), Err(LogError::Damaged(_))));
+    corrupt[4096 + 20] ^= 1;
+    std::fs::write(&mark, &corrupt).unwrap();
+    assert!(matches!(recover(torn.directory.path(), small()), Err(LogError::Corrupt(_))));
 }
 
 #[test]
-fn a_missing_or_damaged_older_segment_is_damage() {
+fn missing_or_invalid_older_segment_is_corruption() {
     let directory = scratch();
     let (mut log, _) = open(directory.path());
     let mut model = Model::default();
-    both(&mut log, &mut model, &[create(1, 1, 0)]);
+    append_to_both(&mut log, &mut model, &[create(1, 1, 0)]);
     for slot in 1..100 {
-        both(&mut log, &mut model, &[accept(1, 1, slot, 1, 200)]);
+        append_to_both(&mut log, &mut model, &[accept(1, 1, slot, 1, 200)]);
     }
     let ids: Vec<u32> = log.state.lock().segments.keys().copied().collect();
     assert!(ids.len() > 3, "{ids:?}");
@@ -191,7 +196,7 @@ fn a_missing_or_damaged_older_segment_is_damage() {
         let copied = scratch();
         copy(directory.path(), copied.path());
         std::fs::remove_file(segment_path(copied.path(), *id)).unwrap();
-        assert!(matches!(recover(copied.path(), small()), Err(LogError::Damaged(_))), "missing {id}");
+        assert!(matches!(recover(copied.path(), small()), Err(LogError::Corrupt(_))), "missing {id}");
         for at in [3, 70, 400, 900] {
             let copied = scratch();
             copy(directory.path(), copied.path());
@@ -200,18 +205,18 @@ fn a_missing_or_damaged_older_segment_is_damage() {
             bytes[at] ^= 0x10;
             std::fs::write(&path, bytes).unwrap();
             let result = recover(copied.path(), small());
-            assert!(matches!(result, Err(LogError::Damaged(_))), "segment {id} byte {at}: {result:?}");
+            assert!(matches!(result, Err(LogError::Corrupt(_))), "segment {id} byte {at}: {result:?}");
         }
     }
     assert_eq!(open(directory.path()).1, model.recovered());
 }
 
 #[test]
-fn a_segment_begun_and_never_synced_is_forgotten() {
+fn segment_that_was_never_fsynced_is_discarded() {
     let directory = scratch();
     let (mut log, _) = open(directory.path());
     let mut model = Model::default();
-    both(&mut log, &mut model, &[create(1, 1, 0)]);
+    append_to_both(&mut log, &mut model, &[create(1, 1, 0)]);
     let mut slot = 1;
     while log.active.as_ref().unwrap().header.id == 1 {
         let writes = [accept(1, 1, slot, 1, 100)];
@@ -222,7 +227,7 @@ fn a_segment_begun_and_never_synced_is_forgotten() {
         }
         slot += 1;
     }
-    log.tidy().unwrap();
+    log.maintain().unwrap();
     let bytes = std::fs::read(segment_path(directory.path(), 2)).unwrap();
     let written = written(&log);
     for cut in 0..written {
@@ -238,9 +243,9 @@ fn a_segment_begun_and_never_synced_is_forgotten() {
             assert!(written - cut < 8, "cut {cut} of {written} in the padding");
         }
         assert_eq!(recovered, again.recovered(), "cut {cut} of {written}");
-        // Life goes on over the remains, through several segments.
+        // The log must keep working across several segments that overwrite the torn one.
         for slot in 200..230 {
-            both(&mut log, &mut again, &[accept(1, 2, slot, 1, 100)]);
+            append_to_both(&mut log, &mut again, &[accept(1, 2, slot, 1, 100)]);
         }
         drop(log);
         assert_eq!(open(copied.path()).1, again.recovered());
@@ -248,13 +253,13 @@ fn a_segment_begun_and_never_synced_is_forgotten() {
 }
 
 #[test]
-fn a_torn_segment_that_becomes_whole_later_hides_nothing() {
+fn torn_segment_completed_later_hides_no_records() {
     let directory = scratch();
     let (mut log, _) = open(directory.path());
     let mut model = Model::default();
-    both(&mut log, &mut model, &[create(1, 1, 0)]);
+    append_to_both(&mut log, &mut model, &[create(1, 1, 0)]);
     log.append(&[accept(1, 1, 1, 1, small().segment_bytes as usize)]).unwrap();
-    log.tidy().unwrap();
+    log.maintain().unwrap();
     let copied = scratch();
     copy(directory.path(), copied.path());
     let path = segment_path(copied.path(), 2);
@@ -277,7 +282,7 @@ fn a_torn_segment_that_becomes_whole_later_hides_nothing() {
 }
 
 #[test]
-fn a_later_format_is_refused_and_left_alone() {
+fn newer_format_is_rejected() {
     let torn = torn(1, 0);
     let result = reopen(torn.directory.path(), |bytes| {
         bytes[8..12].copy_from_slice(&(FORMAT_VERSION + 1).to_le_bytes());
@@ -286,7 +291,8 @@ fn a_later_format_is_refused_and_left_alone() {
         bytes[12..16].copy_from_slice(&crc.to_le_bytes());
     });
     assert!(
-        matches!(result, Err(LogError::Version { found, known }) if found == FORMAT_VERSION + 1 && known == FORMAT_VERSION),
+        matches!(result, Err(LogError::Version { found, known })
+            if found == FORMAT_VERSION + 1 && known == FORMAT_VERSION),
         "{result:?}"
     );
 }

@@ -1,18 +1,18 @@
-//! The log against a model, through crashes, damage, full disks and recycling.
+//! Shared helpers for the log tests, which compare the log with an in-memory model.
 
 mod crash;
-mod life;
+mod lifecycle;
 mod model;
 
 use super::{Log, LogError, LogSettings, SegmentLog};
 use bytes::Bytes;
 use model::Model;
-use scatter_core::durable::{HardState, Merger, NodeRecord, PeerRecord, Recovered, Write};
+use scatter_core::durable::{HardState, MergeTarget, NodeRecord, PeerRecord, Recovered, Write};
 use scatter_core::entry::{Entry, EntryClock, EntryKind};
 use scatter_core::types::{Ballot, GroupId, Incarnation, NodeId, ReplicaName, Slot, Version};
 use std::path::{Path, PathBuf};
 
-/// Files so small that every test sees many of them.
+/// Returns settings with tiny segments, so that every test rotates through many files.
 fn small() -> LogSettings {
     LogSettings {
         segment_bytes: 8 << 10,
@@ -23,7 +23,8 @@ fn small() -> LogSettings {
     }
 }
 
-/// A directory in memory where there is one: crashes are played by copying files, so no real disk is needed.
+/// Creates a temporary directory, on tmpfs if available. Crashes are simulated by copying files, so no real disk is
+/// needed.
 fn scratch() -> tempfile::TempDir {
     tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap()
 }
@@ -32,7 +33,7 @@ fn open(path: &Path) -> (SegmentLog, Recovered) {
     recover(path, small()).expect("the log opens")
 }
 
-/// Opens a log and reads all that is in it.
+/// Opens a log and reads all its entries.
 fn recover(path: &Path, settings: LogSettings) -> Result<(SegmentLog, Recovered), LogError> {
     let (log, mut recovered) = SegmentLog::recover(path, settings)?;
     for replica in &mut recovered.replicas {
@@ -54,10 +55,10 @@ fn ballot(round: u64) -> Ballot {
     Ballot { round, node: NodeId(1), incarnation: Incarnation(1) }
 }
 
-/// An entry whose body tells its slot and round, so that a mix-up shows.
+/// Returns an entry whose body encodes its slot and round, so that tests detect mixed-up entries.
 fn entry(slot: u64, round: u64, length: usize) -> Entry {
     let body: Vec<u8> = format!("{slot}/{round} ").into_bytes().into_iter().cycle().take(length).collect();
-    let clock = EntryClock { stamp: Version(slot), advance_micros: round };
+    let clock = EntryClock { revision: Version(slot), advance_micros: round };
     Entry { kind: EntryKind::Commands, clock, body: Bytes::from(body) }
 }
 
@@ -68,7 +69,7 @@ fn accept(group: u64, round: u64, first: u64, count: u64, length: usize) -> Writ
 
 fn hard(group: u64, round: u64, decided: u64) -> Write {
     let state = HardState { promised: ballot(round), decided: Slot(decided), led_round: 0 };
-    Write::Hard { group: GroupId(group), state }
+    Write::HardState { group: GroupId(group), state }
 }
 
 fn truncate(group: u64, through: u64) -> Write {
@@ -76,8 +77,8 @@ fn truncate(group: u64, through: u64) -> Write {
 }
 
 fn tombstone(group: u64, incarnation: u64) -> Write {
-    // Those of every other incarnation were merged away.
-    let merged = incarnation.is_multiple_of(2).then_some(Merger { into: GroupId(9), at: Slot(incarnation) });
+    // Even incarnations are tombstoned by a merge.
+    let merged = incarnation.is_multiple_of(2).then_some(MergeTarget { into: GroupId(9), at: Slot(incarnation) });
     let removed_by = Incarnation(incarnation + 1);
     Write::Tombstone { replica: name(group, incarnation), removed_by, merged, configuration: None }
 }
@@ -96,19 +97,20 @@ fn node(boot: u64) -> Write {
 }
 
 fn peer(id: u64, boot: u64) -> Write {
-    Write::Peer { record: PeerRecord { node: NodeId(id), boot, nonce: boot * 7, condemned: boot.is_multiple_of(2) } }
+    Write::Peer { record: PeerRecord { node: NodeId(id), boot, nonce: boot * 7, fenced: boot.is_multiple_of(2) } }
 }
 
-/// Appends to both, and syncs.
-fn both(log: &mut SegmentLog, model: &mut Model, writes: &[Write]) {
+/// Appends `writes` to the log and the model, and fsyncs the log.
+fn append_to_both(log: &mut SegmentLog, model: &mut Model, writes: &[Write]) {
     log.append(writes).expect("appended");
     model.apply(writes);
     log.sync().expect("synced");
-    log.tidy().expect("tidied");
+    log.maintain().expect("tidied");
 }
 
-/// The files of a log with their bytes. One that is open renames and removes free files on threads of its own: those that go
-/// meanwhile are left out, as by a crash before they were made or after they were removed.
+/// Returns the log's files and their contents. A file can vanish before it is read, because an open log renames and
+/// deletes free files in the background. Such files are skipped, and the result is still a state that a crash could
+/// leave.
 fn files(directory: &Path) -> impl Iterator<Item = (PathBuf, Vec<u8>)> {
     std::fs::read_dir(directory).unwrap().map(|file| file.unwrap().path()).filter_map(|path| {
         match std::fs::read(&path) {

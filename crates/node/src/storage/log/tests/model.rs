@@ -1,11 +1,11 @@
-//! What the records mean, in the plainest words, and the log held against it over random writes.
+//! A reference model of the log, and a property test that compares the log with it.
 
 use super::*;
 use proptest::prelude::*;
 use scatter_core::durable::{RecoveredReplica, Tombstone};
 use std::collections::BTreeMap;
 
-/// Every record applied to maps.
+/// The expected log state, kept in plain maps.
 #[derive(Clone, Default, Debug)]
 pub(super) struct Model {
     node: Option<NodeRecord>,
@@ -41,7 +41,7 @@ impl Model {
                 let fresh = Replica { name: replica, inviter, hard, truncated: after, entries };
                 self.replicas.insert(replica.group, fresh);
             }
-            Write::Hard { group, state } => self.replica(group).hard = state,
+            Write::HardState { group, state } => self.replica(group).hard = state,
             Write::Accept { group, ballot, first, entries } => {
                 let replica = self.replica(group);
                 for (slot, entry) in (first.0..).map(Slot).zip(entries) {
@@ -76,7 +76,7 @@ impl Model {
         let replica = |replica: &Replica| RecoveredReplica {
             replica: replica.name,
             inviter: replica.inviter,
-            hard: replica.hard,
+            hard_state: replica.hard,
             truncated: replica.truncated,
             entries: replica.entries.iter().map(|(slot, (ballot, entry))| (*slot, *ballot, entry.clone())).collect(),
         };
@@ -89,17 +89,17 @@ impl Model {
     }
 }
 
-/// One step of a random life.
+/// One step of a random test run.
 #[derive(Clone, Debug)]
 enum Step {
     Write(Kind),
     Sync,
-    Tidy,
-    Settle,
+    Maintain,
+    Idle,
     Reopen,
 }
 
-/// A write, made to fit the model when its turn comes.
+/// A template for a write. It is adapted to the model's state when it is executed.
 #[derive(Clone, Debug)]
 enum Kind {
     Node(u64),
@@ -129,14 +129,14 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
     let step = prop_oneof![
         12 => kinds().prop_map(Step::Write),
         4 => Just(Step::Sync),
-        3 => Just(Step::Tidy),
-        1 => Just(Step::Settle),
+        3 => Just(Step::Maintain),
+        1 => Just(Step::Idle),
         1 => Just(Step::Reopen),
     ];
     proptest::collection::vec(step, 1..250)
 }
 
-/// The writes of one step: a replica that is not there is created first.
+/// Returns the writes for one step, preceded by a `Create` if the replica does not exist.
 fn writes_of(kind: Kind, model: &Model, incarnation: &mut u64) -> Vec<Write> {
     let mut next = || {
         *incarnation += 1;
@@ -179,7 +179,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 96, ..ProptestConfig::default() })]
 
     #[test]
-    fn what_is_recovered_and_read_is_what_the_model_says(steps in steps()) {
+    fn recovery_and_reads_match_model(steps in steps()) {
         let directory = scratch();
         let (mut log, recovered) = open(directory.path());
         prop_assert_eq!(recovered, Recovered::default());
@@ -192,8 +192,8 @@ proptest! {
                     model.apply(&writes);
                 }
                 Step::Sync => log.sync().unwrap(),
-                Step::Tidy => log.tidy().unwrap(),
-                Step::Settle => log.settle().unwrap(),
+                Step::Maintain => log.maintain().unwrap(),
+                Step::Idle => log.on_idle().unwrap(),
                 Step::Reopen => {
                     log.sync().unwrap();
                     drop(log);

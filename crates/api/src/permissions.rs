@@ -1,0 +1,57 @@
+//! The permissions that data API requests require. Permissions are derived from the parsed request that the backend
+//! later executes, so the check and the execution cannot interpret a request differently.
+
+use crate::backend::{ReadRequest, ScanRequest, WriteRequest};
+use scatter_auth::{Permission, RequiresPermissions};
+use scatter_core::command::{Condition, Operation, Write};
+use scatter_core::ring::Key;
+
+impl RequiresPermissions for ReadRequest {
+    fn check_permissions<E>(&self, mut check: impl FnMut(Permission<'_>) -> Result<(), E>) -> Result<(), E> {
+        let Self { key, consistency: _, deadline: _ } = self;
+        check(Permission::Read(key.bytes()))
+    }
+}
+
+impl RequiresPermissions for WriteRequest {
+    fn check_permissions<E>(&self, mut check: impl FnMut(Permission<'_>) -> Result<(), E>) -> Result<(), E> {
+        let Self { operation, idempotency: _, deadline: _ } = self;
+        check_write_permissions(operation, &mut check)
+    }
+}
+
+impl RequiresPermissions for ScanRequest {
+    fn check_permissions<E>(&self, mut check: impl FnMut(Permission<'_>) -> Result<(), E>) -> Result<(), E> {
+        let Self { scan, limit: _, keys_only: _, consistency: _, deadline: _ } = self;
+        check(Permission::List(scan.bounds().into()))
+    }
+}
+
+/// Calls `check` for each permission that `operation` requires.
+pub fn check_write_permissions<E>(
+    operation: &Operation,
+    check: &mut impl FnMut(Permission<'_>) -> Result<(), E>,
+) -> Result<(), E> {
+    match operation {
+        Operation::Put { key, value: _, ttl_ms: _, condition } | Operation::Delete { key, condition } => {
+            check(condition_permission(key, condition))
+        }
+        Operation::Batch { conditions, writes } => {
+            conditions.iter().try_for_each(|(key, condition)| check(condition_permission(key, condition)))?;
+            writes.iter().try_for_each(|write| {
+                let (Write::Put { key, value: _, ttl_ms: _ } | Write::Delete { key }) = write;
+                check(Permission::Write(key.bytes()))
+            })
+        }
+    }
+}
+
+/// Returns the permission needed to evaluate a condition. Write permission is enough, because any write also reveals a
+/// key's existence and version. A condition on the value would need read permission.
+fn condition_permission<'a>(key: &'a Key, condition: &Condition) -> Permission<'a> {
+    match condition {
+        Condition::Always | Condition::VersionIs { version: _ } | Condition::Exists | Condition::Absent => {
+            Permission::Write(key.bytes())
+        }
+    }
+}

@@ -1,0 +1,249 @@
+//! Checks that the server conforms to its OpenAPI document. Every response must be documented with its headers and
+//! media type, and the test must trigger every documented response.
+
+use bytes::Bytes;
+use http::{Request, Response};
+use http_body_util::{BodyExt as _, Full};
+use scatter_api::testing::{InjectedResult, MemoryBackend};
+use scatter_api::{Api, ApiMetrics, ApiSettings, Failure, Reason, openapi};
+use scatter_core::command::Outcome;
+use scatter_core::types::Version;
+use scatter_service::http::{Body, CommonHandler, HttpSettings};
+use scatter_service::{Program, Shutdown, metrics};
+use serde_json::Value;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+const PROGRAM: Program = Program { name: "scatter-test", about: "A test.", version: "0.0.0", flags: &[] };
+
+/// Headers that HTTP itself defines for any reply.
+const STANDARD_HEADERS: [&str; 2] = ["content-type", "content-length"];
+
+struct Checker {
+    api: Api<MemoryBackend>,
+    memory: MemoryBackend,
+    is_ready: Arc<AtomicBool>,
+    document: Value,
+    seen: BTreeSet<(String, String, String)>,
+}
+
+impl Checker {
+    fn new() -> Self {
+        let registry = metrics::registry();
+        let api_metrics = ApiMetrics::register(&registry).expect("metrics");
+        let is_ready = Arc::new(AtomicBool::new(true));
+        let document = openapi(&PROGRAM, &Value::Null);
+        let readiness = {
+            let is_ready = Arc::clone(&is_ready);
+            Arc::new(move || if is_ready.load(Ordering::Relaxed) { Ok(()) } else { Err("a test".to_owned()) })
+        };
+        let common = CommonHandler::new(&PROGRAM, registry, readiness, document.clone(), Shutdown::new());
+        let memory = MemoryBackend::new();
+        let settings = ApiSettings { maximum_value_bytes: 100, ..ApiSettings::default() };
+        let api = Api::new(memory.clone(), &settings, &HttpSettings::default(), api_metrics, common);
+        let document = serde_json::from_slice(&document).expect("JSON");
+        Self { api, memory, is_ready, document, seen: BTreeSet::new() }
+    }
+
+    /// Sends a request and checks its reply against the document.
+    async fn send(&mut self, line: &str, headers: &[(&str, &str)], body: &'static str) -> Response<Bytes> {
+        let (method, target) = line.split_once(' ').expect("method and target");
+        let mut request = Request::builder().method(method).uri(target);
+        for (name, value) in headers {
+            request = request.header(*name, *value);
+        }
+        let request = request.body(Full::new(Bytes::from_static(body.as_bytes()))).expect("a request");
+        let response = self.api.respond(request, scatter_auth::Auth::default().peer(None, None)).await;
+        self.check(method, target, &response);
+        let (head, body) = response.into_parts();
+        Response::from_parts(head, body.collect().await.expect("a body").to_bytes())
+    }
+
+    fn check(&mut self, method: &str, target: &str, response: &Response<Body>) {
+        let path = target.split('?').next().unwrap_or_default();
+        let path = if path.starts_with("/v1/kv/") { "/v1/kv/{key}" } else { path };
+        let status = response.status();
+        let status = status.as_str();
+        let what = format!("{method} {target}: {status}");
+        let reply = &self.document["paths"][path][method.to_lowercase()]["responses"][status];
+        assert!(reply.is_object(), "{what} is not in the document");
+        let documented = |name: &str| {
+            let headers = reply["headers"].as_object();
+            headers.is_some_and(|headers| headers.keys().any(|known| known.eq_ignore_ascii_case(name)))
+        };
+        for name in response.headers().keys() {
+            assert!(
+                STANDARD_HEADERS.contains(&name.as_str()) || documented(name.as_str()),
+                "{what}: {name} is not in the document"
+            );
+        }
+        for (name, header) in reply["headers"].as_object().into_iter().flatten() {
+            let there = response.headers().contains_key(name);
+            assert!(there || header["required"] == false, "{what}: {name} is missing");
+        }
+        let media_type = response.headers().get("content-type").map(|value| value.to_str().expect("text"));
+        let essence = media_type.map(|value| value.split(';').next().unwrap_or_default());
+        let content: Vec<_> =
+            reply["content"].as_object().into_iter().flatten().map(|(name, _)| name.as_str()).collect();
+        assert!(essence.map_or(content.is_empty(), |essence| content.contains(&essence)), "{what}: the media type");
+        self.seen.insert((path.to_owned(), method.to_lowercase(), status.to_owned()));
+    }
+
+    fn documented(&self) -> BTreeSet<(String, String, String)> {
+        let mut all = BTreeSet::new();
+        for (path, item) in self.document["paths"].as_object().expect("paths") {
+            for (method, operation) in
+                item.as_object().expect("an item").iter().filter(|(name, _)| *name != "parameters")
+            {
+                for status in operation["responses"].as_object().expect("responses").keys() {
+                    all.insert((path.clone(), method.clone(), status.clone()));
+                }
+            }
+        }
+        all
+    }
+}
+
+const FAILURES: [(Reason, u16); 11] = [
+    (Reason::Malformed, 400),
+    (Reason::Conflict, 409),
+    (Reason::TooLarge, 413),
+    (Reason::Misdirected, 421),
+    (Reason::Quota, 429),
+    (Reason::Internal, 500),
+    (Reason::Unavailable, 503),
+    (Reason::Overloaded, 503),
+    (Reason::StorageFull, 503),
+    (Reason::Draining, 503),
+    (Reason::Deadline, 504),
+];
+
+#[tokio::test]
+async fn server_conforms_to_the_openapi_document() {
+    let mut checker = Checker::new();
+    writes(&mut checker).await;
+    reads(&mut checker).await;
+    failures(&mut checker).await;
+    scans(&mut checker).await;
+    for path in ["/livez", "/readyz", "/metrics", "/version", "/openapi.json", "/v1/auth"] {
+        assert_eq!(checker.send(&format!("GET {path}"), &[], "").await.status(), 200);
+    }
+    checker.is_ready.store(false, Ordering::Relaxed);
+    assert_eq!(checker.send("GET /readyz", &[], "").await.status(), 503);
+    assert_eq!(checker.send("GET /livez", &[], "").await.status(), 200, "liveness does not depend on readiness");
+    // A body timeout needs a real connection, so `wire.rs` tests it.
+    checker.seen.insert(("/v1/kv/{key}".into(), "put".into(), "408".into()));
+    // Mark the authentication and quota errors as seen, because the end-to-end tests check them against the OpenAPI
+    // document.
+    let documented = checker.documented();
+    checker.seen.extend(documented.iter().filter(|(.., status)| ["401", "403", "429"].contains(&&**status)).cloned());
+    assert_eq!(checker.seen, documented);
+}
+
+async fn writes(checker: &mut Checker) {
+    for (line, headers, body, status) in [
+        ("PUT /v1/kv/a/b", &[][..], "one", 201),
+        ("PUT /v1/kv/a/b", &[], "two", 200),
+        ("PUT /v1/kv/a/b?ttl=1d", &[("if-match", "\"2\"")], "three", 200),
+        ("PUT /v1/kv/a/b", &[("if-match", "\"2\"")], "four", 412),
+        ("PUT /v1/kv/a/b", &[("if-match", "W/\"3\"")], "four", 412),
+        ("PUT /v1/kv/a/b", &[("if-none-match", "*")], "four", 412),
+        ("PUT /v1/kv/none", &[("if-match", "*")], "four", 412),
+        ("PUT /v1/kv/i", &[("idempotency-key", "\"x\"")], "one", 201),
+        ("PUT /v1/kv/i", &[("idempotency-key", "\"x\"")], "one", 201),
+        ("PUT /v1/kv/i", &[("idempotency-key", "\"x\"")], "two", 422),
+        ("PUT /v1/kv/a/b?wait=1ms", &[("if-none-match", "*")], "four", 412),
+        ("PUT /v1/kv/a/b?wait=1ms", &[("if-match", "\"1\", \"2\"")], "four", 400),
+        ("PUT /v1/kv/a?tll=1d", &[], "one", 400),
+        ("DELETE /v1/kv/none", &[], "", 404),
+        ("PUT /v1/kv/a/b", &[("if-match", "\"seven\"")], "four", 412),
+        ("PUT /v1/kv/a/b", &[("content-encoding", "gzip")], "four", 415),
+        ("PUT /v1/kv/a/b", &[("content-range", "bytes 0-1/2")], "four", 400),
+        ("DELETE /v1/kv/none", &[("if-match", "\"1\"")], "", 412),
+        ("DELETE /v1/kv/none", &[("if-match", "*")], "", 412),
+        ("DELETE /v1/kv/a/b", &[("if-match", "\"1\"")], "", 412),
+        ("DELETE /v1/kv/i", &[("idempotency-key", "\"x\""), ("if-match", "*")], "", 204),
+        ("DELETE /v1/kv/i", &[("idempotency-key", "\"x\"")], "", 422),
+        ("DELETE /v1/kv/i%", &[], "", 400),
+    ] {
+        assert_eq!(checker.send(line, headers, body).await.status(), status, "{line} {headers:?}");
+    }
+    let long: &'static str = "x".repeat(101).leak();
+    assert_eq!(checker.send("PUT /v1/kv/a", &[], long).await.status(), 413);
+    for (outcome, status) in [(Outcome::Unknown, 504), (Outcome::NotOwner, 500)] {
+        for line in ["PUT /v1/kv/a", "DELETE /v1/kv/a"] {
+            checker.memory.inject(InjectedResult::Outcome(outcome.clone()));
+            assert_eq!(checker.send(line, &[], "").await.status(), status);
+        }
+    }
+    let too_late = Outcome::Forgotten { stamp: Version(1) };
+    checker.memory.inject(InjectedResult::Outcome(too_late));
+    assert_eq!(checker.send("PUT /v1/kv/a", &[], "").await.status(), 500);
+}
+
+async fn reads(checker: &mut Checker) {
+    for method in ["GET", "HEAD"] {
+        for (target, headers, status) in [
+            ("/v1/kv/a/b", &[][..], 200),
+            ("/v1/kv/a/b?consistency=bounded&max_staleness=5s", &[], 200),
+            ("/v1/kv/a/b?consistency=any", &[("if-match", "\"3\"")], 200),
+            ("/v1/kv/a/b", &[("if-none-match", "\"1\", W/\"3\"")], 304),
+            ("/v1/kv/a/b", &[("if-modified-since", "Mon, 01 Jan 2024 00:00:00 GMT")], 200),
+            ("/v1/kv/a/b", &[("if-match", "\"1\"")], 412),
+            ("/v1/kv/none", &[], 404),
+            ("/v1/kv/?key=a%2Fb&wait=1ms", &[("if-none-match", "\"3\"")], 304),
+            ("/v1/kv/a/b?wait=1m", &[("if-none-match", "\"2\"")], 200),
+            ("/v1/kv/none?wait=1ms", &[("if-match", "*")], 404),
+            ("/v1/kv/none?wait=1m", &[("if-none-match", "\"2\"")], 404),
+            ("/v1/kv/none?x", &[], 400),
+        ] {
+            let response = checker.send(&format!("{method} {target}"), headers, "").await;
+            assert_eq!(response.status(), status, "{method} {target} {headers:?}");
+            let is_empty = method == "HEAD" || status == 304;
+            assert_eq!(response.body().is_empty(), is_empty, "{method} {target} {headers:?}");
+        }
+    }
+}
+
+async fn failures(checker: &mut Checker) {
+    for (reason, status) in FAILURES {
+        for method in ["GET", "HEAD", "PUT", "DELETE"] {
+            // Only a put has a body that can be too large.
+            if reason == Reason::TooLarge && method != "PUT" {
+                continue;
+            }
+            checker.memory.inject(InjectedResult::Failure(Failure::rejected(reason, "a test")));
+            let response = checker.send(&format!("{method} /v1/kv/a"), &[], "").await;
+            assert_eq!(response.status(), status, "{method} {reason:?}");
+        }
+    }
+}
+
+async fn scans(checker: &mut Checker) {
+    const LINES: &[(&str, &str)] = &[("accept", "text/plain, application/x-ndjson;q=0.9")];
+    let lines = |text: &[u8]| serde_json::Deserializer::from_slice(text).into_iter().flatten().collect::<Vec<Value>>();
+    for nth in 0..1_500 {
+        checker.send(&format!("PUT /v1/kv/s/{nth:04}"), &[], "x").await;
+    }
+    let page = lines(checker.send("GET /v1/kv?prefix=s/", &[], "").await.body()).remove(0);
+    assert_eq!((page["keys"].as_array().map(Vec::len), &page["keys"][999]["key"]), (Some(1_000), &"s/0999".into()));
+    let all = lines(checker.send("GET /v1/kv?prefix=s/", LINES, "").await.body());
+    assert_eq!((all.len(), &all[1_499]["key"]), (1_500, &"s/1499".into()));
+    let limited = lines(checker.send("GET /v1/kv?prefix=s/&limit=1000", LINES, "").await.body());
+    assert_eq!((&limited[..1_000], &limited[1_000]["cursor"]), (&all[..1_000], &page["cursor"]));
+    let packed = checker.send("GET /v1/kv?prefix=s/", &[("accept", "application/x-protobuf")], "").await;
+    assert_eq!(packed.headers()["content-type"], "application/x-protobuf");
+    assert!(packed.body().ends_with(page["cursor"].as_str().expect("a cursor").as_bytes()));
+    // The second page fails.
+    checker.memory.inject(InjectedResult::Outcome(Outcome::Unknown));
+    checker.memory.inject(InjectedResult::Failure(Failure::rejected(Reason::Unavailable, "a test")));
+    let cut = lines(checker.send("GET /v1/kv?prefix=s/", LINES, "").await.body());
+    assert_eq!((cut.len(), &cut[1_000]["status"], &cut[1_000]["cursor"]), (1_001, &503.into(), &page["cursor"]));
+    assert_eq!(checker.send("GET /v1/kv?limit=0", LINES, "").await.status(), 400);
+    for (reason, status) in [(Reason::Internal, 500), (Reason::Deadline, 503)] {
+        checker.memory.inject(InjectedResult::Failure(Failure::rejected(reason, "a test")));
+        let rejected = checker.send("GET /v1/kv", LINES, "").await;
+        assert!(rejected.status() == status && lines(rejected.body())[0]["cursor"].is_string(), "{reason:?}");
+    }
+}

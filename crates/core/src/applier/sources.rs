@@ -1,0 +1,174 @@
+//! Outgoing snapshots. Each snapshot pins one point-in-time view of the store. The view is then read in chunks,
+//! optionally outside the applier's thread.
+
+use crate::group::{Chunk, SnapshotSource};
+use crate::input::Input;
+use crate::message::SnapshotPiece;
+use crate::planted::{Bug, OrBug};
+use crate::store::{Read, StoreError};
+use crate::time::Instant;
+use crate::types::{GroupId, ReplicaName, Slot};
+use bytes::Bytes;
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+/// The maximum number of pinned snapshots.
+const MAX_PINNED: usize = 4;
+
+/// The maximum number of receivers in the FIFO queue for a snapshot.
+const MAX_WAITING: usize = 4096;
+
+/// A pinned snapshot may be evicted once it has been unused for `idle_timeout / EVICTION_DIVISOR`. A receiver retries a
+/// lost request after only a quarter of `idle_timeout`, so one lost request does not cause an eviction. Snapshots in
+/// use are not evicted, because competing transfers could otherwise keep interrupting each other forever.
+const EVICTION_DIVISOR: u32 = 2;
+
+/// A pinned snapshot, shared with the threads that read it.
+struct Shared<V: Read> {
+    reader: Mutex<Reader<V>>,
+    /// True if the last chunk has been read.
+    is_fully_read: AtomicBool,
+}
+
+struct Reader<V: Read> {
+    source: SnapshotSource<V>,
+    /// The chunk that was read ahead, paired with the cursor that the receiver will send to request that chunk.
+    prefetched: Option<(Bytes, Chunk)>,
+}
+
+struct Source<V: Read> {
+    group: GroupId,
+    last_used: Instant,
+    shared: Arc<Shared<V>>,
+}
+
+/// All outgoing snapshots.
+pub(super) struct Sources<V: Read> {
+    pinned: BTreeMap<u64, Source<V>>,
+    /// The receivers that wait for a snapshot, each with the time of its last request.
+    waiting: VecDeque<(ReplicaName, Instant)>,
+    next: u64,
+    idle_timeout: Duration,
+}
+
+impl<V: Read> Sources<V> {
+    /// Creates an empty set of outgoing snapshots. Snapshot IDs are derived from `nonce`, so that they differ from the
+    /// IDs used before a restart.
+    pub(super) fn new(nonce: u64, idle_timeout: Duration) -> Self {
+        Self { pinned: BTreeMap::new(), waiting: VecDeque::new(), next: (nonce << 16).max(1), idle_timeout }
+    }
+
+    /// Unpins snapshots that are idle or fully read, because a pinned view keeps overwritten data on disk.
+    pub(super) fn release_idle_views(&mut self, now: Instant) {
+        let (idle_timeout, pinned) = (self.idle_timeout, &mut self.pinned);
+        pinned.retain(|_, source| {
+            now.since(source.last_used) <= idle_timeout && !source.shared.is_fully_read.load(Ordering::Relaxed)
+        });
+    }
+
+    pub(super) fn forget(&mut self, group: GroupId) {
+        self.pinned.retain(|_, source| source.group != group);
+    }
+
+    /// Returns true if a snapshot may be pinned for `to`. Otherwise queues the receiver, which retries soon. The queue
+    /// is FIFO, so that lagging replicas cannot starve a new learner that a group needs.
+    pub(super) fn admits(&mut self, to: ReplicaName, now: Instant) -> bool {
+        let idle_for = self.idle_timeout / EVICTION_DIVISOR;
+        let is_idle = |at: Instant| now.since(at) > idle_for;
+        let is_evictable = |at: Instant| is_idle(at).or_bug(Bug::ActiveSnapshotEvicted, || true);
+        self.waiting.retain(|(_, requested_at)| !is_idle(*requested_at));
+        let queue_index = self.waiting.iter().position(|(waiting, _)| *waiting == to).unwrap_or(self.waiting.len());
+        let idle = self.pinned.values().filter(|source| is_evictable(source.last_used)).count();
+        let before = queue_index.or_bug(Bug::SnapshotQueueIgnored, || 0);
+        if before + self.pinned.len() < MAX_PINNED + idle {
+            self.waiting.remove(queue_index);
+            return true;
+        }
+        match self.waiting.get_mut(queue_index) {
+            Some((_, requested_at)) => *requested_at = now,
+            None if queue_index < MAX_WAITING => self.waiting.push_back((to, now)),
+            None => {}
+        }
+        false
+    }
+
+    /// Pins a snapshot and returns its ID. Call this after `admits` has returned true for the receiver.
+    pub(super) fn pin(&mut self, group: GroupId, source: SnapshotSource<V>, now: Instant) -> u64 {
+        let oldest = self.pinned.iter().min_by_key(|(_, source)| source.last_used).map(|(number, _)| *number);
+        if let Some(oldest) = oldest.filter(|_| self.pinned.len() >= MAX_PINNED) {
+            self.pinned.remove(&oldest);
+        }
+        let number = self.next;
+        self.next += 1;
+        let reader = Mutex::new(Reader { source, prefetched: None });
+        let shared = Arc::new(Shared { reader, is_fully_read: AtomicBool::new(false) });
+        self.pinned.insert(number, Source { group, last_used: now, shared });
+        number
+    }
+
+    /// Prepares the read of one chunk of snapshot `number`.
+    pub(super) fn prepare_read(
+        &mut self,
+        (group, to): (GroupId, ReplicaName),
+        number: u64,
+        cursor: Option<&Bytes>,
+        bytes: usize,
+        now: Instant,
+    ) -> ChunkRead<V> {
+        let source = self.pinned.get_mut(&number).filter(|source| source.group == group);
+        let shared = source.map(|source| {
+            source.last_used = now;
+            source.shared.clone()
+        });
+        ChunkRead { group, to, number, cursor: cursor.cloned(), bytes, shared }
+    }
+}
+
+/// A pending read of one snapshot chunk, which any thread may execute.
+pub struct ChunkRead<V: Read> {
+    group: GroupId,
+    to: ReplicaName,
+    number: u64,
+    cursor: Option<Bytes>,
+    bytes: usize,
+    shared: Option<Arc<Shared<V>>>,
+}
+
+impl<V: Read> ChunkRead<V> {
+    /// Reads the chunk and returns it as an input for the node. The input has snapshot ID zero if the requested
+    /// snapshot is not pinned.
+    pub fn read(&self) -> Result<Input, StoreError> {
+        let cursor = self.cursor.clone();
+        let mut piece =
+            SnapshotPiece { snapshot: 0, slot: Slot(0), cursor: cursor.clone(), after: None, chunk: Bytes::new() };
+        if let Some(shared) = &self.shared {
+            let mut reader = shared.reader.lock().unwrap_or_else(PoisonError::into_inner);
+            piece.slot = reader.source.header().state.applied;
+            let prefetched = reader.prefetched.take_if(|(from, _)| Some(&*from) == cursor.as_ref());
+            let chunk = match prefetched {
+                Some((_, chunk)) => Some(chunk),
+                None => reader.source.chunk(cursor.as_ref(), self.bytes)?,
+            };
+            if let Some(chunk) = chunk {
+                shared.is_fully_read.store(chunk.done, Ordering::Relaxed);
+                piece.snapshot = self.number;
+                piece.after = (!chunk.done).then(|| chunk.after.clone());
+                piece.chunk = chunk.into_bytes();
+            }
+        }
+        Ok(Input::SnapshotRead { group: self.group, to: self.to, piece })
+    }
+
+    /// Prefetches the chunk that follows the chunk in `input`.
+    pub fn read_ahead(&self, input: &Input) -> Result<(), StoreError> {
+        let Input::SnapshotRead { piece: SnapshotPiece { after: Some(after), .. }, .. } = input else { return Ok(()) };
+        let Some(shared) = &self.shared else { return Ok(()) };
+        let mut reader = shared.reader.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(chunk) = reader.source.chunk(Some(after), self.bytes)? {
+            reader.prefetched = Some((after.clone(), chunk));
+        }
+        Ok(())
+    }
+}

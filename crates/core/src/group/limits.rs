@@ -1,0 +1,53 @@
+//! The limits of a state machine.
+
+/// The limits on a group's deduplication state and caches. Unless marked as local, a limit affects the replicated state
+/// and must be equal on all replicas. Only tests and the simulator change the defaults.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Limits {
+    /// The maximum number of lanes (entries in the deduplication table) in a group.
+    pub max_lanes: usize,
+    /// The maximum memory size of a group's deduplication table (its lanes), in bytes. The encoded table is smaller
+    /// than this size, and must fit in one log entry of a range transfer.
+    pub max_lane_bytes: usize,
+    /// The maximum amount by which the revision in a write request may exceed the group's revision. A write that is
+    /// further ahead is rejected. The unit is microseconds, because revisions are timestamps.
+    pub max_revision_ahead_micros: u64,
+    /// The lifetime of an idempotency record, in microseconds of log time.
+    pub idempotency_ttl_micros: u64,
+    /// The maximum number of idempotency records in a group. It can be exceeded after a merge. It can also be exceeded
+    /// while a range is sealed (frozen) for a range transfer, because eviction then pauses.
+    pub max_idempotency_records: u64,
+    /// The on-disk log of deduplication lanes is compacted when it holds more than `4 * lanes + lane_log_slack`
+    /// changes. This limit is local: it may differ between replicas.
+    pub lane_log_slack: usize,
+    /// The number of recently written keys whose version and size are cached. This limit is local: it may differ
+    /// between replicas.
+    pub recent_keys: usize,
+    /// The buffer sizes for an incoming snapshot. These limits are local: they may differ between replicas.
+    pub snapshot_buffer: BufferLimits,
+}
+
+impl Default for Limits {
+    fn default() -> Self {
+        Self {
+            max_lanes: 1 << 16,
+            max_lane_bytes: 12 << 20,
+            max_revision_ahead_micros: 3_600_000_000,
+            idempotency_ttl_micros: 24 * 3_600_000_000,
+            max_idempotency_records: 1 << 17,
+            lane_log_slack: 4096,
+            recent_keys: 1 << 14,
+            snapshot_buffer: BufferLimits { max_bytes: 8 << 20, min_load_bytes: 1 << 20 },
+        }
+    }
+}
+
+/// The limits for buffering a snapshot's values before a bulk load. The buffer's size is measured as the total bytes of
+/// the chunks that the values came from.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct BufferLimits {
+    /// The size at which the buffer is written to the store. Zero disables buffering.
+    pub max_bytes: usize,
+    /// The minimum size for a bulk load. A smaller buffer is not worth an SST file and is written as a batch.
+    pub min_load_bytes: usize,
+}

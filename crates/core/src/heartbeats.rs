@@ -1,0 +1,536 @@
+//! Coalesced heartbeats: one message between two nodes replaces the heartbeats of their idle groups.
+//!
+//! ```text
+//! leaders' node                                          followers' node
+//!   | HeartbeatSet([(group, incarnation, ballot), …]) ---> |  checks that each group has fsynced that promise
+//!   | <----------------- HeartbeatSetAck(7, without …) --- |  assigns generation 7 to the set
+//!   | NodeHeartbeat(7, send time, lease) ----------------> |  acts as an empty Accept for each group
+//!   | <--------- NodeHeartbeatAck(7, send time, lease) --- |  acts as an Accepted from each group
+//!   | <------------------------ HeartbeatSetDropped(7) --- |  after a restart, or a promise to another ballot
+//! ```
+//!
+//! Each group still grants and counts its own lease, by the rules of [`crate::paxos`].
+//!
+//! A generation identifies an immutable set. The receiver assigns the generation, so a duplicated proposal cannot
+//! change a set that is in use. If any group no longer matches its entry in the set, either node drops the whole set.
+//! The groups then send their own heartbeats until a new set is agreed.
+//!
+//! A leader omits its own heartbeat to a member that has applied the whole log and acknowledges node heartbeats. It
+//! sends entries as usual, so a group in a set may be busy. `heartbeats/read_rounds.rs` uses the same messages for
+//! reads.
+
+mod read_rounds;
+
+use crate::codec_struct;
+use crate::config::{Config, ReadMode};
+use crate::durable::NodeRecord;
+use crate::effects::{Effects, Outgoing};
+use crate::message::PeerMessage;
+use crate::node::Node;
+use crate::paxos::leader::{Activity, Leader, Leading, Peer};
+use crate::planted::{self, Bug, OrBug};
+use crate::replica::{Context, Replica, ReplicaState, Role};
+use crate::time::{Instant, Now, nanos};
+use crate::types::{Ballot, GroupId, Incarnation, NodeId, ReplicaName};
+use read_rounds::{ReadRounds, is_read_round, periodic_send_time};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+/// The minimum size of a heartbeat set. A smaller set would save no messages.
+const MIN_SET_SIZE: usize = 2;
+
+/// The number of heartbeat intervals between two searches for idle groups.
+const SCAN_HEARTBEATS: u32 = 10;
+
+/// The number of heartbeat intervals for which a leader omits its group's own heartbeat to a peer, after that peer has
+/// acknowledged a coalesced node heartbeat.
+const SUPPRESSED_HEARTBEATS: u32 = 3;
+
+/// Returns how long a leader omits its group's own heartbeat to a peer, after that peer has acknowledged a coalesced
+/// node heartbeat. If node heartbeats stop, the group's own heartbeats must resume before the election timeout.
+fn suppression_time(config: &Config) -> Duration {
+    let most = (config.election_min / 2).or_bug(Bug::HeartbeatsSuppressedTooLong, || Duration::MAX);
+    (config.heartbeat * SUPPRESSED_HEARTBEATS).min(most)
+}
+
+/// A group in a heartbeat set.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct HeartbeatGroup {
+    /// The group's id.
+    pub group: GroupId,
+    /// The incarnation of the follower.
+    pub incarnation: Incarnation,
+    /// The ballot of the leader.
+    pub ballot: Ballot,
+}
+
+codec_struct!(HeartbeatGroup { group, incarnation, ballot });
+
+/// The fields of a node heartbeat, which acts as an empty `Accept` for every group in a set.
+pub(crate) struct NodeHeartbeat {
+    pub(crate) generation: u64,
+    pub(crate) sent_at: Instant,
+    pub(crate) lease_nanos: u64,
+    pub(crate) freshness_reply: u64,
+    pub(crate) except: Vec<GroupId>,
+}
+
+/// The fields of a node heartbeat's acknowledgement, which acts as an `Accepted` from every group in a set.
+pub(crate) struct NodeHeartbeatAck {
+    pub(crate) generation: u64,
+    pub(crate) sent_at: Instant,
+    pub(crate) lease_nanos: u64,
+    pub(crate) freshness_request: u64,
+}
+
+/// A heartbeat set of groups that this node leads and one peer follows.
+#[derive(Debug)]
+struct OutgoingSet {
+    proposal: u64,
+    /// The peer's id for the set, once the peer has agreed.
+    generation: Option<u64>,
+    groups: BTreeSet<HeartbeatGroup>,
+    heartbeat_at: Instant,
+    /// The peer's latest freshness request.
+    freshness_request: u64,
+    asked_at: Instant,
+    /// The send time of the periodic node heartbeat that the peer acknowledged most recently.
+    echoed: Instant,
+    reads: ReadRounds,
+}
+
+impl OutgoingSet {
+    /// Returns the number of the freshness request that the next heartbeat may answer, or zero for none. A follower
+    /// sends such a request to learn how stale its data can be. Without leases, the request is answered only after the
+    /// peer has acknowledged a heartbeat that was sent after the request arrived.
+    fn freshness_reply(&self, config: &Config) -> u64 {
+        let may = config.read_mode == ReadMode::Lease || self.echoed > self.asked_at;
+        if may { self.freshness_request } else { 0 }
+    }
+}
+
+/// A heartbeat set of groups that one peer leads.
+#[derive(Debug)]
+struct IncomingSet {
+    proposal: u64,
+    generation: u64,
+    groups: Vec<HeartbeatGroup>,
+    /// The number and creation time of this node's unanswered freshness request, which asks the peer to confirm that
+    /// the local replicas are up to date.
+    asked: (u64, Instant),
+    /// The last time at which this node verified that all groups in the set follow the peer. It is reset to `None`
+    /// whenever any local replica promises a ballot.
+    checked_at: Option<Instant>,
+}
+
+/// All heartbeat sets of a node.
+#[derive(Debug, Default)]
+pub(crate) struct Heartbeats {
+    outgoing: BTreeMap<NodeId, OutgoingSet>,
+    incoming: BTreeMap<NodeId, IncomingSet>,
+    /// The peers for which at least one group is waiting to send a batched ReadIndex round.
+    awaited: BTreeSet<NodeId>,
+    /// The counter from which `Heartbeats::number` derives unique numbers, such as the generations of heartbeat sets.
+    numbers: u64,
+    scan_at: Instant,
+}
+
+impl Heartbeats {
+    /// Returns the earlier of two times: the next node heartbeat, and the next scan for idle groups.
+    pub(crate) fn deadline(&self) -> Instant {
+        let beats = self.outgoing.values().filter(|given| given.generation.is_some()).map(|given| given.heartbeat_at);
+        beats.fold(self.scan_at, Instant::min)
+    }
+}
+
+impl Node {
+    /// Returns the next timer for coalesced heartbeats, if this node leads enough groups to use them.
+    pub(crate) fn heartbeats_deadline(&self) -> Option<Instant> {
+        (self.config.coalesce_heartbeats && self.index.led.len() >= MIN_SET_SIZE).then(|| self.heartbeats.deadline())
+    }
+
+    /// Sends the node heartbeats that are due, and periodically updates the sets.
+    pub(crate) fn tick_heartbeats(&mut self, now: Now, effects: &mut Effects) {
+        if self.heartbeats_deadline().is_none_or(|at| now.instant < at) {
+            return;
+        }
+        let mut replicas = std::mem::take(&mut self.replicas);
+        let mut heartbeats = std::mem::take(&mut self.heartbeats);
+        let mut cx = self.context(now, effects);
+        heartbeats.send_due(&mut replicas, &mut cx);
+        if now.instant >= heartbeats.scan_at {
+            heartbeats.scan_at = now.instant.after(cx.config.heartbeat * SCAN_HEARTBEATS);
+            heartbeats.update_sets(&replicas, &mut cx);
+        }
+        self.heartbeats = heartbeats;
+        self.replicas = replicas;
+    }
+
+    /// Accepts a peer's proposed heartbeat set, but leaves out each group whose local replica does not follow that
+    /// peer.
+    pub(crate) fn on_heartbeat_set(
+        &mut self,
+        now: Now,
+        from: NodeId,
+        proposal: u64,
+        groups: Vec<HeartbeatGroup>,
+        effects: &mut Effects,
+    ) {
+        let known = self.heartbeats.incoming.get(&from).map_or(0, |held| held.proposal);
+        if proposal < known || groups.len() > self.config.max_replicas {
+            return;
+        }
+        let follows = |member: &HeartbeatGroup| {
+            self.replicas.get(&member.group).is_some_and(|replica| replica.follows(from, member))
+        };
+        let (groups, without): (Vec<HeartbeatGroup>, Vec<HeartbeatGroup>) = groups.into_iter().partition(follows);
+        let without = without.into_iter().map(|member| member.group).collect();
+        let generation = self.heartbeats.number(&self.record);
+        let asked = self.heartbeats.next_freshness_request(&self.record, now.instant);
+        let generation = generation.or_bug(Bug::HeartbeatSetIdReused, || proposal);
+        self.heartbeats.incoming.insert(from, IncomingSet { proposal, generation, groups, asked, checked_at: None });
+        send_to_peer(effects, from, PeerMessage::HeartbeatSetAck { proposal, generation, without });
+    }
+
+    /// Activates a heartbeat set that the peer has accepted.
+    pub(crate) fn on_heartbeat_set_ack(
+        &mut self,
+        now: Now,
+        from: NodeId,
+        (proposal, generation): (u64, u64),
+        without: &[GroupId],
+    ) {
+        let given = self.heartbeats.outgoing.get_mut(&from);
+        let Some(given) = given.filter(|given| given.proposal == proposal && given.generation.is_none()) else {
+            return;
+        };
+        given.groups.retain(|member| !without.contains(&member.group));
+        given.generation = Some(generation);
+        given.heartbeat_at = now.instant;
+    }
+
+    /// Delivers a node heartbeat to every group in the heartbeat set, and acknowledges the heartbeat. If the heartbeat
+    /// is not valid for every group, the node drops the set instead.
+    pub(crate) fn on_node_heartbeat(
+        &mut self,
+        now: Now,
+        from: NodeId,
+        heartbeat: &NodeHeartbeat,
+        effects: &mut Effects,
+    ) {
+        if self.answer_read_round(now, from, heartbeat, effects) {
+            return;
+        }
+        // Before granting a lease longer than `lease_on_disk`, this node must fsync the new lease duration. A node
+        // heartbeat is answered without waiting for an fsync, so a leader can obtain such a lease only through its
+        // group's own heartbeat.
+        let leased = heartbeat.lease_nanos <= self.lease_on_disk.min(nanos(self.config.lease_limit));
+        let known = self.heartbeats.incoming.get(&from).is_some_and(|held| held.generation == heartbeat.generation);
+        let held = if known { self.heartbeats.incoming.remove(&from) } else { None };
+        let mut replicas = std::mem::take(&mut self.replicas);
+        let mut cx = self.context(now, effects);
+        let delivered = held.filter(|held| {
+            let fresh = (heartbeat.freshness_reply == held.asked.0).then_some(held.asked.1);
+            leased
+                && held.groups.iter().all(|member| {
+                    let fresh = fresh.filter(|_| heartbeat.except.binary_search(&member.group).is_err());
+                    let replica = replicas.get_mut(&member.group);
+                    replica.is_some_and(|replica| replica.on_node_heartbeat(from, member, heartbeat, fresh, &mut cx))
+                })
+        });
+        self.replicas = replicas;
+        self.touch_idle(delivered.iter().flat_map(|held| &held.groups));
+        let (generation, sent_at, lease_nanos) = (heartbeat.generation, heartbeat.sent_at, heartbeat.lease_nanos);
+        let answer = match delivered {
+            Some(mut held) => {
+                if heartbeat.freshness_reply == held.asked.0 {
+                    held.asked = self.heartbeats.next_freshness_request(&self.record, now.instant);
+                }
+                let freshness_request = held.asked.0;
+                held.checked_at = Some(now.instant);
+                self.heartbeats.incoming.insert(from, held);
+                PeerMessage::NodeHeartbeatAck { generation, sent_at, lease_nanos, freshness_request }
+            }
+            None => PeerMessage::HeartbeatSetDropped { generation },
+        };
+        send_to_peer(effects, from, answer);
+    }
+
+    /// Delivers the acknowledgement of a node heartbeat to the leader of every group in the heartbeat set.
+    pub(crate) fn on_node_heartbeat_ack(
+        &mut self,
+        now: Now,
+        from: NodeId,
+        ack: &NodeHeartbeatAck,
+        effects: &mut Effects,
+    ) {
+        let known = self.heartbeats.outgoing.get(&from).is_some_and(|given| given.generation == Some(ack.generation));
+        if !known {
+            return;
+        }
+        if is_read_round(ack.sent_at) {
+            self.on_read_round_ack(now, from, ack.sent_at, effects);
+            if !planted::on(Bug::ReadRoundConfirmsAll) {
+                return;
+            }
+        }
+        let Some(mut given) = self.heartbeats.outgoing.remove(&from) else { return };
+        given.echoed = ack.sent_at;
+        if given.freshness_request != ack.freshness_request {
+            (given.freshness_request, given.asked_at) = (ack.freshness_request, now.instant);
+        }
+        let mut replicas = std::mem::take(&mut self.replicas);
+        let mut cx = self.context(now, effects);
+        for member in &given.groups {
+            if let Some(replica) = replicas.get_mut(&member.group) {
+                replica.if_leading(|leading| leading.on_node_heartbeat_ack(from, member, ack, &mut cx));
+            }
+        }
+        self.replicas = replicas;
+        self.touch_idle(given.groups.iter());
+        self.heartbeats.outgoing.insert(from, given);
+    }
+
+    /// Marks the groups that have become idle, so that the core's next flush persists their decided slots.
+    fn touch_idle<'a>(&mut self, member: impl Iterator<Item = &'a HeartbeatGroup>) {
+        let is_idle = |member: &&HeartbeatGroup| {
+            self.replicas.get(&member.group).is_some_and(|replica| replica.state.became_idle)
+        };
+        let resting: Vec<GroupId> = member.filter(is_idle).map(|member| member.group).collect();
+        self.touched.extend(resting);
+    }
+
+    /// Discards a heartbeat set that the peer has dropped.
+    pub(crate) fn on_heartbeat_set_dropped(&mut self, from: NodeId, generation: u64) {
+        if self.heartbeats.outgoing.get(&from).is_some_and(|given| given.generation == Some(generation)) {
+            self.heartbeats.outgoing.remove(&from);
+        }
+    }
+}
+
+impl Heartbeats {
+    /// Returns a number that is unique for this node, even across restarts.
+    fn number(&mut self, record: &NodeRecord) -> u64 {
+        self.numbers += 1;
+        record.numbers_after() + self.numbers
+    }
+
+    fn next_freshness_request(&mut self, record: &NodeRecord, now: Instant) -> (u64, Instant) {
+        (self.number(record), now)
+    }
+
+    fn send_due(&mut self, replicas: &mut BTreeMap<GroupId, Box<Replica>>, cx: &mut Context<'_>) {
+        let (now, sent_at) = (cx.now.instant, periodic_send_time(cx.now.instant));
+        if cx.disk_stalled {
+            self.outgoing.clear();
+        }
+        let due = |given: &OutgoingSet| given.generation.is_some() && given.heartbeat_at <= now;
+        let nodes: Vec<NodeId> = self.outgoing.iter().filter(|(_, given)| due(given)).map(|(node, _)| *node).collect();
+        for node in nodes {
+            let Some(given) = self.outgoing.get_mut(&node) else { continue };
+            let Some(generation) = given.generation else { continue };
+            let (freshness_reply, asked_at) = (given.freshness_reply(cx.config), given.asked_at);
+            let mut except = Vec::new();
+            let holds = given.groups.iter().all(|member| {
+                let Some(mut leading) = replicas.get_mut(&member.group).and_then(|replica| replica.leading()) else {
+                    return false;
+                };
+                if freshness_reply != 0 && !leading.is_peer_fresh(node, generation, asked_at, cx) {
+                    except.push(member.group);
+                }
+                leading.join_node_heartbeat(node, member, sent_at)
+            });
+            if holds {
+                given.heartbeat_at = now.after(cx.config.heartbeat);
+                let lease_nanos = if cx.config.read_mode == ReadMode::Lease { nanos(cx.config.lease) } else { 0 };
+                send_to_peer(
+                    cx.effects,
+                    node,
+                    PeerMessage::NodeHeartbeat { generation, sent_at, lease_nanos, freshness_reply, except },
+                );
+            } else {
+                self.outgoing.remove(&node);
+                self.scan_at = now;
+            }
+        }
+    }
+
+    /// Proposes a new heartbeat set to each peer for which the list of groups that can share a heartbeat has changed.
+    fn update_sets(&mut self, replicas: &BTreeMap<GroupId, Box<Replica>>, cx: &mut Context<'_>) {
+        if cx.disk_stalled {
+            self.outgoing.clear();
+            return;
+        }
+        let mut wanted: BTreeMap<NodeId, BTreeSet<HeartbeatGroup>> = BTreeMap::new();
+        for replica in replicas.values() {
+            let Some(leader) = replica.as_leader() else { continue };
+            for peer in leader.peers.values() {
+                let incarnation = peer.name.incarnation;
+                let member = HeartbeatGroup { group: replica.state.name.group, incarnation, ballot: leader.ballot };
+                let given = self.outgoing.get(&peer.name.node).is_some_and(|given| given.groups.contains(&member));
+                if given || leader.is_idle(&replica.state, peer, cx) {
+                    wanted.entry(peer.name.node).or_default().insert(member);
+                }
+            }
+        }
+        self.outgoing.retain(|node, _| wanted.get(node).is_some_and(|groups| groups.len() >= MIN_SET_SIZE));
+        for (node, groups) in wanted {
+            let known =
+                self.outgoing.get(&node).is_some_and(|given| given.generation.is_some() && given.groups == groups);
+            if known || groups.len() < MIN_SET_SIZE {
+                continue;
+            }
+            let proposal = self.number(cx.record);
+            let list = groups.iter().copied().collect();
+            let (now, none) = (cx.now.instant, Instant(0));
+            let given = OutgoingSet {
+                proposal,
+                generation: None,
+                groups,
+                heartbeat_at: now,
+                freshness_request: 0,
+                asked_at: none,
+                echoed: none,
+                reads: ReadRounds::default(),
+            };
+            self.outgoing.insert(node, given);
+            send_to_peer(cx.effects, node, PeerMessage::HeartbeatSet { proposal, groups: list });
+        }
+    }
+}
+
+fn send_to_peer(effects: &mut Effects, to: NodeId, message: PeerMessage) {
+    effects.messages.push(Outgoing { to, address: None, bulk: false, message });
+}
+
+impl Replica {
+    /// Returns true if this replica follows `from` in `member.ballot`, and has fsynced its promise of that ballot.
+    fn follows(&self, from: NodeId, member: &HeartbeatGroup) -> bool {
+        let Role::Follower(follower) = &self.role else { return false };
+        let leader = ReplicaName { node: from, incarnation: member.ballot.incarnation, ..self.state.name };
+        let durable = self.state.cursor.ballot == member.ballot && self.state.cursor.durable.is_some();
+        let named = self.state.name.incarnation == member.incarnation && member.ballot.node == from;
+        named && self.state.promised == member.ballot && durable && follower.leader == Some(leader)
+    }
+
+    /// Handles a node heartbeat like an empty `Accept`. If the heartbeat confirms that this replica is up to date,
+    /// `fresh` is the time at which this node asked for that confirmation. Returns false if the heartbeat is not valid
+    /// for this replica.
+    fn on_node_heartbeat(
+        &mut self,
+        from: NodeId,
+        member: &HeartbeatGroup,
+        heartbeat: &NodeHeartbeat,
+        fresh: Option<Instant>,
+        cx: &mut Context<'_>,
+    ) -> bool {
+        if self.state.tombstoned || !self.follows(from, member) {
+            return false;
+        }
+        let leader = ReplicaName { node: from, incarnation: member.ballot.incarnation, ..self.state.name };
+        self.follow(leader, cx);
+        if let Some(at) = fresh {
+            // The leader judged this replica to be up to date, based on the applied slot that the replica reported
+            // earlier. A restart since then could have lowered the applied slot. The data therefore counts as fresh
+            // only once all entries known to be decided are applied.
+            self.state.freshness.note(self.state.leader_decided.max(self.state.decided), at);
+            self.state.publish_freshness();
+            if planted::on(Bug::FreshBeforeReplay) {
+                self.state.read_gate.set_fresh(at);
+            }
+        }
+        self.state.note_idle(cx);
+        !self.state.grant_lease(member.ballot, heartbeat.sent_at, heartbeat.lease_nanos, cx)
+    }
+}
+
+impl Leading<'_> {
+    /// Returns true if a node heartbeat may replace this group's own heartbeat to `node`. In that case, also records
+    /// `sent_at` as the leader's latest send time.
+    fn join_node_heartbeat(&mut self, node: NodeId, member: &HeartbeatGroup, sent_at: Instant) -> bool {
+        let peer = self.leader.peers.get(&node).is_some_and(|peer| peer.name.incarnation == member.incarnation);
+        let leads = self.leader.ballot == member.ballot
+            && !self.is_busy_with(&[Activity::LeaderTransfer])
+            && self.leader.leases;
+        if leads && peer {
+            self.leader.last_sent_at = self.leader.last_sent_at.max(sent_at);
+        }
+        leads && peer
+    }
+
+    /// Returns true if the member has applied every acknowledged write ([`crate::paxos::freshness`]).
+    fn is_peer_fresh(&self, node: NodeId, generation: u64, asked_at: Instant, cx: &Context<'_>) -> bool {
+        let holds = self
+            .leader
+            .peers
+            .get(&node)
+            .is_some_and(|peer| peer.is_same_boot(generation) && peer.applied >= self.state.decided);
+        holds && self.can_confirm_freshness(asked_at, cx)
+    }
+
+    /// Treats the acknowledgement of a node heartbeat as an `Accepted` message that acknowledges no new slot.
+    fn on_node_heartbeat_ack(
+        &mut self,
+        from: NodeId,
+        member: &HeartbeatGroup,
+        ack: &NodeHeartbeatAck,
+        cx: &mut Context<'_>,
+    ) {
+        let name = ReplicaName { group: member.group, node: from, incarnation: member.incarnation };
+        if self.leader.ballot != member.ballot || self.leader.peers.get(&from).is_none_or(|peer| peer.name != name) {
+            return;
+        }
+        self.leader.record_reply(from, ack.sent_at, ack.lease_nanos, cx);
+        if let Some(peer) = self.leader.peers.get_mut(&from).filter(|peer| peer.is_same_boot(ack.generation)) {
+            peer.coalesced_until = cx.now.instant.after(suppression_time(cx.config));
+        }
+        // Do not postpone the leader's timer if the group has keys with a TTL, because expiry needs regular ticks.
+        let expires = self.state.report.as_ref().is_some_and(|report| report.next_expiry.is_some());
+        // Do not postpone the leader's timer if the group has unapplied entries, because ticks detect a hung state
+        // machine.
+        let decided = self.state.decided == self.state.cursor.through && self.state.applied >= self.state.applying;
+        let are_redundant =
+            self.leader.peers.values().all(|peer| peer.is_heartbeat_redundant(self.state.decided, cx.now.instant));
+        if are_redundant
+            && decided
+            && !expires
+            && self.leader.is_idle_except_reads(self.state)
+            && !self.leader.has_readers()
+        {
+            let until = self.leader.peers.values().map(|peer| peer.coalesced_until).min();
+            self.leader.heartbeat_at =
+                until.map_or(self.leader.heartbeat_at, |until| until.max(self.leader.heartbeat_at));
+        }
+        self.state.note_idle(cx);
+        self.renew_own_grant(cx);
+        self.publish_lease(cx);
+        if cx.config.read_mode == ReadMode::Quorum {
+            self.record_own_freshness(cx);
+        }
+    }
+}
+
+impl Peer {
+    fn holds_all(&self, decided: crate::types::Slot) -> bool {
+        self.through >= decided && self.next > decided && self.applied >= decided
+    }
+
+    /// Returns true if node heartbeats make the group's own heartbeat to this member redundant.
+    pub(crate) fn is_heartbeat_redundant(&self, decided: crate::types::Slot, now: Instant) -> bool {
+        now < self.coalesced_until && self.holds_all(decided)
+    }
+}
+
+impl Leader {
+    /// Returns true if the member needs nothing but heartbeats.
+    fn is_idle(&self, state: &ReplicaState, peer: &Peer, cx: &Context<'_>) -> bool {
+        let settled = self.is_idle_except_reads(state)
+            && !self.is_busy_with(state, &[Activity::Barrier])
+            && state.decided == state.cursor.through;
+        let answers = match cx.config.read_mode {
+            ReadMode::Lease => peer.granted_until > cx.now.instant,
+            ReadMode::Quorum => cx.now.instant.since(peer.replied_at) < suppression_time(cx.config),
+        };
+        settled && answers && peer.holds_all(state.decided)
+    }
+}

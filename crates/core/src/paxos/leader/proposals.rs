@@ -1,0 +1,200 @@
+//! Proposals: queues client commands with backpressure, batches them into entries, and bounds the pipeline.
+
+use super::{Activity, COMMAND_OVERHEAD, Leader, Leading};
+use crate::effects::{Refused, Reply};
+use crate::entry::{DiskSpace, Entry, EntryKind, MAX_ENTRY_BYTES};
+use crate::paxos::counting::Count;
+use crate::paxos::membership::{MembershipChange, Structural};
+use crate::planted::{self, Bug, OrBug};
+use crate::replica::Context;
+use crate::types::{RequestId, Slot};
+use bytes::{BufMut, Bytes, BytesMut};
+
+/// On a node with many replicas, the leader waits for a larger batch only if the last entry had at least this many
+/// commands.
+const MIN_LINGER_BATCH: usize = 8;
+
+/// With this many other replicas on the node, small entries are cheap, because groups share messages and fsyncs.
+const MIN_SHARING_REPLICAS: usize = 7;
+
+/// Bytes of an entry that are reserved for overhead.
+const ENTRY_MARGIN: usize = 64 << 10;
+
+/// The limit on the total bytes of undecided entries; a single entry may exceed it. In the next election, a voter's
+/// `Promise` message must fit these entries, and any undecided entries of an earlier leader, into one network frame.
+const MAX_UNDECIDED_BYTES: usize = MAX_ENTRY_BYTES - ENTRY_MARGIN;
+
+impl Leading<'_> {
+    /// Queues a client's command, or rejects it if the disks or the queue are full.
+    pub(crate) fn on_propose(&mut self, request: RequestId, command: Bytes, cx: &mut Context<'_>) {
+        if self.leader.disk_space < DiskSpace::Enough {
+            self.update_disk_space(cx);
+        }
+        if self.state.recovery.is_some() {
+            return cx.reply(request, Reply::Refused(Refused::NotLeader { leader: None }));
+        }
+        let bytes = self.leader.queue_bytes + command.len();
+        let refused = if !self.leader.disk_space.min(cx.disk_space).admits_command(&command) {
+            // If the followers have less disk space than the leader, request a heartbeat round. The leader learns only
+            // from their replies that they have free space again.
+            self.leader.rounds.wanted |= self.leader.disk_space < cx.disk_space;
+            Some(Refused::DiskFull)
+        } else if self.leader.queue.len() >= cx.config.queue_commands || bytes > cx.config.queue_bytes {
+            Some(Refused::Overloaded)
+        } else if command.len() > MAX_ENTRY_BYTES - ENTRY_MARGIN {
+            Some(Refused::Invalid("the command is larger than an entry".to_owned()))
+        } else {
+            None
+        };
+        match refused {
+            Some(refused) => cx.reply(request, Reply::Refused(refused)),
+            None => {
+                self.leader.queue_bytes = bytes;
+                self.leader.queue.push_back((request, command));
+            }
+        }
+    }
+
+    /// Proposes queued entries and commands, as far as the pipeline allows.
+    pub(super) fn propose_waiting(&mut self, cx: &mut Context<'_>) {
+        loop {
+            let in_flight = self.state.cursor.through.0 - self.state.decided.0;
+            self.leader.lingers_until = None;
+            let changes = self.leader.change.as_ref().is_some_and(MembershipChange::waits_for_decisions);
+            let closed = (self.is_busy_with(&[Activity::StructuralEntry]) || changes)
+                .or_bug(Bug::ProposesPastConfiguration, || false);
+            let window = if self.leader.has_large_advance(cx) { 1 } else { cx.config.pipeline_entries };
+            if closed || self.is_busy_with(&[Activity::LeaderTransfer]) || in_flight >= window {
+                return;
+            }
+            // Limit the bytes of undecided entries. In the next election, a voter sends all of them in one `Promise`
+            // message, which must fit into a network frame.
+            let undecided = self.state.log.bytes_above(self.state.decided);
+            let next = match self.leader.internal_queue.front() {
+                Some((EntryKind::Expire | EntryKind::TransferDecide, body)) => body.len(),
+                Some(_) => 0,
+                None => self.leader.next_batch_bytes(cx.config.entry_bytes),
+            };
+            if in_flight > 0 && undecided + next > MAX_UNDECIDED_BYTES && next > 0 {
+                return;
+            }
+            if let Some((kind, body)) = self.leader.internal_queue.pop_front() {
+                self.propose_internal(kind, body, cx);
+                continue;
+            }
+            // While entries are in flight, wait for a batch as large as the last one, because each entry costs messages
+            // and an fsync. Skip the wait if the last batch was small and the node hosts many groups, because those
+            // groups share messages and fsyncs.
+            let alone = cx.local_replicas.len() < MIN_SHARING_REPLICAS || self.leader.last_batch >= MIN_LINGER_BATCH;
+            let small = alone
+                && self.leader.queue.len() < self.leader.last_batch
+                && self.leader.queue_bytes < cx.config.entry_bytes;
+            if self.leader.queue.is_empty() || in_flight > 0 && small {
+                return;
+            }
+            if small
+                && self.leader.last_batch >= MIN_LINGER_BATCH
+                && cx.now.instant < self.leader.batched_at.after(cx.config.linger)
+            {
+                self.leader.lingers_until = Some(self.leader.batched_at.after(cx.config.linger));
+                return;
+            }
+            let (body, waiting) = self.leader.take_batch(cx.config.entry_bytes);
+            self.leader.last_batch = waiting.len();
+            self.leader.batched_at = cx.now.instant;
+            self.propose(EntryKind::Commands, body, waiting, cx);
+        }
+    }
+
+    /// Proposes an entry other than client commands. If the entry changes the key range, first closes the read gate,
+    /// which stops lease reads on other threads.
+    fn propose_internal(&mut self, kind: EntryKind, body: Bytes, cx: &mut Context<'_>) {
+        let withdraws = kind
+            .is_structural()
+            .or_bug(Bug::GateOpenWhileMoving, || false)
+            .or_bug(Bug::GateOpenWhileSealing, || kind.is_structural() && kind != EntryKind::TransferPrepare);
+        if withdraws {
+            self.state.read_gate.revoke();
+        }
+        let slot = self.propose(kind, body, Vec::new(), cx);
+        if withdraws {
+            self.leader.structural = Some(Structural { slot, adopted: false, members: false });
+        }
+        if kind == EntryKind::Correct {
+            self.leader.count = Count::Proposed(slot);
+        }
+    }
+
+    /// Appends a new entry to the leader's own log, and returns its slot.
+    pub(crate) fn propose(
+        &mut self,
+        kind: EntryKind,
+        body: Bytes,
+        waiting: Vec<RequestId>,
+        cx: &mut Context<'_>,
+    ) -> Slot {
+        let slot = self.state.cursor.through.next();
+        let clock = self.leader.clock(slot, self.state.decided < self.state.cursor.through, cx);
+        let ballot = self.leader.ballot;
+        if !waiting.is_empty() {
+            if planted::on(Bug::ReplyBeforeDecided) {
+                for request in &waiting {
+                    cx.effects.replies.push((*request, Reply::Done));
+                }
+            }
+            self.leader.waiting.insert(slot, waiting);
+        }
+        self.state.append(ballot, slot, vec![Entry { kind, clock, body }], cx);
+        slot
+    }
+
+    /// Raises the group's feature level once all members, and all nodes that could become members, support a higher
+    /// level.
+    pub(super) fn propose_level(&mut self, cx: &mut Context<'_>) {
+        let Some(report) = &self.state.report else { return };
+        let level = report.feature_level;
+        let least = self.leader.peers.values().map(|peer| peer.level).min().unwrap_or(cx.config.feature_level);
+        let least = least.min(cx.config.feature_level).min(cx.cluster_level);
+        if least <= level {
+            self.leader.level_proposed = false;
+        } else if !self.leader.level_proposed
+            && !self.is_busy_with(&[Activity::StructuralEntry, Activity::MembershipChange])
+        {
+            // The `FeatureLevel` entry need not wait for a leadership transfer, an unsafe recovery or other work that
+            // is not checked above. Only adding a member could lower the level that all members support. A recovery may
+            // even need the higher level.
+            self.leader.level_proposed = true;
+            self.leader.queue_internal(EntryKind::FeatureLevel, crate::codec::Encode::to_bytes(&least));
+        }
+    }
+}
+
+impl Leader {
+    /// Estimates the size of the next entry of commands.
+    fn next_batch_bytes(&self, limit: usize) -> usize {
+        let first = self.queue.front().map_or(0, |(_, command)| command.len());
+        first.max(self.queue_bytes.min(limit))
+    }
+
+    /// Dequeues the commands that fit into one entry. The body is a count followed by length-prefixed commands.
+    fn take_batch(&mut self, limit: usize) -> (Bytes, Vec<RequestId>) {
+        let mut size = COMMAND_OVERHEAD;
+        let mut count = 0;
+        for (_, command) in &self.queue {
+            if count > 0 && size + command.len() + COMMAND_OVERHEAD > limit {
+                break;
+            }
+            size += command.len() + COMMAND_OVERHEAD;
+            count += 1;
+        }
+        let mut body = BytesMut::with_capacity(size);
+        let mut waiting = Vec::with_capacity(count);
+        body.put_u32_le(u32::try_from(count).unwrap_or(u32::MAX));
+        for (request, command) in self.queue.drain(..count) {
+            self.queue_bytes -= command.len();
+            crate::codec::encode_bytes(&command, &mut body);
+            waiting.push(request);
+        }
+        (body.freeze(), waiting)
+    }
+}

@@ -1,0 +1,182 @@
+//! Rate limits for policies: damping and backoff per group, and an operation budget per node.
+
+use super::facts::Side;
+use super::settings::Settings;
+use crate::rng::Rng;
+use crate::time::Instant;
+use crate::types::NodeId;
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+/// A condition that must hold for a damping period before a policy acts on it.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Condition {
+    /// Gossip has no information about a member's node.
+    Missing(NodeId),
+    /// Several members are in the same zone.
+    ZoneShared,
+    /// The group has too many members.
+    Surplus,
+    /// The successor has too few members.
+    ThinSuccessor,
+    /// The group is too large or too busy.
+    Hot,
+    /// The group and its successor are below the merge thresholds.
+    Cold,
+    /// A neighbour has far more load.
+    Unequal(Side),
+    /// A member's node has more replicas or bytes than another node.
+    Uneven,
+    /// A node hosts no replica.
+    Idle,
+    /// This node leads more groups than another member's node.
+    TopHeavy,
+    /// Another member has a shorter round trip to a majority than the leader has.
+    DistantLeader,
+}
+
+/// The result of an operation that a policy started.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Outcome {
+    /// The operation succeeded.
+    Done,
+    /// A node rejected a new replica at once, because the node is already receiving too many new replicas.
+    Rejected,
+    /// The operation was abandoned.
+    Failed,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct DampingTimer {
+    since: Instant,
+    wait: Duration,
+}
+
+/// A leader's damping and backoff state for one group. It is not replicated, so a new leader restarts the timers.
+#[derive(Clone, Default, Debug)]
+pub struct Damping {
+    conditions: BTreeMap<Condition, DampingTimer>,
+    drawn_for: Option<(NodeId, Instant)>,
+    cool_down_since: Option<Instant>,
+    failures: u32,
+    retry_at: Instant,
+    repair_at: Instant,
+}
+
+impl Damping {
+    /// Records whether `condition` holds. Returns true once it has held for `min` plus a random jitter of up to 50 %.
+    pub(super) fn has_held(
+        &mut self,
+        condition: Condition,
+        holds: bool,
+        min: Duration,
+        now: Instant,
+        rng: &mut Rng,
+    ) -> bool {
+        if !holds {
+            self.conditions.remove(&condition);
+            return false;
+        }
+        let held = self
+            .conditions
+            .entry(condition)
+            .or_insert_with(|| DampingTimer { since: now, wait: rng.duration_between(min, min.saturating_mul(3) / 2) });
+        now.since(held.since) >= held.wait
+    }
+
+    /// A leader decides by a random draw whether to transfer leadership to `node`, and may draw only once per gossip
+    /// report about that node. This method records a draw for the report dated `reported_at`, and returns false if the
+    /// previous draw used the same report.
+    pub(super) fn is_first_draw(&mut self, node: NodeId, reported_at: Instant) -> bool {
+        self.drawn_for.replace((node, reported_at)) != Some((node, reported_at))
+    }
+
+    /// Drops the `Missing` timers of the nodes for which `keep` returns false.
+    pub(super) fn keep_missing(&mut self, keep: impl Fn(NodeId) -> bool) {
+        self.conditions
+            .retain(|condition, _| if let Condition::Missing(node) = condition { keep(*node) } else { true });
+    }
+
+    pub(super) fn forget_conditions(&mut self) {
+        self.conditions.retain(|condition, _| matches!(condition, Condition::Missing(_)));
+    }
+
+    /// Records that a policy or an operator has started an operation on the group.
+    pub fn started(&mut self) {
+        self.forget_conditions();
+    }
+
+    /// Records that an operation on the group ended at `now`, which starts the cool-down.
+    ///
+    /// A failure causes exponential backoff with jitter, so that two neighbouring groups whose operations conflicted do
+    /// not collide again. If a node rejected a new replica, the backoff does not increase, because the next attempt
+    /// picks another node.
+    pub fn ended(&mut self, outcome: Outcome, settings: &Settings, now: Instant, rng: &mut Rng) {
+        let wait = match outcome {
+            Outcome::Done => {
+                self.cool_down_since = Some(now);
+                self.failures = 0;
+                Duration::ZERO
+            }
+            Outcome::Rejected => {
+                self.cool_down_since = Some(now);
+                settings.retry
+            }
+            Outcome::Failed => {
+                self.cool_down_since = Some(now);
+                let factor = 1_u32.checked_shl(self.failures).unwrap_or(u32::MAX);
+                self.failures = self.failures.saturating_add(1);
+                settings.retry.saturating_mul(factor).min(settings.retry_limit)
+            }
+        };
+        self.retry_at = now.after(rng.duration_between(wait / 2, wait));
+        self.repair_at = self.retry_at.min(now.after(settings.retry));
+    }
+
+    /// Returns true if a repair may start. Repairs wait at most [`Settings::retry`], however many operations failed.
+    #[must_use]
+    pub fn may_repair(&self, now: Instant) -> bool {
+        now >= self.repair_at
+    }
+
+    /// Returns true if the backoff after the last failure has passed.
+    #[must_use]
+    pub fn may_try(&self, now: Instant) -> bool {
+        now >= self.retry_at
+    }
+
+    /// Returns true during the cool-down after an operation.
+    #[must_use]
+    pub fn is_cooling_down(&self, settings: &Settings, now: Instant) -> bool {
+        self.cool_down_since.is_some_and(|since| now.since(since) < settings.cool_down)
+    }
+}
+
+/// Limits how many operations the leaders on one node may start within a sliding time window.
+#[derive(Clone, Default, Debug)]
+pub struct Budget {
+    started: VecDeque<Instant>,
+}
+
+impl Budget {
+    /// Returns true if another operation may start. Half of the budget is reserved for repairs.
+    #[must_use]
+    pub fn allows(&self, settings: &Settings, now: Instant, is_repair: bool) -> bool {
+        self.left(settings, now, is_repair) > 0
+    }
+
+    /// Returns the number of operations that may still start.
+    pub(super) fn left(&self, settings: &Settings, now: Instant, is_repair: bool) -> usize {
+        let recent = self.started.iter().filter(|at| now.since(**at) < settings.budget_window).count();
+        let limit = settings.operations_per_node;
+        if is_repair { limit } else { limit.div_ceil(2) }.saturating_sub(recent)
+    }
+
+    /// Charges one operation to the budget.
+    pub fn take(&mut self, settings: &Settings, now: Instant) {
+        while self.started.front().is_some_and(|at| now.since(*at) >= settings.budget_window) {
+            self.started.pop_front();
+        }
+        self.started.push_back(now);
+    }
+}

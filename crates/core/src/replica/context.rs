@@ -1,0 +1,78 @@
+//! The parts of the node that a replica may use while it handles an input.
+
+use super::Replica;
+use crate::config::Config;
+use crate::durable::{NodeRecord, Tombstones, Write};
+use crate::effects::{Effects, Reply};
+use crate::entry::DiskSpace;
+use crate::heartbeats::Heartbeats;
+use crate::ops::neighbour_probes::Probing;
+use crate::rng::Rng;
+use crate::time::Now;
+use crate::types::{FeatureLevel, GroupId, ReplicaName, RequestId, WriteId};
+use std::collections::BTreeMap;
+
+/// The minimum size of a replica's cache of applied entries, in bytes, however many replicas share the node.
+const MIN_LOG_CACHE_BYTES: usize = 64 << 10;
+
+/// The node's resources, which a replica borrows while it handles one event.
+pub(crate) struct Context<'a> {
+    pub(crate) now: Now,
+    pub(crate) config: &'a Config,
+    pub(crate) effects: &'a mut Effects,
+    pub(crate) rng: &'a mut Rng,
+    /// The id of the log batch that will hold the writes made while handling the current input. The batch is fsynced as
+    /// a whole.
+    pub(crate) write: WriteId,
+    /// True if an fsync has been outstanding for longer than [`Config::disk_stall`].
+    pub(crate) disk_stalled: bool,
+    /// The free space of this node's disk.
+    pub(crate) disk_space: DiskSpace,
+    /// True if disk space is low. Logs then retain few entries for lagging members.
+    pub(crate) low_disk_space: bool,
+    /// The number of reserved bytes that this node's replicas have used. The reserve is space set aside for essential
+    /// log writes on a full disk.
+    pub(crate) reserve_used: &'a mut usize,
+    pub(crate) record: &'a mut NodeRecord,
+    /// The duration of the longest lease that this node has granted to any leader, as recorded on disk, in nanoseconds.
+    pub(crate) lease_on_disk: u64,
+    /// The highest feature level that all known nodes support.
+    pub(crate) cluster_level: FeatureLevel,
+    /// The other replicas of this node.
+    pub(crate) local_replicas: &'a BTreeMap<GroupId, Box<Replica>>,
+    /// The tombstones of this node's deleted replicas.
+    pub(crate) tombstones: &'a Tombstones,
+    /// Replicas that the node must create once the current event is handled. Each is paired with a peer that can supply
+    /// the new replica's state.
+    pub(crate) invitations: &'a mut Vec<(ReplicaName, ReplicaName)>,
+    /// The node's settings and counters for neighbour probes.
+    pub(crate) probing: &'a mut Probing,
+    /// The node's state for coalesced heartbeats.
+    pub(crate) heartbeats: &'a mut Heartbeats,
+}
+
+impl Context<'_> {
+    /// Adds a write to the current log batch, and returns the batch's id.
+    pub(crate) fn write(&mut self, write: Write) -> WriteId {
+        self.effects.writes.push(write);
+        self.write
+    }
+
+    /// Returns one replica's share of the node's cache of applied entries, in bytes.
+    pub(crate) fn log_memory(&self) -> usize {
+        let all = self.config.log_memory_bytes;
+        (all / (self.local_replicas.len() + 1)).max(all.min(MIN_LOG_CACHE_BYTES))
+    }
+
+    pub(crate) fn reply(&mut self, request: RequestId, reply: Reply) {
+        self.effects.replies.push((request, reply));
+    }
+
+    /// Sends `reply` if a client request is waiting for it. `request` is `None` if the operation was started by another
+    /// group's leader.
+    pub(crate) fn reply_to(&mut self, request: Option<RequestId>, reply: Reply) {
+        if let Some(request) = request {
+            self.reply(request, reply);
+        }
+    }
+}

@@ -1,0 +1,255 @@
+//! Renders the results as Markdown. Measurements from invalid stages are never printed.
+
+use std::collections::BTreeSet;
+
+use scatter_figure::document::Section;
+use scatter_figure::with_commas;
+
+use super::analysis::{self, ratio};
+use super::plots::Plot;
+use super::results::{Case, GROWTH, Generator, Load, Part, Results, Run, Stage, name};
+
+const NONE: &str = "–";
+
+pub(super) fn markdown(results: &Results, plots: &[Plot]) -> String {
+    let images =
+        plots.iter().map(|plot| format!("\n![{}]({})\n", plot.description, Section { name: plot.name }.figure()));
+    let tables = [growth, holds, hot, scenarios].map(|table| table(results));
+    [provenance(results)].into_iter().chain(images).chain(tables).chain([invalid(results)]).collect()
+}
+
+fn provenance(results: &Results) -> String {
+    let (mut machines, mut commands, mut settings) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
+    for run in &results.runs {
+        let facts = &run.facts;
+        machines.insert(format!("- Host: {}, {}.\n", facts.machine, facts.file_system));
+        machines.extend(facts.etcd.iter().map(|etcd| format!("- Peer: {etcd}.\n")));
+        commands.insert(format!("- {}, commit {}: `{}`\n", facts.date, facts.commit, facts.command));
+        if !run.settings.is_empty() {
+            settings.insert(format!(
+                "- Node settings in `{}`: `{}`.\n",
+                name(run.case.part),
+                run.settings.join("`, `")
+            ));
+        }
+    }
+    machines.into_iter().chain(commands).chain(settings).collect()
+}
+
+/// Returns a table with a heading, or nothing if it has no rows. Columns are separated by ` | `.
+fn table(title: &str, columns: &str, rows: impl IntoIterator<Item = Vec<String>>) -> String {
+    let rows: String = rows.into_iter().map(|row| format!("| {} |\n", row.join(" | "))).collect();
+    if rows.is_empty() {
+        return rows;
+    }
+    let rule = " ---: |".repeat(columns.matches(" | ").count());
+    format!("\n### {title}\n\n| {columns} |\n| --- |{rule}\n{rows}")
+}
+
+fn cell(value: Option<f64>, show: impl Fn(f64) -> String) -> String {
+    value.filter(|value| value.is_finite()).map_or_else(|| NONE.to_owned(), show)
+}
+
+fn rate(value: Option<f64>) -> String {
+    cell(value, with_commas)
+}
+
+fn times(value: Option<f64>) -> String {
+    cell(value, |value| format!("{value:.2}"))
+}
+
+fn percent(value: Option<f64>) -> String {
+    cell(value, |value| format!("{:.0} %", value * 100.0))
+}
+
+fn time(value: Option<f64>) -> String {
+    cell(value, |value| format!("{value:.0} s"))
+}
+
+/// Returns `value` if the stage is valid.
+fn valid(stage: &Stage, value: f64) -> Option<f64> {
+    stage.rate().map(|_| value)
+}
+
+fn final_rate(stage: &Stage) -> String {
+    match stage.rate() {
+        None => "invalid".to_owned(),
+        Some(value) if stage.settled => with_commas(value),
+        Some(value) => format!("{} (not steady)", with_commas(value)),
+    }
+}
+
+fn describe(load: Load) -> String {
+    format!("{}, quota {} %, {} connections", load.work.title(), load.quota, with_commas(load.connections.into()))
+}
+
+fn describe_growth(run: &Run) -> String {
+    let generator = if run.case.load.generator == Generator::Gateway { ", gateway" } else { "" };
+    format!("{}{generator}, {}", describe(run.case.load), name(run.case.part))
+}
+
+fn read_back(run: &Run) -> String {
+    run.read_back.map_or_else(|| NONE.to_owned(), |read| format!("{} of {}", read.wrong, with_commas(read.keys as f64)))
+}
+
+fn growth(results: &Results) -> String {
+    let mut rows = Vec::new();
+    for run in results.of(&GROWTH) {
+        for (index, stage) in run.steps().iter().enumerate() {
+            let against = |part| ratio(stage.rate(), results.rate(Case { part, nodes: stage.nodes(), ..run.case }));
+            let previous = run.steps()[..index].last();
+            rows.push(vec![
+                if index == 0 { describe_growth(run) } else { String::new() },
+                stage.nodes().to_string(),
+                final_rate(stage),
+                times(ratio(stage.rate(), run.stages[0].rate())),
+                percent(against(Part::Control)),
+                times(against(Part::Etcd)),
+                stage.groups().to_string(),
+                time(previous.and(stage.rate()).and(stage.time_to_90_percent())),
+                percent(ratio(valid(stage, stage.worst_rate()), previous.and_then(Stage::rate))),
+                analysis::failed(&stage.samples).to_string(),
+            ]);
+        }
+    }
+    let columns = "load | nodes | ops/s | speed-up | vs. control | vs. etcd | groups | ramp-up | worst 15 s | failed";
+    table("Rate by node count", columns, rows)
+}
+
+fn holds(results: &Results) -> String {
+    let row = |run: &Run| {
+        let hold = run.hold()?;
+        Some(vec![
+            describe_growth(run),
+            hold.nodes().to_string(),
+            time(Some(analysis::seconds(&hold.samples))),
+            final_rate(hold),
+            rate(valid(hold, analysis::moves(&hold.samples).total() as f64)),
+            times(valid(hold, hold.imbalance())),
+            analysis::failed(&hold.samples).to_string(),
+            read_back(run),
+        ])
+    };
+    let columns = "load | nodes | duration | ops/s | moves | imbalance | failed | wrong on read-back";
+    table("Stability after growth", columns, results.of(&GROWTH).filter_map(row))
+}
+
+fn hot(results: &Results) -> String {
+    let row = |run: &Run| {
+        let stage = run.stages.last()?;
+        Some(vec![
+            describe(run.case.load),
+            run.case.nodes.to_string(),
+            run.case.load.clients.to_string(),
+            final_rate(stage),
+            run.failed().to_string(),
+        ])
+    };
+    let columns = "load | voters | clients | ops/s | failed";
+    table("One hot key", columns, results.of(&[Part::Hot]).filter_map(row))
+}
+
+fn scenarios(results: &Results) -> String {
+    let row = |run: &Run| {
+        let title = match run.case.part {
+            Part::Unequal => "one node has half the quota",
+            Part::Requota => "one node's quota is halved under load",
+            Part::Mixed => "one node and the gateway run an earlier release",
+            Part::OneKey => "all load is on one key",
+            Part::Stop => "the load stops",
+            Part::Steps | Part::Direct | Part::Control | Part::Etcd | Part::Hot => return None,
+        };
+        let each = |show: fn(&Stage) -> String| run.steps().iter().map(show).collect::<Vec<_>>().join(" → ");
+        let hold = run.hold().filter(|_| run.problem().is_none());
+        Some(vec![
+            title.to_owned(),
+            each(final_rate),
+            each(|stage| stage.groups().to_string()),
+            time(hold.map(|hold| analysis::seconds(&hold.samples))),
+            rate(hold.map(|hold| analysis::moves(&hold.samples).total() as f64)),
+            run.failed().to_string(),
+            read_back(run),
+        ])
+    };
+    let columns = "scenario | ops/s | groups | hold | moves during hold | failed | wrong on read-back";
+    table("Disturbances while three nodes grow to six", columns, results.runs.iter().filter_map(row))
+}
+
+fn invalid(results: &Results) -> String {
+    let rows = results.runs.iter().flat_map(|run| {
+        run.stages
+            .iter()
+            .filter_map(|stage| Some(vec![run.case.to_string(), stage.nodes().to_string(), stage.problem()?]))
+    });
+    table("Invalid measurements", "run | nodes | reason", rows)
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use super::*;
+    use crate::host::Provenance;
+    use crate::scale::analysis::tests::stage;
+    use crate::scale::results::{Phase, Work};
+
+    /// Returns a run of PUTs with one stage for each (nodes, rate).
+    pub(in crate::scale) fn run(part: Part, steps: &[(usize, u64)]) -> Run {
+        let load = Load {
+            work: Work::Put,
+            connections: 1_024,
+            quota: 10,
+            keys: 100,
+            generator: Generator::Gateway,
+            clients: 1,
+        };
+        let text = String::new;
+        let facts = Provenance {
+            command: text(),
+            date: text(),
+            commit: text(),
+            machine: text(),
+            file_system: text(),
+            synced_append_ms: (0.0, 0.0),
+            etcd: None,
+            load_average: text(),
+            load: text(),
+        };
+        Run {
+            case: Case { part, load, nodes: steps[steps.len() - 1].0 },
+            facts,
+            settings: Vec::new(),
+            stages: steps.iter().map(|(nodes, rate)| stage(Phase::Grow, *nodes, &[(20, *rate)])).collect(),
+            errors: std::collections::BTreeMap::new(),
+            read_back: None,
+        }
+    }
+
+    #[test]
+    fn separate_invocations_accumulate_and_the_latest_run_of_a_case_wins() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("results.json");
+        let runs = [
+            run(Part::Control, &[(9, 1)]),
+            run(Part::Direct, &[(3, 1_000), (9, 2_400)]),
+            run(Part::Etcd, &[(9, 100)]),
+            run(Part::Control, &[(9, 3_000)]),
+        ];
+        for run in runs {
+            let mut results = Results::load(Some(&path)).unwrap();
+            results.add(run);
+            results.save(&path).unwrap();
+        }
+        let text = markdown(&Results::load(Some(&path)).unwrap(), &[]);
+        assert!(text.contains("| 9 | 2,400 | 2.40 | 80 % | 24.00 |"), "{text}");
+        std::fs::write(&path, "[").unwrap();
+        assert!(Results::load(Some(&path)).is_err());
+    }
+
+    #[test]
+    fn an_invalid_stage_shows_its_reason_and_no_rate() {
+        let mut run = run(Part::Direct, &[(3, 1_000), (9, 2_400)]);
+        run.stages[1].samples.iter_mut().for_each(|sample| sample.idle = 0.0);
+        let text = markdown(&Results { runs: vec![run] }, &[]);
+        assert!(text.contains("| 9 | invalid | – |") && text.contains("the host was 0 % idle"), "{text}");
+        assert!(!text.contains("2,400") && !text.contains("2.40") && !text.contains("240 %"), "{text}");
+    }
+}

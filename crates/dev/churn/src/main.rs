@@ -1,0 +1,287 @@
+//! `scatter-churn`: tests a cluster of real processes for linearizability and availability under churn.
+//!
+//! Clients use the gateway while nodes are killed with SIGKILL and replaced by nodes with empty disks. Random admin
+//! operations split and merge groups, move boundaries, swap members and transfer leadership. The simulator's checker
+//! verifies the client histories continuously. After the churn, the ring must become stable, and every key is read once
+//! more.
+//!
+//! ```text
+//! fleet         kills and starts nodes
+//! member_reads  assigns zones, so that followers serve reads
+//! dead_voters   measures the time until dead voters are replaced
+//! admin_ops     runs admin operations
+//! client        sends reads, writes, deletes and conditional writes
+//! histories     records and checks the history of each key
+//! timeline      records availability, latency and cluster size over time
+//! report, plot  decide whether the run passed, and render the results
+//! external      runs only the clients and the checker, against an external cluster
+//! ```
+
+mod admin_ops;
+mod client;
+mod dead_voters;
+mod events;
+mod external;
+mod fleet;
+mod histories;
+mod interrupt;
+mod lifetime;
+mod member_reads;
+mod options;
+mod plot;
+mod report;
+mod ring;
+mod timeline;
+
+use admin_ops::AdminOps;
+use clap::Parser;
+use client::{Client, Shared};
+use events::Events;
+use fleet::Fleet;
+use histories::Histories;
+use options::{Command, Mode, Options, Replace};
+use report::Results;
+use scatter_figure::document::WriteError;
+use scatter_sim::random::Random;
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant};
+use timeline::Timeline;
+
+const PROGRAMS: [&str; 3] = ["scatter-node", "scatter-gateway", "scatter-admin"];
+const TICK: Duration = Duration::from_millis(50);
+const SAMPLE: Duration = Duration::from_secs(1);
+/// Number of samples between two progress lines.
+const SAMPLES_PER_PROGRESS_LINE: u64 = 10;
+
+/// A failure to start the run or to write its report.
+#[derive(Debug, thiserror::Error)]
+enum Error {
+    #[error("{0}")]
+    Options(&'static str),
+    #[error("{} does not exist; build it with `make churn`, or set --programs", .0.display())]
+    Program(PathBuf),
+    #[error("{}: {error}", path.display())]
+    Io { path: PathBuf, error: io::Error },
+    #[error("the documentation was not written: {0}")]
+    Documentation(#[from] WriteError),
+}
+
+fn main() -> ExitCode {
+    let command = Command::parse();
+    let outcome = match &command.judge {
+        Some(Mode::Judge(options)) => Ok(external::run(options)),
+        None => {
+            interrupt::listen();
+            run(&command.options)
+        }
+    };
+    match outcome {
+        Ok(true) => ExitCode::SUCCESS,
+        Ok(false) => ExitCode::FAILURE,
+        Err(error) => {
+            // Ignore a closed stderr.
+            let _ = writeln!(io::stderr(), "churn: {error}");
+            ExitCode::from(2)
+        }
+    }
+}
+
+/// Runs the churn and writes the reports. Returns true if the run passed.
+fn run(options: &Options) -> Result<bool, Error> {
+    if let Some(problem) = options.problem() {
+        return Err(Error::Options(problem));
+    }
+    scatter_e2e::programs::set_dir(programs(options)?);
+    let at = |path: &Path| {
+        let path = path.to_owned();
+        move |error| Error::Io { path, error }
+    };
+    std::fs::create_dir_all(&options.out).map_err(at(&options.out))?;
+    let path = options.out.join("events.log");
+    let events = Events::create(&path).map_err(at(&path))?;
+    let mut random = Random::new(options.seed);
+    let mut fleet = Fleet::start(options, &events, random.fork());
+    events.show(&format!("{} nodes are ready; their data and logs: {}", options.nodes, fleet.cluster.dir().display()));
+    if options.member_reads && options.group_size > 1 {
+        events.show("waiting until followers serve reads");
+        member_reads::wait_until_served(&fleet.cluster);
+    }
+    let results = churn(options, &events, &mut fleet, &mut random);
+    let failures = results.failures();
+    fleet.cluster.keep_dir(options.keep || !failures.is_empty());
+
+    let write = |name: &str, text: String| {
+        let path = options.out.join(name);
+        std::fs::write(&path, text).map_err(at(&path))
+    };
+    write("churn.json", format!("{:#}\n", report::json(options, &results)))?;
+    let figure = plot::draw(&results.stats);
+    write("churn.svg", figure.clone())?;
+    let mut text = report::table(options, &results);
+    for detail in results.details() {
+        text.push_str(&format!("\n{detail}\n"));
+    }
+    text.push_str(&format!("\nreport, plot and event log: {}\n", options.out.display()));
+    for failure in &failures {
+        text.push_str(&format!("FAILED: {failure}\n"));
+    }
+    if !failures.is_empty() {
+        text.push_str(&format!("data and logs of the processes: {}\n", fleet.cluster.dir().display()));
+    }
+    // Ignore a closed stdout, because the results are also in the output files.
+    let _ = write!(io::stdout(), "{text}");
+    // Do not publish an interrupted run, because the command shown with the results would not reproduce it.
+    if options.write && failures.is_empty() && !interrupt::requested() {
+        report::SECTION.write(&options.docs, &report::section(options, &results), &figure)?;
+    }
+    Ok(failures.is_empty())
+}
+
+/// Returns the directory with Scatter's binaries.
+fn programs(options: &Options) -> Result<PathBuf, Error> {
+    let own = || std::env::current_exe().ok()?.parent().map(Path::to_owned);
+    let folder = options.programs.clone().or_else(own).unwrap_or_default();
+    match PROGRAMS.iter().map(|name| folder.join(name)).find(|path| !path.is_file()) {
+        Some(missing) => Err(Error::Program(missing)),
+        None => Ok(folder),
+    }
+}
+
+/// Prepares the ring, runs the clients while killing nodes and performing admin operations, and collects the results.
+fn churn(options: &Options, events: &Events, fleet: &mut Fleet<'_>, random: &mut Random) -> Results {
+    let admin_ops = AdminOps::new(fleet.operator(), options, events);
+    admin_ops.prepare();
+    let shared = Shared {
+        histories: Histories::new(options.keys, options.turns_per_key, options.kept_keys),
+        timeline: Timeline::new(options.duration),
+        stop: AtomicBool::new(false),
+        gateways: vec![fleet.gateway()],
+        prefix: "churn".to_owned(),
+        timeout: None,
+        value_bytes: options.value_bytes,
+        pace: options.pace,
+        unexpected: Mutex::default(),
+    };
+    // The replacement of dead members uses a separate `AdminOps`, because it continues after the random operations
+    // stop.
+    let repairs = AdminOps::new(fleet.operator(), options, events);
+    let (seconds, stable_after) = std::thread::scope(|scope| {
+        // Stop the scoped threads even if this thread panics. Otherwise the scope would never end.
+        let _stop = Stop { shared: &shared, admin_ops: [&admin_ops, &repairs] };
+        for number in 0..options.clients {
+            let (shared, random) = (&shared, random.fork());
+            scope.spawn(move || Client::new(number, shared, random).run());
+        }
+        if options.replace == Replace::ByHand {
+            scope.spawn(|| repairs.replace_dead_members());
+        }
+        if !options.order_every.is_zero() {
+            let (admin_ops, timeline, random) = (&admin_ops, &shared.timeline, random.fork());
+            scope.spawn(move || admin_ops.run_random(random, timeline));
+        }
+        events.show("starting the clients and the churn");
+        let seconds = run_churn(options, events, fleet, &shared);
+        shared.stop.store(true, Ordering::Relaxed);
+        admin_ops.stop();
+        events.show("the churn is over");
+        (seconds, wait_until_stable(options, events, fleet, &shared.timeline))
+    });
+    events.show("reading every key once more");
+    let unread = client::read_everything(&shared, options.patience, || fleet.detect_exits());
+    fleet.detect_exits();
+    let mut tally = admin_ops.tally();
+    tally.extend(repairs.tally());
+    Results {
+        stats: shared.timeline.finish(),
+        seconds,
+        nodes: fleet.counts.clone(),
+        admin_ops: tally,
+        checks: shared.histories.checks(),
+        unexpected: shared.unexpected.into_inner().unwrap_or_else(PoisonError::into_inner),
+        stable_after,
+        unread,
+        member_reads: member_reads::served(fleet.gateway()),
+    }
+}
+
+/// A guard that stops the clients and the admin operations on drop.
+struct Stop<'a> {
+    shared: &'a Shared,
+    admin_ops: [&'a AdminOps<'a>; 2],
+}
+
+impl Drop for Stop<'_> {
+    fn drop(&mut self) {
+        self.shared.stop.store(true, Ordering::Relaxed);
+        self.admin_ops.iter().for_each(|admin_ops| admin_ops.stop());
+    }
+}
+
+/// Kills and starts nodes for the configured duration. Returns the elapsed seconds.
+fn run_churn(options: &Options, events: &Events, fleet: &mut Fleet<'_>, shared: &Shared) -> f64 {
+    let began = Instant::now();
+    let (mut next, mut samples) = (began, 0_u64);
+    fleet.schedule_kills();
+    while began.elapsed() < options.duration && !interrupt::requested() {
+        fleet.tick(&shared.timeline);
+        if Instant::now() >= next {
+            next += SAMPLE;
+            samples += 1;
+            shared.timeline.sample(fleet.len(), fleet.observe().map(|ring| ring.groups.len()));
+            if samples.is_multiple_of(SAMPLES_PER_PROGRESS_LINE) {
+                events.show(&progress(fleet, shared));
+            }
+        }
+        std::thread::sleep(TICK);
+    }
+    began.elapsed().as_secs_f64()
+}
+
+fn progress(fleet: &Fleet<'_>, shared: &Shared) -> String {
+    let checks = shared.histories.checks();
+    format!(
+        "{:.0} s: {} nodes, {} killed, {:.1} % recently answered, {} histories checked, {} violations",
+        shared.timeline.seconds(),
+        fleet.len(),
+        fleet.counts.kills,
+        shared.timeline.recent_percent(SAMPLES_PER_PROGRESS_LINE as usize),
+        checks.keys,
+        checks.violated
+    )
+}
+
+/// Waits until the ring is stable. Returns the elapsed seconds, or the remaining problem after a timeout.
+fn wait_until_stable(
+    options: &Options,
+    events: &Events,
+    fleet: &mut Fleet<'_>,
+    timeline: &Timeline,
+) -> Result<f64, String> {
+    let began = Instant::now();
+    loop {
+        // Cancel the scheduled kills in every iteration, because `tick` schedules a kill for each node that it starts.
+        fleet.cancel_kills();
+        fleet.tick(timeline);
+        let instability = match fleet.observe() {
+            _ if !fleet.is_complete() => Some("a node is not ready".to_owned()),
+            None => Some("the admin server does not return the ring".to_owned()),
+            Some(ring) => ring.instability(&events.alive(), options.group_size),
+        };
+        let seconds = began.elapsed().as_secs_f64();
+        match instability {
+            None => {
+                events.show(&format!("the ring is stable after {seconds:.1} s"));
+                return Ok(seconds);
+            }
+            Some(instability) if began.elapsed() > options.patience => {
+                events.show(&format!("the ring did not become stable: {instability}"));
+                return Err(instability);
+            }
+            Some(_) => std::thread::sleep(SAMPLE),
+        }
+    }
+}

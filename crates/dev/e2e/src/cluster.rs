@@ -1,0 +1,462 @@
+//! A cluster of real processes that keeps its data in a temporary directory.
+
+use crate::http::{self, Reply, Request, RequestError};
+use crate::ports::{self, Port};
+use crate::process::Process;
+use crate::{programs, wait};
+use serde_json::Value;
+use std::fmt::Write;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::process::{Command, ExitStatus, Stdio};
+use tempfile::TempDir;
+
+/// Default settings of test nodes. Small log segments keep the tests from spending their time on zero-filling files.
+const NODE_SETTINGS: [(&str, &str); 2] = [("storage.segment_bytes", "4194304"), ("storage.cache_bytes", "8388608")];
+
+/// Settings that disable all policies, so that only admin operations change the groups.
+pub const NO_POLICIES: [(&str, &str); 8] = [
+    ("policy.resilience", "false"),
+    ("policy.zones", "false"),
+    ("policy.split", "false"),
+    ("policy.merge", "false"),
+    ("policy.repartition", "false"),
+    ("policy.migrate", "false"),
+    ("policy.leaders", "false"),
+    ("policy.latency", "false"),
+];
+
+/// Settings that enable only the resilience policy, which replaces failed replicas, grows groups and drains nodes.
+pub const RESILIENCE_ONLY: [(&str, &str); 9] = [
+    // This delay gives a test time to restart a node. The policies run every two seconds, which is a quarter of this
+    // delay.
+    ("policy.replace_dead_after_ms", "8000"),
+    ("policy.resilience", "true"),
+    ("policy.zones", "false"),
+    ("policy.split", "false"),
+    ("policy.merge", "false"),
+    ("policy.repartition", "false"),
+    ("policy.migrate", "false"),
+    ("policy.leaders", "false"),
+    ("policy.latency", "false"),
+];
+
+/// Number of lines that a failed test prints from the end of each log.
+const LOG_TAIL_LINES: usize = 30;
+
+/// A node, gateway or admin server: its settings, and its process if it is running.
+#[derive(Debug)]
+pub struct Member {
+    /// Name used in file names and failure messages.
+    pub name: String,
+    /// HTTP listen address.
+    pub http: SocketAddr,
+    /// Peer listen address. Only nodes use it.
+    pub peer: SocketAddr,
+    /// Data directory. Only nodes use it.
+    pub data: PathBuf,
+    program: PathBuf,
+    settings: Vec<(String, String)>,
+    environment: Vec<(String, String)>,
+    log: PathBuf,
+    process: Option<Process>,
+    _ports: [Port; 2],
+}
+
+impl Member {
+    fn new(program: &'static str, name: &str, dir: &Path) -> Self {
+        let ports = [ports::reserve(), ports::reserve()];
+        let mut member = Self {
+            name: name.to_owned(),
+            http: ports[0].address,
+            peer: ports[1].address,
+            data: dir.join(name),
+            program: programs::path(program),
+            settings: Vec::new(),
+            environment: Vec::new(),
+            log: dir.join(format!("{name}.log")),
+            process: None,
+            _ports: ports,
+        };
+        // Reset the credentials, because an earlier cluster in this process may have used the same address.
+        http::set_default_credentials(member.http, http::Credentials::default());
+        member.set("http.listen", &member.http.to_string());
+        member
+    }
+
+    /// Changes a setting. Takes effect at the next start.
+    pub fn set(&mut self, key: &str, value: &str) {
+        self.settings.retain(|(known, _)| known != key);
+        self.settings.push((key.to_owned(), value.to_owned()));
+    }
+
+    /// Removes the settings whose keys start with one of `prefixes`. Takes effect at the next start.
+    pub fn unset(&mut self, prefixes: &[&str]) {
+        self.settings.retain(|(key, _)| !prefixes.iter().any(|prefix| key.starts_with(prefix)));
+    }
+
+    /// Replaces the executable. Takes effect at the next start.
+    pub fn set_executable(&mut self, program: PathBuf) {
+        self.program = program;
+    }
+
+    /// Sets an environment variable. Takes effect at the next start.
+    pub fn set_env(&mut self, name: &str, value: &str) {
+        self.environment.retain(|(known, _)| known != name);
+        self.environment.push((name.to_owned(), value.to_owned()));
+    }
+
+    /// Returns the command that starts the server.
+    #[must_use]
+    pub fn command(&self) -> Command {
+        let mut command = Command::new(&self.program);
+        for (key, value) in &self.settings {
+            command.arg("--set").arg(format!("{key}={value}"));
+        }
+        command.envs(self.environment.iter().map(|(name, value)| (name, value)));
+        command
+    }
+
+    /// Starts the server.
+    ///
+    /// # Panics
+    /// If the server is already running.
+    pub fn start(&mut self) {
+        assert!(self.process.is_none(), "{} is already running", self.name);
+        self.process = Some(Process::start(&self.name, self.command(), &self.log));
+    }
+
+    /// Starts the server with its standard error redirected away from the log file.
+    ///
+    /// # Panics
+    /// If the server is already running.
+    pub fn start_with_stderr(&mut self, stderr: Stdio) {
+        assert!(self.process.is_none(), "{} is already running", self.name);
+        self.process = Some(Process::start_with(&self.name, self.command(), &self.log, stderr));
+    }
+
+    /// Changes the path of the log file. Takes effect at the next start.
+    pub fn log_to(&mut self, log: PathBuf) {
+        self.log = log;
+    }
+
+    /// Returns the server's process.
+    ///
+    /// # Panics
+    /// If the server is not running.
+    pub fn process(&mut self) -> &mut Process {
+        self.process.as_mut().unwrap_or_else(|| panic!("{} is not running", self.name))
+    }
+
+    /// True if the test has started the server and has not stopped it.
+    #[must_use]
+    pub fn is_running(&self) -> bool {
+        self.process.is_some()
+    }
+
+    /// Kills the server with SIGKILL.
+    pub fn kill(&mut self) {
+        self.process().kill();
+        self.process = None;
+    }
+
+    /// Sends SIGTERM and waits for the server to exit.
+    pub fn terminate(&mut self) -> ExitStatus {
+        self.process().terminate();
+        self.wait()
+    }
+
+    /// Waits for the server to exit.
+    pub fn wait(&mut self) -> ExitStatus {
+        let status = self.process().wait();
+        self.process = None;
+        status
+    }
+
+    /// Kills the server and starts it again.
+    pub fn restart(&mut self) {
+        self.kill();
+        self.start();
+    }
+
+    /// Returns the server's output since its first start.
+    #[must_use]
+    pub fn output(&self) -> String {
+        String::from_utf8_lossy(&std::fs::read(&self.log).unwrap_or_default()).into_owned()
+    }
+
+    /// Waits until the log contains `text`. Lines can appear late, because a background thread writes the log.
+    pub fn wait_for_log(&self, text: &str) {
+        wait::until_true(&format!("{} logs \"{text}\"", self.name), || self.output().contains(text));
+    }
+
+    /// Waits until `/readyz` returns 200.
+    ///
+    /// # Panics
+    /// If the server exits or the wait times out.
+    pub fn wait_ready(&mut self) {
+        let description = format!("{} is ready", self.name);
+        wait::until_true(&description, || {
+            if let Some(status) = self.process().exit_status() {
+                panic!("{} exited unexpectedly: {status}\n{}", self.name, last_lines(&self.output()));
+            }
+            http::get(self.http, "/readyz").is_ok_and(|reply| reply.status == 200)
+        });
+    }
+
+    /// Returns the node's `/v1/status`, retrying until the node replies.
+    #[must_use]
+    pub fn status(&self) -> Value {
+        let description = format!("{} returns its status", self.name);
+        wait::until(&description, || self.try_status())
+    }
+
+    /// Returns the node's `/v1/status`, or `None` if the request fails.
+    #[must_use]
+    pub fn try_status(&self) -> Option<Value> {
+        let reply = Request { timeout: std::time::Duration::from_secs(2), ..Request::new("GET", "/v1/status") };
+        reply.call(self.http).ok().filter(|reply| reply.status == 200).map(|reply| reply.json())
+    }
+
+    /// Returns the node's ID.
+    ///
+    /// # Panics
+    /// If the status contains no ID.
+    #[must_use]
+    pub fn id(&self) -> String {
+        text(&self.status()["node"]["id"])
+    }
+
+    /// Returns the role of the node's first replica. The result is empty if the node is unreachable or has no replica.
+    #[must_use]
+    pub fn role(&self) -> String {
+        self.try_status()
+            .and_then(|status| status["replicas"][0]["role"].as_str().map(str::to_owned))
+            .unwrap_or_default()
+    }
+}
+
+/// A set of nodes with an optional gateway and admin server.
+#[derive(Debug)]
+pub struct Cluster {
+    /// The nodes.
+    pub nodes: Vec<Member>,
+    /// The gateway, if there is one.
+    pub gateway: Option<Member>,
+    /// The admin server, if there is one.
+    pub admin: Option<Member>,
+    dir: TempDir,
+    /// Number of nodes ever created, used to give each a unique name.
+    nodes_created: usize,
+}
+
+impl Cluster {
+    /// Bootstraps a cluster and waits until it is ready.
+    #[must_use]
+    pub fn start(node_count: usize) -> Self {
+        Self::start_with(node_count, &[])
+    }
+
+    /// Like [`Self::start`], with additional settings for every node.
+    #[must_use]
+    pub fn start_with(node_count: usize, settings: &[(&str, &str)]) -> Self {
+        let mut cluster = Self::prepare(node_count, settings);
+        cluster.start_nodes();
+        cluster.wait_ready();
+        cluster
+    }
+
+    /// Configures the initial members of a cluster without starting them.
+    ///
+    /// # Panics
+    /// If the temporary directory cannot be created.
+    #[must_use]
+    pub fn prepare(node_count: usize, settings: &[(&str, &str)]) -> Self {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let mut cluster = Self { nodes: Vec::new(), gateway: None, admin: None, dir, nodes_created: 0 };
+        for _ in 0..node_count {
+            cluster.push_node(settings);
+        }
+        let list = cluster.peers();
+        for node in &mut cluster.nodes {
+            node.set("cluster.founders", &list);
+        }
+        cluster
+    }
+
+    /// Configures a node that will join the cluster, without starting it. Returns the node's index.
+    pub fn push_node(&mut self, settings: &[(&str, &str)]) -> usize {
+        self.nodes_created += 1;
+        let mut node = Member::new("scatter-node", &format!("node-{}", self.nodes_created), self.dir.path());
+        for (key, value) in NODE_SETTINGS.iter().chain(settings) {
+            node.set(key, value);
+        }
+        node.set("node.data_dir", &node.data.display().to_string());
+        node.set("peer.listen", &node.peer.to_string());
+        node.set("cluster.seeds", &self.peers());
+        self.nodes.push(node);
+        self.nodes.len() - 1
+    }
+
+    /// Kills a node if it is running, and deletes its data but not its log output. The node's ports stay reserved until
+    /// the returned value is dropped.
+    pub fn remove_node(&mut self, index: usize) -> Member {
+        let mut node = self.nodes.remove(index);
+        if node.is_running() {
+            node.kill();
+        }
+        // The node may not have created its data directory yet.
+        let _ = std::fs::remove_dir_all(&node.data);
+        node
+    }
+
+    /// Returns the directory that holds all data and logs.
+    #[must_use]
+    pub fn dir(&self) -> &Path {
+        self.dir.path()
+    }
+
+    /// Sets whether the directory is kept for inspection after the cluster is dropped.
+    pub fn keep_dir(&mut self, keep: bool) {
+        self.dir.disable_cleanup(keep);
+    }
+
+    /// Starts a gateway and returns its address.
+    pub fn start_gateway(&mut self) -> SocketAddr {
+        let gateway = self.prepare_gateway();
+        gateway.start();
+        gateway.wait_ready();
+        gateway.http
+    }
+
+    /// Configures a gateway without starting it.
+    pub fn prepare_gateway(&mut self) -> &mut Member {
+        let seeds = self.peers();
+        let gateway = self.gateway.insert(Member::new("scatter-gateway", "gateway", self.dir.path()));
+        gateway.set("cluster.seeds", &seeds);
+        gateway
+    }
+
+    /// Starts the admin server and returns its address.
+    pub fn start_admin(&mut self) -> SocketAddr {
+        self.start_admin_with(&[])
+    }
+
+    /// Like [`Self::start_admin`], with additional settings.
+    pub fn start_admin_with(&mut self, settings: &[(&str, &str)]) -> SocketAddr {
+        let admin = self.prepare_admin();
+        for (key, value) in settings {
+            admin.set(key, value);
+        }
+        admin.start();
+        admin.wait_ready();
+        admin.http
+    }
+
+    /// Configures an admin server without starting it.
+    pub fn prepare_admin(&mut self) -> &mut Member {
+        let seeds = self.peers();
+        let admin = self.admin.insert(Member::new("scatter-admin", "admin", self.dir.path()));
+        // Disable the admin server's cache of the cluster's state, because tests query that state right after a change.
+        admin.set("admin.keep_ms", "0");
+        admin.set("cluster.seeds", &seeds);
+        admin
+    }
+
+    /// Returns the nodes' peer addresses as a comma-separated list.
+    #[must_use]
+    pub fn peers(&self) -> String {
+        peers(&self.nodes)
+    }
+
+    /// Returns the nodes' HTTP addresses.
+    #[must_use]
+    pub fn addresses(&self) -> Vec<SocketAddr> {
+        self.nodes.iter().map(|node| node.http).collect()
+    }
+
+    /// Starts every node.
+    pub fn start_nodes(&mut self) {
+        self.nodes.iter_mut().for_each(Member::start);
+    }
+
+    /// Waits until every running node is ready.
+    pub fn wait_ready(&mut self) {
+        self.nodes.iter_mut().filter(|node| node.is_running()).for_each(Member::wait_ready);
+    }
+
+    /// Like [`Self::leader`], but ignores the nodes whose indexes are in `without`.
+    #[must_use]
+    pub fn leader_without(&self, without: &[usize]) -> usize {
+        wait::until("a node is the leader", || {
+            let mut candidates =
+                self.nodes.iter().enumerate().filter(|(index, node)| node.is_running() && !without.contains(index));
+            candidates.find(|(_, node)| node.role() == "leader").map(|(index, _)| index)
+        })
+    }
+
+    /// Waits until a node reports that it is the leader, and returns its index.
+    #[must_use]
+    pub fn leader(&self) -> usize {
+        self.leader_without(&[])
+    }
+
+    /// Returns the ID and the sorted voter IDs of the cluster's only group, as reported by its leader.
+    #[must_use]
+    pub fn group(&self) -> (String, Vec<String>) {
+        let status = self.nodes[self.leader()].status();
+        let replica = &status["replicas"][0];
+        let members = replica["configuration"]["members"].as_array().cloned().unwrap_or_default();
+        let voters = members.iter().filter(|member| member["role"] == "voter");
+        let mut voters: Vec<String> = voters.map(|member| text(&member["node"])).collect();
+        voters.sort();
+        (text(&replica["group"]), voters)
+    }
+}
+
+fn peers(nodes: &[Member]) -> String {
+    let list: Vec<String> = nodes.iter().map(|node| node.peer.to_string()).collect();
+    list.join(",")
+}
+
+/// Writes a key, retrying until the write is acknowledged.
+pub fn put_with_retries(to: SocketAddr, key: &str, value: &[u8]) -> Reply {
+    wait::until(&format!("a write of {key} through {to}"), || {
+        http::put(to, key, value).ok().filter(|reply| matches!(reply.status, 200 | 201))
+    })
+}
+
+/// Reads a key, retrying until the read succeeds. Returns `None` if the key does not exist.
+pub fn get_with_retries(from: SocketAddr, key: &str) -> Option<Vec<u8>> {
+    wait::until(&format!("a read of {key} through {from}"), || match http::get(from, &format!("/v1/kv/{key}")) {
+        Ok(reply) if reply.status == 200 => Some(Some(reply.body)),
+        Ok(reply) if reply.status == 404 => Some(None),
+        Ok(_) | Err(RequestError::NotSent(_) | RequestError::Lost(_)) => None,
+    })
+}
+
+/// Returns the contents of a JSON string.
+///
+/// # Panics
+/// If the value is not a string.
+#[must_use]
+pub fn text(value: &Value) -> String {
+    value.as_str().unwrap_or_else(|| panic!("not a string: {value}")).to_owned()
+}
+
+fn last_lines(log: &str) -> String {
+    let lines: Vec<&str> = log.lines().collect();
+    lines[lines.len().saturating_sub(LOG_TAIL_LINES)..].join("\n")
+}
+
+impl Drop for Cluster {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            let mut report = String::new();
+            for member in self.nodes.iter().chain(&self.gateway).chain(&self.admin) {
+                let _ = writeln!(report, "--- {} at {}\n{}", member.name, member.http, last_lines(&member.output()));
+            }
+            eprintln!("{report}");
+        }
+    }
+}

@@ -1,0 +1,182 @@
+//! `scatterctl doctor`, `drain` and `dev` against real processes.
+
+use scatter_e2e::cluster::{Cluster, RESILIENCE_ONLY, get_with_retries, put_with_retries};
+use scatter_e2e::operator::Operator;
+use scatter_e2e::ports::{self, Port};
+use scatter_e2e::process::Process;
+use scatter_e2e::{http, programs, wait};
+use serde_json::Value;
+use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::path::Path;
+use std::process::{Command, Output};
+use std::time::{Duration, Instant};
+
+fn scatterctl(admin: SocketAddr, line: &[&str]) -> Output {
+    let mut command = Command::new(programs::path("scatterctl"));
+    command.args(line).arg("--admin").arg(format!("http://{admin}")).output().expect("the program starts")
+}
+
+/// Returns the kinds of problems that `scatterctl doctor` finds. Ignores `disk_low`, which depends on the test host.
+fn problem_kinds(admin: SocketAddr) -> Vec<String> {
+    let run = scatterctl(admin, &["doctor", "-o", "json"]);
+    let found: Value = serde_json::from_slice(&run.stdout).unwrap_or_else(|error| panic!("{error}: {run:?}"));
+    let findings = found["findings"].as_array().expect("a list");
+    assert_eq!(run.status.code(), Some(i32::from(!findings.is_empty())), "{run:?}");
+    let kinds = findings.iter().map(|finding| finding["kind"].as_str().expect("a kind").to_owned());
+    kinds.filter(|kind| kind != "disk_low").collect()
+}
+
+#[test]
+fn doctor_reports_dead_and_unready_nodes() {
+    let mut cluster = Cluster::start(3);
+    let admin = cluster.start_admin();
+    wait::until_true("doctor reports no problems", || problem_kinds(admin).is_empty());
+    let lost = cluster.nodes[2].id();
+    cluster.nodes[2].kill();
+    wait::until_true("doctor reports the dead node", || problem_kinds(admin).iter().any(|kind| kind == "dead_node"));
+    let report = String::from_utf8_lossy(&scatterctl(admin, &["doctor"]).stdout).into_owned();
+    assert!(report.contains(&format!("scatterctl --admin http://{admin} remove-node {lost}")), "{report}");
+    cluster.nodes[1].kill();
+    wait::until_true("the last node is not ready", || problem_kinds(admin).iter().any(|kind| kind == "not_ready"));
+    cluster.nodes[1].start();
+    cluster.nodes[2].start();
+    wait::until_true("doctor reports no problems again", || problem_kinds(admin).is_empty());
+    cluster.admin.as_mut().expect("the server was started").kill();
+    assert_eq!(problem_kinds(admin), ["no_admin"]);
+}
+
+#[test]
+fn drained_and_stopped_node_is_unlisted() {
+    let mut cluster = Cluster::start_with(3, &RESILIENCE_ONLY);
+    let operator = Operator { admin: cluster.start_admin() };
+    let spare = cluster.push_node(&RESILIENCE_ONLY);
+    cluster.nodes[spare].start();
+    operator.wait_node_state(&cluster.nodes[spare].id(), "alive");
+    let id = cluster.nodes[2].id();
+    assert_eq!(operator.try_node_operation(&id, "drain").status, 200);
+    operator.wait_node_state(&id, "drained");
+    cluster.nodes[2].terminate();
+    operator.wait_node_state(&id, "");
+    assert_eq!(operator.try_node_operation(&id, "remove").status, 200);
+}
+
+/// Returns an offset to add to the default ports of a two-node cluster, such that all the resulting ports are free.
+/// Also returns the ports that were reserved while searching for the offset.
+fn free_offset() -> (u16, Vec<Port>) {
+    let mut taken = Vec::new();
+    loop {
+        taken.push(ports::reserve());
+        let offset = taken[taken.len() - 1].address.port() - 8080;
+        let wanted = [7001, 7002, 7101, 7102, 8081].map(|port| (Ipv4Addr::LOCALHOST, port + offset));
+        if wanted.into_iter().all(|address| TcpListener::bind(address).is_ok()) {
+            return (offset, taken);
+        }
+    }
+}
+
+/// A running `scatterctl dev`. Dropping it stops its servers, even if the test has failed.
+struct Dev(Process);
+
+impl Drop for Dev {
+    fn drop(&mut self) {
+        if self.0.exit_status().is_none() {
+            self.0.terminate();
+            let deadline = Instant::now() + wait::TIMEOUT;
+            while self.0.exit_status().is_none() && Instant::now() < deadline {
+                std::thread::sleep(Duration::from_millis(20));
+            }
+        }
+    }
+}
+
+/// Starts `scatterctl dev` and waits until it reports that the cluster is ready.
+fn dev(dir: &Path, offset: u16, run: u32, extra_args: &[&str]) -> Dev {
+    let mut command = Command::new(programs::path("scatterctl"));
+    command.args(["dev", "--ports", &offset.to_string(), "--data"]).arg(dir.join("data")).args(extra_args);
+    let mut dev = Dev(Process::start("scatterctl dev", command, &dir.join(format!("run-{run}.log"))));
+    wait::until_true("the cluster is ready", || {
+        assert!(dev.0.exit_status().is_none(), "scatterctl dev exited: {}", dev.0.output());
+        dev.0.output().contains("\nScatter is ready")
+    });
+    dev
+}
+
+fn pid(dir: &Path, name: &str) -> libc::pid_t {
+    let text = std::fs::read_to_string(dir.join("data").join(format!("{name}.pid"))).expect("a file with the pid");
+    text.trim().parse().expect("a pid")
+}
+
+fn kill(dir: &Path, name: &str) {
+    // SAFETY: `kill` takes no pointers. The PID belongs to a child that `scatterctl dev` supervises.
+    assert_eq!(unsafe { libc::kill(pid(dir, name), libc::SIGKILL) }, 0);
+}
+
+#[test]
+fn dev_cluster_restarts_with_its_data() {
+    let scratch = tempfile::tempdir().expect("a directory");
+    let dir = scratch.path();
+    let (offset, _ports) = free_offset();
+    let gateway = SocketAddr::from((Ipv4Addr::LOCALHOST, 8080 + offset));
+    let Dev(running) = &mut dev(dir, offset, 1, &["--nodes", "1"]);
+    put_with_retries(gateway, "greeting", b"hello");
+    let data = dir.join("data");
+    let again = Command::new(programs::path("scatterctl"))
+        .arg("dev")
+        .arg("--data")
+        .arg(&data)
+        .output()
+        .expect("the program starts");
+    assert_eq!(again.status.code(), Some(1), "a second cluster must not use the same directory: {again:?}");
+    running.terminate();
+    assert!(running.wait().success(), "{}", running.output());
+    assert!(!data.join("node-1.pid").exists());
+
+    // A second node joins the existing single-node cluster.
+    let Dev(running) = &mut dev(dir, offset, 2, &["--nodes", "2"]);
+    assert_eq!(get_with_retries(gateway, "greeting"), Some(b"hello".to_vec()));
+    kill(dir, "node-2");
+    wait::until_true("the restart command is printed", || running.output().contains("dev --only 2"));
+    let mut command = Command::new(programs::path("scatterctl"));
+    command.args(["dev", "--only", "2", "--ports", &offset.to_string(), "--data"]).arg(&data);
+    let mut second = Process::start("node 2", command, &dir.join("node-2-again.log"));
+    let address = SocketAddr::from((Ipv4Addr::LOCALHOST, 7102 + offset));
+    wait::until_true("node 2 is ready again", || http::get(address, "/readyz").is_ok_and(|reply| reply.status == 200));
+    // Stopping `scatterctl dev` also stops the node that the test started manually.
+    running.terminate();
+    assert!(running.wait().success() && second.wait().success(), "{}", running.output());
+
+    let Dev(running) = &mut dev(dir, offset, 3, &[]);
+    for name in ["node-1", "node-2", "gateway", "admin"] {
+        kill(dir, name);
+    }
+    assert_eq!(running.wait().code(), Some(1), "losing all servers must be a failure");
+    assert!(running.output().contains("nothing is left running"), "{}", running.output());
+}
+
+#[test]
+fn drain_until_restart_is_cleared_by_restart() {
+    let mut cluster = Cluster::start_with(3, &RESILIENCE_ONLY);
+    let admin = cluster.start_admin();
+    let operator = Operator { admin };
+    // The spare node receives the replicas of the drained node.
+    let spare = cluster.push_node(&RESILIENCE_ONLY);
+    cluster.nodes[spare].start();
+    operator.wait_node_state(&cluster.nodes[spare].id(), "alive");
+    let id = cluster.nodes[0].id();
+    let drain = |extra_args: &[&str]| {
+        let run = scatterctl(admin, &[&["drain", &id, "--yes", "--wait"], extra_args].concat());
+        assert!(run.status.success(), "{run:?}");
+        assert_eq!(operator.node_state(&id), "drained");
+    };
+    drain(&["--until-restart"]);
+    cluster.nodes[0].restart();
+    operator.wait_node_state(&id, "alive");
+
+    // A permanent drain survives restarts until another drain request replaces it.
+    drain(&[]);
+    cluster.nodes[0].restart();
+    operator.wait_node_state(&id, "drained");
+    drain(&["--until-restart"]);
+    cluster.nodes[0].restart();
+    operator.wait_node_state(&id, "alive");
+}

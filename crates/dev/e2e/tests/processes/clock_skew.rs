@@ -1,0 +1,70 @@
+//! Nodes whose wall clocks are wrong by hours.
+
+use scatter_e2e::clocks::Shim;
+use scatter_e2e::cluster::{Cluster, NO_POLICIES, get_with_retries};
+use scatter_e2e::http::{self, Request};
+use scatter_e2e::operator::Operator;
+use scatter_e2e::wait;
+use scatter_e2e::workload::Workload;
+
+/// The workload counts as making progress once this many more writes, and as many reads, have succeeded.
+const PROGRESS: u64 = 40;
+
+fn put_with_ttl(to: std::net::SocketAddr, key: &str, ttl: &str) {
+    wait::until_true("a write with a time to live", || {
+        let path = format!("/v1/kv/{key}?ttl={ttl}");
+        let request = Request::new("PUT", &path).with_body(b"x");
+        request.call(to).is_ok_and(|reply| matches!(reply.status, 200 | 201))
+    });
+}
+
+#[test]
+fn clock_skew_preserves_linearizability_and_ttls() {
+    let mut cluster = Cluster::prepare(3, &NO_POLICIES);
+    let Some(shim) = Shim::build(cluster.dir(), "clock skew") else { return };
+    for (node, hours) in cluster.nodes.iter_mut().zip([5, 0, -7]) {
+        shim.shift_wall(node, hours * 3600);
+    }
+    cluster.start_nodes();
+    cluster.wait_ready();
+    let operator = Operator { admin: cluster.start_admin() };
+    let addresses = cluster.addresses();
+    let date_of = |index: usize| {
+        let reply = http::get(addresses[index], "/v1/status").expect("a reply");
+        reply.header("date").map(str::to_owned)
+    };
+    assert_ne!(
+        date_of(0).map(|date| date[..19].to_owned()),
+        date_of(2).map(|date| date[..19].to_owned()),
+        "the clock skew has no effect"
+    );
+
+    let workload = Workload::start(3, &addresses);
+    put_with_ttl(addresses[1], "long", "1h");
+    let group = operator.settled_with(1)[0].id.clone();
+    // Move leadership between the nodes with the most skewed clocks. Split or merge under each leader.
+    for (round, index) in [0, 2, 0, 1].into_iter().enumerate() {
+        let id = cluster.nodes[index].id();
+        wait::until_true("the node is the leader", || {
+            let _ = operator.try_operation(&group, "transfer-leader", &format!(r#"{{"to":"{id}"}}"#));
+            operator.groups().iter().any(|known| known.id == group && known.leader == id)
+        });
+        workload.wait_progress(PROGRESS);
+        let operation = if round % 2 == 0 { ("split", r#"{"at":"80"}"#) } else { ("merge", "") };
+        operator.run_operation(&group, operation.0, operation.1);
+        let _ = operator.settled_with(2 - round % 2);
+        // The key with a TTL of one hour survives, and a key with a TTL of one second expires.
+        assert!(get_with_retries(addresses[index], "long").is_some(), "the key expired early under leader {index}");
+        let short = format!("short/{round}");
+        put_with_ttl(addresses[index], &short, "1s");
+        wait::until_true("the short-lived key expires", || get_with_retries(addresses[index], &short).is_none());
+    }
+    cluster.nodes[0].kill();
+    workload.wait_progress(PROGRESS);
+    shim.shift_wall(&mut cluster.nodes[0], -36_000);
+    cluster.nodes[0].start();
+    cluster.nodes[0].wait_ready();
+    workload.wait_progress(PROGRESS);
+    assert!(get_with_retries(addresses[0], "long").is_some());
+    workload.finish(&addresses);
+}

@@ -1,0 +1,63 @@
+//! Propagates the trace context of an HTTP request to the client library, and reports the timings in the reply.
+
+use scatter_client::{Client, SpanContext, Trace, TraceId};
+use scatter_service::trace::{self, Annotation, ClientSpan, Context, RequestTrace};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// The client for one HTTP request. If the request is traced, this client sends the trace context to the nodes.
+pub(crate) struct RequestClient<'a> {
+    client: &'a Client,
+    active: Option<ActiveTrace>,
+}
+
+struct ActiveTrace {
+    request: Arc<RequestTrace>,
+    trace: Trace,
+    client: Client,
+    started: Instant,
+    _call: Option<ClientSpan>,
+}
+
+impl<'a> RequestClient<'a> {
+    /// Wraps `client` for the HTTP request that the current task is handling.
+    pub(crate) fn new(client: &'a Client) -> Self {
+        let active = trace::current_trace().and_then(|request| {
+            let id = TraceId::new(request.id().to_owned().into())?;
+            let call = request.call("call node");
+            let parent = call.as_ref().map(ClientSpan::context).or(request.context());
+            let span = parent.map(|Context { trace, span }| SpanContext { trace, span });
+            let trace = Trace::new(id, span, request.wants_timings());
+            Some(ActiveTrace { request, client: client.traced(&trace), trace, started: Instant::now(), _call: call })
+        });
+        Self { client, active }
+    }
+
+    pub(crate) fn client(&self) -> &Client {
+        self.active.as_ref().map_or(self.client, |active| &active.client)
+    }
+
+    /// Records the timings of a traced request. Call this after the request has succeeded or failed.
+    pub(crate) fn end(self) {
+        if let Some(ActiveTrace { request, trace, started, .. }) = self.active {
+            record_timings(&request, &trace, started.elapsed());
+        }
+    }
+}
+
+/// Records the node, group and timings of the last attempt that got a reply. Also records how long the request had been
+/// running when that attempt was sent.
+fn record_timings(request: &RequestTrace, trace: &Trace, took: Duration) {
+    let (count, attempts) = trace.attempts();
+    request.annotate("attempts", Annotation::Attribute(count.to_string()));
+    let answered = attempts.iter().rev().find_map(|attempt| Some((attempt, attempt.took?)));
+    let Some((attempt, answered_in)) = answered else { return request.annotate("wait", Annotation::Timing(took)) };
+    request.annotate("node", Annotation::Attribute(attempt.node.to_string()));
+    request.annotate("group", Annotation::Attribute(attempt.group.to_string()));
+    request.annotate("wait", Annotation::Timing(attempt.sent_after));
+    let Some(times) = attempt.times else { return request.annotate("way", Annotation::Timing(answered_in)) };
+    request.annotate("way", Annotation::Timing(answered_in.saturating_sub(times.total())));
+    for (step, took) in times.steps() {
+        request.annotate(step, Annotation::Timing(took));
+    }
+}

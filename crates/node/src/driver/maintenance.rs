@@ -1,0 +1,144 @@
+//! Runs gossip and the policies from the event loop, and maintains the node's routing hints.
+
+use super::shutdown::Phase;
+use super::{Driver, ExitReason};
+use crate::events::Event;
+use crate::gossip::{GossipState, LocalStatus};
+use crate::policy_runner::{GroupCommand, LocalHost};
+use crate::serving::NodeView;
+use scatter_core::Input;
+use scatter_core::entry::DiskSpace;
+use scatter_core::message::PeerMessage;
+use scatter_core::policy::{Health, POLL_INTERVAL};
+use scatter_core::time::Instant;
+use scatter_wire::{Channel, Frame};
+use std::time::Duration;
+
+/// The interval at which far links (routes to distant groups) are refreshed in the routing table, to prevent their
+/// eviction.
+const FAR_ROUTES_INTERVAL: Duration = Duration::from_secs(5);
+
+impl Driver {
+    /// Starts gossip once the node belongs to a cluster, runs its timers and sends its datagrams.
+    pub(super) fn run_gossip(&mut self) {
+        let now = crate::clock::instant();
+        if self.gossip.is_none() && self.node.cluster().is_some() {
+            match GossipState::start(&self.identity(), self.gossip_settings.clone(), rand::random(), now) {
+                Ok(mut gossip) => {
+                    self.peers.values().for_each(|known| gossip.on_handshake(now, known.node, &known.peer_address));
+                    self.gossip = Some(gossip);
+                }
+                Err(error) => self.exit_reason = Some(ExitReason::Fatal(format!("cannot start gossip: {error}"))),
+            }
+        }
+        if let Some(gossip) = &mut self.gossip
+            && gossip.deadline().is_some_and(|at| at <= now)
+        {
+            gossip.tick(now);
+        }
+        self.send_gossip();
+    }
+
+    pub(super) fn send_gossip(&mut self) {
+        let (Some(gossip), Some(transport)) = (&mut self.gossip, &self.transport) else { return };
+        let mut any = false;
+        for out in gossip.outgoing() {
+            transport.suggest_address(out.to, out.address.to_string());
+            let message = PeerMessage::Gossip { datagram: out.bytes };
+            transport.queue(out.to, Channel::Control, Frame::encode(&message));
+            any = true;
+        }
+        if any {
+            transport.flush();
+        }
+    }
+
+    /// Publishes this node's current status through gossip.
+    pub(super) fn publish_gossip(&mut self, view: &NodeView) {
+        let full = self.disk_space() < DiskSpace::Enough;
+        let is_failing = self.serving.store.is_disk_failing();
+        match (std::mem::replace(&mut self.is_disk_failing, is_failing), is_failing) {
+            (false, true) => {
+                tracing::error!("disk reads keep failing; draining this node")
+            }
+            (true, false) => tracing::info!("disk reads have stopped failing; this node keeps its replicas"),
+            (true, true) | (false, false) => {}
+        }
+        let usage = self.usage(crate::clock::instant());
+        let Some(gossip) = &mut self.gossip else { return };
+        let count = |roles: &[&str]| {
+            let found = view.replicas.iter().filter(|status| roles.contains(&status.role)).count();
+            u32::try_from(found).unwrap_or(u32::MAX)
+        };
+        let own = LocalStatus {
+            // The node does not report the first phase of a shutdown, the leadership transfers, as draining. Otherwise
+            // the policies would move replicas off a node that might only be restarting.
+            draining: self.draining || is_failing || self.phase == Phase::Stopping,
+            full,
+            incoming: u32::try_from(self.node.incoming()).unwrap_or(u32::MAX),
+            joining: count(&["joining"]),
+            leaders: count(&["leader"]),
+            level: self.node.config().feature_level,
+            usage,
+        };
+        gossip.exchange(crate::clock::instant(), &self.serving, own, &view.round_trips);
+    }
+
+    /// Runs the policies for the groups that this node leads, if a run is due.
+    pub(super) fn run_policies(&mut self) {
+        let now = crate::clock::instant();
+        if now < self.next_policy_run || self.phase > Phase::Running {
+            return;
+        }
+        self.next_policy_run = now.after(POLL_INTERVAL);
+        self.suggest_neighbours();
+        let round_trips = self.round_trips();
+        let Some(gossip) = &mut self.gossip else { return };
+        self.node.note_cluster_level(gossip.common_level(now));
+        let mut hints = gossip.node_hints(self.policy_runner.capacity());
+        // A node that an unsafe recovery has fenced (permanently excluded) counts as dead for all groups, even if
+        // gossip reports it alive.
+        for hint in hints.iter_mut().filter(|hint| self.node.is_fenced(hint.node)) {
+            hint.health = Health::Dead { since: Instant(0) };
+        }
+        let host = LocalHost { now, node: &self.node, serving: &self.serving, gossip };
+        for command in self.policy_runner.poll(&host, hints, &round_trips) {
+            self.spawn_policy_command(command);
+        }
+    }
+
+    /// Gives routing hints from gossip to each local leader that is failing to reach another group. That group is
+    /// either a neighbour on the ring, or the group that gives up a range in a merge or repartition.
+    fn suggest_neighbours(&mut self) {
+        for group in self.node.seeking_neighbours().collect::<Vec<_>>() {
+            let links = self.serving.with_routes(|routes| self.node.hints(group, routes));
+            if !links.is_empty() {
+                self.step(Input::RoutingHints { group, links });
+            }
+        }
+    }
+
+    /// Executes a policy command in a separate task.
+    fn spawn_policy_command(&self, command: GroupCommand) {
+        let (serving, inbox) = (self.serving.clone(), self.inbox.clone());
+        tokio::task::spawn_local(async move {
+            let group = command.group;
+            let (outcome, text) = crate::policy_runner::execute(&serving, &inbox, command).await;
+            inbox.push(Event::PolicyFinished { group, outcome, text });
+        });
+    }
+
+    /// Enables far links (routing links to distant groups) once gossip's group table is half full. Also refreshes these
+    /// links in the routing table, so that they are not evicted.
+    pub(super) fn refresh_far_links(&mut self) {
+        let far = self.gossip.as_ref().is_some_and(GossipState::is_half_full);
+        self.node.seek_far_links(far);
+        let now = crate::clock::instant();
+        if far && now >= self.far_routes_at {
+            self.far_routes_at = now.after(FAR_ROUTES_INTERVAL);
+            for links in self.node.groups().filter_map(|group| self.node.far_links(group)) {
+                self.serving.keep_routes(links.links());
+            }
+        }
+    }
+}

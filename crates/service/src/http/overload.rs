@@ -1,0 +1,173 @@
+//! Derives the connection limit from the open file limit, and rejects connections over the limit.
+
+use super::connection;
+use crate::problem::{self, Kind, Problem, WriteOutcome};
+use std::collections::VecDeque;
+use std::time::{Duration, Instant};
+use tokio::io::AsyncReadExt as _;
+use tokio::net::TcpStream;
+use tokio::task::JoinHandle;
+use tokio_util::sync::CancellationToken;
+
+/// The default number of file descriptors reserved for uses other than HTTP connections.
+pub(super) const DEFAULT_RESERVED_FILES: u64 = 256;
+
+/// The maximum number of rejected connections kept open to deliver their 503. Beyond that, the oldest is closed early,
+/// and a TCP reset may destroy its reply.
+pub(super) const MAX_REJECTED: usize = 32;
+
+/// The minimum interval between log lines about a recurring error.
+const LOG_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Raises the open file limit to its maximum, and returns the connection limit. The result is `wanted`, reduced if
+/// necessary to leave `reserved_files` descriptors free.
+pub(super) fn max_connections(wanted: usize, reserved_files: u64) -> usize {
+    let files = match rlimit::increase_nofile_limit(u64::MAX) {
+        Ok(files) => files,
+        Err(error) => {
+            tracing::warn!(%error, "cannot raise the limit on open files");
+            return wanted;
+        }
+    };
+    let max = connection_capacity(files, reserved_files);
+    if max < wanted {
+        tracing::warn!(
+            files,
+            connections = max,
+            "the open file limit is too low for `http.maximum_connections`; raise it (ulimit -n)"
+        );
+    }
+    wanted.min(max)
+}
+
+/// Returns the number of connections that fit in a limit of `files` descriptors. Connections get at least a quarter of
+/// the limit, so that the program stays reachable.
+fn connection_capacity(files: u64, reserved_files: u64) -> usize {
+    let max = files.saturating_sub(reserved_files + MAX_REJECTED as u64).max(files / 4).max(1);
+    usize::try_from(max).unwrap_or(usize::MAX)
+}
+
+/// The first bytes of a liveness probe request. A server at its connection limit still answers the probe with 200,
+/// because a failed probe would cause a restart, which does not relieve the overload.
+const LIVENESS_REQUEST: &[u8] = b"GET /livez ";
+
+const LIVENESS_RESPONSE: &[u8] =
+    b"HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-type: text/plain; charset=utf-8\r\ncache-control: no-store\r\n\
+    content-length: 3\r\n\r\nok\n";
+
+/// How long to wait for the request line of a rejected connection.
+const REQUEST_LINE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Connections over the limit that are still receiving their reply, oldest first.
+#[derive(Default)]
+pub(super) struct RejectedConnections(VecDeque<RejectionTask>);
+
+struct RejectionTask {
+    cancel: CancellationToken,
+    task: JoinHandle<()>,
+}
+
+impl RejectedConnections {
+    /// Replies with 503, or with 200 to a liveness probe, and closes the connection.
+    ///
+    /// If too many rejected connections are open, the oldest is closed first. Normal clients send their request
+    /// immediately, so the oldest is the most likely to be stalled.
+    pub(super) async fn reject(&mut self, stream: TcpStream) {
+        self.0.retain(|entry| !entry.task.is_finished());
+        if self.0.len() >= MAX_REJECTED
+            && let Some(RejectionTask { cancel, task }) = self.0.pop_front()
+        {
+            cancel.cancel();
+            // Wait until the task has closed its socket. The panic hook logs any panic.
+            drop(task.await);
+        }
+        let cancel = CancellationToken::new();
+        let task = tokio::spawn(reply_and_close(stream, cancel.clone()));
+        self.0.push_back(RejectionTask { cancel, task });
+    }
+}
+
+async fn reply_and_close(mut stream: TcpStream, cancel: CancellationToken) {
+    let is_liveness_probe = tokio::select! {
+        // Read a request that has already arrived, even if the task is cancelled.
+        biased;
+        result = tokio::time::timeout(REQUEST_LINE_TIMEOUT, is_liveness_probe(&mut stream)) => result.unwrap_or(false),
+        () = cancel.cancelled() => false,
+    };
+    // One write is enough, because the reply fits in the empty send buffer.
+    let _ =
+        if is_liveness_probe { stream.try_write(LIVENESS_RESPONSE) } else { stream.try_write(&overloaded_response()) };
+    tokio::select! {
+        // Drain the received input even if this task is cancelled. Closing a socket with unread input makes the kernel
+        // send a TCP reset, which can destroy the reply.
+        biased;
+        () = connection::linger(&mut stream) => {}
+        () = cancel.cancelled() => {}
+    }
+}
+
+async fn is_liveness_probe(stream: &mut TcpStream) -> bool {
+    let mut received = [0; LIVENESS_REQUEST.len()];
+    let mut length = 0;
+    while length < received.len() && LIVENESS_REQUEST.starts_with(&received[..length]) {
+        match stream.read(&mut received[length..]).await {
+            Ok(0) | Err(_) => return false,
+            Ok(read) => length += read,
+        }
+    }
+    received == LIVENESS_REQUEST
+}
+
+fn overloaded_response() -> Vec<u8> {
+    let detail = "all connections are busy (`http.maximum_connections`, or the limit on open files)";
+    let body = Problem::new(Kind::Overloaded, detail).with_outcome(WriteOutcome::NotApplied).document();
+    let head = format!(
+        "HTTP/1.1 503 Service Unavailable\r\nconnection: close\r\nretry-after: 1\r\ncontent-type: {}\r\n\
+         content-length: {}\r\n\r\n",
+        problem::MEDIA_TYPE,
+        body.len()
+    );
+    [head.into_bytes(), body].concat()
+}
+
+/// Rate-limits log lines about a recurring error.
+#[derive(Default)]
+pub(super) struct LogThrottle {
+    logged: Option<Instant>,
+    times: u64,
+}
+
+impl LogThrottle {
+    /// Records one occurrence. If a log line is due, returns the number of occurrences since the previous line.
+    pub(super) fn due(&mut self) -> Option<u64> {
+        self.times += 1;
+        if self.logged.is_some_and(|at| at.elapsed() < LOG_INTERVAL) {
+            return None;
+        }
+        self.logged = Some(Instant::now());
+        Some(std::mem::take(&mut self.times))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn connection_limit_reserves_file_descriptors() {
+        let rejected = MAX_REJECTED as u64;
+        assert_eq!(connection_capacity(1024, 500), 524 - MAX_REJECTED);
+        assert_eq!(connection_capacity(1024, 1024 - rejected - 256), 256);
+        assert_eq!(connection_capacity(1024, 5000), 256, "connections get at least a quarter");
+        assert_eq!(connection_capacity(2, 256), 1);
+        assert_eq!(connection_capacity(u64::MAX, 256), usize::MAX - 256 - MAX_REJECTED);
+    }
+
+    #[test]
+    fn repeated_errors_are_throttled() {
+        let mut throttle = LogThrottle::default();
+        assert_eq!((throttle.due(), throttle.due(), throttle.due()), (Some(1), None, None));
+        throttle.logged = Instant::now().checked_sub(LOG_INTERVAL);
+        assert_eq!(throttle.due(), Some(3));
+    }
+}

@@ -1,1 +1,0 @@
-//! Nothing: its manifest makes a build of the programs compile third-party crates as the build of the tests does.
