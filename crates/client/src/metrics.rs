@@ -53,7 +53,7 @@ counters! {
     budget_exhausted,
     /// Writes that ended with an unknown outcome.
     unknown_outcomes,
-    /// The number of searches for a group's leader or for the ring's groups.
+    /// Searches for a group's leader or for the ring's groups.
     searches,
     /// Iterative lookups (ring walks) for the owner of a position whose route is missing or stale.
     walks,
