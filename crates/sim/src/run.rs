@@ -195,8 +195,8 @@ fn converge(world: &mut World) -> CheckResult {
             return Ok(());
         }
         // Repair again if necessary. A merge that was requested before the last repair may since have added a lost node
-        // as a learner.
-        if world.plan.policies.is_none() && !world.is_repaired() {
+        // as a learner, and the policies, which would remove it, have stopped by now.
+        if !world.is_repaired() {
             world.repair()?;
         }
     }

@@ -188,7 +188,9 @@ impl World {
     /// instead of waiting for free space.
     pub(crate) fn check_queued_writes(&self, host: usize, effects: &Effects) -> CheckResult {
         let disk = &self.hosts[host].disk;
-        let waits = disk.syncing.iter().chain(&disk.waiting).flat_map(|(_, writes)| writes).next();
+        // A queued batch that may use the reserve already unblocks itself and the batches before it.
+        let last = disk.syncing.iter().chain(&disk.waiting).last();
+        let waits = last.filter(|(_, writes)| !writes.iter().any(Write::uses_reserve)).map(|(_, writes)| writes);
         let follows = effects.uses_reserve || effects.writes.iter().any(Write::uses_reserve);
         require(44, waits.is_none() || follows, || {
             format!("host {host} is full, and no reserve write follows {waits:?}")
