@@ -28,6 +28,7 @@ pub use sources::ChunkRead;
 use crate::command::Found;
 use crate::durable::MergeTarget;
 use crate::group::read_gate::ReadGate;
+use crate::group::txn::TxnTable;
 use crate::group::{GroupState, Limits, StateMachine, TabletMap, highest_tablet, merged_replicas};
 use crate::input::Input;
 use crate::node::StateMachines;
@@ -185,6 +186,12 @@ impl<S: Store> Applier<S> {
         self.machines.get(&group)
     }
 
+    /// Iterates over the groups that have intents or commit records.
+    pub fn transaction_tables(&self) -> impl Iterator<Item = (GroupId, &TxnTable)> {
+        let tables = self.machines.iter().map(|(group, machine)| (*group, machine.transactions()));
+        tables.filter(|(_, table)| !table.is_empty())
+    }
+
     /// Returns the applied slot of each state machine. A flush that starts after this call makes these slots durable.
     #[must_use]
     pub fn applied_slots(&self) -> Vec<(GroupId, Slot)> {
@@ -202,7 +209,7 @@ impl<S: Store> Applier<S> {
         }
     }
 
-    /// Reads a key from the applied state.
+    /// Reads a key from the applied state, even if a transaction has locked it.
     pub fn read(&self, group: GroupId, key: &Key) -> Result<Option<Found>, StoreError> {
         match self.machines.get(&group) {
             Some(machine) => crate::group::read(&self.store, machine.tablets(), key),

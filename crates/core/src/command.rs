@@ -3,10 +3,12 @@
 //! A [`Command`] is encoded once, where the request enters the system. Messages and the log carry these bytes unchanged
 //! until the command is applied. Decoding slices the same buffer.
 
+use crate::codec::{Decode, DecodeError, Encode};
 use crate::ring::Key;
+use crate::txn::TxnOutcome;
 use crate::types::{ClientId, Version};
 use crate::{codec_enum, codec_struct};
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 
 /// The maximum number of writes in an [`Operation::Batch`], and also its maximum number of conditions.
 pub const MAX_BATCH_OPERATIONS: usize = 128;
@@ -131,7 +133,7 @@ impl Operation {
 ///
 /// A lane is a client's deduplication slot. It has one operation in flight at a time, and `sequence` increases with
 /// each operation. All retries of an operation carry the same `sequence` and `revision`.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct LaneUse {
     /// The client that owns the lane.
     pub client_id: ClientId,
@@ -150,7 +152,8 @@ codec_struct!(LaneUse { client_id, lane, sequence, revision });
 pub struct Idempotency {
     /// The header's value; at most [`MAX_IDEMPOTENCY_KEY_BYTES`].
     pub key: Bytes,
-    /// The method: `P` for PUT, `D` for DELETE, `B` for a batch. Idempotency keys are scoped by method and path.
+    /// The method: `P` for PUT, `D` for DELETE, `B` for a batch, `T` for a transaction. Idempotency keys are scoped
+    /// by method and path.
     pub method: u8,
     /// `xxh3_128` over method, path, conditions, time-to-live and body.
     pub digest: u128,
@@ -254,6 +257,50 @@ codec_enum!(Outcome {
     10 => NotOwner,
     11 => Malformed,
 });
+
+/// The result of applying a [`Command`] or a [`crate::txn::TxnCommand`].
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum CommandOutcome {
+    /// The outcome of a `Command`. A `TxnCommand` can also get [`Outcome::NotOwner`] and [`Outcome::Malformed`].
+    Write(Outcome),
+    /// The outcome of a `TxnCommand`.
+    Txn(TxnOutcome),
+    /// A transaction has locked a key, so nothing was applied or recorded. The variant holds the encoded command, which
+    /// the leader may propose again ([`crate::txn::LockQueues`]).
+    Blocked(Bytes),
+}
+
+impl From<Outcome> for CommandOutcome {
+    fn from(outcome: Outcome) -> Self {
+        Self::Write(outcome)
+    }
+}
+
+impl PartialEq<Outcome> for CommandOutcome {
+    fn eq(&self, other: &Outcome) -> bool {
+        matches!(self, Self::Write(outcome) if outcome == other)
+    }
+}
+
+impl Encode for CommandOutcome {
+    fn encode(&self, out: &mut BytesMut) {
+        match self {
+            Self::Write(outcome) => outcome.encode(out),
+            Self::Txn(outcome) => outcome.encode(out),
+            Self::Blocked(_) => TxnOutcome::Blocked.encode(out),
+        }
+    }
+}
+
+impl Decode for CommandOutcome {
+    fn decode(from: &mut Bytes) -> Result<Self, DecodeError> {
+        if TxnOutcome::is_encoded_in(from) {
+            TxnOutcome::decode(from).map(Self::Txn)
+        } else {
+            Outcome::decode(from).map(Self::Write)
+        }
+    }
+}
 
 /// The result of reading a key that exists.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -2,6 +2,7 @@
 
 use crate::codec::{Decode, DecodeError, Encode};
 use crate::command::Command;
+use crate::txn::TxnCommand;
 use crate::types::Version;
 use crate::{codec_enum, codec_struct};
 use bytes::{Bytes, BytesMut};
@@ -15,7 +16,7 @@ pub enum EntryKind {
     /// An empty entry. For example, a new leader proposes one to mark the start of its leadership (its barrier). A
     /// leader also proposes one to advance log time.
     Noop,
-    /// Client commands, each a byte string ([`crate::command::Command`]), applied in order.
+    /// Client commands, each a byte string (a [`Command`] or a [`TxnCommand`]), applied in order.
     Commands,
     /// A [`crate::group::Configuration`], which takes effect from the next slot.
     Configuration,
@@ -117,11 +118,14 @@ pub enum DiskSpace {
 codec_enum!(DiskSpace { 0 => Reserve, 1 => Removals, 2 => Enough });
 
 impl DiskSpace {
-    /// Returns true if the disk accepts this encoded [`Command`].
+    /// Returns true if the disk accepts this encoded [`Command`] or [`TxnCommand`].
     #[must_use]
     pub fn admits_command(self, command: &Bytes) -> bool {
         match self {
             Self::Enough => true,
+            Self::Removals if TxnCommand::is_encoded_in(command) => {
+                TxnCommand::from_all(command.clone()).is_ok_and(|command| command.needs_little_space())
+            }
             Self::Removals => Command::from_all(command.clone()).is_ok_and(|command| command.operation.only_removes()),
             Self::Reserve => false,
         }
@@ -174,7 +178,13 @@ impl Entry {
     /// Returns true if applying the entry can add a key or record with a TTL.
     #[must_use]
     pub fn may_set_deadline(&self) -> bool {
-        let sets = |command: Bytes| Command::from_all(command).is_ok_and(|command| command.sets_deadline());
+        let sets = |command: Bytes| {
+            if TxnCommand::is_encoded_in(&command) {
+                TxnCommand::from_all(command).is_ok_and(|command| command.may_set_deadline())
+            } else {
+                Command::from_all(command).is_ok_and(|command| command.sets_deadline())
+            }
+        };
         match self.kind {
             EntryKind::Commands => Vec::from_all(self.body.clone()).is_ok_and(|all| all.into_iter().any(sets)),
             EntryKind::TransferDecide => true,

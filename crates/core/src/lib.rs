@@ -46,7 +46,7 @@
 //!
 //! # Changing the core
 //!
-//! Logic that decides an outcome belongs here as a pure type, so that the simulator runs the shipped code. [`attempts`]
+//! Logic that decides an outcome belongs here as a pure type, so that the simulator runs the shipped code. [`txn`]
 //! and [`wait`] are examples from the client's side. `docs/internals/adding-a-request.md` lists the files that a new
 //! request touches, and `docs/internals/messages.md` lists all messages. Readers can skip every `.or_bug(…)` suffix: it
 //! injects a [`planted`] bug in simulator builds only.
@@ -76,6 +76,7 @@ pub mod rng;
 pub mod scan;
 pub mod store;
 pub mod time;
+pub mod txn;
 pub mod types;
 pub mod wait;
 

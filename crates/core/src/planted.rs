@@ -554,6 +554,68 @@ bugs! {
     /// Lanes (write deduplication records) are left out of a repartition's commit entry without raising
     /// `evicted_revision`.
     OmittedLanesUntracked => "omitted-lanes-untracked",
+    /// A coordinator releases its intents although a `Commit` may still succeed.
+    IntentsReleasedInDoubt => "intents-released-in-doubt",
+    /// A coordinator starts a new attempt after `Stale`, although a lost `Commit` may have succeeded.
+    StaleCommitRepeated => "stale-commit-repeated",
+    /// After `Stale`, a coordinator commits under a new ID that has no intents.
+    CommitRenewedWithoutIntents => "commit-renewed-without-intents",
+    /// A transaction's version ignores the revisions of the prepared groups.
+    VersionBelowIntents => "version-below-intents",
+    /// A coordinator prepares keys although the anchor's group cannot abort transactions yet.
+    AnchorLevelUnchecked => "anchor-level-unchecked",
+    /// A read-only transaction reads several groups only once.
+    ReadsNotValidated => "reads-not-validated",
+    /// A read-only transaction misses a key that was created and deleted between its two reads.
+    AbsenceNotValidated => "absence-not-validated",
+    /// A replica applies a transaction's command below the feature level.
+    TransactionBelowLevel => "transaction-below-level",
+    /// A `Prepare` does not lock the keys that it only reads.
+    SharedIntentOmitted => "shared-intent-omitted",
+    /// A repeated `Prepare` waits for its own intents.
+    OwnIntentBlocks => "own-intent-blocks",
+    /// A repeated `Resolve` applies the intents of a late copy of the `Prepare`.
+    LatePrepareApplied => "late-prepare-applied",
+    /// A repeated `Commit` is cut after a split, instead of getting its recorded outcome.
+    CutBeforeDeduplication => "cut-before-deduplication",
+    /// A `Commit` ignores the intents on its own keys.
+    CommitIgnoresIntent => "commit-ignores-intent",
+    /// A put, delete or batch ignores intents.
+    WriteIgnoresIntent => "write-ignores-intent",
+    /// A single-key read ignores an exclusive intent.
+    ReadIgnoresIntent => "read-ignores-intent",
+    /// A read-only transaction ignores exclusive intents.
+    PartReadIgnoresIntent => "part-read-ignores-intent",
+    /// A page of a scan ignores exclusive intents.
+    PageIgnoresIntent => "page-ignores-intent",
+    /// A transaction misses a value that the same store batch has written.
+    BatchValueMissed => "batch-value-missed",
+    /// An `Abort` overlooks the commit record.
+    AbortIgnoresCommit => "abort-ignores-commit",
+    /// An `Abort` does not prevent a later `Commit`.
+    AbortNotRecorded => "abort-not-recorded",
+    /// An `Abort` leaves the lane's revision below the attempt's, so evicting the lane lets the `Commit` in.
+    AbortKeepsRevision => "abort-keeps-revision",
+    /// A `Resolve` does not raise the group's revision to the transaction's version.
+    ResolveKeepsRevision => "resolve-keeps-revision",
+    /// The reply to a `Resolve` also counts for the keys that the group no longer serves.
+    ResolveCoversMovedKeys => "resolve-covers-moved-keys",
+    /// A `Resolve` does not wake long polls.
+    ResolveSkipsWaiters => "resolve-skips-waiters",
+    /// A leader never aborts the transactions of coordinators that have disappeared.
+    IntentsNeverTimeOut => "intents-never-time-out",
+    /// A transfer's target group ignores the intents and commit records of the transferred range.
+    IntentsNotImported => "intents-not-imported",
+    /// A snapshot omits intents and commit records.
+    IntentsNotInSnapshot => "intents-not-in-snapshot",
+    /// A key expires while a transaction has locked it.
+    LockedKeyExpires => "locked-key-expires",
+    /// A key never expires while transactions keep locking it.
+    LocksExtendTtl => "locks-extend-ttl",
+    /// A group that is low on disk space rejects the commands that finish transactions.
+    FullDiskKeepsIntents => "full-disk-keeps-intents",
+    /// New transactions overtake the requests that wait for a locked key.
+    ReservationsIgnored => "reservations-ignored",
 }
 
 /// Plants a bug in a value or a condition.

@@ -147,7 +147,7 @@ impl Scan {
     /// position and a checksum. The checksum covers the version byte, the position and the parameters of this scan.
     #[must_use]
     pub fn cursor(&self, rest: &Self) -> Vec<u8> {
-        let at = if self.reverse { rest.to.clone().unwrap_or_default() } else { rest.from.clone() };
+        let at = rest.frontier();
         let mut cursor = [&[CURSOR_FORMAT], &at.0[..]].concat();
         cursor.extend_from_slice(&self.checksum(&cursor));
         cursor
@@ -186,6 +186,24 @@ impl Scan {
         if self.reverse { Self { to: Some(at), ..self.clone() } } else { Self { from: at, ..self.clone() } }
     }
 
+    /// Returns the bound at which the scan begins.
+    pub(crate) fn frontier(&self) -> Position {
+        if self.reverse { self.to.clone().unwrap_or_default() } else { self.from.clone() }
+    }
+
+    /// Returns the part of the scan that [`Self::cut_at`] removes.
+    pub(crate) fn ending_at(&self, at: Position) -> Self {
+        if self.reverse { Self { from: at, ..self.clone() } } else { Self { to: Some(at), ..self.clone() } }
+    }
+
+    /// Returns the bounds that the scan passes just before and just after it lists `key`.
+    pub(crate) fn around(&self, key: &Key) -> (Position, Position) {
+        let at = key.position();
+        let is_longest = at.0.len() == MAX_POSITION_BYTES;
+        let next = if is_longest { prefix_end(&at) } else { Position([&at.0[..], &[0]].concat().into()) };
+        if self.reverse { (next, at) } else { (at, next) }
+    }
+
     /// Returns the intersection of a span of positions with this scan.
     pub(crate) fn within(&self, (from, to): (Position, Option<Position>)) -> (Position, Option<Position>) {
         (from.max(self.from.clone()), to.into_iter().chain(self.to.clone()).min())
@@ -196,7 +214,7 @@ fn position(key: &[u8]) -> Result<Position, ScanError> {
     Ok(Key::new(key.to_vec()).map_err(|_| ScanError::TooLong)?.position())
 }
 
-/// Returns the first position after all positions with the prefix `position`, which must contain a slash.
+/// Returns the first position after all positions with the prefix `position`, which must have a byte below 0xff.
 fn prefix_end(position: &Position) -> Position {
     let mut bytes = position.0.to_vec();
     while bytes.pop_if(|last| *last == u8::MAX).is_some() {}
@@ -270,6 +288,13 @@ pub struct Page {
 }
 
 codec_struct!(Page { rows, rest });
+
+impl Page {
+    /// Returns a page that makes no progress.
+    pub(crate) fn empty(rest: Scan, limits: PageLimits) -> Self {
+        Self { rows: RowsBuilder::new(limits.keys_only).finish(), rest: Some(rest) }
+    }
+}
 
 #[cfg(test)]
 mod tests {

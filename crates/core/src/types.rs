@@ -109,6 +109,10 @@ number! {
     FeatureLevel(u16)
 }
 
+/// The cap on clock values in entries and commands (about the year 148,000). Versions follow these values, so the cap
+/// keeps them from overflowing.
+pub(crate) const MAX_CLOCK: Version = Version(1 << 62);
+
 impl FeatureLevel {
     /// The level of release f889bf5, and the initial level of a new cluster.
     pub const FIRST: Self = Self(1);
@@ -122,6 +126,8 @@ impl FeatureLevel {
     pub const APPLY_FIXES: Self = Self(2);
     /// Adds follower reads: every voter serves linearizable reads after a ReadIndex request to the leader.
     pub const MEMBER_READS: Self = Self(3);
+    /// Adds the commands and records of transactions ([`crate::txn`]).
+    pub const TRANSACTIONS: Self = Self(4);
 }
 
 number! {

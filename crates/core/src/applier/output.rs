@@ -1,6 +1,6 @@
 //! The applier's output: inputs for the node, and outcomes for clients.
 
-use crate::command::Outcome;
+use crate::command::CommandOutcome;
 use crate::entry::Entry;
 use crate::group::StateMachine;
 use crate::input::{ApplyReport, Input};
@@ -18,7 +18,7 @@ pub struct RequestOutcome {
     pub slot: Slot,
     /// The outcome, or `None` if this replica installed a snapshot that covers the entry instead of applying the entry.
     /// In that case, the client retries and gets the outcome that the group recorded for deduplication.
-    pub outcome: Option<Outcome>,
+    pub outcome: Option<CommandOutcome>,
 }
 
 /// An entry that was applied.
@@ -31,7 +31,7 @@ pub struct AppliedEntry {
     /// The entry.
     pub entry: Entry,
     /// The outcomes of the entry's commands, in order.
-    pub outcomes: Vec<Outcome>,
+    pub outcomes: Vec<CommandOutcome>,
 }
 
 /// The output of one call to the applier.
@@ -51,6 +51,12 @@ pub struct ApplyOutput {
 }
 
 impl ApplyOutput {
+    /// Iterates over the groups whose state has changed. A group can appear more than once.
+    pub fn groups(&self) -> impl Iterator<Item = GroupId> {
+        let applied = self.entries.chunk_by(|a, b| a.group == b.group).map(|entries| entries[0].group);
+        applied.chain(self.moved.iter().copied())
+    }
+
     pub(super) fn one(input: Input) -> Self {
         Self { inputs: vec![input], ..Self::default() }
     }

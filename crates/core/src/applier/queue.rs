@@ -3,7 +3,7 @@
 
 use super::Applier;
 use super::output::{AppliedEntry, ApplyOutput, RequestOutcome, report};
-use crate::command::Outcome;
+use crate::command::{CommandOutcome, Outcome};
 use crate::effects::Apply;
 use crate::entry::Entry;
 use crate::input::Input;
@@ -156,14 +156,14 @@ impl<S: Store> Applier<S> {
     pub(super) fn report_outcomes(
         &mut self,
         group: GroupId,
-        results: Vec<(Slot, Vec<Outcome>)>,
+        results: Vec<(Slot, Vec<CommandOutcome>)>,
         output: &mut ApplyOutput,
     ) {
         let Some(queue) = self.queues.get_mut(&group) else { return };
         for (slot, outcomes) in results {
             let Some((_, entry)) = queue.pop_front() else { return };
             for (index, request) in queue.waiting.remove(&slot).unwrap_or_default().into_iter().enumerate() {
-                let outcome = outcomes.get(index).cloned().unwrap_or(Outcome::Unknown);
+                let outcome = outcomes.get(index).cloned().unwrap_or(Outcome::Unknown.into());
                 output.outcomes.push(RequestOutcome { request, group, slot, outcome: Some(outcome) });
             }
             output.entries.push(AppliedEntry { group, slot, entry, outcomes });

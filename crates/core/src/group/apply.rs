@@ -1,33 +1,34 @@
 //! Applies decided entries to a state machine. Entries that are submitted together share one store batch.
 //!
 //! ```text
-//! command bytes --> well-formed? --> all positions owned? --> lane: new? --> version --> idempotency key: new?
-//!     --> conditions --> writes --> idempotency record --> lane --> outcome
+//! command bytes --> well-formed? --> all positions owned? --> lane: new? --> keys unlocked? --> version
+//!     --> idempotency key: new? --> conditions --> writes --> idempotency record --> lane --> outcome
 //! ```
 //!
 //! The result depends only on the replicated state and the entry, so replicas at the same slot have the same state.
 
+use super::batch_values::BatchValues;
 use super::idempotency;
 use super::kv::RecentWrites;
 use super::lanes::Lanes;
 use super::limits::Limits;
 use super::tablets::Location;
+use super::txn::TxnTable;
 use super::{Configuration, GroupState, Link, TabletMap};
 use crate::codec::{Decode, Encode};
-use crate::command::{Command, LaneUse, MAX_BATCH_OPERATIONS, MAX_IDEMPOTENCY_KEY_BYTES, Operation, Outcome};
+use crate::command::{
+    Command, CommandOutcome, LaneUse, MAX_BATCH_OPERATIONS, MAX_IDEMPOTENCY_KEY_BYTES, Operation, Outcome,
+};
 use crate::entry::{Entry, EntryKind};
 use crate::ops::transitions::RangeChange;
 use crate::ops::{Begin, Decide, OperationId, Prepare, Recover, Resolve, Split};
 use crate::planted::{Bug, OrBug};
 use crate::store::{Store, StoreError};
 use crate::time::LogTime;
-use crate::types::{FeatureLevel, Slot, Version};
+use crate::txn::TxnCommand;
+use crate::types::{FeatureLevel, MAX_CLOCK, Slot, Version};
 use bytes::{Buf, Bytes, BytesMut};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
-
-/// The cap on the leader's clock value in an entry (about the year 148,000). Versions follow that clock, so the cap
-/// keeps them from overflowing.
-const MAX_CLOCK: Version = Version(1 << 62);
 
 /// Buffers and caches that are reused across batches.
 #[derive(Default, Debug)]
@@ -40,6 +41,8 @@ pub(super) struct Scratch {
     pub(super) record: Vec<u8>,
     /// The metadata of recently written keys, including this batch's writes, which the store does not show yet.
     pub(super) recent: RecentWrites,
+    /// The values that this batch has written.
+    pub(super) values: BatchValues,
     /// This batch's changes to idempotency records.
     pub(super) idempotency: idempotency::Changes,
     /// Encoded outcomes, for the fingerprint.
@@ -50,6 +53,7 @@ impl Scratch {
     /// Prepares for the next batch. The current batch must have been written to the store.
     pub(super) fn settle(&mut self, limits: &Limits) {
         self.recent.rotate(limits);
+        self.values.clear();
         self.idempotency.clear();
     }
 }
@@ -64,6 +68,7 @@ pub(super) struct ApplyContext<'a, S: Store> {
     pub(super) idempotency_front: &'a mut (LogTime, Version),
     pub(super) fingerprint: &'a mut u64,
     pub(super) lanes: &'a mut Lanes,
+    pub(super) transactions: &'a mut TxnTable,
     pub(super) scratch: &'a mut Scratch,
     pub(super) batch: S::Batch,
     /// The reading of the leader's hybrid clock that is recorded in the entry being applied.
@@ -82,7 +87,7 @@ pub(super) struct ApplyContext<'a, S: Store> {
 
 impl<S: Store> ApplyContext<'_, S> {
     /// Applies the entry at `slot`. Returns one outcome per command, in order.
-    pub(super) fn entry(&mut self, slot: Slot, entry: &Entry) -> Result<Vec<Outcome>, StoreError> {
+    pub(super) fn entry(&mut self, slot: Slot, entry: &Entry) -> Result<Vec<CommandOutcome>, StoreError> {
         assert_eq!(slot, self.state.applied.next(), "entries must be applied in slot order without gaps");
         self.state.log_time = self.state.log_time.after_micros(entry.clock.advance_micros);
         self.clock = entry.clock.revision.min(MAX_CLOCK);
@@ -115,8 +120,8 @@ impl<S: Store> ApplyContext<'_, S> {
         self.state.revision
     }
 
-    fn commands(&mut self, body: &Bytes) -> Result<Vec<Outcome>, StoreError> {
-        let Some(count) = count_commands(body) else { return Ok(vec![Outcome::Malformed]) };
+    fn commands(&mut self, body: &Bytes) -> Result<Vec<CommandOutcome>, StoreError> {
+        let Some(count) = count_commands(body) else { return Ok(vec![Outcome::Malformed.into()]) };
         let mut outcomes = Vec::with_capacity(count);
         let mut at = 4;
         for _ in 0..count {
@@ -128,38 +133,49 @@ impl<S: Store> ApplyContext<'_, S> {
         Ok(outcomes)
     }
 
-    fn command(&mut self, bytes: Bytes) -> Result<Outcome, StoreError> {
-        let Ok(command) = Command::from_all(bytes) else { return Ok(Outcome::Malformed) };
-        if !is_well_formed(&command) {
-            return Ok(Outcome::Malformed);
+    fn command(&mut self, bytes: Bytes) -> Result<CommandOutcome, StoreError> {
+        if TxnCommand::is_encoded_in(&bytes) {
+            return self.txn_command(bytes);
         }
+        let Some(command) = Command::from_all(bytes.clone()).ok().filter(is_well_formed) else {
+            return Ok(Outcome::Malformed.into());
+        };
         if !self.owns(&command.operation)? {
-            return Ok(Outcome::NotOwner);
+            return Ok(Outcome::NotOwner.into());
+        }
+        match command.lane.as_ref().and_then(|lane| self.deduplicate(lane)) {
+            Some(known @ CommandOutcome::Write(_)) => return Ok(known),
+            // The client has used this sequence number for a transaction.
+            Some(_) => return Ok(Outcome::Unknown.into()),
+            None if self.is_blocked(&command.operation) => return Ok(CommandOutcome::Blocked(bytes)),
+            None => {}
         }
         let Some(lane) = &command.lane else {
             let version = self.next_version();
-            return self.execute_idempotent(&command, version);
+            return Ok(self.execute_idempotent(&command, version)?.into());
         };
-        if let Some(answer) = self.deduplicate(lane) {
-            return Ok(answer);
-        }
         // Raise the group's revision to at least the client's revision, so that the client's deduplication lane is
         // recorded with a revision above the client's. If the lane is later evicted, `evicted_revision` therefore
         // exceeds the client's revision. A retry is then rejected instead of applied twice.
         self.state.revision = self.state.revision.max(lane.revision);
         let version = self.next_version();
-        let outcome = self.execute_idempotent(&command, version)?;
-        let forgotten = self.lanes.record(lane, self.state.revision, &outcome, self.limits);
+        let outcome = self.execute_idempotent(&command, version)?.into();
+        self.record_in_lane(lane, &outcome);
+        Ok(outcome)
+    }
+
+    /// Records an outcome in the deduplication table, under the group's current revision.
+    pub(super) fn record_in_lane(&mut self, lane: &LaneUse, outcome: &CommandOutcome) {
+        let forgotten = self.lanes.record(lane, self.state.revision, outcome, self.limits);
         if let Some(forgotten) = forgotten.or_bug(Bug::LaneEvictedSilently, || None) {
             self.state.evicted_revision = self.state.evicted_revision.max(forgotten);
         }
-        Ok(outcome)
     }
 
     /// Checks a write attempt against its lane in the deduplication table. Returns `None` if the operation is new and
     /// must be applied. Returns the reply to send if the attempt is a duplicate, may be a duplicate, or has a revision
     /// too far ahead of the group's revision and clock.
-    fn deduplicate(&self, attempt: &LaneUse) -> Option<Outcome> {
+    pub(super) fn deduplicate(&self, attempt: &LaneUse) -> Option<CommandOutcome> {
         let current = self.state.revision.max(self.clock);
         let acceptable = current.max(self.state.evicted_revision.next());
         let known = self.lanes.get((attempt.client_id, attempt.lane));
@@ -168,7 +184,7 @@ impl<S: Store> ApplyContext<'_, S> {
                 return Some(known.outcome.clone());
             }
             if (attempt.sequence < known.sequence).or_bug(Bug::LowerSequenceApplied, || false) {
-                return Some(Outcome::Unknown);
+                return Some(Outcome::Unknown.into());
             }
         }
         // Check `evicted_revision` even if the deduplication table has this lane. This group may have evicted the lane,
@@ -176,10 +192,10 @@ impl<S: Store> ApplyContext<'_, S> {
         // copy can therefore still be a retry.
         let trusts_lane = known.is_some() && !self.state.has_apply_fixes().or_bug(Bug::KnownLaneTrusted, || false);
         if attempt.revision <= self.state.evicted_revision && !trusts_lane {
-            return Some(Outcome::Forgotten { stamp: acceptable });
+            return Some(Outcome::Forgotten { stamp: acceptable }.into());
         }
         if attempt.revision.0 > current.0.saturating_add(self.limits.max_revision_ahead_micros) {
-            return Some(Outcome::StampAhead { stamp: acceptable });
+            return Some(Outcome::StampAhead { stamp: acceptable }.into());
         }
         None
     }
@@ -271,7 +287,7 @@ impl<S: Store> ApplyContext<'_, S> {
 
     /// Hashes an entry and its results into the fingerprint, the running hash by which replicas can be compared. The
     /// fingerprint does not depend on how entries are batched.
-    fn update_fingerprint(&mut self, entry: &Entry, outcomes: &[Outcome]) {
+    fn update_fingerprint(&mut self, entry: &Entry, outcomes: &[CommandOutcome]) {
         let out = &mut self.scratch.outcomes;
         out.clear();
         entry.kind.encode(out);

@@ -29,6 +29,10 @@ use crate::time::LogTime;
 use crate::types::Version;
 use bytes::Bytes;
 
+/// How long a key is kept after its TTL deadline. This grace period is needed because a range transfer can move a
+/// deadline earlier by the same amount.
+pub(crate) const EXPIRY_GRACE_MICROS: u64 = crate::ops::transitions::TRANSFER_MICROS.unsigned_abs();
+
 /// The number of deadline index entries that one scan skips before it stops. A scan skips keys that are outside this
 /// replica's range or are sealed (frozen) for a range transfer.
 pub(super) const MAX_SKIPPED: usize = 4_000;
@@ -42,14 +46,15 @@ const SWEEP_BATCH: usize = 500;
 const MAX_SWEEP_BACKOFF: u32 = 1 << 12;
 
 impl<S: Store> ApplyContext<'_, S> {
-    /// Applies an `Expire` entry. Skips items that were overwritten, are not due, or no longer belong to this group.
+    /// Applies an `Expire` entry. Skips items that were overwritten, are locked or not due, or have left this group.
     pub(super) fn expire(&mut self, body: Bytes) -> Result<(), StoreError> {
         let Ok(due) = Vec::<Expiry>::from_all(body) else { return Ok(()) };
         self.expired = true;
         for expiry in due {
             match expiry {
                 Expiry::Key { key, version } => {
-                    if !self.locate(&key)? {
+                    let is_locked = self.transactions.conflicts(&key, true).or_bug(Bug::LockedKeyExpires, || false);
+                    if is_locked || !self.locate(&key)? {
                         continue;
                     }
                     let Some(current) = self.current(&key)? else { continue };
@@ -72,12 +77,11 @@ impl<S: Store> ApplyContext<'_, S> {
 #[derive(Default, Debug)]
 struct DeadlineScan {
     due: Vec<Expiry>,
-    /// A lower bound on the deadlines of the items that are not in `due`. Items sealed (frozen) for a range transfer do
-    /// not count. `None` if no items remain.
+    /// A lower bound on the deadlines of the items that are neither held nor in `due`. `None` if no items remain.
     next: Option<LogTime>,
-    /// The earliest deadline in the range that is sealed (frozen) for a range transfer. Items in that range do not
-    /// expire until the transfer commits or aborts.
-    sealed_deadline: Option<LogTime>,
+    /// The earliest deadline of a held item. An item is held, and does not expire, while its range is sealed for a
+    /// range transfer or while a transaction has locked it.
+    held_deadline: Option<LogTime>,
 }
 
 impl<S: Store> StateMachine<S> {
@@ -131,7 +135,7 @@ impl<S: Store> StateMachine<S> {
             }
         }
         self.skipped = skipped;
-        self.record_sealed_expiry(scan.sealed_deadline);
+        self.record_held_expiry(scan.held_deadline);
         Ok(scan)
     }
 
@@ -160,8 +164,10 @@ impl<S: Store> StateMachine<S> {
             };
             let deadline = location.group_time(stored);
             let here = self.tablets().find(&position.0).is_some_and(|piece| piece.location() == location);
-            let is_sealed = here && sealed.is_some_and(|sealed| sealed.contains(&position));
-            let own = here && !is_sealed;
+            let is_locked = matches!(&expiry, Expiry::Key { key, .. } if self.transactions().conflicts(key, true));
+            let is_locked = is_locked.or_bug(Bug::LockedKeyExpires, || false);
+            let is_held = here && (is_locked || sealed.is_some_and(|sealed| sealed.contains(&position)));
+            let own = here && !is_held;
             let full = if own { scan.due.len() >= limit } else { foreign >= MAX_SKIPPED && deadline > last };
             if deadline > until || full {
                 scan.next = scan.next.into_iter().chain([deadline]).min();
@@ -171,8 +177,8 @@ impl<S: Store> StateMachine<S> {
                 scan.due.push(expiry);
             } else {
                 (foreign, last) = (foreign + 1, deadline);
-                if is_sealed {
-                    scan.sealed_deadline = scan.sealed_deadline.into_iter().chain([deadline]).min();
+                if is_held {
+                    scan.held_deadline = scan.held_deadline.into_iter().chain([deadline]).min();
                 } else if skipped.len() < SWEEP_BATCH {
                     skipped.push(key.to_vec());
                 }

@@ -14,8 +14,7 @@ use super::layout::{self, KEYSPACE_PREFIX, Keyspace, corrupt, undecodable, unver
 use super::tablets::{Location, MAX_DEADLINE, shifted};
 use crate::codec::Decode;
 use crate::codec_struct;
-use crate::command::{Command, Idempotency, Outcome};
-use crate::ops::Pending;
+use crate::command::{Command, CommandOutcome, Idempotency, Outcome};
 use crate::planted::{Bug, OrBug};
 use crate::ring::{Key, Position};
 use crate::store::{Batch, Store, StoreError, Visit};
@@ -42,7 +41,7 @@ pub(super) struct Record {
     /// The digest of the request.
     pub(super) digest: u128,
     /// The outcome of the request.
-    pub(super) outcome: Outcome,
+    pub(super) outcome: CommandOutcome,
 }
 
 codec_struct!(Record { version, deadline, digest, outcome });
@@ -161,19 +160,42 @@ impl<S: Store> ApplyContext<'_, S> {
         let Some(idempotency) = &command.idempotency else { return self.execute(&command.operation, version) };
         let keys = command.operation.keys();
         let Some(key) = keys.first() else { return Ok(Outcome::Malformed) };
-        let at = self.locate_record(key, idempotency.method, &idempotency.key)?;
-        if let Some(record) = self.record(&at)? {
-            if record.digest != idempotency.digest {
-                return Ok(Outcome::IdempotencyMismatch);
-            }
-            return Ok(record.outcome);
+        match self.idempotent_outcome(key, idempotency)? {
+            Some(CommandOutcome::Write(outcome)) => return Ok(outcome),
+            Some(_) => return Ok(Outcome::IdempotencyMismatch),
+            None => {}
         }
         let outcome = self.execute(&command.operation, version)?;
-        self.insert_record(at, idempotency, version, &outcome);
-        if self.state.pending.as_ref().and_then(Pending::sealed).is_some() {
+        self.record_idempotent(key, idempotency, version, outcome.clone().into())?;
+        Ok(outcome)
+    }
+
+    /// Returns the outcome that is recorded at `key` under an idempotency key, or `IdempotencyMismatch` if the record
+    /// belongs to a different request.
+    pub(super) fn idempotent_outcome(
+        &mut self,
+        key: &Key,
+        idempotency: &Idempotency,
+    ) -> Result<Option<CommandOutcome>, StoreError> {
+        let at = self.locate_record(key, idempotency.method, &idempotency.key)?;
+        let mismatch = Outcome::IdempotencyMismatch.into();
+        Ok(self.record(&at)?.map(|record| if record.digest == idempotency.digest { record.outcome } else { mismatch }))
+    }
+
+    /// Records an outcome at `key` under a new idempotency key, and evicts the oldest records beyond the limit.
+    pub(super) fn record_idempotent(
+        &mut self,
+        key: &Key,
+        idempotency: &Idempotency,
+        version: Version,
+        outcome: CommandOutcome,
+    ) -> Result<(), StoreError> {
+        let at = self.locate_record(key, idempotency.method, &idempotency.key)?;
+        self.insert_record(at, idempotency, version, outcome);
+        if self.state.sealed().is_some() {
             // Do not evict while a range is sealed (frozen) for a range transfer. The oldest record may be in that
             // range, which the transfer's target group must receive unchanged.
-            return Ok(outcome);
+            return Ok(());
         }
         // While the record count is an estimate, evict at most one record, because the estimate may be far too high.
         let max_evicted = if self.state.has_exact_counts || !self.state.has_apply_fixes() { MAX_EVICTED } else { 1 };
@@ -182,7 +204,7 @@ impl<S: Store> ApplyContext<'_, S> {
                 break;
             }
         }
-        Ok(outcome)
+        Ok(())
     }
 
     /// Deletes a record if it still has the given version and its deadline has been reached.
@@ -228,11 +250,11 @@ impl<S: Store> ApplyContext<'_, S> {
         located: RecordLocation,
         idempotency: &Idempotency,
         version: Version,
-        outcome: &Outcome,
+        outcome: CommandOutcome,
     ) {
         let deadline = self.state.log_time.after_micros(self.limits.idempotency_ttl_micros).min(MAX_DEADLINE);
         let stored = located.location.stored_time(deadline);
-        let record = Record { version, deadline: stored, digest: idempotency.digest, outcome: outcome.clone() };
+        let record = Record { version, deadline: stored, digest: idempotency.digest, outcome };
         self.batch.put(&located.at, &versioned(FORMAT, &record));
         self.batch.put(&located.index_key(deadline, version), &[]);
         *self.idempotency_records = self.idempotency_records.wrapping_add(1);

@@ -4,12 +4,13 @@ use super::apply::ApplyContext;
 use super::layout::{self, KEYSPACE_PREFIX, Keyspace, corrupt};
 use super::limits::Limits;
 use super::state_machine::StateMachine;
-use super::tablets::{MAX_DEADLINE, TabletMap, shifted};
+use super::tablets::{Location, MAX_DEADLINE, TabletMap, shifted};
 use crate::command::{Condition, Found, Operation, Outcome, Write};
 use crate::planted::{Bug, OrBug};
 use crate::ring::Key;
 use crate::store::{Batch, Read, Store, StoreError, Summary};
 use crate::time::LogTime;
+use crate::txn::KeyRow;
 use crate::types::{TabletId, Version};
 use bytes::{BufMut, Bytes};
 use std::collections::HashMap;
@@ -48,6 +49,21 @@ impl ValueHeader {
             out.put_u64_le(deadline.0);
         }
         out.extend_from_slice(value);
+    }
+
+    /// Returns the row of a record in the tablet at `location`. The remaining TTL is computed from the log time `now`.
+    pub(super) fn row(&self, location: Location, now: LogTime, value: Bytes) -> KeyRow {
+        KeyRow {
+            version: self.version,
+            modified: location.group_time(self.modified),
+            ttl_ms: self.ttl_ms(location, now),
+            value,
+        }
+    }
+
+    /// Returns the time from `now` to the deadline, in milliseconds.
+    pub(super) fn ttl_ms(&self, location: Location, now: LogTime) -> Option<u64> {
+        self.deadline.map(|deadline| location.group_time(deadline).0.saturating_sub(now.0).div_ceil(1_000))
     }
 
     /// Parses a record's header. Also returns the offset of the value.
@@ -244,7 +260,7 @@ impl<S: Store> ApplyContext<'_, S> {
                 if !holds(*condition, current.as_ref()) {
                     return Ok(condition_failed(0, current));
                 }
-                self.put(key, value, *ttl_ms, version, current);
+                self.put(key, value, self.deadline_after(*ttl_ms), version, current);
                 Ok(Outcome::Written { version, created: current.is_none() })
             }
             Operation::Delete { key, condition } => {
@@ -267,8 +283,7 @@ impl<S: Store> ApplyContext<'_, S> {
         version: Version,
     ) -> Result<Outcome, StoreError> {
         for (index, (key, condition)) in (0u32..).zip(conditions) {
-            self.locate(key)?;
-            let current = self.current(key)?;
+            let current = self.locate_current(key)?;
             if !holds(*condition, current.as_ref()) {
                 return Ok(condition_failed(index, current));
             }
@@ -279,13 +294,11 @@ impl<S: Store> ApplyContext<'_, S> {
             let version = if index == 0 { version } else { self.next_version() };
             match write {
                 Write::Put { key, value, ttl_ms } => {
-                    self.locate(key)?;
-                    let current = self.current(key)?;
-                    self.put(key, value, *ttl_ms, version, current);
+                    let current = self.locate_current(key)?;
+                    self.put(key, value, self.deadline_after(*ttl_ms), version, current);
                 }
                 Write::Delete { key } => {
-                    self.locate(key)?;
-                    if let Some(current) = self.current(key)? {
+                    if let Some(current) = self.locate_current(key)? {
                         self.delete(key, current);
                     }
                 }
@@ -293,6 +306,12 @@ impl<S: Store> ApplyContext<'_, S> {
             versions.push(version);
         }
         Ok(Outcome::BatchWritten { versions })
+    }
+
+    /// Locates a key that the group serves, and returns its metadata.
+    pub(super) fn locate_current(&mut self, key: &Key) -> Result<Option<KeyMeta>, StoreError> {
+        self.locate(key)?;
+        self.current(key)
     }
 
     /// Returns the metadata of `key`, including this batch's writes. Call [`Self::locate`] first.
@@ -317,10 +336,21 @@ impl<S: Store> ApplyContext<'_, S> {
         found
     }
 
+    /// Returns the deadline of a key that is written now with this TTL.
+    pub(super) fn deadline_after(&self, ttl_ms: Option<u64>) -> Option<LogTime> {
+        ttl_ms.map(|ttl_ms| self.state.log_time.after_micros(ttl_ms.saturating_mul(1000)).min(MAX_DEADLINE))
+    }
+
     /// Writes `key`, whose previous metadata is `before`. Call [`Self::locate`] first.
-    fn put(&mut self, key: &Key, value: &Bytes, ttl_ms: Option<u64>, version: Version, before: Option<KeyMeta>) {
+    pub(super) fn put(
+        &mut self,
+        key: &Key,
+        value: &Bytes,
+        deadline: Option<LogTime>,
+        version: Version,
+        before: Option<KeyMeta>,
+    ) {
         let log_time = self.state.log_time;
-        let deadline = ttl_ms.map(|ttl_ms| log_time.after_micros(ttl_ms.saturating_mul(1000)).min(MAX_DEADLINE));
         let location = self.scratch.location;
         let stored = deadline.map(|deadline| location.stored_time(deadline));
         let head = ValueHeader { version, modified: location.stored_time(log_time), deadline: stored };
@@ -328,6 +358,7 @@ impl<S: Store> ApplyContext<'_, S> {
         record.clear();
         head.put_record(value, record);
         self.batch.put(&self.scratch.key, record);
+        self.scratch.values.push(key, head, value);
         if let Some(before) = before {
             self.uncount(before);
         }

@@ -9,9 +9,10 @@ use super::layout;
 use super::limits::Limits;
 use crate::codec::{Decode, DecodeError, Encode};
 use crate::codec_struct;
-use crate::command::{LaneUse, Outcome};
+use crate::command::{CommandOutcome, LaneUse, Outcome};
 use crate::planted::{self, Bug};
 use crate::store::{Batch, Read, StoreError, Visit};
+use crate::txn::TxnOutcome;
 use crate::types::{ClientId, GroupId, Slot, Version};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use std::collections::{BTreeMap, VecDeque};
@@ -40,14 +41,18 @@ pub(super) struct Lane {
     /// The group's revision right after the last operation. It is higher than the revision that the client sent.
     pub(super) revision: Version,
     /// The outcome of the last operation.
-    pub(super) outcome: Outcome,
+    pub(super) outcome: CommandOutcome,
 }
 
 codec_struct!(Lane { key, sequence, revision, outcome });
 
 impl Lane {
     fn weight(&self) -> usize {
-        let heap = if let Outcome::BatchWritten { versions } = &self.outcome { versions.len() * 8 } else { 0 };
+        let heap = match &self.outcome {
+            CommandOutcome::Write(Outcome::BatchWritten { versions }) => versions.len() * 8,
+            CommandOutcome::Txn(TxnOutcome::Decided { verdict }) => verdict.results.len(),
+            _ => 0,
+        };
         LANE_BYTES + heap
     }
 }
@@ -153,7 +158,7 @@ impl Lanes {
         &mut self,
         lane: &LaneUse,
         revision: Version,
-        outcome: &Outcome,
+        outcome: &CommandOutcome,
         limits: &Limits,
     ) -> Option<Version> {
         let lane =

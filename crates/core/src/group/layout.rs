@@ -6,6 +6,7 @@
 //!   2 deadline version position               -> empty: deadline index of keys         (expiry.rs)
 //!   3 position' method key                    -> idempotency record                    (idempotency.rs)
 //!   4 deadline version position' method key   -> empty: deadline index of idempotency records
+//!   5 position' kind attempt                  -> intent or commit record               (txn/records.rs)
 //! R group 0                     replica metadata: name, tablets, group state           (records.rs)
 //! R group 1                     replica's apply state: applied slot, counters          (records.rs)
 //! R group 2 slot part           replica's lane log                                     (lanes.rs)
@@ -43,6 +44,7 @@ pub(super) enum Keyspace {
     Deadlines = 2,
     Idempotency = 3,
     IdempotencyDeadlines = 4,
+    Transactions = 5,
 }
 
 /// The kinds of record that are stored for each replica, under a key prefix that contains its group ID.
@@ -285,8 +287,8 @@ pub(super) fn take_ordered(bytes: &[u8]) -> Option<(Vec<u8>, &[u8])> {
     }
 }
 
-/// Returns the key span of the positions `from..to` in a tablet's keyspace; `None` is the end of the ring. Only the
-/// `Values` and `Idempotency` keyspaces are ordered by position.
+/// Returns the key span of the positions `from..to` in a tablet's keyspace; `None` is the end of the ring. The
+/// deadline indexes are not ordered by position.
 pub(super) fn positions(
     tablet: TabletId,
     space: Keyspace,
@@ -296,7 +298,7 @@ pub(super) fn positions(
     let bound = |position: &Position| {
         let mut key = data_key(tablet, space, &[]);
         match space {
-            Keyspace::Idempotency => put_ordered_open(&position.0, &mut key),
+            Keyspace::Idempotency | Keyspace::Transactions => put_ordered_open(&position.0, &mut key),
             Keyspace::Values | Keyspace::Deadlines | Keyspace::IdempotencyDeadlines => {
                 key.extend_from_slice(&position.0)
             }
@@ -345,7 +347,7 @@ pub(super) fn walk(
         }
         read.scan(&start, &end, &mut |key, value| {
             let value = match (offset_micros, space) {
-                (0, _) => value,
+                (0, _) | (_, Keyspace::Transactions) => value,
                 (_, Keyspace::Idempotency) => {
                     idempotency::shift_record(value, offset_micros, &mut moved);
                     &moved

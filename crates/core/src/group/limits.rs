@@ -17,6 +17,9 @@ pub struct Limits {
     /// The maximum number of idempotency records in a group. It can be exceeded after a merge. It can also be exceeded
     /// while a range is sealed (frozen) for a range transfer, because eviction then pauses.
     pub max_idempotency_records: u64,
+    /// The memory size in bytes at which a group accepts no more intents. Commit records have the same limit
+    /// separately. One command or a merge can exceed the limit.
+    pub max_transaction_bytes: usize,
     /// The on-disk log of deduplication lanes is compacted when it holds more than `4 * lanes + lane_log_slack`
     /// changes. This limit is local: it may differ between replicas.
     pub lane_log_slack: usize,
@@ -35,6 +38,7 @@ impl Default for Limits {
             max_revision_ahead_micros: 3_600_000_000,
             idempotency_ttl_micros: 24 * 3_600_000_000,
             max_idempotency_records: 1 << 17,
+            max_transaction_bytes: 64 << 20,
             lane_log_slack: 4096,
             recent_keys: 1 << 14,
             snapshot_buffer: BufferLimits { max_bytes: 8 << 20, min_load_bytes: 1 << 20 },

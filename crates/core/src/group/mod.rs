@@ -1,6 +1,7 @@
 //! A group's replicated state machine, which owns one key range of the ring.
 
 mod apply;
+mod batch_values;
 pub mod count;
 mod expiry;
 mod idempotency;
@@ -19,8 +20,10 @@ pub mod state;
 pub mod state_machine;
 mod tablet_ids;
 pub mod tablets;
+pub mod txn;
 
 pub use count::{Correction, Recount};
+pub(crate) use expiry::EXPIRY_GRACE_MICROS;
 pub use kv::{read, read_served};
 pub(crate) use lanes::newest_lanes;
 pub use limits::{BufferLimits, Limits};

@@ -115,8 +115,7 @@ impl<'a> PageBuilder<'a> {
                 position.clone_into(&mut self.last);
             }
             if self.scan.admits(key) {
-                let left = |deadline| location.group_time(deadline).0.saturating_sub(self.now.0).div_ceil(1_000);
-                let (modified, ttl_ms) = (location.group_time(head.modified), head.deadline.map(left));
+                let (modified, ttl_ms) = (location.group_time(head.modified), head.ttl_ms(location, self.now));
                 self.rows.push(key, head.version, modified, ttl_ms, &record[value_at..]);
                 if self.rows.count() == SAMPLE_ROWS {
                     self.rows.reserve(self.max_rows, self.max_bytes);

@@ -154,9 +154,14 @@ pub(super) fn put_records(batch: &mut impl Batch, meta: &ReplicaMeta, apply_stat
 /// Reads a replica's metadata and apply state. Returns `None` if the replica does not exist.
 pub(super) fn read_records(read: &impl Read, group: GroupId) -> Result<Option<(ReplicaMeta, ApplyState)>, StoreError> {
     let Some(meta) = read.get(&layout::replica_record(group, ReplicaRecord::ReplicaMeta))? else { return Ok(None) };
-    let apply_state = read.get(&layout::replica_record(group, ReplicaRecord::ApplyState))?;
+
     let mut meta = ReplicaMeta::parse(meta)?;
-    let apply_state = ApplyState::parse(apply_state.ok_or_else(|| corrupt("a replica's apply state is missing"))?)?;
+    let apply_state = read_apply_state(read, group)?.ok_or_else(|| corrupt("a replica's apply state is missing"))?;
     apply_state.restore(&mut meta.state);
     Ok(Some((meta, apply_state)))
+}
+
+/// Reads a replica's apply state. Returns `None` if the replica does not exist.
+pub(super) fn read_apply_state(read: &impl Read, group: GroupId) -> Result<Option<ApplyState>, StoreError> {
+    read.get(&layout::replica_record(group, ReplicaRecord::ApplyState))?.map(ApplyState::parse).transpose()
 }

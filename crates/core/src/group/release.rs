@@ -41,7 +41,7 @@ impl Unused {
     fn stored(&self) -> Vec<StoreSpan> {
         match self {
             Self::Tablet(tablet) => vec![layout::tablet_span(*tablet)],
-            Self::Part(tablet, span) => [Keyspace::Values, Keyspace::Idempotency]
+            Self::Part(tablet, span) => [Keyspace::Values, Keyspace::Idempotency, Keyspace::Transactions]
                 .map(|space| layout::positions(*tablet, space, &span.from, span.to.as_ref()))
                 .to_vec(),
         }

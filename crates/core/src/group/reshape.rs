@@ -144,13 +144,14 @@ impl<S: Store> StateMachine<S> {
         let name = self.child_name(&child);
         if colocated.may_create_child && child.configuration.has(name) {
             let apply_state = ApplyState::new(&child, records, xxh3_64(&child.to_bytes()));
+            let transactions = self.transactions().moved(self.store(), self.shared_state(), &child, &inside)?;
             let meta = ReplicaMeta { name, tablets: inside, retained: Vec::new(), exported: None, state: child };
             put_records(batch, &meta, &apply_state);
             let no_lanes = Lanes::new();
             let lanes =
                 self.lanes_ref().or_bug(Bug::LanesNotSplit, || &no_lanes).copy(batch, name.group, apply_state.applied);
-            let mut machine =
-                Self::from_records(self.store().clone(), meta, &apply_state, lanes).with_limits(self.limits());
+            let mut machine = Self::from_records(self.store().clone(), meta, &apply_state, lanes, transactions)
+                .with_limits(self.limits());
             machine.set_next_expiry(self.earliest_expiry());
             created = Some(machine);
         } else {

@@ -5,7 +5,7 @@
 //! SnapshotSink::begin (new tablet)
 //! cursor() = none            -------------->  SnapshotSource over a pinned view
 //! add(chunk): one batch      <--------------  chunk(none): header, lanes ...
-//! cursor() = after           -------------->  chunk(after): lanes, values, idempotency records
+//! cursor() = after           -------------->  chunk(after): lanes, values, idempotency and transaction records
 //!    ...  (values are buffered and bulk-loaded, then the cursor is saved; a restart resumes there)
 //! finish(): one batch installs the tablet, replaces the records and lanes, and releases the old tablets
 //! ```

@@ -3,6 +3,7 @@
 //! The configuration, the range and the links (the records of the two ring neighbours) each have their own version. A
 //! membership change or an update about a neighbour therefore does not abort a range change.
 
+use super::TabletMap;
 use crate::codec::{Decode, DecodeError, Encode};
 use crate::ops::{Import, OutboxItem, Pending, RecoveryRecord};
 use crate::paxos::quorum::majority_of;
@@ -280,6 +281,29 @@ codec_struct!(GroupState {
 });
 
 impl GroupState {
+    /// Returns true if the group's feature level allows transactions.
+    #[must_use]
+    pub fn has_transactions(&self) -> bool {
+        self.feature_level >= FeatureLevel::TRANSACTIONS
+    }
+
+    /// Returns the range that the group has stopped serving in order to transfer it.
+    #[must_use]
+    pub fn sealed(&self) -> Option<&KeyRange> {
+        self.pending.as_ref().and_then(Pending::sealed)
+    }
+
+    /// Returns true if the group owns the position with these bytes, and has not sealed it.
+    #[must_use]
+    pub fn serves(&self, position: &[u8]) -> bool {
+        self.range.contains_bytes(position) && self.sealed().is_none_or(|sealed| !sealed.contains_bytes(position))
+    }
+
+    /// Returns the group's `tablets` without the sealed range.
+    pub(super) fn served_tablets(&self, tablets: &TabletMap) -> TabletMap {
+        self.sealed().map_or_else(|| tablets.clone(), |sealed| tablets.cut(sealed).1)
+    }
+
     /// Returns true if the outbox still holds the request to tombstone the replicas of group `merged`, which was merged
     /// into this group at slot `merged_at`. While the request is in the outbox, a member of this group may still need
     /// to import the data of `merged`.

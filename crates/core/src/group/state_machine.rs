@@ -15,12 +15,13 @@ use super::records::{ApplyState, ReplicaMeta, RetainedRange, merge_marker, put_r
 use super::release::release;
 use super::reshape::{Colocated, TabletChange};
 use super::tablet_ids::put_highest_tablet;
+use super::txn::TxnTable;
 use super::{Configuration, GroupState, TabletMap, expiry};
 use crate::codec::Encode;
-use crate::command::Outcome;
+use crate::command::CommandOutcome;
 use crate::durable::MergeTarget;
 use crate::entry::Entry;
-use crate::ops::{OperationId, Pending};
+use crate::ops::OperationId;
 use crate::store::{Batch, Store, StoreError};
 use crate::time::LogTime;
 use crate::types::{GroupId, ReplicaName, Slot, TabletId, Version};
@@ -34,7 +35,7 @@ pub struct ApplyResult {
     /// The last slot applied.
     pub through: Slot,
     /// The slot of each entry, with one outcome per command in the entry.
-    pub outcomes: Vec<(Slot, Vec<Outcome>)>,
+    pub outcomes: Vec<(Slot, Vec<CommandOutcome>)>,
     /// A lower bound on the earliest expiry deadline, or `None` if there is no deadline.
     pub next_expiry: Option<LogTime>,
     /// The group's log time after the last entry.
@@ -62,10 +63,11 @@ pub struct StateMachine<S: Store> {
     idempotency_front: (LogTime, Version),
     fingerprint: u64,
     lanes: Lanes,
+    transactions: TxnTable,
     next_expiry: Option<LogTime>,
-    /// The earliest deadline that expiry scans skipped because its item is in a range that is sealed (frozen) for a
-    /// range transfer.
-    sealed_expiry: Option<LogTime>,
+    /// The earliest deadline that expiry scans skipped because its item is sealed for a range transfer or locked by a
+    /// transaction.
+    held_expiry: Option<LogTime>,
     /// The deadline index entries that expiry scans skipped because they do not belong to this replica. A later sweep
     /// deletes those that belong to no replica.
     pub(super) skipped: Vec<Vec<u8>>,
@@ -96,14 +98,15 @@ impl<S: Store> StateMachine<S> {
         put_records(&mut batch, &meta, &apply_state);
         put_highest_tablet(&mut batch, tablet);
         store.write(batch)?;
-        Ok(Self::from_records(store, meta, &apply_state, Lanes::new()))
+        Ok(Self::from_records(store, meta, &apply_state, Lanes::new(), TxnTable::default()))
     }
 
     /// Loads a replica from the store. Returns `None` if the store has no replica of `group`.
     pub fn open(store: S, group: GroupId) -> Result<Option<Self>, StoreError> {
         let Some((meta, apply_state)) = read_records(&store, group)? else { return Ok(None) };
         let lanes = Lanes::load(&store, group)?;
-        let mut machine = Self::from_records(store, meta, &apply_state, lanes);
+        let transactions = TxnTable::load(&store, &meta.state, &meta.tablets)?;
+        let mut machine = Self::from_records(store, meta, &apply_state, lanes, transactions);
         machine.find_next_expiry()?;
         Ok(Some(machine))
     }
@@ -118,7 +121,13 @@ impl<S: Store> StateMachine<S> {
         Ok(names)
     }
 
-    pub(super) fn from_records(store: S, meta: ReplicaMeta, apply_state: &ApplyState, lanes: Lanes) -> Self {
+    pub(super) fn from_records(
+        store: S,
+        meta: ReplicaMeta,
+        apply_state: &ApplyState,
+        lanes: Lanes,
+        transactions: TxnTable,
+    ) -> Self {
         let ReplicaMeta { name, tablets, retained, exported, mut state } = meta;
         apply_state.restore(&mut state);
         let shared_state = Arc::new(state.clone());
@@ -135,8 +144,9 @@ impl<S: Store> StateMachine<S> {
             idempotency_front: (LogTime(0), Version(0)),
             fingerprint: apply_state.fingerprint,
             lanes,
+            transactions,
             next_expiry: None,
-            sealed_expiry: None,
+            held_expiry: None,
             skipped: Vec::new(),
             sweep_backoff: expiry::SweepBackoff::default(),
             scratch: Scratch::default(),
@@ -171,6 +181,11 @@ impl<S: Store> StateMachine<S> {
         &self.store
     }
 
+    /// Returns the intents and commit records.
+    pub fn transactions(&self) -> &TxnTable {
+        &self.transactions
+    }
+
     /// Returns the number of lanes.
     pub fn lanes(&self) -> usize {
         self.lanes.len()
@@ -190,21 +205,20 @@ impl<S: Store> StateMachine<S> {
         self.next_expiry = next;
     }
 
-    pub(super) fn record_sealed_expiry(&mut self, held: Option<LogTime>) {
-        self.sealed_expiry = self.sealed_expiry.into_iter().chain(held).min();
+    pub(super) fn record_held_expiry(&mut self, held: Option<LogTime>) {
+        self.held_expiry = self.held_expiry.into_iter().chain(held).min();
     }
 
-    /// Like [`Self::next_expiry`], but includes the deadlines in a range that is sealed (frozen) for a range transfer.
+    /// Like [`Self::next_expiry`], but includes the deadlines of sealed and locked items.
     pub(super) fn earliest_expiry(&self) -> Option<LogTime> {
-        self.next_expiry.into_iter().chain(self.sealed_expiry).min()
+        self.next_expiry.into_iter().chain(self.held_expiry).min()
     }
 
-    /// Resumes the expiry of items that were sealed (frozen) for a range transfer, if that transfer is no longer
-    /// pending.
-    fn resume_sealed_expiry(&mut self) {
-        if self.state.pending.as_ref().and_then(Pending::sealed).is_none() {
+    /// Makes the next expiry scan revisit the sealed and locked items, unless none of them can have become free.
+    fn resume_held_expiry(&mut self, have_locks_changed: bool) {
+        if have_locks_changed || self.state.sealed().is_none() && !self.transactions.has_intents() {
             self.next_expiry = self.earliest_expiry();
-            self.sealed_expiry = None;
+            self.held_expiry = None;
         }
     }
 
@@ -230,6 +244,8 @@ impl<S: Store> StateMachine<S> {
         self.reload_if_stale()?;
         let apply_state = ApplyState::new(&self.state, self.idempotency_records, self.fingerprint);
         let mut before = None;
+        let lock_changes = self.transactions.changes();
+        self.transactions.begin_batch();
         let result = self.apply_batch(entries, colocated, &mut before);
         let (mut applied, expired) = match result {
             Ok(done) => done,
@@ -248,7 +264,7 @@ impl<S: Store> StateMachine<S> {
             }
         };
         self.scratch.settle(&self.limits);
-        self.resume_sealed_expiry();
+        self.resume_held_expiry(self.transactions.changes() != lock_changes);
         if expired {
             // Ignoring an error is safe: `next_expiry` remains a valid lower bound, and at worst causes a needless
             // expiry scan.
@@ -273,6 +289,7 @@ impl<S: Store> StateMachine<S> {
             idempotency_front: &mut self.idempotency_front,
             fingerprint: &mut self.fingerprint,
             lanes: &mut self.lanes,
+            transactions: &mut self.transactions,
             scratch: &mut self.scratch,
             batch: S::Batch::default(),
             clock: Version(0),
@@ -300,19 +317,28 @@ impl<S: Store> StateMachine<S> {
         }
         let change: Option<TabletChange<S>> =
             reshaped.map(|reshaped| self.reshape(reshaped, colocated, &mut batch)).transpose()?;
+        let tablets = change.as_ref().map_or(&self.tablets, |change| &change.tablets);
+        let has_moved = |before: &&GroupState| {
+            self.state.has_transactions() && (change.is_some() || before.sealed() != self.state.sealed())
+        };
+        let moved = before.as_ref().filter(has_moved);
+        let moved =
+            moved.map(|before| self.transactions.moved(&self.store, before, &self.state, tablets)).transpose()?;
         if !entries.is_empty() {
             self.lanes.save(&mut batch, self.name.group, self.state.applied, &self.limits);
             let apply_state = ApplyState::new(&self.state, self.idempotency_records, self.fingerprint);
             batch.put(&layout::replica_record(self.name.group, ReplicaRecord::ApplyState), &apply_state.record());
             if before.is_some() {
-                let tablets = change.as_ref().map_or(&self.tablets, |change| &change.tablets);
                 let retained =
                     self.retained.iter().chain(change.iter().filter_map(TabletChange::retained)).cloned().collect();
                 let (tablets, exported) = (tablets.clone(), self.pending_exported());
                 let meta = ReplicaMeta { name: self.name, tablets, retained, exported, state: self.state.clone() };
                 batch.put(&layout::replica_record(self.name.group, ReplicaRecord::ReplicaMeta), &meta.record());
             }
-            self.store.write(batch)?;
+            self.transactions.publish_around(|| self.store.write(batch))?;
+        }
+        if let Some(moved) = moved {
+            self.transactions.replace(moved);
         }
         if before.is_some() {
             self.shared_state = Arc::new(self.state.clone());
@@ -338,7 +364,9 @@ impl<S: Store> StateMachine<S> {
             return Ok(());
         }
         let again = Self::open(self.store.clone(), self.name.group)?;
-        let again = again.ok_or_else(|| corrupt("the replica's record is missing"))?;
+        let mut again = again.ok_or_else(|| corrupt("the replica's record is missing"))?;
+        self.transactions.replace(again.transactions);
+        again.transactions = std::mem::take(&mut self.transactions);
         *self = again.with_limits(self.limits.clone());
         Ok(())
     }

@@ -62,6 +62,12 @@ impl Key {
         Position(bytes.freeze())
     }
 
+    /// Compares the positions of two keys without building them.
+    #[must_use]
+    pub fn ring_cmp(&self, other: &Self) -> std::cmp::Ordering {
+        (xxh3_64(self.partition()), &self.0).cmp(&(xxh3_64(other.partition()), &other.0))
+    }
+
     /// Appends the bytes of [`Key::position`], for callers that build a longer byte string around them.
     pub fn put_position(&self, out: &mut impl BufMut) {
         out.put_u64(xxh3_64(self.partition()));

@@ -6,13 +6,14 @@
 use super::{Ask, MAX_POLL_TIMEOUT, Until, Wakeup};
 use crate::applier::{AppliedEntry, Applier, ApplyOutput};
 use crate::codec::Decode;
-use crate::command::{Command, Outcome};
+use crate::command::{Command, CommandOutcome, Outcome};
 use crate::entry::EntryKind;
 use crate::group::Expiry;
 use crate::planted::{self, Bug, OrBug};
 use crate::ring::Key;
 use crate::store::{Store, StoreError};
 use crate::time::{Instant, Now};
+use crate::txn::TxnCommand;
 use crate::types::{GroupId, Version};
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
@@ -297,12 +298,19 @@ fn changed_keys(applied: &AppliedEntry) -> Vec<Key> {
     match applied.entry.kind {
         EntryKind::Commands => {
             let commands = Vec::<Bytes>::from_all(body).unwrap_or_default().into_iter().zip(&applied.outcomes);
-            let wrote = commands.filter(|(_, outcome)| {
-                matches!(outcome, Outcome::Written { .. } | Outcome::Deleted { .. } | Outcome::BatchWritten { .. })
-            });
             let mut keys = Vec::new();
-            for command in wrote.filter_map(|(command, _)| Command::from_all(command).ok()) {
-                keys.extend(command.operation.keys().into_iter().cloned());
+            for (command, outcome) in commands {
+                match outcome {
+                    CommandOutcome::Write(
+                        Outcome::Written { .. } | Outcome::Deleted { .. } | Outcome::BatchWritten { .. },
+                    ) => {
+                        keys.extend(Command::from_all(command).iter().flat_map(|it| it.operation.keys()).cloned());
+                    }
+                    CommandOutcome::Txn(_) => {
+                        keys.extend(TxnCommand::from_all(command).into_iter().flat_map(TxnCommand::into_changed_keys))
+                    }
+                    CommandOutcome::Write(_) | CommandOutcome::Blocked(_) => {}
+                }
             }
             keys
         }

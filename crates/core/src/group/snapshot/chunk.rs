@@ -17,6 +17,7 @@ const TRAILER_BYTES: usize = 4 + 1 + 4;
 pub(super) const LANES: u8 = 1;
 pub(super) const VALUES: u8 = 2;
 pub(super) const IDEMPOTENCY: u8 = 3;
+pub(super) const TRANSACTIONS: u8 = 4;
 
 /// Identifies a snapshot. Two snapshots with the same ID can differ: one can include a range that is sealed (frozen)
 /// for a range transfer, while the other omits it. A receiver must therefore fetch all chunks from the same pinned

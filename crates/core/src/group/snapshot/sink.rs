@@ -1,6 +1,6 @@
 //! The receiving side of a snapshot: stores chunks in a new tablet and installs it atomically.
 
-use super::chunk::{Chunk, IDEMPOTENCY, LANES, SnapshotHeader, SnapshotId, VALUES};
+use super::chunk::{Chunk, IDEMPOTENCY, LANES, SnapshotHeader, SnapshotId, TRANSACTIONS, VALUES};
 use crate::codec::{Decode, DecodeError};
 use crate::codec_struct;
 use crate::group::lanes::{self, Lanes};
@@ -10,6 +10,7 @@ use crate::group::records::{ApplyState, ReplicaMeta, put_records, read_records};
 use crate::group::release::release;
 use crate::group::state_machine::StateMachine;
 use crate::group::tablet_ids::put_highest_tablet;
+use crate::group::txn::{TxnRecord, TxnTable};
 use crate::group::{TabletMap, idempotency, kv};
 use crate::ops::OperationId;
 use crate::planted::{Bug, OrBug};
@@ -347,9 +348,10 @@ impl<S: Store> SnapshotSink<S> {
         let apply_state = ApplyState::new(&state, header.idempotency_records, header.fingerprint);
         let meta =
             ReplicaMeta { name, tablets: TabletMap::single(state.range.clone(), tablet), retained, exported, state };
+        let transactions = TxnTable::load(&self.store, &meta.state, &meta.tablets)?;
         put_records(&mut batch, &meta, &apply_state);
         self.store.write(batch)?;
-        let mut machine = StateMachine::from_records(self.store, meta, &apply_state, lanes);
+        let mut machine = StateMachine::from_records(self.store, meta, &apply_state, lanes, transactions);
         if machine.find_next_expiry().is_err() {
             // The snapshot is already installed, so return success even though the next expiry time could not be read.
             // Time zero is a safe lower bound on the next expiry.
@@ -399,6 +401,7 @@ fn decode_items(
             }
             VALUES => values.push(decode_value(progress, header, &mut items, batch)?),
             IDEMPOTENCY => decode_record(progress, header, &mut items, batch)?,
+            TRANSACTIONS => decode_txn_record(progress.tablet, header, &mut items, batch)?,
             tag => return Err(DecodeError::Tag { what: "snapshot item", tag: u64::from(tag) }),
         }
     }
@@ -445,6 +448,18 @@ fn decode_record(
     batch.put(&layout::data_key(progress.tablet, Keyspace::Idempotency, &rest), &bytes);
     batch.put(&idempotency::index_key(progress.tablet, (record.deadline, record.version), &rest), &[]);
     progress.idempotency_records += 1;
+    Ok(())
+}
+
+fn decode_txn_record(
+    tablet: TabletId,
+    header: &SnapshotHeader,
+    items: &mut Bytes,
+    batch: &mut impl Batch,
+) -> Result<(), DecodeError> {
+    let (_suffix, stored) = <(Bytes, Bytes)>::decode(items)?;
+    let record = TxnRecord::parse(stored.clone()).ok().filter(|it| header.state.range.contains(&it.key().position()));
+    batch.put(&record.ok_or(DecodeError::Invalid("a transaction record"))?.store_key(tablet), &stored);
     Ok(())
 }
 

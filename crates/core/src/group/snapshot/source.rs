@@ -1,6 +1,6 @@
 //! The sending side of a snapshot: reads chunks from a pinned view.
 
-use super::chunk::{Chunk, IDEMPOTENCY, LANES, SnapshotHeader, SnapshotId, VALUES};
+use super::chunk::{Chunk, IDEMPOTENCY, LANES, SnapshotHeader, SnapshotId, TRANSACTIONS, VALUES};
 use crate::codec::{DecodeError, Encode};
 use crate::group::TabletMap;
 use crate::group::lanes::{LaneKey, Lanes};
@@ -92,7 +92,7 @@ impl<V: Read> SnapshotSource<V> {
         let (section, within) = match cursor {
             None => (LANES, None),
             Some(cursor) => match cursor.split_first() {
-                Some((section @ LANES..=IDEMPOTENCY, within)) => (*section, Some(within)),
+                Some((section @ LANES..=TRANSACTIONS, within)) => (*section, Some(within)),
                 _ => return Ok(None),
             },
         };
@@ -108,7 +108,9 @@ impl<V: Read> SnapshotSource<V> {
             };
             full = self.fill_lanes(after, &mut builder)?;
         }
-        for (kind, space) in [(VALUES, Keyspace::Values), (IDEMPOTENCY, Keyspace::Idempotency)] {
+        let has_transactions = self.header.state.has_transactions().or_bug(Bug::IntentsNotInSnapshot, || false);
+        let sections = [(VALUES, Keyspace::Values), (IDEMPOTENCY, Keyspace::Idempotency)].into_iter();
+        for (kind, space) in sections.chain(has_transactions.then_some((TRANSACTIONS, Keyspace::Transactions))) {
             if full || section > kind {
                 continue;
             }

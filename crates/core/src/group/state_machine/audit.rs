@@ -3,6 +3,7 @@
 use super::StateMachine;
 use crate::codec::Encode;
 use crate::group::layout::{self, Keyspace, corrupt};
+use crate::group::txn::TxnTable;
 use crate::group::{GroupState, expiry, idempotency, kv};
 use crate::ops::Pending;
 use crate::store::{Store, StoreError, Visit};
@@ -37,6 +38,14 @@ impl<S: Store> StateMachine<S> {
                 Visit::Continue
             })?;
         }
+        let stored = TxnTable::load(&self.store, &self.state, &self.tablets)?;
+        if stored.intents().ne(self.transactions.intents())
+            || stored.commit_records().ne(self.transactions.commit_records())
+        {
+            return Err(corrupt("the transaction records in memory do not match the store"));
+        }
+        stored.intents().for_each(|intent| hash.update(&intent.to_bytes()));
+        stored.commit_records().for_each(|record| hash.update(&record.to_bytes()));
         for location in tablets.locations() {
             for space in [Keyspace::Deadlines, Keyspace::IdempotencyDeadlines] {
                 let (start, end) =

@@ -4,7 +4,7 @@
 use super::{COMMAND_OVERHEAD, Leader};
 use crate::effects::ApplierTask;
 use crate::entry::{DiskSpace, EntryClock, EntryKind};
-use crate::group::GroupState;
+use crate::group::{EXPIRY_GRACE_MICROS, GroupState};
 use crate::paxos::leader::Leading;
 use crate::planted::{Bug, OrBug};
 use crate::replica::Context;
@@ -27,10 +27,6 @@ const SLEW_WITH_DEADLINES: u64 = 2_000;
 /// an entry can follow another leader's entry that accounts for the same period of time. That period then counts twice,
 /// and this limit bounds the error.
 const MAX_PIPELINED_ADVANCE: Duration = Duration::from_secs(2);
-
-/// How long a key is kept after its TTL deadline. This grace period is needed because a range transfer can move a
-/// deadline earlier by the same amount.
-const EXPIRY_GRACE_MICROS: u64 = crate::ops::transitions::TRANSFER_MICROS.unsigned_abs();
 
 /// The interval at which an idle group logs a no-op to advance log time. A restart loses the elapsed time that no entry
 /// has recorded.

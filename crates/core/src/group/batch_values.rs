@@ -1,0 +1,54 @@
+//! Reads values during a batch, including those that the batch has written and that the store does not show yet.
+
+use super::apply::ApplyContext;
+use super::kv::ValueHeader;
+use super::layout::corrupt;
+use crate::planted::{Bug, OrBug};
+use crate::ring::Key;
+use crate::store::{Store, StoreError};
+use crate::txn::{KeyRow, KeySource, KeyState};
+use bytes::Bytes;
+use std::collections::BTreeMap;
+
+/// The values that the current batch has written. Most batches read none of them, so they are indexed on demand.
+#[derive(Default, Debug)]
+pub(super) struct BatchValues {
+    unindexed: Vec<(Key, (ValueHeader, Bytes))>,
+    indexed: BTreeMap<Key, (ValueHeader, Bytes)>,
+}
+
+impl BatchValues {
+    pub(super) fn push(&mut self, key: &Key, header: ValueHeader, value: &Bytes) {
+        self.unindexed.push((key.clone(), (header, value.clone())));
+    }
+
+    pub(super) fn clear(&mut self) {
+        self.unindexed.clear();
+        self.indexed.clear();
+    }
+
+    fn get(&mut self, key: &Key) -> Option<(ValueHeader, Bytes)> {
+        self.indexed.extend(self.unindexed.drain(..));
+        self.indexed.get(key).cloned()
+    }
+}
+
+impl<S: Store> KeySource for ApplyContext<'_, S> {
+    fn key_state(&mut self, key: &Key) -> Result<Option<KeyState>, StoreError> {
+        let current = self.locate_current(key)?;
+        Ok(current.map(|it| KeyState { version: it.version, value_bytes: it.bytes as usize - key.bytes().len() }))
+    }
+
+    fn row(&mut self, key: &Key) -> Result<KeyRow, StoreError> {
+        self.locate(key)?;
+        let (header, value) = match self.scratch.values.get(key).or_bug(Bug::BatchValueMissed, || None) {
+            Some(written) => written,
+            None => {
+                let record = self.store.get(&self.scratch.key)?.ok_or_else(|| corrupt("a value is missing"))?;
+                let (header, value_at) = ValueHeader::parse(&record).ok_or_else(|| corrupt("a value record"))?;
+                (header, record.slice(value_at..))
+            }
+        };
+        Ok(header.row(self.scratch.location, self.state.log_time, value))
+    }
+}

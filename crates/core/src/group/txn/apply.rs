@@ -1,0 +1,246 @@
+//! Applies the commands of the transaction protocol.
+
+use super::{CommitRecord, Intent, TxnRecord};
+use crate::codec::{Decode, Encode};
+use crate::command::{CommandOutcome, Operation, Outcome};
+use crate::group::apply::ApplyContext;
+use crate::group::expiry::EXPIRY_GRACE_MICROS;
+use crate::planted::{self, Bug, OrBug};
+use crate::ring::Key;
+use crate::store::{Batch, Store, StoreError};
+use crate::txn::{
+    Action, Branch, Commit, Decision, KeySteps, MAX_INLINE_BYTES, Part, Prepare, TxnCommand, TxnId, TxnOutcome,
+    Verdict, evaluate, sum,
+};
+use crate::types::Version;
+use bytes::Bytes;
+
+impl<S: Store> ApplyContext<'_, S> {
+    /// Applies an encoded [`TxnCommand`].
+    pub(in crate::group) fn txn_command(&mut self, bytes: Bytes) -> Result<CommandOutcome, StoreError> {
+        // Below the feature level, the outcome must equal that of an older release, which cannot decode the command.
+        let is_enabled = self.state.has_transactions().or_bug(Bug::TransactionBelowLevel, || true);
+        let command = TxnCommand::from_all(bytes.clone()).ok().filter(|it| is_enabled && it.is_well_formed());
+        let Some(command) = command else { return Ok(Outcome::Malformed.into()) };
+        if !command.routing_key().map_or(Ok(false), |key| self.locate(key))? {
+            return Ok(Outcome::NotOwner.into());
+        }
+        let outcome = match command {
+            TxnCommand::Prepare { prepare } => self.prepare(&prepare)?,
+            TxnCommand::Commit { commit } => self.commit(commit)?,
+            TxnCommand::Resolve { id, decision, keys } => self.resolve(id, decision, keys)?,
+            TxnCommand::Abort { id, anchor } => self.abort(id, &anchor),
+            TxnCommand::Forget { records } => self.forget(records)?,
+        };
+        Ok(if outcome == TxnOutcome::Blocked { CommandOutcome::Blocked(bytes) } else { CommandOutcome::Txn(outcome) })
+    }
+
+    /// Returns true if a put, delete or batch names a locked key.
+    pub(in crate::group) fn is_blocked(&self, operation: &Operation) -> bool {
+        let table = &*self.transactions;
+        let is_blocked = table.has_intents() && operation.keys().into_iter().any(|key| table.conflicts(key, true));
+        is_blocked.or_bug(Bug::WriteIgnoresIntent, || false)
+    }
+
+    fn prepare(&mut self, prepare: &Prepare) -> Result<TxnOutcome, StoreError> {
+        let Prepare { id, anchor, timeout_ms, part } = prepare;
+        if let Some(at) = part.steps.iter().position(|step| !self.serves(&step.key)) {
+            return Ok(TxnOutcome::Cut { at: at as u16 });
+        }
+        // A repeated `Prepare` keeps its intents and their revisions.
+        let is_held = |key| self.transactions.holds(key, *id).or_bug(Bug::OwnIntentBlocks, || false);
+        let wanted: Vec<KeySteps<'_>> = part.by_key().filter(|steps| !is_held(steps.key())).collect();
+        let mut expired = Vec::new();
+        for steps in &wanted {
+            // A locked key does not expire. To keep a stream of transactions from extending a key's life, an overdue
+            // key must become free, and is then deleted before it is locked again.
+            let current = self.locate_current(steps.key())?;
+            let end = current.and_then(|current| current.deadline).map(|at| at.after_micros(EXPIRY_GRACE_MICROS));
+            let is_overdue = end.is_some_and(|end| end <= self.state.log_time).or_bug(Bug::LocksExtendTtl, || false);
+            if self.transactions.conflicts(steps.key(), steps.is_exclusive() || is_overdue) {
+                return Ok(TxnOutcome::Blocked);
+            }
+            expired.extend(is_overdue.then(|| steps.key()));
+        }
+        if !wanted.is_empty() && self.transactions.intent_bytes() >= self.limits.max_transaction_bytes {
+            return Ok(TxnOutcome::Full);
+        }
+        let revision = self.next_version();
+        for key in expired {
+            self.write(key, &Action::Delete, revision)?;
+        }
+        for steps in wanted {
+            if planted::on(Bug::SharedIntentOmitted) && !steps.is_exclusive() {
+                continue;
+            }
+            let (then, otherwise) = (steps.write(Branch::Then).cloned(), steps.write(Branch::Else).cloned());
+            let (key, anchor) = (steps.key().clone(), anchor.clone());
+            let intent = Intent { key, id: *id, anchor, revision, timeout_ms: *timeout_ms, then, otherwise };
+            self.insert_txn_record(&TxnRecord::Intent { intent })?;
+        }
+        Ok(TxnOutcome::Prepared { revision, vote: Box::new(evaluate(self, part, MAX_INLINE_BYTES)?) })
+    }
+
+    fn commit(&mut self, commit: Commit) -> Result<TxnOutcome, StoreError> {
+        let (id, has_prepared) = (commit.id, !commit.prepared.is_empty());
+        let foreign = commit.part.steps.iter().rposition(|step| !self.serves(&step.key));
+        let cut = foreign.map(|at| TxnOutcome::Cut { at: at as u16 + 1 });
+        // Deduplicate first, so that a repeat gets the original outcome even after a split has separated the keys.
+        let known = self.deduplicate(&id);
+        match known.clone().or_bug(Bug::CutBeforeDeduplication, || known.filter(|_| cut.is_none())) {
+            None => {}
+            // Groups must accept each other's revisions, or one wrong clock would block their transactions for good.
+            Some(CommandOutcome::Write(Outcome::StampAhead { .. })) if has_prepared => {}
+            Some(CommandOutcome::Write(Outcome::Forgotten { stamp } | Outcome::StampAhead { stamp })) => {
+                return Ok(TxnOutcome::Stale { revision: stamp });
+            }
+            Some(CommandOutcome::Txn(recorded)) => return Ok(recorded),
+            Some(CommandOutcome::Write(_) | CommandOutcome::Blocked(_)) => return Ok(TxnOutcome::Unknown),
+        }
+        let replay = commit.idempotency.as_ref().map(|it| self.idempotent_outcome(&commit.anchor, it)).transpose()?;
+        let replay = replay.flatten().map(|recorded| match recorded {
+            CommandOutcome::Txn(outcome) => outcome,
+            CommandOutcome::Write(_) | CommandOutcome::Blocked(_) => TxnOutcome::IdempotencyMismatch,
+        });
+        let settled = replay.or(cut);
+        if settled.is_none() && self.is_part_blocked(&commit.part) {
+            return Ok(TxnOutcome::Blocked);
+        }
+        let is_full = self.transactions.commit_record_bytes() >= self.limits.max_transaction_bytes;
+        if settled.is_none() && has_prepared && is_full {
+            return Ok(TxnOutcome::Full);
+        }
+        self.state.revision = self.state.revision.max(id.revision).max(commit.revision);
+        let version = self.next_version();
+        let outcome = settled.map_or_else(|| self.decide(commit, version), Ok)?;
+        self.record_in_lane(&id, &CommandOutcome::Txn(outcome.clone()));
+        Ok(outcome)
+    }
+
+    /// Chooses the branch and executes the last part. This is the commit point of a transaction.
+    fn decide(&mut self, commit: Commit, version: Version) -> Result<TxnOutcome, StoreError> {
+        let Commit { id, anchor, idempotency, part, prepared, mut vote, .. } = commit;
+        vote.merge(evaluate(self, &part, MAX_INLINE_BYTES)?);
+        let (failed, branch) = (vote.failed, Branch::after(vote.failed));
+        let mut vote = vote.into_branch(branch);
+        if vote.lacks_rows() {
+            return Ok(TxnOutcome::Cut { at: part.steps.len() as u16 });
+        }
+        if vote.error.is_none() {
+            for steps in part.by_key() {
+                steps.write(branch).map_or(Ok(()), |action| self.write(steps.key(), action, version))?;
+            }
+            if !prepared.is_empty() {
+                let record =
+                    CommitRecord { anchor: anchor.clone(), id, decision: Decision { version, branch }, prepared };
+                self.insert_txn_record(&TxnRecord::Commit { record })?;
+            }
+        }
+        let verdict = Verdict { version, failed, error: vote.error, replayed: false, results: vote.results.to_bytes() };
+        if let Some(idempotency) = &idempotency {
+            vote.results.retain(|(_, result)| !result.is_read());
+            let verdict = Verdict { replayed: true, results: vote.results.to_bytes(), ..verdict };
+            self.record_idempotent(
+                &anchor,
+                idempotency,
+                version,
+                CommandOutcome::Txn(TxnOutcome::Decided { verdict }),
+            )?;
+        }
+        Ok(TxnOutcome::Decided { verdict })
+    }
+
+    fn resolve(&mut self, id: TxnId, decision: Option<Decision>, keys: Vec<Key>) -> Result<TxnOutcome, StoreError> {
+        if let Some(decision) = decision.or_bug(Bug::ResolveKeepsRevision, || None) {
+            self.state.revision = self.state.revision.max(decision.version);
+        }
+        self.next_version();
+        let (served, remaining): (Vec<Key>, Vec<Key>) = keys.into_iter().partition(|key| self.serves(key));
+        for key in served {
+            let Some(intent) = self.transactions.remove_intent(&key, id) else { continue };
+            // An intent above the version comes from a late copy of the `Prepare`. The original is already resolved.
+            let is_original = |it: &Decision| (intent.revision < it.version).or_bug(Bug::LatePrepareApplied, || true);
+            if let Some(Decision { version, branch }) = decision.filter(is_original)
+                && let Some(action) = if branch == Branch::Then { &intent.then } else { &intent.otherwise }
+            {
+                self.write(&key, action, version)?;
+            }
+            self.delete_txn_record(&TxnRecord::Intent { intent })?;
+        }
+        Ok(TxnOutcome::Resolved { remaining })
+    }
+
+    fn abort(&mut self, id: TxnId, anchor: &Key) -> TxnOutcome {
+        if let Some(record) = self.transactions.commit_record(anchor, id).or_bug(Bug::AbortIgnoresCommit, || None) {
+            return TxnOutcome::Settled { decision: Some(record.decision) };
+        }
+        // Make the lane reject any later `Commit`. The lane's revision must exceed the attempt's, so that
+        // `evicted_revision` takes over when the lane is evicted.
+        if (id.revision > self.state.evicted_revision).or_bug(Bug::AbortNotRecorded, || false) {
+            if !planted::on(Bug::AbortKeepsRevision) {
+                self.state.revision = self.state.revision.max(id.revision);
+            }
+            self.next_version();
+            let (sequence, outcome) = match self.lanes.get((id.client_id, id.lane)) {
+                Some(lane) if lane.sequence >= id.sequence => (lane.sequence, lane.outcome.clone()),
+                Some(_) | None => (id.sequence, CommandOutcome::Txn(TxnOutcome::Aborted)),
+            };
+            self.record_in_lane(&TxnId { sequence, ..id }, &outcome);
+        }
+        TxnOutcome::Settled { decision: None }
+    }
+
+    fn forget(&mut self, records: Vec<(Key, TxnId)>) -> Result<TxnOutcome, StoreError> {
+        self.next_version();
+        for (anchor, id) in records {
+            if let Some(record) = self.transactions.remove_commit_record(anchor, id) {
+                self.delete_txn_record(&TxnRecord::Commit { record })?;
+            }
+        }
+        Ok(TxnOutcome::Resolved { remaining: Vec::new() })
+    }
+
+    /// Executes a write whose branch has been evaluated without an error.
+    fn write(&mut self, key: &Key, action: &Action, version: Version) -> Result<(), StoreError> {
+        let before = self.locate_current(key)?;
+        match action {
+            Action::Get => {}
+            Action::Put { value, ttl_ms } => self.put(key, value, self.deadline_after(*ttl_ms), version, before),
+            Action::Delete => before.into_iter().for_each(|before| self.delete(key, before)),
+            Action::Add { by, ttl_ms } => {
+                if let Ok(number) = sum(self, key, *by)? {
+                    let deadline = before.map_or_else(|| self.deadline_after(*ttl_ms), |before| before.deadline);
+                    self.put(key, &Bytes::from(number.to_string()), deadline, version, before);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn serves(&mut self, key: &Key) -> bool {
+        self.scratch.record.clear();
+        key.put_position(&mut self.scratch.record);
+        self.state.serves(&self.scratch.record)
+    }
+
+    fn is_part_blocked(&self, part: &Part) -> bool {
+        let table = &*self.transactions;
+        let is_blocked = table.has_intents() && part.by_key().any(|it| table.conflicts(it.key(), it.is_exclusive()));
+        is_blocked.or_bug(Bug::CommitIgnoresIntent, || false)
+    }
+
+    fn insert_txn_record(&mut self, record: &TxnRecord) -> Result<(), StoreError> {
+        self.locate(record.key())?;
+        let stored = record.stored();
+        self.batch.put(&record.store_key(self.scratch.location.tablet), &stored);
+        // `record` refers to the bytes of its log entry. The decoded copy does not pin that entry in memory.
+        self.transactions.insert(TxnRecord::parse(stored)?);
+        Ok(())
+    }
+
+    fn delete_txn_record(&mut self, record: &TxnRecord) -> Result<(), StoreError> {
+        self.locate(record.key())?;
+        self.batch.delete(&record.store_key(self.scratch.location.tablet));
+        Ok(())
+    }
+}

@@ -1,0 +1,177 @@
+//! Reads of several keys from one view of the store: the parts of transactions, and the pages of scans.
+//!
+//! Each read has two steps. `pin` takes a view together with the locks that apply to it, and `read` uses that view. The
+//! caller checks the read gate before and after, as for any other read.
+
+use super::LockedKeys;
+use crate::group::kv::ValueHeader;
+use crate::group::layout::{self, Keyspace, corrupt};
+use crate::group::records::read_apply_state;
+use crate::group::{TabletMap, read_page};
+use crate::planted::{Bug, OrBug};
+use crate::ring::{HASH_BYTES, Key, Position};
+use crate::scan::{Page, PageLimits, Scan};
+use crate::store::{RangeScan, Read, Store, StoreError};
+use crate::time::LogTime;
+use crate::txn::{KeyRow, KeySource, KeyState, ReadPart, ReadPurpose, TxnOutcome, Vote, evaluate};
+use crate::types::{GroupId, Version};
+use bytes::Bytes;
+use std::collections::BTreeMap;
+use std::ops::Bound;
+use xxhash_rust::xxh3::Xxh3;
+
+/// The size up to which a value is copied when its version is looked up, which saves a second lookup.
+const SMALL_VALUE_BYTES: usize = 4 << 10;
+
+/// A view of the store for one [`ReadPart`].
+#[derive(Debug)]
+pub struct PinnedPart<V> {
+    view: V,
+    is_locked: bool,
+}
+
+impl<V: Read> PinnedPart<V> {
+    /// Pins the view. The part must be well-formed.
+    pub fn pin(store: &impl Store<View = V>, locked: &LockedKeys, request: &ReadPart) -> Self {
+        let locked = locked.hold();
+        let is_locked = request.purpose != ReadPurpose::Prepared
+            && !locked.is_empty()
+            && request.part.keys().any(|key| locked.contains(&key.position()));
+        Self { view: store.view(), is_locked: is_locked.or_bug(Bug::PartReadIgnoresIntent, || false) }
+    }
+
+    /// Evaluates the part. Returns `None` if the request's routing key is outside `tablets`.
+    pub fn read(
+        &self,
+        group: GroupId,
+        tablets: &TabletMap,
+        request: &ReadPart,
+    ) -> Result<Option<TxnOutcome>, StoreError> {
+        let serves = |key: &Key| tablets.find(&key.position().0).is_some();
+        let Some(state) = read_apply_state(&self.view, group)?.filter(|_| serves(&request.key)) else {
+            return Ok(None);
+        };
+        if let Some(at) = request.part.steps.iter().position(|step| !serves(&step.key)) {
+            return Ok(Some(TxnOutcome::Cut { at: at as u16 }));
+        }
+        if self.is_locked {
+            return Ok(Some(TxnOutcome::Blocked));
+        }
+        let mut source = ViewSource { view: &self.view, tablets, now: state.log_time, known: BTreeMap::new() };
+        let mut digest = Xxh3::new();
+        for key in request.part.keys() {
+            // An absent key may have been created and deleted between two reads. Only an unchanged revision of the
+            // group rules that out.
+            let version = source.key_state(key)?.map(|found| found.version);
+            let revision = state.revision.or_bug(Bug::AbsenceNotValidated, || Version(0));
+            digest.update(&[u8::from(version.is_some())]);
+            digest.update(&version.unwrap_or(revision).0.to_le_bytes());
+        }
+        let vote = match request.purpose {
+            ReadPurpose::Validate => Vote::default(),
+            ReadPurpose::Optimistic | ReadPurpose::Prepared => evaluate(&mut source, &request.part, usize::MAX)?,
+        };
+        Ok(Some(TxnOutcome::Read { revision: state.revision, digest: digest.digest128(), vote: Box::new(vote) }))
+    }
+}
+
+/// An existing key's state, and its row if that was copied.
+type Lookup = Option<(KeyState, Option<KeyRow>)>;
+
+struct ViewSource<'a, V> {
+    view: &'a V,
+    tablets: &'a TabletMap,
+    now: LogTime,
+    known: BTreeMap<Key, Lookup>,
+}
+
+impl<V: Read> ViewSource<'_, V> {
+    fn look_up(&self, key: &Key, max_value_bytes: usize) -> Result<Lookup, StoreError> {
+        let position = key.position();
+        let piece = self.tablets.find(&position.0).ok_or_else(|| corrupt("no tablet holds a served position"))?;
+        let mut found = Ok(None);
+        self.view.inspect(&layout::data_key(piece.tablet, Keyspace::Values, &position.0), &mut |record| {
+            found = ValueHeader::parse(record).ok_or_else(|| corrupt("a value record")).map(|(header, value_at)| {
+                let value = &record[value_at..];
+                let row = || header.row(piece.location(), self.now, Bytes::copy_from_slice(value));
+                let state = KeyState { version: header.version, value_bytes: value.len() };
+                Some((state, (value.len() <= max_value_bytes).then(row)))
+            });
+        })?;
+        found
+    }
+}
+
+impl<V: Read> KeySource for ViewSource<'_, V> {
+    fn key_state(&mut self, key: &Key) -> Result<Option<KeyState>, StoreError> {
+        if !self.known.contains_key(key) {
+            self.known.insert(key.clone(), self.look_up(key, SMALL_VALUE_BYTES)?);
+        }
+        Ok(self.known[key].as_ref().map(|(state, _)| *state))
+    }
+
+    fn row(&mut self, key: &Key) -> Result<KeyRow, StoreError> {
+        if let Some(Some((_, Some(row)))) = self.known.get(key) {
+            return Ok(row.clone());
+        }
+        self.look_up(key, usize::MAX)?.and_then(|(_, row)| row).ok_or_else(|| corrupt("a value is missing from a view"))
+    }
+}
+
+/// A view of the store for one page of a scan. The page ends before the first locked key, even if that key is absent.
+#[derive(Debug)]
+pub struct PinnedPage<V> {
+    view: V,
+    first_locked: Option<Key>,
+}
+
+impl<V: RangeScan> PinnedPage<V> {
+    /// Pins the view.
+    pub fn pin(store: &impl Store<View = V>, locked: &LockedKeys, scan: &Scan) -> Self {
+        let locked = locked.hold();
+        let mut first_locked = None;
+        if !locked.is_empty() && !scan.is_empty() {
+            let (from, to) = scan.within((Position::first(), None));
+            let span = (Bound::Included(from), to.map_or(Bound::Unbounded, Bound::Excluded));
+            let mut listed = locked.range(span).filter(|position| scan.admits(&position.0[HASH_BYTES..]));
+            first_locked = if scan.is_reverse() { listed.next_back() } else { listed.next() }.and_then(Position::key);
+        }
+        Self { view: store.view(), first_locked: first_locked.or_bug(Bug::PageIgnoresIntent, || None) }
+    }
+
+    /// Makes the page ignore all locks, for a read without a staleness bound. Returns true if the scan has locked keys.
+    pub fn ignore_locks(&mut self) -> bool {
+        self.first_locked.take().is_some()
+    }
+
+    /// Like [`read_page`], but also returns the locked key that ended the page early. If the scan begins at that key,
+    /// the page is empty and its `rest` equals `scan`.
+    ///
+    /// `awaited` is a key for which this request has received [`crate::txn::Wake::Read`] before pinning the view. If
+    /// the scan begins at that key and finds it locked again, the page consists of that key alone.
+    pub fn read(
+        &self,
+        tablets: &TabletMap,
+        scan: &Scan,
+        limits: PageLimits,
+        now: LogTime,
+        awaited: Option<&Key>,
+    ) -> Result<Option<(Page, Option<Key>)>, StoreError> {
+        let Some(locked) = &self.first_locked else {
+            return Ok(read_page(&self.view, tablets, scan, limits, now)?.map(|page| (page, None)));
+        };
+        let (before, after) = scan.around(locked);
+        let begins_at_lock = scan.ending_at(before.clone()).is_empty();
+        let may_pass = begins_at_lock && awaited == Some(locked);
+        if begins_at_lock && !may_pass {
+            return Ok(Some((Page::empty(scan.clone(), limits), Some(locked.clone()))));
+        }
+        let end = if may_pass { after } else { before };
+        let page = read_page(&self.view, tablets, &scan.ending_at(end.clone()), limits, now)?;
+        Ok(page.map(|Page { rows, rest }| {
+            let ended_by = (rest.is_none() && !may_pass).then(|| locked.clone());
+            let rest = scan.cut_at(rest.map_or(end, |rest| rest.frontier()));
+            (Page { rows, rest: Some(rest).filter(|rest| !rest.is_empty()) }, ended_by)
+        }))
+    }
+}

@@ -1,0 +1,490 @@
+//! The client's state machine for one transaction. Both `scatter-client` and the simulator drive it.
+//!
+//! ```text
+//! read-only:  read all parts --> validate all parts --> done         (one part needs no validation)
+//!                  | locked          | locked or changed
+//!                  v                 v
+//! otherwise:  prepare all parts but the last --> commit the last part --> done
+//!                  ^                                 | aborted, cut or stale
+//!                  '------- release; new ID ---------'
+//! ```
+//!
+//! Two rules keep the protocol safe and free of deadlocks:
+//!
+//! - The coordinator releases intents, or starts a new attempt, only if no `Commit` of the attempt can succeed.
+//! - An attempt waits for a key only while all keys that it holds come earlier on the ring. The first attempt prepares
+//!   its parts in parallel and therefore does not wait. After a conflict, parts are prepared in ring order.
+
+use super::{
+    Action, Branch, Call, Commit, INTENT_TIMEOUT, InvalidTransaction, MAX_INTENT_TIMEOUT, MAX_LOCK_WAIT, OpError,
+    OpResult, Part, Prepare, ReadPart, ReadPurpose, StepKind, Transaction, TxnCommand, TxnId, TxnOutcome, TxnRequest,
+    Verdict, Vote,
+};
+use crate::command::Idempotency;
+use crate::planted::{self, Bug, OrBug};
+use crate::ring::Key;
+use crate::time::Instant;
+use crate::types::{GroupId, Version};
+use bytes::Bytes;
+use std::ops::Range;
+use std::time::Duration;
+
+/// The maximum number of requests that one transaction has in flight.
+const MAX_PARALLEL: usize = 16;
+
+/// The delay before a request is repeated after its wait for a lock has ended, or after a group was full.
+const RETRY_DELAY: Duration = Duration::from_millis(10);
+
+/// The client's routing cache. Wrong answers cost time, but do not affect the result of a transaction.
+pub trait Routes {
+    /// Returns the group that probably owns `key`.
+    fn owner(&self, key: &Key) -> Option<GroupId>;
+    /// Returns true if `group` has returned any [`TxnOutcome`] other than `Unsupported` to this client.
+    fn supports_transactions(&self, group: GroupId) -> bool;
+}
+
+/// The result of a [`Call`].
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Delivery {
+    /// The outcome, or `None` if the I/O layer gave up.
+    pub outcome: Option<TxnOutcome>,
+    /// True if a copy of the request was sent, and got neither this outcome nor a definite rejection.
+    pub in_doubt: bool,
+}
+
+/// The result of a transaction that ran one of its branches.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct TxnResult {
+    /// The index of the first false condition, or `None` if [`Branch::Then`] ran.
+    pub failed: Option<u16>,
+    /// The version of all writes, or `None` if the branch has no writing operation.
+    pub version: Option<Version>,
+    /// One result for each operation of the branch.
+    pub results: Vec<OpResult>,
+    /// True if this is the result of an earlier transaction with the same idempotency key.
+    pub replayed: bool,
+}
+
+/// The reason why a transaction has no result. Nothing was or will be written, except after [`TxnFailure::Unknown`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum TxnFailure {
+    /// An operation of the chosen branch cannot run.
+    Operation(Branch, OpError),
+    /// The idempotency key was used for a different transaction.
+    IdempotencyMismatch,
+    /// Other transactions kept a key locked for most of the timeout.
+    Conflict,
+    /// A group stayed at its limit on intents or commit records.
+    Full,
+    /// A group does not support transactions yet.
+    Unsupported,
+    /// The I/O layer gave up on the last reported call, or the reply made no sense.
+    Undelivered,
+    /// The transaction may have been applied, or may be applied later. It is atomic in either case.
+    Unknown,
+}
+
+type Ending = Result<TxnResult, TxnFailure>;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Phase {
+    Read,
+    Validate,
+    /// Checks that the anchor's group supports transactions. Otherwise nobody could abort abandoned intents.
+    Probe,
+    Prepare,
+    Commit,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Progress {
+    Idle,
+    Sent,
+    Done,
+}
+
+/// The state of one part.
+#[derive(Clone, Debug)]
+struct Participant {
+    /// The part's steps. The start is the token of the part's calls.
+    steps: Range<usize>,
+    progress: Progress,
+    /// True if the current attempt may have left intents on the part's keys.
+    may_be_locked: bool,
+    /// The digest from the first round of a read-only transaction.
+    digest: u128,
+}
+
+impl Participant {
+    const fn new(steps: Range<usize>) -> Self {
+        Self { steps, progress: Progress::Idle, may_be_locked: false, digest: 0 }
+    }
+}
+
+/// Runs one transaction. After [`Self::new`] and after every [`Self::on_delivery`], including the last, the caller
+/// sends the calls from [`Self::take_calls`]. It must report each call that has a token by the transaction's timeout.
+#[derive(Debug)]
+pub struct Coordinator {
+    whole: Part,
+    anchor: Key,
+    idempotency: Option<Idempotency>,
+    is_read_only: bool,
+    participants: Vec<Participant>,
+    id: TxnId,
+    phase: Phase,
+    anchor_is_supported: bool,
+    /// True if parts are prepared one at a time, and may wait for locks.
+    is_ordered: bool,
+    /// True if the attempt has failed. The next one starts when no call is in flight.
+    must_restart: bool,
+    /// True if a `Commit` of this attempt may have succeeded, or may still succeed.
+    in_doubt: bool,
+    intent_timeout: Duration,
+    /// The end of waiting for locks. It leaves time for a definite answer before the transaction's timeout.
+    wait_until: Instant,
+    vote: Vote,
+    prepared_revision: Version,
+    next_delay: Duration,
+    calls: Vec<Call>,
+}
+
+impl Coordinator {
+    /// Starts a transaction. The caller reserves the lane of `id` until the end, and then continues the lane after the
+    /// sequence number of [`Self::id`]. A read-only transaction ignores `idempotency_key`.
+    pub fn new(
+        transaction: Transaction,
+        idempotency_key: Option<Bytes>,
+        id: TxnId,
+        routes: &impl Routes,
+        now: Instant,
+        timeout: Duration,
+    ) -> Result<Self, InvalidTransaction> {
+        transaction.validate()?;
+        let is_read_only = transaction.is_read_only();
+        let idempotency =
+            idempotency_key.filter(|_| !is_read_only).map(|key| transaction.idempotency(key)).transpose()?;
+        let whole = Part::whole(transaction);
+        let anchor = whole.steps.last().ok_or(InvalidTransaction::Empty)?.key.clone();
+        let (mut participants, mut last_owner) = (Vec::<Participant>::new(), None);
+        for steps in whole.steps.chunk_by(|a, b| a.key == b.key) {
+            let (owner, start) = (routes.owner(&steps[0].key), participants.last().map_or(0, |last| last.steps.end));
+            match participants.last_mut() {
+                Some(last) if owner == last_owner => last.steps.end += steps.len(),
+                Some(_) | None => participants.push(Participant::new(start..start + steps.len())),
+            }
+            last_owner = owner;
+        }
+        let anchor_is_supported = last_owner.is_some_and(|owner| routes.supports_transactions(owner));
+        let mut coordinator = Self {
+            whole,
+            anchor,
+            idempotency,
+            is_read_only,
+            is_ordered: participants.len() <= 2,
+            participants,
+            id,
+            phase: if is_read_only { Phase::Read } else { Phase::Probe },
+            anchor_is_supported: anchor_is_supported.or_bug(Bug::AnchorLevelUnchecked, || true),
+            must_restart: false,
+            in_doubt: false,
+            intent_timeout: INTENT_TIMEOUT,
+            wait_until: now.after(timeout / 5 * 4),
+            vote: Vote::default(),
+            prepared_revision: Version(0),
+            next_delay: Duration::ZERO,
+            calls: Vec::new(),
+        };
+        coordinator.send_next(now);
+        Ok(coordinator)
+    }
+
+    /// Returns the ID of the current attempt.
+    #[must_use]
+    pub const fn id(&self) -> TxnId {
+        self.id
+    }
+
+    /// Returns the current number of parts.
+    #[must_use]
+    pub fn parts(&self) -> usize {
+        self.participants.len()
+    }
+
+    /// Removes and returns the calls to send.
+    pub fn take_calls(&mut self) -> Vec<Call> {
+        std::mem::take(&mut self.calls)
+    }
+
+    /// Handles the result of a call. Returns the transaction's result once it has ended; calls that are then still in
+    /// flight must not be reported.
+    pub fn on_delivery(&mut self, token: u64, delivery: Delivery, now: Instant) -> Option<Ending> {
+        let is_sender = |it: &Participant| it.steps.start as u64 == token && it.progress == Progress::Sent;
+        let at = self.participants.iter().position(is_sender)?;
+        self.participants[at].progress = Progress::Idle;
+        self.in_doubt |= self.phase == Phase::Commit && delivery.in_doubt && !self.is_read_only;
+        let handled = match delivery.outcome {
+            Some(outcome) => self.on_outcome(at, outcome, now),
+            None => Err(TxnFailure::Undelivered),
+        };
+        let failure = match handled.transpose().or_else(|| self.advance(now))? {
+            Ok(result) => return Some(Ok(result)),
+            Err(failure) => failure,
+        };
+        if (!self.in_doubt).or_bug(Bug::IntentsReleasedInDoubt, || true) {
+            self.release();
+        }
+        Some(Err(if self.in_doubt { TxnFailure::Unknown } else { failure }))
+    }
+
+    fn on_outcome(&mut self, at: usize, outcome: TxnOutcome, now: Instant) -> Result<Option<TxnResult>, TxnFailure> {
+        match (self.phase, outcome) {
+            (_, TxnOutcome::Unsupported) => return Err(TxnFailure::Unsupported),
+            (Phase::Read | Phase::Prepare, TxnOutcome::Read { digest, vote, .. }) => {
+                self.participants[at].digest = digest;
+                self.count_vote(at, *vote);
+            }
+            (Phase::Validate, TxnOutcome::Read { digest, .. }) => {
+                self.must_restart |= digest != self.participants[at].digest;
+                self.participants[at].progress = Progress::Done;
+            }
+            (Phase::Probe, TxnOutcome::Read { revision, .. }) => {
+                self.anchor_is_supported = true;
+                self.id.revision = revision;
+            }
+            (Phase::Prepare, TxnOutcome::Prepared { revision, vote }) => {
+                self.prepared_revision = self.prepared_revision.max(revision);
+                if vote.then.lacks_rows() || vote.otherwise.lacks_rows() {
+                    self.read(at, ReadPurpose::Prepared);
+                } else {
+                    self.count_vote(at, *vote);
+                }
+            }
+            (Phase::Read | Phase::Validate | Phase::Prepare, TxnOutcome::Cut { at: steps }) => {
+                self.must_restart |= self.phase == Phase::Validate;
+                self.cut(at, steps)?;
+            }
+            (Phase::Read | Phase::Validate, TxnOutcome::Blocked) => self.restart_in_order(),
+            (Phase::Prepare, TxnOutcome::Blocked) if !self.is_ordered || self.must_restart => self.restart_in_order(),
+            (Phase::Prepare | Phase::Commit, TxnOutcome::Blocked) => self.retry_or(TxnFailure::Conflict, now)?,
+            (Phase::Prepare | Phase::Commit, TxnOutcome::Full) => self.retry_or(TxnFailure::Full, now)?,
+            (Phase::Commit, outcome) => return self.on_commit_outcome(at, outcome),
+            _ => return Err(TxnFailure::Undelivered),
+        }
+        Ok(None)
+    }
+
+    fn on_commit_outcome(&mut self, at: usize, outcome: TxnOutcome) -> Result<Option<TxnResult>, TxnFailure> {
+        // A recorded outcome also answers every other copy of the `Commit`.
+        let was_in_doubt = std::mem::take(&mut self.in_doubt).or_bug(Bug::StaleCommitRepeated, || false);
+        match outcome {
+            TxnOutcome::Decided { verdict } => return self.on_verdict(&verdict).map(Some),
+            TxnOutcome::IdempotencyMismatch => return Err(TxnFailure::IdempotencyMismatch),
+            TxnOutcome::Aborted => self.intent_timeout = (2 * self.intent_timeout).min(MAX_INTENT_TIMEOUT),
+            TxnOutcome::Cut { at: steps } => self.cut(at, steps)?,
+            TxnOutcome::Stale { revision } if !was_in_doubt => {
+                if planted::on(Bug::CommitRenewedWithoutIntents) {
+                    self.id = TxnId { sequence: self.id.sequence + 1, revision, ..self.id };
+                    return Ok(None);
+                }
+                self.release();
+                self.id.revision = revision;
+            }
+            _ => {
+                self.in_doubt = !self.is_read_only;
+                return Err(TxnFailure::Undelivered);
+            }
+        }
+        self.must_restart = true;
+        Ok(None)
+    }
+
+    fn on_verdict(&mut self, verdict: &Verdict) -> Ending {
+        let branch = Branch::after(verdict.failed);
+        if let Some(error) = verdict.error {
+            return Err(TxnFailure::Operation(branch, error));
+        }
+        let Ok(mut known) = verdict.decode_results() else {
+            self.in_doubt = true;
+            return Err(TxnFailure::Unknown);
+        };
+        if verdict.replayed {
+            self.release();
+        } else {
+            known.extend(std::mem::take(&mut self.vote).into_branch(branch).results);
+        }
+        let version = self.operations(branch).any(|(_, action)| action.writes()).then_some(verdict.version);
+        let results = self.arrange(branch, known);
+        Ok(TxnResult { failed: verdict.failed, version, results, replayed: verdict.replayed })
+    }
+
+    /// Starts the next attempt or the next round of reads, if it is due, and sends the calls that may be sent.
+    fn advance(&mut self, now: Instant) -> Option<Ending> {
+        if self.must_restart {
+            if self.count(Progress::Sent) > 0 {
+                return None;
+            }
+            if now >= self.wait_until {
+                return Some(Err(TxnFailure::Conflict));
+            }
+            self.release();
+            self.id.sequence += 1;
+            (self.vote, self.prepared_revision, self.must_restart) = (Vote::default(), Version(0), false);
+            self.enter(Phase::Probe);
+        } else if self.count(Progress::Done) == self.parts() {
+            if (self.phase == Phase::Validate || self.parts() == 1).or_bug(Bug::ReadsNotValidated, || true) {
+                return Some(self.finish_reading());
+            }
+            self.enter(Phase::Validate);
+        }
+        self.send_next(now);
+        None
+    }
+
+    fn finish_reading(&mut self) -> Ending {
+        let (failed, branch) = (self.vote.failed, Branch::after(self.vote.failed));
+        let vote = std::mem::take(&mut self.vote).into_branch(branch);
+        match vote.error {
+            Some(error) => Err(TxnFailure::Operation(branch, error)),
+            None => {
+                Ok(TxnResult { failed, version: None, results: self.arrange(branch, vote.results), replayed: false })
+            }
+        }
+    }
+
+    fn send_next(&mut self, now: Instant) {
+        let last = self.parts() - 1;
+        if self.phase == Phase::Probe && (last == 0 || self.anchor_is_supported) {
+            self.phase = Phase::Prepare;
+        }
+        if self.phase == Phase::Prepare && self.count(Progress::Done) == last {
+            self.phase = Phase::Commit;
+        }
+        let (candidates, parallel) = match self.phase {
+            Phase::Read | Phase::Validate => (0..last + 1, MAX_PARALLEL),
+            Phase::Prepare => (0..last, if self.is_ordered { 1 } else { MAX_PARALLEL }),
+            Phase::Probe | Phase::Commit => (last..last + 1, 1),
+        };
+        let wait = self.wait_until.since(now).min(MAX_LOCK_WAIT);
+        let mut in_flight = self.count(Progress::Sent);
+        for at in candidates {
+            if in_flight >= parallel || self.participants[at].progress != Progress::Idle {
+                continue;
+            }
+            in_flight += 1;
+            match self.phase {
+                Phase::Read => self.read(at, ReadPurpose::Optimistic),
+                Phase::Validate | Phase::Probe => self.read(at, ReadPurpose::Validate),
+                Phase::Prepare => self.prepare(at, if self.is_ordered { wait } else { Duration::ZERO }),
+                Phase::Commit => self.commit(at, wait),
+            }
+        }
+    }
+
+    fn read(&mut self, at: usize, purpose: ReadPurpose) {
+        let part = if self.phase == Phase::Probe { Part::default() } else { self.part(at) };
+        let key = part.keys().next().unwrap_or(&self.anchor).clone();
+        let request = TxnRequest::Read { read: ReadPart { key: key.clone(), part, purpose } };
+        self.send(at, Call { token: None, key, request, delay: Duration::ZERO });
+    }
+
+    fn prepare(&mut self, at: usize, wait: Duration) {
+        let timeout_ms = self.intent_timeout.as_millis() as u32;
+        let prepare = Prepare { id: self.id, anchor: self.anchor.clone(), timeout_ms, part: self.part(at) };
+        self.participants[at].may_be_locked = true;
+        self.send(at, Call::command(None, &TxnCommand::Prepare { prepare }, wait));
+    }
+
+    fn commit(&mut self, at: usize, wait: Duration) {
+        let commit = Commit {
+            id: self.id,
+            anchor: self.anchor.clone(),
+            idempotency: self.idempotency.clone(),
+            part: self.part(at),
+            prepared: (0..at).map(|at| self.keys(at)).collect(),
+            revision: self.prepared_revision.or_bug(Bug::VersionBelowIntents, || Version(0)),
+            vote: self.vote.without_reads(),
+        };
+        self.send(at, Call::command(None, &TxnCommand::Commit { commit }, wait));
+    }
+
+    fn send(&mut self, at: usize, call: Call) {
+        let participant = &mut self.participants[at];
+        participant.progress = Progress::Sent;
+        let (token, delay) = (Some(participant.steps.start as u64), std::mem::take(&mut self.next_delay));
+        self.calls.push(Call { token, delay, ..call });
+    }
+
+    /// Discards the attempt's intents without waiting for the result. Intents that this misses time out.
+    fn release(&mut self) {
+        for at in 0..self.parts() {
+            if std::mem::take(&mut self.participants[at].may_be_locked) {
+                let release = TxnCommand::Resolve { id: self.id, decision: None, keys: self.keys(at) };
+                self.calls.push(Call::command(None, &release, Duration::ZERO));
+            }
+        }
+    }
+
+    /// Cuts a part in two after `steps` steps. Only the part of a `Commit` may become empty.
+    fn cut(&mut self, at: usize, steps: u16) -> Result<(), TxnFailure> {
+        let first = &mut self.participants[at];
+        let (middle, end) = (first.steps.start + usize::from(steps), first.steps.end);
+        if steps == 0 || middle > end || middle == end && self.phase != Phase::Commit {
+            return Err(TxnFailure::Undelivered);
+        }
+        first.steps.end = middle;
+        let second = Participant { steps: middle..end, ..*first };
+        self.participants.insert(at + 1, second);
+        Ok(())
+    }
+
+    fn count_vote(&mut self, at: usize, vote: Vote) {
+        self.vote.merge(vote);
+        self.participants[at].progress = Progress::Done;
+    }
+
+    fn restart_in_order(&mut self) {
+        (self.must_restart, self.is_ordered) = (true, true);
+    }
+
+    fn retry_or(&mut self, failure: TxnFailure, now: Instant) -> Result<(), TxnFailure> {
+        self.next_delay = RETRY_DELAY;
+        if now.after(RETRY_DELAY) < self.wait_until { Ok(()) } else { Err(failure) }
+    }
+
+    fn enter(&mut self, phase: Phase) {
+        self.phase = phase;
+        self.participants.iter_mut().for_each(|participant| participant.progress = Progress::Idle);
+    }
+
+    fn count(&self, progress: Progress) -> usize {
+        self.participants.iter().filter(|participant| participant.progress == progress).count()
+    }
+
+    fn part(&self, at: usize) -> Part {
+        Part { steps: self.whole.steps[self.participants[at].steps.clone()].to_vec() }
+    }
+
+    fn keys(&self, at: usize) -> Vec<Key> {
+        let steps = &self.whole.steps[self.participants[at].steps.clone()];
+        steps.chunk_by(|a, b| a.key == b.key).map(|steps| steps[0].key.clone()).collect()
+    }
+
+    fn operations(&self, wanted: Branch) -> impl Iterator<Item = (u16, &Action)> {
+        self.whole.steps.iter().filter_map(move |step| match &step.kind {
+            StepKind::Do { branch, action } if *branch == wanted => Some((step.index, action)),
+            StepKind::Do { .. } | StepKind::If { .. } => None,
+        })
+    }
+
+    /// Puts the known results into the order of the branch's operations, and fills in the rest.
+    fn arrange(&self, branch: Branch, known: Vec<(u16, OpResult)>) -> Vec<OpResult> {
+        let mut results = vec![OpResult::Put; self.operations(branch).count()];
+        let gets = self.operations(branch).filter(|(_, action)| !action.writes());
+        for (index, result) in gets.map(|(index, _)| (index, OpResult::Omitted)).chain(known) {
+            if let Some(slot) = results.get_mut(usize::from(index)) {
+                *slot = result;
+            }
+        }
+        results
+    }
+}

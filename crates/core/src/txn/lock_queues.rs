@@ -1,0 +1,355 @@
+//! The leader's queues of requests that wait for locked keys.
+//!
+//! The queues are not replicated. For commands they provide only fairness, because the state machine checks the intents
+//! again. A waiting command *reserves* its keys one by one in ring order, and waits at the first key that it cannot
+//! have. Later `Prepare`s cannot pass a reservation, so the command does not starve. Coordinators take their locks in
+//! the same order, so waiting cannot deadlock.
+//!
+//! A read reserves nothing, and waits only for the intent that it met. A later intent belongs to a transaction that was
+//! undecided when the read began, so the read may ignore it.
+
+use super::{TxnCommand, TxnId};
+use crate::applier::{Applier, ApplyOutput};
+use crate::codec::Decode;
+use crate::command::Command;
+use crate::group::txn::TxnTable;
+use crate::planted::{Bug, OrBug};
+use crate::ring::Key;
+use crate::store::Store;
+use crate::time::Instant;
+use crate::types::GroupId;
+use bytes::Bytes;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+/// The maximum time that a request waits in a queue.
+pub const MAX_LOCK_WAIT: Duration = Duration::from_secs(5);
+
+/// The maximum number of waiting requests in one group.
+pub const MAX_LOCK_WAITERS: usize = 4_096;
+
+/// The maximum size of the waiting commands on one node, in bytes.
+pub const MAX_LOCK_WAITER_BYTES: usize = 64 << 20;
+
+/// How long a proposed `Prepare` keeps its reservations if its intents do not appear.
+const PROPOSAL_TIMEOUT: Duration = Duration::from_millis(100);
+
+/// The end of a request's wait.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Wake {
+    /// The command's keys are free. Propose the command, in the order of [`LockQueues::take_woken`].
+    Propose(Bytes),
+    /// The intent that the read met is resolved. Read the key at this replica, and ignore any newer intent.
+    Read,
+    /// The request has not run. It timed out, the queue is full, or the group's leader or range has changed.
+    Rejected,
+}
+
+#[derive(Debug)]
+enum Request {
+    Read {
+        key: Key,
+        holder: TxnId,
+    },
+    Command {
+        command: Bytes,
+        /// The attempt, if the command is a `Prepare`.
+        prepares: Option<TxnId>,
+        /// The keys in ring order, each with true if it must be free of shared intents too.
+        keys: Vec<(Key, bool)>,
+        /// The number of keys that are reserved and free.
+        passed: usize,
+    },
+}
+
+#[derive(Debug)]
+struct Waiter<W> {
+    request: Request,
+    deadline: Instant,
+    /// The reply handle. `None` for a proposed `Prepare`, which only keeps its reservations.
+    reply_to: Option<W>,
+}
+
+/// The order of service: false for requests that take no locks and so go first, then the number of arrival.
+type Ticket = (bool, u64);
+
+#[derive(Debug)]
+struct Queue<W> {
+    waiters: BTreeMap<Ticket, Waiter<W>>,
+    reserved: BTreeMap<Key, Ticket>,
+    /// The intent table's change count when the waiters were last checked.
+    checked: u64,
+}
+
+/// All lock queues of one node. They run beside the [`Applier`]. `W` is the handle for replying to a request.
+#[derive(Debug)]
+pub struct LockQueues<W> {
+    queues: BTreeMap<GroupId, Queue<W>>,
+    deadlines: BTreeSet<(Instant, GroupId, Ticket)>,
+    arrivals: u64,
+    waiting: usize,
+    bytes: usize,
+    /// True if a reservation was released since the waiters were last checked.
+    has_released: bool,
+    woken: Vec<(GroupId, W, Wake)>,
+}
+
+impl<W> Default for LockQueues<W> {
+    fn default() -> Self {
+        let (queues, deadlines) = (BTreeMap::new(), BTreeSet::new());
+        Self { queues, deadlines, arrivals: 0, waiting: 0, bytes: 0, has_released: false, woken: Vec::new() }
+    }
+}
+
+impl<W> LockQueues<W> {
+    /// Returns the number of waiting requests. While it is zero, a `Prepare` may skip [`Self::admit`].
+    #[must_use]
+    pub const fn waiting(&self) -> usize {
+        self.waiting
+    }
+
+    /// Returns the time at which [`Self::tick`] must be called next.
+    #[must_use]
+    pub fn deadline(&self) -> Option<Instant> {
+        self.deadlines.first().map(|(at, ..)| *at)
+    }
+
+    /// Removes and returns the requests whose wait has ended.
+    pub fn take_woken(&mut self) -> Vec<(GroupId, W, Wake)> {
+        std::mem::take(&mut self.woken)
+    }
+
+    /// Queues a new `Prepare` before it is proposed, so that it cannot overtake waiting requests.
+    pub fn admit<S: Store>(
+        &mut self,
+        applier: &Applier<S>,
+        group: GroupId,
+        command: Bytes,
+        reply_to: W,
+        wait: Duration,
+        now: Instant,
+    ) {
+        self.enqueue(applier, group, request_of(command, false), reply_to, wait, now);
+    }
+
+    /// Queues a command whose outcome was [`crate::command::CommandOutcome::Blocked`]. `wait` is its remaining time.
+    pub fn park<S: Store>(
+        &mut self,
+        applier: &Applier<S>,
+        group: GroupId,
+        command: &[u8],
+        reply_to: W,
+        wait: Duration,
+        now: Instant,
+    ) {
+        // The copy keeps the waiter from pinning the whole log entry in memory.
+        let request = request_of(Bytes::copy_from_slice(command), true);
+        if let Request::Command { prepares: Some(id), .. } = &request
+            && let Some(ticket) = self.proposed(group, *id)
+        {
+            self.remove(group, ticket, Wake::Rejected);
+        }
+        if wait.is_zero() {
+            self.woken.push((group, reply_to, Wake::Rejected));
+            self.check_after_release(applier, group, now);
+        } else {
+            self.enqueue(applier, group, request, reply_to, wait, now);
+        }
+    }
+
+    /// Queues a confirmed linearizable read until the key's current exclusive intent, if any, is resolved.
+    pub fn park_read<S: Store>(
+        &mut self,
+        applier: &Applier<S>,
+        group: GroupId,
+        key: Key,
+        reply_to: W,
+        wait: Duration,
+        now: Instant,
+    ) {
+        let machine = applier.machine(group).filter(|machine| machine.state().serves(&key.position().0));
+        match machine.map(|machine| machine.transactions().writer(&key)) {
+            Some(Some(holder)) => self.enqueue(applier, group, Request::Read { key, holder }, reply_to, wait, now),
+            Some(None) => self.woken.push((group, reply_to, Wake::Read)),
+            None => self.woken.push((group, reply_to, Wake::Rejected)),
+        }
+    }
+
+    /// Wakes the requests whose keys have become free. Must be called with every output of the applier, before any
+    /// other method.
+    pub fn on_applied<S: Store>(&mut self, applier: &Applier<S>, output: &ApplyOutput, now: Instant) {
+        if self.queues.is_empty() {
+            return;
+        }
+        // An intent that has moved to another group is gone from the table, but is not resolved.
+        output.moved.iter().for_each(|group| self.on_deposed(*group));
+        for group in output.groups() {
+            let changes = applier.machine(group).map(|machine| machine.transactions().changes());
+            self.has_released = self.queues.get(&group).is_some_and(|queue| Some(queue.checked) != changes);
+            self.check_after_release(applier, group, now);
+        }
+    }
+
+    /// Rejects all waiting requests of a group that this node no longer leads.
+    pub fn on_deposed(&mut self, group: GroupId) {
+        self.tickets(group).into_iter().for_each(|ticket| self.remove(group, ticket, Wake::Rejected));
+    }
+
+    /// Rejects the requests that have timed out.
+    pub fn tick<S: Store>(&mut self, applier: &Applier<S>, now: Instant) {
+        while let Some(&(_, group, ticket)) = self.deadlines.first().filter(|(at, ..)| *at <= now) {
+            self.remove(group, ticket, Wake::Rejected);
+            if self.deadlines.first().is_none_or(|(at, next, _)| *at > now || *next != group) {
+                self.check_after_release(applier, group, now);
+            }
+        }
+    }
+
+    fn enqueue<S: Store>(
+        &mut self,
+        applier: &Applier<S>,
+        group: GroupId,
+        request: Request,
+        reply_to: W,
+        wait: Duration,
+        now: Instant,
+    ) {
+        let Some(table) = applier.machine(group).map(|machine| machine.transactions()) else {
+            return self.woken.push((group, reply_to, Wake::Rejected));
+        };
+        let new = || Queue { waiters: BTreeMap::new(), reserved: BTreeMap::new(), checked: table.changes() };
+        let queue = self.queues.entry(group).or_insert_with(new);
+        self.arrivals += 1;
+        self.waiting += 1;
+        self.bytes += request.bytes();
+        // A request beyond the limits may not wait, but still proceeds if its keys are free.
+        let is_full = queue.waiters.len() >= MAX_LOCK_WAITERS || self.bytes > MAX_LOCK_WAITER_BYTES;
+        let deadline = if is_full { now } else { now.after(wait.min(MAX_LOCK_WAIT)) };
+        let ticket = (matches!(request, Request::Command { prepares: Some(_), .. }), self.arrivals);
+        queue.waiters.insert(ticket, Waiter { request, deadline, reply_to: Some(reply_to) });
+        self.deadlines.insert((deadline, group, ticket));
+        // Reservations that the new waiter takes and releases at once have delayed nobody.
+        let had_released = self.has_released;
+        self.check(table, group, ticket, now);
+        self.has_released = had_released;
+        self.check_after_release(applier, group, now);
+        self.tick(applier, now);
+    }
+
+    /// Checks all waiters of a group for as long as `has_released` is set.
+    fn check_after_release<S: Store>(&mut self, applier: &Applier<S>, group: GroupId, now: Instant) {
+        let Some(table) = applier.machine(group).map(|machine| machine.transactions()) else {
+            return self.on_deposed(group);
+        };
+        while std::mem::take(&mut self.has_released) {
+            self.queues.entry(group).and_modify(|queue| queue.checked = table.changes());
+            self.tickets(group).into_iter().for_each(|ticket| self.check(table, group, ticket, now));
+        }
+    }
+
+    /// Lets one waiter proceed as far as it can.
+    fn check(&mut self, table: &TxnTable, group: GroupId, ticket: Ticket, now: Instant) {
+        let Some(Queue { waiters, reserved, .. }) = self.queues.get_mut(&group) else { return };
+        let Some(waiter) = waiters.get_mut(&ticket) else { return };
+        let (command, prepares, keys, passed) = match &mut waiter.request {
+            Request::Read { key, holder } if table.holds(key, *holder) => return,
+            Request::Read { .. } => return self.remove(group, ticket, Wake::Read),
+            Request::Command { command, prepares, keys, passed } => (command, *prepares, &*keys, passed),
+        };
+        let is_held = |key: &Key| prepares.is_some_and(|id| table.holds(key, id));
+        while let Some((key, is_exclusive)) = keys.get(*passed) {
+            if !is_held(key) {
+                let is_reserved = *reserved.entry(key.clone()).or_insert(ticket) == ticket;
+                // At its last key, a command that takes no locks cannot delay the owner of the reservation.
+                let may_overtake = prepares.is_none() && *passed + 1 == keys.len();
+                let has_turn = (is_reserved || may_overtake).or_bug(Bug::ReservationsIgnored, || true);
+                if !has_turn || table.conflicts(key, *is_exclusive) {
+                    return;
+                }
+            }
+            *passed += 1;
+        }
+        let wake = Wake::Propose(command.clone());
+        if prepares.is_none() || keys.iter().all(|(key, _)| is_held(key)) {
+            return self.remove(group, ticket, wake);
+        }
+        let Some(reply_to) = waiter.reply_to.take() else { return };
+        // Keep the exclusive reservations until the intents replace them. Otherwise all other waiters would be
+        // proposed too, only to be blocked again.
+        self.has_released |= release(reserved, ticket, keys.iter().filter(|(_, is_exclusive)| !is_exclusive));
+        self.deadlines.remove(&(waiter.deadline, group, ticket));
+        waiter.deadline = now.after(PROPOSAL_TIMEOUT);
+        self.deadlines.insert((waiter.deadline, group, ticket));
+        self.waiting -= 1;
+        self.woken.push((group, reply_to, wake));
+    }
+
+    fn remove(&mut self, group: GroupId, ticket: Ticket, wake: Wake) {
+        let Some(queue) = self.queues.get_mut(&group) else { return };
+        let Some(Waiter { request, deadline, reply_to }) = queue.waiters.remove(&ticket) else { return };
+        self.deadlines.remove(&(deadline, group, ticket));
+        self.bytes -= request.bytes();
+        if let Request::Command { keys, .. } = &request {
+            self.has_released |= release(&mut queue.reserved, ticket, keys.iter());
+        }
+        if queue.waiters.is_empty() {
+            self.queues.remove(&group);
+        }
+        if let Some(reply_to) = reply_to {
+            self.waiting -= 1;
+            self.woken.push((group, reply_to, wake));
+        }
+    }
+
+    fn tickets(&self, group: GroupId) -> Vec<Ticket> {
+        self.queues.get(&group).into_iter().flat_map(|queue| queue.waiters.keys()).copied().collect()
+    }
+
+    /// Returns the ticket of an attempt's proposed `Prepare`.
+    fn proposed(&self, group: GroupId, id: TxnId) -> Option<Ticket> {
+        let is_wanted = |waiter: &Waiter<W>| {
+            waiter.reply_to.is_none()
+                && matches!(waiter.request, Request::Command { prepares: Some(it), .. } if it == id)
+        };
+        self.queues.get(&group)?.waiters.iter().find(|(_, waiter)| is_wanted(waiter)).map(|(ticket, _)| *ticket)
+    }
+}
+
+impl Request {
+    fn bytes(&self) -> usize {
+        if let Self::Command { command, .. } = self { command.len() } else { 0 }
+    }
+}
+
+/// Releases a waiter's reservations of `keys`. Returns true if it had any.
+fn release<'a>(
+    reserved: &mut BTreeMap<Key, Ticket>,
+    ticket: Ticket,
+    keys: impl Iterator<Item = &'a (Key, bool)>,
+) -> bool {
+    let before = reserved.len();
+    for (key, _) in keys {
+        if reserved.get(key) == Some(&ticket) {
+            reserved.remove(key);
+        }
+    }
+    reserved.len() < before
+}
+
+fn request_of(command: Bytes, was_blocked: bool) -> Request {
+    let (mut prepares, mut keys) = (None, Vec::new());
+    if let Ok(decoded) = TxnCommand::from_all(command.clone()) {
+        if let TxnCommand::Prepare { prepare } = &decoded {
+            prepares = Some(prepare.id);
+        }
+        // An expired key admits no further shared intents, so a blocked `Prepare` waits until its keys have none.
+        let needs_free_keys = was_blocked && prepares.is_some();
+        let steps = decoded.part().into_iter().flat_map(|part| part.by_key());
+        keys.extend(steps.map(|steps| (steps.key().clone(), steps.is_exclusive() || needs_free_keys)));
+    } else if let Ok(write) = Command::from_all(command.clone()) {
+        keys.extend(write.operation.keys().into_iter().map(|key| (key.clone(), true)));
+        keys.sort_by(|(a, _), (b, _)| a.ring_cmp(b));
+        keys.dedup();
+    }
+    Request::Command { command, prepares, keys, passed: 0 }
+}
