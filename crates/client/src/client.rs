@@ -3,6 +3,7 @@
 use crate::cache::RingView;
 use crate::config::ClientConfig;
 use crate::error::{ReadError, Reason, StartError, WriteError};
+use crate::lanes::OpenLane;
 use crate::limits::InFlightPermit;
 use crate::metrics::ClientMetrics;
 use crate::requests::{
@@ -21,6 +22,7 @@ use scatter_core::types::NodeId;
 use scatter_wire::{ConnectionMetrics, Consistency, Description};
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 
 /// The retry delay that is suggested for a request rejected by load shedding.
@@ -226,23 +228,10 @@ impl Client {
         let _permit = shared.in_flight.admit().ok_or_else(overloaded)?;
         let deadline = self.deadline(timeout);
         let _window_permit = match large_bytes(&operation) {
-            Some(bytes) => {
-                let group = shared.cache.view().owner(&key.position()).map(|route| route.group);
-                // Wait for at most three quarters of the remaining time, because a write that is sent just before its
-                // deadline would end with an unknown outcome.
-                let max_wait = deadline.saturating_duration_since(Instant::now()) / 4 * 3;
-                // Do not wait at all if the client has used half of its limit on requests in flight. A write counts
-                // towards that limit while it waits, so writes to one slow group could otherwise exhaust the limit.
-                let max_wait = if shared.in_flight.is_half_full() { Duration::ZERO } else { max_wait };
-                let permit = tokio::time::timeout(max_wait, shared.write_windows.reserve(group, bytes));
-                permit.await.map_err(|_| overloaded())?
-            }
+            Some(bytes) => Some(self.reserve_window(&key, bytes, deadline).await.ok_or_else(overloaded)?),
             None => None,
         };
-        let lane = match shared.lanes.try_open() {
-            Some(lane) => lane,
-            None => tokio::time::timeout_at(deadline, shared.lanes.open()).await.map_err(|_| overloaded())?,
-        };
+        let lane = self.open_lane(deadline).await.ok_or_else(overloaded)?;
         let work = WriteWork::new(operation, idempotency, lane);
         let result = RetryLoop::new(shared, RoutingKey::Key(&key), ReplicaChoice::Leader, deadline, work)
             .traced(self.trace.as_ref())
@@ -317,6 +306,32 @@ impl Client {
             self.shared.metrics.shed.add();
             ReadError { reason: Reason::Overloaded { retry_after: SHED_RETRY_AFTER } }
         })
+    }
+
+    /// Acquires a lane. Returns `None` if none becomes free before `deadline`.
+    pub(crate) async fn open_lane(&self, deadline: Instant) -> Option<OpenLane> {
+        match self.shared.lanes.try_open() {
+            None => tokio::time::timeout_at(deadline, self.shared.lanes.open()).await.ok(),
+            lane => lane,
+        }
+    }
+
+    /// Reserves `bytes` in the write window of the key's group. Returns `None` if the window stays full.
+    pub(crate) async fn reserve_window(
+        &self,
+        key: &Key,
+        bytes: usize,
+        deadline: Instant,
+    ) -> Option<OwnedSemaphorePermit> {
+        let shared = &self.shared;
+        let group = shared.cache.view().owner(&key.position()).map(|route| route.group);
+        // Wait for at most three quarters of the remaining time, because a write that is sent just before its
+        // deadline would end with an unknown outcome.
+        let max_wait = deadline.saturating_duration_since(Instant::now()) / 4 * 3;
+        // Do not wait at all if the client has used half of its limit on requests in flight. A write counts
+        // towards that limit while it waits, so writes to one slow group could otherwise exhaust the limit.
+        let max_wait = if shared.in_flight.is_half_full() { Duration::ZERO } else { max_wait };
+        tokio::time::timeout(max_wait, shared.write_windows.reserve(group, bytes)).await.ok()?
     }
 
     pub(crate) fn deadline(&self, timeout: Option<Duration>) -> Instant {

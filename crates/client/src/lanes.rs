@@ -108,6 +108,11 @@ impl OpenLane {
         }
     }
 
+    /// Records that a transaction has used the lane's sequence numbers up to `sequence`.
+    pub(crate) fn advance_to(&mut self, sequence: u64) {
+        self.lane.sequence = self.lane.sequence.max(sequence);
+    }
+
     /// Gives the write a new sequence number and the revision `stamp`, which the group supplied when it rejected the
     /// write. Call this only if the write was definitely not applied. `stamp` can be lower than a revision seen from
     /// another group, because each group derives its revisions from its own clock.

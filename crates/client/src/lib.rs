@@ -53,6 +53,7 @@ mod shared;
 mod shared_reads;
 mod survey;
 mod trace;
+pub mod txn;
 mod wait;
 mod walk;
 mod work;

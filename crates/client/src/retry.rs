@@ -137,6 +137,8 @@ pub(crate) struct RetryLoop<'a, W> {
     /// flight succeeds.
     stop_reason: Option<Reason>,
     last_error: Option<Reason>,
+    /// True if the leader's wire version is too old for the request.
+    is_unsupported: bool,
     reconnected: bool,
     attempts: u32,
     backoffs: u32,
@@ -173,6 +175,7 @@ impl<'a, W: Work> RetryLoop<'a, W> {
             hedge_at: None,
             stop_reason: None,
             last_error: None,
+            is_unsupported: false,
             reconnected: false,
             attempts: 0,
             backoffs: 0,
@@ -215,7 +218,7 @@ impl<'a, W: Work> RetryLoop<'a, W> {
             if self.open.is_empty()
                 && let Some(reason) = self.stop_reason.take()
             {
-                return Err(self.failure(reason));
+                return self.work.unsupported().filter(|_| self.is_unsupported).ok_or_else(|| self.failure(reason));
             }
             let verdict = match self.next_event().await {
                 Event::AttemptEnded(target, result) => self.on_attempt_ended(target, result),
@@ -311,6 +314,7 @@ impl<'a, W: Work> RetryLoop<'a, W> {
             }
             let text = format!("node {} runs a release without scans and long polls; upgrade it", target.node);
             self.stop_reason = Some(Reason::Unavailable(text));
+            self.is_unsupported = true;
             return;
         }
         if let Some(trace) = self.trace.filter(|_| connection.supports_traces()) {

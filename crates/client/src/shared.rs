@@ -9,6 +9,7 @@ use crate::nodes::{NodeError, Nodes};
 use crate::read_routing::ReadRouting;
 use crate::search::Searches;
 use crate::shared_reads::SharedReads;
+use crate::txn::SupportingGroups;
 use crate::write_windows::WriteWindows;
 use scatter_core::group::Descriptor;
 use scatter_core::types::{ClientId, GroupId, NodeId, Version};
@@ -42,6 +43,7 @@ pub(crate) struct Shared {
     pub(crate) reads: ReadRouting,
     pub(crate) shared_reads: SharedReads,
     pub(crate) write_windows: WriteWindows,
+    pub(crate) supporting_groups: SupportingGroups,
 }
 
 impl Shared {
@@ -71,6 +73,7 @@ impl Shared {
             reads: ReadRouting::default(),
             shared_reads: SharedReads::default(),
             write_windows: WriteWindows::default(),
+            supporting_groups: SupportingGroups::default(),
             config,
         }
     }

@@ -60,6 +60,10 @@ pub(crate) trait Work {
         true
     }
     fn ended(&mut self, ended: AttemptResult) -> NextStep<Self::Output>;
+    /// Returns the result to report if the leader's release is too old for the request, or `None` to fail instead.
+    fn unsupported(&self) -> Option<Self::Output> {
+        None
+    }
     /// Returns whether the request may have been applied, if it were abandoned now.
     fn give_up(&self) -> Certainty;
 }

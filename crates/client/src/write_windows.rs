@@ -12,7 +12,7 @@ use std::sync::{Arc, Weak};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// Writes up to this size do not count towards the per-group limit on bytes in flight, and never wait for it.
-const SMALL_WRITE_BYTES: usize = 16 << 10;
+pub(crate) const SMALL_WRITE_BYTES: usize = 16 << 10;
 
 /// The maximum number of bytes of large writes in flight to one group. A single write above this size is allowed, but
 /// uses up the whole limit.

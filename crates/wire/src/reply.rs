@@ -6,6 +6,7 @@ use scatter_core::group::Descriptor;
 use scatter_core::ops::OperationId;
 use scatter_core::ring::KeyRange;
 use scatter_core::scan::Page;
+use scatter_core::txn::TxnOutcome;
 use scatter_core::types::{
     Ballot, ClusterId, ConfigurationVersion, GroupId, Incarnation, NodeId, RangeVersion, RequestId, Slot, Version,
 };
@@ -201,6 +202,17 @@ pub enum ReplyBody {
     },
     /// The reply to [`crate::request::ClientBody::Leave`].
     Left,
+    /// The reply to [`crate::request::ClientBody::Txn`].
+    Txn {
+        /// The outcome of the request.
+        outcome: TxnOutcome,
+        /// The group that served the request.
+        group: GroupId,
+        /// The group's configuration version and range version.
+        epoch: Epoch,
+        /// The group's revision.
+        stamp: Version,
+    },
 }
 
 codec_enum!(ReplyBody {
@@ -214,6 +226,7 @@ codec_enum!(ReplyBody {
     8 => Page { page, group, epoch, path, staleness_ms },
     9 => Woken { woken },
     10 => Left,
+    11 => Txn { outcome, group, epoch, stamp },
 });
 
 /// The text prefix that marks a [`Refusal::Malformed`] as an authorization failure: the client's certificate does not
@@ -239,7 +252,8 @@ impl ReplyBody {
             | Self::Administered { .. }
             | Self::Located { .. }
             | Self::Woken { .. }
-            | Self::Left => {}
+            | Self::Left
+            | Self::Txn { .. } => {}
         }
     }
 }
@@ -258,7 +272,8 @@ pub enum Refusal {
     NotOwner,
     /// The node has too much queued work.
     Overloaded,
-    /// The key's range is temporarily not served (sealed) because of a group operation, such as a merge.
+    /// The key's range is temporarily not served (sealed) because of a group operation, such as a merge. A key that a
+    /// transaction has locked for too long gets the same rejection, which clients of all releases retry.
     Sealed,
     /// There is no free disk space for writes.
     DiskFull,

@@ -8,6 +8,7 @@ use scatter_core::ops::admin::Side;
 use scatter_core::ops::claims::RecoveryOrder;
 use scatter_core::ring::{Key, MAX_POSITION_BYTES, Position};
 use scatter_core::scan::{PageLimits, Scan};
+use scatter_core::txn::TxnRequest;
 use scatter_core::types::{ConfigurationVersion, GroupId, NodeId, RangeVersion, RequestId};
 use scatter_core::wait::Ask;
 use scatter_core::{codec_enum, codec_struct};
@@ -93,6 +94,11 @@ pub enum ClientBody {
         /// The size limits of the page.
         limits: PageLimits,
     },
+    /// A request of the transaction protocol, for the leader.
+    Txn {
+        /// The request.
+        request: TxnRequest,
+    },
 }
 
 codec_enum!(ClientBody {
@@ -107,6 +113,7 @@ codec_enum!(ClientBody {
     9 => Leave { waiter },
     10 => MemberRead { key },
     11 => MemberScan { scan, limits },
+    12 => Txn { request },
 });
 
 impl ClientBody {
@@ -129,7 +136,8 @@ impl ClientBody {
             | Self::Wait { .. }
             | Self::Leave { .. }
             | Self::MemberRead { .. }
-            | Self::MemberScan { .. } => None,
+            | Self::MemberScan { .. }
+            | Self::Txn { .. } => None,
         }
     }
 
@@ -144,6 +152,7 @@ impl ClientBody {
             Self::Traced { request } => request.body.since().max(crate::trace::SINCE),
             Self::Scan { .. } | Self::Wait { .. } | Self::Leave { .. } => 3,
             Self::MemberRead { .. } | Self::MemberScan { .. } => crate::ReadSource::HINTS_SINCE,
+            Self::Txn { .. } => 5,
         }
     }
 }

@@ -6,6 +6,7 @@ use crate::error::Reason;
 use crate::search::Suspect;
 use crate::work::{AttemptResult, NextStep, Work};
 use scatter_core::command::Outcome;
+use scatter_core::txn::TxnOutcome;
 use scatter_core::types::{GroupId, NodeId, Version};
 use scatter_wire::{CallError, ReadSource, Refusal, ReplyBody};
 use std::time::Duration;
@@ -93,6 +94,13 @@ impl<W: Work> RetryLoop<'_, W> {
                 self.shared.learn_epoch(target.node, *group, *epoch, *stamp);
                 if *outcome == Outcome::NotOwner {
                     return self.on_rejected(target, &Refusal::NotOwner, Duration::ZERO);
+                }
+            }
+            ReplyBody::Txn { outcome, group, epoch, stamp } => {
+                self.record_leader_reply(*group);
+                self.shared.learn_epoch(target.node, *group, *epoch, *stamp);
+                if *outcome != TxnOutcome::Unsupported {
+                    self.shared.supporting_groups.insert(*group);
                 }
             }
             ReplyBody::Page { group, epoch, path, .. } => {
