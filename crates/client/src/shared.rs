@@ -177,6 +177,7 @@ impl Shared {
                 | ReplyBody::Page { .. }
                 | ReplyBody::Woken { .. }
                 | ReplyBody::Left
+                | ReplyBody::Txn { .. }
                 | ReplyBody::Description { .. } => {
                     Err(NodeError::Failed(format!("node {node} sent an unexpected reply")))
                 }
@@ -216,6 +217,7 @@ impl Shared {
             | ReplyBody::Page { .. }
             | ReplyBody::Woken { .. }
             | ReplyBody::Left
+            | ReplyBody::Txn { .. }
             | ReplyBody::Located { .. } => {
                 Err(failed(format!("node {} sent an unexpected reply", connection.identity().node)))
             }
