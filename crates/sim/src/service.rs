@@ -11,7 +11,7 @@ use crate::workload::{Answer, ClientAction, ClientRequest};
 use crate::world::{Event, World};
 use bytes::Bytes;
 use scatter_core::codec::Decode;
-use scatter_core::command::{Command, Outcome};
+use scatter_core::command::{Command, CommandOutcome, Outcome};
 use scatter_core::effects::{Refused, Reply};
 use scatter_core::input::Input;
 use scatter_core::ring::Position;
@@ -179,10 +179,11 @@ impl World {
         group: GroupId,
         slot: Slot,
         request: RequestId,
-        outcome: Outcome,
+        outcome: CommandOutcome,
     ) -> CheckResult {
         let Some(process) = &mut self.hosts[host].process else { return Ok(()) };
         let pending = process.requests.remove(&request);
+        let CommandOutcome::Write(outcome) = outcome else { return Ok(()) };
         if let Some(PendingRequest::Lock(reply_to)) = pending {
             self.reply_to_scan_client(host, reply_to, ScanReply::Locked(matches!(outcome, Outcome::Written { .. })));
         }

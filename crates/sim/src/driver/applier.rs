@@ -5,7 +5,7 @@ use crate::invariants::{CheckResult, require};
 use crate::plan::{MICROSECOND, MILLISECOND};
 use crate::world::{Event, World};
 use scatter_core::applier::{AppliedEntry, ApplyOutput, RequestOutcome};
-use scatter_core::command::Outcome;
+use scatter_core::command::{CommandOutcome, Outcome};
 use scatter_core::effects::{ApplierTask, Apply};
 use scatter_core::entry::EntryKind;
 use scatter_core::group::GroupState;
@@ -193,7 +193,7 @@ impl World {
             }
         }
         for RequestOutcome { request, group, slot, outcome } in done.outcomes {
-            self.on_write_applied(host, group, slot, request, outcome.unwrap_or(Outcome::Unknown))?;
+            self.on_write_applied(host, group, slot, request, outcome.unwrap_or(CommandOutcome::Write(Outcome::Unknown)))?;
         }
         if done.moved.is_empty() {
             return done.inputs.into_iter().try_for_each(|input| self.input(host, input));

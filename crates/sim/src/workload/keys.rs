@@ -4,7 +4,7 @@ use crate::history::{KeyIndex, ValueId};
 use crate::linearizability::Applied;
 use bytes::Bytes;
 use scatter_core::codec::Decode;
-use scatter_core::command::{Command, Operation as KvOperation, Outcome, Write};
+use scatter_core::command::{Command, CommandOutcome, Operation as KvOperation, Outcome, Write};
 use scatter_core::entry::Entry;
 use scatter_core::ring::Key;
 
@@ -27,11 +27,11 @@ pub(super) fn value_of(bytes: &Bytes) -> ValueId {
 
 /// Returns the puts that an entry applied.
 #[must_use]
-pub fn puts_of(entry: &Entry, outcomes: &[Outcome]) -> Vec<Applied> {
+pub fn puts_of(entry: &Entry, outcomes: &[CommandOutcome]) -> Vec<Applied> {
     let commands = Vec::<Bytes>::from_all(entry.body.clone()).unwrap_or_default();
     let mut puts = Vec::new();
     for (bytes, outcome) in commands.into_iter().zip(outcomes) {
-        let Ok(command) = Command::from_all(bytes) else { continue };
+        let (Ok(command), CommandOutcome::Write(outcome)) = (Command::from_all(bytes), outcome) else { continue };
         match (command.operation, outcome) {
             (KvOperation::Put { key, value, .. }, Outcome::Written { version, .. }) => {
                 puts.push((index_of(&key), version.0, value_of(&value)));

@@ -5,7 +5,7 @@ use crate::history::Time;
 use crate::invariants::{CheckResult, InvariantViolation, is_recorded, require};
 use crate::plan::SECOND;
 use scatter_core::codec::Decode;
-use scatter_core::command::{Command, Outcome};
+use scatter_core::command::{Command, CommandOutcome, Outcome};
 use scatter_core::entry::{Entry, EntryKind};
 use scatter_core::group::GroupState;
 use scatter_core::ops::{OutboxItem, Pending};
@@ -221,7 +221,7 @@ impl Observer {
         group: GroupId,
         slot: Slot,
         entry: &Entry,
-        outcomes: &[Outcome],
+        outcomes: &[CommandOutcome],
     ) -> Result<bool, InvariantViolation> {
         let record = self.groups.entry(group).or_default();
         if slot <= record.checked || entry.kind != EntryKind::Commands || record.outdated {
@@ -231,7 +231,7 @@ impl Observer {
         record.checked = slot;
         let Ok(commands) = Vec::<bytes::Bytes>::from_all(entry.body.clone()) else { return Ok(false) };
         for (command, outcome) in commands.into_iter().zip(outcomes) {
-            let Ok(command) = Command::from_all(command) else { continue };
+            let (Ok(command), CommandOutcome::Write(outcome)) = (Command::from_all(command), outcome) else { continue };
             if let (Some(lane), true) = (&command.lane, is_recorded(outcome)) {
                 let known =
                     self.lanes.entry((lane.client_id, lane.lane, lane.sequence)).or_insert_with(|| outcome.clone());
