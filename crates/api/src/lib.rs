@@ -29,6 +29,6 @@ pub use backend::{
 pub use handler::Api;
 pub use metrics::ApiMetrics;
 pub use openapi::{openapi, openapi_of_service, scan_path};
-pub use permissions::check_write_permissions;
+pub use permissions::{check_step_permissions, check_write_permissions};
 pub use scan::Scans;
 pub use settings::{API_SAMPLE, ApiSettings};

@@ -5,6 +5,7 @@ use crate::backend::{ReadRequest, ScanRequest, WriteRequest};
 use scatter_auth::{Permission, RequiresPermissions};
 use scatter_core::command::{Condition, Operation, Write};
 use scatter_core::ring::Key;
+use scatter_core::txn::{Action, Step, StepKind, Test};
 
 impl RequiresPermissions for ReadRequest {
     fn check_permissions<E>(&self, mut check: impl FnMut(Permission<'_>) -> Result<(), E>) -> Result<(), E> {
@@ -52,6 +53,43 @@ fn condition_permission<'a>(key: &'a Key, condition: &Condition) -> Permission<'
     match condition {
         Condition::Always | Condition::VersionIs { version: _ } | Condition::Exists | Condition::Absent => {
             Permission::Write(key.bytes())
+        }
+    }
+}
+
+/// Calls `check` for each permission that a condition or operation of a transaction requires.
+pub fn check_step_permissions<E>(
+    step: &Step,
+    check: &mut impl FnMut(Permission<'_>) -> Result<(), E>,
+) -> Result<(), E> {
+    let Step { key, index: _, kind } = step;
+    match kind {
+        StepKind::If { test } => check(test_permission(key, test)),
+        StepKind::Do { branch: _, action } => check_action_permissions(key, action, check),
+    }
+}
+
+fn test_permission<'a>(key: &'a Key, test: &Test) -> Permission<'a> {
+    match test {
+        Test::Version { version: _ } | Test::Exists { exists: _ } => Permission::ReadOrWrite(key.bytes()),
+        Test::Value { value: _ } | Test::AtLeast { bound: _ } | Test::AtMost { bound: _ } => {
+            Permission::Read(key.bytes())
+        }
+    }
+}
+
+fn check_action_permissions<E>(
+    key: &Key,
+    action: &Action,
+    check: &mut impl FnMut(Permission<'_>) -> Result<(), E>,
+) -> Result<(), E> {
+    match action {
+        Action::Get => check(Permission::Read(key.bytes())),
+        Action::Put { value: _, ttl_ms: _ } | Action::Delete => check(Permission::Write(key.bytes())),
+        // The sum reveals the value.
+        Action::Add { by: _, ttl_ms: _ } => {
+            check(Permission::Write(key.bytes()))?;
+            check(Permission::Read(key.bytes()))
         }
     }
 }

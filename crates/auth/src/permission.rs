@@ -83,8 +83,12 @@ pub enum Permission<'a> {
     Read(&'a [u8]),
     /// Permission to write a key. The reply to a write also reveals the key's version to the user.
     Write(&'a [u8]),
+    /// Permission to read or to write a key. Either reveals the key's existence and version.
+    ReadOrWrite(&'a [u8]),
     /// Permission to read every key in a range.
     List(Keys<'a>),
+    /// Permission to write every key in a range.
+    WriteRange(Keys<'a>),
     /// Permission to view the ring, nodes and events.
     Status,
     /// Permission to view metrics.
@@ -127,9 +131,14 @@ impl fmt::Display for Permission<'_> {
             Self::Public | Self::Authenticated => f.write_str("make this request"),
             Self::Read(key) => write!(f, "read {}", display_key(key)),
             Self::Write(key) => write!(f, "write {}", display_key(key)),
+            Self::ReadOrWrite(key) => write!(f, "read or write {}", display_key(key)),
             Self::List(Keys::All) => f.write_str("scan all keys (required for a prefix without a slash)"),
             Self::List(Keys::Between(from, to)) => {
                 write!(f, "list the keys from {} up to {}", display_key(from), display_key(to))
+            }
+            Self::WriteRange(Keys::All) => f.write_str("write all keys"),
+            Self::WriteRange(Keys::Between(from, to)) => {
+                write!(f, "write the keys from {} up to {}", display_key(from), display_key(to))
             }
             Self::Status => f.write_str("see the status"),
             Self::Metrics => f.write_str("see the metrics"),

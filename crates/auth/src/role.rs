@@ -76,7 +76,9 @@ impl Role {
             Permission::Public | Permission::Authenticated => false,
             Permission::Read(key) => self.read.iter().any(|pattern| pattern.matches(key)),
             Permission::Write(key) => self.write.iter().any(|pattern| pattern.matches(key)),
+            Permission::ReadOrWrite(key) => self.read.iter().chain(&self.write).any(|pattern| pattern.matches(key)),
             Permission::List(keys) => self.read.iter().any(|pattern| pattern.matches_all(keys)),
+            Permission::WriteRange(keys) => self.write.iter().any(|pattern| pattern.matches_all(keys)),
             Permission::Status => self.status,
             Permission::Metrics => self.metrics,
             Permission::AdminOperation(operation) => self.orders.contains(&operation),
@@ -89,7 +91,13 @@ impl Role {
             Permission::Read(_) | Permission::List(_) => {
                 ("reads", self.read.iter().map(|pattern| &*pattern.0).collect())
             }
-            Permission::Write(_) => ("writes", self.write.iter().map(|pattern| &*pattern.0).collect()),
+            Permission::Write(_) | Permission::WriteRange(_) => {
+                ("writes", self.write.iter().map(|pattern| &*pattern.0).collect())
+            }
+            Permission::ReadOrWrite(_) => {
+                let write_only = self.write.iter().filter(|pattern| !self.read.contains(pattern));
+                ("reads or writes", self.read.iter().chain(write_only).map(|pattern| &*pattern.0).collect())
+            }
             Permission::AdminOperation(_) => {
                 ("may run", self.orders.iter().map(|operation| operation.name()).collect())
             }
