@@ -7,7 +7,7 @@ use proptest::prelude::*;
 use scatter_core::Input;
 use scatter_core::applier::{Applier, RequestOutcome};
 use scatter_core::codec::{DecodeError, Encode};
-use scatter_core::command::{Command, Condition, Idempotency, LaneUse, Operation, Outcome};
+use scatter_core::command::{Command, CommandOutcome, Condition, Idempotency, LaneUse, Operation, Outcome};
 use scatter_core::effects::{ApplierTask, Apply};
 use scatter_core::entry::{Entry, EntryClock, EntryKind};
 use scatter_core::group::{
@@ -55,13 +55,18 @@ fn put(text: &str, value: &[u8], ttl_ms: Option<u64>) -> Command {
     Command { lane: None, idempotency: None, operation }
 }
 
-fn apply(machine: &mut StateMachine<MapStore>, kind: EntryKind, advance_micros: u64, body: Bytes) -> Vec<Outcome> {
+fn apply(
+    machine: &mut StateMachine<MapStore>,
+    kind: EntryKind,
+    advance_micros: u64,
+    body: Bytes,
+) -> Vec<CommandOutcome> {
     let entry = Entry { kind, clock: EntryClock { revision: Version(0), advance_micros }, body };
     let applied = machine.apply(&[(machine.state().applied.next(), entry)]).unwrap();
     applied.outcomes.into_iter().next().unwrap().1
 }
 
-fn run(machine: &mut StateMachine<MapStore>, commands: &[Command]) -> Vec<Outcome> {
+fn run(machine: &mut StateMachine<MapStore>, commands: &[Command]) -> Vec<CommandOutcome> {
     let commands: Vec<Bytes> = commands.iter().map(Command::to_bytes).collect();
     apply(machine, EntryKind::Commands, 0, commands.to_bytes())
 }
@@ -75,7 +80,10 @@ fn fill(machine: &mut StateMachine<MapStore>) {
         if index == 5 {
             command.idempotency = Some(Idempotency { key: Bytes::from_static(b"once"), method: b'P', digest: 3 });
         }
-        assert!(matches!(run(machine, &[command])[..], [Outcome::Written { created: true, .. }]));
+        assert!(matches!(
+            run(machine, &[command])[..],
+            [CommandOutcome::Write(Outcome::Written { created: true, .. })]
+        ));
     }
 }
 

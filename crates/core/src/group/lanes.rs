@@ -511,10 +511,10 @@ mod tests {
     fn lru_eviction_returns_evicted_revision() {
         let mut lanes = Lanes::new();
         let limits = limits(2, 0);
-        assert_eq!(lanes.record(&attempt(1, 1), Version(10), &Outcome::NotFound, &limits), None);
-        assert_eq!(lanes.record(&attempt(2, 1), Version(11), &Outcome::NotFound, &limits), None);
-        assert_eq!(lanes.record(&attempt(1, 2), Version(12), &Outcome::NotFound, &limits), None);
-        assert_eq!(lanes.record(&attempt(3, 1), Version(13), &Outcome::NotFound, &limits), Some(Version(11)));
+        assert_eq!(lanes.record(&attempt(1, 1), Version(10), &Outcome::NotFound.into(), &limits), None);
+        assert_eq!(lanes.record(&attempt(2, 1), Version(11), &Outcome::NotFound.into(), &limits), None);
+        assert_eq!(lanes.record(&attempt(1, 2), Version(12), &Outcome::NotFound.into(), &limits), None);
+        assert_eq!(lanes.record(&attempt(3, 1), Version(13), &Outcome::NotFound.into(), &limits), Some(Version(11)));
         assert!(lanes.get((ClientId(2), 0)).is_none());
         assert_eq!(lanes.get((ClientId(1), 0)).unwrap().sequence, 2);
     }
@@ -524,14 +524,14 @@ mod tests {
     #[test]
     fn merged_lane_keeps_higher_revision() {
         let (mut own, mut theirs, limits) = (Lanes::new(), Lanes::new(), limits(2, 0));
-        own.record(&attempt(1, 8), Version(1000), &Outcome::NotFound, &limits);
-        own.record(&attempt(2, 1), Version(1001), &Outcome::NotFound, &limits);
-        theirs.record(&attempt(1, 9), Version(10), &Outcome::NotFound, &limits);
-        theirs.record(&attempt(2, 0), Version(2000), &Outcome::NotFound, &limits);
+        own.record(&attempt(1, 8), Version(1000), &Outcome::NotFound.into(), &limits);
+        own.record(&attempt(2, 1), Version(1001), &Outcome::NotFound.into(), &limits);
+        theirs.record(&attempt(1, 9), Version(10), &Outcome::NotFound.into(), &limits);
+        theirs.record(&attempt(2, 0), Version(2000), &Outcome::NotFound.into(), &limits);
         assert_eq!(own.merge(theirs.encode_all(), true, &limits).unwrap(), None);
         let lane = |client: u8| own.get((ClientId(client.into()), 0)).map(|lane| (lane.sequence, lane.revision));
         assert_eq!((lane(1), lane(2)), (Some((9, Version(1000))), Some((1, Version(2000)))));
-        let evicted = own.record(&attempt(3, 1), Version(2001), &Outcome::NotFound, &limits);
+        let evicted = own.record(&attempt(3, 1), Version(2001), &Outcome::NotFound.into(), &limits);
         assert_eq!(evicted, Some(Version(1000)), "a late retry of sequence 8 must not count as new");
     }
 
@@ -539,7 +539,7 @@ mod tests {
     fn trimming_keeps_newest_lanes() {
         let (mut theirs, mut own, limits) = (Lanes::new(), Lanes::new(), limits(9, 0));
         for (client, stamp) in [(2, 10), (4, 11), (1, 12), (3, 13)] {
-            theirs.record(&attempt(client, 1), Version(stamp), &Outcome::NotFound, &limits);
+            theirs.record(&attempt(client, 1), Version(stamp), &Outcome::NotFound.into(), &limits);
         }
         let all = theirs.encode_all();
         assert_eq!(newest_lanes(&all, all.len()), Ok((all.clone(), None)));
@@ -554,7 +554,7 @@ mod tests {
     fn maximum_lanes_fit_in_one_entry() {
         let limits = Limits::default();
         for versions in [0, 1, MAX_BATCH_OPERATIONS] {
-            let outcome = Outcome::BatchWritten { versions: vec![Version(1); versions] };
+            let outcome = Outcome::BatchWritten { versions: vec![Version(1); versions] }.into();
             let mut lanes = Lanes::new();
             let mut evicted = None;
             for number in 1.. {
@@ -573,12 +573,12 @@ mod tests {
     fn large_outcomes_count_against_the_limit_of_bytes() {
         let mut lanes = Lanes::new();
         let limits = Limits { max_lane_bytes: 3 * LANE_BYTES, ..Limits::default() };
-        let large = Outcome::BatchWritten { versions: vec![Version(1); 128] };
-        lanes.record(&attempt(1, 1), Version(1), &Outcome::NotFound, &limits);
+        let large = Outcome::BatchWritten { versions: vec![Version(1); 128] }.into();
+        lanes.record(&attempt(1, 1), Version(1), &Outcome::NotFound.into(), &limits);
         assert_eq!(lanes.record(&attempt(2, 1), Version(2), &large, &limits), Some(Version(1)));
         // The newest lane stays, although it exceeds the limit by itself.
         assert_eq!(lanes.len(), 1);
-        assert_eq!(lanes.record(&attempt(3, 1), Version(3), &Outcome::NotFound, &limits), Some(Version(2)));
+        assert_eq!(lanes.record(&attempt(3, 1), Version(3), &Outcome::NotFound.into(), &limits), Some(Version(2)));
         assert_eq!(lanes.bytes, LANE_BYTES);
     }
 
@@ -589,7 +589,7 @@ mod tests {
         let limits = limits(100, 50);
         let mut max_records = 0;
         for slot in 1..2000u64 {
-            lanes.record(&attempt((slot % 100) as u8, slot), Version(slot), &Outcome::NotFound, &limits);
+            lanes.record(&attempt((slot % 100) as u8, slot), Version(slot), &Outcome::NotFound.into(), &limits);
             let mut batch = MapBatch::default();
             lanes.save(&mut batch, GROUP, Slot(slot), &limits);
             store.write(batch).unwrap();
@@ -620,7 +620,7 @@ mod tests {
             let limits = limits(max_lanes, slack);
             let mut lanes = Lanes::new();
             for (slot, (client, save)) in (1u64..).zip(uses) {
-                lanes.record(&attempt(client, slot), Version(slot), &Outcome::NotFound, &limits);
+                lanes.record(&attempt(client, slot), Version(slot), &Outcome::NotFound.into(), &limits);
                 if save {
                     let mut batch = MapBatch::default();
                     lanes.save(&mut batch, GROUP, Slot(slot), &limits);

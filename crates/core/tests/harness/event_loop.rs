@@ -2,7 +2,7 @@
 
 use super::{Cluster, Host, Work, id, render};
 use scatter_core::applier::ApplyOutput;
-use scatter_core::command::Outcome;
+use scatter_core::command::{CommandOutcome, Outcome};
 use scatter_core::durable::Write;
 use scatter_core::effects::{ApplierTask, LogRead, Outgoing, Reply};
 use scatter_core::message::HelloError;
@@ -191,7 +191,9 @@ impl Cluster {
         process.inbox.extend(done.inputs);
         done.moved.iter().for_each(|group| process.applier.on_tablets_published(*group));
         for answered in done.outcomes {
-            let outcome = answered.outcome.unwrap_or(Outcome::Unknown);
+            let CommandOutcome::Write(outcome) = answered.outcome.unwrap_or(Outcome::Unknown.into()) else {
+                panic!("this harness runs no transactions")
+            };
             self.answer(letter, answered.request, &render::outcome(&outcome));
             self.outcomes.insert(answered.request, outcome);
         }

@@ -27,7 +27,7 @@ pub(crate) fn limits() -> Limits {
         max_idempotency_records: 3,
         lane_log_slack: 3,
         recent_keys: 6,
-        snapshot_buffer: Limits::default().snapshot_buffer,
+        ..Limits::default()
     }
 }
 

@@ -17,7 +17,7 @@ use crate::strategies::{EntrySpec, Step, ranges, step};
 use bytes::Bytes;
 use proptest::prelude::*;
 use proptest::test_runner::FileFailurePersistence::WithSource;
-use scatter_core::command::Outcome;
+use scatter_core::command::CommandOutcome;
 use scatter_core::entry::{Entry, EntryClock};
 use scatter_core::group::{BufferLimits, Chunk, Correction, SnapshotError, SnapshotSink, StateMachine, read};
 use scatter_core::ops::OperationId;
@@ -32,7 +32,7 @@ struct World {
     machine: StateMachine<MapStore>,
     model: Model,
     /// Every entry so far, with its expected outcomes.
-    log: Vec<(Entry, Vec<Outcome>)>,
+    log: Vec<(Entry, Vec<CommandOutcome>)>,
     /// The applied slot after each store batch since the last flush.
     unflushed: Vec<u64>,
     flushed: u64,
@@ -83,7 +83,7 @@ impl World {
             let (kind, body) = self.model.build(spec, due, correction);
             let revision = Version((START + self.model.applied * 20 + clock).saturating_sub(100));
             let entry = Entry { kind, clock: EntryClock { revision, advance_micros: *advance }, body };
-            let outcomes = self.model.entry(&entry);
+            let outcomes = self.model.entry(&entry).into_iter().map(CommandOutcome::Write).collect();
             self.log.push((entry.clone(), outcomes));
             self.history.push(self.model.clone());
             entries.push((Slot(self.model.applied), entry));

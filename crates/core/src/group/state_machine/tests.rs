@@ -3,7 +3,7 @@
 mod reshape;
 
 use super::*;
-use crate::command::{Command, Condition, Idempotency, Operation};
+use crate::command::{Command, Condition, Idempotency, Operation, Outcome};
 use crate::entry::{EntryClock, EntryKind};
 use crate::group::layout::Keyspace;
 use crate::group::{Correction, Expiry, Member, Piece, Role, SnapshotSink, kv};
@@ -56,7 +56,7 @@ fn fill(machine: &mut StateMachine<MapStore>, count: u32) -> u64 {
         let body = vec![Command { lane: None, idempotency: Some(idempotency), operation }.to_bytes()].to_bytes();
         let entry = Entry { kind: EntryKind::Commands, clock: EntryClock::default(), body };
         let applied = machine.apply(&[(machine.state().applied.next(), entry)]).unwrap();
-        owned += u64::from(matches!(applied.outcomes[0].1[..], [Outcome::Written { .. }]));
+        owned += u64::from(matches!(applied.outcomes[0].1[..], [CommandOutcome::Write(Outcome::Written { .. })]));
     }
     owned
 }

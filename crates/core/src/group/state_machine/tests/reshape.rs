@@ -17,7 +17,12 @@ fn at(byte: u8) -> Position {
     Position(Bytes::copy_from_slice(&[byte]))
 }
 
-fn apply(machine: &mut StateMachine<MapStore>, kind: EntryKind, advance_micros: u64, body: Bytes) -> Vec<Outcome> {
+fn apply(
+    machine: &mut StateMachine<MapStore>,
+    kind: EntryKind,
+    advance_micros: u64,
+    body: Bytes,
+) -> Vec<CommandOutcome> {
     apply_colocated(machine, kind, advance_micros, body, &mut Colocated::none()).unwrap()
 }
 
@@ -27,7 +32,7 @@ fn apply_colocated(
     advance_micros: u64,
     body: Bytes,
     colocated: &mut Colocated<'_, MapStore>,
-) -> Result<Vec<Outcome>, StoreError> {
+) -> Result<Vec<CommandOutcome>, StoreError> {
     let entry = Entry { kind, clock: EntryClock { revision: Version(0), advance_micros }, body };
     let slot = machine.state().applied.next();
     Ok(machine.apply_colocated(slot, &entry, colocated)?.outcomes.remove(0).1)
@@ -47,19 +52,19 @@ fn command(index: u32, sequence: u64, value: &str, revision: Version) -> Command
     Command { lane: Some(lane), idempotency: Some(idempotency), operation }
 }
 
-fn run(machine: &mut StateMachine<MapStore>, command: &Command) -> Outcome {
+fn run(machine: &mut StateMachine<MapStore>, command: &Command) -> CommandOutcome {
     apply(machine, EntryKind::Commands, 100, vec![command.to_bytes()].to_bytes()).remove(0)
 }
 
 /// Writes all test keys that the group owns, and returns their outcomes.
-fn write_all(machine: &mut StateMachine<MapStore>, sequence: u64, value: &str) -> BTreeMap<u32, Outcome> {
+fn write_all(machine: &mut StateMachine<MapStore>, sequence: u64, value: &str) -> BTreeMap<u32, CommandOutcome> {
     machine.limits.max_idempotency_records = 1_000;
     let mut outcomes = BTreeMap::new();
     for index in 0..KEYS {
         let stamp = machine.state().revision;
         let outcome = run(machine, &command(index, sequence, value, stamp));
         if outcome != Outcome::NotOwner {
-            assert!(matches!(outcome, Outcome::Written { .. }));
+            assert!(matches!(outcome, CommandOutcome::Write(Outcome::Written { .. })));
             outcomes.insert(index, outcome);
         }
     }
@@ -80,7 +85,7 @@ fn assert_retries_deduplicated(
     machine: &mut StateMachine<MapStore>,
     sequence: u64,
     value: &str,
-    outcomes: &BTreeMap<u32, Outcome>,
+    outcomes: &BTreeMap<u32, CommandOutcome>,
 ) {
     for (index, outcome) in outcomes {
         let stamp = machine.state().revision;
@@ -168,7 +173,7 @@ struct Pair {
     store: MapStore,
     low: StateMachine<MapStore>,
     high: StateMachine<MapStore>,
-    outcomes: BTreeMap<u32, Outcome>,
+    outcomes: BTreeMap<u32, CommandOutcome>,
 }
 
 fn pair() -> Pair {
@@ -281,7 +286,7 @@ fn split_shares_tablets_without_copying() {
     assert_eq!(parent.lanes(), child.lanes());
     for machine in [&mut parent, &mut child] {
         audit(machine);
-        let own: BTreeMap<u32, Outcome> = outcomes
+        let own: BTreeMap<u32, CommandOutcome> = outcomes
             .iter()
             .filter(|(index, _)| read_all(machine).contains_key(index))
             .map(|(i, o)| (*i, o.clone()))
@@ -478,7 +483,7 @@ fn repartition(low_is_target: bool, lags: bool, imports: bool) {
     audit(&target);
     audit(&source);
     let of_target = |index: &u32| expected.contains_key(index);
-    let of_target: BTreeMap<u32, Outcome> =
+    let of_target: BTreeMap<u32, CommandOutcome> =
         outcomes.iter().filter(|(index, _)| of_target(index)).map(|(i, o)| (*i, o.clone())).collect();
     assert_retries_deduplicated(&mut target, 2, "second", &of_target);
     assert_retries_deduplicated(&mut source, 3, "third", &again);
@@ -633,7 +638,7 @@ fn no_idempotency_eviction_during_seal() {
     for sequence in 10..20 {
         let stamp = source.state().revision;
         let outcome = run(&mut source, &command(own, sequence, &format!("value {sequence}"), stamp));
-        assert!(matches!(outcome, Outcome::Written { .. }));
+        assert!(matches!(outcome, CommandOutcome::Write(Outcome::Written { .. })));
     }
     assert_eq!(held(Keyspace::Idempotency), before + 10);
     assert_eq!(source.idempotency_records(), records + 10);
