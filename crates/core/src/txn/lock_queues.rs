@@ -74,11 +74,62 @@ struct Waiter<W> {
 type Ticket = (bool, u64);
 
 #[derive(Debug)]
+struct Reservation {
+    owner: Ticket,
+    /// The first waiter in the order of service that has found the key reserved.
+    next: Option<Ticket>,
+}
+
+#[derive(Default, Debug)]
+struct Reservations {
+    keys: BTreeMap<Key, Reservation>,
+    /// The ticket from which the waiters must be checked again.
+    recheck_from: Option<Ticket>,
+}
+
+impl Reservations {
+    /// Returns true if the key is now reserved for `ticket`.
+    fn reserve(&mut self, key: &Key, ticket: Ticket) -> bool {
+        let reservation = self.keys.entry(key.clone()).or_insert(Reservation { owner: ticket, next: None });
+        if reservation.owner != ticket {
+            reservation.next = reservation.next.into_iter().chain([ticket]).min();
+        }
+        reservation.owner == ticket
+    }
+
+    /// Releases the key if it is reserved for `ticket`. The next waiter for the key is checked before all later ones.
+    fn release(&mut self, key: &Key, ticket: Ticket) {
+        if let Some(reservation) = self.keys.get(key).filter(|reservation| reservation.owner == ticket) {
+            self.recheck_from = self.recheck_from.into_iter().chain(reservation.next).min();
+            self.keys.remove(key);
+        }
+    }
+}
+
+#[derive(Debug)]
 struct Queue<W> {
     waiters: BTreeMap<Ticket, Waiter<W>>,
-    reserved: BTreeMap<Key, Ticket>,
+    reserved: Reservations,
     /// The intent table's change count when the waiters were last checked.
     checked: u64,
+}
+
+impl<W> Queue<W> {
+    fn next_to_check(&mut self, table: &TxnTable) -> Option<Ticket> {
+        if std::mem::replace(&mut self.checked, table.changes()) != table.changes() {
+            self.reserved.recheck_from = Some(Ticket::default());
+        }
+        let (&(locks, arrival), _) = self.waiters.range(self.reserved.recheck_from.take()?..).next()?;
+        self.reserved.recheck_from = Some((locks, arrival + 1));
+        Some((locks, arrival))
+    }
+
+    /// Returns the ticket of a proposed `Prepare`.
+    fn proposed(&self, prepare: &Bytes) -> Option<Ticket> {
+        let mut proposed = self.waiters.iter().filter(|(_, waiter)| waiter.reply_to.is_none());
+        let is_same = |request: &Request| matches!(request, Request::Command { command, .. } if command == prepare);
+        proposed.find(|(_, waiter)| is_same(&waiter.request)).map(|(ticket, _)| *ticket)
+    }
 }
 
 /// All lock queues of one node. They run beside the [`Applier`]. `W` is the handle for replying to a request.
@@ -89,15 +140,13 @@ pub struct LockQueues<W> {
     arrivals: u64,
     waiting: usize,
     bytes: usize,
-    /// True if a reservation was released since the waiters were last checked.
-    has_released: bool,
     woken: Vec<(GroupId, W, Wake)>,
 }
 
 impl<W> Default for LockQueues<W> {
     fn default() -> Self {
         let (queues, deadlines) = (BTreeMap::new(), BTreeSet::new());
-        Self { queues, deadlines, arrivals: 0, waiting: 0, bytes: 0, has_released: false, woken: Vec::new() }
+        Self { queues, deadlines, arrivals: 0, waiting: 0, bytes: 0, woken: Vec::new() }
     }
 }
 
@@ -144,17 +193,12 @@ impl<W> LockQueues<W> {
     ) {
         // The copy keeps the waiter from pinning the whole log entry in memory.
         let request = request_of(Bytes::copy_from_slice(command), true);
-        if let Request::Command { prepares: Some(id), .. } = &request
-            && let Some(ticket) = self.proposed(group, *id)
-        {
-            self.remove(group, ticket, Wake::Rejected);
-        }
         if wait.is_zero() {
+            self.remove_proposed(group, &request);
             self.woken.push((group, reply_to, Wake::Rejected));
-            self.check_after_release(applier, group, now);
-        } else {
-            self.enqueue(applier, group, request, reply_to, wait, now);
+            return self.recheck(applier, group, now);
         }
+        self.enqueue(applier, group, request, reply_to, wait, now);
     }
 
     /// Queues a confirmed linearizable read until the key's current exclusive intent, if any, is resolved.
@@ -183,16 +227,26 @@ impl<W> LockQueues<W> {
         }
         // An intent that has moved to another group is gone from the table, but is not resolved.
         output.moved.iter().for_each(|group| self.on_deposed(*group));
-        for group in output.groups() {
-            let changes = applier.machine(group).map(|machine| machine.transactions().changes());
-            self.has_released = self.queues.get(&group).is_some_and(|queue| Some(queue.checked) != changes);
-            self.check_after_release(applier, group, now);
+        output.groups().for_each(|group| self.recheck(applier, group, now));
+    }
+
+    /// Rejects the requests whose clients have gone away. Each of their `Prepare`s would otherwise lock its keys until
+    /// the intents time out.
+    pub fn reject_abandoned<S: Store>(
+        &mut self,
+        applier: &Applier<S>,
+        is_abandoned: impl Fn(&W) -> bool,
+        now: Instant,
+    ) {
+        for group in self.queues.keys().copied().collect::<Vec<_>>() {
+            self.reject(group, |waiter| waiter.reply_to.as_ref().is_some_and(&is_abandoned));
+            self.recheck(applier, group, now);
         }
     }
 
     /// Rejects all waiting requests of a group that this node no longer leads.
     pub fn on_deposed(&mut self, group: GroupId) {
-        self.tickets(group).into_iter().for_each(|ticket| self.remove(group, ticket, Wake::Rejected));
+        self.reject(group, |_| true);
     }
 
     /// Rejects the requests that have timed out.
@@ -200,7 +254,7 @@ impl<W> LockQueues<W> {
         while let Some(&(_, group, ticket)) = self.deadlines.first().filter(|(at, ..)| *at <= now) {
             self.remove(group, ticket, Wake::Rejected);
             if self.deadlines.first().is_none_or(|(at, next, _)| *at > now || *next != group) {
-                self.check_after_release(applier, group, now);
+                self.recheck(applier, group, now);
             }
         }
     }
@@ -217,7 +271,9 @@ impl<W> LockQueues<W> {
         let Some(table) = applier.machine(group).map(|machine| machine.transactions()) else {
             return self.woken.push((group, reply_to, Wake::Rejected));
         };
-        let new = || Queue { waiters: BTreeMap::new(), reserved: BTreeMap::new(), checked: table.changes() };
+        // A `Prepare` that was proposed and then blocked keeps its place.
+        let kept = self.remove_proposed(group, &request);
+        let new = || Queue { waiters: BTreeMap::new(), reserved: Reservations::default(), checked: table.changes() };
         let queue = self.queues.entry(group).or_insert_with(new);
         self.arrivals += 1;
         self.waiting += 1;
@@ -225,25 +281,21 @@ impl<W> LockQueues<W> {
         // A request beyond the limits may not wait, but still proceeds if its keys are free.
         let is_full = queue.waiters.len() >= MAX_LOCK_WAITERS || self.bytes > MAX_LOCK_WAITER_BYTES;
         let deadline = if is_full { now } else { now.after(wait.min(MAX_LOCK_WAIT)) };
-        let ticket = (matches!(request, Request::Command { prepares: Some(_), .. }), self.arrivals);
+        let ticket = kept.unwrap_or((request.prepares().is_some(), self.arrivals));
         queue.waiters.insert(ticket, Waiter { request, deadline, reply_to: Some(reply_to) });
         self.deadlines.insert((deadline, group, ticket));
-        // Reservations that the new waiter takes and releases at once have delayed nobody.
-        let had_released = self.has_released;
         self.check(table, group, ticket, now);
-        self.has_released = had_released;
-        self.check_after_release(applier, group, now);
+        self.recheck(applier, group, now);
         self.tick(applier, now);
     }
 
-    /// Checks all waiters of a group for as long as `has_released` is set.
-    fn check_after_release<S: Store>(&mut self, applier: &Applier<S>, group: GroupId, now: Instant) {
+    /// Checks the waiters that a changed intent or a released reservation may allow to proceed.
+    fn recheck<S: Store>(&mut self, applier: &Applier<S>, group: GroupId, now: Instant) {
         let Some(table) = applier.machine(group).map(|machine| machine.transactions()) else {
             return self.on_deposed(group);
         };
-        while std::mem::take(&mut self.has_released) {
-            self.queues.entry(group).and_modify(|queue| queue.checked = table.changes());
-            self.tickets(group).into_iter().for_each(|ticket| self.check(table, group, ticket, now));
+        while let Some(ticket) = self.queues.get_mut(&group).and_then(|queue| queue.next_to_check(table)) {
+            self.check(table, group, ticket, now);
         }
     }
 
@@ -259,7 +311,7 @@ impl<W> LockQueues<W> {
         let is_held = |key: &Key| prepares.is_some_and(|id| table.holds(key, id));
         while let Some((key, is_exclusive)) = keys.get(*passed) {
             if !is_held(key) {
-                let is_reserved = *reserved.entry(key.clone()).or_insert(ticket) == ticket;
+                let is_reserved = reserved.reserve(key, ticket);
                 // At its last key, a command that takes no locks cannot delay the owner of the reservation.
                 let may_overtake = prepares.is_none() && *passed + 1 == keys.len();
                 let has_turn = (is_reserved || may_overtake).or_bug(Bug::ReservationsIgnored, || true);
@@ -276,7 +328,7 @@ impl<W> LockQueues<W> {
         let Some(reply_to) = waiter.reply_to.take() else { return };
         // Keep the exclusive reservations until the intents replace them. Otherwise all other waiters would be
         // proposed too, only to be blocked again.
-        self.has_released |= release(reserved, ticket, keys.iter().filter(|(_, is_exclusive)| !is_exclusive));
+        keys.iter().filter(|(_, is_exclusive)| !is_exclusive).for_each(|(key, _)| reserved.release(key, ticket));
         self.deadlines.remove(&(waiter.deadline, group, ticket));
         waiter.deadline = now.after(PROPOSAL_TIMEOUT);
         self.deadlines.insert((waiter.deadline, group, ticket));
@@ -290,7 +342,7 @@ impl<W> LockQueues<W> {
         self.deadlines.remove(&(deadline, group, ticket));
         self.bytes -= request.bytes();
         if let Request::Command { keys, .. } = &request {
-            self.has_released |= release(&mut queue.reserved, ticket, keys.iter());
+            keys.iter().for_each(|(key, _)| queue.reserved.release(key, ticket));
         }
         if queue.waiters.is_empty() {
             self.queues.remove(&group);
@@ -301,39 +353,30 @@ impl<W> LockQueues<W> {
         }
     }
 
-    fn tickets(&self, group: GroupId) -> Vec<Ticket> {
-        self.queues.get(&group).into_iter().flat_map(|queue| queue.waiters.keys()).copied().collect()
+    fn reject(&mut self, group: GroupId, is_rejected: impl Fn(&Waiter<W>) -> bool) {
+        let waiters = self.queues.get(&group).into_iter().flat_map(|queue| &queue.waiters);
+        let tickets: Vec<Ticket> =
+            waiters.filter(|(_, waiter)| is_rejected(waiter)).map(|(ticket, _)| *ticket).collect();
+        tickets.into_iter().for_each(|ticket| self.remove(group, ticket, Wake::Rejected));
     }
 
-    /// Returns the ticket of an attempt's proposed `Prepare`.
-    fn proposed(&self, group: GroupId, id: TxnId) -> Option<Ticket> {
-        let is_wanted = |waiter: &Waiter<W>| {
-            waiter.reply_to.is_none()
-                && matches!(waiter.request, Request::Command { prepares: Some(it), .. } if it == id)
-        };
-        self.queues.get(&group)?.waiters.iter().find(|(_, waiter)| is_wanted(waiter)).map(|(ticket, _)| *ticket)
+    /// Removes the reservations that remain from an earlier proposal of the same `Prepare`, and returns their ticket.
+    fn remove_proposed(&mut self, group: GroupId, request: &Request) -> Option<Ticket> {
+        let Request::Command { command, prepares: Some(_), .. } = request else { return None };
+        let ticket = self.queues.get(&group)?.proposed(command)?;
+        self.remove(group, ticket, Wake::Rejected);
+        Some(ticket)
     }
 }
 
 impl Request {
+    const fn prepares(&self) -> Option<TxnId> {
+        if let Self::Command { prepares, .. } = self { *prepares } else { None }
+    }
+
     fn bytes(&self) -> usize {
         if let Self::Command { command, .. } = self { command.len() } else { 0 }
     }
-}
-
-/// Releases a waiter's reservations of `keys`. Returns true if it had any.
-fn release<'a>(
-    reserved: &mut BTreeMap<Key, Ticket>,
-    ticket: Ticket,
-    keys: impl Iterator<Item = &'a (Key, bool)>,
-) -> bool {
-    let before = reserved.len();
-    for (key, _) in keys {
-        if reserved.get(key) == Some(&ticket) {
-            reserved.remove(key);
-        }
-    }
-    reserved.len() < before
 }
 
 fn request_of(command: Bytes, was_blocked: bool) -> Request {

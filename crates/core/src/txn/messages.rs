@@ -5,7 +5,7 @@ use crate::codec::{Decode, DecodeError, Encode};
 use crate::command::{Idempotency, LaneUse, MAX_IDEMPOTENCY_KEY_BYTES};
 use crate::planted::{Bug, OrBug};
 use crate::ring::Key;
-use crate::types::{MAX_CLOCK, Version};
+use crate::types::Version;
 use crate::{codec_enum, codec_struct};
 use bytes::Bytes;
 use std::time::Duration;
@@ -143,16 +143,15 @@ impl TxnCommand {
     /// Returns true if the command respects the limits of a transaction.
     #[must_use]
     pub fn is_well_formed(&self) -> bool {
-        let is_valid = |id: &TxnId| id.sequence > 0 && id.revision <= MAX_CLOCK;
+        let is_valid = |id: &TxnId| id.sequence > 0;
         let fits = |keys: usize| (1..=MAX_STEPS).contains(&keys);
         match self {
             Self::Prepare { prepare: Prepare { id, part, .. } } => {
                 is_valid(id) && fits(part.steps.len()) && part.is_well_formed()
             }
-            Self::Commit { commit: Commit { id, idempotency, part, prepared, revision, vote, .. } } => {
+            Self::Commit { commit: Commit { id, idempotency, part, prepared, vote, .. } } => {
                 let results = || vote.then.results.iter().chain(&vote.otherwise.results);
                 is_valid(id)
-                    && *revision <= MAX_CLOCK
                     && idempotency.as_ref().is_none_or(|it| it.key.len() <= MAX_IDEMPOTENCY_KEY_BYTES)
                     && prepared.iter().all(|keys| !keys.is_empty())
                     && fits(part.steps.len() + prepared.iter().map(Vec::len).sum::<usize>())
@@ -163,6 +162,16 @@ impl TxnCommand {
             Self::Resolve { keys, .. } => fits(keys.len()),
             Self::Abort { id, .. } => is_valid(id),
             Self::Forget { records } => fits(records.len()),
+        }
+    }
+
+    /// Returns the highest revision that the command can make a group adopt.
+    pub(crate) fn highest_revision(&self) -> Version {
+        match self {
+            Self::Prepare { prepare: Prepare { id, .. } } | Self::Abort { id, .. } => id.revision,
+            Self::Commit { commit } => commit.id.revision.max(commit.revision),
+            Self::Resolve { decision: Some(decision), .. } => decision.version,
+            Self::Resolve { decision: None, .. } | Self::Forget { .. } => Version(0),
         }
     }
 

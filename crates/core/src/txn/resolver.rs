@@ -26,10 +26,10 @@ const SWEEP_INTERVAL: Duration = Duration::from_millis(100);
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// No job starts while this many calls are in flight.
-const MAX_CALLS: usize = 2_048;
+const MAX_CALLS: usize = 4_096;
 
-/// No job is repeated while this many calls are in flight, so an unreachable group cannot use up [`MAX_CALLS`].
-const MAX_REPEATED_CALLS: usize = 512;
+/// The maximum number of jobs that one sweep repeats, so that an unreachable group cannot use up [`MAX_CALLS`].
+const MAX_REPEATS_PER_SWEEP: usize = 64;
 
 /// The unfinished transactions of the groups that a node leads, as of the last sweep.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
@@ -156,11 +156,12 @@ impl Resolver {
                 job.due = now.after(RETRY_DELAY);
                 finished.entry(*group).or_default().push((anchor.clone(), *attempt));
             } else {
-                due.push((job.due, id.clone()));
+                due.push((job.has_run, job.due, id.clone()));
             }
         }
         due.sort_unstable();
-        due.iter().for_each(|(_, id)| self.run(id));
+        due.truncate(due.partition_point(|(has_run, ..)| !has_run) + MAX_REPEATS_PER_SWEEP);
+        due.iter().for_each(|(.., id)| self.run(id));
         for records in finished.values().flat_map(|records| records.chunks(MAX_STEPS)) {
             self.calls.push(Call::command(None, &TxnCommand::Forget { records: records.to_vec() }, Duration::ZERO));
         }
@@ -219,7 +220,7 @@ impl Resolver {
 
     fn run(&mut self, id: &JobId) {
         let Some(job) = self.jobs.get_mut(id) else { return };
-        if self.in_flight.len() >= if job.has_run { MAX_REPEATED_CALLS } else { MAX_CALLS } {
+        if self.in_flight.len() >= MAX_CALLS {
             return;
         }
         job.has_run = true;

@@ -12,7 +12,7 @@ use crate::txn::{
     Action, Branch, Commit, Decision, KeySteps, MAX_INLINE_BYTES, Part, Prepare, TxnCommand, TxnId, TxnOutcome,
     Verdict, evaluate, sum,
 };
-use crate::types::Version;
+use crate::types::{MAX_CLOCK, Version};
 use bytes::Bytes;
 
 impl<S: Store> ApplyContext<'_, S> {
@@ -21,6 +21,8 @@ impl<S: Store> ApplyContext<'_, S> {
         // Below the feature level, the outcome must equal that of an older release, which cannot decode the command.
         let is_enabled = self.state.has_transactions().or_bug(Bug::TransactionBelowLevel, || true);
         let command = TxnCommand::from_all(bytes.clone()).ok().filter(|it| is_enabled && it.is_well_formed());
+        // The cap prevents overflow. It rises with the clock, so a group that has reached it is soon below it again.
+        let command = command.filter(|it| it.highest_revision().0 <= MAX_CLOCK.0 + self.clock.0);
         let Some(command) = command else { return Ok(Outcome::Malformed.into()) };
         if !command.routing_key().map_or(Ok(false), |key| self.locate(key))? {
             return Ok(Outcome::NotOwner.into());
