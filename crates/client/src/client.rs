@@ -325,13 +325,17 @@ impl Client {
     ) -> Option<OwnedSemaphorePermit> {
         let shared = &self.shared;
         let group = shared.cache.view().owner(&key.position()).map(|route| route.group);
+        tokio::time::timeout(self.max_queue_wait(deadline), shared.write_windows.reserve(group, bytes)).await.ok()?
+    }
+
+    /// Returns how long a write may wait in the client before it is shed.
+    pub(crate) fn max_queue_wait(&self, deadline: Instant) -> Duration {
         // Wait for at most three quarters of the remaining time, because a write that is sent just before its
         // deadline would end with an unknown outcome.
         let max_wait = deadline.saturating_duration_since(Instant::now()) / 4 * 3;
         // Do not wait at all if the client has used half of its limit on requests in flight. A write counts
         // towards that limit while it waits, so writes to one slow group could otherwise exhaust the limit.
-        let max_wait = if shared.in_flight.is_half_full() { Duration::ZERO } else { max_wait };
-        tokio::time::timeout(max_wait, shared.write_windows.reserve(group, bytes)).await.ok()?
+        if self.shared.in_flight.is_half_full() { Duration::ZERO } else { max_wait }
     }
 
     pub(crate) fn deadline(&self, timeout: Option<Duration>) -> Instant {

@@ -16,6 +16,7 @@
 //! ```
 //!
 //! [`Client::scan`] lists keys. [`Client::get_when`] and [`Client::put_when`] long-poll for a condition on a key.
+//! The [`txn`] module has transactions, counters and batches over any keys.
 //!
 //! Any voter of a group can serve a linearizable read. The client reads from the leader by default, spreads the reads
 //! of a hot group over all voters, and prefers its own zone after [`Client::set_zone`].

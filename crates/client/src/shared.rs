@@ -9,7 +9,7 @@ use crate::nodes::{NodeError, Nodes};
 use crate::read_routing::ReadRouting;
 use crate::search::Searches;
 use crate::shared_reads::SharedReads;
-use crate::txn::SupportingGroups;
+use crate::txn::{Admission, SupportingGroups};
 use crate::write_windows::WriteWindows;
 use scatter_core::group::Descriptor;
 use scatter_core::types::{ClientId, GroupId, NodeId, Version};
@@ -43,6 +43,9 @@ pub(crate) struct Shared {
     pub(crate) reads: ReadRouting,
     pub(crate) shared_reads: SharedReads,
     pub(crate) write_windows: WriteWindows,
+    /// Separate windows for the large commands of transactions that wait at a leader for locked keys.
+    pub(crate) blocked_windows: WriteWindows,
+    pub(crate) txn_admission: Admission,
     pub(crate) supporting_groups: SupportingGroups,
 }
 
@@ -73,6 +76,8 @@ impl Shared {
             reads: ReadRouting::default(),
             shared_reads: SharedReads::default(),
             write_windows: WriteWindows::default(),
+            blocked_windows: WriteWindows::default(),
+            txn_admission: Admission::new(config.lanes as usize),
             supporting_groups: SupportingGroups::default(),
             config,
         }

@@ -6,6 +6,7 @@ use crate::error::Reason;
 use crate::retry::{ReplicaChoice, RetryLoop, RoutingKey};
 use crate::work::{AttemptResult, Failure, NextStep, Work};
 use crate::write_windows::SMALL_WRITE_BYTES;
+use bytes::Bytes;
 use parking_lot::RwLock;
 use scatter_core::txn::{Call, Delivery, TxnOutcome, TxnRequest};
 use scatter_core::types::GroupId;
@@ -86,31 +87,67 @@ impl Work for CallWork {
     }
 }
 
+const fn not_sent(reason: Reason) -> Failure {
+    Failure { certainty: Certainty::NotApplied, reason }
+}
+
 impl Client {
     /// Sends a call of a node's resolver. Returns `None` if it has no outcome within `timeout`. This method is not part
     /// of the stable interface.
     #[doc(hidden)]
     pub async fn send_txn_call(&self, call: Call, timeout: Duration) -> Option<TxnOutcome> {
-        self.deliver(call, Instant::now() + timeout).await.ok()?.outcome
+        let begun = Instant::now();
+        self.deliver(call, begun, begun + timeout).await.ok()?.outcome
     }
 
     /// Like [`Self::deliver`], but a large command first waits for space in its group's write window.
     pub(super) async fn deliver_in_window(&self, call: Call, deadline: Instant) -> Result<Delivery, Failure> {
-        let _window_permit = match &call.request {
-            TxnRequest::Command { command, .. } if command.len() > SMALL_WRITE_BYTES => {
-                let reason = Reason::Overloaded { retry_after: SHED_RETRY_AFTER };
-                let permit = self.reserve_window(&call.key, command.len(), deadline).await;
-                Some(permit.ok_or(Failure { certainty: Certainty::NotApplied, reason })?)
+        let begun = Instant::now();
+        match &call.request {
+            TxnRequest::Command { command, wait_ms } if command.len() > SMALL_WRITE_BYTES => {
+                let (command, wait) = (command.clone(), Duration::from_millis((*wait_ms).into()));
+                Box::pin(self.deliver_large(call, command, wait, deadline)).await
             }
-            TxnRequest::Command { .. } | TxnRequest::Read { .. } => None,
-        };
-        self.deliver(call, deadline).await
+            TxnRequest::Command { .. } | TxnRequest::Read { .. } => self.deliver(call, begun, deadline).await,
+        }
     }
 
-    async fn deliver(&self, call: Call, deadline: Instant) -> Result<Delivery, Failure> {
-        let work = CallWork { request: call.request, begun: Instant::now(), attempts: Attempts::default() };
+    /// A command that waited for a lock inside the write window would delay all large writes to its group. The first
+    /// copy therefore does not wait. If that copy is blocked, a second one waits in a separate window.
+    async fn deliver_large(
+        &self,
+        call: Call,
+        command: Bytes,
+        wait: Duration,
+        deadline: Instant,
+    ) -> Result<Delivery, Failure> {
+        let (begun, bytes) = (Instant::now(), command.len());
+        let first = {
+            let permit = self.reserve_window(&call.key, bytes, deadline).await;
+            let _permit = permit.ok_or(not_sent(Reason::Overloaded { retry_after: SHED_RETRY_AFTER }))?;
+            let request = TxnRequest::Command { command, wait_ms: 0 };
+            self.deliver(Call { request, ..call.clone() }, begun, deadline).await?
+        };
+        // The coordinator must learn of a copy that is in doubt. It then repeats the call itself.
+        if first.outcome != Some(TxnOutcome::Blocked) || first.in_doubt || wait.is_zero() {
+            return Ok(first);
+        }
+        let group = self.shared.cache.view().owner(&call.key.position()).map(|route| route.group);
+        match tokio::time::timeout_at(begun + wait, self.shared.blocked_windows.reserve(group, bytes)).await {
+            Ok(_permit) => self.deliver(Call { delay: Duration::ZERO, ..call }, begun, deadline).await,
+            Err(_) => Ok(first),
+        }
+    }
+
+    /// Repeats a call until it has an outcome. The time that it may wait for locks counts from `begun`.
+    async fn deliver(&self, call: Call, begun: Instant, deadline: Instant) -> Result<Delivery, Failure> {
+        let work = CallWork { request: call.request, begun, attempts: Attempts::default() };
         if !call.delay.is_zero() {
             tokio::time::sleep(call.delay).await;
+        }
+        // A late `Commit` would only turn a definite failure into an unknown outcome.
+        if Instant::now() >= deadline {
+            return Err(not_sent(Reason::Deadline));
         }
         RetryLoop::new(&self.shared, RoutingKey::Key(&call.key), ReplicaChoice::Leader, deadline, work)
             .traced(self.trace.as_ref())

@@ -1,8 +1,48 @@
-//! Transactions over any keys.
+//! Strictly serializable transactions over any keys.
+//!
+//! | method | use |
+//! | --- | --- |
+//! | [`Client::commit`] | Runs a [`Txn`]. The servers evaluate its conditions and additions, so it suits hot keys. |
+//! | [`Client::transact`] | Runs a closure that computes writes from reads, and repeats it after a conflict. |
+//! | [`Client::add`], [`Client::get_many`], [`Client::put_many`] | Shorthands for common transactions. |
+//!
+//! ```no_run
+//! # async fn example(client: scatter_client::Client) -> Result<(), Box<dyn std::error::Error>> {
+//! use scatter_client::Key;
+//! use scatter_client::txn::{If, Op, Txn, TxnError};
+//!
+//! let (ada, bob) = (&Key::new("ada/balance")?, &Key::new("bob/balance")?);
+//! let transfer = Txn::new().when([If::at_least(ada, 30)]).then([Op::add(ada, -30), Op::add(bob, 30)]);
+//! let is_paid = client.commit(transfer).await?.succeeded();
+//!
+//! let rename = client.transact(|txn| async move {
+//!     if let Some(value) = txn.get(ada).await? {
+//!         txn.put(bob, value);
+//!         txn.delete(ada);
+//!     }
+//!     Ok::<_, TxnError>(())
+//! });
+//! rename.await?;
+//! # Ok(())
+//! # }
+//! ```
+//!
+//! Dropping a transaction's future has the same effect as [`TxnError::Unknown`].
 
+mod admission;
+mod builder;
 mod calls;
+mod closure;
 mod error;
+mod reply;
 mod run;
 
+#[cfg(doc)]
+use crate::Client;
+pub(crate) use admission::Admission;
+pub use builder::{If, Op, Txn};
 pub(crate) use calls::SupportingGroups;
+pub use closure::TxnHandle;
 pub use error::TxnError;
+pub use reply::{Entry, OpReply, TxnReply};
+pub use scatter_core::txn::{Branch, InvalidTransaction, MAX_ADDS, MAX_STEPS, MAX_TRANSACTION_BYTES, OpErrorKind};

@@ -42,6 +42,9 @@ impl Client {
         let (shared, deadline) = (&self.shared, self.deadline(timeout));
         if transaction.is_read_only() { &shared.metrics.reads } else { &shared.metrics.writes }.add();
         let permit = shared.in_flight.admit().ok_or_else(|| self.shed())?;
+        let admit_by = Instant::now() + self.max_queue_wait(deadline);
+        let admitted = tokio::time::timeout_at(admit_by, shared.txn_admission.admit(&transaction)).await;
+        let admitted = admitted.ok().flatten().ok_or_else(|| self.shed())?;
         let lane = self.open_lane(deadline).await.ok_or_else(|| self.shed())?;
         let begun = Instant::now();
         let coordinator = {
@@ -55,7 +58,7 @@ impl Client {
         // locked until their intents time out.
         let client = self.clone();
         let task = tokio::spawn(async move {
-            let _permit = permit;
+            let _permits = (permit, admitted);
             client.coordinate(coordinator, lane, begun, deadline).await
         });
         task.await.unwrap_or_else(|error| Err(TxnError::Unknown { reason: Reason::Unavailable(error.to_string()) }))
