@@ -12,6 +12,7 @@ use scatter_core::ops::OperationId;
 use scatter_core::ring::{Key, KeyRange, Position};
 use scatter_core::scan::{Page, RowsBuilder};
 use scatter_core::time::LogTime;
+use scatter_core::txn::{TxnOutcome, TxnRequest};
 use scatter_core::types::{
     Ballot, ClientId, ClusterId, ConfigurationVersion, GroupId, Incarnation, NodeId, RangeVersion, RequestId, Slot,
     Version,
@@ -88,6 +89,10 @@ pub(crate) struct Group {
     pub(crate) member_reads: Vec<NodeId>,
     /// While true, reads of the key `slow` get no reply.
     pub(crate) holds_slow: bool,
+    /// Every request of the transaction protocol that reached the leader.
+    pub(crate) txn_requests: Vec<TxnRequest>,
+    /// The replies to the next such requests. `None` closes the connection. Further requests get `Unsupported`.
+    pub(crate) txn_outcomes: VecDeque<Option<TxnOutcome>>,
 }
 
 /// A second group on the same nodes, which owns the end of the ring.
@@ -388,6 +393,13 @@ impl Cluster {
                 let leader_source = self.group.lock().leader_source.unwrap_or(ReadSource::Lease);
                 let path = if *consistency == Consistency::Linearizable { leader_source } else { ReadSource::Stale };
                 Some(self.value(id, key, path))
+            }
+            ClientBody::Txn { .. } if !self.leads(id) => Some(self.reject(Refusal::NotLeader)),
+            ClientBody::Txn { request } => {
+                let mut group = self.group.lock();
+                group.txn_requests.push(request.clone());
+                let outcome = group.txn_outcomes.pop_front().unwrap_or(Some(TxnOutcome::Unsupported))?;
+                Some(ReplyBody::Txn { outcome, group: GROUP, epoch: epoch(), stamp: Version(group.version) })
             }
             ClientBody::Write { command } => {
                 let command = Command::from_all(command.clone()).expect("a command");
