@@ -15,7 +15,7 @@ use crate::user::{ANYONE, User};
 use arc_swap::ArcSwap;
 use constant_time_eq::constant_time_eq;
 use parking_lot::Mutex;
-use scatter_tls::{FileError, Peer};
+use scatter_tls::{FileError, Peer, Program};
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
@@ -275,7 +275,8 @@ impl Auth {
                 ))),
             },
         };
-        let user = user.unwrap_or_else(User::unknown);
+        let is_node = matches!(&credential, Credential::Peer(peer) if peer.program == Some(Program::Node));
+        let user = User { is_node, ..user.unwrap_or_else(User::unknown) };
         let is_http = !matches!(credential, Credential::NotRequired | Credential::Peer(_));
         let account = (is_http && user.error.is_none()).then(|| match address.filter(|_| !user.is_authenticated) {
             // Give each anonymous client address its own usage account. All anonymous clients act as the user `anyone`,

@@ -95,6 +95,8 @@ pub enum Permission<'a> {
     Metrics,
     /// Permission to run an admin operation.
     AdminOperation(AdminOperation),
+    /// Granted only to the certificates of nodes. No role in the auth file includes it.
+    Node,
 }
 
 /// A request that can list the permissions it requires.
@@ -140,6 +142,7 @@ impl fmt::Display for Permission<'_> {
             Self::WriteRange(Keys::Between(from, to)) => {
                 write!(f, "write the keys from {} up to {}", display_key(from), display_key(to))
             }
+            Self::Node => f.write_str("send a request that is reserved for nodes"),
             Self::Status => f.write_str("see the status"),
             Self::Metrics => f.write_str("see the metrics"),
             Self::AdminOperation(operation) => write!(f, "run the admin operation {}", operation.name()),

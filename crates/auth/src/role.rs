@@ -73,7 +73,7 @@ impl Role {
 
     pub(crate) fn allows(&self, permission: Permission<'_>) -> bool {
         match permission {
-            Permission::Public | Permission::Authenticated => false,
+            Permission::Public | Permission::Authenticated | Permission::Node => false,
             Permission::Read(key) => self.read.iter().any(|pattern| pattern.matches(key)),
             Permission::Write(key) => self.write.iter().any(|pattern| pattern.matches(key)),
             Permission::ReadOrWrite(key) => self.read.iter().chain(&self.write).any(|pattern| pattern.matches(key)),
@@ -103,7 +103,7 @@ impl Role {
             }
             Permission::Status => ("sees", Vec::from_iter(self.status.then_some("the status"))),
             Permission::Metrics => ("sees", Vec::from_iter(self.metrics.then_some("the metrics"))),
-            Permission::Public | Permission::Authenticated => return None,
+            Permission::Public | Permission::Authenticated | Permission::Node => return None,
         };
         let more = if names.len() > MAX_LISTED_PATTERNS { " and more" } else { "" };
         let listed = names[..names.len().min(MAX_LISTED_PATTERNS)].join(", ");

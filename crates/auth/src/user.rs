@@ -23,6 +23,8 @@ pub(crate) struct User {
     pub(crate) name: String,
     /// True if the user presented a valid credential.
     pub(crate) is_authenticated: bool,
+    /// True if the user presented a node's certificate on the peer port.
+    pub(crate) is_node: bool,
     pub(crate) roles: Vec<Arc<Role>>,
     pub(crate) limits: Limits,
     /// The Unix time in seconds at which the credential expires.
@@ -42,7 +44,7 @@ impl User {
         }
         let limits = entries.iter().map(|entry| entry.limits).reduce(Limits::wider);
         let limits = limits.or(anyone.map(|entry| entry.limits)).unwrap_or_default();
-        Self { name: name.to_owned(), is_authenticated: name != ANYONE, roles, limits, expires_at: None, error: None }
+        Self { name: name.to_owned(), is_authenticated: name != ANYONE, roles, limits, ..Self::default() }
     }
 
     pub(crate) fn with_role(name: &str, role: Role) -> Self {
@@ -57,6 +59,7 @@ impl User {
         match permission {
             Permission::Public => true,
             Permission::Authenticated => self.is_authenticated,
+            Permission::Node => self.is_node,
             permission => self.roles.iter().any(|role| role.allows(permission)),
         }
     }
