@@ -43,7 +43,9 @@ impl Step {
         if let StepKind::Do { action, .. } = &self.kind { Some(action) } else { None }
     }
 
-    fn bytes(&self) -> usize {
+    /// Returns the size of the step's key and value.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
         let value = match &self.kind {
             StepKind::If { test } => test.value_bytes(),
             StepKind::Do { action, .. } => action.value_bytes(),
