@@ -243,6 +243,8 @@ mod tests {
             pending: None,
             absorbed: Vec::new(),
             recovered: Vec::new(),
+            has_transactions: true,
+            locked: Arc::default(),
             gate: Arc::default(),
             stats: Arc::default(),
         }

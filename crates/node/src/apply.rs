@@ -13,9 +13,12 @@ mod progress;
 mod publish;
 mod replies;
 mod snapshot_reader;
+mod store_format;
+mod transactions;
 
 pub use flusher::start_flusher;
 pub use long_polls::{LongPollJob, LongPollWaiter};
+pub use transactions::TxnJob;
 
 use crate::events::{Event, Inbox, Waiter};
 use crate::serving::{PendingOperation, ReplicaStats, ServingState};
@@ -29,6 +32,7 @@ use scatter_core::entry::{DiskSpace, Entry};
 use scatter_core::group::read_gate::ReadGate;
 use scatter_core::ring::Key;
 use scatter_core::store::StoreError;
+use scatter_core::txn::{Call, LockQueues, Resolver};
 use scatter_core::types::{GroupId, RangeVersion, RequestId, Slot};
 use scatter_core::wait::WaitQueues;
 use scatter_wire::{Refusal, ReplyBody};
@@ -40,6 +44,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
+use tokio::sync::mpsc::UnboundedSender;
+use transactions::Parked;
 
 /// The delay before a failed store operation is retried.
 const STORE_RETRY_DELAY: Duration = Duration::from_millis(if cfg!(test) { 1 } else { 100 });
@@ -61,6 +67,10 @@ pub enum Job {
     Read(GroupId, Arc<ReadGate>, Key, Waiter),
     /// Registers or cancels long polls.
     LongPoll(Box<LongPollJob>),
+    /// Queues a request for locked keys, or reports results to the resolver.
+    Txn(Box<TxnJob>),
+    /// Ends a group's long polls and lock waits, because this node is no longer its leader.
+    Deposed(GroupId),
     /// Attaches a new replica's `ReadGate` to its state machine. The gate tells other threads whether they may read
     /// from the replica.
     Attach(GroupId, Arc<ReadGate>),
@@ -176,10 +186,12 @@ pub fn start(
     store: RocksStore,
     serving: Arc<ServingState>,
     inbox: Arc<Inbox>,
+    resolver_calls: UnboundedSender<Vec<Call>>,
     snapshot_bytes_per_second: u64,
 ) -> std::io::Result<(ApplyHandle, JoinHandle<()>)> {
     let (jobs, work) = channel();
-    let mut worker = Worker::new(applier, store.clone(), serving.clone(), inbox, snapshot_bytes_per_second)?;
+    let mut worker =
+        Worker::new(applier, store.clone(), serving.clone(), inbox, resolver_calls, snapshot_bytes_per_second)?;
     let handle = ApplyHandle {
         jobs,
         serving,
@@ -218,6 +230,11 @@ struct Worker {
     waiters: HashMap<RequestId, (GroupId, Waiter)>,
     /// The registered long polls.
     waits: WaitQueues<LongPollWaiter>,
+    /// The requests that wait for locked keys.
+    locks: LockQueues<Parked>,
+    resolver: Resolver,
+    /// The channel to [`crate::resolver_calls`].
+    resolver_calls: UnboundedSender<Vec<Call>>,
     /// The size of the queued entries; see [`backlog_bytes`].
     unapplied: Arc<AtomicUsize>,
     /// The size in bytes of the stalled entries. Their group is taking over a range from a neighbouring group, and
@@ -241,11 +258,15 @@ impl Worker {
         store: RocksStore,
         serving: Arc<ServingState>,
         inbox: Arc<Inbox>,
+        resolver_calls: UnboundedSender<Vec<Call>>,
         snapshot_bytes_per_second: u64,
     ) -> std::io::Result<Self> {
         Ok(Self {
             snapshot_reader: SnapshotReader::start(&serving, inbox.clone(), snapshot_bytes_per_second)?,
             count_scheduler: CountScheduler::new(Instant::now()),
+            locks: LockQueues::default(),
+            resolver: Resolver::new(&applier, crate::clock::instant()),
+            resolver_calls,
             applier,
             store,
             serving,
@@ -269,9 +290,14 @@ impl Worker {
     fn run(mut self, work: &Receiver<(Instant, Job)>) {
         loop {
             self.count_slice();
+            let next_txn_timer = self.run_txn_timers();
             let is_low = self.reported_space < DiskSpace::Enough;
-            let pauses =
-                [self.next_long_poll_timeout(), self.count_scheduler.due_in(), is_low.then_some(STORE_RETRY_DELAY)];
+            let pauses = [
+                next_txn_timer,
+                self.next_long_poll_timeout(),
+                self.count_scheduler.due_in(),
+                is_low.then_some(STORE_RETRY_DELAY),
+            ];
             let pause = pauses.into_iter().flatten().min();
             self.progress.idle();
             let (since, job) = if let Some(pause) = pause {
@@ -307,6 +333,8 @@ impl Worker {
                 Job::Read(.., waiter) if waiter.is_expired() => waiter.answer(self.serving.drop_expired()),
                 Job::Read(group, gate, key, waiter) => self.read(group, &gate, &key, waiter),
                 Job::LongPoll(job) => self.handle_long_poll(*job),
+                Job::Txn(job) => self.handle_txn_job(*job),
+                Job::Deposed(group) => self.on_deposed(group),
                 Job::Attach(group, gate) => {
                     self.applier.attach(group, gate.clone());
                     self.gates.insert(group, gate);
@@ -326,6 +354,13 @@ impl Worker {
         }
     }
 
+    fn on_deposed(&mut self, group: GroupId) {
+        self.waits.on_deposed(group);
+        self.wake_long_polls();
+        self.locks.on_deposed(group);
+        self.dispatch_transactions();
+    }
+
     /// Runs the next step of counting a group's keys, if a step is due.
     fn count_slice(&mut self) {
         let begun = Instant::now();
@@ -339,7 +374,11 @@ impl Worker {
         if let Some(reading) = self.applier.prepare_chunk_read(order, crate::clock::instant()) {
             return self.snapshot_reader.read(reading);
         }
-        let attempt = |applier: &mut Applier<RocksStore>| applier.execute(order, crate::clock::instant());
+        let store = self.store.clone();
+        let attempt = |applier: &mut Applier<RocksStore>| {
+            store_format::prepare_for_task(&store, order)?;
+            applier.execute(order, crate::clock::instant())
+        };
         let done = match order {
             ApplierTask::StoreSnapshot { replica, snapshot, .. } => {
                 self.store_chunk((replica.group, *snapshot), attempt)
@@ -446,9 +485,13 @@ impl Worker {
     fn apply_all(&mut self, applies: &[Apply], waiters: Vec<(RequestId, GroupId, Waiter)>, since: Instant) {
         self.waiters.extend(waiters.into_iter().map(|(request, group, waiter)| (request, (group, waiter))));
         let mut results = JobResults { quiet: true, ..JobResults::default() };
+        let store = self.store.clone();
         for run in applies.iter().flat_map(split_into_batches) {
             let begun = Instant::now();
-            let done = self.retry_until_done(|applier| applier.apply(&run));
+            let done = self.retry_until_done(|applier| {
+                store_format::prepare_for_entries(&store, &run)?;
+                applier.apply(&run)
+            });
             // While disk space is low, the node accepts only deletes, so assume that any applied entry has deleted
             // keys.
             self.has_uncompacted_deletes |= self.reported_space < DiskSpace::Enough && !done.entries.is_empty();
@@ -485,9 +528,12 @@ impl Worker {
     }
 
     fn leads(&self, group: GroupId) -> bool {
-        let leader = self.serving.leadership.load().get(&group).and_then(|leadership| leadership.leader);
-        leader.is_some() && leader == self.applier.machine(group).map(|machine| machine.name().node)
+        leads(&self.serving, &self.applier, group)
     }
+}
+
+fn leads(serving: &ServingState, applier: &Applier<RocksStore>, group: GroupId) -> bool {
+    applier.machine(group).is_some_and(|machine| serving.leads(machine.name().node, group))
 }
 
 /// Returns the exit message for a fatal store error.

@@ -47,7 +47,8 @@ impl NodeBackend {
     async fn scan_local(&self, request: ScanRequest) -> Option<ScanReply> {
         let begun = Instant::now();
         let limits = PageLimits { rows: request.limit, keys_only: request.keys_only, ..PageLimits::default() };
-        let reply = self.service.scan_local(request.scan, limits, consistency(request.consistency)).await?;
+        let timeout = request.deadline.saturating_duration_since(begun);
+        let reply = self.service.scan_local(request.scan, limits, consistency(request.consistency), timeout).await?;
         let ReplyBody::Page { page, group, epoch: versions, staleness_ms, .. } = reply else {
             return None;
         };

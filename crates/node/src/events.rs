@@ -1,6 +1,6 @@
 //! The driver's inbox, its events, and the reply handles of waiting requests.
 
-use crate::apply::LongPollJob;
+use crate::apply::{LongPollJob, TxnJob};
 use crate::request_trace::{Step, TracedWaiter};
 use crate::storage::fsync::LogEvent;
 use crate::transport::Responder;
@@ -15,25 +15,60 @@ use scatter_core::store::StoreError;
 use scatter_core::types::{ConfigurationVersion, GroupId, NodeId, RangeVersion};
 use scatter_wire::{LocalReply, NewMember, ReadSource, Refusal, ReplyBody};
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 use tokio::sync::{Notify, oneshot};
+
+/// The maximum time that a request outside a transaction waits for a locked key. Its client then retries.
+const MAX_PLAIN_LOCK_WAIT: Duration = Duration::from_secs(1);
+
+/// Returns how long a request outside a transaction may wait for a locked key. Half of the request's timeout is left
+/// for a definite answer.
+pub(crate) fn plain_lock_wait(timeout: Duration) -> Duration {
+    MAX_PLAIN_LOCK_WAIT.min(timeout / 2)
+}
 
 /// The recipient of a request's reply.
 #[derive(Debug)]
 pub enum Waiter {
     /// A client on a connection.
     Client(Responder),
-    /// A task in this process.
-    Task(LocalReply),
+    /// A task in this process, and the time until which its request may wait for locked keys.
+    Task(LocalReply, Instant),
     /// A client or task whose request is traced.
     Traced(Box<TracedWaiter>),
 }
 
 impl Waiter {
+    /// Creates the waiter of a task in this process. `timeout` limits only the wait for locked keys.
+    pub(crate) fn task(reply: LocalReply, timeout: Duration) -> Self {
+        Self::Task(reply, Instant::now() + plain_lock_wait(timeout))
+    }
+
+    /// Returns how much longer the request may wait for locked keys.
+    pub(crate) fn lock_wait(&self) -> Duration {
+        match self {
+            Self::Client(Responder { lock_deadline, .. }) | Self::Task(_, lock_deadline) => {
+                lock_deadline.saturating_duration_since(Instant::now())
+            }
+            Self::Traced(traced) => traced.waiter.lock_wait(),
+        }
+    }
+
+    /// Lets the request wait for locked keys until `wait` from now.
+    pub(crate) fn set_lock_wait(&mut self, wait: Duration) {
+        match self {
+            Self::Client(Responder { lock_deadline, .. }) | Self::Task(_, lock_deadline) => {
+                *lock_deadline = Instant::now() + wait;
+            }
+            Self::Traced(traced) => traced.waiter.set_lock_wait(wait),
+        }
+    }
+
     /// Sends the reply. The reply is discarded if the recipient is gone.
     pub fn answer(self, body: ReplyBody) {
         match self {
             Self::Client(responder) => responder.send(body),
-            Self::Task(sender) => drop(sender.send(Ok(body))),
+            Self::Task(sender, _) => drop(sender.send(Ok(body))),
             Self::Traced(traced) => traced.answer(body),
         }
     }
@@ -43,7 +78,7 @@ impl Waiter {
     pub(crate) fn is_expired(&self) -> bool {
         match self {
             Self::Client(responder) => responder.is_expired(),
-            Self::Task(sender) => sender.is_closed(),
+            Self::Task(sender, _) => sender.is_closed(),
             Self::Traced(traced) => traced.waiter.is_expired(),
         }
     }
@@ -52,7 +87,7 @@ impl Waiter {
     pub(crate) fn responder(&mut self) -> Option<&mut Responder> {
         match self {
             Self::Client(responder) => Some(responder),
-            Self::Task(_) => None,
+            Self::Task(..) => None,
             Self::Traced(traced) => traced.waiter.responder(),
         }
     }
@@ -111,8 +146,8 @@ pub enum Reader {
     Task(oneshot::Sender<ReadGrant>),
     /// A client that expects the key's value in the reply.
     Client(Key, Waiter),
-    /// A task that serves a page of a scan. The task reads the page if the read is confirmed, and otherwise forwards
-    /// the rejection to its client.
+    /// A task that serves a page of a scan or a part of a transaction. The task reads the store if the read is
+    /// confirmed, and otherwise forwards the rejection to its client.
     Scan(oneshot::Sender<Result<ReadSource, ReplyBody>>),
 }
 
@@ -170,6 +205,8 @@ pub enum Event {
     },
     /// A long poll job to forward to the apply thread.
     LongPoll(Box<LongPollJob>),
+    /// A job for the lock queues, to forward to the apply thread.
+    Txn(Box<TxnJob>),
     /// A request for a membership change.
     ChangeMembers {
         /// The group.

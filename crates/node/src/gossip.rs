@@ -58,19 +58,30 @@ pub struct GossipState {
     revision: u64,
     /// The highest feature level that all known nodes support, and the time of its last change.
     level: (FeatureLevel, Instant),
+    /// True if this process took part in the cluster's bootstrap.
+    has_bootstrapped: bool,
 }
 
 /// Groups use the feature level common to all known nodes only after that level has been unchanged for this long. The
 /// delay is needed because a node that has just started might not yet know the peers that run an older release.
+///
+/// A cluster that is younger than this skips the delay, because its initial members have all just met.
 const LEVEL_STABLE_TIME: Duration = Duration::from_secs(30);
 
 impl GossipState {
-    /// Starts gossip for the node with `identity`.
-    pub fn start(identity: &Identity, settings: Settings, seed: u64, now: Instant) -> Result<Self, StartError> {
+    /// Starts gossip for the node with `identity`, which supports the feature levels up to `level`.
+    pub fn start(
+        identity: &Identity,
+        level: FeatureLevel,
+        has_bootstrapped: bool,
+        settings: Settings,
+        seed: u64,
+        now: Instant,
+    ) -> Result<Self, StartError> {
         let profile = Profile {
             http_address: identity.http_address.clone(),
             zone: identity.zone.clone(),
-            flags: Flags::default(),
+            flags: Flags::default().with_level(level),
             trips: Vec::new(),
         };
         let own = scatter_gossip::Identity::new(identity.node, identity.boot, &identity.peer_address);
@@ -85,6 +96,7 @@ impl GossipState {
             published: None,
             revision: 0,
             level: (FeatureLevel::FIRST, now),
+            has_bootstrapped,
         })
     }
 
@@ -193,7 +205,26 @@ impl GossipState {
         if self.level.0 != min {
             self.level = (min, now);
         }
-        if now.since(self.level.1) < LEVEL_STABLE_TIME { FeatureLevel::FIRST } else { min }
+        if self.is_cluster_new(now) { min } else { self.stable_level(now) }
+    }
+
+    /// Returns true if groups cannot enable transactions yet, because a node runs an older release or might do so.
+    #[must_use]
+    pub fn is_upgrading(&self, now: Instant) -> bool {
+        if self.is_cluster_new(now) {
+            let mut profiles = self.gossip.nodes().filter_map(scatter_gossip::Node::profile);
+            profiles.any(|profile| profile.flags.level() < FeatureLevel::TRANSACTIONS)
+        } else {
+            self.stable_level(now) < FeatureLevel::TRANSACTIONS
+        }
+    }
+
+    fn stable_level(&self, now: Instant) -> FeatureLevel {
+        if now.since(self.level.1) < LEVEL_STABLE_TIME { FeatureLevel::FIRST } else { self.level.0 }
+    }
+
+    fn is_cluster_new(&self, now: Instant) -> bool {
+        self.has_bootstrapped && now.since(self.started) < LEVEL_STABLE_TIME
     }
 
     /// Returns true if gossip's group table is at least half full. This is a sign that gossip might soon be unable to

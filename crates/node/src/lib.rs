@@ -11,6 +11,9 @@
 //!
 //! Reads do not use the log. They start in `service/reads.rs` and wait for ReadIndex confirmation in `driver/reads.rs`.
 //!
+//! Requests of transactions start in `service/transactions.rs`. Any request that finds a key locked waits in
+//! `apply/transactions.rs`, and [`resolver_calls`] sends the commands that release the locks.
+//!
 //! # Threads
 //!
 //! | thread | job | module |
@@ -56,6 +59,7 @@ pub mod peer_admission;
 pub mod policy_runner;
 pub mod priority;
 pub mod request_trace;
+pub mod resolver_calls;
 pub mod resources;
 pub mod service;
 pub mod serving;

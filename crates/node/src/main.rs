@@ -4,7 +4,8 @@ mod allocator;
 mod startup_http;
 
 use scatter_api::{Api, ApiMetrics, openapi};
-use scatter_client::{Client, ClientConfig};
+use scatter_client::{Client, ClientConfig, StartError};
+use scatter_core::txn::Call;
 use scatter_gateway::{ClientBackend, register_client};
 use scatter_node::advertise::LocalInfo;
 use scatter_node::backend::NodeBackend;
@@ -20,7 +21,7 @@ use scatter_node::settings::NodeSettings;
 use scatter_node::storage::fsync::{LogHandle, LogThreadSettings};
 use scatter_node::storage::rocks::reclaim;
 use scatter_node::transport::{Transport, TransportConfig, TransportMetrics};
-use scatter_node::{advertise, apply, metrics, status};
+use scatter_node::{advertise, apply, metrics, resolver_calls, status};
 use scatter_service::http::{CommonHandler, Readiness, ServerMetrics, bind, serve};
 use scatter_service::{Flag, Process, Program, SecurityContext, Shutdown, process};
 use scatter_wire::{Dialler, Identity};
@@ -30,6 +31,7 @@ use std::process::ExitCode;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 use tokio::sync::oneshot;
 
 type Failure = Box<dyn std::error::Error + Send + Sync>;
@@ -124,19 +126,20 @@ async fn run(mut settings: NodeSettings, process: Process) -> Result<(), Failure
         max_client_request_bytes: budget.entries,
         ..TransportConfig::default()
     };
-    let (ended, consensus, transport, apply) =
+    let (ended, consensus, transport, apply, calls) =
         start_consensus(&settings, config, booted, &service, &inbox, times, &identity)?;
-    let config = ClientConfig {
-        cluster_name: settings.cluster.name.clone(),
-        seeds: vec![settings.peer_address()],
-        agent: format!("scatter-node/{}", env!("CARGO_PKG_VERSION")),
-        ..ClientConfig::default()
-    };
-    let client = Client::start_with_tls(config, guard.tls().clone())?;
-    client.set_zone(&identity.zone);
+    let start_client = client_starter(&settings, &guard, &service);
+    let client = start_client()?;
     metrics::register_transport(&registry, transport)?;
     register_client(&registry, &client)?;
-    client.register_local(Arc::new(service.clone()));
+    tokio::spawn({
+        let (sending, inbox) = (resolver_calls::run(calls, apply.clone(), start_client), inbox.clone());
+        async move {
+            if let Err(error) = sending.await {
+                inbox.push(Event::Fatal(format!("cannot start the client that resolves transactions: {error}")));
+            }
+        }
+    });
 
     let api_metrics = ApiMetrics::register(&registry)?;
     let site = site(readiness(serving.clone(), apply)).with_routes(status::routes(serving, identity));
@@ -159,6 +162,28 @@ async fn run(mut settings: NodeSettings, process: Process) -> Result<(), Failure
         return Err("the consensus thread panicked".into());
     }
     outcome
+}
+
+/// Returns a function that starts an embedded client. Such a client calls the local node without a socket, and presents
+/// the node's certificate to other nodes.
+fn client_starter(
+    settings: &NodeSettings,
+    guard: &SecurityContext,
+    service: &NodeService,
+) -> impl Fn() -> Result<Client, StartError> + use<> {
+    let config = ClientConfig {
+        cluster_name: settings.cluster.name.clone(),
+        seeds: vec![settings.peer_address()],
+        agent: format!("scatter-node/{}", env!("CARGO_PKG_VERSION")),
+        ..ClientConfig::default()
+    };
+    let (tls, zone, service) = (guard.tls().clone(), settings.node.zone.clone(), service.clone());
+    move || {
+        let client = Client::start_with_tls(config.clone(), tls.clone())?;
+        client.set_zone(&zone);
+        client.register_local(Arc::new(service.clone()));
+        Ok(client)
+    }
 }
 
 /// Resolves the peer listen addresses and determines the advertised addresses.
@@ -228,8 +253,13 @@ fn readiness(serving: Arc<ServingState>, apply: apply::ApplyHandle) -> Readiness
     Arc::new(move || apply.ready(Instant::now()).and_then(|()| status::ready(&serving)))
 }
 
-type ConsensusHandles =
-    (oneshot::Receiver<ExitReason>, std::thread::JoinHandle<()>, Arc<TransportMetrics>, apply::ApplyHandle);
+type ConsensusHandles = (
+    oneshot::Receiver<ExitReason>,
+    std::thread::JoinHandle<()>,
+    Arc<TransportMetrics>,
+    apply::ApplyHandle,
+    UnboundedReceiver<Vec<Call>>,
+);
 
 /// Starts the threads named `log`, `apply`, `drop`, `flush` and `consensus`. The `drop` thread deletes the SST files of
 /// dropped ranges.
@@ -244,11 +274,13 @@ fn start_consensus(
 ) -> Result<ConsensusHandles, Failure> {
     let BootedNode { node, effects, log, reader, store, applier, nonce: _ } = booted;
     let serving = service.serving().clone();
+    let (call_sender, calls) = unbounded_channel();
     let (apply, _) = apply::start(
         applier,
         store.clone(),
         serving.clone(),
         inbox.clone(),
+        call_sender,
         settings.storage.snapshot_bytes_per_second,
     )?;
     let interval = Duration::from_millis(settings.storage.flush_interval_ms);
@@ -309,5 +341,5 @@ fn start_consensus(
         }
     })?;
     let metrics = ready.recv()??;
-    Ok((ended, thread, metrics, apply))
+    Ok((ended, thread, metrics, apply, calls))
 }

@@ -233,7 +233,7 @@ impl PolicyRunner {
 pub async fn execute(serving: &Arc<ServingState>, inbox: &Inbox, command: GroupCommand) -> (Outcome, String) {
     let is_change = matches!(command.command, Command::ChangeMembers { .. });
     let (reply, answer) = tokio::sync::oneshot::channel();
-    let waiter = Waiter::Task(reply);
+    let waiter = Waiter::task(reply, Duration::ZERO);
     match event(serving, command, waiter).await {
         Ok(event) => inbox.push(event),
         Err(why) => return (Outcome::Failed, why),

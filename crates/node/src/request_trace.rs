@@ -44,6 +44,7 @@ impl TracedWaiter {
             ClientBody::Administer { .. } => "order",
             ClientBody::Scan { .. } | ClientBody::MemberScan { .. } => "scan",
             ClientBody::Wait { .. } | ClientBody::Leave { .. } => "wait",
+            ClientBody::Txn { .. } => "txn",
             ClientBody::Traced { .. } => "request",
         };
         Self { trace, what, waiter, arrived: Instant::now(), reached: [None; 3] }
@@ -105,7 +106,7 @@ impl TracedWaiter {
 fn answer(body: &ReplyBody) -> &'static str {
     match body {
         ReplyBody::Value { .. } => "value",
-        ReplyBody::Outcome { .. } => "outcome",
+        ReplyBody::Outcome { .. } | ReplyBody::Txn { .. } => "outcome",
         ReplyBody::Refused { .. } => "refused",
         ReplyBody::Description { .. } | ReplyBody::Located { .. } => "description",
         ReplyBody::Page { .. } => "page",

@@ -8,9 +8,11 @@ mod admin;
 mod drain_marker;
 mod pages;
 mod reads;
+mod transactions;
 
 pub(crate) use pages::MAX_PAGES;
 pub use reads::LocalRead;
+pub(crate) use transactions::read_bytes;
 
 use crate::apply::{LongPollJob, LongPollWaiter};
 use crate::batcher::Batcher;
@@ -52,6 +54,8 @@ pub struct NodeService {
     /// Limits concurrent searches for a split point, which read a lot of data.
     midpoint_searches: Arc<Semaphore>,
     page_readers: Arc<PageReaders>,
+    /// See [`transactions::MAX_PART_READS`].
+    part_reads: Arc<Semaphore>,
     /// Limits concurrent long polls.
     waiters: Arc<Semaphore>,
 }
@@ -85,6 +89,7 @@ impl NodeService {
             drain_marker,
             midpoint_searches,
             page_readers: Arc::new(PageReaders::start()?),
+            part_reads: Arc::new(Semaphore::new(transactions::MAX_PART_READS)),
             waiters,
         })
     }
@@ -111,6 +116,7 @@ impl NodeService {
                 self.read(key, Consistency::Linearizable, ReadAt::Voter, ReadDepth::Memory, waiter)
             }
             ClientBody::Write { command } => self.write(command, waiter),
+            ClientBody::Txn { request } => self.txn(request, waiter),
             ClientBody::Describe => waiter.answer(ReplyBody::Description { description: self.describe() }),
             ClientBody::Administer { request } => self.administer(request, waiter),
             ClientBody::Locate { position } => {
@@ -169,7 +175,7 @@ impl NodeService {
         if let Some(key) = keys.first() {
             replica.stats.on_write(key);
         }
-        let is_local = matches!(waiter, Waiter::Task(_));
+        let is_local = matches!(waiter, Waiter::Task(..));
         let event = Event::Propose { group: replica.group, command: bytes, waiter };
         if is_local { self.batcher.send(event) } else { self.inbox.push(event) }
     }
@@ -197,6 +203,13 @@ impl NodeService {
             Some(_) => self.inbox.push(Event::Propose { group, command: bytes, waiter }),
             None => waiter.answer(self.not_owner(keys.first().copied())),
         }
+    }
+
+    /// Returns the latest view of a replica. Fails if the replica no longer owns `position`, or if it was removed and
+    /// re-added and may therefore hold older data.
+    fn refreshed(&self, replica: &ReplicaView, position: &Position) -> Result<Arc<ReplicaView>, ReplyBody> {
+        let is_same = |now: &Arc<ReplicaView>| Arc::ptr_eq(&now.gate, &replica.gate) && now.range.contains(position);
+        self.serving.group(replica.group).filter(is_same).ok_or_else(|| self.not_owner_of(position))
     }
 
     fn not_owner(&self, key: Option<&Key>) -> ReplyBody {
@@ -291,7 +304,7 @@ impl LocalNode for NodeService {
         &self.identity
     }
 
-    fn serve(&self, body: ClientBody, _budget_ms: u32, reply: LocalReply) {
-        self.handle(body, Waiter::Task(reply));
+    fn serve(&self, body: ClientBody, budget_ms: u32, reply: LocalReply) {
+        self.handle(body, Waiter::task(reply, Duration::from_millis(budget_ms.into())));
     }
 }

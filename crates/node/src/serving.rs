@@ -19,6 +19,7 @@ use arc_swap::ArcSwap;
 use parking_lot::{Mutex, RwLock};
 use scatter_core::command::Found;
 use scatter_core::group::read_gate::{ReadGate, ReadPermit};
+use scatter_core::group::txn::LockedKeys;
 use scatter_core::group::{Configuration, Descriptor, Links, TabletMap};
 use scatter_core::node::ReplicaStatus;
 use scatter_core::ops::neighbour_probes::ProbeCounts;
@@ -51,9 +52,9 @@ pub enum ReadDepth {
 /// The reason why a direct read of the store has no result.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ReadError {
-    /// The replica is not allowed to serve the read directly, or its data is being moved, or the key is frozen for a
-    /// range transfer or lies outside the group's range. The caller must pass the read to the driver, the apply thread
-    /// or another node.
+    /// The replica is not allowed to serve the read directly, or its data is being moved, or the key is locked, is
+    /// frozen for a range transfer or lies outside the group's range. The caller must pass the read to the driver, the
+    /// apply thread or another node.
     #[error("the replica cannot serve the read directly")]
     NotPermitted,
     /// The read needs disk I/O, which the caller did not allow.
@@ -87,6 +88,10 @@ pub struct ReplicaView {
     /// The tablets (storage locations in the data store) that hold the part of the group's range that can currently be
     /// read.
     pub tablets: TabletMap,
+    /// True if the group's feature level allows transactions.
+    pub has_transactions: bool,
+    /// The keys whose stored values may be outdated, because a transaction has locked them for writing.
+    pub locked: Arc<LockedKeys>,
     /// The gate that decides whether the replica may serve a read.
     pub gate: Arc<ReadGate>,
     /// The statistics that change with every applied batch.
@@ -270,6 +275,8 @@ pub struct NodeView {
     pub known_peers: usize,
     /// True if the node is draining.
     pub draining: bool,
+    /// See [`crate::gossip::GossipState::is_upgrading`].
+    pub is_upgrading: bool,
     /// A description of the node's current problem, if any: it has no cluster, cannot reach its cluster, or has
     /// leaderless groups.
     pub problem: Option<String>,
@@ -393,7 +400,7 @@ impl ServingState {
         depth: ReadDepth,
     ) -> Result<Option<Found>, ReadError> {
         let permit = replica.gate.admit(crate::clock::instant).ok_or(ReadError::NotPermitted)?;
-        self.look_up(replica, key, depth, permit)
+        self.look_up_unlocked(replica, key, depth, permit)
     }
 
     /// Performs a linearizable read that the core has confirmed.
@@ -407,7 +414,7 @@ impl ServingState {
         depth: ReadDepth,
     ) -> Result<Option<Found>, ReadError> {
         let permit = replica.gate.permit_without_lease().ok_or(ReadError::NotPermitted)?;
-        self.look_up(replica, key, depth, permit)
+        self.look_up_unlocked(replica, key, depth, permit)
     }
 
     /// Reads `key` from the locally applied state, and returns the result with an upper bound on its staleness. If
@@ -420,13 +427,28 @@ impl ServingState {
         depth: ReadDepth,
     ) -> Result<StaleRead, ReadError> {
         let permit = replica.gate.permit_without_lease().ok_or(ReadError::NotPermitted)?;
-        let fresh = replica.gate.fresh();
+        // The staleness of a locked key is unknown, because its transaction may have committed at any time.
+        let fresh = replica.gate.fresh().filter(|_| !replica.locked.contains(key));
         let found = self.look_up(replica, key, depth, permit)?;
         let age = fresh.map(|at| crate::clock::instant().since(at));
         if max_age.is_some_and(|max_age| age.is_none_or(|age| age > max_age)) {
             return Err(ReadError::NotPermitted);
         }
         Ok((found, age))
+    }
+
+    /// Like [`Self::look_up`], but fails if a transaction has locked `key`.
+    fn look_up_unlocked(
+        &self,
+        replica: &ReplicaView,
+        key: &Key,
+        depth: ReadDepth,
+        permit: ReadPermit,
+    ) -> Result<Option<Found>, ReadError> {
+        if replica.locked.contains(key) {
+            return Err(ReadError::NotPermitted);
+        }
+        self.look_up(replica, key, depth, permit)
     }
 
     /// Reads `key`, and then verifies that the data has not moved since `permit` was issued.

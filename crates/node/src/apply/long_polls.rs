@@ -25,8 +25,6 @@ pub enum LongPollJob {
     Register(GroupId, Ask, LongPollWaiter),
     /// Cancels the long poll with this ID.
     Cancel(u64, Waiter),
-    /// Ends a group's long polls because this node is no longer its leader.
-    Deposed(GroupId),
 }
 
 impl Worker {
@@ -38,18 +36,11 @@ impl Worker {
             LongPollJob::Register(group, ask, poller) if self.leads(group) => {
                 self.waits.poll(&self.applier, group, ask, poller, now)
             }
-            LongPollJob::Register(group, _, poller) => {
-                let descriptors = self.serving.hints_of(group);
-                let refusal =
-                    if self.applier.machine(group).is_some() { Refusal::NotLeader } else { Refusal::NotOwner };
-                let stamp = Default::default();
-                poller.waiter.answer(ReplyBody::Refused { refusal, retry_after_ms: 0, descriptors, stamp });
-            }
+            LongPollJob::Register(group, _, poller) => poller.waiter.answer(self.serving.not_leader(group)),
             LongPollJob::Cancel(waiter, poller) => {
                 self.waits.leave(waiter, now.instant);
                 poller.answer(ReplyBody::Left);
             }
-            LongPollJob::Deposed(group) => self.waits.on_deposed(group),
         }
         self.wake_long_polls();
     }

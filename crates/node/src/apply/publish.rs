@@ -30,9 +30,11 @@ impl Worker {
             self.waits.on_applied(&self.applier, &done, crate::clock::instant());
             self.wake_long_polls();
         }
+        self.track_transactions(&done);
         for answered in done.outcomes {
             self.answer(answered);
         }
+        self.dispatch_transactions();
         for group in done.inputs.iter().filter_map(machine_report).map(|(group, _)| group) {
             self.refresh_stats(group);
         }
@@ -47,9 +49,11 @@ impl Worker {
         let groups: Vec<GroupId> = self.applier.applied_slots().into_iter().map(|(group, _)| group).collect();
         let mut table = Vec::new();
         for group in groups {
-            let (Some(state), Some(tablets)) = (self.applier.state(group), self.applier.readable_tablets(group)) else {
+            let (Some(machine), Some(tablets)) = (self.applier.machine(group), self.applier.readable_tablets(group))
+            else {
                 continue;
             };
+            let state = machine.state();
             let stats = self.stats.entry(group).or_default().clone();
             let held = state.pending.as_ref().map(|pending| {
                 let known = self
@@ -64,6 +68,8 @@ impl Worker {
                 range_version: state.range_version,
                 configuration: state.configuration.clone(),
                 tablets,
+                has_transactions: state.has_transactions(),
+                locked: machine.transactions().locked_keys().clone(),
                 links: state.links.clone(),
                 pending: held,
                 recovered: state.recovered.clone(),
@@ -84,6 +90,7 @@ impl Worker {
         let state = &report.state;
         published.configuration.version != report.state.configuration.version
             || published.links.version != state.links.version
+            || published.has_transactions != state.has_transactions()
             || published.range_version != state.range_version
             || published.pending.as_ref().map(|held| held.operation) != state.pending.as_ref().map(Pending::operation)
     }

@@ -3,37 +3,55 @@
 use super::{Worker, refused};
 use crate::events::Waiter;
 use scatter_core::applier::RequestOutcome;
-use scatter_core::command::Outcome;
-use scatter_core::group::Descriptor;
+use scatter_core::command::{CommandOutcome, Outcome};
 use scatter_core::group::read_gate::ReadGate;
+use scatter_core::group::{Descriptor, GroupState};
 use scatter_core::ring::Key;
+use scatter_core::txn::TxnOutcome;
 use scatter_core::types::{GroupId, RequestId, Version};
-use scatter_wire::{ReadSource, Refusal, ReplyBody};
+use scatter_wire::{Epoch, ReadSource, Refusal, ReplyBody};
 use std::sync::Arc;
 
 impl Worker {
     pub(super) fn answer(&mut self, answered: RequestOutcome) {
         let RequestOutcome { request, group, outcome, .. } = answered;
         let Some((_, waiter)) = self.waiters.remove(&request) else { return };
+        let outcome = match outcome {
+            Some(CommandOutcome::Write(outcome)) => outcome,
+            Some(CommandOutcome::Txn(outcome)) => return waiter.answer(self.txn_reply(group, outcome)),
+            Some(CommandOutcome::Blocked(command)) => return self.park_command(group, &command, waiter),
+            None => return waiter.answer(refused(Refusal::Unknown)),
+        };
         let state = self.applier.state(group);
         let is_sealed = state.and_then(|state| state.pending.as_ref()?.sealed()).is_some();
-        let Some(outcome) = outcome else { return waiter.answer(refused(Refusal::Unknown)) };
         waiter.answer(match (outcome, state) {
             (Outcome::NotOwner, _) if is_sealed => refused(Refusal::Sealed),
             (Outcome::NotOwner, _) => self.not_owner(self.serving.hints_of(group)),
             (Outcome::Malformed, _) => refused(Refusal::Malformed { text: "cannot decode the command".to_owned() }),
-            (outcome, Some(state)) => {
-                let epoch =
-                    scatter_wire::Epoch { configuration: state.configuration.version, range: state.range_version };
-                ReplyBody::Outcome { outcome, group, epoch, stamp: state.revision }
-            }
+            (outcome, Some(state)) => ReplyBody::Outcome { outcome, group, epoch: epoch(state), stamp: state.revision },
             // The group was merged into another group right after the command was applied. The client can learn the
             // outcome by retrying at that other group.
             (_, None) => refused(Refusal::Unknown),
         });
     }
 
+    pub(super) fn txn_reply(&self, group: GroupId, outcome: TxnOutcome) -> ReplyBody {
+        let Some(state) = self.applier.state(group) else { return refused(Refusal::Unknown) };
+        self.serving.counts.transactions.on_outcome(&outcome);
+        ReplyBody::Txn { outcome, group, epoch: epoch(state), stamp: state.revision }
+    }
+
+    /// Serves a confirmed read, or queues it if a transaction has locked the key.
     pub(super) fn read(&mut self, group: GroupId, gate: &Arc<ReadGate>, key: &Key, waiter: Waiter) {
+        if self.applier.machine(group).is_some_and(|machine| machine.transactions().writer(key).is_some()) {
+            self.park_read(group, gate, key, waiter);
+        } else {
+            self.read_unlocked(group, gate, key, waiter);
+        }
+    }
+
+    /// Serves a confirmed read whose key has been unlocked at some time since the confirmation.
+    pub(super) fn read_unlocked(&self, group: GroupId, gate: &Arc<ReadGate>, key: &Key, waiter: Waiter) {
         let position = key.position();
         // A replica that was removed and re-added since the read was confirmed may hold older data.
         let is_same_replica = self.gates.get(&group).is_some_and(|current| Arc::ptr_eq(current, gate));
@@ -43,8 +61,7 @@ impl Worker {
         {
             return waiter.answer(refused(Refusal::Sealed));
         }
-        let epoch = scatter_wire::Epoch { configuration: state.configuration.version, range: state.range_version };
-        let stamp = state.revision;
+        let (epoch, stamp) = (epoch(state), state.revision);
         match self.applier.read(group, key) {
             Ok(found) => {
                 let path = if self.leads(group) { ReadSource::Quorum } else { ReadSource::Member };
@@ -78,4 +95,8 @@ impl Worker {
     fn not_owner(&self, descriptors: Vec<Descriptor>) -> ReplyBody {
         ReplyBody::Refused { refusal: Refusal::NotOwner, retry_after_ms: 0, descriptors, stamp: Version(0) }
     }
+}
+
+fn epoch(state: &GroupState) -> Epoch {
+    Epoch { configuration: state.configuration.version, range: state.range_version }
 }

@@ -12,6 +12,7 @@ use scatter_core::ops::{Begin, Decide, OperationId, Pending, Prepare, RangeTrans
 use scatter_core::ring::Position;
 use scatter_core::time::LogTime;
 use scatter_core::types::{ClusterId, ConfigurationVersion, Incarnation, NodeId, ReplicaName, Version};
+use tokio::sync::mpsc::unbounded_channel;
 use tokio::sync::oneshot;
 
 const TARGET: GroupId = GroupId(1);
@@ -56,7 +57,7 @@ impl Fixture {
             Applier::open(store.clone(), Limits::default(), &Default::default(), 1, STORE_RETRY_DELAY).unwrap();
         store.faults().plan(calls);
         let serving = Arc::new(ServingState::new(store.clone(), NodeCounts::new().unwrap(), 3, Default::default()));
-        let mut worker = Worker::new(applier, store, serving, Inbox::new(), 1 << 40).unwrap();
+        let mut worker = Worker::new(applier, store, serving, Inbox::new(), unbounded_channel().0, 1 << 40).unwrap();
         let member = Member { node: NodeId(1), incarnation: Incarnation(1), role: Role::Voter, address: String::new() };
         let configuration = Configuration { version: ConfigurationVersion(1), members: vec![member] };
         let state = GroupState::genesis(ClusterId(1), TARGET, configuration, LogTime(1));
@@ -141,7 +142,11 @@ fn with_waiter(
     let entries: Vec<(Slot, Entry)> = slots.zip(entries.into_iter().chain([write(group)])).collect();
     let last = entries.last().unwrap().0;
     let (reply, answer) = oneshot::channel();
-    (Apply { group, entries, waiting: vec![(last, vec![request])] }, (request, group, Waiter::Task(reply)), answer)
+    (
+        Apply { group, entries, waiting: vec![(last, vec![request])] },
+        (request, group, Waiter::task(reply, Duration::ZERO)),
+        answer,
+    )
 }
 
 fn answered(mut answer: Answer) -> ReplyBody {
@@ -157,7 +162,7 @@ fn read_confirmed_by_previous_incarnation_is_rejected() {
     let key = (0..).map(|number| Key::new(format!("k{number}")).unwrap()).find(in_target).unwrap();
     let mut read = |gate| {
         let (reply, answer) = oneshot::channel();
-        fixture.worker.read(TARGET, gate, &key, Waiter::Task(reply));
+        fixture.worker.read(TARGET, gate, &key, Waiter::task(reply, Duration::ZERO));
         answered(answer)
     };
     assert!(matches!(read(&current), ReplyBody::Value { .. }));
@@ -231,7 +236,7 @@ fn write_applied_just_before_merge_gets_unknown_outcome() {
     let entries = vec![(slot, write(SOURCE)), (slot.next(), fixture.seal())];
     let (reply, answer) = oneshot::channel();
     let apply = Apply { group: SOURCE, entries, waiting: vec![(slot, vec![request])] };
-    fixture.worker.apply_all(&[apply], vec![(request, SOURCE, Waiter::Task(reply))], Instant::now());
+    fixture.worker.apply_all(&[apply], vec![(request, SOURCE, Waiter::task(reply, Duration::ZERO))], Instant::now());
     assert!(fixture.worker.applier.machine(SOURCE).is_none(), "the source group was merged away");
     assert!(matches!(answered(answer), ReplyBody::Refused { refusal: Refusal::Unknown, .. }));
 }
@@ -384,7 +389,7 @@ fn disk_space_is_checked_under_steady_read_only_jobs() {
     (worker.reported_space, worker.next_space_check) = (DiskSpace::Removals, Instant::now());
     let (inbox, (jobs, work)) = (worker.inbox.clone(), std::sync::mpsc::channel());
     inbox.take(Vec::new());
-    jobs.send((Instant::now(), Job::LongPoll(Box::new(LongPollJob::Deposed(TARGET))))).unwrap();
+    jobs.send((Instant::now(), Job::Deposed(TARGET))).unwrap();
     drop(jobs);
     worker.run(&work);
     assert!(inbox.take(Vec::new()).iter().any(|event| matches!(event, Event::StoreSpace(DiskSpace::Enough))));

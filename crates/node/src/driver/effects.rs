@@ -2,7 +2,7 @@
 
 use super::shutdown::Phase;
 use super::{Driver, ExitReason, LogBatch};
-use crate::apply::{Job, LongPollJob};
+use crate::apply::Job;
 use crate::serving::Leadership;
 use scatter_core::durable::Write;
 use scatter_core::effects::{Apply, Outgoing};
@@ -170,7 +170,7 @@ impl Driver {
             let own = self.node.id();
             let led = before.iter().filter(|(_, known)| known.leader == Some(own)).map(|(group, _)| *group);
             for group in led.filter(|group| !self.serving.leads(own, *group)) {
-                self.apply.push(Job::LongPoll(Box::new(LongPollJob::Deposed(group))));
+                self.apply.push(Job::Deposed(group));
             }
             // The status must not show an outdated leader.
             self.publish_view();

@@ -23,7 +23,10 @@ impl Driver {
     pub(super) fn run_gossip(&mut self) {
         let now = crate::clock::instant();
         if self.gossip.is_none() && self.node.cluster().is_some() {
-            match GossipState::start(&self.identity(), self.gossip_settings.clone(), rand::random(), now) {
+            // `self.identity` has no cluster if the node had none when the process started.
+            let has_bootstrapped = self.identity.cluster.is_none() && self.node.record().binding.is_some();
+            let (level, settings) = (self.node.config().feature_level, self.gossip_settings.clone());
+            match GossipState::start(&self.identity(), level, has_bootstrapped, settings, rand::random(), now) {
                 Ok(mut gossip) => {
                     self.peers.values().for_each(|known| gossip.on_handshake(now, known.node, &known.peer_address));
                     self.gossip = Some(gossip);

@@ -137,8 +137,8 @@ struct Permit {
 
 impl Permit {
     /// Reads a key and replies. A read that would block on the disk is passed to a reader thread. If the replica's data
-    /// is being moved, for example by a range transfer, the read is passed to the apply thread. Returns the number of
-    /// bytes read.
+    /// is being moved, or a transaction has locked the key, the read is passed to the apply thread. Returns the number
+    /// of bytes read.
     fn read(
         self,
         serving: &Arc<ServingState>,

@@ -72,6 +72,7 @@ impl Driver {
             departed: self.gossip.as_ref().map(GossipState::departed).unwrap_or_default(),
             known_peers: self.peers.len(),
             draining: self.draining || self.is_disk_failing,
+            is_upgrading: self.gossip.as_ref().is_some_and(|gossip| gossip.is_upgrading(crate::clock::instant())),
             problem,
             waiting: self.pending.len(),
             proposals: self.pending.values().filter(|pending| matches!(pending, PendingRequest::Write(..))).count(),

@@ -1,5 +1,6 @@
 //! The counters and histograms that the node's threads update on their hot paths. Counters avoid shared cache lines.
 
+use super::TxnCounts;
 use prometheus::core::Collector;
 use prometheus::{Gauge, Registry};
 use scatter_core::applier::ApplyOutput;
@@ -73,6 +74,8 @@ const SNAPSHOT_COUNTS: usize = 4;
 
 /// The node's counters, shared by all threads.
 pub struct NodeCounts {
+    /// The metrics of transactions.
+    pub transactions: TxnCounts,
     decided: Counters,
     failed: Counters,
     ballots: Counters,
@@ -106,6 +109,7 @@ impl NodeCounts {
         };
         let duration = |name, help| Durations::new(name, help, &[], &[vec![]]);
         Ok(Self {
+            transactions: TxnCounts::new()?,
             decided: plain("scatter_proposals_decided_total", "Commands proposed by this node that were decided.")?,
             failed: labelled(
                 "scatter_proposals_failed_total",
@@ -202,6 +206,7 @@ impl NodeCounts {
         let sizes = [&self.entry_commands, &self.apply_entries].map(|sizes| boxed(sizes.clone()));
         let durations =
             [&self.apply_wait, &self.apply, &self.operation_seconds].map(|durations| boxed(durations.clone()));
+        self.transactions.register(registry)?;
         registry.register(Box::new(self.longest_iteration.clone()))?;
         counters.chain(sizes).chain(durations).try_for_each(|collector| registry.register(collector))
     }

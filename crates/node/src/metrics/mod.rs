@@ -2,9 +2,11 @@
 //! histograms.
 
 mod counts;
+mod transactions;
 mod transport;
 
 pub use counts::{NodeCounts, ServedRead};
+pub use transactions::TxnCounts;
 pub use transport::register as register_transport;
 
 use crate::resources::NodeLoad;

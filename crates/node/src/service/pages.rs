@@ -1,14 +1,15 @@
 //! Serves scan pages. A page has the same consistency checks as a key read, but is read on a low-priority thread.
 
 use super::{NodeService, whole_milliseconds};
+use crate::apply::TxnJob;
 use crate::events::{Event, ReadAt, Reader, Waiter, store_error_reply};
 use crate::request_trace::Step;
 use crate::serving::{ReadError, ReplicaView, ServingState};
 use parking_lot::Mutex;
 use scatter_core::group::read_gate::ReadPermit;
-use scatter_core::group::read_page;
+use scatter_core::group::txn::PinnedPage;
+use scatter_core::ring::Key;
 use scatter_core::scan::{Page, PageLimits, Scan};
-use scatter_core::store::Store as _;
 use scatter_core::types::GroupId;
 use scatter_wire::{Consistency, ReadSource, Refusal, ReplyBody};
 use std::sync::Arc;
@@ -22,6 +23,9 @@ pub(crate) const MAX_PAGES: usize = 1024;
 /// The maximum number of scan threads. The pool has one thread per CPU, up to this limit.
 const MAX_THREADS: usize = 4;
 
+/// How long a page waits for a locked key if it could also end before that key.
+const SHORT_LOCK_WAIT: Duration = Duration::from_millis(50);
+
 type Reading = Box<dyn FnOnce() + Send>;
 
 /// The pool of scan threads. Dropping it stops the threads.
@@ -30,7 +34,7 @@ pub(super) struct PageReaders {
     capacity: Arc<Semaphore>,
     /// Limits the page reads submitted to the pool to two per thread. Further requests wait on this semaphore. If a
     /// request expires while it waits, its page is never read.
-    admission: Semaphore,
+    pub(super) admission: Semaphore,
 }
 
 impl PageReaders {
@@ -51,7 +55,7 @@ impl PageReaders {
 
     /// Runs `read` on a scan thread and returns its result. The scan thread does not send the reply itself. Sending
     /// takes a lock that the event loop needs, and a low-priority thread could be preempted while holding it.
-    async fn read<T: Send + 'static>(&self, read: impl FnOnce() -> T + Send + 'static) -> Option<T> {
+    pub(super) async fn read<T: Send + 'static>(&self, read: impl FnOnce() -> T + Send + 'static) -> Option<T> {
         let (answer, answered) = oneshot::channel();
         self.readings.send(Box::new(move || drop(answer.send(read())))).ok()?;
         answered.await.ok()
@@ -69,12 +73,35 @@ enum ReadBasis {
     Stale(Option<Duration>),
 }
 
+/// A page that has been read but not sent.
+struct LocalPage {
+    page: Page,
+    replica: Arc<ReplicaView>,
+    basis: ReadBasis,
+    /// The maximum staleness, or `None` if unknown.
+    age: Option<Duration>,
+    /// The locked key that ended the page early.
+    locked: Option<Key>,
+}
+
+impl LocalPage {
+    fn advances(&self, scan: &Scan) -> bool {
+        self.locked.is_none() || self.page.rest.as_ref() != Some(scan)
+    }
+}
+
 impl NodeService {
     /// Scans the local replica, and returns a page or a rejection.
-    pub async fn scan_local(&self, scan: Scan, limits: PageLimits, consistency: Consistency) -> Option<ReplyBody> {
+    pub async fn scan_local(
+        &self,
+        scan: Scan,
+        limits: PageLimits,
+        consistency: Consistency,
+        timeout: Duration,
+    ) -> Option<ReplyBody> {
         let (answer, answered) = oneshot::channel();
         let at = if consistency == Consistency::Linearizable { ReadAt::Voter } else { ReadAt::Leader };
-        self.scan(scan, limits, consistency, at, Waiter::Task(answer));
+        self.scan(scan, limits, consistency, at, Waiter::task(answer, timeout));
         answered.await.ok()?.ok()
     }
 
@@ -93,8 +120,8 @@ impl NodeService {
         let service = self.clone();
         tokio::spawn(async move {
             waiter.record_step(Step::Submitted);
-            let reply = service.page(&scan, limits, consistency, at, &mut waiter).await;
-            waiter.answer(reply.unwrap_or_else(|refused| refused));
+            let page = service.page(&scan, limits, consistency, at, &mut waiter).await;
+            waiter.answer(page.map_or_else(|refused| refused, |page| service.page_reply(&scan, page)));
             drop(permit);
         });
     }
@@ -106,39 +133,46 @@ impl NodeService {
         consistency: Consistency,
         at: ReadAt,
         waiter: &mut Waiter,
-    ) -> Result<ReplyBody, ReplyBody> {
+    ) -> Result<LocalPage, ReplyBody> {
         let edge = scan.edge();
-        let not_owner = || self.not_owner_of(&edge);
-        let replica = self.serving.groups.load().owner_at(&edge).cloned().ok_or_else(not_owner)?;
-        let (group, gate) = (replica.group, replica.gate.clone());
-        let at_once = replica.gate.admit(crate::clock::instant).map(ReadBasis::Lease).or(match consistency {
+        let replica = self.serving.groups.load().owner_at(&edge).cloned().ok_or_else(|| self.not_owner_of(&edge))?;
+        let lease = replica.gate.admit(crate::clock::instant).map(ReadBasis::Lease);
+        let stale = match consistency {
             Consistency::Linearizable => None,
             Consistency::Bounded { max_staleness_ms } => {
                 Some(ReadBasis::Stale(Some(Duration::from_millis(max_staleness_ms))))
             }
             Consistency::Any => Some(ReadBasis::Stale(None)),
-        });
-        if let Some(basis) = at_once
-            && let Some(page) = self.read_page(basis, replica, scan, limits, waiter).await?
-        {
-            return Ok(page);
+        };
+        for basis in lease.into_iter().chain(stale) {
+            if let Some(page) = self.read_page(basis, &replica, scan, limits, None, waiter).await?
+                && page.locked.is_none()
+            {
+                return Ok(page);
+            }
         }
-        let source = self.confirm(group, at).await?;
+        let basis = ReadBasis::Confirmed(self.confirm(replica.group, at).await?);
         waiter.record_step(Step::Decided);
-        // Look up the replica again. During the ReadIndex round, its range might have changed, or it might have been
-        // removed and re-added with older data.
-        let is_same = |replica: &Arc<ReplicaView>| Arc::ptr_eq(&replica.gate, &gate) && replica.range.contains(&edge);
-        let replica = self.serving.group(group).filter(is_same).ok_or_else(not_owner)?;
         // `None` means that the page starts in a range that is being transferred to another group, or that the
         // replica's data was moved during the read. `Refusal::Sealed` makes the client retry shortly.
-        self.read_page(ReadBasis::Confirmed(source), replica, scan, limits, waiter)
-            .await?
-            .ok_or_else(|| ReplyBody::refused(Refusal::Sealed))
+        let sealed = || ReplyBody::refused(Refusal::Sealed);
+        let page = self.read_page(basis, &replica, scan, limits, None, waiter).await?.ok_or_else(sealed)?;
+        let Some(key) = page.locked.clone() else { return Ok(page) };
+        if !self.serving.leads(self.node(), replica.group) {
+            return Err(self.serving.not_leader(replica.group));
+        }
+        let wait = if page.advances(scan) { waiter.lock_wait().min(SHORT_LOCK_WAIT) } else { waiter.lock_wait() };
+        drop(page);
+        let (resolved, resolution) = oneshot::channel();
+        self.inbox.push(Event::Txn(Box::new(TxnJob::AwaitKey(replica.group, key.clone(), wait, resolved))));
+        let awaited = resolution.await.ok().map(|()| key);
+        let page = self.read_page(basis, &replica, scan, limits, awaited, waiter).await?;
+        page.filter(|page| page.advances(scan)).ok_or_else(sealed)
     }
 
     /// Waits until a ReadIndex round has confirmed the group's leader and the local replica is allowed to serve the
     /// read.
-    async fn confirm(&self, group: GroupId, at: ReadAt) -> Result<ReadSource, ReplyBody> {
+    pub(super) async fn confirm(&self, group: GroupId, at: ReadAt) -> Result<ReadSource, ReplyBody> {
         let (reader, confirmation) = oneshot::channel();
         self.inbox.push(Event::Read { group, at, reader: Reader::Scan(reader) });
         confirmation.await.unwrap_or_else(|_| Err(ReplyBody::refused(Refusal::Draining)))
@@ -148,31 +182,36 @@ impl NodeService {
     async fn read_page(
         &self,
         basis: ReadBasis,
-        replica: Arc<ReplicaView>,
+        replica: &ReplicaView,
         scan: &Scan,
         limits: PageLimits,
+        awaited: Option<Key>,
         waiter: &Waiter,
-    ) -> Result<Option<ReplyBody>, ReplyBody> {
+    ) -> Result<Option<LocalPage>, ReplyBody> {
         let _permit = self.page_readers.admission.acquire().await;
         if waiter.is_expired() {
             return Err(self.serving.drop_expired());
         }
-        let edge = scan.edge();
-        let (serving, read, scan) = (self.serving.clone(), replica.clone(), scan.clone());
-        let (page, age) = match self.page_readers.read(move || serving.page(&read, &scan, limits, basis)).await {
-            Some(Ok(found)) => found,
-            Some(Err(ReadError::Failed(error))) => return Err(store_error_reply(&error)),
-            Some(Err(ReadError::NotPermitted | ReadError::NotInMemory)) | None => return Ok(None),
-        };
+        let (serving, replica, scan) = (self.serving.clone(), self.refreshed(replica, &scan.edge())?, scan.clone());
+        match self.page_readers.read(move || serving.page(replica, &scan, limits, basis, awaited.as_ref())).await {
+            Some(Ok(page)) => Ok(Some(page)),
+            Some(Err(ReadError::Failed(error))) => Err(store_error_reply(&error)),
+            Some(Err(ReadError::NotPermitted | ReadError::NotInMemory)) | None => Ok(None),
+        }
+    }
+
+    /// Counts a page as served, and converts it to a reply.
+    fn page_reply(&self, scan: &Scan, page: LocalPage) -> ReplyBody {
+        let LocalPage { page, replica, basis, age, .. } = page;
         let path = replica.marked(match basis {
             ReadBasis::Lease(_) => ReadSource::Lease,
             ReadBasis::Confirmed(source) => source,
             ReadBasis::Stale(_) => ReadSource::Stale,
         });
-        replica.stats.on_page(&edge, page.rows.len());
+        replica.stats.on_page(&scan.edge(), page.rows.len());
         self.serving.counts.on_page(path.into(), page.rows.len());
         let (group, epoch, staleness_ms) = (replica.group, replica.epoch(), age.map(whole_milliseconds));
-        Ok(Some(ReplyBody::Page { page, group, epoch, path, staleness_ms }))
+        ReplyBody::Page { page, group, epoch, path, staleness_ms }
     }
 }
 
@@ -181,11 +220,12 @@ impl ServingState {
     /// and after the read that the replica's `ReadGate` permits it. The snapshot is released before the reply is sent.
     fn page(
         &self,
-        replica: &ReplicaView,
+        replica: Arc<ReplicaView>,
         scan: &Scan,
         limits: PageLimits,
         basis: ReadBasis,
-    ) -> Result<(Page, Option<Duration>), ReadError> {
+        awaited: Option<&Key>,
+    ) -> Result<LocalPage, ReadError> {
         let permit = match basis {
             ReadBasis::Lease(permit) => permit,
             ReadBasis::Confirmed(_) | ReadBasis::Stale(_) => {
@@ -204,10 +244,13 @@ impl ServingState {
                 }
             }
         };
-        if age().is_err() || !self.is_current(replica) {
+        if age().is_err() || !self.is_current(&replica) {
             return Err(ReadError::NotPermitted);
         }
-        let page = read_page(&self.store.view(), &replica.tablets, scan, limits, replica.stats.log_time())?;
-        Ok((page.filter(|_| replica.gate.confirms(permit)).ok_or(ReadError::NotPermitted)?, age()?))
+        let mut pinned = PinnedPage::pin(&self.store, &replica.locked, scan);
+        let ignores_locks = matches!(basis, ReadBasis::Stale(None)) && pinned.ignore_locks();
+        let page = pinned.read(&replica.tablets, scan, limits, replica.stats.log_time(), awaited)?;
+        let (page, locked) = page.filter(|_| replica.gate.confirms(permit)).ok_or(ReadError::NotPermitted)?;
+        Ok(LocalPage { page, replica, basis, age: age()?.filter(|_| !ignores_locks), locked })
     }
 }

@@ -93,6 +93,10 @@ impl NodeService {
             // embedded client, and that retry reports the error.
             Err(ReadError::Failed(_)) => return None,
         }
+        // A read of a locked key goes through the embedded client, and waits at the leader.
+        if replica.locked.contains(key) {
+            return None;
+        }
         let (at, source) = if self.serving.leads(self.node(), replica.group) {
             (ReadAt::Leader, ReadSource::Quorum)
         } else if consistency == Consistency::Linearizable && replica.has_voter(self.node()) && !is_sample() {

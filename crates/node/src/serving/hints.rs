@@ -5,6 +5,7 @@ use scatter_core::group::Descriptor;
 use scatter_core::ring::Position;
 use scatter_core::ring::routing::{around, best_hints, newest_per_group};
 use scatter_core::types::GroupId;
+use scatter_wire::{Refusal, ReplyBody};
 use std::sync::Arc;
 
 /// The maximum number of routes in the cluster description sent to a new client.
@@ -48,6 +49,12 @@ impl ServingState {
         let mut found = self.with_neighbours(groups.group(group).or_else(|| groups.merge_target(group)).into_iter());
         found.extend(self.routes.read().group(group).map(|route| Descriptor::clone(route)));
         newest_per_group(found)
+    }
+
+    /// Returns the rejection that sends a client to the leader of `group`.
+    pub(crate) fn not_leader(&self, group: GroupId) -> ReplyBody {
+        let refusal = if self.group(group).is_some() { Refusal::NotLeader } else { Refusal::NotOwner };
+        ReplyBody::Refused { refusal, retry_after_ms: 0, descriptors: self.hints_of(group), stamp: Default::default() }
     }
 
     /// Returns the descriptors of `groups` and their neighbours, possibly with duplicates.

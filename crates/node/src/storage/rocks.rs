@@ -128,6 +128,8 @@ struct Inner {
     /// True if the last SST ingestion failed, but RocksDB's manifest on disk might list the SST file anyway. Changed
     /// only while the `loading` lock is held.
     is_load_in_doubt: AtomicBool,
+    /// True once [`RocksStore::raise_format_if`] has nothing left to do.
+    has_latest_format: AtomicBool,
     /// Called whenever a background ingestion finishes or fails.
     on_ingested: Mutex<Option<Box<dyn Fn() + Send>>>,
     /// Microseconds for which writes were held back.
@@ -171,6 +173,7 @@ impl RocksStore {
             trash,
             loading: Mutex::new(()),
             is_load_in_doubt: AtomicBool::new(false),
+            has_latest_format: AtomicBool::new(check_format(path)? == Some(format::FORMAT)),
             on_ingested: Mutex::new(None),
             held_micros: AtomicU64::new(0),
             sizing: Mutex::new(Sizing::new(settings.memtables, shape)),

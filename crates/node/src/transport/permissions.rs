@@ -4,6 +4,8 @@
 use scatter_auth::{AdminOperation, Permission, RequiresPermissions};
 use scatter_core::codec::Decode as _;
 use scatter_core::command::Command;
+use scatter_core::ring::Key;
+use scatter_core::txn::{Commit, Prepare, ReadPart, Step, TxnCommand, TxnRequest};
 use scatter_core::wait::{Ask, Until};
 use scatter_wire::{AdminRequest, ClientBody, ClientRequest, Traced};
 
@@ -30,6 +32,15 @@ fn needs<E>(body: &ClientBody, need: &mut impl FnMut(Permission<'_>) -> Result<(
             // An undecodable command needs no key permissions, because the service will reject it as malformed.
             Err(_) => need(Permission::Authenticated),
         },
+        ClientBody::Txn { request: TxnRequest::Command { command, wait_ms: _ } } => {
+            match TxnCommand::from_all(command.clone()) {
+                Ok(command) => txn_command_needs(&command, need),
+                Err(_) => need(Permission::Authenticated),
+            }
+        }
+        ClientBody::Txn { request: TxnRequest::Read { read: ReadPart { key, part, purpose: _ } } } => {
+            txn_needs(&part.steps, [key], need)
+        }
         // Any client whose certificate has a role may see routing data, including range boundaries, and may cancel long
         // polls. Poll IDs are random, so a client cannot guess the ID of another client's poll.
         ClientBody::Describe | ClientBody::Locate { position: _ } | ClientBody::Leave { waiter: _ } => {
@@ -48,6 +59,32 @@ fn needs<E>(body: &ClientBody, need: &mut impl FnMut(Permission<'_>) -> Result<(
             Until::Holds { condition: _, idempotency: _ } => need(Permission::Write(key.bytes())),
         },
     }
+}
+
+fn txn_command_needs<E>(command: &TxnCommand, need: &mut impl FnMut(Permission<'_>) -> Result<(), E>) -> Result<(), E> {
+    match command {
+        TxnCommand::Prepare { prepare: Prepare { id: _, anchor, timeout_ms: _, part } } => {
+            txn_needs(&part.steps, [anchor], need)
+        }
+        TxnCommand::Commit { commit } => {
+            let Commit { id: _, anchor, idempotency: _, part, prepared, revision: _, vote: _ } = commit;
+            txn_needs(&part.steps, prepared.iter().flatten().chain([anchor]), need)
+        }
+        TxnCommand::Resolve { id: _, decision: None, keys } => txn_needs(&[], keys, need),
+        TxnCommand::Resolve { decision: Some(_), .. } | TxnCommand::Abort { .. } | TxnCommand::Forget { .. } => {
+            need(Permission::Node)
+        }
+    }
+}
+
+/// Checks the permissions for `steps`, and for the other keys that a request of a transaction names.
+fn txn_needs<'a, E>(
+    steps: &[Step],
+    named: impl IntoIterator<Item = &'a Key>,
+    need: &mut impl FnMut(Permission<'_>) -> Result<(), E>,
+) -> Result<(), E> {
+    steps.iter().try_for_each(|step| scatter_api::check_step_permissions(step, need))?;
+    named.into_iter().try_for_each(|key| need(Permission::ReadOrWrite(key.bytes())))
 }
 
 const fn admin_permission(request: &AdminRequest) -> Permission<'static> {

@@ -5,8 +5,11 @@
 //! its value from memory and waits until earlier values have been sent. Small replies bypass the window.
 
 use super::{PeerPortRequest, TransportConfig, TransportMetrics};
+use crate::events::plain_lock_wait;
+use crate::service::read_bytes;
 use parking_lot::Mutex;
 use scatter_auth::{Authorized, Caller};
+use scatter_core::txn::{Step, TxnRequest};
 use scatter_core::types::RequestId;
 use scatter_wire::{ClientBody, ClientReply, ClientRequest, FORBIDDEN, Refusal, ReplyBody, ReplyQueue, WriteBuffers};
 use std::sync::Arc;
@@ -47,6 +50,8 @@ pub struct Responder {
     weight: usize,
     /// When the client stops waiting.
     deadline: Instant,
+    /// The time until which the request may wait for locked keys.
+    pub(crate) lock_deadline: Instant,
     /// The capacity that this request holds until its reply is written: either bytes in a flow control window, or one
     /// unit of the connection's quota for scans or long polls.
     reserved: Option<OwnedSemaphorePermit>,
@@ -89,6 +94,17 @@ impl Responder {
     /// Releases the reservation, if any.
     pub fn release(&mut self) {
         self.reserved = None;
+    }
+
+    /// Stops counting the request towards the connection's limits on requests in flight. Another limit must apply.
+    pub(crate) fn exempt_from_limits(&mut self) {
+        let Some(client) = self.client.as_ref().filter(|_| self.weight > 0) else { return };
+        let mut state = client.state.lock();
+        state.requests -= 1;
+        state.request_bytes -= std::mem::take(&mut self.weight);
+        if state.is_paused {
+            client.wake.notify_one();
+        }
     }
 
     /// Queues the reply and wakes the connection's task if necessary. Does not wait for I/O.
@@ -145,6 +161,8 @@ struct State {
     request_bytes: usize,
     /// True if the connection's task is running or has been notified.
     awake: bool,
+    /// True if the connection's task has stopped reading requests because of a limit.
+    is_paused: bool,
 }
 
 impl Client {
@@ -159,6 +177,7 @@ impl Client {
                 requests: 0,
                 request_bytes: 0,
                 awake: false,
+                is_paused: false,
             }),
             wake: Notify::new(),
             windows: [WINDOW_BYTES; 2].map(Semaphore::new).map(Arc::new),
@@ -202,7 +221,9 @@ impl Client {
             // Small replies are always sent, because the limit on in-flight requests already bounds their total memory.
             ReplyBody::Value { ref found, .. } if found.iter().all(|it| it.value.len() <= SMALL_VALUE_BYTES) => body,
             ReplyBody::Page { ref page, .. } if page.rows.bytes() <= SMALL_VALUE_BYTES => body,
+            ReplyBody::Txn { ref outcome, .. } if read_bytes(outcome) <= SMALL_VALUE_BYTES => body,
             ReplyBody::Value { .. }
+            | ReplyBody::Txn { .. }
             | ReplyBody::Page { .. }
             | ReplyBody::Description { .. }
             | ReplyBody::Located { .. } => {
@@ -234,9 +255,10 @@ impl Client {
     pub(super) fn may_read(&self, left: usize, config: &TransportConfig) -> bool {
         let mut state = self.state.lock();
         state.writing = left;
-        state.requests < config.max_client_requests
-            && state.request_bytes < config.max_client_request_bytes
-            && state.replies.bytes() + left < REPLY_BYTES_PAUSE
+        state.is_paused = state.requests >= config.max_client_requests
+            || state.request_bytes >= config.max_client_request_bytes
+            || state.replies.bytes() + left >= REPLY_BYTES_PAUSE;
+        !state.is_paused
     }
 
     /// Counts requests as in flight and creates their responders. Unauthorized and over-quota requests are rejected
@@ -259,9 +281,10 @@ impl Client {
         let mut batch = Vec::with_capacity(requests.len());
         for request in requests {
             // Add 1 ms, because clients round their remaining time down.
-            let deadline = arrived + Duration::from_millis(u64::from(request.budget_ms) + 1);
+            let timeout = Duration::from_millis(u64::from(request.budget_ms) + 1);
+            let (deadline, lock_deadline) = (arrived + timeout, arrived + plain_lock_wait(timeout));
             let (client, weight) = (Some(Arc::clone(self)), weight(&request));
-            let mut responder = Responder { client, id: request.id, weight, deadline, reserved: None };
+            let mut responder = Responder { client, id: request.id, weight, deadline, lock_deadline, reserved: None };
             let Ok(permit) = self.acquire_quota(&request.body) else {
                 responder.send(ReplyBody::refused(Refusal::Overloaded));
                 continue;
@@ -310,7 +333,13 @@ fn weight(request: &ClientRequest) -> usize {
     REQUEST_WEIGHT
         + match body {
             ClientBody::Read { key, .. } | ClientBody::MemberRead { key } => key.bytes().len(),
-            ClientBody::Write { command } => command.len(),
+            ClientBody::Write { command } | ClientBody::Txn { request: TxnRequest::Command { command, .. } } => {
+                command.len()
+            }
+            ClientBody::Txn { request: TxnRequest::Read { read } } => {
+                read.key.bytes().len()
+                    + read.part.steps.iter().map(|step| size_of::<Step>() + step.bytes()).sum::<usize>()
+            }
             ClientBody::Locate { position } => position.position().0.len(),
             ClientBody::Wait { .. } => return 0,
             ClientBody::Describe

@@ -3,14 +3,18 @@
 //! RocksDB reports files from a newer RocksDB release as corrupt, and the node sets a corrupt store aside. The format
 //! version is therefore checked before RocksDB opens the store.
 
+use super::RocksStore;
 use crate::storage::directories;
 use scatter_core::store::StoreError;
 use std::io::ErrorKind;
 use std::path::Path;
+use std::sync::atomic::Ordering;
 
 /// The format version of RocksDB's files and the records in them. **Increment it** whenever a release writes data that
 /// the previous release cannot read, especially after a RocksDB upgrade.
-const FORMAT: u32 = 1;
+pub(super) const FORMAT: u32 = 2;
+/// The format version of a store whose groups do not support transactions yet. The previous release can read it.
+const INITIAL_FORMAT: u32 = 1;
 /// The name of the file that stores the format version.
 const NAME: &str = "FORMAT";
 const VERSION: &str = env!("CARGO_PKG_VERSION");
@@ -29,12 +33,24 @@ pub fn check_format(path: &Path) -> Result<Option<u32>, StoreError> {
     }
 }
 
-/// Records this release's format version. This must precede any other write to the store.
+/// Records the format version of a store that has none. This must precede any other write to the store.
 pub(super) fn record_format(path: &Path) -> Result<(), StoreError> {
-    if check_format(path)? == Some(FORMAT) {
-        return Ok(());
+    if check_format(path)? >= Some(INITIAL_FORMAT) { Ok(()) } else { write_format(path, INITIAL_FORMAT) }
+}
+
+impl RocksStore {
+    /// Durably records the latest format version if `is_needed` returns true. Older releases then reject the store.
+    pub(crate) fn raise_format_if(&self, is_needed: impl FnOnce() -> bool) -> Result<(), StoreError> {
+        if !self.inner.has_latest_format.load(Ordering::Relaxed) && is_needed() {
+            write_format(self.inner.db.path(), FORMAT)?;
+            self.inner.has_latest_format.store(true, Ordering::Relaxed);
+        }
+        Ok(())
     }
-    let text = format!("{FORMAT} of scatter-node {VERSION}\n");
+}
+
+fn write_format(path: &Path, format: u32) -> Result<(), StoreError> {
+    let text = format!("{format} of scatter-node {VERSION}\n");
     directories::write(path, NAME, text.as_bytes()).map_err(|error| failed("write", path, &error))
 }
 
@@ -95,9 +111,9 @@ mod tests {
         std::fs::remove_file(&note).unwrap();
         assert_eq!(open(directory.path()).unwrap().get(b"key").unwrap().unwrap(), "value");
         let own = std::fs::read_to_string(&note).unwrap();
-        assert_eq!(own, format!("{FORMAT} of scatter-node {VERSION}\n"));
+        assert_eq!(own, format!("{INITIAL_FORMAT} of scatter-node {VERSION}\n"));
 
-        for newer in ["2 of scatter-node 7.8.9\n", "an unparsable future format"] {
+        for newer in ["3 of scatter-node 7.8.9\n", "an unparsable future format"] {
             std::fs::write(&note, newer).unwrap();
             let before = names(directory.path());
             let Err(StoreError::Failed(why)) = open(directory.path()) else { panic!("{newer} was opened") };
@@ -106,6 +122,15 @@ mod tests {
         }
         std::fs::write(&note, own).unwrap();
         assert_eq!(open(directory.path()).unwrap().get(b"key").unwrap().unwrap(), "value");
+    }
+
+    #[test]
+    fn raised_format_survives_reopening() {
+        let directory = tempfile::tempdir().unwrap();
+        for (is_needed, format) in [(false, 1), (true, 2), (false, 2)] {
+            open(directory.path()).unwrap().raise_format_if(|| is_needed).unwrap();
+            assert_eq!(check_format(directory.path()), Ok(Some(format)));
+        }
     }
 
     #[test]

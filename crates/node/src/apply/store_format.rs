@@ -1,0 +1,35 @@
+//! Raises the store's format version before the first group on this node gets the feature level of transactions.
+//!
+//! Release 53e02bc loads a group's deduplication records before it checks the group's feature level. It would take the
+//! outcome of a transaction for corruption and set the data aside. The format version makes it reject the store first.
+
+use crate::storage::rocks::RocksStore;
+use scatter_core::codec::Decode as _;
+use scatter_core::effects::{ApplierTask, Apply};
+use scatter_core::entry::{Entry, EntryKind};
+use scatter_core::group::snapshot::Chunk;
+use scatter_core::ops::Decide;
+use scatter_core::store::StoreError;
+use scatter_core::types::FeatureLevel;
+
+/// Must succeed before `apply` is applied.
+pub(super) fn prepare_for_entries(store: &RocksStore, apply: &Apply) -> Result<(), StoreError> {
+    store.raise_format_if(|| apply.entries.iter().any(|(_, entry)| level_in(entry) >= Some(FeatureLevel::TRANSACTIONS)))
+}
+
+/// Must succeed before `task` is executed.
+pub(super) fn prepare_for_task(store: &RocksStore, task: &ApplierTask) -> Result<(), StoreError> {
+    let ApplierTask::StoreSnapshot { chunk, .. } = task else { return Ok(()) };
+    store.raise_format_if(|| {
+        Chunk::from_bytes(chunk).ok().and_then(|chunk| chunk.header).is_some_and(|it| it.state.has_transactions())
+    })
+}
+
+/// Returns the feature level to which `entry` can raise its group.
+fn level_in(entry: &Entry) -> Option<FeatureLevel> {
+    match entry.kind {
+        EntryKind::FeatureLevel => FeatureLevel::from_all(entry.body.clone()).ok(),
+        EntryKind::TransferDecide => Some(Decide::from_all(entry.body.clone()).ok()?.commit?.feature_level),
+        _ => None,
+    }
+}

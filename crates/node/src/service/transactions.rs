@@ -1,0 +1,171 @@
+//! Serves the requests of the transaction protocol: proposes commands, and evaluates reads off the consensus thread.
+
+use super::NodeService;
+use crate::apply::TxnJob;
+use crate::events::{Event, ReadAt, Waiter, store_error_reply};
+use crate::request_trace::Step;
+use crate::serving::{ReplicaView, ServingState};
+use bytes::Bytes;
+use scatter_core::codec::Decode as _;
+use scatter_core::group::txn::PinnedPart;
+use scatter_core::ring::Key;
+use scatter_core::store::StoreError;
+use scatter_core::txn::{MAX_LOCK_WAIT, ReadPart, ReadPurpose, TxnCommand, TxnOutcome, TxnRequest};
+use scatter_wire::{Refusal, ReplyBody};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::oneshot;
+
+/// A read with more steps than this runs on the low-priority scan threads, unless its transaction holds locks.
+const MAX_SMALL_READ_STEPS: usize = 128;
+
+/// The maximum number of parts that are submitted to the disk reader threads at once. It limits the memory for results,
+/// and the delay for the single-key reads that share these threads.
+pub(super) const MAX_PART_READS: usize = 16;
+
+impl NodeService {
+    pub(super) fn txn(&self, request: TxnRequest, mut waiter: Waiter) {
+        match request {
+            TxnRequest::Command { command, wait_ms } => {
+                waiter.set_lock_wait(Duration::from_millis(wait_ms.into()).min(MAX_LOCK_WAIT));
+                self.txn_command(command, waiter);
+            }
+            TxnRequest::Read { read } if read.part.is_well_formed() => {
+                let service = self.clone();
+                tokio::spawn(async move {
+                    let reply = service.txn_read(Arc::new(read), &mut waiter).await;
+                    waiter.answer(reply.unwrap_or_else(|refused| refused));
+                });
+            }
+            TxnRequest::Read { .. } => waiter.answer(malformed()),
+        }
+    }
+
+    fn txn_command(&self, bytes: Bytes, waiter: Waiter) {
+        let command = match TxnCommand::from_all(bytes.clone()) {
+            Ok(command) => command,
+            Err(error) => return waiter.answer(ReplyBody::refused(Refusal::Malformed { text: error.to_string() })),
+        };
+        let Some(key) = command.routing_key().filter(|_| command.is_well_formed()) else {
+            return waiter.answer(malformed());
+        };
+        let Some(replica) = self.serving.find(key) else { return waiter.answer(self.not_owner(Some(key))) };
+        if !replica.has_transactions {
+            // The replica may only be lagging, so it must not answer before it is confirmed as the leader.
+            let (service, key) = (self.clone(), key.clone());
+            tokio::spawn(async move {
+                match service.supporting_leader(&key).await {
+                    Ok(leader) => service.inbox.push(Event::Propose { group: leader.group, command: bytes, waiter }),
+                    Err(reply) => waiter.answer(reply),
+                }
+            });
+            return;
+        }
+        replica.stats.on_write(key);
+        let (group, is_local) = (replica.group, matches!(waiter, Waiter::Task(..)));
+        let must_queue =
+            matches!(command, TxnCommand::Prepare { .. }) && self.serving.counts.transactions.has_lock_waiters();
+        let event = if must_queue {
+            Event::Txn(Box::new(TxnJob::Admit(group, bytes, waiter)))
+        } else {
+            Event::Propose { group, command: bytes, waiter }
+        };
+        if is_local { self.batcher.send(event) } else { self.inbox.push(event) }
+    }
+
+    /// Returns the local replica that owns `key`, once a lease or a ReadIndex round has shown that it is the leader and
+    /// has applied all acknowledged writes. Fails if the group does not support transactions.
+    async fn supporting_leader(&self, key: &Key) -> Result<Arc<ReplicaView>, ReplyBody> {
+        let replica = self.serving.find(key).ok_or_else(|| self.not_owner(Some(key)))?;
+        if replica.gate.admit(crate::clock::instant).is_none() {
+            self.confirm(replica.group, ReadAt::Leader).await?;
+        }
+        let replica = self.refreshed(&replica, &key.position())?;
+        if replica.has_transactions {
+            Ok(replica)
+        } else if self.serving.view.load().is_upgrading {
+            Err(self.txn_reply(&replica, TxnOutcome::Unsupported))
+        } else {
+            // The group is about to raise its feature level, so make the client retry.
+            Err(ReplyBody::refused(Refusal::Sealed))
+        }
+    }
+
+    async fn txn_read(&self, read: Arc<ReadPart>, waiter: &mut Waiter) -> Result<ReplyBody, ReplyBody> {
+        waiter.record_step(Step::Submitted);
+        let replica = self.supporting_leader(&read.key).await?;
+        waiter.record_step(Step::Decided);
+        loop {
+            let outcome = self.read_part(&replica, read.clone(), waiter).await?;
+            let bytes = read_bytes(&outcome);
+            if waiter.try_reserve(bytes) {
+                replica.stats.on_page(&read.key.position(), read.part.steps.len());
+                return Ok(self.txn_reply(&replica, outcome));
+            }
+            // Free the values while the connection's flow control window is full, and read them again afterwards.
+            drop(outcome);
+            if let Some(responder) = waiter.responder()
+                && !responder.reserve(bytes).await
+            {
+                return Err(ReplyBody::refused(Refusal::Overloaded));
+            }
+        }
+    }
+
+    /// Evaluates a confirmed read on another thread.
+    async fn read_part(
+        &self,
+        replica: &ReplicaView,
+        read: Arc<ReadPart>,
+        waiter: &Waiter,
+    ) -> Result<TxnOutcome, ReplyBody> {
+        let is_urgent = read.part.steps.len() <= MAX_SMALL_READ_STEPS || read.purpose == ReadPurpose::Prepared;
+        let _permit = if is_urgent { &*self.part_reads } else { &self.page_readers.admission }.acquire().await;
+        if waiter.is_expired() {
+            return Err(self.serving.drop_expired());
+        }
+        let (serving, replica) = (self.serving.clone(), self.refreshed(replica, &read.key.position())?);
+        let evaluate = move || serving.part(&replica, &read);
+        let result = if is_urgent {
+            let (answer, answered) = oneshot::channel();
+            self.serving.disk_reads.read(move || drop(answer.send(evaluate())));
+            answered.await.ok()
+        } else {
+            self.page_readers.read(evaluate).await
+        };
+        match result {
+            Some(Ok(Some(outcome))) => Ok(outcome),
+            Some(Ok(None)) => Err(ReplyBody::refused(Refusal::Sealed)),
+            Some(Err(error)) => Err(store_error_reply(&error)),
+            None => Err(ReplyBody::refused(Refusal::Overloaded)),
+        }
+    }
+
+    fn txn_reply(&self, replica: &ReplicaView, outcome: TxnOutcome) -> ReplyBody {
+        self.serving.counts.transactions.on_outcome(&outcome);
+        ReplyBody::Txn { outcome, group: replica.group, epoch: replica.epoch(), stamp: replica.revision() }
+    }
+}
+
+impl ServingState {
+    /// Evaluates a part on a snapshot of the store. Returns `None` if the part's first key is sealed, or if the
+    /// replica's data was moved.
+    fn part(&self, replica: &ReplicaView, read: &ReadPart) -> Result<Option<TxnOutcome>, StoreError> {
+        let Some(permit) = replica.gate.permit_without_lease().filter(|_| self.is_current(replica)) else {
+            return Ok(None);
+        };
+        let outcome = PinnedPart::pin(&self.store, &replica.locked, read).read(replica.group, &replica.tablets, read);
+        if replica.gate.confirms(permit) { outcome } else { Ok(None) }
+    }
+}
+
+/// Returns the size of the values in the outcome of a read, and zero for the outcome of a command.
+pub(crate) fn read_bytes(outcome: &TxnOutcome) -> usize {
+    let TxnOutcome::Read { vote, .. } = outcome else { return 0 };
+    (vote.then.read_bytes + vote.otherwise.read_bytes) as usize
+}
+
+fn malformed() -> ReplyBody {
+    let text = "the request exceeds the limits of a transaction, or its ID or key order is invalid".to_owned();
+    ReplyBody::refused(Refusal::Malformed { text })
+}
