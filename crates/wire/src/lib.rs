@@ -25,7 +25,7 @@
 //! | 2, since d1cb03c | `ClientBody::Traced` and `ReplyBody::Timed`, for request tracing ([`trace`]) |
 //! | 3, since d1cb03c | `ClientBody::Scan`, `Wait` and `Leave`, and their replies |
 //! | 4, since b409e51 | `ClientBody::MemberRead` and `MemberScan`; the hot and member variants of [`ReadSource`] |
-//! | 5 | `ClientBody::Txn` and `ReplyBody::Txn`, for transactions |
+//! | 5, since bf853e8 | `ClientBody::Txn` and `ReplyBody::Txn`, for transactions |
 //!
 //! * [`frame`]: length-prefixed frames and their buffers.
 //! * [`hello`] and [`handshake`]: identification and version negotiation.
