@@ -147,7 +147,8 @@ pub(crate) fn paths() -> Value {
         "/v1/recover": operation_with(
             json!([dry_run]),
             "Replaces a group that has permanently lost its majority with a new group of the survivors. Unsafe: \
-             writes that no survivor has stored are lost.",
+             writes that no survivor has stored are lost, and transactions with keys in the group can be left partly \
+             applied.",
             json!({
                 "type": "object", "additionalProperties": false, "required": ["group"],
                 "properties": {

@@ -88,7 +88,8 @@ pub(crate) async fn recover(
     let named: Option<BTreeSet<NodeId>> = named.transpose()?;
     if !dry_run && !body.is_unsafe {
         return Err(malformed(
-            "recovery may lose acknowledged writes: preview with `?dry_run=true`, confirm with `\"unsafe\": true`",
+            "recovery may lose acknowledged writes, and leave transactions with keys in the lost group partly \
+             applied: preview with `?dry_run=true`, confirm with `\"unsafe\": true`",
         ));
     }
     admin.invalidate_view().await;
@@ -221,7 +222,8 @@ fn plan_json(view: &ClusterView, plan: &Plan, dry_run: bool) -> Value {
     let decided = view.known_decided(plan.base, plan.group).unwrap_or(Slot(0));
     let text = format!(
         "all writes acknowledged after slot {decided} (the last decided slot on node {}) that no survivor has on \
-         disk; all of the group's data if a fenced node still serves the group elsewhere",
+         disk; all of the group's data if a fenced node still serves the group elsewhere; the atomicity of \
+         transactions with keys in this group, which can be left partly applied",
         plan.base
     );
     json!({

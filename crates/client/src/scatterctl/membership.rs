@@ -155,7 +155,8 @@ pub(crate) async fn run_node_operation(
 /// Runs an unsafe recovery, after showing the possible data loss and asking for confirmation.
 pub(crate) async fn recover(remote: &Remote, output: &Output, arguments: Recover) -> Result<(), Failure> {
     if !arguments.is_unsafe && !arguments.dry_run {
-        let text = "a recovery may lose acknowledged writes: pass --unsafe, or --dry-run to see what may be lost";
+        let text = "a recovery may lose acknowledged writes, and leave transactions with keys in the lost group \
+                    partly applied: pass --unsafe, or --dry-run to see what may be lost";
         return Err(Failure::new(Exit::Usage, text));
     }
     let survivors = (!arguments.survivor.is_empty()).then_some(&arguments.survivor);
