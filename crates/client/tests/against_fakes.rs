@@ -2,6 +2,8 @@
 //! addresses.
 
 mod fake;
+#[path = "against_fakes/txn.rs"]
+mod txn;
 
 use fake::{Cluster, Fault, GROUP, InProcessNode, TIMES};
 use futures::StreamExt as _;

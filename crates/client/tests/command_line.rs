@@ -2,6 +2,8 @@
 
 #[path = "command_line/bulk.rs"]
 mod bulk;
+#[path = "command_line/txn.rs"]
+mod txn;
 
 use axum::Router;
 use axum::body::{Body, Bytes};
@@ -10,6 +12,7 @@ use axum::response::Response;
 use parking_lot::Mutex;
 use std::process::{Output, Stdio};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
 use tokio::process::Command;
@@ -29,13 +32,15 @@ struct Server {
     url: String,
     seen: Arc<Mutex<Vec<RecordedRequest>>>,
     answers: Arc<Mutex<Vec<Answer>>>,
+    /// While false, the server rejects `/v1/txn` like an older gateway, without using a scripted response.
+    has_transactions: Arc<AtomicBool>,
 }
 
 impl Server {
     async fn start() -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let url = format!("http://{}", listener.local_addr().expect("bound"));
-        let server = Self { url, seen: Arc::default(), answers: Arc::default() };
+        let server = Self { url, seen: Arc::default(), answers: Arc::default(), has_transactions: Arc::default() };
         let router = Router::new().fallback(answer).with_state(server.clone());
         tokio::spawn(async move { axum::serve(listener, router).await });
         server
@@ -96,6 +101,11 @@ async fn answer(State(server): State<Server>, request: axum::extract::Request) -
     let path = head.uri.path_and_query().map(ToString::to_string).unwrap_or_default();
     server.seen.lock().push((head.method.to_string(), path, headers.collect(), body));
     let mut answers = server.answers.lock();
+    if head.uri.path() == "/v1/txn" && !server.has_transactions.load(Ordering::Relaxed) {
+        let headers = vec![("content-type", "application/problem+json".into())];
+        answers
+            .insert(0, Answer { status: 404, headers, body: r#"{"type":"urn:scatter:problem:unknown-path"}"#.into() });
+    }
     let none = Answer { status: 500, headers: Vec::new(), body: Bytes::new() };
     let answer = if answers.is_empty() { none } else { answers.remove(0) };
     let mut response = Response::new(Body::from(answer.body));

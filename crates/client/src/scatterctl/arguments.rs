@@ -10,6 +10,14 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Duration;
 
+const TXN_EXAMPLE: &str = r#"Example file:
+  {"if":   [{"key": "accounts/ada", "at_least": 30}],
+   "then": [{"op": "add", "key": "accounts/ada", "by": -30},
+            {"op": "put", "key": "paid/7", "value": "30"}],
+   "else": [{"op": "get", "key": "accounts/ada"}]}
+
+A false condition exits with 4 if the transaction has no "else"."#;
+
 /// Reads and writes keys, and inspects and administers a Scatter cluster.
 #[derive(Parser, Debug)]
 #[command(name = "scatterctl", version, after_help = EXIT_CODES, max_term_width = 100)]
@@ -32,6 +40,11 @@ pub(crate) enum Command {
     Get(Get),
     /// Deletes a key, or all keys that start with --prefix
     Delete(Delete),
+    /// Adds to a counter and prints its new value
+    Add(Add),
+    /// Runs a transaction from a JSON file
+    #[command(after_help = TXN_EXAMPLE)]
+    Txn(Txn),
     /// Lists keys
     Scan(Scan),
     /// Exports keys and values as JSON lines
@@ -134,6 +147,30 @@ pub(crate) struct Get {
     pub(crate) trace: bool,
 }
 
+#[derive(Args, Debug)]
+pub(crate) struct Add {
+    /// The key of the counter; an absent key counts as 0
+    pub(crate) key: OsString,
+    /// The integer to add, which may be negative
+    #[arg(value_name = "N", default_value_t = 1, allow_negative_numbers = true)]
+    pub(crate) by: i64,
+    /// Time to live if the key is created, such as 30s, 2h30m or 1d
+    #[arg(long, value_name = "TIME", value_parser = time_to_live)]
+    pub(crate) ttl: Option<Duration>,
+    /// Makes the command safe to repeat with the same idempotency key [default: random]
+    #[arg(long, value_name = "TEXT")]
+    pub(crate) idempotency_key: Option<String>,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct Txn {
+    /// File with one JSON object of "if", "then" and "else"; - is standard input
+    pub(crate) file: PathBuf,
+    /// Makes the command safe to repeat with the same idempotency key [default: random]
+    #[arg(long, value_name = "TEXT")]
+    pub(crate) idempotency_key: Option<String>,
+}
+
 /// The consistency options of a read.
 #[derive(Args, Clone, Copy, Debug)]
 pub(crate) struct Freshness {
@@ -231,7 +268,7 @@ pub(crate) enum Consistency {
 pub(crate) struct Delete {
     /// The key to delete
     pub(crate) key: Option<OsString>,
-    /// Deletes all keys with this prefix one by one, after showing their number and asking for confirmation
+    /// Deletes all keys with this prefix (not atomically), after showing their number and asking for confirmation
     #[arg(long, conflicts_with_all = ["if_version", "idempotency_key"])]
     pub(crate) prefix: Option<OsString>,
     /// Skips the confirmation prompt
@@ -457,7 +494,7 @@ pub(crate) struct Recover {
     /// A surviving node; repeat for every survivor [default: all reachable voters]
     #[arg(long)]
     pub(crate) survivor: Vec<String>,
-    /// Confirms that acknowledged writes may be lost
+    /// Confirms that acknowledged writes may be lost, and that transactions may be left partly applied
     #[arg(long = "unsafe")]
     pub(crate) is_unsafe: bool,
     /// Only shows what would be done, and what may be lost

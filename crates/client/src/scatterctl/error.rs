@@ -1,5 +1,8 @@
 //! The exit codes and the error type of all commands.
 
+use crate::response::Problem;
+use reqwest::StatusCode;
+
 pub(crate) const EXIT_CODES: &str = "\
 Exit codes:
   0  success
@@ -9,7 +12,7 @@ Exit codes:
   4  a condition does not hold; nothing changed
   5  the outcome is unknown: the write or admin operation may have been applied, or may be later
   6  the cluster is unavailable; nothing changed, and a retry may succeed
-  7  the admin operation conflicts with the group's current state; nothing changed
+  7  the operation conflicts with the group's state or the key's value; nothing changed
   8  authentication or authorization failed; nothing changed";
 
 /// The exit code of a failed command.
@@ -28,7 +31,7 @@ pub(crate) enum Exit {
     Unknown = 5,
     /// The cluster could not serve the request in time. Nothing changed, and a retry may succeed.
     Unavailable = 6,
-    /// The admin operation conflicts with the group's current state; nothing changed.
+    /// The operation conflicts with the group's state or the key's value; nothing changed.
     Conflict = 7,
     /// Authentication or authorization failed; nothing changed.
     Denied = 8,
@@ -39,11 +42,21 @@ pub(crate) enum Exit {
 pub(crate) struct Failure {
     pub(crate) exit: Exit,
     pub(crate) text: String,
+    /// The status of the response that caused the failure, which may come from a proxy.
+    pub(crate) status: Option<StatusCode>,
+    /// The body of that response, if it comes from Scatter.
+    pub(crate) problem: Option<Problem>,
 }
 
 impl Failure {
     pub(crate) fn new(exit: Exit, text: impl Into<String>) -> Self {
-        Self { exit, text: text.into() }
+        Self { exit, text: text.into(), status: None, problem: None }
+    }
+
+    /// For a failed transaction: returns true if the gateway or a node is too old for transactions.
+    pub(crate) fn lacks_transactions(&self) -> bool {
+        matches!(self.status, Some(StatusCode::NOT_FOUND | StatusCode::METHOD_NOT_ALLOWED))
+            || self.problem.as_ref().is_some_and(Problem::is_upgrade_incomplete)
     }
 }
 

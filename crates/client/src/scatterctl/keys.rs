@@ -10,6 +10,7 @@ mod import;
 mod lines;
 mod pacer;
 mod scan;
+mod writer;
 
 pub(crate) use delete::delete_all;
 pub(crate) use export::export;
@@ -35,7 +36,7 @@ const MAX_CONCURRENT_WRITES: usize = 64;
 
 /// A key with its value and metadata, in the JSON format of scans and exports.
 #[derive(Serialize, Deserialize, Default, Debug)]
-struct Row {
+pub(crate) struct Row {
     #[serde(skip_serializing_if = "Option::is_none")]
     key: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -51,11 +52,11 @@ struct Row {
 }
 
 impl Row {
-    fn key(&self) -> Result<Vec<u8>, String> {
+    pub(crate) fn key(&self) -> Result<Vec<u8>, String> {
         bytes_of("key", &self.key, &self.key_base64)
     }
 
-    fn value(&self) -> Result<Vec<u8>, String> {
+    pub(crate) fn value(&self) -> Result<Vec<u8>, String> {
         bytes_of("value", &self.value, &self.value_base64)
     }
 
@@ -131,7 +132,7 @@ fn progress(action: &'static str, keys: Option<u64>) -> ProgressBar {
 }
 
 /// Formats bytes on one line, escaping unprintable characters and invalid UTF-8.
-fn printable(bytes: &[u8]) -> String {
+pub(crate) fn printable(bytes: &[u8]) -> String {
     let mut text = String::new();
     for chunk in bytes.utf8_chunks() {
         for character in chunk.valid().chars() {

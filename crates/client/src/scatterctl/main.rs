@@ -27,6 +27,7 @@ mod ring;
 mod security;
 mod server;
 mod trace;
+mod txn;
 
 use arguments::{Arguments, Command};
 use clap::{CommandFactory as _, Parser as _};
@@ -78,6 +79,8 @@ async fn run(arguments: Arguments) -> Result<(), Failure> {
         Command::Put(put) => data::put(&connections.gateway()?, &output, put).await,
         Command::Get(get) => data::get(&connections.gateway()?, &output, get).await,
         Command::Delete(delete) => data::delete(&connections.gateway()?, &output, delete).await,
+        Command::Add(add) => txn::add(&connections.gateway()?, &output, add).await,
+        Command::Txn(txn) => txn::txn(&connections.gateway()?, &output, txn).await,
         Command::Scan(scan) => keys::scan(&connections.gateway()?, &output, scan).await,
         Command::Export(export) => keys::export(&connections.gateway()?, &output, export).await,
         Command::Import(import) => keys::import(&connections.gateway()?, &output, import).await,

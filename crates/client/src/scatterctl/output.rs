@@ -98,7 +98,8 @@ pub(crate) fn table(head: &[&str], rows: &[Vec<String>]) -> String {
     let width = |column: usize| {
         lines().filter_map(|row| row.get(column)).map(|cell: &String| cell.chars().count()).max().unwrap_or(0)
     };
-    let widths: Vec<usize> = (0..head.len()).map(width).collect();
+    // The last column is not padded. It can hold a value that is longer than the maximum width of `format!`.
+    let widths: Vec<usize> = (0..head.len().saturating_sub(1)).map(width).chain([0]).collect();
     let mut text = String::new();
     for row in lines() {
         let mut line = String::new();

@@ -5,8 +5,9 @@ use crate::credentials::ServerCredentials;
 use crate::error::{Exit, Failure};
 use crate::response::{self, HttpResponse, Problem};
 use crate::server::{Effect, Server};
+use bytes::Bytes;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
-use reqwest::header::{ACCEPT_ENCODING, AUTHORIZATION, HeaderMap, HeaderValue};
+use reqwest::header::{ACCEPT_ENCODING, AUTHORIZATION, CONTENT_TYPE, HeaderMap, HeaderValue};
 use reqwest::redirect::Policy;
 use reqwest::{Client, Method, RequestBuilder, Response, StatusCode};
 use scatter_client::Key;
@@ -21,6 +22,8 @@ const PATH: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'~')
 /// The time that `scatterctl` waits beyond the server's timeout, so that the server times out first and can report the
 /// outcome of a write.
 const TIMEOUT_MARGIN: Duration = Duration::from_secs(2);
+
+const TXN_PATH: &str = "/v1/txn";
 
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
 const ADMIN_TIMEOUT: Duration = Duration::from_secs(90);
@@ -94,9 +97,18 @@ impl Remote {
 
     /// Builds a request for `/v1/kv` followed by `rest`.
     pub(crate) fn data_at(&self, method: Method, rest: &str) -> RequestBuilder {
+        self.data_request(method, &format!("/v1/kv{rest}"))
+    }
+
+    /// Builds the request for a transaction in JSON.
+    pub(crate) fn txn(&self, body: Bytes) -> RequestBuilder {
+        self.data_request(Method::POST, TXN_PATH).header(CONTENT_TYPE, "application/json").body(body)
+    }
+
+    fn data_request(&self, method: Method, path: &str) -> RequestBuilder {
         let timeout = self.timeout.unwrap_or(DEFAULT_TIMEOUT);
         let request =
-            self.http.request(method, format!("{}/v1/kv{rest}", self.address.base)).timeout(timeout + TIMEOUT_MARGIN);
+            self.http.request(method, format!("{}{path}", self.address.base)).timeout(timeout + TIMEOUT_MARGIN);
         request.header("Request-Timeout", format!("{}ms", timeout.as_millis()))
     }
 
@@ -127,11 +139,9 @@ impl Remote {
     pub(crate) async fn finish(&self, response: Response, effect: Effect) -> Result<HttpResponse, Failure> {
         let (status, headers) = (response.status(), response.headers().clone());
         let is_page = response.url().path().ends_with("/v1/kv") && response::is_page(status, &headers);
-        let format_of = if response.url().path().ends_with("/v1/auth") && !is_key(response.url()) {
-            Server::Admin
-        } else {
-            self.server
-        };
+        let is_route = |path| response.url().path().ends_with(path) && !is_key(response.url());
+        let is_txn = is_route(TXN_PATH);
+        let format_of = if is_txn || is_route("/v1/auth") { Server::Admin } else { self.server };
         if !is_page && !response::is_from_scatter(format_of, status, &headers) {
             return Err(self.foreign(status, &headers, effect));
         }
@@ -144,11 +154,17 @@ impl Remote {
             return Ok(HttpResponse { status, headers, body });
         }
         let Some(problem) = Problem::read(&body) else { return Err(self.foreign(status, &headers, effect)) };
-        if problem.is_unknown_path() {
-            let text = format!("{} is not the {}: {}", self.address.shown, self.server.name(), problem.detail);
-            return Err(Failure::new(Exit::Error, format!("{text}; {}", self.server.hint())));
-        }
-        Err(problem.failure(status, effect))
+        let failure = if problem.is_unknown_path() {
+            let too_old = if is_txn { "runs a release without transactions, or " } else { "" };
+            let text = format!("{} {too_old}is not the {}: {}", self.address.shown, self.server.name(), problem.detail);
+            Failure::new(Exit::Error, format!("{text}; {}", self.server.hint()))
+        } else if is_txn && status == StatusCode::CONFLICT && problem.retryable {
+            // Other transactions kept a key locked. Unlike a failed addition, this is temporary.
+            Failure { exit: Exit::Unavailable, ..problem.failure(status, effect) }
+        } else {
+            problem.failure(status, effect)
+        };
+        Err(Failure { status: Some(status), problem: Some(problem), ..failure })
     }
 
     /// Returns the error for a response that is not from Scatter.
@@ -157,7 +173,9 @@ impl Remote {
         let text =
             format!("{} responds but is not a Scatter {name}: {description}; {}", self.address.shown, self.hint());
         let exit = response::foreign_exit(status, effect);
-        if exit == Exit::Unknown { self.no_response_error(text, effect, exit) } else { Failure::new(exit, text) }
+        let failure =
+            if exit == Exit::Unknown { self.no_response_error(text, effect, exit) } else { Failure::new(exit, text) };
+        Failure { status: Some(status), ..failure }
     }
 
     /// Returns the error for a request that got no response.

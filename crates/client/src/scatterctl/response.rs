@@ -32,7 +32,7 @@ pub(crate) struct HttpResponse {
 }
 
 /// The fields that `scatterctl` reads from an error body (`application/problem+json`).
-#[derive(Deserialize, Default)]
+#[derive(Deserialize, Default, Debug)]
 #[serde(default)]
 pub(crate) struct Problem {
     #[serde(rename = "type")]
@@ -40,6 +40,9 @@ pub(crate) struct Problem {
     title: String,
     pub(crate) detail: String,
     outcome: Option<String>,
+    pub(crate) retryable: bool,
+    /// The index of a transaction's first false condition.
+    pub(crate) failed: Option<u64>,
 }
 
 /// Returns true if the status and headers match a response from this kind of Scatter server.
@@ -110,6 +113,11 @@ impl Problem {
     /// Scatter program, such as a gateway instead of the admin server.
     pub(crate) fn is_unknown_path(&self) -> bool {
         self.kind.strip_prefix(PROBLEM_TYPE_PREFIX) == Some(UNKNOWN_PATH)
+    }
+
+    /// Returns true if the request needs a feature that some nodes do not support yet.
+    pub(crate) fn is_upgrade_incomplete(&self) -> bool {
+        self.kind.strip_prefix(PROBLEM_TYPE_PREFIX) == Some("upgrade-incomplete")
     }
 
     pub(crate) fn failure(&self, status: StatusCode, effect: Effect) -> Failure {

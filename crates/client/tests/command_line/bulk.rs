@@ -20,23 +20,23 @@ fn mode(path: &Path) -> u32 {
 
 impl Server {
     /// Queues a scan page as a response. Each character of `keys` becomes one key in the page.
-    fn page(&self, keys: &str, cursor: Option<&str>) {
+    pub(super) fn page(&self, keys: &str, cursor: Option<&str>) {
         let rows: Vec<_> = keys.chars().map(row).collect();
         let body = format!(r#"{{"keys":[{}],"cursor":{}}}"#, rows.join(","), json!(cursor));
         self.next_raw(200, &[("scatter-group", "1"), ("content-type", "application/json")], body);
     }
 
-    fn reject(&self, status: u16, retry_after: &str, times: usize) {
+    pub(super) fn reject(&self, status: u16, retry_after: &str, times: usize) {
         let headers = [("content-type", "application/problem+json"), ("retry-after", retry_after)];
         (0..times).for_each(|_| self.next_raw(status, &headers, PROBLEM));
     }
 
-    fn accept(&self, writes: usize) {
+    pub(super) fn accept(&self, writes: usize) {
         (0..writes).for_each(|_| self.next(201, "\"1\"", ""));
     }
 
     /// Runs a command, checks its exit code and drops unused responses. Returns standard output and standard error.
-    async fn expect(&self, code: i32, line: &[&str], input: impl AsRef<[u8]>) -> (String, String) {
+    pub(super) async fn expect(&self, code: i32, line: &[&str], input: impl AsRef<[u8]>) -> (String, String) {
         let run = self.run(line, input.as_ref()).await;
         assert_eq!(run.status.code(), Some(code), "{line:?} < {:?}: {run:?}", text(input.as_ref()));
         self.answers.lock().clear();

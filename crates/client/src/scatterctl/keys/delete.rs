@@ -1,12 +1,11 @@
 //! `scatterctl delete --prefix`.
 
-use super::{MAX_CONCURRENT_WRITES, Pacer, Pages, Row, bulk_exit_code, invalid_row, key_count, printable, progress};
+use super::writer::{Write, Writer};
+use super::{Pacer, Pages, Row, bulk_exit_code, invalid_row, key_count, printable, progress};
 use crate::error::{Exit, Failure};
 use crate::output::{self, Output, confirm};
 use crate::remote::Remote;
-use crate::server::Effect;
-use futures::{StreamExt as _, TryStreamExt as _};
-use reqwest::Method;
+use scatter_client::Key;
 use serde_json::json;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
@@ -47,21 +46,17 @@ pub(crate) async fn delete_all(
 }
 
 async fn delete_listed(pacer: &Pacer<'_>, mut pages: Pages<'_>, keys: u64, deleted: &mut u64) -> Result<(), Failure> {
-    let bar = progress("deleting", Some(keys));
-    let delete = async |row: Row| {
-        let key = row.key().map_err(invalid_row)?;
-        match pacer.send(|| pacer.remote.data_of(Method::DELETE, &key), Effect::Write).await {
-            Ok(_) => Ok(1),
-            Err(failure) if failure.exit == Exit::NotFound => Ok(0),
-            Err(failure) => Err(failure),
-        }
+    let (writer, bar) = (Writer::new(pacer, false), progress("deleting", Some(keys)));
+    let delete = |row: &Row| {
+        Ok(Write { key: Key::new(row.key()?).map_err(|error| error.to_string())?, value: None, ttl_ms: None })
     };
     while let Some(rows) = pages.next(u64::MAX).await? {
-        let mut deletes = futures::stream::iter(rows).map(&delete).buffer_unordered(MAX_CONCURRENT_WRITES);
-        while let Some(gone) = deletes.try_next().await? {
-            *deleted += gone;
+        let deletes = rows.iter().map(delete).collect::<Result<Vec<_>, String>>().map_err(invalid_row)?;
+        let on_done = |_, existed| {
+            *deleted += u64::from(existed);
             bar.inc(1);
-        }
+        };
+        writer.write_all(&deletes, on_done).await.map_err(|(_, failure)| failure)?;
     }
     Ok(())
 }

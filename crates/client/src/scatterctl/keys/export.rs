@@ -87,7 +87,7 @@ async fn into_file(mut pages: Pages<'_>, file: &Path, work: String, resumes: boo
         }
         out.append(&if checkpoint.has_marks { framing::ending(checkpoint.keys) } else { framing::LINE_END.to_vec() })
     };
-    copy().await.map_err(|Failure { exit, text }| Failure::new(exit, format!("{text}; continue with --resume")))?;
+    copy().await.map_err(|Failure { exit, text, .. }| Failure::new(exit, format!("{text}; continue with --resume")))?;
     out.publish(&target)?;
     std::fs::remove_file(&checkpoint_path).map_err(io_error("remove", &checkpoint_path))?;
     Ok(checkpoint.keys)

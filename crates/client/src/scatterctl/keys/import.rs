@@ -1,17 +1,14 @@
-//! `scatterctl import`: sends one put per line. Puts run concurrently, but puts to the same key keep their order.
+//! `scatterctl import`: writes one key per line. Puts run concurrently, but puts to the same key keep their order.
 
 use super::checkpoint::{Checkpoint, io_error, with_suffix};
 use super::lines::{Lines, Put};
-use super::{MAX_CONCURRENT_WRITES, Pacer, bulk_exit_code, key_count, printable, progress};
+use super::writer::{Write, Writer};
+use super::{Pacer, bulk_exit_code, key_count, printable, progress};
 use crate::arguments::Import;
 use crate::error::{Exit, Failure};
 use crate::output::{self, Output};
 use crate::remote::Remote;
-use crate::server::Effect;
-use futures::StreamExt as _;
 use indicatif::ProgressBar;
-use reqwest::Method;
-use reqwest::header::{CONTENT_TYPE, IF_NONE_MATCH};
 use serde_json::json;
 use std::collections::HashSet;
 use std::io::IsTerminal as _;
@@ -20,14 +17,15 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 /// The maximum number of keys, and the approximate maximum number of bytes, between two checkpoints.
-const BATCH_KEYS: usize = 2_048;
-const BATCH_BYTES: u64 = 32 << 20;
-/// The interval between checkpoints within a slow batch.
+const CHUNK_KEYS: usize = 2_048;
+const CHUNK_BYTES: u64 = 32 << 20;
+/// The interval between checkpoints within a slow chunk.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(crate) async fn import(remote: &Remote, output: &Output, import: Import) -> Result<(), Failure> {
     let (pacer, allows_incomplete) = (&Pacer::new(remote), import.allow_incomplete);
-    let mut importer = Importer { pacer, creates: import.create, done: Checkpoint::default(), checkpoint_path: None };
+    let writer = &Writer::new(pacer, import.create);
+    let mut importer = Importer { writer, done: Checkpoint::default(), checkpoint_path: None };
     match import.file.as_deref().filter(|file| *file != Path::new("-")) {
         Some(path) if path.metadata().map_err(io_error("read", path))?.is_file() => {
             importer.file(path, import.resume, allows_incomplete).await?
@@ -52,8 +50,7 @@ pub(crate) async fn import(remote: &Remote, output: &Output, import: Import) -> 
 }
 
 struct Importer<'a> {
-    pacer: &'a Pacer<'a>,
-    creates: bool,
+    writer: &'a Writer<'a>,
     done: Checkpoint,
     /// The path of the checkpoint, or `None` if the import cannot be resumed.
     checkpoint_path: Option<PathBuf>,
@@ -63,7 +60,7 @@ impl Importer<'_> {
     /// Validates every line of a file, and then imports the file with checkpoints.
     async fn file(&mut self, path: &Path, resumes: bool, allows_incomplete: bool) -> Result<(), Failure> {
         let (found, checkpoint_path) = (path.metadata().map_err(io_error("read", path))?, with_suffix(path, ".resume"));
-        let work = format!("import {} {}.{} {}", found.len(), found.mtime(), found.mtime_nsec(), self.creates);
+        let work = format!("import {} {}.{} {}", found.len(), found.mtime(), found.mtime_nsec(), self.writer.creates);
         self.done = if resumes {
             Checkpoint::read(&checkpoint_path, &work)?
         } else {
@@ -103,7 +100,7 @@ impl Importer<'_> {
     }
 
     async fn all(&mut self, lines: Lines, bar: ProgressBar) -> Result<(), Failure> {
-        self.in_batches(lines, &bar).await.map_err(|Failure { exit, text }| {
+        self.in_chunks(lines, &bar).await.map_err(|Failure { exit, text, .. }| {
             let next = if self.checkpoint_path.is_some() { "; continue with --resume and the same file" } else { "" };
             Failure::new(
                 bulk_exit_code(exit),
@@ -112,61 +109,46 @@ impl Importer<'_> {
         })
     }
 
-    async fn in_batches(&mut self, mut lines: Lines, bar: &ProgressBar) -> Result<(), Failure> {
-        let (mut batch, mut keys) = (Vec::new(), HashSet::new());
+    async fn in_chunks(&mut self, mut lines: Lines, bar: &ProgressBar) -> Result<(), Failure> {
+        let (mut chunk, mut keys) = (Vec::new(), HashSet::new());
         loop {
             let next = lines.next();
             let fits = |put: &Put| {
-                batch.len() < BATCH_KEYS && put.end - self.done.offset < BATCH_BYTES && !keys.contains(&put.key)
+                chunk.len() < CHUNK_KEYS && put.end - self.done.offset < CHUNK_BYTES && !keys.contains(&put.key)
             };
             if !matches!(&next, Ok(Some(put)) if fits(put)) {
-                self.write(std::mem::take(&mut batch), bar).await?;
+                self.write(std::mem::take(&mut chunk), bar).await?;
                 keys.clear();
             }
             let Some(put) = next? else { return Ok(()) };
             keys.insert(put.key.clone());
-            batch.push(put);
+            chunk.push(put);
         }
     }
 
-    async fn write(&mut self, batch: Vec<Put>, bar: &ProgressBar) -> Result<(), Failure> {
-        let (pacer, creates) = (self.pacer, self.creates);
-        let send = async |(index, put)| (index, Self::put(pacer, put, creates).await);
-        let mut puts =
-            futures::stream::iter(batch.iter().enumerate()).map(&send).buffer_unordered(MAX_CONCURRENT_WRITES);
+    async fn write(&mut self, chunk: Vec<Put>, bar: &ProgressBar) -> Result<(), Failure> {
+        let write = |put: &Put| Write { key: put.key.clone(), value: Some(put.value.clone()), ttl_ms: put.ttl_ms };
+        let (writer, writes) = (self.writer, chunk.iter().map(write).collect::<Vec<_>>());
         // Writes finish in any order. The checkpoint advances only up to the first unfinished write.
-        let (mut existed, mut next, mut saved_at) = (vec![None; batch.len()], 0, Instant::now());
-        while let Some((index, result)) = puts.next().await {
-            existed[index] = Some(result.inspect_err(|_| self.save_checkpoint())?);
+        let (mut existed, mut next, mut saved_at) = (vec![None; chunk.len()], 0, Instant::now());
+        let on_done = |index: usize, is_written: bool| {
+            existed[index] = Some(!is_written);
             bar.inc(1);
             while let Some(Some(existed)) = existed.get(next) {
                 self.done.keys += 1;
                 self.done.existing += u64::from(*existed);
-                self.done.offset = batch[next].end;
+                self.done.offset = chunk[next].end;
                 next += 1;
             }
-            if next == batch.len() || saved_at.elapsed() >= CHECKPOINT_INTERVAL {
+            if next == chunk.len() || saved_at.elapsed() >= CHECKPOINT_INTERVAL {
                 self.save_checkpoint();
                 saved_at = Instant::now();
             }
-        }
-        Ok(())
-    }
-
-    /// Writes one key. Returns true if the key was skipped because it already existed.
-    async fn put(pacer: &Pacer<'_>, put: &Put, creates: bool) -> Result<bool, Failure> {
-        let request = || {
-            let request = pacer.remote.data_of(Method::PUT, put.key.bytes());
-            let request = request.query(put.ttl_ms.map(|ttl_ms| ("ttl", format!("{ttl_ms}ms"))).as_slice());
-            let request = if creates { request.header(IF_NONE_MATCH, "*") } else { request };
-            request.header(CONTENT_TYPE, "application/octet-stream").body(put.value.clone())
         };
-        match pacer.send(request, Effect::Write).await {
-            Ok(_) => Ok(false),
-            Err(failure) if failure.exit == Exit::ConditionFailed => Ok(true),
-            Err(Failure { exit, text }) => {
-                Err(Failure::new(exit, format!("line {}, key {}: {text}", put.line, printable(put.key.bytes()))))
-            }
-        }
+        writer.write_all(&writes, on_done).await.map_err(|(index, Failure { exit, text, .. })| {
+            self.save_checkpoint();
+            let Put { line, key, .. } = &chunk[index];
+            Failure::new(exit, format!("line {line}, key {}: {text}", printable(key.bytes())))
+        })
     }
 }

@@ -61,6 +61,11 @@ impl<'a> Pacer<'a> {
             let server_delay =
                 head.and_then(|head| retry_after(header(head.headers(), &RETRY_AFTER)?, SystemTime::now()));
             let failure = match async { self.remote.finish(response?, effect).await }.await {
+                // The caller replaces such a batch with single writes.
+                Err(failure) if failure.lacks_transactions() && failure.exit == Exit::Unavailable => {
+                    return Err(failure);
+                }
+                Err(failure) if failure.status == Some(StatusCode::CONFLICT) => return Err(failure),
                 Err(failure) if is_throttled || failure.exit == Exit::Unavailable => failure,
                 result => {
                     self.on_served();

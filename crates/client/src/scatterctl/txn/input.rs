@@ -1,0 +1,57 @@
+//! Reads the JSON document of `scatterctl txn`.
+
+use crate::error::{Exit, Failure};
+use crate::output;
+use serde_json::Value;
+use std::fs::File;
+use std::io::{self, IsTerminal as _, Read as _};
+use std::path::Path;
+
+/// The maximum size of the input. It is enough for the largest transaction with every byte escaped.
+const MAX_INPUT_BYTES: u64 = 32 << 20;
+
+const EXPECTED: &str = r#"expected one JSON object, such as {"then":[{"op":"put","key":"a","value":"1"}]}"#;
+
+/// Reads a file, or standard input for `-`. Returns the document as text and in parsed form.
+pub(super) fn read(path: &Path) -> Result<(String, Value), Failure> {
+    let mut bytes = Vec::new();
+    let (name, read) = if path == Path::new("-") {
+        if io::stdin().is_terminal() {
+            output::print_stderr("reading the transaction from the terminal; end with Ctrl-D");
+        }
+        ("standard input".into(), io::stdin().take(MAX_INPUT_BYTES + 1).read_to_end(&mut bytes))
+    } else {
+        (
+            path.to_string_lossy(),
+            File::open(path).and_then(|file| file.take(MAX_INPUT_BYTES + 1).read_to_end(&mut bytes)),
+        )
+    };
+    read.map_err(|error| Failure::new(Exit::Error, format!("cannot read {name}: {error}")))?;
+    parse(bytes).map_err(|why| Failure::new(Exit::Usage, format!("{name}: {why}")))
+}
+
+fn parse(bytes: Vec<u8>) -> Result<(String, Value), String> {
+    if bytes.len() as u64 > MAX_INPUT_BYTES {
+        return Err(format!("the input exceeds {MAX_INPUT_BYTES} bytes"));
+    }
+    let text = decode(bytes).filter(|text| !text.contains('\0'));
+    let text = text.ok_or("the input is not UTF-8 text; save it as UTF-8, and put binary values in `value_base64`")?;
+    let text = text.trim_start_matches('\u{feff}');
+    match serde_json::from_str(text) {
+        Ok(document @ Value::Object(_)) => Ok((text.to_owned(), document)),
+        Ok(_) => Err(EXPECTED.into()),
+        Err(_) if text.trim().is_empty() => Err(format!("the input is empty; {EXPECTED}")),
+        Err(error) => Err(format!("{error}; {EXPECTED}")),
+    }
+}
+
+/// Decodes UTF-8, or UTF-16 as Windows programs write it.
+fn decode(bytes: Vec<u8>) -> Option<String> {
+    let unit = match bytes[..] {
+        [0xff, 0xfe, ..] | [_, 0, ..] => u16::from_le_bytes,
+        [0xfe, 0xff, ..] | [0, _, ..] => u16::from_be_bytes,
+        _ => return String::from_utf8(bytes).ok(),
+    };
+    let (pairs, []) = bytes.as_chunks() else { return None };
+    char::decode_utf16(pairs.iter().copied().map(unit)).map(Result::ok).collect()
+}
