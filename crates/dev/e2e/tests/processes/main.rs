@@ -33,6 +33,7 @@ mod shutdown;
 mod startup;
 mod tracing;
 mod tutorial;
+mod txn_client;
 mod volumes;
 mod waiting;
 mod wiped_disk;

@@ -70,7 +70,7 @@ fn wait_until_held(node: SocketAddr, keys: &[String]) {
     wait::until_true("the node has applied all writes", || local_page(node, "any").is_some_and(|held| held == keys));
 }
 
-fn split_at(operator: Operator, key: &str) {
+pub(crate) fn split_at(operator: Operator, key: &str) {
     let count = operator.settled().len();
     let owner = http::get(operator.admin, &format!("/v1/lookup?key={key}")).expect("a reply").json();
     operator.run_operation(owner["group"].as_str().expect("an owner"), "split", &json!({ "key": key }).to_string());
@@ -187,7 +187,7 @@ fn stalled_or_disconnected_client_releases_scan_permit() {
     }
 }
 
-fn scatterctl(gateway: SocketAddr, dir: &Path, line: &[&str]) -> Output {
+pub(crate) fn scatterctl(gateway: SocketAddr, dir: &Path, line: &[&str]) -> Output {
     let mut command = Command::new(programs::path("scatterctl"));
     command
         .current_dir(dir)
@@ -198,7 +198,7 @@ fn scatterctl(gateway: SocketAddr, dir: &Path, line: &[&str]) -> Output {
 }
 
 /// Asserts the exit code. Returns standard output if the code is 0, and standard error otherwise.
-fn expect_exit(run: Output, code: i32) -> String {
+pub(crate) fn expect_exit(run: Output, code: i32) -> String {
     assert_eq!(run.status.code(), Some(code), "{run:?}");
     String::from_utf8(if code == 0 { run.stdout } else { run.stderr }).expect("UTF-8")
 }
