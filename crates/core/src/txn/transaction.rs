@@ -139,6 +139,7 @@ codec_struct!(Transaction { conditions, then, otherwise });
 
 /// The reason why a transaction cannot run.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum InvalidTransaction {
     /// The transaction names no key.
     #[error("a transaction needs at least one condition or operation")]

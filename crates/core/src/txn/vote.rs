@@ -67,6 +67,7 @@ impl OpResult {
 
 /// The reason why an operation cannot run.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum OpErrorKind {
     /// An add found a value that is not an integer.
     #[error("the value is not a signed 64-bit integer in decimal text")]
