@@ -1,9 +1,11 @@
 //! The interface between the HTTP data API and the store.
 
+use bytes::Bytes;
 use scatter_auth::Authorized;
 use scatter_core::command::{Found, Idempotency, Operation, Outcome};
 use scatter_core::ring::Key;
 use scatter_core::scan::{Rows, Scan};
+use scatter_core::txn::{Transaction, TxnResult};
 use scatter_core::types::{ConfigurationVersion, GroupId, RangeVersion, Version};
 use scatter_service::WriteOutcome;
 use std::borrow::Cow;
@@ -27,6 +29,9 @@ pub trait Backend: Clone + Send + Sync + 'static {
     /// used to deduplicate the write is too old or too new, it retries with a new revision. After `NotOwner`, it
     /// retries at another group. If the backend returns one of these outcomes, the API reports an internal error.
     fn write(&self, request: Authorized<WriteRequest>) -> impl Future<Output = Result<WriteReply, Failure>> + Send;
+
+    /// Runs one transaction exactly once.
+    fn transact(&self, request: Authorized<TxnRequest>) -> impl Future<Output = Result<TxnResult, Failure>> + Send;
 
     /// Reads the first page of a scan.
     fn scan(&self, request: Authorized<ScanRequest>) -> impl Future<Output = Result<ScanReply, Failure>> + Send;
@@ -195,6 +200,17 @@ pub struct WriteReply {
     pub epoch: Epoch,
 }
 
+/// A request to run a transaction.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct TxnRequest {
+    /// A valid transaction.
+    pub transaction: Transaction,
+    /// The client's `Idempotency-Key`.
+    pub idempotency_key: Option<Bytes>,
+    /// The deadline for the reply.
+    pub deadline: Instant,
+}
+
 /// The reason a request failed.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Reason {
@@ -204,10 +220,14 @@ pub enum Reason {
     Forbidden,
     /// The request conflicts with another operation (409).
     Conflict,
+    /// An add found a value that is not an integer, or its sum is out of range (409).
+    AddFailed,
     /// The request exceeds a size limit (413). The failure's `detail` text names the limit.
     TooLarge,
     /// Another node owns the key, and forwarding is disabled (421).
     Misdirected,
+    /// A transaction's idempotency key was used for another transaction (422).
+    IdempotencyMismatch,
     /// The client has exceeded a quota (429).
     Quota,
     /// An internal error (500).
@@ -221,6 +241,8 @@ pub enum Reason {
     StorageFull,
     /// The program is shutting down (503).
     Draining,
+    /// Not all nodes support the request yet (503).
+    UpgradeIncomplete,
     /// The deadline passed (504).
     Deadline,
 }

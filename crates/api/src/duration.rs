@@ -18,6 +18,9 @@ const MAX_DAYS: u64 = 36_500;
 
 const DAY_MS: u64 = 86_400_000;
 
+/// The maximum duration in milliseconds.
+pub(crate) const MAX_MILLIS: u64 = MAX_DAYS * DAY_MS;
+
 /// Parses a duration of at least one millisecond.
 pub(crate) fn parse(text: &str) -> Result<Duration, DurationError> {
     let digits = text.bytes().take_while(u8::is_ascii_digit).count();
@@ -37,7 +40,7 @@ pub(crate) fn parse(text: &str) -> Result<Duration, DurationError> {
     let ms = number.parse::<u64>().ok().and_then(|number| number.checked_mul(unit_ms));
     match ms {
         Some(0) => Err(DurationError::Zero),
-        Some(ms) if ms <= MAX_DAYS * DAY_MS => Ok(Duration::from_millis(ms)),
+        Some(ms) if ms <= MAX_MILLIS => Ok(Duration::from_millis(ms)),
         _ => Err(DurationError::TooLong(MAX_DAYS)),
     }
 }

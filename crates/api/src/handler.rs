@@ -3,10 +3,11 @@
 use crate::backend::{Backend, Consistency, Failure, ReadReply, ReadRequest, Reason, WriteReply, WriteRequest};
 use crate::metrics::{ApiMetrics, RequestKind};
 use crate::outgoing::{Outgoing, reread_budget};
-use crate::reply::{self, Access};
+use crate::reply::{self, Access, not_applied};
 use crate::request::{self, Headers, Precondition, WriteKind};
 use crate::scan::Scans;
 use crate::settings::ApiSettings;
+use crate::txn::Transactions;
 use crate::wait::{LongPoll, LongPollLimits};
 use bytes::Bytes;
 use http::request::Parts;
@@ -30,8 +31,10 @@ const KEY_PREFIX: &str = "/v1/kv/";
 
 const SCAN_PATH: &str = "/v1/kv";
 
+const TXN_PATH: &str = "/v1/txn";
+
 /// The methods that single-key routes allow.
-const METHODS: &str = "GET, HEAD, PUT, DELETE";
+const METHODS: &str = "GET, HEAD, PUT, DELETE, POST";
 
 /// The HTTP handler that serves the data API from a backend. It passes requests for all other paths to a
 /// [`CommonHandler`].
@@ -44,6 +47,7 @@ pub struct Api<B> {
     rereads: Budget,
     outgoing: Outgoing,
     scans: Scans<B>,
+    transactions: Transactions<B>,
     long_polls: LongPollLimits,
     metrics: ApiMetrics,
     common: CommonHandler,
@@ -70,6 +74,7 @@ impl<B: Backend> Api<B> {
         );
         Self {
             scans: Scans::new(backend.clone(), settings, http, replies.clone(), common.shutdown().clone()),
+            transactions: Transactions::new(backend.clone(), settings, http, bodies.clone(), replies.clone()),
             long_polls: LongPollLimits::new(settings, http, common.shutdown().clone()),
             backend,
             settings: settings.clone(),
@@ -94,6 +99,9 @@ impl<B: Backend> Api<B> {
             if request.uri().path() == SCAN_PATH {
                 return Box::pin(self.scan(request.into_parts().0, caller)).await;
             }
+            if request.uri().path() == TXN_PATH {
+                return Box::pin(self.transact(request, caller)).await;
+            }
             return Box::pin(self.common.respond(request, caller)).await;
         }
         let started = Instant::now();
@@ -104,7 +112,11 @@ impl<B: Backend> Api<B> {
             RequestKind::Get | RequestKind::Head => self.read(&head, &caller, started, &mut operation).await,
             RequestKind::Put => self.put(&head, &caller, body, started, &mut operation).await.map_err(not_applied),
             RequestKind::Delete => self.delete(&head, &caller, started).await.map_err(not_applied),
-            RequestKind::Other | RequestKind::Scan | RequestKind::Wait => Err(wrong_method(&head, &caller, METHODS)),
+            RequestKind::Add => {
+                let add = Box::pin(self.transactions.add(&head, key_and_query(&head), &caller, body, started));
+                add.await.map_err(not_applied)
+            }
+            _ => Err(wrong_method(&head, &caller, METHODS)),
         };
         let response = self.finish(operation, answer, started);
         if is_head { reply::without_body(response) } else { response }
@@ -114,9 +126,23 @@ impl<B: Backend> Api<B> {
         let started = Instant::now();
         let answer = match head.method {
             Method::GET => self.scans.respond(head.uri.query(), &head.headers, caller).await,
-            _ => Err(wrong_method(&head, &caller, "GET")),
+            Method::DELETE => {
+                let answer = Box::pin(self.scans.delete(&head, &caller, started)).await;
+                return self.finish(RequestKind::DeletePrefix, answer, started);
+            }
+            _ => Err(wrong_method(&head, &caller, "GET, DELETE")),
         };
         self.finish(RequestKind::Scan, answer, started)
+    }
+
+    async fn transact(&self, request: Request<impl HttpBody<Data = Bytes> + Unpin>, caller: Caller) -> Response<Body> {
+        let started = Instant::now();
+        let (head, body) = request.into_parts();
+        let answer = match head.method {
+            Method::POST => self.transactions.respond(&head, &caller, body, started, &self.metrics).await,
+            _ => Err(wrong_method(&head, &caller, "POST")),
+        };
+        self.finish(RequestKind::Txn, answer.map_err(not_applied), started)
     }
 
     /// Converts an error into a response, and records the request in the metrics.
@@ -366,11 +392,4 @@ fn write_response(answer: Result<WriteReply, Failure>, is_idempotent: bool) -> R
         Ok(answer) => Ok(reply::write(answer, is_idempotent)),
         Err(failure) => Err(reply::failure(failure, Access::Write { is_idempotent })),
     }
-}
-
-/// Sets the outcome of a failed write to `NotApplied`, unless the error already has an outcome. An error lacks an
-/// outcome only if the write never reached the backend.
-fn not_applied(mut problem: Problem) -> Problem {
-    problem.outcome.get_or_insert(WriteOutcome::NotApplied);
-    problem
 }

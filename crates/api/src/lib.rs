@@ -1,4 +1,4 @@
-//! The HTTP data API: `PUT`, `GET`, `HEAD` and `DELETE` on `/v1/kv/{key}`, and scans on `/v1/kv`.
+//! The HTTP data API: single keys on `/v1/kv/{key}`, scans and prefix deletes on `/v1/kv`, transactions on `/v1/txn`.
 //!
 //! [`Api`] handles a request in four steps:
 //!
@@ -20,11 +20,12 @@ mod request;
 mod scan;
 mod settings;
 pub mod testing;
+mod txn;
 mod wait;
 
 pub use backend::{
-    Backend, Consistency, Epoch, Failure, ReadPath, ReadReply, ReadRequest, Reason, ScanReply, ScanRequest, WriteReply,
-    WriteRequest,
+    Backend, Consistency, Epoch, Failure, ReadPath, ReadReply, ReadRequest, Reason, ScanReply, ScanRequest, TxnRequest,
+    WriteReply, WriteRequest,
 };
 pub use handler::Api;
 pub use metrics::ApiMetrics;

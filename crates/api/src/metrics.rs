@@ -19,10 +19,13 @@ pub(crate) enum RequestKind {
     Scan,
     /// A read or write with `?wait=`.
     Wait,
+    Txn,
+    Add,
+    DeletePrefix,
 }
 
 impl RequestKind {
-    const NAMES: [&str; 7] = ["get", "head", "put", "delete", "other", "scan", "wait"];
+    const NAMES: [&str; 10] = ["get", "head", "put", "delete", "other", "scan", "wait", "txn", "add", "delete_prefix"];
 }
 
 impl From<&Method> for RequestKind {
@@ -32,6 +35,7 @@ impl From<&Method> for RequestKind {
             Method::HEAD => Self::Head,
             Method::PUT => Self::Put,
             Method::DELETE => Self::Delete,
+            Method::POST => Self::Add,
             _ => Self::Other,
         }
     }

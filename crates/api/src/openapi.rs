@@ -3,6 +3,7 @@
 mod key;
 mod parts;
 mod scan;
+mod txn;
 
 pub use scan::scan_path;
 
@@ -17,16 +18,19 @@ pub fn openapi(program: &Program, more: &Value) -> Bytes {
     let mut paths = service_paths();
     paths.insert("/v1/kv".into(), scan_path());
     paths.insert("/v1/kv/{key}".into(), key::key_path());
-    document(program, paths, more)
+    paths.insert("/v1/txn".into(), txn::txn_path());
+    paths["/v1/kv"]["delete"] = txn::delete_prefix_operation();
+    paths["/v1/kv/{key}"]["post"] = txn::add_operation();
+    document(program, paths, more, &txn::schemas())
 }
 
 /// Returns the JSON document for a program without the data API. `more` maps additional paths to their path items.
 #[must_use]
 pub fn openapi_of_service(program: &Program, more: &Value) -> Bytes {
-    document(program, service_paths(), more)
+    document(program, service_paths(), more, &[])
 }
 
-fn document(program: &Program, mut paths: Map<String, Value>, more: &Value) -> Bytes {
+fn document(program: &Program, mut paths: Map<String, Value>, more: &Value, schemas: &[(&str, Value)]) -> Bytes {
     for (path, item) in more.as_object().into_iter().flatten() {
         paths.insert(path.clone(), item.clone());
     }
@@ -36,7 +40,7 @@ fn document(program: &Program, mut paths: Map<String, Value>, more: &Value) -> B
             add_auth_responses(operation, PUBLIC_PATHS.contains(&path.as_str()));
         }
     }
-    let document = json!({
+    let mut document = json!({
         "openapi": "3.1.0",
         "info": {
             "title": program.name,
@@ -56,6 +60,9 @@ fn document(program: &Program, mut paths: Map<String, Value>, more: &Value) -> B
         } },
         "security": [{}, { "token": [] }],
     });
+    for (name, schema) in schemas {
+        document["components"]["schemas"][name] = schema.clone();
+    }
     // Serializing a `Value` cannot fail.
     serde_json::to_vec(&document).unwrap_or_default().into()
 }
@@ -110,7 +117,9 @@ fn problem_schema() -> Value {
                 "description": "For writes. `not_applied`: the write had no effect. `unknown`: the write may have \
                     been applied, or may still be applied later.",
             },
-            "cursor": { "type": "string", "description": "For scans: the cursor to resume from." },
+            "cursor": { "type": "string", "description": "For scans and prefix deletes: the cursor to resume from." },
+            "deleted": { "type": "integer", "description": "For prefix deletes: the number of keys deleted so far." },
+            "failed": { "type": "integer", "description": "For transactions: the index of the first false condition." },
             "request_id": { "type": "string", "description": "The value of the X-Request-Id header." },
         },
     })

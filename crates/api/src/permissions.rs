@@ -1,11 +1,11 @@
 //! The permissions that data API requests require. Permissions are derived from the parsed request that the backend
 //! later executes, so the check and the execution cannot interpret a request differently.
 
-use crate::backend::{ReadRequest, ScanRequest, WriteRequest};
+use crate::backend::{ReadRequest, ScanRequest, TxnRequest, WriteRequest};
 use scatter_auth::{Permission, RequiresPermissions};
 use scatter_core::command::{Condition, Operation, Write};
 use scatter_core::ring::Key;
-use scatter_core::txn::{Action, Step, StepKind, Test};
+use scatter_core::txn::{Action, Step, StepKind, Test, Transaction};
 
 impl RequiresPermissions for ReadRequest {
     fn check_permissions<E>(&self, mut check: impl FnMut(Permission<'_>) -> Result<(), E>) -> Result<(), E> {
@@ -25,6 +25,14 @@ impl RequiresPermissions for ScanRequest {
     fn check_permissions<E>(&self, mut check: impl FnMut(Permission<'_>) -> Result<(), E>) -> Result<(), E> {
         let Self { scan, limit: _, keys_only: _, consistency: _, deadline: _ } = self;
         check(Permission::List(scan.bounds().into()))
+    }
+}
+
+impl RequiresPermissions for TxnRequest {
+    fn check_permissions<E>(&self, mut check: impl FnMut(Permission<'_>) -> Result<(), E>) -> Result<(), E> {
+        let Self { transaction: Transaction { conditions, then, otherwise }, idempotency_key: _, deadline: _ } = self;
+        conditions.iter().try_for_each(|(key, test)| check(test_permission(key, test)))?;
+        then.iter().chain(otherwise).try_for_each(|(key, action)| check_action_permissions(key, action, &mut check))
     }
 }
 

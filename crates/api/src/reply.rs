@@ -156,6 +156,9 @@ pub(crate) fn failure(failure: Failure, access: Access) -> Problem {
         Reason::Malformed => Kind::Malformed,
         Reason::Forbidden => Kind::Forbidden,
         Reason::Conflict => Kind::Conflict,
+        Reason::AddFailed => Kind::AddFailed,
+        Reason::IdempotencyMismatch => Kind::IdempotencyMismatch,
+        Reason::UpgradeIncomplete => Kind::UpgradeIncomplete,
         Reason::TooLarge => Kind::TooLarge,
         Reason::Misdirected => Kind::Misdirected,
         Reason::Quota => Kind::Quota,
@@ -178,6 +181,23 @@ pub(crate) fn failure(failure: Failure, access: Access) -> Problem {
         }
     }
     problem
+}
+
+/// Sets the outcome of a failed write to `NotApplied`, unless the error already has an outcome. An error lacks an
+/// outcome only if the write never reached the backend.
+pub(crate) fn not_applied(mut problem: Problem) -> Problem {
+    problem.outcome.get_or_insert(WriteOutcome::NotApplied);
+    problem
+}
+
+/// Builds a 200 response with a JSON body that must not be cached.
+pub(crate) fn json(body: Vec<u8>) -> Response<Body> {
+    let mut response = Response::new(Body::from(body));
+    let headers = response.headers_mut();
+    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
+    headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+    response
 }
 
 /// Turns a GET response into a HEAD response.
@@ -212,7 +232,7 @@ fn add_group_headers(headers: &mut HeaderMap, group: GroupId, epoch: Epoch) {
     headers.insert(EPOCH, epoch);
 }
 
-fn entity_tag(version: Version) -> HeaderValue {
+pub(crate) fn entity_tag(version: Version) -> HeaderValue {
     format_header(format_args!("\"{version}\""))
 }
 

@@ -140,8 +140,22 @@ pub(crate) fn parse_consistency(
 /// Parses the query of a PUT. Returns the time to live in milliseconds and the long poll duration.
 pub(crate) fn put_query(query: Option<&str>) -> Result<(Option<u64>, Option<Duration>), Problem> {
     let [ttl, wait] = parameters(query, ["ttl", "wait"])?;
-    let ttl = ttl.map(|text| parse_duration("query parameter", "ttl", &text)).transpose()?;
-    Ok((ttl.map(|ttl| u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX)), parse_wait(wait)?))
+    Ok((parse_ttl_ms(ttl)?, parse_wait(wait)?))
+}
+
+/// Parses the query of a POST to a key. Returns the amount to add and the time to live in milliseconds.
+pub(crate) fn add_query(query: Option<&str>) -> Result<(i64, Option<u64>), Problem> {
+    let [add, ttl] = parameters(query, ["add", "ttl"])?;
+    let add = add.ok_or_else(|| malformed("POST needs the query parameter `add`, such as add=1; PUT sets a value"))?;
+    let by = add.parse().map_err(|_| {
+        malformed(format!("the query parameter `add` = `{}` is not a signed 64-bit integer", truncate(&add)))
+    })?;
+    Ok((by, parse_ttl_ms(ttl)?))
+}
+
+fn parse_ttl_ms(text: Option<String>) -> Result<Option<u64>, Problem> {
+    let ttl = text.map(|text| parse_duration("query parameter", "ttl", &text)).transpose()?;
+    Ok(ttl.map(|ttl| u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX)))
 }
 
 /// Rejects any query parameter.
@@ -195,6 +209,18 @@ impl Headers {
                 "content-range" => read.has_content_range = true,
                 _ => {}
             }
+        }
+        Ok(read)
+    }
+
+    /// Like [`Self::parse`], for a write that supports no preconditions in headers and must not ignore them.
+    pub(crate) fn parse_unconditional(headers: &HeaderMap) -> Result<Self, Problem> {
+        let read = Self::parse(headers)?;
+        if read.has_condition() || read.has_time_condition || read.has_content_range {
+            return Err(malformed(
+                "this request takes no If-Match, If-None-Match, If-Unmodified-Since or Content-Range; conditions \
+                 belong in the `if` list of a transaction",
+            ));
         }
         Ok(read)
     }

@@ -1,5 +1,6 @@
 //! Scans (`GET /v1/kv?…`). Returns one page as JSON or Protocol Buffers, or streams all pages as JSON lines.
 
+mod delete;
 mod format;
 mod json;
 mod protobuf;
@@ -23,6 +24,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 pub(crate) use format::Format;
+pub(crate) use json::{BASE64, ROW_OVERHEAD_BYTES, Writer};
 pub(crate) use protobuf::SCHEMA;
 
 /// The line that ends a successful JSON lines response, if the client requested `end_marker`.
@@ -127,22 +129,8 @@ impl<B: Backend> ActiveScan<B> {
     async fn read(&self, rest: &Scan, deadline: Instant) -> Result<ScanReply, Problem> {
         let ScanQuery { limit, keys_only, consistency, .. } = self.query;
         let limit = limit.unwrap_or(query::DEFAULT_LIMIT);
-        let slot = self.slots.lease(&self.caller);
-        slot.reserve(1, deadline.into()).await?;
         let request = ScanRequest { scan: rest.clone(), limit, keys_only, consistency, deadline };
-        let request = self.caller.refreshed().authorize(request)?;
-        let page = tokio::select! {
-            biased;
-            page = self.backend.scan(request) => page,
-            problem = slot.revoked() => return Err(problem),
-        };
-        page.map_err(|failure| {
-            // Report a timeout as 503 (unavailable). A group that does not respond in time is treated like a group that
-            // reports that it has lost its quorum.
-            let is_late = failure.reason == Reason::Deadline;
-            let failure = if is_late { Failure { reason: Reason::Unavailable, ..failure } } else { failure };
-            reply::failure(failure, Access::Read)
-        })
+        read_page(&self.backend, request, &self.caller, &self.slots.lease(&self.caller)).await
     }
 
     fn encode(&self, rows: &Rows, rest: Option<&Scan>) -> Vec<u8> {
@@ -185,4 +173,27 @@ impl<B: Backend> ActiveScan<B> {
         });
         Body::stream(axum::body::Body::from_stream(stream::iter([first]).chain(pages).map(Ok::<_, Infallible>)))
     }
+}
+
+/// Waits until `slot` is granted, then authorizes the request and reads its page.
+async fn read_page(
+    backend: &impl Backend,
+    request: ScanRequest,
+    caller: &Caller,
+    slot: &Lease,
+) -> Result<ScanReply, Problem> {
+    slot.reserve(1, request.deadline.into()).await?;
+    let request = caller.refreshed().authorize(request)?;
+    let page = tokio::select! {
+        biased;
+        page = backend.scan(request) => page,
+        problem = slot.revoked() => return Err(problem),
+    };
+    page.map_err(|failure| {
+        // Report a timeout as 503 (unavailable). A group that does not respond in time is treated like a group that
+        // reports that it has lost its quorum.
+        let is_late = failure.reason == Reason::Deadline;
+        let failure = if is_late { Failure { reason: Reason::Unavailable, ..failure } } else { failure };
+        reply::failure(failure, Access::Read)
+    })
 }

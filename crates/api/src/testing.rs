@@ -1,16 +1,17 @@
 //! An in-memory backend for tests.
 
 use crate::backend::{
-    Backend, Consistency, Epoch, Failure, ReadPath, ReadReply, ReadRequest, Reason, ScanReply, ScanRequest, WriteReply,
-    WriteRequest,
+    Backend, Consistency, Epoch, Failure, ReadPath, ReadReply, ReadRequest, Reason, ScanReply, ScanRequest, TxnRequest,
+    WriteReply, WriteRequest,
 };
 use bytes::Bytes;
 use parking_lot::Mutex;
 use scatter_auth::Authorized;
-use scatter_core::command::{Found, Idempotency, Operation, Outcome};
+use scatter_core::command::{Condition, Found, Idempotency, Operation, Outcome};
 use scatter_core::ring::Key;
 use scatter_core::scan::RowsBuilder;
 use scatter_core::time::LogTime;
+use scatter_core::txn::{Action, Branch, KeyRow, OpResult, Test, Transaction, TxnResult};
 use scatter_core::types::{ConfigurationVersion, GroupId, RangeVersion, Version};
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -36,6 +37,7 @@ pub struct MemoryBackend {
 struct State {
     keys: HashMap<Key, Stored>,
     records: HashMap<(Key, u8, Bytes), (u128, Outcome)>,
+    transactions: HashMap<Bytes, (Transaction, TxnResult)>,
     last: u64,
     injected: VecDeque<InjectedResult>,
     writes: Vec<WriteRequest>,
@@ -53,8 +55,8 @@ struct Stored {
 pub enum InjectedResult {
     /// The request fails with this error.
     Failure(Failure),
-    /// Makes the next request return this outcome, if that request is a write. A read or scan discards the injected
-    /// outcome and runs normally.
+    /// Makes the next request return this outcome, if that request is a write. Any other request discards the
+    /// injected outcome and runs normally.
     Outcome(Outcome),
 }
 
@@ -86,7 +88,7 @@ impl MemoryBackend {
         }
     }
 
-    /// Returns the write requests recorded since [`Self::record_writes`].
+    /// Returns the write requests recorded since [`Self::record_writes`], including each write of a transaction.
     #[must_use]
     pub fn writes(&self) -> Vec<WriteRequest> {
         self.state.lock().writes.clone()
@@ -118,6 +120,27 @@ impl Backend for MemoryBackend {
         };
         self.written.notify_waiters();
         Ok(WriteReply { outcome, group: GROUP, epoch: EPOCH })
+    }
+
+    async fn transact(&self, request: Authorized<TxnRequest>) -> Result<TxnResult, Failure> {
+        let TxnRequest { transaction, idempotency_key, .. } = request.into_inner();
+        let mut state = self.state.lock();
+        if let Some(InjectedResult::Failure(failure)) = state.injected.pop_front() {
+            return Err(failure);
+        }
+        if let Some((first, replay)) = idempotency_key.as_ref().and_then(|id| state.transactions.get(id)) {
+            let mismatch = Failure::rejected(Reason::IdempotencyMismatch, "another transaction");
+            return if *first == transaction { Ok(replay.clone()) } else { Err(mismatch) };
+        }
+        let result = state.transact(&transaction)?;
+        if let Some(id) = idempotency_key {
+            let mut replay = TxnResult { replayed: true, ..result.clone() };
+            let gets = replay.results.iter_mut().filter(|result| matches!(result, OpResult::Got { .. }));
+            gets.for_each(|result| *result = OpResult::Omitted);
+            state.transactions.insert(id, (transaction, replay));
+        }
+        self.written.notify_waiters();
+        Ok(result)
     }
 
     async fn scan(&self, request: Authorized<ScanRequest>) -> Result<ScanReply, Failure> {
@@ -218,6 +241,64 @@ impl State {
             }
             Operation::Batch { .. } => Outcome::Malformed,
         }
+    }
+
+    fn transact(&mut self, transaction: &Transaction) -> Result<TxnResult, Failure> {
+        transaction.validate().map_err(|error| Failure::rejected(Reason::Internal, error.to_string()))?;
+        let failed = transaction.conditions.iter().position(|(key, test)| !self.holds(key, test)).map(|at| at as u16);
+        let branch = Branch::after(failed);
+        let (mut results, mut writes) = (Vec::new(), Vec::new());
+        for (index, (key, action)) in transaction.branch(branch).iter().enumerate() {
+            let put = |value, ttl_ms| Operation::Put { key: key.clone(), value, ttl_ms, condition: Condition::Always };
+            results.push(match action {
+                Action::Get => {
+                    let row = |Found { version, modified, value }| KeyRow { version, modified, ttl_ms: None, value };
+                    OpResult::Got { row: self.live(key).cloned().map(row) }
+                }
+                Action::Put { value, ttl_ms } => {
+                    writes.push(put(value.clone(), *ttl_ms));
+                    OpResult::Put
+                }
+                Action::Delete => {
+                    writes.push(Operation::Delete { key: key.clone(), condition: Condition::Always });
+                    OpResult::Deleted { existed: self.live(key).is_some() }
+                }
+                Action::Add { by, ttl_ms } => {
+                    let failure = || Failure::rejected(Reason::AddFailed, format!("{branch}[{index}]: no sum"));
+                    let number = self.number(key).and_then(|number| number.checked_add(*by)).ok_or_else(failure)?;
+                    writes.push(put(number.to_string().into(), *ttl_ms));
+                    OpResult::Added { number }
+                }
+            });
+        }
+        let (before, has_writes) = (self.last, !writes.is_empty());
+        for operation in writes {
+            if self.records_writes {
+                self.writes.push(WriteRequest {
+                    operation: operation.clone(),
+                    idempotency: None,
+                    deadline: Instant::now(),
+                });
+            }
+            self.apply(operation);
+            // All writes get the same version.
+            self.last = before;
+        }
+        Ok(TxnResult { failed, version: has_writes.then(|| self.next()), results, replayed: false })
+    }
+
+    fn holds(&mut self, key: &Key, test: &Test) -> bool {
+        match test {
+            Test::Version { version } => self.live(key).is_some_and(|found| found.version == *version),
+            Test::Exists { exists } => self.live(key).is_some() == *exists,
+            Test::Value { value } => self.live(key).is_some_and(|found| found.value == *value),
+            Test::AtLeast { bound } => self.number(key).is_some_and(|number| number >= *bound),
+            Test::AtMost { bound } => self.number(key).is_some_and(|number| number <= *bound),
+        }
+    }
+
+    fn number(&mut self, key: &Key) -> Option<i64> {
+        self.live(key).map_or(Some(0), |found| str::from_utf8(&found.value).ok()?.parse().ok())
     }
 
     fn next(&mut self) -> Version {

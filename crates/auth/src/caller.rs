@@ -106,6 +106,14 @@ impl Caller {
         account.admit().and_then(|()| permit()).or_else(|rejection| self.reject(rejection).map(|()| None))
     }
 
+    /// Counts further operations of an admitted request against `requests_per_second`. Only later requests can be
+    /// rejected as a result, so a transaction may have more operations than the limit allows in one second.
+    pub fn charge_requests(&self, count: usize) {
+        if let Some(account) = &self.0.account {
+            account.charge_requests(count as u64);
+        }
+    }
+
     /// Acquires the in-flight permit for an upload, once its body has arrived.
     pub fn acquire_permit(&self) -> Result<Option<RequestPermit>, Rejection> {
         self.0

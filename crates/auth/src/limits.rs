@@ -1,8 +1,6 @@
 //! Per-user rate and connection limits, and fair sharing of in-flight requests. Limits apply per process.
 
 use crate::rejection::Rejection;
-use governor::clock::Clock as _;
-use governor::{DefaultDirectRateLimiter, Quota, RateLimiter};
 use std::num::{NonZeroU32, NonZeroU64};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -58,12 +56,13 @@ struct Load {
 pub(crate) struct Account {
     name: String,
     limits: Limits,
-    requests: Option<DefaultDirectRateLimiter>,
     opened: Instant,
     /// The time at which the user's transfers so far would finish if they ran exactly at the bandwidth limit, in
     /// nanoseconds since the account was created. Bytes are charged after the transfer, so a user can temporarily
     /// exceed the limit.
     covered_until: AtomicU64,
+    /// Like `covered_until`, for the request rate limit.
+    requests_until: AtomicU64,
     connections: AtomicUsize,
     in_flight: AtomicUsize,
     load: Arc<Load>,
@@ -80,9 +79,9 @@ impl Accounts {
             Ok::<_, std::convert::Infallible>(Arc::new(Account {
                 name: name.to_owned(),
                 limits,
-                requests: limits.requests_per_second.map(|rate| RateLimiter::direct(Quota::per_second(rate))),
                 opened: Instant::now(),
                 covered_until: 0.into(),
+                requests_until: 0.into(),
                 connections: 0.into(),
                 in_flight: 0.into(),
                 load: self.load.clone(),
@@ -108,10 +107,27 @@ impl Account {
         if let Some((throttle_delay, max)) = self.throttle_delay().zip(self.limits.bytes_per_second) {
             return Err(over("bytes_per_second", max.get(), throttle_delay));
         }
-        let (Some(limiter), Some(max)) = (&self.requests, self.limits.requests_per_second) else { return Ok(()) };
-        limiter
-            .check()
-            .map_err(|not| over("requests_per_second", max.get().into(), not.wait_time_from(limiter.clock().now())))
+        let Some(rate) = self.limits.requests_per_second.map(NonZeroU64::from) else { return Ok(()) };
+        let (now, cost) = (self.age_nanos(), cost_nanos(1, rate));
+        let latest = now + BURST.as_nanos() as u64 - cost;
+        let counted = self.requests_until.try_update(Relaxed, Relaxed, |at| (at <= latest).then(|| at.max(now) + cost));
+        counted.map(drop).map_err(|at| over("requests_per_second", rate.get(), Duration::from_nanos(at - latest)))
+    }
+
+    /// Counts requests against the request rate limit, even if they exceed it.
+    pub(crate) fn charge_requests(&self, count: u64) {
+        if let Some(rate) = self.limits.requests_per_second {
+            self.charge(&self.requests_until, count, rate.into());
+        }
+    }
+
+    fn charge(&self, until: &AtomicU64, amount: u64, rate: NonZeroU64) {
+        let (now, cost) = (self.age_nanos(), cost_nanos(amount, rate));
+        until.update(Relaxed, Relaxed, |at| at.max(now).saturating_add(cost));
+    }
+
+    fn age_nanos(&self) -> u64 {
+        u64::try_from(self.opened.elapsed().as_nanos()).unwrap_or(u64::MAX)
     }
 
     /// Acquires a permit for one in-flight request. Once half of `auth.maximum_in_flight` is in use, each active user
@@ -147,6 +163,11 @@ impl Account {
     }
 }
 
+/// Returns the time that `amount` takes at `rate` per second.
+fn cost_nanos(amount: u64, rate: NonZeroU64) -> u64 {
+    u64::try_from(u128::from(amount) * 1_000_000_000 / u128::from(rate.get())).unwrap_or(u64::MAX)
+}
+
 /// A permit for one in-flight request, released on drop.
 pub struct RequestPermit(Arc<Account>);
 
@@ -180,9 +201,7 @@ pub struct BandwidthMeter(Arc<Account>, NonZeroU64);
 impl BandwidthMeter {
     /// Records bytes that were sent or received.
     pub fn charge(&self, bytes: u64) {
-        let cost = u64::try_from(u128::from(bytes) * 1_000_000_000 / u128::from(self.1.get())).unwrap_or(u64::MAX);
-        let now = u64::try_from(self.0.opened.elapsed().as_nanos()).unwrap_or(u64::MAX);
-        self.0.covered_until.update(Relaxed, Relaxed, |at| at.max(now).saturating_add(cost));
+        self.0.charge(&self.0.covered_until, bytes, self.1);
     }
 }
 
@@ -202,6 +221,16 @@ mod tests {
         assert_eq!((greedy.len(), modest.len(), all_of("greedy").len()), (8, 4, 0));
         drop((greedy, modest));
         assert_eq!(all_of("modest").len(), 8);
+    }
+
+    #[test]
+    fn charged_requests_delay_later_ones() {
+        let limits = Limits { requests_per_second: NonZeroU32::new(10), ..Limits::default() };
+        let account = Accounts::new(16).account("a", limits);
+        assert!((0..10).all(|_| account.admit().is_ok()), "the burst is one second's worth");
+        account.charge_requests(10_000);
+        let wait = account.admit().expect_err("over the limit").retry_after.expect("a delay");
+        assert!((900..=1000).contains(&wait.as_secs()), "{wait:?}");
     }
 
     #[test]

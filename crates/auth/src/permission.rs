@@ -79,6 +79,8 @@ pub enum Permission<'a> {
     Public,
     /// Granted to every authenticated user.
     Authenticated,
+    /// Permission to read or write at least one key. Checked before a request's keys are known.
+    SomeKey,
     /// Permission to read a key.
     Read(&'a [u8]),
     /// Permission to write a key. The reply to a write also reveals the key's version to the user.
@@ -131,6 +133,7 @@ impl fmt::Display for Permission<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Public | Self::Authenticated => f.write_str("make this request"),
+            Self::SomeKey => f.write_str("read or write any key"),
             Self::Read(key) => write!(f, "read {}", display_key(key)),
             Self::Write(key) => write!(f, "write {}", display_key(key)),
             Self::ReadOrWrite(key) => write!(f, "read or write {}", display_key(key)),

@@ -74,6 +74,7 @@ impl Role {
     pub(crate) fn allows(&self, permission: Permission<'_>) -> bool {
         match permission {
             Permission::Public | Permission::Authenticated | Permission::Node => false,
+            Permission::SomeKey => !self.read.is_empty() || !self.write.is_empty(),
             Permission::Read(key) => self.read.iter().any(|pattern| pattern.matches(key)),
             Permission::Write(key) => self.write.iter().any(|pattern| pattern.matches(key)),
             Permission::ReadOrWrite(key) => self.read.iter().chain(&self.write).any(|pattern| pattern.matches(key)),
@@ -94,7 +95,7 @@ impl Role {
             Permission::Write(_) | Permission::WriteRange(_) => {
                 ("writes", self.write.iter().map(|pattern| &*pattern.0).collect())
             }
-            Permission::ReadOrWrite(_) => {
+            Permission::SomeKey | Permission::ReadOrWrite(_) => {
                 let write_only = self.write.iter().filter(|pattern| !self.read.contains(pattern));
                 ("reads or writes", self.read.iter().chain(write_only).map(|pattern| &*pattern.0).collect())
             }

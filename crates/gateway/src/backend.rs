@@ -2,14 +2,16 @@
 
 use crate::request_client::RequestClient;
 use scatter_api::{
-    Backend, Consistency, Epoch, Failure, ReadPath, ReadReply, ReadRequest, Reason, ScanReply, ScanRequest, WriteReply,
-    WriteRequest,
+    Backend, Consistency, Epoch, Failure, ReadPath, ReadReply, ReadRequest, Reason, ScanReply, ScanRequest, TxnRequest,
+    WriteReply, WriteRequest,
 };
 use scatter_auth::Authorized;
+use scatter_client::txn::TxnError;
 use scatter_client::{
     Client, GroupId, Outcome, PageReply, ReadError, ReadOptions, Reason as ClientReason, ScanOptions, Version,
     WriteError,
 };
+use scatter_core::txn::{OpErrorKind, TxnResult};
 use std::time::{Duration, Instant};
 
 /// A backend that forwards data API requests to the cluster through a [`Client`].
@@ -48,6 +50,14 @@ impl Backend for ClientBackend {
         let reply = request_client.client().execute(operation, idempotency, time_left(deadline)).await;
         request_client.end();
         write_result(reply)
+    }
+
+    async fn transact(&self, request: Authorized<TxnRequest>) -> Result<TxnResult, Failure> {
+        let TxnRequest { transaction, idempotency_key, deadline } = request.into_inner();
+        let request_client = RequestClient::new(&self.client);
+        let result = request_client.client().run_transaction(transaction, idempotency_key, time_left(deadline)).await;
+        request_client.end();
+        result.map_err(txn_failure)
     }
 
     async fn scan(&self, request: Authorized<ScanRequest>) -> Result<ScanReply, Failure> {
@@ -120,6 +130,24 @@ fn write_result(reply: Result<scatter_client::WriteReply, WriteError>) -> Result
             Err(Failure::rejected(Reason::Internal, error.to_string()))
         }
     }
+}
+
+fn txn_failure(error: TxnError) -> Failure {
+    let detail = error.to_string();
+    let reason = match error {
+        TxnError::Invalid(_) => Reason::Malformed,
+        TxnError::Operation { kind: OpErrorKind::NotANumber | OpErrorKind::Overflow, .. } => Reason::AddFailed,
+        TxnError::Operation { kind: OpErrorKind::ReadsTooLarge, .. } => Reason::TooLarge,
+        TxnError::IdempotencyMismatch => Reason::IdempotencyMismatch,
+        TxnError::Conflict => Reason::Conflict,
+        TxnError::Unsupported => Reason::UpgradeIncomplete,
+        // A group that does not respond in time is treated like a group that reports that it has lost its quorum.
+        TxnError::NotApplied { reason: ClientReason::Deadline } => Reason::Unavailable,
+        TxnError::NotApplied { reason } => return refused(reason),
+        TxnError::Unknown { .. } => return Failure::unknown(Reason::Deadline, detail),
+        _ => return Failure::unknown(Reason::Internal, detail),
+    };
+    Failure::rejected(reason, detail)
 }
 
 /// Returns two durations for a long poll: the remaining wait, which ends at `until`, and the time from the end of that

@@ -6,10 +6,11 @@
 
 use crate::service::NodeService;
 use scatter_api::{
-    Backend, Consistency, Failure, ReadReply, ReadRequest, ScanReply, ScanRequest, WriteReply, WriteRequest,
+    Backend, Consistency, Failure, ReadReply, ReadRequest, ScanReply, ScanRequest, TxnRequest, WriteReply, WriteRequest,
 };
 use scatter_auth::Authorized;
 use scatter_core::scan::PageLimits;
+use scatter_core::txn::TxnResult;
 use scatter_core::types::{GroupId, Version};
 use scatter_gateway::{ClientBackend, consistency, epoch, read_path};
 use scatter_service::trace::{self, Annotation};
@@ -103,6 +104,10 @@ impl Backend for NodeBackend {
 
     async fn write(&self, request: Authorized<WriteRequest>) -> Result<WriteReply, Failure> {
         self.routed.write(request).await
+    }
+
+    async fn transact(&self, request: Authorized<TxnRequest>) -> Result<TxnResult, Failure> {
+        self.routed.transact(request).await
     }
 
     async fn scan(&self, request: Authorized<ScanRequest>) -> Result<ScanReply, Failure> {

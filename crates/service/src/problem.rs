@@ -1,6 +1,7 @@
 //! Error replies in the problem details format, `application/problem+json` (RFC 9457).
 //!
-//! The extension members are `retryable`, `request_id`, `outcome` (for writes) and `cursor` (for scans).
+//! The extension members are `retryable`, `request_id`, `outcome` (for writes), `cursor` (for scans and prefix
+//! deletes), `deleted` (for prefix deletes) and `failed` (for transactions).
 
 use crate::http::Body;
 use crate::trace;
@@ -72,7 +73,9 @@ kinds! {
     BodyTooSlow = "body-too-slow", REQUEST_TIMEOUT, "The request body timed out", true;
     /// The request conflicts with the current state or with another operation in progress.
     Conflict = "conflict", CONFLICT, "The request conflicts with the current state", true;
-    /// `If-Match` or `If-None-Match` does not hold.
+    /// An add found a value that is not an integer, or its sum is out of range.
+    AddFailed = "add-failed", CONFLICT, "The amount cannot be added to the value", false;
+    /// `If-Match`, `If-None-Match` or a condition of a transaction does not hold.
     ConditionFailed = "condition-failed", PRECONDITION_FAILED, "A precondition failed", false;
     /// The request body exceeds a size limit. The reply's `detail` field names that limit.
     TooLarge = "too-large", PAYLOAD_TOO_LARGE, "The request body is too large", false;
@@ -101,6 +104,8 @@ kinds! {
     StorageFull = "storage-full", SERVICE_UNAVAILABLE, "There is no space left for writes", true;
     /// The program cannot serve yet, or is shutting down.
     NotReady = "not-ready", SERVICE_UNAVAILABLE, "The program is not ready", true;
+    /// The request needs a feature that not all nodes support yet.
+    UpgradeIncomplete = "upgrade-incomplete", SERVICE_UNAVAILABLE, "Not all nodes support the request yet", true;
     /// The request timed out.
     DeadlineExceeded = "deadline-exceeded", GATEWAY_TIMEOUT, "The request timed out", true;
     /// The write or admin operation may or may not have been applied.
@@ -128,12 +133,21 @@ pub struct Problem {
     pub retryable: bool,
     /// The effect of a failed write.
     pub outcome: Option<WriteOutcome>,
-    /// The cursor from which a failed scan can resume.
-    pub cursor: Option<String>,
+    /// The progress of a failed scan or prefix delete. It is boxed to keep the futures of other requests small.
+    pub progress: Option<Box<Progress>>,
+    /// The index of a transaction's first false condition.
+    pub failed: Option<u16>,
     /// The delay to send in the `Retry-After` header.
     pub retry_after: Option<Duration>,
     /// Further headers, such as `Allow` or the current `ETag`.
     pub headers: Vec<(HeaderName, HeaderValue)>,
+}
+
+/// The point at which a scan or prefix delete stopped.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Progress {
+    cursor: String,
+    deleted: Option<u64>,
 }
 
 #[derive(Serialize)]
@@ -145,6 +159,10 @@ struct Document<'a> {
     retryable: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     outcome: Option<WriteOutcome>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    failed: Option<u16>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    deleted: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     cursor: Option<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -159,7 +177,8 @@ impl Problem {
             detail: detail.into(),
             retryable: kind.retryable(),
             outcome: None,
-            cursor: None,
+            progress: None,
+            failed: None,
             retry_after: None,
             headers: Vec::new(),
         }
@@ -188,7 +207,14 @@ impl Problem {
     /// Sets the cursor from which the scan can resume.
     #[must_use]
     pub fn with_cursor(mut self, cursor: String) -> Self {
-        self.cursor = Some(cursor);
+        self.progress = Some(Box::new(Progress { cursor, deleted: None }));
+        self
+    }
+
+    /// Sets the number of keys that a prefix delete has removed, and the cursor from which it can resume.
+    #[must_use]
+    pub fn with_deleted(mut self, deleted: u64, cursor: String) -> Self {
+        self.progress = Some(Box::new(Progress { cursor, deleted: Some(deleted) }));
         self
     }
 
@@ -220,7 +246,9 @@ impl Problem {
             detail: &self.detail,
             retryable: self.retryable,
             outcome: self.outcome,
-            cursor: self.cursor.as_deref(),
+            failed: self.failed,
+            deleted: self.progress.as_ref().and_then(|progress| progress.deleted),
+            cursor: self.progress.as_ref().map(|progress| &*progress.cursor),
             request_id,
         };
         // Serializing strings, numbers and booleans cannot fail.

@@ -55,7 +55,7 @@ fn if_match(what: &str) -> Value {
     json!({ "name": "If-Match", "in": "header", "description": what, "schema": { "type": "string" } })
 }
 
-fn idempotency_key() -> Value {
+pub(super) fn idempotency_key() -> Value {
     json!({
         "name": "Idempotency-Key", "in": "header",
         "description": format!(

@@ -6,18 +6,19 @@ use scatter_core::scan::{Row, Rows};
 use std::sync::LazyLock;
 
 /// The approximate number of bytes by which a JSON row is larger than the same row in [`Rows`].
-const ROW_OVERHEAD_BYTES: usize = 80;
+pub(crate) const ROW_OVERHEAD_BYTES: usize = 80;
 
 /// The number of leading bytes of a key or value that get a quick check for invalid UTF-8, before the rest is examined.
 /// This many bytes are enough to recognize most binary values.
 const PREFIX_CHECK_BYTES: usize = 32;
 
-/// A standard base64 encoder that uses SIMD instructions where available.
+/// A standard base64 codec that uses SIMD instructions where available.
 #[cfg(any(target_arch = "x86_64", target_arch = "aarch64"))]
-static BASE64: LazyLock<base64::engine::Simd> =
+pub(crate) static BASE64: LazyLock<base64::engine::Simd> =
     LazyLock::new(|| base64::engine::Simd::standard(base64::engine::general_purpose::PAD));
 #[cfg(not(any(target_arch = "x86_64", target_arch = "aarch64")))]
-static BASE64: LazyLock<base64::engine::GeneralPurpose> = LazyLock::new(|| base64::engine::general_purpose::STANDARD);
+pub(crate) static BASE64: LazyLock<base64::engine::GeneralPurpose> =
+    LazyLock::new(|| base64::engine::general_purpose::STANDARD);
 
 /// Encodes a page as `{"keys": […], "cursor": "…"}`.
 pub(super) fn document(rows: &Rows, cursor: Option<&str>) -> Vec<u8> {
@@ -48,7 +49,8 @@ pub(super) fn lines(rows: &Rows) -> Vec<u8> {
     writer.out
 }
 
-struct Writer {
+/// A buffer for JSON text that contains rows.
+pub(crate) struct Writer {
     out: Vec<u8>,
     /// The last timestamp in seconds and its formatted text, cached because adjacent rows often share a timestamp.
     modified: (Option<u64>, String),
@@ -57,21 +59,28 @@ struct Writer {
 impl Writer {
     fn new(rows: &Rows) -> Self {
         // Reserve enough for base64 encoding.
-        let bytes = rows.bytes() / 3 * 4 + (rows.len() + 2) * ROW_OVERHEAD_BYTES;
+        Self::with_capacity(rows.bytes() / 3 * 4 + (rows.len() + 2) * ROW_OVERHEAD_BYTES)
+    }
+
+    pub(crate) fn with_capacity(bytes: usize) -> Self {
         Self { out: Vec::with_capacity(bytes), modified: (None, String::new()) }
     }
 
+    pub(crate) fn finish(self) -> Vec<u8> {
+        self.out
+    }
+
     #[inline]
-    fn put(&mut self, text: &str) {
+    pub(crate) fn put(&mut self, text: &str) {
         self.out.extend_from_slice(text.as_bytes());
     }
 
     #[inline]
-    fn number(&mut self, number: u64) {
+    pub(crate) fn number(&mut self, number: u64) {
         self.put(itoa::Buffer::new().format(number));
     }
 
-    fn row(&mut self, row: &Row<'_>) {
+    pub(crate) fn row(&mut self, row: &Row<'_>) {
         self.put(r#"{"key"#);
         self.bytes(row.key);
         self.put(r#","version":"#);

@@ -68,6 +68,15 @@ impl ScanQuery {
         })
     }
 
+    /// Parses the query of a prefix delete.
+    pub(super) fn parse_delete(query: Option<&str>) -> Result<Self, Problem> {
+        let [prefix, _] = request::raw_parameters(query, ["prefix", "cursor"])?;
+        if !prefix.is_some_and(|prefix| prefix.contains(&b'/')) {
+            return Err(malformed("a prefix delete needs a `prefix` with a slash, such as prefix=cache/"));
+        }
+        Self::parse(query)
+    }
+
     /// Returns the cursor that resumes this scan at `rest`.
     pub(super) fn cursor(&self, rest: &Scan) -> String {
         URL_SAFE_NO_PAD.encode(self.whole.cursor(rest))
