@@ -127,7 +127,7 @@ impl<B: Backend> Api<B> {
         let answer = match head.method {
             Method::GET => self.scans.respond(head.uri.query(), &head.headers, caller).await,
             Method::DELETE => {
-                let answer = Box::pin(self.scans.delete(&head, &caller, started)).await;
+                let answer = Box::pin(self.scans.delete(&head, &caller, started.into())).await;
                 return self.finish(RequestKind::DeletePrefix, answer, started);
             }
             _ => Err(wrong_method(&head, &caller, "GET, DELETE")),

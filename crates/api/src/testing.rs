@@ -58,6 +58,8 @@ pub enum InjectedResult {
     /// Makes the next request return this outcome, if that request is a write. Any other request discards the
     /// injected outcome and runs normally.
     Outcome(Outcome),
+    /// Makes the next request return a page that makes no progress, if that request is a scan.
+    EmptyPage,
 }
 
 impl MemoryBackend {
@@ -116,7 +118,7 @@ impl Backend for MemoryBackend {
         let outcome = match state.injected.pop_front() {
             Some(InjectedResult::Failure(failure)) => return Err(failure),
             Some(InjectedResult::Outcome(outcome)) => outcome,
-            None => state.write(request.into_inner()),
+            Some(InjectedResult::EmptyPage) | None => state.write(request.into_inner()),
         };
         self.written.notify_waiters();
         Ok(WriteReply { outcome, group: GROUP, epoch: EPOCH })
@@ -146,15 +148,20 @@ impl Backend for MemoryBackend {
     async fn scan(&self, request: Authorized<ScanRequest>) -> Result<ScanReply, Failure> {
         let ScanRequest { scan, limit, keys_only, .. } = request.into_inner();
         let mut state = self.state.lock();
-        if let Some(InjectedResult::Failure(failure)) = state.injected.pop_front() {
-            return Err(failure);
-        }
+        let limit = match state.injected.pop_front() {
+            Some(InjectedResult::Failure(failure)) => return Err(failure),
+            Some(InjectedResult::EmptyPage) => {
+                let rows = RowsBuilder::new(keys_only).finish();
+                return Ok(ScanReply { rows, rest: Some(scan), group: GROUP, epoch: EPOCH, staleness: None });
+            }
+            Some(InjectedResult::Outcome(_)) | None => limit as usize,
+        };
         let mut keys: Vec<_> = state.keys.iter().filter(|(key, _)| scan.contains(key)).collect();
         keys.sort_by_cached_key(|(key, _)| key.position());
         if scan.is_reverse() {
             keys.reverse();
         }
-        let (mut rows, limit) = (RowsBuilder::new(keys_only), limit as usize);
+        let mut rows = RowsBuilder::new(keys_only);
         for (key, Stored { found, .. }) in keys.iter().take(limit) {
             rows.push(key.bytes(), found.version, found.modified, None, &found.value);
         }

@@ -114,7 +114,7 @@ fn target() -> impl Strategy<Value = String> {
     let document: Value = serde_json::from_slice(&openapi(&PROGRAM, &Value::Null)).unwrap();
     let paths: Vec<String> =
         document["paths"].as_object().unwrap().keys().cloned().chain(["/v1/none".to_owned()]).collect();
-    let of_key = select(&["", "", "?consistency=any", "?wait=1ms", "?ttl=1h"][..]);
+    let of_key = select(&["", "", "?consistency=any", "?wait=1ms", "?ttl=1h", "?add=1"][..]);
     let of_scan = select(&["", "&reverse", "&limit=1", "&limit=1&reverse", "&keys_only"][..]);
     let range = prop_oneof![
         key().prop_map(|prefix| format!("prefix={prefix}")),
@@ -238,14 +238,16 @@ async fn revocation_ends_long_polls_and_streams() {
 
 #[tokio::test]
 async fn revocation_during_upload_prevents_the_write() {
-    let file = tempfile::NamedTempFile::new().unwrap();
-    let auth = auth_of("[role.a]\nwrite = [\"a/\"]\n[who.anyone]\nroles = [\"a\"]", &file);
-    let (store, caller) = (Store::new(|_| None).await, auth.connection(None, None).caller(Credentials::None));
-    let body = futures::stream::once(async move {
-        std::fs::write(&file, "[who.other]").unwrap();
-        auth.reload().map(|_| "value")
-    });
-    let request = Request::put("/v1/kv/a/b").body(axum::body::Body::from_stream(body)).unwrap();
-    assert_eq!(store.api.respond(request, caller).await.status(), 401);
-    assert_eq!(store.memory.writes(), []);
+    for request in [Request::put("/v1/kv/a/b"), Request::post("/v1/txn")] {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let auth = auth_of("[role.a]\nwrite = [\"a/\"]\n[who.anyone]\nroles = [\"a\"]", &file);
+        let (store, caller) = (Store::new(|_| None).await, auth.connection(None, None).caller(Credentials::None));
+        let body = futures::stream::once(async move {
+            std::fs::write(&file, "[who.other]").unwrap();
+            auth.reload().map(|_| r#"{"then":[{"op":"delete","key":"a/b"}]}"#)
+        });
+        let request = request.body(axum::body::Body::from_stream(body)).unwrap();
+        assert_eq!(store.api.respond(request, caller).await.status(), 401);
+        assert_eq!(store.memory.writes(), []);
+    }
 }

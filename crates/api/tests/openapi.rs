@@ -126,6 +126,7 @@ async fn server_conforms_to_the_openapi_document() {
     reads(&mut checker).await;
     failures(&mut checker).await;
     scans(&mut checker).await;
+    transactions(&mut checker).await;
     for path in ["/livez", "/readyz", "/metrics", "/version", "/openapi.json", "/v1/auth"] {
         assert_eq!(checker.send(&format!("GET {path}"), &[], "").await.status(), 200);
     }
@@ -218,6 +219,38 @@ async fn failures(checker: &mut Checker) {
             assert_eq!(response.status(), status, "{method} {reason:?}");
         }
     }
+}
+
+async fn transactions(checker: &mut Checker) {
+    const TXN: &str = "POST /v1/txn";
+    const BODY: &str = r#"{"then":[{"op":"delete","key":"t"}]}"#;
+    let common = [
+        (Reason::Malformed, 400),
+        (Reason::Conflict, 409),
+        (Reason::Internal, 500),
+        (Reason::UpgradeIncomplete, 503),
+        (Reason::Deadline, 504),
+    ];
+    let more = [(Reason::IdempotencyMismatch, 422), (Reason::TooLarge, 413)];
+    for (line, body, more) in
+        [(TXN, BODY, &more[..]), ("POST /v1/kv/n?add=1", "", &more[..1]), ("DELETE /v1/kv?prefix=a/", "", &[])]
+    {
+        for (reason, status) in common.iter().chain(more) {
+            if line.starts_with("DELETE") {
+                // The scan succeeds.
+                checker.memory.inject(InjectedResult::Outcome(Outcome::Unknown));
+            }
+            checker.memory.inject(InjectedResult::Failure(Failure::rejected(*reason, "a test")));
+            assert_eq!(checker.send(line, &[], body).await.status(), *status, "{line}");
+        }
+        assert_eq!(checker.send(line, &[], body).await.status(), 200, "{line}");
+    }
+    assert_eq!(checker.send(TXN, &[], r#"{"if":[{"key":"t","exists":true}]}"#).await.status(), 412);
+    assert_eq!(checker.send(TXN, &[("content-encoding", "gzip")], BODY).await.status(), 415);
+    let stalled = axum::body::Body::from_stream(futures::stream::pending::<std::io::Result<Bytes>>());
+    let request = Request::post("/v1/txn").header("request-timeout", "1ms").body(stalled).expect("a request");
+    let response = checker.api.respond(request, scatter_auth::Auth::default().peer(None, None)).await;
+    checker.check("POST", "/v1/txn", &response);
 }
 
 async fn scans(checker: &mut Checker) {

@@ -5,12 +5,14 @@ mod fake;
 
 use fake::{Cluster, Fault, TIMES};
 use reqwest::{Client, StatusCode};
-use scatter_core::types::NodeId;
+use scatter_core::codec::Encode as _;
+use scatter_core::txn::{OpError, OpErrorKind, OpResult, TxnOutcome, Verdict};
+use scatter_core::types::{NodeId, Version};
 use scatter_gateway::{GatewaySettings, PROGRAM};
 use scatter_service::configuration::{Invocation, load};
 use scatter_service::{Process, Shutdown};
 use scatter_wire::Refusal;
-use serde_json::Value;
+use serde_json::{Value, json};
 use std::ffi::OsString;
 use std::sync::Arc;
 use std::time::Duration;
@@ -63,6 +65,14 @@ impl Gateway {
         let response = request.send().await.expect("a reply");
         let status = response.status();
         (status, response.json().await.unwrap_or(Value::Null))
+    }
+
+    /// Sends a transaction with the content type of `curl -d`.
+    async fn txn(&self, operation: Value, headers: &[(&str, &str)]) -> Value {
+        let request = self.http.post(self.url("/v1/txn")).header("Content-Type", "application/x-www-form-urlencoded");
+        let request = headers.iter().fold(request, |request, (name, value)| request.header(*name, *value));
+        let response = request.body(json!({ "then": [operation] }).to_string()).send().await.expect("a reply");
+        response.json().await.expect("JSON")
     }
 
     async fn ready(&self) {
@@ -198,4 +208,54 @@ async fn stops_on_shutdown_request() {
     let gateway = Gateway::start().await;
     gateway.shutdown.request();
     tokio::time::timeout(Duration::from_secs(20), gateway.task).await.expect("in time").expect("no panic");
+}
+
+fn add() -> Value {
+    json!({ "op": "add", "key": "n", "by": 1 })
+}
+
+fn decided(error: Option<OpErrorKind>) -> TxnOutcome {
+    let error = error.map(|kind| OpError { index: 0, kind });
+    let results = vec![(0_u16, OpResult::Added { number: 42 })].to_bytes();
+    TxnOutcome::Decided { verdict: Verdict { version: Version(7), failed: None, error, replayed: false, results } }
+}
+
+#[tokio::test]
+async fn form_runs_a_traced_transaction_unless_it_comes_from_another_site() {
+    let gateway = Gateway::start().await;
+    gateway.cluster.group.lock().txn_outcomes.push_back(Some(decided(None)));
+    for header in [("Origin", "https://other.example"), ("Origin", "null"), ("Sec-Fetch-Site", "cross-site")] {
+        assert_eq!(gateway.txn(add(), &[header]).await["status"], 403);
+        let request = gateway.http.post(gateway.url("/v1/kv/n?add=1")).header(header.0, header.1);
+        assert_eq!(request.send().await.expect("a reply").status(), StatusCode::FORBIDDEN);
+    }
+    let reply = gateway.txn(add(), &[("X-Request-Id", "r-1"), ("Request-Timeout", "20s")]).await;
+    assert_eq!(reply, json!({ "succeeded": true, "version": 7, "results": [{ "number": 42 }] }));
+    assert_eq!(gateway.cluster.traces.lock()[0].id.to_string(), "r-1");
+}
+
+#[tokio::test]
+async fn transaction_errors_report_type_and_outcome() {
+    let gateway = Gateway::start().await;
+    let check = |problem: Value, name: &str, outcome: &str, retryable: bool| {
+        assert_eq!(problem["type"], format!("urn:scatter:problem:{name}"), "{problem}");
+        assert!(problem["outcome"] == outcome && problem["retryable"] == retryable, "{problem}");
+    };
+    for (reply, name, outcome, retryable) in [
+        (TxnOutcome::Unsupported, "upgrade-incomplete", "not_applied", true),
+        (TxnOutcome::IdempotencyMismatch, "idempotency-mismatch", "not_applied", false),
+        (decided(Some(OpErrorKind::NotANumber)), "add-failed", "not_applied", false),
+        (decided(Some(OpErrorKind::Overflow)), "add-failed", "not_applied", false),
+        (decided(Some(OpErrorKind::ReadsTooLarge)), "too-large", "not_applied", false),
+        (TxnOutcome::Unknown, "outcome-unknown", "unknown", false),
+    ] {
+        gateway.cluster.group.lock().txn_outcomes.push_back(Some(reply));
+        check(gateway.txn(add(), &[("Request-Timeout", "20s")]).await, name, outcome, retryable);
+    }
+    gateway.cluster.group.lock().txn_outcomes.push_back(Some(TxnOutcome::Unknown));
+    let headers = [("Request-Timeout", "20s"), ("Idempotency-Key", "i")];
+    check(gateway.txn(add(), &headers).await, "outcome-unknown", "unknown", true);
+    gateway.cluster.freeze(1, true);
+    let read = gateway.txn(json!({ "op": "get", "key": "n" }), &[("Request-Timeout", "200ms")]);
+    check(read.await, "unavailable", "not_applied", true);
 }

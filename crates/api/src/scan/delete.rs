@@ -13,7 +13,8 @@ use scatter_core::scan::Scan;
 use scatter_core::txn::{Action, MAX_STEPS, MAX_TRANSACTION_BYTES, OpResult, Transaction};
 use scatter_service::http::Body;
 use scatter_service::{Kind, Problem, WriteOutcome};
-use std::time::{Duration, Instant};
+use std::time::Duration;
+use tokio::time::Instant;
 
 const _: () = assert!(MAX_STEPS * MAX_KEY_BYTES <= MAX_TRANSACTION_BYTES, "any page must fit into a transaction");
 
@@ -91,7 +92,7 @@ impl<B: Backend> Scans<B> {
         deadline: Instant,
     ) -> Result<Option<Scan>, Problem> {
         let (limit, consistency) = (MAX_STEPS as u32, Consistency::Linearizable);
-        let request = ScanRequest { scan, limit, keys_only: true, consistency, deadline };
+        let request = ScanRequest { scan, limit, keys_only: true, consistency, deadline: deadline.into() };
         // The slot is held until the page is deleted, which bounds the memory of all pages.
         let slot = self.slots.lease(caller);
         let page = read_page(&self.backend, request, caller, &slot).await?;
@@ -99,7 +100,8 @@ impl<B: Backend> Scans<B> {
         let transaction =
             Transaction { then: keys.map(|key| (key, Action::Delete)).collect(), ..Transaction::default() };
         if transaction.steps() > 0 {
-            let request = caller.authorize(TxnRequest { transaction, idempotency_key: None, deadline })?;
+            let request =
+                caller.authorize(TxnRequest { transaction, idempotency_key: None, deadline: deadline.into() })?;
             caller.charge_requests(request.transaction.steps() - 1);
             let result = self.backend.transact(request).await;
             let results =

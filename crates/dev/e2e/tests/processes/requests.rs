@@ -68,10 +68,10 @@ fn invalid_requests_are_rejected_without_effect() {
             expect_problem(&reply, 400, "malformed", part, &format!("{path} {header}"));
             assert!(reply.is_not_applied(), "{path} {header}: {}", reply.text());
         }
-        for method in ["POST", "PATCH", "TRACE", "FROBNICATE"] {
+        for method in ["PATCH", "TRACE", "FROBNICATE"] {
             let reply = Request::new(method, "/v1/kv/bad").with_body(b"x").call(*address).expect("a reply");
             expect_problem(&reply, 405, "method-not-allowed", "", method);
-            assert_eq!(reply.header("allow"), Some("GET, HEAD, PUT, DELETE"));
+            assert_eq!(reply.header("allow"), Some("GET, HEAD, PUT, DELETE, POST"));
         }
         let reply = http::put(*address, "bad", &large).expect("a reply");
         expect_problem(&reply, 413, "too-large", "api.maximum_value_bytes", "a large value");
