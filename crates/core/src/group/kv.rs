@@ -61,9 +61,9 @@ impl ValueHeader {
         }
     }
 
-    /// Returns the time from `now` to the deadline, in milliseconds.
+    /// Returns the time from `now` to the deadline, in milliseconds. The result is at least 1.
     pub(super) fn ttl_ms(&self, location: Location, now: LogTime) -> Option<u64> {
-        self.deadline.map(|deadline| location.group_time(deadline).0.saturating_sub(now.0).div_ceil(1_000))
+        self.deadline.map(|deadline| location.group_time(deadline).0.saturating_sub(now.0).div_ceil(1_000).max(1))
     }
 
     /// Parses a record's header. Also returns the offset of the value.
