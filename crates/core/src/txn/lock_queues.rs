@@ -83,6 +83,8 @@ struct Reservation {
 #[derive(Default, Debug)]
 struct Reservations {
     keys: BTreeMap<Key, Reservation>,
+    /// The keys on which proposed `Prepare`s are about to take shared intents.
+    shared: BTreeSet<(Key, Ticket)>,
     /// The ticket from which the waiters must be checked again.
     recheck_from: Option<Ticket>,
 }
@@ -103,6 +105,20 @@ impl Reservations {
             self.recheck_from = self.recheck_from.into_iter().chain(reservation.next).min();
             self.keys.remove(key);
         }
+        if self.shared.remove(&(key.clone(), ticket)) {
+            let waiters = self.keys.get(key).into_iter().flat_map(|it| it.next.into_iter().chain([it.owner]));
+            self.recheck_from = waiters.chain(self.recheck_from).min();
+        }
+    }
+
+    /// Lets other readers have the key. Writers keep waiting, because a blocked `Commit` would lose its place.
+    fn share(&mut self, key: &Key, ticket: Ticket) {
+        self.release(key, ticket);
+        self.shared.insert((key.clone(), ticket));
+    }
+
+    fn is_shared(&self, key: &Key) -> bool {
+        self.shared.range((key.clone(), Ticket::default())..).next().is_some_and(|(first, _)| first == key)
     }
 }
 
@@ -315,7 +331,7 @@ impl<W> LockQueues<W> {
                 // At its last key, a command that takes no locks cannot delay the owner of the reservation.
                 let may_overtake = prepares.is_none() && *passed + 1 == keys.len();
                 let has_turn = (is_reserved || may_overtake).or_bug(Bug::ReservationsIgnored, || true);
-                if !has_turn || table.conflicts(key, *is_exclusive) {
+                if !has_turn || table.conflicts(key, *is_exclusive) || *is_exclusive && reserved.is_shared(key) {
                     return;
                 }
             }
@@ -328,7 +344,7 @@ impl<W> LockQueues<W> {
         let Some(reply_to) = waiter.reply_to.take() else { return };
         // Keep the exclusive reservations until the intents replace them. Otherwise all other waiters would be
         // proposed too, only to be blocked again.
-        keys.iter().filter(|(_, is_exclusive)| !is_exclusive).for_each(|(key, _)| reserved.release(key, ticket));
+        keys.iter().filter(|(_, is_exclusive)| !is_exclusive).for_each(|(key, _)| reserved.share(key, ticket));
         self.deadlines.remove(&(waiter.deadline, group, ticket));
         waiter.deadline = now.after(PROPOSAL_TIMEOUT);
         self.deadlines.insert((waiter.deadline, group, ticket));
