@@ -21,6 +21,7 @@ use scatter_core::ring::{Key, KeyRange, Position};
 use scatter_core::store::map::{Fault, MapStore};
 use scatter_core::store::{Store, StoreError};
 use scatter_core::time::{Instant, LogTime};
+use scatter_core::txn::{self, Action, Branch, Commit, Decision, Part, Transaction, TxnCommand, Vote};
 use scatter_core::types::{
     ClientId, ClusterId, ConfigurationVersion, FeatureLevel, GroupId, Incarnation, NodeId, ReplicaName, Slot, Version,
 };
@@ -64,6 +65,7 @@ enum Step {
     Settle,
     Count { group: usize },
     Raise { group: usize },
+    Transact { group: usize, keys: Vec<u32> },
     // Steps of the lagging node.
     Deliver { group: usize, count: usize },
     FailThenDeliver { group: usize, count: usize },
@@ -100,6 +102,11 @@ fn step() -> impl Strategy<Value = Step> {
         1 => group().prop_map(|group| Step::Lose { group }),
     ];
     prop_oneof![3 => ops, 2 => laggard]
+}
+
+fn step_or_transaction() -> impl Strategy<Value = Step> {
+    let keys = proptest::collection::vec(0..KEYS, 0..6);
+    prop_oneof![6 => step(), 1 => (0usize..6, keys).prop_map(|(group, keys)| Step::Transact { group, keys })]
 }
 
 /// A range transfer that has begun, but whose final step (`Settle`) has not happened yet.
@@ -226,6 +233,30 @@ impl World {
             commands.push(Command { lane, idempotency, operation }.to_bytes());
         }
         self.append(group, EntryKind::Commands, advance_micros, commands.to_bytes());
+    }
+
+    /// Removes one intent and one commit record, then tries to store a commit record and an intent at each key.
+    fn transact(&mut self, group: GroupId, keys: &[u32]) {
+        if !self.state(group).has_transactions() {
+            self.append(group, EntryKind::FeatureLevel, 0, FeatureLevel::TRANSACTIONS.to_bytes());
+        }
+        let (table, revision) =
+            (self.reference.machine(group).unwrap().transactions(), self.state(group).revision.next());
+        let decision = Some(Decision { version: revision, branch: Branch::Then });
+        let resolve = table.intents().map(|it| TxnCommand::Resolve { id: it.id, decision, keys: vec![it.key.clone()] });
+        let forget = table.commit_records().map(|it| TxnCommand::Forget { records: vec![(it.anchor.clone(), it.id)] });
+        let mut commands: Vec<TxnCommand> = resolve.take(1).chain(forget.take(1)).collect();
+        for anchor in keys.iter().copied().map(key) {
+            self.sequence += 1;
+            let id = LaneUse { client_id: ClientId(99), lane: 0, sequence: self.sequence, revision };
+            let then = vec![(anchor.clone(), Action::Add { by: 1, ttl_ms: Some(2) })];
+            let part = Part::whole(Transaction { then, ..Transaction::default() });
+            let prepare = txn::Prepare { id, anchor: key(0), timeout_ms: 1, part: part.clone() };
+            let (prepared, vote) = (vec![vec![key(0)]], Vote::default());
+            let commit = Commit { id, anchor, idempotency: None, part, prepared, revision, vote };
+            commands.extend([TxnCommand::Commit { commit }, TxnCommand::Prepare { prepare }]);
+        }
+        self.append(group, EntryKind::Commands, 0, Vec::from_iter(commands.iter().map(Encode::to_bytes)).to_bytes());
     }
 
     fn expire(&mut self, group: GroupId, advance_micros: u64) {
@@ -468,6 +499,7 @@ impl World {
             Step::Resolve => self.resolve(),
             Step::Settle => self.settle(),
             Step::Count { group } => self.count(self.pick(*group)),
+            Step::Transact { group, keys } => self.transact(self.pick(*group), keys),
             Step::Raise { group } => self.raise(self.pick(*group)),
             Step::Deliver { group, count } | Step::FailThenDeliver { group, count } => {
                 let machines = self.behind.applied_slots();
@@ -563,6 +595,11 @@ fn run(steps: &[Step]) -> [usize; 4] {
 proptest! {
     #[test]
     fn lagging_node_converges(steps in proptest::collection::vec(step(), 1..120)) {
+        run(&steps);
+    }
+
+    #[test]
+    fn lagging_node_converges_with_transactions(steps in proptest::collection::vec(step_or_transaction(), 1..120)) {
         run(&steps);
     }
 }

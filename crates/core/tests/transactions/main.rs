@@ -1,0 +1,17 @@
+//! Tests of the transaction protocol on real state machines, without consensus or a network.
+
+#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
+
+mod commands;
+mod contention;
+mod coordinator;
+mod encodings;
+mod expiry;
+mod fixtures;
+mod lock_queues;
+mod pages;
+mod records;
+mod resolver;
+mod ring;
+mod sizes;
+mod specification;
