@@ -117,7 +117,11 @@ pub(super) fn schemas() -> [(&'static str, Value); 7] {
 }
 
 fn transaction() -> Value {
-    let list = |item, description: &str| json!({ "type": "array", "items": reference(item), "maxItems": MAX_STEPS, "description": description });
+    let list = |item, description: &str| {
+        json!({
+            "type": "array", "items": reference(item), "maxItems": MAX_STEPS, "description": description,
+        })
+    };
     json!({
         "type": "object",
         "additionalProperties": false,
