@@ -23,6 +23,7 @@ MODEL ?=
 .PHONY: help deps deps-lint run test unified verify fmt-check fmt shellcheck clippy doc deny fix chart manifests
 .PHONY: monitor dashboards settings sim compare processes planted model loom openapi scale churn clean browser
 .PHONY: bench bench-full bench-scans bench-security bench-neighbours bench-groups bench-scale bench-sites
+.PHONY: bench-transactions
 .PHONY: images containers package package-test
 .PHONY: build-tests verify-all lint script-test released upgrade-test interface-test interface-list pods
 
@@ -190,6 +191,9 @@ bench-full: deps ## Measures 10 million keys, then larger values, against etcd; 
 
 bench-scans: deps ## Measures scans against etcd, and a scan of 10 million keys; updates benchmarks.md
 	@exec scripts/bench.sh scans $(ARGS)
+
+bench-transactions: deps ## Measures transactions, batches and counters against etcd; updates benchmarks.md
+	@exec scripts/bench.sh transactions $(ARGS)
 
 bench-security: deps ## Measures the cost of TLS, authentication and connection floods; updates benchmarks.md
 	@exec scripts/bench.sh security $(ARGS)

@@ -3,7 +3,7 @@
 #
 # Builds the release binaries, gets etcd through scripts/etcd.sh, and runs `scatter-bench compare`.
 # Arguments are passed on and override the defaults below: `scripts/bench.sh --rounds 1 --connections 64,256`.
-# A first argument of `scans`, `security`, `neighbours`, `full` or `scale` selects that subcommand instead.
+# A first argument of `scans`, `transactions`, `security`, `neighbours`, `full` or `scale` selects that subcommand.
 #   ETCD   path of the etcd binary (default: Debian 13's)
 set -euo pipefail
 top=$(cd "$(dirname "$0")/.." && pwd)
@@ -16,7 +16,9 @@ fi
 ROCKSDB_LIB_DIR=$(scripts/rocksdb.sh)
 export ROCKSDB_LIB_DIR ROCKSDB_STATIC=1
 echo "bench.sh: building the release binaries" >&2
-cargo build --release -p scatter-node -p scatter-gateway -p scatter-bench
+packages=(-p scatter-node -p scatter-gateway -p scatter-bench)
+[ "${1:-}" != transactions ] || packages+=(-p scatter-admin)
+cargo build --release "${packages[@]}"
 binaries=${CARGO_TARGET_DIR:-target}/release
 echo "bench.sh: measuring; run nothing else on this host" >&2
 # A container engine's packet filters cost as much CPU as a bare HTTP server. A new network namespace has no filters.
@@ -33,7 +35,7 @@ if [ "${1:-}" = scale ]; then
     exec "${isolate[@]}" "$binaries/scatter-bench" scale --etcd "$etcd" --made-by "scripts/bench.sh $*" \
         --json "$binaries/growth.json" --write docs/reference/benchmarks.md "${@:2}"
 fi
-if [ "${1:-}" = scans ] || [ "${1:-}" = full ]; then
+if [[ ${1:-} =~ ^(scans|full|transactions)$ ]]; then
     exec "${isolate[@]}" "$binaries/scatter-bench" "$@" --etcd "$etcd" --made-by "scripts/bench.sh $*" \
         --write docs/reference/benchmarks.md
 fi

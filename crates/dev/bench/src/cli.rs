@@ -38,6 +38,8 @@ pub enum Command {
     Scale(crate::scale::ScaleOptions),
     /// Measure the latency of a small steady client beside noisy neighbours.
     Neighbours(crate::neighbours::NeighbourOptions),
+    /// Compare transactions, batches and counters with etcd.
+    Transactions(crate::transactions::TransactionOptions),
     /// Serve an in-memory map over HTTP, as a baseline for the cost of HTTP alone.
     Floor {
         /// Address to listen on.

@@ -53,6 +53,9 @@ impl std::fmt::Display for System {
     }
 }
 
+/// The argument that raises etcd's storage quota to 64 GiB.
+pub const LARGE_ETCD_QUOTA: &str = "--quota-backend-bytes=68719476736";
+
 const LEASE_READS: &str = "consensus.read_mode=lease";
 
 /// A failure to start or run a cluster.
@@ -240,9 +243,13 @@ impl Cluster {
     /// Starts etcd with a storage quota above the default 2 GiB. To save memory, `--snapshot-count` is set to the
     /// default of etcd 3.6.
     pub fn start_large_etcd(programs: &Programs, dir: &Path) -> Result<Self, ClusterError> {
+        Self::start_etcd_with(&[LARGE_ETCD_QUOTA, "--snapshot-count=10000"], programs, dir)
+    }
+
+    /// Starts etcd with the additional arguments `more`.
+    pub fn start_etcd_with(more: &[&str], programs: &Programs, dir: &Path) -> Result<Self, ClusterError> {
         std::fs::create_dir_all(dir).map_err(io_error(format!("creating {}", dir.display())))?;
-        let more = ["--quota-backend-bytes=68719476736", "--snapshot-count=10000"];
-        let mut cluster = Self::start_etcd(programs, dir, NODES, None, &more)?;
+        let mut cluster = Self::start_etcd(programs, dir, NODES, None, more)?;
         cluster.wait_ready()?;
         Ok(cluster)
     }

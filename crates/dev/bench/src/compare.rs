@@ -11,6 +11,7 @@ use crate::error::BoxError;
 use crate::gap::{self, Failover, LeaderFault};
 use crate::interrupt;
 use crate::load::{self, Length, Plan, Target};
+use crate::measure::Window;
 use crate::process;
 use crate::report::{Case, MemoryUsage, Route, Run};
 use crate::workload::{Op, Workload};
@@ -111,7 +112,7 @@ pub fn cases(systems: &[System], operations: &[Op], connections: &[usize], round
     cases
 }
 
-fn routes(system: System, connections: usize) -> &'static [Route] {
+pub(crate) fn routes(system: System, connections: usize) -> &'static [Route] {
     match (system, connections) {
         (System::Floor, _) => &[Route::Leader],
         // A case with only one connection never connects to a follower, which would add a forwarding hop to the leader.
@@ -164,7 +165,7 @@ fn plan(settings: &Settings, target: Target, connections: usize, put_percent: u8
     }
 }
 
-fn fill(settings: &Settings, cluster: &Cluster) -> Result<(), BoxError> {
+pub(crate) fn fill(settings: &Settings, cluster: &Cluster) -> Result<(), BoxError> {
     let target = target(settings, cluster, Route::Leader)?;
     let tally = load::start(plan(settings, target, FILL_CONNECTIONS, 100, Length::EachOnce))?.finish()?;
     interrupt::check()?;
@@ -176,17 +177,13 @@ fn fill(settings: &Settings, cluster: &Cluster) -> Result<(), BoxError> {
 }
 
 /// Runs one case, and samples CPU time at the start and the end of the measured window.
-fn measure(settings: &Settings, cluster: &Cluster, case: Case, round: usize) -> Result<Run, BoxError> {
+pub(crate) fn measure(settings: &Settings, cluster: &Cluster, case: Case, round: usize) -> Result<Run, BoxError> {
     let target = target(settings, cluster, case.route)?;
     let put_percent = if case.op == Op::Put { 100 } else { 0 };
     let length = Length::Timed { warm_up: settings.warm_up, duration: settings.duration };
     let pids = cluster.pids(case.route == Route::Gateway);
-    let own = std::process::id();
     let running = load::start(plan(settings, target, case.connections, put_percent, length))?;
-    interrupt::sleep_until(running.window().from)?;
-    let before = (process::cpu_time_of(&pids)?, process::cpu_time(own)?);
-    interrupt::sleep_until(running.window().until)?;
-    let after = (process::cpu_time_of(&pids)?, process::cpu_time(own)?);
+    let (servers, generator) = cpu_during(running.window(), &pids)?;
     let summary = running.finish()?.summary(settings.duration);
     let Some(latency) = summary.of(case.op).cloned() else {
         return Err(format!("{case}: no operation succeeded: {:?}", summary.errors).into());
@@ -195,11 +192,21 @@ fn measure(settings: &Settings, cluster: &Cluster, case: Case, round: usize) -> 
     Ok(Run {
         round,
         case,
-        server_cpu_us: each(after.0.saturating_sub(before.0)),
-        generator_cpu_us: each(after.1.saturating_sub(before.1)),
+        server_cpu_us: each(servers),
+        generator_cpu_us: each(generator),
         latency,
         errors: summary.errors,
     })
+}
+
+/// Waits until `window` ends. Returns the CPU time that the servers `pids` and this process used within it.
+pub(crate) fn cpu_during(window: Window, pids: &[u32]) -> Result<(Duration, Duration), BoxError> {
+    let own = std::process::id();
+    interrupt::sleep_until(window.from)?;
+    let before = (process::cpu_time_of(pids)?, process::cpu_time(own)?);
+    interrupt::sleep_until(window.until)?;
+    let after = (process::cpu_time_of(pids)?, process::cpu_time(own)?);
+    Ok((after.0.saturating_sub(before.0), after.1.saturating_sub(before.1)))
 }
 
 fn idle_memory(clusters: &[Cluster]) -> Result<Vec<MemoryUsage>, BoxError> {

@@ -1,5 +1,7 @@
 //! Load generator for etcd's gRPC API. The message types declare only the fields that the benchmarks use.
 
+pub(crate) mod txn;
+
 use std::cell::RefCell;
 use std::net::SocketAddr;
 use std::ops::Range;
@@ -23,6 +25,7 @@ use crate::interrupt;
 use crate::load::{LoadError, PAUSE_AFTER_FAILURE, Shared};
 use crate::measure::{Failure, Tally};
 use crate::workload::{Op, OpSource, key_text};
+use txn::{RequestOp, TxnRequest, TxnResponse};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -40,30 +43,15 @@ pub struct PutRequest {
     pub value: Bytes,
 }
 
-/// `etcdserverpb.TxnRequest` without conditions.
-#[derive(Clone, PartialEq, prost::Message)]
-struct TxnRequest {
-    #[prost(message, repeated, tag = "2")]
-    success: Vec<RequestOp>,
-}
-
-/// `etcdserverpb.RequestOp`, of which only writes are used.
-#[derive(Clone, PartialEq, prost::Message)]
-struct RequestOp {
-    #[prost(message, optional, tag = "2")]
-    request_put: Option<PutRequest>,
-}
-
-/// `etcdserverpb.TxnResponse`, with all fields ignored.
-#[derive(Clone, PartialEq, prost::Message)]
-struct TxnResponse {}
-
 /// A subset of `etcdserverpb.ResponseHeader`.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct ResponseHeader {
     /// The member that answered.
     #[prost(uint64, tag = "2")]
     pub member_id: u64,
+    /// The revision of the store after the request.
+    #[prost(uint64, tag = "3")]
+    pub revision: u64,
 }
 
 /// `etcdserverpb.PutResponse`.
@@ -89,6 +77,9 @@ pub struct RangeRequest {
 /// A subset of `mvccpb.KeyValue`.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct KeyValue {
+    /// The revision of the last write.
+    #[prost(uint64, tag = "3")]
+    pub mod_revision: u64,
     /// The value.
     #[prost(bytes = "bytes", tag = "5")]
     pub value: Bytes,
@@ -122,13 +113,13 @@ pub struct StatusResponse {
 
 /// A gRPC channel to one node.
 #[derive(Clone)]
-struct Client {
+pub(crate) struct Client {
     grpc: Grpc<Channel>,
 }
 
 impl Client {
     /// Creates a client that connects on first use. Must be called inside a Tokio runtime.
-    fn new(endpoint: SocketAddr) -> Result<Self, LoadError> {
+    pub(crate) fn new(endpoint: SocketAddr) -> Result<Self, LoadError> {
         let endpoint = Endpoint::from_shared(format!("http://{endpoint}"))
             .map_err(|_| LoadError::Plan("invalid endpoint address"))?;
         let channel = endpoint.connect_timeout(CONNECT_TIMEOUT).tcp_nodelay(true).connect_lazy();
@@ -146,7 +137,11 @@ impl Client {
         Ok(response.into_inner())
     }
 
-    async fn put(&mut self, key: Bytes, value: Bytes) -> Result<(), Failure> {
+    pub(crate) async fn txn(&mut self, request: TxnRequest) -> Result<TxnResponse, Status> {
+        self.call("/etcdserverpb.KV/Txn", request).await
+    }
+
+    pub(crate) async fn put(&mut self, key: Bytes, value: Bytes) -> Result<(), Failure> {
         let response = self.call::<_, PutResponse>("/etcdserverpb.KV/Put", PutRequest { key, value }).await;
         response.map(|_| ()).map_err(|status| Failure::Grpc(status.code() as i32))
     }
@@ -180,15 +175,14 @@ pub fn status(endpoint: SocketAddr, limit: Duration) -> Result<StatusResponse, L
 pub fn fill(endpoint: SocketAddr, pairs: impl Iterator<Item = (String, Bytes)>) -> Result<(), BoxError> {
     tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
         let client = Client::new(endpoint)?;
-        let put =
-            |(key, value): (String, Bytes)| RequestOp { request_put: Some(PutRequest { key: key.into(), value }) };
+        let put = |(key, value): (String, Bytes)| RequestOp::put(key.into(), value);
         let write = async |success: Vec<RequestOp>| -> Result<(), BoxError> {
             let mut attempts = 1;
             loop {
                 interrupt::check()?;
-                let request = TxnRequest { success: success.clone() };
-                match client.clone().call("/etcdserverpb.KV/Txn", request).await {
-                    Ok(TxnResponse {}) => return Ok(()),
+                let request = TxnRequest { success: success.clone(), ..TxnRequest::default() };
+                match client.clone().txn(request).await {
+                    Ok(_) => return Ok(()),
                     Err(reason) if attempts == FILL_ATTEMPTS => {
                         return Err(format!("writing to etcd failed: {reason}").into());
                     }
@@ -324,10 +318,10 @@ mod tests {
         // revision and a version, and a count of 1.
         let bytes = b"\x0a\x08\x08\x01\x10\x05\x18\x09\x20\x02\x12\x0a\x0a\x01k\x10\x03\x20\x01\x2a\x01v\x20\x01";
         let response = RangeResponse::decode(bytes.as_slice()).unwrap();
-        assert_eq!(response.kvs, [KeyValue { value: Bytes::from_static(b"v") }]);
+        assert_eq!(response.kvs, [KeyValue { mod_revision: 0, value: Bytes::from_static(b"v") }]);
         let status = StatusResponse::decode(b"\x0a\x02\x10\x05\x12\x053.4.0\x18\x63\x20\x05".as_slice()).unwrap();
         assert_eq!((status.version.as_str(), status.leader), ("3.4.0", 5));
-        assert_eq!(status.header, Some(ResponseHeader { member_id: 5 }));
+        assert_eq!(status.header, Some(ResponseHeader { member_id: 5, revision: 0 }));
     }
 
     #[test]

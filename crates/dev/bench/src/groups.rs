@@ -6,7 +6,7 @@ pub mod cost;
 pub mod moves;
 pub mod replace;
 pub mod report;
-mod setup;
+pub(crate) mod setup;
 
 use std::path::Path;
 

@@ -3,8 +3,8 @@
 //! - A [`load::Plan`] describes a load, which [`http_load`], [`client_load`] or [`etcd`] generates. The generators draw
 //!   operations from a [`workload::OpSource`] and record results in a [`measure::Tally`].
 //! - [`cluster`] and [`process`] run the servers, optionally under a CPU [`quota`].
-//! - [`compare`], [`gap`], [`groups`], [`scans`], [`full`], [`security`], [`neighbours`] and [`scale`] implement the
-//!   subcommands of the same names.
+//! - [`compare`], [`gap`], [`groups`], [`scans`], [`full`], [`security`], [`neighbours`], [`scale`] and
+//!   [`transactions`] implement the subcommands of the same names.
 
 pub mod affinity;
 pub mod batches;
@@ -12,6 +12,7 @@ pub mod cli;
 pub mod client_load;
 pub mod cluster;
 pub mod compare;
+mod connection;
 pub mod error;
 pub mod etcd;
 pub mod floor;
@@ -36,4 +37,5 @@ pub mod scans;
 pub mod security;
 pub mod socket;
 pub mod table;
+pub mod transactions;
 pub mod workload;

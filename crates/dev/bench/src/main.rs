@@ -19,7 +19,7 @@ use scatter_bench::report::Report;
 use scatter_bench::workload::{Values, key_text};
 use scatter_bench::{
     batches, compare, floor, full, gap, groups, host, interrupt, load, neighbours, options, process, report, scale,
-    scans, security,
+    scans, security, transactions,
 };
 
 fn main() -> ExitCode {
@@ -33,6 +33,7 @@ fn main() -> ExitCode {
         Command::Security(options) => run_security(&options),
         Command::Scale(options) => run_scale(&options),
         Command::Neighbours(options) => run_neighbours(&options),
+        Command::Transactions(options) => run_transactions(&options),
         Command::Floor { listen } => floor::serve(listen).map_err(Into::into),
     };
     match outcome {
@@ -215,6 +216,15 @@ fn run_neighbours(options: &neighbours::NeighbourOptions) -> Result<(), BoxError
     let facts = host::Provenance::gather(options.tables.command(), load, None, dir.path())?;
     let table = neighbours::measure(options, &programs, dir.path())?;
     options.tables.publish(neighbours::SECTION, &(facts.markdown() + &table))
+}
+
+fn run_transactions(options: &transactions::TransactionOptions) -> Result<(), BoxError> {
+    interrupt::listen()?;
+    let programs = programs(&options.etcd, options.binaries.as_deref())?;
+    let dir = work_dir(&programs, options.work.as_deref())?;
+    let facts = host::Provenance::gather(options.tables.command(), options.describe(), options.peer(), dir.path())?;
+    let tables = transactions::measure(options, &programs, dir.path())?;
+    options.tables.publish(transactions::SECTION, &(facts.markdown() + &tables))
 }
 
 fn run_scale(options: &scale::ScaleOptions) -> Result<(), BoxError> {

@@ -3,7 +3,6 @@
 //! Each case gets a new cluster with default settings. Both clients use the same gateway without authentication, so the
 //! gateway cannot distinguish them.
 
-mod connection;
 mod loads;
 
 use std::net::SocketAddr;
@@ -15,10 +14,10 @@ use std::time::{Duration, Instant};
 use clap::{Args, ValueEnum as _};
 
 use crate::cluster::{Cluster, Programs, Setup};
+use crate::connection::Connection;
 use crate::error::BoxError;
 use crate::options::{TableOptions, parse_duration};
 use crate::{interrupt, probe, process};
-use connection::Connection;
 use loads::Neighbour;
 
 /// Name of the section of the benchmarks page that this subcommand generates.

@@ -14,7 +14,7 @@ use crate::table::{Spread, Table, cell, spread};
 use crate::workload::Op;
 
 /// The entry point of requests into a system.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize, clap::ValueEnum)]
 #[serde(rename_all = "lowercase")]
 pub enum Route {
     /// All connections go to the leader.
@@ -263,7 +263,7 @@ fn memory_table(usages: &[MemoryUsage]) -> String {
     table.text_unless_empty()
 }
 
-fn milliseconds(micros: f64) -> String {
+pub(crate) fn milliseconds(micros: f64) -> String {
     let millis = micros / 1e3;
     if millis < 10.0 { format!("{millis:.2}") } else { format!("{millis:.1}") }
 }

@@ -72,7 +72,7 @@ impl Settings {
 }
 
 /// Returns the settings for disabling the policies that change groups or move leaders.
-pub(super) fn policies_off() -> impl Iterator<Item = String> {
+pub(crate) fn policies_off() -> impl Iterator<Item = String> {
     let policies = ["split", "merge", "repartition", "leaders", "latency", "migrate"];
     policies.into_iter().map(|policy| format!("policy.{policy}=false"))
 }
@@ -111,13 +111,13 @@ pub(super) fn keys_in_upper_half(count: usize) -> Result<Arc<[u64]>, BoxError> {
 }
 
 /// Returns a client for the cluster's admin server.
-pub(super) fn operator(cluster: &Cluster) -> Result<AdminClient, BoxError> {
+pub(crate) fn operator(cluster: &Cluster) -> Result<AdminClient, BoxError> {
     let admin = cluster.admin.as_ref().ok_or("there is no admin server")?;
     Ok(AdminClient { admin: admin.endpoint })
 }
 
 /// Returns the IDs of the cluster's nodes.
-pub(super) fn node_ids(cluster: &Cluster) -> Result<Vec<String>, BoxError> {
+pub(crate) fn node_ids(cluster: &Cluster) -> Result<Vec<String>, BoxError> {
     let id = |endpoint| Ok(status(endpoint)?["node"]["id"].as_str().unwrap_or_default().to_owned());
     cluster.endpoints().into_iter().map(id).collect()
 }

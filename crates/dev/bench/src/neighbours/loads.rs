@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tokio::runtime::Runtime;
 
-use super::connection::Connection;
+use crate::connection::Connection;
 use crate::load::PAUSE_AFTER_FAILURE;
 use crate::workload::Values;
 

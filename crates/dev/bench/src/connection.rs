@@ -6,17 +6,19 @@ use std::net::SocketAddr;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-use crate::response::parse_head;
+use crate::response::{Head, parse_head};
 
 const READ_BYTES: usize = 64 << 10;
+/// The largest body that [`Connection::exchange`] accepts.
+const MAX_BODY_BYTES: u64 = 16 << 20;
 
-pub(super) struct Connection {
+pub(crate) struct Connection {
     socket: TcpStream,
     buffer: Vec<u8>,
 }
 
 impl Connection {
-    pub(super) async fn open(to: SocketAddr) -> io::Result<Self> {
+    pub(crate) async fn open(to: SocketAddr) -> io::Result<Self> {
         let socket = TcpStream::connect(to).await?;
         socket.set_nodelay(true)?;
         Ok(Self { socket, buffer: Vec::with_capacity(READ_BYTES) })
@@ -24,26 +26,43 @@ impl Connection {
 
     /// Sends a request that declares a body of `length` bytes, even if `body` is shorter. Each line of `headers` ends
     /// with CRLF.
-    pub(super) async fn send(&mut self, line: &str, headers: &str, length: usize, body: &[u8]) -> io::Result<()> {
+    pub(crate) async fn send(&mut self, line: &str, headers: &str, length: usize, body: &[u8]) -> io::Result<()> {
         let head = format!("{line} HTTP/1.1\r\nhost: localhost\r\ncontent-length: {length}\r\n{headers}\r\n");
         self.socket.write_all_buf(&mut bytes::Buf::chain(head.as_bytes(), body)).await
     }
 
     /// Sends a whole request, and receives its reply.
-    pub(super) async fn request(&mut self, line: &str, headers: &str, body: &[u8]) -> io::Result<String> {
+    pub(crate) async fn request(&mut self, line: &str, headers: &str, body: &[u8]) -> io::Result<String> {
         self.send(line, headers, body.len(), body).await?;
         self.receive().await
     }
 
-    /// Reads a reply and returns its ETag, which may be empty. Any status but 200 and 201 is an error.
-    async fn receive(&mut self) -> io::Result<String> {
+    /// Sends a whole request. Returns the status and the body of its reply.
+    pub(crate) async fn exchange(&mut self, line: &str, headers: &str, body: &[u8]) -> io::Result<(u16, &[u8])> {
+        self.send(line, headers, body.len(), body).await?;
+        let head = self.receive_head().await?;
+        if head.body_bytes > MAX_BODY_BYTES {
+            return Err(io::Error::other("the reply is too large"));
+        }
+        while ((self.buffer.len() - head.head_bytes) as u64) < head.body_bytes {
+            self.read().await?;
+        }
+        Ok((head.status, &self.buffer[head.head_bytes..]))
+    }
+
+    async fn receive_head(&mut self) -> io::Result<Head> {
         self.buffer.clear();
-        let head = loop {
+        loop {
             self.read().await?;
             if let Some(head) = parse_head(&self.buffer).map_err(io::Error::other)? {
-                break head;
+                return Ok(head);
             }
-        };
+        }
+    }
+
+    /// Reads a reply and returns its ETag, which may be empty. Any status but 200 and 201 is an error.
+    async fn receive(&mut self) -> io::Result<String> {
+        let head = self.receive_head().await?;
         let text = String::from_utf8_lossy(&self.buffer[..head.head_bytes]);
         let tag = text.lines().find_map(|line| line.strip_prefix("etag: ")).unwrap_or_default().to_owned();
         let mut received = self.buffer.len() - head.head_bytes;
