@@ -616,6 +616,26 @@ bugs! {
     FullDiskKeepsIntents => "full-disk-keeps-intents",
     /// New transactions overtake the requests that wait for a locked key.
     ReservationsIgnored => "reservations-ignored",
+    /// A `Prepare` whose keys a split has separated locks only the first half, and its reply counts for both.
+    PrepareNotCut => "prepare-not-cut",
+    /// A batch checks only its first key for intents.
+    BatchIgnoresIntent => "batch-ignores-intent",
+    /// A read with a staleness bound ignores an exclusive intent.
+    BoundedReadIgnoresIntent => "bounded-read-ignores-intent",
+    /// Readers do not learn of the intents that a range transfer brings into a group.
+    ImportedLocksUnpublished => "imported-locks-unpublished",
+    /// A leader discards intents when the anchor's group does not answer its `Abort`.
+    AbortPresumed => "abort-presumed",
+    /// A commit record is removed although a `Resolve` got no reply.
+    CommitForgottenEarly => "commit-forgotten-early",
+    /// A `Commit` stores rows of any size in its lane.
+    RowsFillLanes => "rows-fill-lanes",
+    /// A leader keeps proposing the expiry of a locked key.
+    LockedExpiryRepeated => "locked-expiry-repeated",
+    /// A key that was locked at its deadline never expires.
+    UnlockedKeyStays => "unlocked-key-stays",
+    /// A group that is low on disk space rejects a transaction that only deletes.
+    FullDiskRejectsDeletes => "full-disk-rejects-deletes",
 }
 
 /// Plants a bug in a value or a condition.

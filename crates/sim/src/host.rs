@@ -8,12 +8,14 @@ use crate::invariants::snapshot_queue::SnapshotRequests;
 use crate::policies::Policies;
 use crate::scan_clients::serving::{ReplyTo, ScanService, WaitWork};
 use crate::store::HostStore;
+use crate::txn::{TxnService, TxnWork};
 use scatter_core::applier::Applier as Machines;
 use scatter_core::config::Config;
 use scatter_core::effects::{ApplierTask, Apply};
 use scatter_core::entry::DiskSpace;
 use scatter_core::group::TabletMap;
 use scatter_core::group::read_gate::{ReadGate, ReadPermit};
+use scatter_core::group::txn::LockedKeys;
 use scatter_core::input::Input;
 use scatter_core::message::PeerMessage;
 use scatter_core::node::Node;
@@ -40,6 +42,8 @@ pub enum Work {
     Read(u64),
     /// Register or cancel a long poll.
     Wait(WaitWork),
+    /// Run the lock queues or the resolver.
+    Txn(TxnWork),
     /// Tell readers which tablets now hold the data of these groups, and then send these inputs to the event loop.
     Publish(Vec<GroupId>, Vec<Input>),
 }
@@ -55,6 +59,8 @@ pub struct ReplicaView {
     pub range_version: RangeVersion,
     /// The gate that admits reads.
     pub gate: Arc<ReadGate>,
+    /// The keys that have an exclusive intent.
+    pub locked: Arc<LockedKeys>,
 }
 
 /// A request that waits for a reply from the event loop.
@@ -96,6 +102,8 @@ pub enum PendingRequest {
     ProbedWrite,
     /// A write that acquires a lock after a long poll.
     Lock(ReplyTo),
+    /// The request of a transaction client or of a resolver, with its attempt number.
+    Txn(u64),
     /// An admin operation, or a write issued by a scripted scenario. Its reply is only recorded in the run's trace.
     Admin,
     /// An operator's leadership transfer.
@@ -264,6 +272,8 @@ pub struct Process {
     pub next_reader: u64,
     /// The scan pages and long polls in progress.
     pub scans: ScanService,
+    /// The lock queues, the resolver and their requests.
+    pub txn: TxnService,
     /// The replicas that are queued for a snapshot from this host, or are fetching one.
     pub snapshot_requests: SnapshotRequests,
     /// For each group, this node's latest ballot as leader and the slots most recently proposed in it.
@@ -352,7 +362,8 @@ impl Process {
             let state = self.applier.state(group)?;
             let (range, range_version) = (state.range.clone(), state.range_version);
             let gate = self.read_gates.get(&group).cloned().unwrap_or_else(|| Arc::new(ReadGate::closed()));
-            Some((group, ReplicaView { tablets, range, range_version, gate }))
+            let locked = self.applier.machine(group)?.transactions().locked_keys().clone();
+            Some((group, ReplicaView { tablets, range, range_version, gate, locked }))
         });
         self.served = served.collect();
     }

@@ -5,6 +5,9 @@
 
 mod adverse;
 mod faults;
+mod transactions;
+
+pub use transactions::TxnPlan;
 
 use crate::churn::Lifetimes;
 use crate::history::Time;
@@ -95,18 +98,20 @@ profiles! {
     Birth => "birth",
     /// The ring profile, with additional clients that scan and long-poll.
     Listing => "listing",
+    /// The ring or disaster profile, with additional clients that run transactions.
+    Transactions => "transactions",
     /// A mix of nearly all fault kinds.
     Everything => "everything",
 }
 
 impl Profile {
-    /// Returns the profiles that a seed selects uniformly. Churn, disaster and listing have their own probabilities:
+    /// Returns the profiles that a seed selects uniformly. The others have their own probabilities. For example,
     /// churn is expensive, and disasters are outside the protocol's fault model.
     fn drawn() -> Vec<Self> {
         Self::ALL
             .iter()
             .copied()
-            .filter(|profile| !matches!(profile, Self::Churn | Self::Disaster | Self::Listing))
+            .filter(|profile| !matches!(profile, Self::Churn | Self::Disaster | Self::Listing | Self::Transactions))
             .collect()
     }
 }
@@ -304,13 +309,20 @@ pub struct Plan {
     pub probe_slot_interval: Option<u64>,
     /// True if nodes track and persist how long members have been absent.
     pub counts_absences: bool,
+    /// The transaction workload.
+    pub txn: TxnPlan,
 }
 
 impl Plan {
-    /// Returns the plan for `seed`. If `profile` is `None`, the seed also selects the profile.
+    /// Returns the plan for `seed`. If `profile` is `None`, the seed also selects the profile, and the hosts run the
+    /// current release. A named profile keeps the releases under which its regression seeds were recorded.
     #[must_use]
     pub fn draw(seed: u64, profile: Option<Profile>) -> Self {
-        let plan = Self::draw_with(seed, profile, Reads::AtVoters);
+        let profile = profile.or(transactions::is_drawn(seed).then_some(Profile::Transactions));
+        let mut plan = Self::draw_with(seed, profile, Reads::AtVoters);
+        if profile.is_none() {
+            plan.releases = plan.releases.with_current();
+        }
         let fits = plan.profile == Profile::Membership && plan.policies.is_none();
         Self { counts_absences: true, scenario: plan.scenario.or(fits.then_some(Scenario::OnlyLeftover)), ..plan }
     }
@@ -326,6 +338,9 @@ impl Plan {
         let drawn = if crate::churn::is_drawn(seed) { Profile::Churn } else { drawn };
         let drawn = if Random::new(seed ^ LISTING_SALT).permille(60) { Profile::Listing } else { drawn };
         let profile = profile.unwrap_or(drawn);
+        if profile == Profile::Transactions {
+            return transactions::draw(seed);
+        }
         if profile == Profile::Listing {
             return Self {
                 profile,
@@ -394,6 +409,7 @@ impl Plan {
             late_permille: 0,
             probe_slot_interval: None,
             counts_absences: false,
+            txn: TxnPlan::default(),
         };
         // Derive the limit directly from the seed, because an extra random draw would change all later draws.
         plan.config.max_incoming = 1 + usize::try_from(seed % 4).unwrap_or_default();
@@ -405,6 +421,12 @@ impl Plan {
         crate::member_reads::draw(&mut plan);
         plan.client_timeout = plan.client_timeout.max(plan.longest_queue());
         plan
+    }
+
+    /// Returns true if the run has transaction clients.
+    #[must_use]
+    pub const fn has_transactions(&self) -> bool {
+        self.txn.clients > 0
     }
 
     /// Draws the neighbour probe interval and whether leaders keep far links (routing shortcuts to distant groups).

@@ -32,6 +32,12 @@ impl Releases {
         Self { oldest: level, newest: level, keeps_one_old: false }
     }
 
+    /// Replaces the release that introduced follower reads with the current release.
+    pub(crate) fn with_current(self) -> Self {
+        let raise = |level| if level == FeatureLevel::MEMBER_READS { FeatureLevel::TRANSACTIONS } else { level };
+        Self { oldest: raise(self.oldest), newest: raise(self.newest), ..self }
+    }
+
     fn draw(random: &mut Random) -> Self {
         let (oldest, newest) = *random.pick(&[
             (FeatureLevel::FIRST, FeatureLevel::APPLY_FIXES),
@@ -60,6 +66,7 @@ pub(crate) fn draw(plan: &mut Plan) {
         | Profile::Slow
         | Profile::Busy
         | Profile::Listing
+        | Profile::Transactions
         | Profile::Birth => 0,
     };
     if !random.permille(permille) {

@@ -81,8 +81,8 @@ pub fn run_plan(plan: Plan, text: bool) -> Report {
         profile,
         events: world.trace.events(),
         time: world.now,
-        operations: history.len(),
-        answered: history.iter().filter(|operation| operation.response().is_some()).count(),
+        operations: history.len() + world.txn.started,
+        answered: history.iter().filter(|operation| operation.response().is_some()).count() + world.txn.answered,
         step_faults: world.nemesis.step_faults.clone(),
         digest: world.trace.digest(),
         failure: result.as_ref().err().map(ToString::to_string),
@@ -108,12 +108,14 @@ fn run_phases(world: &mut World) -> CheckResult {
     world.progress_with_one_down()?;
     progress(world)?;
     resize(world)?;
+    world.check_txn_progress()?;
     world.run_scenario()?;
     quiesce(world)?;
     converge(world)?;
     check_far_links(world)?;
     world.check_reads_answered()?;
     check_final_state(world)?;
+    world.check_final_transactions()?;
     (0..world.hosts.len()).try_for_each(|host| world.check_ready(host))
 }
 
@@ -137,6 +139,7 @@ fn begin(world: &mut World) -> CheckResult {
     world.at(first, Event::Nemesis);
     world.schedule_host_failures();
     world.start_scan_clients();
+    world.start_txn_clients();
     Ok(())
 }
 

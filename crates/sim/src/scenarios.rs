@@ -204,6 +204,12 @@ pub enum Scenario {
     /// One group has absorbed another in a merge. A node has only a leftover replica of the absorbed group, and a voter
     /// of the surviving group is down.
     OnlyLeftover,
+    /// Transactions keep overlapping shared locks on a key, while that key is written and expires.
+    SharedLocks,
+    /// A coordinator dies while it holds locks, and then all disks run low on space.
+    IntentsOnFullDisks,
+    /// A group loses its majority during transactions, and the survivor has missed some of their commands.
+    TornTransactions,
 }
 
 impl World {
@@ -279,6 +285,9 @@ impl World {
             Some(Scenario::ReadAcrossSplit) => self.with_trio(Self::read_across_split),
             Some(Scenario::PromiseBetweenRounds) => self.with_trio(Self::promise_between_rounds),
             Some(Scenario::OnlyLeftover) => self.with_trio(Self::return_with_a_leftover),
+            Some(Scenario::SharedLocks) => self.overlap_shared_locks(),
+            Some(Scenario::IntentsOnFullDisks) => self.abandon_on_full_disks(),
+            Some(Scenario::TornTransactions) => self.recover_during_transactions(),
             Some(Scenario::Leftovers) => self.with_trio(Self::miss_both_outcomes),
             Some(Scenario::TwoUnflushedTransfers) => self.with_trio(Self::crash_after_two_transfers),
         }

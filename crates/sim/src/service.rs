@@ -183,6 +183,9 @@ impl World {
     ) -> CheckResult {
         let Some(process) = &mut self.hosts[host].process else { return Ok(()) };
         let pending = process.requests.remove(&request);
+        if let Some(PendingRequest::Txn(attempt)) = pending {
+            return self.on_txn_outcome(host, attempt, outcome);
+        }
         let CommandOutcome::Write(outcome) = outcome else { return Ok(()) };
         if let Some(PendingRequest::Lock(reply_to)) = pending {
             self.reply_to_scan_client(host, reply_to, ScanReply::Locked(matches!(outcome, Outcome::Written { .. })));

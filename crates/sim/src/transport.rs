@@ -9,12 +9,14 @@ use crate::invariants::{CheckResult, require};
 use crate::network::Delivery;
 use crate::plan::MILLISECOND;
 use crate::scan_clients::{ScanReply, ScanRequest};
+use crate::txn::{Request, Response};
 use crate::workload::{Answer, ClientRequest};
 use crate::world::{Event, World};
 use scatter_core::codec::{Decode, Encode};
 use scatter_core::effects::{Effects, Outgoing};
 use scatter_core::input::Input;
 use scatter_core::message::{Hello, HelloError, PeerMessage};
+use scatter_core::ring::Position;
 use scatter_core::types::{ClusterId, NodeId};
 use std::collections::VecDeque;
 
@@ -116,6 +118,22 @@ pub enum Packet {
         attempt: u64,
         /// The reply.
         reply: ScanReply,
+    },
+    /// The request of a transaction client or of a resolver.
+    TxnRequest {
+        /// The attempt's number.
+        attempt: u64,
+        /// The position whose owner must serve the request.
+        position: Position,
+        /// The request.
+        request: Request,
+    },
+    /// The reply to a transaction client or to a resolver.
+    TxnResponse {
+        /// The attempt's number.
+        attempt: u64,
+        /// The reply.
+        response: Response,
     },
     /// The reply to a client's read or write.
     Reply {
@@ -276,6 +294,10 @@ impl World {
             }
             Packet::Request { worker, attempt, request } => self.client_request(to, worker, attempt, request),
             Packet::ScanRequest { client, attempt, request } => self.on_scan_request(to, (client, attempt), request),
+            Packet::TxnRequest { attempt, position, request } => {
+                self.on_txn_request(from, to, attempt, &position, request)
+            }
+            Packet::TxnResponse { attempt, response } => self.on_txn_response(attempt, response),
             Packet::Reply { .. } | Packet::ScanReply { .. } => Ok(()),
         }
     }
@@ -405,6 +427,7 @@ impl World {
     fn arrive_at_client(&mut self, packet: Packet) -> CheckResult {
         match packet {
             Packet::Reply { worker, attempt, answer } => self.client_reply(worker, attempt, answer),
+            Packet::TxnResponse { attempt, response } => self.on_txn_response(attempt, response),
             Packet::ScanReply { client, attempt, reply } => self.on_scan_reply(client, attempt, reply),
             _ => Ok(()),
         }

@@ -20,6 +20,7 @@ use crate::random::Random;
 use crate::scan_clients::ScanClients;
 use crate::trace::Trace;
 use crate::transport::Packet;
+use crate::txn::{Transactions, TxnEvent};
 use crate::workload::{Workload, key_of};
 use scatter_core::config::Config;
 use scatter_core::durable::{NodeRecord, Write};
@@ -87,6 +88,12 @@ pub enum Event {
     Page(usize, u64, u64),
     /// The long poll timer fires.
     Waiters(usize, u64),
+    /// A timer of a transaction client or of a call fires.
+    Txn(TxnEvent),
+    /// The timer of a process's lock queues and resolver fires.
+    TxnTimer(usize, u64),
+    /// The read of a transaction client takes its next step.
+    TxnRead(usize, u64, u64),
     /// The nemesis injects a random fault.
     Nemesis,
     /// The nemesis ends or continues a fault.
@@ -109,12 +116,15 @@ impl Event {
             | Self::Policies(host, epoch)
             | Self::Neighbours(host, epoch)
             | Self::Waiters(host, epoch)
+            | Self::TxnTimer(host, epoch)
+            | Self::TxnRead(host, epoch, _)
             | Self::Page(host, epoch, _)
             | Self::Reader(host, epoch, _) => Some((*host, *epoch)),
             Self::Arrive { .. }
             | Self::HostFails(..)
             | Self::Worker(..)
             | Self::ScanClient(..)
+            | Self::Txn(_)
             | Self::Nemesis
             | Self::Action(_) => None,
         }
@@ -173,6 +183,8 @@ pub struct World {
     pub workload: Workload,
     /// The clients that scan and long-poll.
     pub scan_clients: ScanClients,
+    /// The clients that run transactions.
+    pub txn: Transactions,
     /// Every put that was applied.
     pub applied_puts: Vec<Applied>,
     /// The writes held back beyond their client's timeout, each with its sending endpoint.
@@ -204,8 +216,15 @@ impl World {
         // Half of the seeds use a tiny key cache. If all keys fitted into the cache, no write would read from the
         // store.
         let recent_keys = if plan.seed.is_multiple_of(2) { 2 } else { Limits::default().recent_keys };
-        let limits =
-            Limits { max_lanes: plan.max_lanes, lane_log_slack: 32, snapshot_buffer, recent_keys, ..Limits::default() };
+        let max_transaction_bytes = plan.txn.max_intent_bytes.unwrap_or(Limits::default().max_transaction_bytes);
+        let limits = Limits {
+            max_lanes: plan.max_lanes,
+            lane_log_slack: 32,
+            snapshot_buffer,
+            recent_keys,
+            max_transaction_bytes,
+            ..Limits::default()
+        };
         let mut world = Self {
             now: 0,
             queue: BinaryHeap::new(),
@@ -219,6 +238,7 @@ impl World {
             directory: BTreeMap::new(),
             workload,
             scan_clients: ScanClients::new(plan.seed),
+            txn: Transactions::new(&plan),
             applied_puts: Vec::new(),
             late_writes: Vec::new(),
             read_messages: ReadMessages::default(),
@@ -423,6 +443,12 @@ impl World {
             }
             Event::Page(host, _, page) => self.read_page(host, page),
             Event::Waiters(host, _) => self.tick_waiters(host),
+            Event::Txn(event) => self.on_txn_event(event),
+            Event::TxnTimer(host, _) => {
+                self.on_txn_timer(host);
+                Ok(())
+            }
+            Event::TxnRead(host, _, attempt) => self.run_txn_read(host, attempt),
             Event::Nemesis => self.inject_next_fault(),
             Event::Action(action) => self.run_action(action),
         }

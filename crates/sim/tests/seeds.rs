@@ -96,7 +96,7 @@ fn partitions_cover_every_entry_kind() {
 #[test]
 fn runs_are_deterministic() {
     catch_panics();
-    for profile in [Profile::Everything, Profile::Birth, Profile::Snapshots] {
+    for profile in [Profile::Everything, Profile::Birth, Profile::Snapshots, Profile::Transactions] {
         let first = run(77, Some(profile), true);
         let second = run(77, Some(profile), true);
         assert!(first.text == second.text, "two runs of one seed differ");

@@ -165,7 +165,8 @@ impl<S: Store> StateMachine<S> {
             let deadline = location.group_time(stored);
             let here = self.tablets().find(&position.0).is_some_and(|piece| piece.location() == location);
             let is_locked = matches!(&expiry, Expiry::Key { key, .. } if self.transactions().conflicts(key, true));
-            let is_locked = is_locked.or_bug(Bug::LockedKeyExpires, || false);
+            let is_locked =
+                is_locked.or_bug(Bug::LockedKeyExpires, || false).or_bug(Bug::LockedExpiryRepeated, || false);
             let is_held = here && (is_locked || sealed.is_some_and(|sealed| sealed.contains(&position)));
             let own = here && !is_held;
             let full = if own { scan.due.len() >= limit } else { foreign >= MAX_SKIPPED && deadline > last };

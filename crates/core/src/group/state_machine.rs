@@ -22,6 +22,7 @@ use crate::command::CommandOutcome;
 use crate::durable::MergeTarget;
 use crate::entry::Entry;
 use crate::ops::OperationId;
+use crate::planted::{Bug, OrBug};
 use crate::store::{Batch, Store, StoreError};
 use crate::time::LogTime;
 use crate::types::{GroupId, ReplicaName, Slot, TabletId, Version};
@@ -264,7 +265,7 @@ impl<S: Store> StateMachine<S> {
             }
         };
         self.scratch.settle(&self.limits);
-        self.resume_held_expiry(self.transactions.changes() != lock_changes);
+        self.resume_held_expiry((self.transactions.changes() != lock_changes).or_bug(Bug::UnlockedKeyStays, || false));
         if expired {
             // Ignoring an error is safe: `next_expiry` remains a valid lower bound, and at worst causes a needless
             // expiry scan.

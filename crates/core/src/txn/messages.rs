@@ -178,7 +178,10 @@ impl TxnCommand {
     /// Returns true if the command may run while disk space is low: it adds no values, or it finishes a transaction.
     pub(crate) fn needs_little_space(&self) -> bool {
         match self.part() {
-            Some(part) => part.actions().all(|action| matches!(action, Action::Get | Action::Delete)),
+            Some(part) => part
+                .actions()
+                .all(|action| matches!(action, Action::Get | Action::Delete))
+                .or_bug(Bug::FullDiskRejectsDeletes, || false),
             None => true.or_bug(Bug::FullDiskKeepsIntents, || false),
         }
     }

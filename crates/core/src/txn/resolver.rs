@@ -182,6 +182,9 @@ impl Resolver {
             }
             Some(_) | None => {
                 job.due = now.after(RETRY_DELAY);
+                if planted::on(if id.1 == Subject::Intents { Bug::AbortPresumed } else { Bug::CommitForgottenEarly }) {
+                    return self.resolve(&id, if id.1 == Subject::Intents { keys } else { Vec::new() });
+                }
                 job.unresolved.push(keys);
             }
         }

@@ -70,6 +70,7 @@ impl World {
             }
             Work::Read(reader) => self.read_in_applier(host, reader),
             Work::Wait(work) => self.wait_in_applier(host, work),
+            Work::Txn(work) => self.run_txn_work(host, work),
             Work::Publish(groups, inputs) => {
                 let Some(process) = &mut self.hosts[host].process else { return Ok(()) };
                 process.publish();
@@ -143,6 +144,13 @@ impl World {
     /// Requeues work after a store error. As in a real node, all other work waits until the retry succeeds.
     fn retry_work(&mut self, host: usize, work: Work, error: &StoreError) -> CheckResult {
         require(21, *error == StoreError::NoSpace, || format!("host {host} cannot complete {work:?}: {error}"))?;
+        // Failed work reports its applied entries only after the retry. The transaction oracle must see them before a
+        // reader does, and before a crash can lose the report.
+        let work = match work {
+            Work::Apply(apply) if self.plan.has_transactions() => return self.apply(host, apply),
+            Work::Command(order) if self.plan.has_transactions() => return self.run_command(host, order),
+            work => work,
+        };
         let wait = self.random.spread(10 * MICROSECOND, 50 * MILLISECOND);
         let epoch = self.hosts[host].epoch;
         let Some(process) = &mut self.hosts[host].process else { return Ok(()) };
@@ -178,6 +186,7 @@ impl World {
             }
         }
         self.observer.check_ring_coverage()?;
+        self.on_txn_applied(host, &done)?;
         self.watch_applied(host, &done);
         self.watch_machines(host, &done)?;
         self.notify_waiters(host, &done)?;
@@ -193,7 +202,13 @@ impl World {
             }
         }
         for RequestOutcome { request, group, slot, outcome } in done.outcomes {
-            self.on_write_applied(host, group, slot, request, outcome.unwrap_or(CommandOutcome::Write(Outcome::Unknown)))?;
+            self.on_write_applied(
+                host,
+                group,
+                slot,
+                request,
+                outcome.unwrap_or(CommandOutcome::Write(Outcome::Unknown)),
+            )?;
         }
         if done.moved.is_empty() {
             return done.inputs.into_iter().try_for_each(|input| self.input(host, input));

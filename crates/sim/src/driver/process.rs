@@ -5,6 +5,7 @@ use crate::invariants::snapshot_queue::SnapshotRequests;
 use crate::invariants::{CheckResult, require};
 use crate::plan::SECOND;
 use crate::policies::Policies;
+use crate::txn::TxnService;
 use crate::world::{Event, World};
 use scatter_core::applier::Applier;
 use scatter_core::entry::DiskSpace;
@@ -74,6 +75,7 @@ impl World {
         self.observer.on_start(host, id);
         target.process = Some(Process {
             catching_up: CatchUpTracker::new(node.groups()),
+            txn: TxnService::new(&applier, clocks.instant),
             node,
             applier,
             served: BTreeMap::new(),
@@ -117,6 +119,7 @@ impl World {
         }
         let disk_space = self.hosts[host].disk_space;
         self.execute(host, effects)?;
+        self.flush_txn_service(host)?;
         if disk_space < DiskSpace::Enough { self.report_disk_space(host, disk_space) } else { Ok(()) }
     }
 

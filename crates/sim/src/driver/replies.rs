@@ -25,6 +25,10 @@ impl World {
                 self.reply_to_scan_client(host, reply_to, ScanReply::Refused);
                 Ok(())
             }
+            PendingRequest::Txn(attempt) => {
+                self.on_txn_reply(host, attempt, &reply);
+                Ok(())
+            }
             PendingRequest::Admin => {
                 self.note([12, host as u64, 0], || format!("host {host}: admin reply {reply:?}"));
                 Ok(())

@@ -9,7 +9,7 @@ use super::Action;
 use crate::history::Time;
 use crate::host::Host;
 use crate::invariants::{CheckResult, voters};
-use crate::plan::{Fault, MICROSECOND, MILLISECOND, Profile, SECOND};
+use crate::plan::{Fault, MICROSECOND, MILLISECOND, SECOND};
 use crate::world::{Event, World};
 use scatter_core::group::StateMachine;
 use scatter_core::ops::Pending;
@@ -48,7 +48,7 @@ impl World {
         let sides =
             [(Side::Predecessor, state.links.predecessor.group), (Side::Successor, state.links.successor.group)];
         let (side, other) = *self.nemesis.random.pick(&sides);
-        let scripts = if self.plan.profile == Profile::Disaster { DISASTERS } else { SCRIPTS };
+        let scripts = if self.plan.faults.contains(&Fault::Disaster) { DISASTERS } else { SCRIPTS };
         let script = self.nemesis.random.permille(600).then(|| self.nemesis.random.pick(scripts));
         let kind = match script {
             _ if groups.len() < 2 => OperationKind::Split,

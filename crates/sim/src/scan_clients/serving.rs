@@ -7,6 +7,7 @@ use crate::host::{PendingRequest, ReplicaView, Work};
 use crate::invariants::{CheckResult, require};
 use crate::plan::{MICROSECOND, MILLISECOND, SECOND};
 use crate::transport::Packet;
+use crate::txn::{POLLING_CLIENT, Response};
 use crate::world::{Event, World};
 use scatter_core::applier::ApplyOutput;
 use scatter_core::codec::Encode;
@@ -104,6 +105,9 @@ impl World {
     }
 
     pub(crate) fn reply_to_scan_client(&mut self, host: usize, (client, attempt): ReplyTo, reply: ScanReply) {
+        if client == POLLING_CLIENT {
+            return self.respond(host, attempt, Response::Woken);
+        }
         self.send(host, self.hosts.len(), Packet::ScanReply { client, attempt, reply }, false);
     }
 
@@ -157,7 +161,7 @@ impl World {
         self.wake_waiters(host)
     }
 
-    fn believes_it_leads(&self, host: usize, group: GroupId) -> bool {
+    pub(crate) fn believes_it_leads(&self, host: usize, group: GroupId) -> bool {
         let node = self.hosts[host].process.as_ref().map(|process| &process.node);
         node.is_some_and(|node| node.leadership(group).is_some_and(|(leader, _)| leader == Some(node.id())))
     }

@@ -117,7 +117,7 @@ impl World {
         transferee.filter(|_| is_full).map_or(Ok(()), |transferee| self.transfer_leader(group, transferee))
     }
 
-    pub(super) fn set_disk_space(&mut self, host: usize, disk_space: DiskSpace) -> CheckResult {
+    pub(crate) fn set_disk_space(&mut self, host: usize, disk_space: DiskSpace) -> CheckResult {
         self.hosts[host].disk_space = disk_space;
         self.report_disk_space(host, disk_space)
     }

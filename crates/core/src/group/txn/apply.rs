@@ -41,12 +41,17 @@ impl<S: Store> ApplyContext<'_, S> {
     pub(in crate::group) fn is_blocked(&self, operation: &Operation) -> bool {
         let table = &*self.transactions;
         let is_blocked = table.has_intents() && operation.keys().into_iter().any(|key| table.conflicts(key, true));
+        let is_blocked =
+            is_blocked.or_bug(Bug::BatchIgnoresIntent, || is_blocked && table.conflicts(operation.keys()[0], true));
         is_blocked.or_bug(Bug::WriteIgnoresIntent, || false)
     }
 
     fn prepare(&mut self, prepare: &Prepare) -> Result<TxnOutcome, StoreError> {
         let Prepare { id, anchor, timeout_ms, part } = prepare;
         if let Some(at) = part.steps.iter().position(|step| !self.serves(&step.key)) {
+            if planted::on(Bug::PrepareNotCut) {
+                return self.prepare(&Prepare { part: Part { steps: part.steps[..at].to_vec() }, ..prepare.clone() });
+            }
             return Ok(TxnOutcome::Cut { at: at as u16 });
         }
         // A repeated `Prepare` keeps its intents and their revisions.
@@ -122,7 +127,7 @@ impl<S: Store> ApplyContext<'_, S> {
     /// Chooses the branch and executes the last part. This is the commit point of a transaction.
     fn decide(&mut self, commit: Commit, version: Version) -> Result<TxnOutcome, StoreError> {
         let Commit { id, anchor, idempotency, part, prepared, mut vote, .. } = commit;
-        vote.merge(evaluate(self, &part, MAX_INLINE_BYTES)?);
+        vote.merge(evaluate(self, &part, MAX_INLINE_BYTES.or_bug(Bug::RowsFillLanes, || usize::MAX))?);
         let (failed, branch) = (vote.failed, Branch::after(vote.failed));
         let mut vote = vote.into_branch(branch);
         if vote.lacks_rows() {

@@ -192,6 +192,10 @@ impl TxnTable {
 
     /// Replaces all records, but keeps the handle that readers have.
     pub(in crate::group) fn replace(&mut self, other: Self) {
+        if planted::on(Bug::ImportedLocksUnpublished) {
+            *self = Self { locked: self.locked.clone(), changes: self.changes + 1, ..other };
+            return;
+        }
         *self = Self { locked: self.locked.clone(), changes: self.changes + 1, ..other }.published();
     }
 

@@ -1,6 +1,7 @@
 //! Recovery scenarios, mostly with a sole survivor that has missed the group's latest entries.
 //!
-//! Clients are paused meanwhile. No acknowledged write is lost, so the history must remain linearizable.
+//! Clients are paused meanwhile. No acknowledged write is lost, so the history must remain linearizable. Only
+//! transaction clients may keep running, and their results are then not checked.
 
 use crate::history::Time;
 use crate::host::PendingRequest;
@@ -125,6 +126,26 @@ impl World {
             (0..MAX_TRANSFERS_IN).try_for_each(|_| self.split_and_merge(&key))?;
         }
         crate::run::progress(self)
+    }
+
+    /// I82: recovery from a survivor that has missed commands of transactions leaves no intents or commit records.
+    pub(crate) fn recover_during_transactions(&mut self) -> CheckResult {
+        let Some(roles) = self.prepare_roles()? else { return Ok(()) };
+        let Some(survivor) = self.host_of(roles.survivor) else { return Ok(()) };
+        self.start_unchecked_txn_clients(self.now + 2 * SECOND);
+        let before = self.random.below(2 * SECOND);
+        self.idle_for(before)?;
+        self.nemesis.drop_group_until = Some((roles.group, survivor, Time::MAX));
+        // Other groups may lose their majority too. Let them become idle, so that the survivor has all their entries.
+        self.idle_for(2 * SECOND)?;
+        self.finish_transactions(Some(survivor))?;
+        self.idle_for(4 * SECOND)?;
+        if self.destroy_majority(roles, vec![roles.leader, roles.other], true)? {
+            self.await_recovery(roles.group)?;
+        }
+        self.nemesis.drop_group_until = None;
+        crate::run::progress(self)?;
+        self.finish_transactions(None)
     }
 
     fn split_and_merge(&mut self, key: &Key) -> CheckResult {

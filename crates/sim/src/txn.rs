@@ -1,0 +1,93 @@
+//! Transactions, and the plain reads and writes that compete with them.
+//!
+//! The clients in this module have their own keys, which lie between the keys of the [workload](crate::workload). They
+//! drive the shipped `Coordinator`, and each simulated node runs the shipped `LockQueues` and `Resolver`. An oracle
+//! executes every write on a reference map at its commit point, and checks all replies and stored values against it.
+
+mod calls;
+mod clients;
+mod generator;
+mod oracle;
+mod phases;
+mod reads;
+mod service;
+mod specification;
+
+pub use calls::{Request, Response};
+pub(crate) use service::POLLING_CLIENT;
+pub use service::{TxnService, TxnWork};
+
+use crate::invariants::CheckResult;
+use crate::plan::Plan;
+use crate::random::Random;
+use crate::workload::key_of;
+use crate::world::World;
+use scatter_core::ring::{Key, Position};
+use std::collections::BTreeMap;
+
+/// The salt of this module's random stream.
+const SALT: u64 = 0x7a5a_c710;
+
+/// A timer of a client or of a call.
+#[derive(Debug)]
+pub enum TxnEvent {
+    /// The client with this index starts its next operation.
+    Client(usize),
+    /// The attempt with this number is due to be sent, or has timed out.
+    Call(u64),
+    /// A delayed copy of a request reaches the leader that serves this position.
+    LateCopy(Position, Box<Request>),
+}
+
+/// The transaction clients of a run, with their calls and their oracle.
+#[derive(Debug)]
+pub struct Transactions {
+    random: Random,
+    /// The keys, in ring order.
+    keys: Vec<Key>,
+    clients: Vec<clients::Client>,
+    /// The unfinished calls of clients and resolvers, by the number of their current attempt.
+    calls: BTreeMap<u64, calls::OpenCall>,
+    last_attempt: u64,
+    oracle: oracle::Oracle,
+    /// The number of operations that clients have started.
+    pub started: usize,
+    /// The number of operations that have received a result.
+    pub answered: usize,
+}
+
+impl Transactions {
+    /// Creates the state for a plan, without any clients.
+    #[must_use]
+    pub fn new(plan: &Plan) -> Self {
+        let beside = |index| Key::new([key_of(index).bytes(), &b".t"[..]].concat()).ok();
+        let mut keys: Vec<Key> = (0..plan.keys).filter_map(beside).collect();
+        keys.sort_by(Key::ring_cmp);
+        Self {
+            random: Random::new(plan.seed ^ SALT),
+            keys,
+            clients: Vec::new(),
+            calls: BTreeMap::new(),
+            last_attempt: 0,
+            oracle: oracle::Oracle::default(),
+            started: 0,
+            answered: 0,
+        }
+    }
+}
+
+impl World {
+    pub(crate) fn on_txn_event(&mut self, event: TxnEvent) -> CheckResult {
+        match event {
+            TxnEvent::Client(client) => {
+                self.start_operation(client);
+                Ok(())
+            }
+            TxnEvent::Call(attempt) => self.on_call_timer(attempt),
+            TxnEvent::LateCopy(position, request) => {
+                self.send_late_copy(position, *request);
+                Ok(())
+            }
+        }
+    }
+}

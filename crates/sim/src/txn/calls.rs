@@ -1,0 +1,196 @@
+//! Delivers the requests of clients and resolvers. Injects lost replies and late copies.
+
+use super::TxnEvent;
+use crate::history::Time;
+use crate::invariants::CheckResult;
+use crate::plan::{MILLISECOND, SECOND};
+use crate::transport::Packet;
+use crate::world::{Event, World};
+use bytes::Bytes;
+use scatter_core::command::{Found, Outcome};
+use scatter_core::ops::admin::AdminOperation;
+use scatter_core::ring::{Key, Position};
+use scatter_core::scan::{Page, PageLimits, Scan};
+use scatter_core::txn::{Call, ReadPart, TxnOutcome, TxnRequest};
+use scatter_core::types::GroupId;
+use scatter_core::wait::Ask;
+
+/// The time after which an unanswered attempt is repeated. The first copy may then still wait for a lock.
+const ATTEMPT_TIMEOUT: Time = 1_500 * MILLISECOND;
+
+/// The maximum delay of a late copy.
+pub(super) const MAX_LATENESS: Time = 4 * SECOND;
+
+/// A request to a node.
+#[derive(Clone, Debug)]
+pub enum Request {
+    /// Apply an encoded `Command` or `TxnCommand`, which may wait this long for locks.
+    Command(Bytes, Time),
+    /// Evaluate a part of a transaction.
+    Part(ReadPart),
+    /// Read a key linearizably.
+    Get(Key),
+    /// Read a key at any replica that can bound its staleness.
+    BoundedGet(Key),
+    /// Read a page of a scan.
+    Page(Scan, PageLimits),
+    /// Wait for a key to change.
+    Poll(Ask),
+}
+
+/// A node's reply.
+#[derive(Clone, Debug)]
+pub enum Response {
+    /// The outcome of a transaction's request, with the group that returned it.
+    Txn(GroupId, TxnOutcome),
+    /// The outcome of a plain write.
+    Write(Outcome),
+    /// The value of a key. For a bounded read, the second field is a time at which the replica was up to date.
+    Found(Option<Found>, Option<Time>),
+    /// A page of a scan.
+    Page(Page),
+    /// A long poll has ended.
+    Woken,
+    /// The request was rejected and will never be applied.
+    Refused,
+    /// The node does not know whether the command will be applied.
+    Lost,
+}
+
+/// The sender of a call.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Sender {
+    Client(usize),
+    /// A resolver, with its host and the epoch of its process.
+    Resolver(usize, u64),
+}
+
+/// A request that is repeated until it has a result or its deadline passes.
+#[derive(Debug)]
+pub(super) struct OpenCall {
+    pub(super) sender: Sender,
+    /// `None` if the sender does not need the result.
+    pub(super) token: Option<u64>,
+    position: Position,
+    request: Request,
+    deadline: Time,
+    is_sent: bool,
+    /// True if a copy has received neither a result nor a definite rejection.
+    in_doubt: bool,
+}
+
+impl OpenCall {
+    pub(super) fn new(sender: Sender, position: Position, request: Request, deadline: Time) -> Self {
+        Self { sender, token: Some(0), position, request, deadline, is_sent: false, in_doubt: false }
+    }
+
+    pub(super) fn from_core(sender: Sender, call: Call, deadline: Time) -> Self {
+        let request = match call.request {
+            TxnRequest::Command { command, wait_ms } => Request::Command(command, Time::from(wait_ms) * MILLISECOND),
+            TxnRequest::Read { read } => Request::Part(read),
+        };
+        Self { token: call.token, ..Self::new(sender, call.key.position(), request, deadline) }
+    }
+}
+
+impl World {
+    /// Returns true with the given probability during the fault phase.
+    pub(super) fn txn_fault(&mut self, permille: u32) -> bool {
+        !self.nemesis.stopped && self.txn.random.permille(permille)
+    }
+
+    /// Stores a call under a new attempt number, sets its timer, and returns the number.
+    pub(super) fn schedule_call(&mut self, call: OpenCall, delay: Time) -> u64 {
+        self.txn.last_attempt += 1;
+        let attempt = self.txn.last_attempt;
+        self.at((self.now + delay).min(call.deadline), Event::Txn(TxnEvent::Call(attempt)));
+        self.txn.calls.insert(attempt, call);
+        attempt
+    }
+
+    pub(super) fn on_call_timer(&mut self, attempt: u64) -> CheckResult {
+        let Some(mut call) = self.txn.calls.remove(&attempt) else { return Ok(()) };
+        let from = match call.sender {
+            Sender::Client(client) => self.hosts.len() + client % self.workload.clients(),
+            Sender::Resolver(host, epoch) if self.hosts[host].epoch == epoch => host,
+            Sender::Resolver(..) => return Ok(()),
+        };
+        call.in_doubt |= call.is_sent;
+        if self.now >= call.deadline {
+            return self.end_call(call, None);
+        }
+        let (position, request) = (call.position.clone(), call.request.clone());
+        if matches!(request, Request::Command(..)) && self.txn_fault(self.plan.txn.late_permille) {
+            let at = self.now + self.txn.random.spread(10 * MILLISECOND, MAX_LATENESS);
+            self.at(at, Event::Txn(TxnEvent::LateCopy(position, Box::new(request))));
+            call.in_doubt = true;
+            if self.txn.random.permille(150) {
+                return self.end_call(call, None);
+            }
+            self.retry_call(call, 10 * MILLISECOND);
+            return Ok(());
+        }
+        let suits_follower = matches!(request, Request::Get(_) | Request::BoundedGet(_) | Request::Page(..));
+        let host = self.pick_host(&position, if suits_follower { 500 } else { 50 });
+        if self.hosts[host].is_online() {
+            let attempt = self.schedule_call(OpenCall { is_sent: true, ..call }, ATTEMPT_TIMEOUT);
+            self.send(from, host, Packet::TxnRequest { attempt, position, request }, false);
+        } else {
+            self.retry_call(call, 200 * MILLISECOND);
+        }
+        Ok(())
+    }
+
+    pub(super) fn send_late_copy(&mut self, position: Position, request: Request) {
+        self.txn.last_attempt += 1;
+        let (host, attempt) = (self.pick_host(&position, 0), self.txn.last_attempt);
+        self.send(self.hosts.len(), host, Packet::TxnRequest { attempt, position, request }, false);
+    }
+
+    /// Returns a host that believes that it leads the owner of `position`, or with the given probability any host.
+    fn pick_host(&mut self, position: &Position, any_permille: u32) -> usize {
+        let (hosts, group) = (self.hosts.len(), self.server_of(position));
+        let first = self.txn.random.index(hosts);
+        let group = group.filter(|_| !self.txn.random.permille(any_permille));
+        let mut all = (first..first + hosts).map(|host| host % hosts);
+        group.and_then(|group| all.find(|host| self.believes_it_leads(*host, group))).unwrap_or(first)
+    }
+
+    pub(crate) fn on_txn_response(&mut self, attempt: u64, response: Response) -> CheckResult {
+        let Some(mut call) = self.txn.calls.remove(&attempt) else { return Ok(()) };
+        self.note([51, attempt, 0], || format!("{:?} receives for attempt {attempt}: {response:?}", call.sender));
+        if matches!(response, Response::Refused | Response::Lost) {
+            call.in_doubt |= matches!(response, Response::Lost);
+            self.retry_call(call, 200 * MILLISECOND);
+            return Ok(());
+        }
+        if !self.txn_fault(self.plan.txn.loss_permille) {
+            return self.end_call(call, Some(response));
+        }
+        // Sometimes separate the anchor from the other keys before the `Commit` is repeated.
+        if let Response::Txn(group, TxnOutcome::Decided { .. }) = response
+            && self.groups().len() < self.plan.max_groups
+            && self.txn.random.permille(300)
+        {
+            self.request_operation(group, AdminOperation::Split { at: call.position.clone() })?;
+        }
+        self.retry_call(OpenCall { in_doubt: true, ..call }, 2 * SECOND);
+        Ok(())
+    }
+
+    fn retry_call(&mut self, call: OpenCall, max_delay: Time) {
+        let delay = self.txn.random.spread(max_delay / 32, max_delay);
+        self.schedule_call(OpenCall { is_sent: false, ..call }, delay);
+    }
+
+    fn end_call(&mut self, call: OpenCall, response: Option<Response>) -> CheckResult {
+        match (call.sender, call.token) {
+            (Sender::Client(client), Some(token)) => return self.on_call_ended(client, token, response, call.in_doubt),
+            (Sender::Resolver(host, epoch), Some(token)) if self.hosts[host].epoch == epoch => {
+                self.report_to_resolver(host, token, response);
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+}

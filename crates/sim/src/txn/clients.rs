@@ -1,0 +1,294 @@
+//! Clients that run one transaction, write or read at a time, and report the results to the oracle.
+
+use super::TxnEvent;
+use super::calls::{OpenCall, Request, Response, Sender};
+use super::generator::Job;
+use super::specification::{Rows, row};
+use crate::history::Time;
+use crate::invariants::{CheckResult, is_recorded, require};
+use crate::plan::{MILLISECOND, SECOND};
+use crate::world::{Event, World};
+use scatter_core::codec::Encode;
+use scatter_core::command::{Command, Outcome};
+use scatter_core::ring::Key;
+use scatter_core::scan::{Page, Scan};
+use scatter_core::time::{Instant, nanos};
+use scatter_core::txn::{Coordinator, Delivery, INTENT_TIMEOUT, Routes, TxnId, TxnOutcome};
+use scatter_core::types::{ClientId, GroupId, Version};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+/// The longest timeout of an operation.
+const MAX_TIMEOUT: Time = 8 * SECOND;
+
+/// What a client does next.
+#[derive(Clone, Debug)]
+pub(super) enum Script {
+    Stop,
+    /// Run random operations until the given time.
+    Random(Time),
+    /// Run the job until it has succeeded.
+    Once(Job),
+    /// Repeat the job without think time, and hold its locks for at least the given time.
+    Repeat(Job, Time),
+    /// Start the transaction, and die once it has locked keys.
+    Abandon(Job),
+}
+
+#[derive(Default, Debug)]
+struct RoutingCache {
+    owners: BTreeMap<Key, GroupId>,
+    supporting: BTreeSet<GroupId>,
+}
+
+impl Routes for RoutingCache {
+    fn owner(&self, key: &Key) -> Option<GroupId> {
+        self.owners.get(key).copied()
+    }
+
+    fn supports_transactions(&self, group: GroupId) -> bool {
+        self.supporting.contains(&group)
+    }
+}
+
+#[derive(Debug)]
+enum Task {
+    /// A transaction, with the index of its invocation.
+    Txn(Coordinator, usize),
+    Write(TxnId),
+    /// A read, with the time of its invocation.
+    Read(Request, Time),
+}
+
+#[derive(Debug)]
+pub(super) struct Client {
+    script: Script,
+    /// The number of operations that have succeeded under this script.
+    pub(super) successes: u32,
+    /// The client's lane, with its last sequence number and the highest revision that the client has seen.
+    lane: TxnId,
+    routes: RoutingCache,
+    task: Option<Task>,
+    deadline: Time,
+}
+
+impl Client {
+    pub(super) const fn is_idle(&self) -> bool {
+        self.task.is_none()
+    }
+}
+
+impl World {
+    /// Starts a new client, and returns its index.
+    pub(super) fn add_txn_client(&mut self, script: Script) -> usize {
+        let (client, lane, routes) = (self.txn.clients.len(), self.new_lane(), RoutingCache::default());
+        self.txn.clients.push(Client { script, successes: 0, lane, routes, task: None, deadline: 0 });
+        self.refresh_routes(client);
+        self.at(self.now, Event::Txn(TxnEvent::Client(client)));
+        client
+    }
+
+    pub(super) fn stop_txn_clients(&mut self) {
+        self.txn.clients.iter_mut().for_each(|client| client.script = Script::Stop);
+    }
+
+    fn new_lane(&mut self) -> TxnId {
+        TxnId { client_id: ClientId(self.txn.random.next().into()), lane: 0, sequence: 0, revision: Version(0) }
+    }
+
+    fn refresh_routes(&mut self, client: usize) {
+        let owners = self.txn.keys.iter().filter_map(|key| Some((key.clone(), self.server_of(&key.position())?)));
+        self.txn.clients[client].routes.owners = owners.collect();
+    }
+
+    pub(super) fn start_operation(&mut self, client: usize) {
+        let job = match self.txn.clients[client].script.clone() {
+            Script::Random(until) if self.now < until => self.draw_job(),
+            Script::Once(job) | Script::Abandon(job) if self.txn.clients[client].successes == 0 => job,
+            Script::Repeat(job, _) => job,
+            _ => return,
+        };
+        if self.txn.random.permille(100) {
+            self.refresh_routes(client);
+        }
+        self.start_job(client, job);
+    }
+
+    fn start_job(&mut self, client: usize, job: Job) {
+        self.note([53, client as u64, 0], || format!("Client({client}) starts {job:?}"));
+        let timeout = if self.txn_fault(1_000) { self.txn.random.spread(SECOND, MAX_TIMEOUT) } else { MAX_TIMEOUT };
+        let ahead = if self.txn_fault(self.plan.txn.ahead_permille) { self.txn.random.spread(1, 8_000) } else { 0 };
+        let (deadline, state) = (self.now + timeout, &mut self.txn.clients[client]);
+        self.txn.started += 1;
+        state.lane.sequence += 1;
+        state.deadline = deadline;
+        let id = TxnId { revision: Version(state.lane.revision.0 + ahead * 1_000_000), ..state.lane };
+        let (task, position, request) = match job {
+            Job::Txn(transaction, original) => {
+                let invocation = self.txn.oracle.invoke(transaction.clone(), original, self.now);
+                let (key, timeout) = (original.map(|it| it.to_string().into()), Duration::from_nanos(timeout));
+                let mut coordinator = Coordinator::new(transaction, key, id, &state.routes, Instant(self.now), timeout)
+                    .expect("generated transactions are valid");
+                self.send_calls(client, &mut coordinator, invocation, 0);
+                self.txn.clients[client].task = Some(Task::Txn(coordinator, invocation));
+                return;
+            }
+            Job::Write(operation) => {
+                let position = operation.keys()[0].position();
+                let command = Command { lane: Some(id), idempotency: None, operation };
+                (Task::Write(id), position, Request::Command(command.to_bytes(), timeout / 2))
+            }
+            Job::Read(position, request) => (Task::Read(request.clone(), self.now), position, request),
+        };
+        state.task = Some(task);
+        self.schedule_call(OpenCall::new(Sender::Client(client), position, request, deadline), 0);
+    }
+
+    fn send_calls(&mut self, client: usize, coordinator: &mut Coordinator, invocation: usize, hold: Time) {
+        self.txn.oracle.attempts.insert(coordinator.id(), invocation);
+        self.txn.clients[client].lane.sequence = coordinator.id().sequence;
+        for call in coordinator.take_calls() {
+            let mut delay = nanos(call.delay) + self.txn.random.between(hold, 2 * hold);
+            if self.txn_fault(self.plan.txn.pause_permille) {
+                delay += self.txn.random.spread(50 * MILLISECOND, 3 * SECOND);
+            }
+            // Spread out the reads of a round, so that the token can move between them.
+            let is_read_only = self.txn.oracle.invocations[invocation].transaction.is_read_only();
+            if self.plan.txn.moves_token && is_read_only && self.txn_fault(500) {
+                delay += self.txn.random.below(300 * MILLISECOND);
+            }
+            let deadline = call.token.map_or(self.now + nanos(INTENT_TIMEOUT), |_| self.txn.clients[client].deadline);
+            self.schedule_call(OpenCall::from_core(Sender::Client(client), call, deadline), delay);
+        }
+    }
+
+    /// Handles the result of a client's call. `None` means that the client gave up.
+    pub(super) fn on_call_ended(
+        &mut self,
+        client: usize,
+        token: u64,
+        response: Option<Response>,
+        in_doubt: bool,
+    ) -> CheckResult {
+        let Some(task) = self.txn.clients[client].task.take() else { return Ok(()) };
+        response.iter().for_each(|response| self.learn_from(client, response));
+        let has_succeeded = match (task, response) {
+            (Task::Txn(coordinator, invocation), response) => {
+                let outcome = if let Some(Response::Txn(_, outcome)) = response { Some(outcome) } else { None };
+                return self.coordinate(client, coordinator, invocation, token, Delivery { outcome, in_doubt });
+            }
+            (Task::Write(id), Some(Response::Write(outcome))) if is_recorded(&outcome) => {
+                self.txn.oracle.check_write_ending(id, Some(&outcome))?;
+                true
+            }
+            (Task::Write(id), _) if !in_doubt => {
+                self.txn.oracle.check_write_ending(id, None)?;
+                false
+            }
+            (Task::Read(Request::Get(key) | Request::BoundedGet(key), since), Some(Response::Found(found, fresh))) => {
+                let found = found.as_ref().map(|found| (found.version, &found.value));
+                let matches = |rows: &Rows| rows.get(&key).map(|row| (row.version, &row.value)) == found;
+                self.txn.oracle.check_read(fresh.unwrap_or(since), matches, || format!("{key:?} = {found:?}"))?;
+                true
+            }
+            (Task::Read(Request::Page(scan, limits), since), Some(Response::Page(page))) => {
+                self.check_txn_page(&scan, &page, since)?;
+                if let Some(rest) = page.rest {
+                    self.continue_with(client, Job::Read(rest.edge(), Request::Page(rest, limits)));
+                    return Ok(());
+                }
+                true
+            }
+            (Task::Read(Request::Poll(ask), _), Some(Response::Woken)) => {
+                self.continue_with(client, Job::Read(ask.key.position(), Request::Get(ask.key)));
+                return Ok(());
+            }
+            _ => false,
+        };
+        self.end_operation(client, has_succeeded);
+        Ok(())
+    }
+
+    fn coordinate(
+        &mut self,
+        client: usize,
+        mut coordinator: Coordinator,
+        invocation: usize,
+        token: u64,
+        delivery: Delivery,
+    ) -> CheckResult {
+        let (abandons, hold) = match (&self.txn.clients[client].script, &delivery.outcome) {
+            (Script::Abandon(_), Some(TxnOutcome::Prepared { .. })) => (true, 0),
+            (Script::Repeat(_, hold), Some(TxnOutcome::Prepared { .. })) => (false, *hold),
+            _ => (false, 0),
+        };
+        if abandons || self.txn_fault(self.plan.txn.pause_permille / 4) {
+            self.note([54, client as u64, 0], || format!("Client({client}) dies"));
+            self.txn.clients[client].lane = self.new_lane();
+            self.txn.clients[client].routes = RoutingCache::default();
+            self.end_operation(client, abandons);
+            return Ok(());
+        }
+        let ending = coordinator.on_delivery(token, delivery, Instant(self.now));
+        self.send_calls(client, &mut coordinator, invocation, hold);
+        let Some(ending) = ending else {
+            self.txn.clients[client].task = Some(Task::Txn(coordinator, invocation));
+            return Ok(());
+        };
+        self.note([54, client as u64, 1], || format!("Client({client}) ends with {ending:?}"));
+        self.end_operation(client, ending.is_ok());
+        self.txn.oracle.check_ending(invocation, ending)
+    }
+
+    /// Updates a client's revision and routing cache.
+    fn learn_from(&mut self, client: usize, response: &Response) {
+        let state = &mut self.txn.clients[client];
+        state.lane.revision = match response {
+            Response::Write(Outcome::Forgotten { stamp } | Outcome::StampAhead { stamp })
+            | Response::Txn(_, TxnOutcome::Stale { revision: stamp }) => *stamp,
+            Response::Write(Outcome::Written { version, .. }) => state.lane.revision.max(*version),
+            Response::Txn(_, TxnOutcome::Decided { verdict }) => state.lane.revision.max(verdict.version),
+            _ => state.lane.revision,
+        };
+        if let Response::Txn(group, outcome) = response
+            && !matches!(outcome, TxnOutcome::Unsupported | TxnOutcome::Blocked)
+            && state.routes.supporting.insert(*group)
+        {
+            self.refresh_routes(client);
+        }
+    }
+
+    /// I67: a page advances its scan. I79: it shows its whole range at one moment.
+    fn check_txn_page(&self, scan: &Scan, page: &Page, since: Time) -> CheckResult {
+        require(67, page.rest.as_ref() != Some(scan), || format!("a page does not advance {scan:?}"))?;
+        let listed = page.rows.iter().filter_map(|it| {
+            let key = self.txn.keys.iter().find(|key| key.bytes() == it.key)?;
+            Some((key, row(it.version, it.value?.to_vec().into(), it.ttl_ms)))
+        });
+        let mut listed: Vec<_> = listed.collect();
+        if scan.is_reverse() {
+            listed.reverse();
+        }
+        let is_covered = |key: &&Key| scan.contains(key) && !page.rest.as_ref().is_some_and(|rest| rest.contains(key));
+        let matches = |rows: &Rows| {
+            let covered = self.txn.keys.iter().filter(is_covered);
+            covered.filter_map(|key| Some((key, rows.get(key)?.clone()))).eq(listed.iter().cloned())
+        };
+        self.txn.oracle.check_read(since, matches, || format!("{listed:?} for {scan:?}, leaving {:?}", page.rest))
+    }
+
+    fn continue_with(&mut self, client: usize, job: Job) {
+        self.txn.answered += 1;
+        self.start_job(client, job);
+    }
+
+    fn end_operation(&mut self, client: usize, has_succeeded: bool) {
+        self.txn.calls.retain(|_, call| call.sender != Sender::Client(client) || call.token.is_none());
+        self.txn.answered += usize::from(has_succeeded);
+        let state = &mut self.txn.clients[client];
+        state.successes += u32::from(has_succeeded);
+        let thinks = matches!(state.script, Script::Random(_)) || !has_succeeded;
+        let pause = if thinks { self.txn.random.below(self.plan.txn.think_time) } else { 0 };
+        self.at(self.now + pause, Event::Txn(TxnEvent::Client(client)));
+    }
+}

@@ -1,0 +1,209 @@
+//! The check of strict serializability.
+//!
+//! The *commit point* of a write is the moment at which any replica first applies its deciding entry. That moment lies
+//! between the write's invocation and its response. The oracle executes each write on a reference map at its commit
+//! point. A history is then strictly serializable if each write returns the reference's result, and each read matches
+//! the reference at one moment between its invocation and its response.
+//!
+//! The oracle has no clock. When an entry may have expired a key, the oracle allows both states of that key until it
+//! can look the key up in the replica's store.
+
+mod entries;
+
+use super::specification::{Change, Ending, Rows, replayed, run_transaction, run_write, without_times};
+use crate::history::Time;
+use crate::invariants::{CheckResult, require};
+use scatter_core::command::{Operation, Outcome};
+use scatter_core::ring::Key;
+use scatter_core::txn::{Transaction, TxnFailure, TxnId, TxnResult, Verdict};
+use scatter_core::types::{GroupId, Slot, Version};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The reference map at one moment.
+#[derive(Clone, Default, Debug)]
+struct Reference {
+    rows: Rows,
+    maybe_expired: BTreeSet<Key>,
+}
+
+impl Reference {
+    /// Returns the contents for each combination of expired keys.
+    fn possibilities(&self) -> impl Iterator<Item = Rows> {
+        (0..1_u32 << self.maybe_expired.len()).map(|choice| {
+            let mut rows = self.rows.clone();
+            for (_, key) in self.maybe_expired.iter().enumerate().filter(|(bit, _)| (choice >> bit) & 1 == 1) {
+                rows.remove(key);
+            }
+            rows
+        })
+    }
+}
+
+/// One invocation of a transaction.
+#[derive(Debug)]
+pub(super) struct Invocation {
+    pub(super) transaction: Transaction,
+    /// The index of the first invocation with the same idempotency key, or `None` without such a key.
+    pub(super) original: Option<usize>,
+    since: Time,
+    /// True if the client was told that the transaction was not applied.
+    is_rejected: bool,
+}
+
+/// The execution of a transaction at its commit point.
+#[derive(Debug)]
+struct Execution {
+    invocation: usize,
+    attempt: TxnId,
+    verdict: Verdict,
+    /// The results that the client may receive. They differ only in keys that may have expired.
+    endings: Vec<Ending>,
+}
+
+#[derive(Default, Debug)]
+pub(super) struct Oracle {
+    current: Reference,
+    /// The earlier states, each with the time at which it ended.
+    past: Vec<(Time, Reference)>,
+    /// The version and attempt of each key's last write, even if that was a delete.
+    last_writes: BTreeMap<Key, (Version, TxnId)>,
+    pub(super) invocations: Vec<Invocation>,
+    /// The invocation that each attempt belongs to.
+    pub(super) attempts: BTreeMap<TxnId, usize>,
+    /// The executions, by the first invocation with the same idempotency key.
+    executions: BTreeMap<usize, Execution>,
+    /// The outcomes of plain writes. `None` if the client was told that the write was not applied.
+    writes: BTreeMap<TxnId, Option<Outcome>>,
+    /// The intents that must exist, according to the outcomes of all commands.
+    locks: BTreeSet<(Key, TxnId)>,
+    /// The number of `Expire` entries that have named each locked key since it was last prepared.
+    futile_expiries: BTreeMap<Key, u32>,
+    /// The last slot of each group that the oracle has processed.
+    seen: BTreeMap<GroupId, Slot>,
+    /// True once unsafe recovery may lose decided entries. The oracle then checks nothing.
+    pub(super) is_suspended: bool,
+}
+
+impl Oracle {
+    pub(super) const fn rows(&self) -> &Rows {
+        &self.current.rows
+    }
+
+    /// Records the start of a transaction, and returns the index of the invocation.
+    pub(super) fn invoke(&mut self, transaction: Transaction, original: Option<usize>, since: Time) -> usize {
+        self.invocations.push(Invocation { transaction, original, since, is_rejected: false });
+        self.invocations.len() - 1
+    }
+
+    /// I79: a read matches the reference at one moment since `since`.
+    pub(super) fn check_read(
+        &self,
+        since: Time,
+        matches: impl Fn(&Rows) -> bool,
+        read: impl FnOnce() -> String,
+    ) -> CheckResult {
+        let past = self.past.iter().rev().take_while(|(end, _)| *end >= since).map(|(_, state)| state);
+        let mut states = [&self.current].into_iter().chain(past).flat_map(Reference::possibilities);
+        require(79, self.is_suspended || states.any(|rows| matches(&rows)), || {
+            format!("no state since {since} ns explains {}; the last is {:?}", read(), self.current)
+        })
+    }
+
+    /// I79: a client receives the reference's result. I80: a rejected transaction was not applied.
+    pub(super) fn check_ending(&mut self, index: usize, ending: Ending) -> CheckResult {
+        if self.is_suspended || ending == Err(TxnFailure::Unknown) {
+            return Ok(());
+        }
+        let ending = ending.map(|it| TxnResult { results: it.results.into_iter().map(without_times).collect(), ..it });
+        let has_result = matches!(ending, Ok(_) | Err(TxnFailure::Operation(..)));
+        self.invocations[index].is_rejected = !has_result;
+        let Invocation { transaction, original, since, .. } = &self.invocations[index];
+        let execution = self.executions.get(&original.unwrap_or(index));
+        let text = || format!("the result {ending:?} of {transaction:?}, which was executed as {execution:?}");
+        let is_same = |it: &Execution| self.invocations[it.invocation].transaction == *transaction;
+        if ending == Err(TxnFailure::IdempotencyMismatch) {
+            return require(80, execution.is_some_and(|it| !is_same(it)), text);
+        }
+        if !has_result {
+            return require(80, execution.is_none_or(|it| it.invocation != index), text);
+        }
+        if transaction.is_read_only() {
+            return self.check_read(*since, |rows| run_transaction(rows, transaction, Version(0)).0 == ending, text);
+        }
+        let explains = |it: &Execution| {
+            let mut endings = it.endings.iter().cloned();
+            is_same(it) && endings.any(|own| ending == if it.invocation == index { own } else { replayed(own) })
+        };
+        require(79, execution.is_some_and(explains), text)
+    }
+
+    /// I80: a plain write's client receives its outcome, or `None` only if the write was not applied.
+    pub(super) fn check_write_ending(&mut self, id: TxnId, outcome: Option<&Outcome>) -> CheckResult {
+        let known = self.writes.entry(id).or_default().as_ref();
+        require(80, self.is_suspended || known == outcome, || format!("{id:?} was {known:?}, but returns {outcome:?}"))
+    }
+
+    /// Executes a transaction at its commit point.
+    fn commit(&mut self, attempt: TxnId, verdict: &Verdict, now: Time) -> CheckResult {
+        let invocation = self.attempts[&attempt];
+        let Invocation { transaction, original, is_rejected, .. } = &self.invocations[invocation];
+        if verdict.replayed || transaction.is_read_only() {
+            return Ok(());
+        }
+        let original = original.unwrap_or(invocation);
+        if let Some(first) = self.executions.get(&original) {
+            return require(80, first.attempt == attempt && first.verdict == *verdict, || {
+                format!("{attempt:?} is decided as {verdict:?} after {first:?}")
+            });
+        }
+        require(80, !is_rejected, || format!("{attempt:?} commits after it was reported as not applied"))?;
+        let runs = self.current.possibilities().map(|rows| run_transaction(&rows, transaction, verdict.version));
+        let (endings, mut changes): (Vec<_>, Vec<_>) = runs.filter(|(ending, _)| agrees(ending, verdict)).unzip();
+        require(79, !endings.is_empty(), || {
+            format!("{attempt:?} decides {transaction:?} as {verdict:?} in the state {:?}", self.current)
+        })?;
+        self.executions.insert(original, Execution { invocation, attempt, verdict: verdict.clone(), endings });
+        self.change(attempt, changes.swap_remove(0), now)
+    }
+
+    /// Executes a plain write at its commit point.
+    fn write(&mut self, id: TxnId, operation: &Operation, outcome: &Outcome, now: Time) -> CheckResult {
+        if let Some(known) = self.writes.insert(id, Some(outcome.clone())) {
+            return require(80, known.as_ref() == Some(outcome), || format!("{id:?} was {known:?}, now {outcome:?}"));
+        }
+        let changes = self.current.possibilities().find_map(|rows| run_write(&rows, operation, outcome));
+        require(79, changes.is_some(), || format!("{operation:?} is {outcome:?} in the state {:?}", self.current))?;
+        self.change(id, changes.unwrap_or_default(), now)
+    }
+
+    /// Applies writes to the reference. I8: the versions of a key rise.
+    fn change(&mut self, id: TxnId, changes: Vec<Change>, now: Time) -> CheckResult {
+        self.end_state(now);
+        for (key, version, row) in changes {
+            let last = self.last_writes.insert(key.clone(), (version, id)).map(|(last, _)| last);
+            require(8, last < Some(version), || format!("{key:?} gets version {version} after {last:?}"))?;
+            self.current.maybe_expired.remove(&key);
+            match row {
+                Some(row) => self.current.rows.insert(key, row),
+                None => self.current.rows.remove(&key),
+            };
+        }
+        Ok(())
+    }
+
+    fn end_state(&mut self, now: Time) {
+        self.past.push((now, self.current.clone()));
+    }
+}
+
+/// Returns true if a verdict says nothing that contradicts `ending`.
+fn agrees(ending: &Ending, verdict: &Verdict) -> bool {
+    match (ending, verdict.decode_results()) {
+        (Ok(TxnResult { failed, results, .. }), Ok(known)) => {
+            (verdict.failed, verdict.error) == (*failed, None)
+                && known.into_iter().all(|(at, result)| results.get(usize::from(at)) == Some(&without_times(result)))
+        }
+        (Err(TxnFailure::Operation(_, error)), _) => verdict.error == Some(*error),
+        _ => false,
+    }
+}

@@ -1,0 +1,166 @@
+//! The start of the transaction clients, and the liveness checks and scenarios that follow the fault phase.
+
+use super::calls::MAX_LATENESS;
+use super::clients::{Client, Script};
+use super::generator::Job;
+use crate::history::Time;
+use crate::invariants::{CheckResult, InvariantViolation, require};
+use crate::plan::{MILLISECOND, SECOND};
+use crate::run::describe;
+use crate::world::World;
+use scatter_core::command::{Condition, Operation};
+use scatter_core::entry::DiskSpace;
+use scatter_core::group::GroupState;
+use scatter_core::ring::Key;
+use scatter_core::txn::Action;
+use scatter_core::types::GroupId;
+
+/// The time within which each liveness check must succeed. It covers the longest intent timeout twice.
+const TIMEOUT: Time = 45 * SECOND;
+
+/// How long random operations continue after the fault phase. Pending upgrades complete during this time.
+const OVERTIME: Time = 3 * SECOND;
+
+/// The number of clients that compete in a liveness check.
+const RIVALS: usize = 6;
+
+impl World {
+    pub(crate) fn start_txn_clients(&mut self) {
+        for _ in 0..self.plan.txn.clients {
+            self.add_txn_client(Script::Random(self.plan.duration + OVERTIME));
+        }
+    }
+
+    /// I83: every client completes transactions while other clients keep locking the same keys.
+    pub(crate) fn check_txn_progress(&mut self) -> CheckResult {
+        if !self.plan.has_transactions() {
+            return Ok(());
+        }
+        self.run_until(self.plan.duration + MAX_LATENESS.max(OVERTIME))?;
+        self.finish_transactions(None)?;
+        if !self.is_upgraded() {
+            return Ok(());
+        }
+        let first = self.txn.clients.len();
+        for _ in 0..RIVALS {
+            // Small limits reject large transactions, and reject competing transactions in no particular order.
+            let is_limited = self.has_small_limits();
+            let put = Action::Put { value: "1".into(), ttl_ms: None };
+            let keys = self.draw_keys(2, if is_limited { 2 } else { 5 });
+            let job = Job::unconditional(keys.into_iter().map(|key| (key, put.clone())));
+            self.add_txn_client(if is_limited { Script::Once(job) } else { Script::Repeat(job, 0) });
+        }
+        let wanted = if self.has_small_limits() { 1 } else { 3 };
+        self.expect_soon(83, "a client starves", |it| it.txn.clients[first..].iter().all(|it| it.successes >= wanted))?;
+        self.finish_transactions(None)
+    }
+
+    /// I83: overlapping shared locks neither keep a key from expiring nor starve a writer.
+    pub(crate) fn overlap_shared_locks(&mut self) -> CheckResult {
+        let Some([shared, anchor]) = self.keys_of_two_groups()? else { return Ok(()) };
+        let put = |ttl_ms| {
+            Job::Write(Operation::Put { key: shared.clone(), value: "1".into(), ttl_ms, condition: Condition::Always })
+        };
+        for _ in 0..RIVALS {
+            let job = Job::unconditional([(shared.clone(), Action::Get), (anchor.clone(), Action::Delete)]);
+            self.add_txn_client(Script::Repeat(job, 200 * MILLISECOND));
+        }
+        self.idle_for(SECOND)?;
+        self.run_script(83, "shared locks starve a put", Script::Once(put(Some(500))))?;
+        self.expect_soon(83, "shared locks keep a key alive", |world| !world.txn.oracle.rows().contains_key(&shared))?;
+        let job = Job::unconditional([(shared, Action::Delete), (anchor, Action::Delete)]);
+        self.run_script(83, "shared locks starve a transaction", Script::Once(job))?;
+        self.finish_transactions(None)
+    }
+
+    /// I82: while all disks are low on space, an abandoned transaction is aborted and a deleting transaction succeeds.
+    pub(crate) fn abandon_on_full_disks(&mut self) -> CheckResult {
+        let Some(keys) = self.keys_of_two_groups()? else { return Ok(()) };
+        let job = Job::unconditional(keys.map(|key| (key, Action::Delete)));
+        self.run_script(83, "a transaction cannot lock its keys", Script::Abandon(job.clone()))?;
+        (0..self.hosts.len()).try_for_each(|host| self.set_disk_space(host, DiskSpace::Removals))?;
+        self.run_script(82, "full disks block a transaction that only deletes", Script::Once(job))?;
+        self.finish_transactions(None)?;
+        (0..self.hosts.len()).try_for_each(|host| self.set_disk_space(host, DiskSpace::Enough))
+    }
+
+    /// Starts clients that run until `until`, and whose transactions unsafe recovery may tear.
+    pub(crate) fn start_unchecked_txn_clients(&mut self, until: Time) {
+        self.txn.oracle.is_suspended = true;
+        for _ in 0..RIVALS {
+            let keys = self.draw_keys(2, 4);
+            self.add_txn_client(Script::Random(until));
+            self.add_txn_client(Script::Abandon(Job::unconditional(keys.into_iter().map(|key| (key, Action::Delete)))));
+        }
+    }
+
+    /// Stops the clients. I82: all intents, commit records and keys with a time-to-live then disappear, except on
+    /// the `lagging` host.
+    pub(crate) fn finish_transactions(&mut self, lagging: Option<usize>) -> CheckResult {
+        self.stop_txn_clients();
+        self.expect_soon(82, "transactions stay unfinished", |world| {
+            let is_idle = world.txn.calls.is_empty() && world.txn.clients.iter().all(Client::is_idle);
+            is_idle
+                && world
+                    .members()
+                    .into_iter()
+                    .all(|(host, group)| Some(host) == lagging || world.is_at_rest(host, group))
+        })?;
+        self.expect_soon(82, "a key never expires", |world| {
+            world.txn.oracle.is_suspended || world.txn.oracle.rows().values().all(|row| row.ttl_ms.is_none())
+        })
+    }
+
+    /// I81, I82: at the end of a run, every member stores the reference's data and no transaction records.
+    pub(crate) fn check_final_transactions(&mut self) -> CheckResult {
+        for (host, group) in if self.plan.has_transactions() { self.members() } else { Vec::new() } {
+            require(82, self.is_at_rest(host, group), || format!("host {host} keeps transactions of group {group}"))?;
+            self.compare_with_reference(host, group)?;
+        }
+        Ok(())
+    }
+
+    /// Returns the host and group of every current member.
+    fn members(&self) -> Vec<(usize, GroupId)> {
+        let members_of = |group| {
+            let members = self.observer.configuration(group).into_iter().flat_map(|it| &it.members);
+            members.filter_map(move |member| Some((*self.directory.get(&member.node)?, group)))
+        };
+        self.groups().into_iter().flat_map(members_of).collect()
+    }
+
+    fn is_at_rest(&self, host: usize, group: GroupId) -> bool {
+        self.hosts[host].process.as_ref().is_some_and(|process| {
+            // The table leaves out the records of a sealed range.
+            let machine = process.applier.machine(group);
+            process.txn.locks.waiting() == 0
+                && machine.is_none_or(|it| it.transactions().is_empty() && it.state().sealed().is_none())
+        })
+    }
+
+    fn is_upgraded(&self) -> bool {
+        self.groups().into_iter().filter_map(|group| self.observer.newest(group)).all(GroupState::has_transactions)
+    }
+
+    fn has_small_limits(&self) -> bool {
+        self.plan.txn.max_intent_bytes.is_some() || self.plan.max_lanes < 100
+    }
+
+    /// Waits for the ring to settle, and returns keys of two groups in ring order, if the run suits a scenario.
+    fn keys_of_two_groups(&mut self) -> Result<Option<[Key; 2]>, InvariantViolation> {
+        let is_ready = self.is_upgraded() && !self.has_small_limits() && self.await_idle()?;
+        let owner = |key: &Key| self.server_of(&key.position());
+        let pair = self.txn.keys.windows(2).find(|pair| is_ready && owner(&pair[0]) != owner(&pair[1]));
+        Ok(pair.map(|pair| [pair[0].clone(), pair[1].clone()]))
+    }
+
+    fn run_script(&mut self, invariant: u32, problem: &str, script: Script) -> CheckResult {
+        let client = self.add_txn_client(script);
+        self.expect_soon(invariant, problem, |world| world.txn.clients[client].successes > 0)
+    }
+
+    fn expect_soon(&mut self, invariant: u32, problem: &str, condition: impl Fn(&Self) -> bool) -> CheckResult {
+        let holds = self.idle_until(TIMEOUT, condition)?;
+        require(invariant, holds, || format!("{problem}\n{}", describe(self)))
+    }
+}

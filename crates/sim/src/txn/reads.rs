@@ -1,0 +1,117 @@
+//! The node's reads of keys that transactions may have locked. A reader can be paused between its steps.
+
+use super::calls::{Request, Response};
+use super::service::{OpenRequest, TxnWork};
+use crate::history::Time;
+use crate::host::{PendingRequest, ReplicaView, Work};
+use crate::invariants::{CheckResult, require};
+use crate::plan::{MICROSECOND, SECOND};
+use crate::store::HostStore;
+use crate::world::{Event, World};
+use scatter_core::group::read_gate::ReadPermit;
+use scatter_core::group::read_served;
+use scatter_core::group::txn::{PinnedPage, PinnedPart};
+use scatter_core::planted::{Bug, OrBug};
+use scatter_core::ring::Key;
+use scatter_core::store::{Store, StoreError};
+use scatter_core::time::LogTime;
+
+/// The progress of a read.
+#[derive(Default, Debug)]
+pub(super) struct ReadState {
+    allowed: Option<(ReplicaView, ReadPermit)>,
+    /// The key that the read has found unlocked or has waited for. The read ignores newer intents on this key.
+    cleared: Option<Key>,
+    /// For a bounded read, a time at which the replica was up to date.
+    fresh: Option<Time>,
+}
+
+enum Step {
+    /// The key is not locked, and the next step reads it.
+    Unlocked(Key),
+    Locked(Key),
+    /// The read has ended. `None` if this replica cannot serve it.
+    Done(Option<Response>),
+}
+
+impl World {
+    pub(super) fn begin_txn_read(&mut self, host: usize, attempt: u64) -> CheckResult {
+        let target = &mut self.hosts[host];
+        let Some(process) = &mut target.process else { return Ok(()) };
+        let Some(open) = process.txn.open.get_mut(&attempt) else { return Ok(()) };
+        let (group, served) = (open.group, &process.served[&open.group]);
+        if let (Request::BoundedGet(_), Some(fresh)) = (&open.request, served.gate.fresh()) {
+            open.read.fresh = Some(target.clock.freshness_time(fresh));
+            self.continue_without_lease(host, attempt);
+        } else if let Some(permit) = served.gate.admit(|| target.clock.instant(self.now)) {
+            open.read.allowed = Some((served.clone(), permit));
+            self.schedule_read_step(host, attempt);
+        } else if let Some(request) = self.register_request(host, PendingRequest::Txn(attempt)) {
+            return self.input(host, self.plan.reads.input(request, group));
+        }
+        Ok(())
+    }
+
+    /// Continues a read that is bounded or already confirmed.
+    pub(super) fn continue_without_lease(&mut self, host: usize, attempt: u64) {
+        let Some(process) = &mut self.hosts[host].process else { return };
+        let Some(open) = process.txn.open.get_mut(&attempt) else { return };
+        let served = process.served.get(&open.group);
+        open.read.allowed = served.and_then(|served| Some((served.clone(), served.gate.permit_without_lease()?)));
+        self.schedule_read_step(host, attempt);
+    }
+
+    fn schedule_read_step(&mut self, host: usize, attempt: u64) {
+        let pauses = self.txn_fault(self.plan.reader_pause_permille);
+        let pause = if pauses { self.txn.random.spread(100 * MICROSECOND, SECOND) } else { 0 };
+        self.at(self.now + pause, Event::TxnRead(host, self.hosts[host].epoch, attempt));
+    }
+
+    /// Takes the next step of a read. I21: the store returns no error.
+    pub(crate) fn run_txn_read(&mut self, host: usize, attempt: u64) -> CheckResult {
+        let target = &mut self.hosts[host];
+        let Some(process) = &mut target.process else { return Ok(()) };
+        let Some(open) = process.txn.open.get_mut(&attempt) else { return Ok(()) };
+        let tablets = process.served.get(&open.group).map(|current| &current.tablets);
+        let allowed = open.read.allowed.as_ref();
+        let allowed = allowed.filter(|(it, permit)| Some(&it.tablets) == tablets && it.gate.confirms(*permit));
+        match allowed.map_or(Ok(Step::Done(None)), |(served, _)| read_step(&target.disk.store, served, open)) {
+            Ok(Step::Unlocked(key)) => {
+                open.read.cleared = Some(key);
+                self.schedule_read_step(host, attempt);
+            }
+            Ok(Step::Locked(key)) => {
+                open.read.cleared = Some(key.clone());
+                self.queue_work(host, Work::Txn(TxnWork::ParkRead(attempt, key)));
+            }
+            Ok(Step::Done(response)) => self.respond(host, attempt, response.unwrap_or(Response::Refused)),
+            Err(error) => return require(21, false, || format!("host {host} cannot read: {error}")),
+        }
+        Ok(())
+    }
+}
+
+fn read_step(store: &HostStore, served: &ReplicaView, open: &OpenRequest) -> Result<Step, StoreError> {
+    let (ReplicaView { tablets, locked, .. }, ReadState { cleared, fresh, .. }) = (served, &open.read);
+    Ok(match &open.request {
+        Request::Get(key) | Request::BoundedGet(key) if cleared.is_some() => {
+            Step::Done(read_served(&store.view(), tablets, key)?.map(|found| Response::Found(found, *fresh)))
+        }
+        Request::Get(key) if locked.contains(key) => Step::Locked(key.clone()),
+        Request::BoundedGet(key) if locked.contains(key).or_bug(Bug::BoundedReadIgnoresIntent, || false) => {
+            Step::Done(None)
+        }
+        Request::Get(key) | Request::BoundedGet(key) => Step::Unlocked(key.clone()),
+        Request::Part(part) => {
+            let outcome = PinnedPart::pin(store, locked, part).read(open.group, tablets, part)?;
+            Step::Done(outcome.map(|outcome| Response::Txn(open.group, outcome)))
+        }
+        Request::Page(scan, limits) => {
+            match PinnedPage::pin(store, locked, scan).read(tablets, scan, *limits, LogTime(0), cleared.as_ref())? {
+                Some((page, Some(key))) if page.rest.as_ref() == Some(scan) => Step::Locked(key),
+                page => Step::Done(page.map(|(page, _)| Response::Page(page))),
+            }
+        }
+        Request::Command(..) | Request::Poll(_) => unreachable!("only reads take read steps"),
+    })
+}

@@ -1,0 +1,231 @@
+//! The node's side of transactions: proposes commands, and runs the lock queues and the resolver beside the applier.
+
+use super::calls::{OpenCall, Request, Response, Sender};
+use super::reads::ReadState;
+use crate::history::Time;
+use crate::host::{PendingRequest, Work};
+use crate::invariants::CheckResult;
+use crate::plan::{MILLISECOND, SECOND};
+use crate::scan_clients::serving::WaitWork;
+use crate::store::HostStore;
+use crate::transport::Packet;
+use crate::world::{Event, World};
+use bytes::Bytes;
+use scatter_core::applier::{Applier, ApplyOutput};
+use scatter_core::codec::Decode;
+use scatter_core::command::{CommandOutcome, Outcome};
+use scatter_core::effects::Reply;
+use scatter_core::group::GroupState;
+use scatter_core::input::Input;
+use scatter_core::node::Node;
+use scatter_core::ring::{Key, Position};
+use scatter_core::time::{Instant, nanos};
+use scatter_core::txn::{LockQueues, MAX_LOCK_WAIT, Resolver, TxnCommand, TxnOutcome, Wake};
+use scatter_core::types::GroupId;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// The scan client index under which the long polls of transaction clients wait.
+pub(crate) const POLLING_CLIENT: usize = usize::MAX;
+
+/// The time after which a call of the resolver is given up.
+const RESOLVER_TIMEOUT: Time = 2 * SECOND;
+
+/// Transaction work for the applier. Requests are identified by their attempt numbers.
+#[derive(Debug)]
+pub enum TxnWork {
+    /// Queue this `Prepare` behind the waiting requests.
+    Admit(u64, Bytes),
+    /// Make a read wait for this key.
+    ParkRead(u64, Key),
+    /// Report the result of the resolver's call with this token.
+    Delivery(u64, Option<TxnOutcome>),
+    /// Handle timeouts and lost leadership.
+    Tick,
+}
+
+/// A request that a node has not answered yet.
+#[derive(Debug)]
+pub(super) struct OpenRequest {
+    /// The sending endpoint.
+    from: usize,
+    pub(super) group: GroupId,
+    pub(super) request: Request,
+    /// The end of waiting for locks.
+    wait_until: Instant,
+    pub(super) read: ReadState,
+}
+
+/// The transaction state of one process.
+#[derive(Debug)]
+pub struct TxnService {
+    pub(super) locks: LockQueues<u64>,
+    resolver: Resolver,
+    pub(super) open: BTreeMap<u64, OpenRequest>,
+    /// The time of the next tick, if one is scheduled.
+    timer: Option<Time>,
+}
+
+impl TxnService {
+    pub(crate) fn new(applier: &Applier<HostStore>, now: Instant) -> Self {
+        Self { locks: LockQueues::default(), resolver: Resolver::new(applier, now), open: BTreeMap::new(), timer: None }
+    }
+}
+
+fn leads(node: &Node, group: GroupId) -> bool {
+    node.leadership(group).is_some_and(|(leader, _)| leader == Some(node.id()))
+}
+
+impl World {
+    pub(crate) fn on_txn_request(
+        &mut self,
+        from: usize,
+        host: usize,
+        attempt: u64,
+        position: &Position,
+        request: Request,
+    ) -> CheckResult {
+        self.note([52, host as u64, attempt], || format!("host {host} receives attempt {attempt}: {request:?}"));
+        let clock = self.hosts[host].clock.instant(self.now);
+        let Some(process) = &mut self.hosts[host].process else { return Ok(()) };
+        let needs_leader = matches!(request, Request::Command(..) | Request::Part(_));
+        let Some(group) = process.find_at(position).filter(|it| !needs_leader || leads(&process.node, *it)) else {
+            self.send(host, from, Packet::TxnResponse { attempt, response: Response::Refused }, false);
+            return Ok(());
+        };
+        let wait = if let Request::Command(_, wait) = &request { Duration::from_nanos(*wait) } else { MAX_LOCK_WAIT };
+        let (wait_until, read) = (clock.after(wait), ReadState::default());
+        process.txn.open.insert(attempt, OpenRequest { from, group, request: request.clone(), wait_until, read });
+        let is_prepare = |it: &Bytes| matches!(TxnCommand::from_all(it.clone()), Ok(TxnCommand::Prepare { .. }));
+        match request {
+            Request::Command(command, _) if process.txn.locks.waiting() > 0 && is_prepare(&command) => {
+                self.queue_work(host, Work::Txn(TxnWork::Admit(attempt, command)));
+            }
+            // Unlike a real node, propose even below the feature level, to test the state machine's own check.
+            Request::Command(command, _) => return self.propose_attempt(host, group, attempt, command),
+            Request::Poll(ask) => {
+                self.queue_work(host, Work::Wait(WaitWork::Ask(group, ask, (POLLING_CLIENT, attempt))));
+            }
+            Request::Part(_) if !process.applier.state(group).is_some_and(GroupState::has_transactions) => {
+                self.respond(host, attempt, Response::Txn(group, TxnOutcome::Unsupported));
+            }
+            _ => return self.begin_txn_read(host, attempt),
+        }
+        Ok(())
+    }
+
+    fn propose_attempt(&mut self, host: usize, group: GroupId, attempt: u64, command: Bytes) -> CheckResult {
+        let Some(request) = self.register_request(host, PendingRequest::Txn(attempt)) else { return Ok(()) };
+        self.input(host, Input::Propose { request, group, command })
+    }
+
+    /// Answers an open request.
+    pub(crate) fn respond(&mut self, host: usize, attempt: u64, response: Response) {
+        if let Some(open) = self.hosts[host].process.as_mut().and_then(|process| process.txn.open.remove(&attempt)) {
+            self.send(host, open.from, Packet::TxnResponse { attempt, response }, false);
+        }
+    }
+
+    /// Handles a reply of the event loop.
+    pub(crate) fn on_txn_reply(&mut self, host: usize, attempt: u64, reply: &Reply) {
+        match reply {
+            Reply::ReadNow { .. } => self.continue_without_lease(host, attempt),
+            Reply::Refused(_) => self.respond(host, attempt, Response::Refused),
+            _ => self.respond(host, attempt, Response::Lost),
+        }
+    }
+
+    /// Answers an applied command, or makes it wait for its locks.
+    pub(crate) fn on_txn_outcome(&mut self, host: usize, attempt: u64, outcome: CommandOutcome) -> CheckResult {
+        let clock = self.hosts[host].clock.instant(self.now);
+        let Some(process) = &mut self.hosts[host].process else { return Ok(()) };
+        let Some(&OpenRequest { group, wait_until, .. }) = process.txn.open.get(&attempt) else { return Ok(()) };
+        let response = match outcome {
+            CommandOutcome::Blocked(command) => {
+                process.txn.locks.park(&process.applier, group, &command, attempt, wait_until.since(clock), clock);
+                return self.flush_txn_service(host);
+            }
+            CommandOutcome::Txn(outcome) => Response::Txn(group, outcome),
+            CommandOutcome::Write(Outcome::NotOwner) => Response::Refused,
+            CommandOutcome::Write(Outcome::Unknown) => Response::Lost,
+            CommandOutcome::Write(Outcome::Malformed) => Response::Txn(group, TxnOutcome::Unsupported),
+            CommandOutcome::Write(outcome) => Response::Write(outcome),
+        };
+        self.respond(host, attempt, response);
+        Ok(())
+    }
+
+    /// Passes an output of the applier to the oracle, the lock queues and the resolver.
+    pub(crate) fn on_txn_applied(&mut self, host: usize, output: &ApplyOutput) -> CheckResult {
+        if !self.plan.has_transactions() {
+            return Ok(());
+        }
+        self.observe_entries(host, output)?;
+        let clock = self.hosts[host].clock.instant(self.now);
+        let Some(process) = &mut self.hosts[host].process else { return Ok(()) };
+        process.txn.locks.on_applied(&process.applier, output, clock);
+        process.txn.resolver.on_applied(&process.applier, output, |group| leads(&process.node, group), clock);
+        self.flush_txn_service(host)
+    }
+
+    pub(super) fn report_to_resolver(&mut self, host: usize, token: u64, response: Option<Response>) {
+        let outcome = if let Some(Response::Txn(_, outcome)) = response { Some(outcome) } else { None };
+        self.queue_work(host, Work::Txn(TxnWork::Delivery(token, outcome)));
+    }
+
+    pub(crate) fn on_txn_timer(&mut self, host: usize) {
+        let Some(process) = &mut self.hosts[host].process else { return };
+        if process.txn.timer.take_if(|at| *at <= self.now).is_some() {
+            self.queue_work(host, Work::Txn(TxnWork::Tick));
+        }
+    }
+
+    pub(crate) fn run_txn_work(&mut self, host: usize, work: TxnWork) -> CheckResult {
+        let clock = self.hosts[host].clock.instant(self.now);
+        let Some(process) = &mut self.hosts[host].process else { return Ok(()) };
+        let (TxnService { locks, resolver, open, .. }, applier) = (&mut process.txn, &process.applier);
+        match work {
+            TxnWork::Admit(attempt, command) => {
+                let OpenRequest { group, wait_until, .. } = open[&attempt];
+                locks.admit(applier, group, command, attempt, wait_until.since(clock), clock);
+            }
+            TxnWork::ParkRead(attempt, key) => {
+                let OpenRequest { group, wait_until, .. } = open[&attempt];
+                locks.park_read(applier, group, key, attempt, wait_until.since(clock), clock);
+            }
+            TxnWork::Delivery(token, outcome) => resolver.on_delivery(token, outcome, clock),
+            TxnWork::Tick => {
+                let groups = open.values().map(|request| request.group);
+                groups.filter(|group| !leads(&process.node, *group)).for_each(|group| locks.on_deposed(group));
+                locks.tick(applier, clock);
+                resolver.tick(applier, |group| leads(&process.node, group), clock);
+            }
+        }
+        self.flush_txn_service(host)
+    }
+
+    /// Sends the resolver's calls, continues the requests whose wait has ended, and sets the timer.
+    pub(crate) fn flush_txn_service(&mut self, host: usize) -> CheckResult {
+        let target = &mut self.hosts[host];
+        let Some(service) = target.process.as_mut().map(|process| &mut process.txn) else { return Ok(()) };
+        let (epoch, calls, woken) = (target.epoch, service.resolver.take_calls(), service.locks.take_woken());
+        let deadline = service.locks.deadline().into_iter().chain(service.resolver.deadline()).min();
+        let due = deadline.map(|deadline| target.clock.when(deadline, self.now).max(self.now + MILLISECOND));
+        if let Some(due) = due.filter(|due| service.timer.is_none_or(|timer| *due < timer)) {
+            service.timer = Some(due);
+            self.at(due, Event::TxnTimer(host, epoch));
+        }
+        for call in calls {
+            let (delay, deadline) = (nanos(call.delay), self.now + RESOLVER_TIMEOUT);
+            self.schedule_call(OpenCall::from_core(Sender::Resolver(host, epoch), call, deadline), delay);
+        }
+        for (group, attempt, wake) in woken {
+            match wake {
+                Wake::Propose(command) => self.propose_attempt(host, group, attempt, command)?,
+                Wake::Read => self.continue_without_lease(host, attempt),
+                Wake::Rejected => self.respond(host, attempt, Response::Txn(group, TxnOutcome::Blocked)),
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,121 @@
+//! The meaning of transactions and plain writes on a single map. This code shares no logic with the core.
+
+use bytes::Bytes;
+use scatter_core::command::{Condition, Operation, Outcome, Write};
+use scatter_core::ring::Key;
+use scatter_core::time::LogTime;
+use scatter_core::txn::{
+    Action, Branch, KeyRow, OpError, OpErrorKind, OpResult, Test, Transaction, TxnFailure, TxnResult,
+};
+use scatter_core::types::Version;
+use std::collections::BTreeMap;
+
+/// The end of a transaction, as its client sees it.
+pub(super) type Ending = Result<TxnResult, TxnFailure>;
+
+/// The contents of the store.
+pub(super) type Rows = BTreeMap<Key, KeyRow>;
+
+/// A write: the key, the write's version, and the new row or `None` for a delete.
+pub(super) type Change = (Key, Version, Option<KeyRow>);
+
+/// Returns a row without clock readings. The specification knows only whether a key has a time-to-live.
+pub(super) fn row(version: Version, value: Bytes, ttl_ms: Option<u64>) -> KeyRow {
+    KeyRow { version, modified: LogTime(0), ttl_ms: ttl_ms.map(|_| 1), value }
+}
+
+/// Removes the clock readings from a result.
+pub(super) fn without_times(result: OpResult) -> OpResult {
+    match result {
+        OpResult::Got { row: Some(it) } => OpResult::Got { row: Some(row(it.version, it.value, it.ttl_ms)) },
+        other => other,
+    }
+}
+
+pub(super) fn number(row: Option<&KeyRow>) -> Option<i64> {
+    row.map_or(Some(0), |row| String::from_utf8_lossy(&row.value).parse().ok())
+}
+
+fn passes(test: &Test, row: Option<&KeyRow>) -> bool {
+    match test {
+        Test::Version { version } => row.map(|row| row.version) == Some(*version),
+        Test::Exists { exists } => row.is_some() == *exists,
+        Test::Value { value } => row.map(|row| &row.value) == Some(value),
+        Test::AtLeast { bound } => number(row).is_some_and(|number| number >= *bound),
+        Test::AtMost { bound } => number(row).is_some_and(|number| number <= *bound),
+    }
+}
+
+/// Returns the result and the writes of a transaction that commits with `version`.
+pub(super) fn run_transaction(rows: &Rows, transaction: &Transaction, version: Version) -> (Ending, Vec<Change>) {
+    let failed = transaction.conditions.iter().position(|(key, test)| !passes(test, rows.get(key)));
+    let (branch, operations) =
+        if failed.is_none() { (Branch::Then, &transaction.then) } else { (Branch::Else, &transaction.otherwise) };
+    let (mut results, mut changes) = (Vec::new(), Vec::new());
+    for (index, (key, action)) in (0..).zip(operations) {
+        let before = rows.get(key);
+        let fail = |kind| (Err(TxnFailure::Operation(branch, OpError { index, kind })), Vec::new());
+        let (result, after) = match action {
+            Action::Get => {
+                results.push(OpResult::Got { row: before.cloned() });
+                continue;
+            }
+            Action::Put { value, ttl_ms } => (OpResult::Put, Some(row(version, value.clone(), *ttl_ms))),
+            Action::Delete => (OpResult::Deleted { existed: before.is_some() }, None),
+            Action::Add { by, ttl_ms } => {
+                let Some(number) = number(before) else { return fail(OpErrorKind::NotANumber) };
+                let Some(number) = number.checked_add(*by) else { return fail(OpErrorKind::Overflow) };
+                let ttl_ms = before.map_or(*ttl_ms, |before| before.ttl_ms);
+                (OpResult::Added { number }, Some(row(version, number.to_string().into(), ttl_ms)))
+            }
+        };
+        results.push(result);
+        changes.push((key.clone(), version, after));
+    }
+    let (failed, version) = (failed.map(|index| index as u16), (!changes.is_empty()).then_some(version));
+    (Ok(TxnResult { failed, version, results, replayed: false }), changes)
+}
+
+/// Returns the result that a repeat under the same idempotency key receives.
+pub(super) fn replayed(ending: Ending) -> Ending {
+    let omit = |result| if matches!(result, OpResult::Got { .. }) { OpResult::Omitted } else { result };
+    ending.map(|it| TxnResult { replayed: true, results: it.results.into_iter().map(omit).collect(), ..it })
+}
+
+/// Returns the writes of a put, delete or batch, or `None` if the operation cannot have this outcome.
+pub(super) fn run_write(rows: &Rows, operation: &Operation, outcome: &Outcome) -> Option<Vec<Change>> {
+    let conditions = match operation {
+        Operation::Put { key, condition, .. } | Operation::Delete { key, condition } => vec![(key.clone(), *condition)],
+        Operation::Batch { conditions, .. } => conditions.clone(),
+    };
+    for (index, (key, condition)) in (0..).zip(conditions) {
+        let current = rows.get(&key).map(|row| row.version);
+        let holds = match condition {
+            Condition::Always => true,
+            Condition::VersionIs { version } => current == Some(version),
+            Condition::Exists => current.is_some(),
+            Condition::Absent => current.is_none(),
+        };
+        if !holds {
+            return (*outcome == Outcome::ConditionFailed { index, current }).then(Vec::new);
+        }
+    }
+    let put = |key: &Key, version, value: &Bytes, ttl| (key.clone(), version, Some(row(version, value.clone(), ttl)));
+    match (operation, outcome) {
+        (Operation::Put { key, value, ttl_ms, .. }, Outcome::Written { version, created }) => {
+            (*created != rows.contains_key(key)).then(|| vec![put(key, *version, value, *ttl_ms)])
+        }
+        (Operation::Delete { key, .. }, Outcome::Deleted { version }) => {
+            rows.contains_key(key).then(|| vec![(key.clone(), *version, None)])
+        }
+        (Operation::Delete { key, .. }, Outcome::NotFound) => (!rows.contains_key(key)).then(Vec::new),
+        (Operation::Batch { writes, .. }, Outcome::BatchWritten { versions }) if writes.len() == versions.len() => {
+            let changes = writes.iter().zip(versions).map(|(write, version)| match write {
+                Write::Put { key, value, ttl_ms } => put(key, *version, value, *ttl_ms),
+                Write::Delete { key } => (key.clone(), *version, None),
+            });
+            Some(changes.collect())
+        }
+        _ => None,
+    }
+}
