@@ -208,7 +208,7 @@ pub enum Scenario {
     SharedLocks,
     /// A coordinator dies while it holds locks, and then all disks run low on space.
     IntentsOnFullDisks,
-    /// A group loses its majority during transactions, and the survivor has missed some of their commands.
+    /// A group loses its majority, and the survivor has missed some commands of transactions.
     TornTransactions,
 }
 
