@@ -33,8 +33,9 @@ fn three_groups() -> Cluster {
 
 async fn connect(cluster: &Cluster) -> Client {
     let seeds = vec![cluster.nodes[0].peer.to_string()];
-    // With few lanes, concurrent transactions also queue in the client.
-    let config = ClientConfig { seeds, lanes: 16, timeout: wait::TIMEOUT, ..ClientConfig::default() };
+    // With few lanes, concurrent transactions also queue in the client. A closure can lose every conflict until its
+    // competitors have finished, so the timeout must exceed the duration of a whole test.
+    let config = ClientConfig { seeds, lanes: 16, timeout: 5 * wait::TIMEOUT, ..ClientConfig::default() };
     Client::connect(config).await.expect("a ring")
 }
 
