@@ -19,9 +19,9 @@ pub(crate) const TIMEOUT_MS: (u64, u64) = (100, 3_000);
 /// One in this many keys is a hot key. Half of the time, a client chooses only among the hot keys.
 const HOT: usize = 8;
 /// Time that a client waits beyond its request timeout, so that it can receive the gateway's timeout response.
-const GRACE: Duration = Duration::from_secs(2);
+pub(crate) const GRACE: Duration = Duration::from_secs(2);
 /// Pause after a failed request.
-const PAUSE: Duration = Duration::from_millis(50);
+pub(crate) const PAUSE: Duration = Duration::from_millis(50);
 /// Maximum number of unexpected replies that are reported.
 const MAX_UNEXPECTED: usize = 20;
 

@@ -12,6 +12,7 @@
 //! admin_ops     runs admin operations
 //! client        sends reads, writes, deletes and conditional writes
 //! histories     records and checks the history of each key
+//! txn           runs and checks bank transfers and list appends
 //! timeline      records availability, latency and cluster size over time
 //! report, plot  decide whether the run passed, and render the results
 //! external      runs only the clients and the checker, against an external cluster
@@ -32,6 +33,7 @@ mod plot;
 mod report;
 mod ring;
 mod timeline;
+mod txn;
 
 use admin_ops::AdminOps;
 use clap::Parser;
@@ -50,6 +52,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 use timeline::Timeline;
+use txn::Transactions;
 
 const PROGRAMS: [&str; 3] = ["scatter-node", "scatter-gateway", "scatter-admin"];
 const TICK: Duration = Duration::from_millis(50);
@@ -153,6 +156,11 @@ fn programs(options: &Options) -> Result<PathBuf, Error> {
 
 /// Prepares the ring, runs the clients while killing nodes and performing admin operations, and collects the results.
 fn churn(options: &Options, events: &Events, fleet: &mut Fleet<'_>, random: &mut Random) -> Results {
+    // Wait for transactions before the ring is split, so that the new groups inherit the feature level.
+    let transactions = (options.txn_clients > 0).then(|| {
+        events.show("waiting until the cluster accepts transactions");
+        Transactions::prepare(options, fleet.gateway())
+    });
     let admin_ops = AdminOps::new(fleet.operator(), options, events);
     admin_ops.prepare();
     let shared = Shared {
@@ -176,6 +184,12 @@ fn churn(options: &Options, events: &Events, fleet: &mut Fleet<'_>, random: &mut
             let (shared, random) = (&shared, random.fork());
             scope.spawn(move || Client::new(number, shared, random).run());
         }
+        if let Some(transactions) = &transactions {
+            for _ in 0..options.txn_clients {
+                let (stop, random) = (&shared.stop, random.fork());
+                scope.spawn(move || transactions.run_client(random, stop));
+            }
+        }
         if options.replace == Replace::ByHand {
             scope.spawn(|| repairs.replace_dead_members());
         }
@@ -192,6 +206,8 @@ fn churn(options: &Options, events: &Events, fleet: &mut Fleet<'_>, random: &mut
     });
     events.show("reading every key once more");
     let unread = client::read_everything(&shared, options.patience, || fleet.detect_exits());
+    let nodes: Vec<_> = fleet.cluster.nodes.iter().map(|node| node.http).collect();
+    let transactions = transactions.map(|transactions| transactions.finish(&nodes));
     fleet.detect_exits();
     let mut tally = admin_ops.tally();
     tally.extend(repairs.tally());
@@ -204,6 +220,7 @@ fn churn(options: &Options, events: &Events, fleet: &mut Fleet<'_>, random: &mut
         unexpected: shared.unexpected.into_inner().unwrap_or_else(PoisonError::into_inner),
         stable_after,
         unread,
+        transactions,
         member_reads: member_reads::served(fleet.gateway()),
     }
 }

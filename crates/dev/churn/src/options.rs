@@ -75,6 +75,12 @@ pub(crate) struct Options {
     /// Number of clients. Each has its own timeout and one request in flight at a time.
     #[arg(long, default_value_t = 12)]
     pub clients: u32,
+    /// Number of additional clients that run bank transfers and list appends; 0 disables transactions.
+    #[arg(long, default_value_t = 4)]
+    pub txn_clients: u32,
+    /// Plant a bug in the transaction clients, to show that the checks detect it. The run should then fail.
+    #[arg(long, value_enum, conflicts_with = "write")]
+    pub plant: Option<Plant>,
     /// Mean pause between a client's operations.
     #[arg(long, default_value = "5ms", value_parser = parse_duration)]
     pub pace: Duration,
@@ -142,6 +148,15 @@ pub(crate) enum Replace {
     ByHand,
 }
 
+/// A deliberate bug in the transaction clients.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
+pub(crate) enum Plant {
+    /// Send a transaction's first write and its other operations as two separate requests.
+    TornCommit,
+    /// Omit a transaction's conditions.
+    NoConditions,
+}
+
 impl Options {
     /// Returns the reason why the options are invalid, if any.
     pub(crate) fn problem(&self) -> Option<&'static str> {
@@ -152,6 +167,7 @@ impl Options {
                 self.clients == 0 || self.keys == 0 || self.turns_per_key == 0,
                 "--clients, --keys and --turns-per-key must be at least 1",
             ),
+            (self.plant.is_some() && self.txn_clients == 0, "--plant needs --txn-clients of at least 1"),
             (self.pace > MAX_PACE, "--pace must be at most 1s"),
             (
                 self.median_lifetime.is_zero() || self.duration.is_zero(),

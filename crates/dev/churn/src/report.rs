@@ -6,6 +6,7 @@ use crate::fleet::Counts;
 use crate::histories::CheckResults;
 use crate::options::{Options, Replace};
 use crate::timeline::{self, Mark, Statistics};
+use crate::txn::TxnResults;
 use scatter_figure::document::Section;
 use serde_json::{Value, json};
 use std::fmt::Write;
@@ -36,6 +37,8 @@ pub(crate) struct Results {
     pub unread: u64,
     /// The gateway's reads that a follower served.
     pub member_reads: u64,
+    /// `None` if transactions are disabled.
+    pub transactions: Option<TxnResults>,
 }
 
 impl Results {
@@ -55,12 +58,14 @@ impl Results {
         let rate = self.stats.answered() as f64 / self.seconds.max(0.001);
         let little = rate < MIN_RATE || self.stats.percent() < MIN_PERCENT;
         fail(little, format!("too few operations succeeded for a conclusive run: {rate:.0} per second"));
+        failures.extend(self.transactions.iter().flat_map(TxnResults::failures));
         failures
     }
 
     /// Returns the full reports of violations, process exits and unexpected replies.
     pub(crate) fn details(&self) -> impl Iterator<Item = &String> {
-        self.checks.violations.iter().chain(&self.nodes.ended).chain(&self.unexpected)
+        let transactions = self.transactions.iter().flat_map(TxnResults::details);
+        self.checks.violations.iter().chain(transactions).chain(&self.nodes.ended).chain(&self.unexpected)
     }
 }
 
@@ -199,6 +204,9 @@ fn rows(options: &Options, results: &Results) -> Vec<(String, String)> {
         ),
     );
     row("violations", checks.violated.to_string());
+    for (name, text) in results.transactions.iter().flat_map(TxnResults::rows) {
+        row(name, text);
+    }
     rows
 }
 
@@ -210,7 +218,7 @@ fn command(options: &Options) -> String {
         seconds("median-lifetime", options.median_lifetime),
         seconds("absence", options.absence),
         format!("--nodes {} --groups {} --group-size {}", options.nodes, options.groups, options.group_size),
-        format!("--clients {} --keys {}", options.clients, options.keys),
+        format!("--clients {} --txn-clients {} --keys {}", options.clients, options.txn_clients, options.keys),
         seconds("order-every", options.order_every),
         seconds("replace-dead-after", options.replace_dead_after),
     ];
@@ -281,7 +289,7 @@ pub(crate) fn json(options: &Options, results: &Results) -> Value {
             "seconds": results.seconds, "median_lifetime_seconds": options.median_lifetime.as_secs_f64(),
             "lifetimes": "Weibull, shape 0.6", "absence_seconds": options.absence.as_secs_f64(), "nodes": options.nodes,
             "group_size": options.group_size, "groups": options.groups, "clients": options.clients,
-            "keys": options.keys,
+            "txn_clients": options.txn_clients, "keys": options.keys,
             "value_bytes": options.value_bytes, "seed": options.seed, "mercy": options.mercy,
             "replaced_by": replaced_by(options.replace),
             "replace_dead_after_seconds": options.replace_dead_after.as_secs_f64(),
@@ -306,6 +314,7 @@ pub(crate) fn json(options: &Options, results: &Results) -> Value {
             "judged": checks.keys, "operations": checks.operations, "unknown": checks.unknown,
             "violations": checks.violated, "unread": results.unread,
         },
+        "transactions": results.transactions.as_ref().map(TxnResults::json),
         "details": results.details().collect::<Vec<_>>(),
         "timeline": stats.buckets.iter().enumerate().map(bucket).collect::<Vec<_>>(),
         "marks": stats.marks.iter().map(mark).collect::<Vec<_>>(),
@@ -333,6 +342,7 @@ mod tests {
             stable_after: Ok(1.0),
             unread: 0,
             member_reads: 0,
+            transactions: None,
         }
     }
 
@@ -353,6 +363,14 @@ mod tests {
             spoil(&mut found);
             assert_eq!(found.failures().len(), 1, "{number}");
         }
+    }
+
+    #[test]
+    fn idle_transaction_clients_fail_the_run() {
+        let found = Results { transactions: Some(TxnResults::default()), ..results() };
+        let options = Options::parse_from(["scatter-churn"]);
+        assert_eq!(json(&options, &found)["passed"], false);
+        assert!(table(&options, &found).contains("0 committed"));
     }
 
     #[test]

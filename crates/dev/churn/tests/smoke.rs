@@ -11,7 +11,6 @@ fn short_run_kills_nodes_and_checks_histories() {
         .args(["--duration", "6s", "--median-lifetime", "3s", "--absence", "500ms", "--nodes", "5", "--groups", "2"])
         .args(["--clients", "4", "--keys", "8", "--turns-per-key", "50", "--kept-keys", "5"])
         .args(["--replace", "by-hand", "--replace-dead-after", "500ms", "--order-every", "2s"])
-        // Disable follower reads, because the test would have to wait 30 s for the cluster to enable that feature.
         .args(["--member-reads", "false"])
         .arg("--programs")
         .arg(programs)
@@ -26,5 +25,8 @@ fn short_run_kills_nodes_and_checks_histories() {
     assert_eq!(report["histories"]["violations"], 0, "{output}");
     assert!(report["kills"].as_u64() > Some(0) && report["arrivals"].as_u64() > Some(0), "{output}");
     assert!(report["histories"]["judged"].as_u64() > Some(8), "keys are retired and replaced: {output}");
+    for workload in ["bank", "lists"] {
+        assert!(report["transactions"][workload]["committed"].as_u64() > Some(0), "{output}");
+    }
     assert!(out.join("churn.svg").is_file() && out.join("events.log").is_file());
 }
