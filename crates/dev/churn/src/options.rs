@@ -112,7 +112,7 @@ pub(crate) struct Options {
     /// Scatter paper.
     #[arg(long, default_value_t = true, action = ArgAction::Set, value_name = "BOOL")]
     pub mercy: bool,
-    /// Let followers serve reads, by assigning zones to the nodes and the gateway. The churn then waits about 30 s for
+    /// Let followers serve reads, by assigning zones to the nodes and the gateway. The churn then waits for
     /// the required feature level.
     #[arg(long, default_value_t = true, action = ArgAction::Set, value_name = "BOOL")]
     pub member_reads: bool,

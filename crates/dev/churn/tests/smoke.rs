@@ -11,7 +11,6 @@ fn short_run_kills_nodes_and_checks_histories() {
         .args(["--duration", "6s", "--median-lifetime", "3s", "--absence", "500ms", "--nodes", "5", "--groups", "2"])
         .args(["--clients", "4", "--keys", "8", "--turns-per-key", "50", "--kept-keys", "5"])
         .args(["--replace", "by-hand", "--replace-dead-after", "500ms", "--order-every", "2s"])
-        .args(["--member-reads", "false"])
         .arg("--programs")
         .arg(programs)
         .arg("--out")
