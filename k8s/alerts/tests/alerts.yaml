@@ -489,3 +489,26 @@ tests:
       - eval_time: 16m
         alertname: ScatterNodeSaturated
         exp_alerts: []
+  - name: "ScatterStuckTransaction: an intent stays on one node"
+    interval: 15s
+    input_series:
+      - {series: 'scatter_txn_oldest_intent_seconds{scatter_cluster="a", instance="node-1"}', values: '0+15x20'}
+      - {series: 'scatter_txn_oldest_intent_seconds{scatter_cluster="a", instance="node-2"}', values: '0x20'}
+    alert_rule_test:
+      - eval_time: 2m
+        alertname: ScatterStuckTransaction
+        exp_alerts:
+          - exp_labels: {scatter_cluster: a, severity: critical}
+            exp_annotations:
+              summary: "a: a transaction has locked keys for 2m 0s"
+              description: Requests for the locked keys fail. Usually the group that decides the transaction is down.
+              runbook_url: "docs/runbooks.md#stuck-transaction"
+  - name: "ScatterStuckTransaction does not fire: slow transactions, and an outage of a minute"
+    interval: 15s
+    input_series:
+      - {series: 'scatter_txn_oldest_intent_seconds{scatter_cluster="a", instance="node-1"}', values: '16x20'}
+      - {series: 'scatter_txn_oldest_intent_seconds{scatter_cluster="a", instance="node-2"}', values: '16x4 15+15x3 0x10'}
+    alert_rule_test:
+      - eval_time: 2m
+        alertname: ScatterStuckTransaction
+        exp_alerts: []

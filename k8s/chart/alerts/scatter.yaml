@@ -67,6 +67,16 @@ groups:
           description: A merge or repartition is waiting for the other group. Requests for the moving keys get 503.
           runbook_url: docs/runbooks.md#stuck-operation
 
+      - alert: ScatterStuckTransaction
+        # Leaders abort an abandoned transaction after at most 16 seconds.
+        expr: max by (scatter_cluster) (scatter_txn_oldest_intent_seconds) > 30
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.scatter_cluster }}: a transaction has locked keys for {{ $value | humanizeDuration }}"
+          description: Requests for the locked keys fail. Usually the group that decides the transaction is down.
+          runbook_url: docs/runbooks.md#stuck-transaction
+
       - alert: ScatterNodeDown
         # With service discovery, a deleted node has no `up` series. The admin server still reports it as unreachable.
         expr: |

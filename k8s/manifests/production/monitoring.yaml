@@ -69,6 +69,15 @@ spec:
           for: 1m
           labels:
             severity: warning
+        - alert: ScatterStuckTransaction
+          annotations:
+            description: Requests for the locked keys fail. Usually the group that decides the transaction is down.
+            runbook_url: docs/runbooks.md#stuck-transaction
+            summary: '{{ $labels.scatter_cluster }}: a transaction has locked keys for {{ $value | humanizeDuration }}'
+          expr: max by (scatter_cluster) (scatter_txn_oldest_intent_seconds) > 30
+          for: 1m
+          labels:
+            severity: critical
         - alert: ScatterNodeDown
           annotations:
             description: The node is unreachable or keeps crashing. Its groups tolerate one failure fewer.

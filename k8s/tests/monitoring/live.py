@@ -65,7 +65,8 @@ class Cluster:
         return subprocess.run(command, capture_output=True, text=True, check=False).stdout
 
     def load(self, done: threading.Event) -> None:
-        """Sends sequential writes, reads and deletes until `done` is set."""
+        """Sends sequential writes, reads, deletes and transactions until `done` is set."""
+        transaction = json.dumps({"then": [{"op": "add", "key": f"counter-{number}", "by": 1} for number in range(8)]})
         while not done.is_set():
             with contextlib.suppress(OSError, http.client.HTTPException):
                 connection = http.client.HTTPConnection("127.0.0.1", 8080 + self.offset, timeout=10)
@@ -73,6 +74,9 @@ class Cluster:
                     method = ("PUT", "GET", "GET", "DELETE" if number % 40 == 3 else "GET")[number % 4]
                     connection.request(method, f"/v1/kv/key-{number // 4 % 50}", "v" * 256 if method == "PUT" else None)
                     connection.getresponse().read()
+                    if number % 20 == 0:
+                        connection.request("POST", "/v1/txn", transaction, {"Content-Type": "application/json"})
+                        connection.getresponse().read()
                     if done.wait(0.002):
                         break
                 connection.close()
