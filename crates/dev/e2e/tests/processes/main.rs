@@ -32,6 +32,7 @@ mod serving;
 mod shutdown;
 mod startup;
 mod tracing;
+mod transactions;
 mod tutorial;
 mod txn_client;
 mod volumes;
