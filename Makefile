@@ -49,7 +49,7 @@ run: deps ## Builds and runs three nodes, a gateway and the admin page locally; 
 	@exec scripts/run.sh
 
 # The scatter-e2e tests start the real programs, so those must be built first.
-BUILD_TESTS := $(CARGO) build --workspace --bins --tests
+BUILD_TESTS := $(CARGO) build --workspace --bins --tests --example transfer
 WITH_PROGRAMS := SCATTER_PROGRAMS="$(abspath $(TARGET))/debug"
 NEXTEST := cargo nextest --version >/dev/null 2>&1
 
@@ -139,8 +139,8 @@ browser: deps ## Tests the admin page in Chromium and saves screenshots in targe
 	@$(BUILD) $(PROGRAMS)
 	@$(WITH_PROGRAMS) exec scripts/browser.sh $(ARGS)
 
-openapi: deps ## Generates a Python client from /openapi.json and tests it against a local cluster
-	@$(BUILD) $(PROGRAMS)
+openapi: deps ## Tests a Python client generated from /openapi.json, and the examples of docs/how-to/clients.md
+	@$(BUILD) $(PROGRAMS) --bins --example transfer
 	@python=$$(scripts/python.sh crates/api/clients/requirements.txt); \
 	    exec "$$python/python" -B crates/api/clients/python.py "$(TARGET)/debug/scatterctl"
 

@@ -5,8 +5,6 @@
 #   scripts/lint.sh [python | javascript | yaml]...    (default: all)
 set -euo pipefail
 cd "$(dirname "$0")/.."
-cache=$(realpath -m "${SCATTER_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/scatter}")/tools
-biome_version=2.4.10 typescript_version=5.9.3
 export PYTHONDONTWRITEBYTECODE=1 RUFF_NO_CACHE=true
 failed=()
 
@@ -39,18 +37,9 @@ lint_python() {
 }
 
 install_javascript_tools() {
-    local prefix=$cache/biome-$biome_version-typescript-$typescript_version
-    exec 9>"$prefix.lock"
-    flock 9
-    if [ ! -e "$prefix/complete" ]; then
-        command -v micromamba >/dev/null || fail "micromamba is missing; it installs Biome and TypeScript"
-        rm -rf "$prefix"
-        micromamba create -q -y -r "$scratch/mamba" -p "$prefix" --override-channels -c conda-forge \
-            "biome=$biome_version" "typescript=$typescript_version" || fail "could not install Biome and TypeScript"
-        touch "$prefix/complete"
-    fi
-    exec 9>&-
-    export CONDA_PREFIX=$prefix PATH=$prefix/bin:$PATH
+    local biome
+    biome=$(scripts/tools.sh biome)
+    export CONDA_PREFIX=${biome%/bin/*} PATH=${biome%/*}:$PATH
 }
 
 # The scripts of the admin page share one global scope. Therefore tsc reads a whole directory, with exempt files marked

@@ -164,6 +164,34 @@ conda() {
     echo "$folder/$2"
 }
 
+# javascript PROGRAM: a program from one environment with Biome, TypeScript and Node.js. The PATH is not searched.
+javascript() (
+    biome=2.4.10 typescript=5.9.3
+    prefix=$cache/biome-$biome-typescript-$typescript
+    exec 9>"$prefix.lock"
+    flock 9
+    if [ ! -e "$prefix/complete" ]; then
+        command -v micromamba >/dev/null || fail "micromamba is missing; it installs Biome, TypeScript and Node.js"
+        rm -rf "$prefix"
+        work=$(mktemp -d "$cache/fetch.XXXXXX")
+        trap 'rm -rf "$work"' EXIT
+        micromamba create -q -y -r "$work" -p "$prefix" --override-channels -c conda-forge \
+            "biome=$biome" "typescript=$typescript" >&2 || fail "could not install Biome and TypeScript"
+        touch "$prefix/complete"
+    fi
+    echo "$prefix/bin/$1"
+)
+
+find_biome() { javascript biome; }
+
+find_node() {
+    if node -e 'process.exit(+(parseInt(process.versions.node) < 20))' 2>/dev/null; then
+        on_path node
+    else
+        javascript node
+    fi
+}
+
 kubernetes=1.34.3
 
 find_etcd() { conda etcd=3.4.16 etcd; }

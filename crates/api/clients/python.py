@@ -1,4 +1,4 @@
-"""Generates a Python client from a gateway's /openapi.json and tests it against a local development cluster."""
+"""Generates a Python client from a gateway's /openapi.json and tests it and the examples on a local cluster."""
 
 import importlib
 import io
@@ -8,6 +8,8 @@ import subprocess
 import sys
 import tempfile
 from pathlib import Path
+
+from examples import check_examples
 
 ROOT = Path(__file__).parents[3]
 
@@ -60,10 +62,11 @@ def main(scatterctl: str):
                 gateway = f"http://127.0.0.1:{8080 + offset}"
                 generate(gateway, Path(directory))
                 exercise(gateway)
+                check_examples(Path(scatterctl).absolute().parent, offset, Path(directory))
             finally:
                 cluster.send_signal(signal.SIGINT)
                 cluster.communicate()
-    print("openapi: the generated client puts, gets, waits, scans and deletes")
+    print("openapi: the generated client puts, gets, waits, scans and deletes, and the examples match their page")
 
 
 if __name__ == "__main__":

@@ -1,8 +1,9 @@
-//! Runs the `console` blocks of the README and the tutorials against a `scatterctl dev` cluster.
+//! Runs the `console` blocks of the README, the tutorials and some guides against a `scatterctl dev` cluster.
 //!
 //! In a block, `$ ` starts a command and `# ` starts a comment. The other lines are the expected output, which is
 //! compared word by word. `...` matches any words, and a timestamp matches any timestamp. An example ID or version is
-//! bound to the real value where it first appears, and stands for that value in later commands and output.
+//! bound to the real value where it first appears, and stands for that value in later commands and output. A
+//! command continues on the next line after a backslash and within single quotes.
 
 use scatter_e2e::ports::{self, Port};
 use scatter_e2e::process::Process;
@@ -32,10 +33,14 @@ struct Step {
 }
 
 impl Step {
+    fn is_continued(&self) -> bool {
+        self.command.ends_with('\\') || self.command.matches('\'').count() % 2 == 1
+    }
+
     /// Returns true if the command only read, or failed without any effect.
     fn can_retry(&self, output: &Output) -> bool {
         match words(&self.command).as_slice() {
-            ["curl", arguments @ ..] => !arguments.contains(&"-X"),
+            ["curl", arguments @ ..] => !arguments.contains(&"-X") && !arguments.contains(&"--json"),
             ["scatterctl", "get" | "scan" | "lookup" | "ring" | "nodes", ..] => true,
             _ => output.status.code().is_some_and(|code| RETRYABLE_EXIT_CODES.contains(&code)),
         }
@@ -43,10 +48,12 @@ impl Step {
 }
 
 fn parse_steps(page: &str) -> Vec<Step> {
-    let mut steps = Vec::new();
+    let mut steps = Vec::<Step>::new();
     for block in page.split("```console\n").skip(1) {
         for line in block.lines().take_while(|line| *line != "```").filter(|line| !line.starts_with("# ")) {
-            if let Some(command) = line.strip_prefix("$ ") {
+            if let Some(step) = steps.last_mut().filter(|step| step.is_continued()) {
+                step.command.extend(["\n", line]);
+            } else if let Some(command) = line.strip_prefix("$ ") {
                 steps.push(Step { command: command.to_owned(), expected: String::new() });
             } else {
                 steps.last_mut().expect("a command before the output").expected.extend([line, "\n"]);
@@ -57,9 +64,10 @@ fn parse_steps(page: &str) -> Vec<Step> {
     steps
 }
 
-/// Splits text at whitespace and double quotes.
+/// Splits text at whitespace and JSON punctuation. Colons within a word, as in a timestamp, are kept.
 fn words(text: &str) -> Vec<&str> {
-    text.split_whitespace().flat_map(|word| word.split('"')).filter(|word| !word.is_empty()).collect()
+    let pieces = text.split_whitespace().flat_map(|word| word.split(['"', ',', '{', '}']));
+    pieces.map(|word| word.trim_start_matches(':')).filter(|word| !word.is_empty()).collect()
 }
 
 fn is_id_or_version(word: &str) -> bool {
@@ -215,10 +223,22 @@ fn coming_from_etcd_matches_real_output() {
 }
 
 #[test]
+fn transactions_guide_matches_real_output() {
+    check_page(include_str!("../../../../../docs/how-to/transactions.md"));
+}
+
+#[test]
+fn clients_guide_matches_real_output() {
+    check_page(include_str!("../../../../../docs/how-to/clients.md"));
+}
+
+#[test]
 fn comparison_detects_drift() {
     let is_match =
         |expected: &str, actual: &str| match_words(&words(expected), &words(actual), Bindings::new()).is_some();
     assert!(is_match("group 00000000000000aa ... ok", "group  00000000000000bb is now\nok"));
+    assert!(is_match(r#"{"version":1000000000000001, ...}"#, r#"{"version":1000000000000002,"failed":0}"#));
+    assert!(!is_match(r#"[{"number":70}]"#, r#"[{"number":71}]"#));
     assert!(!is_match("created", "replaced"));
     assert!(!is_match("created", "created twice"));
     assert!(!is_match("created ... ok", "created"));
