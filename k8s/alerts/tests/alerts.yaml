@@ -507,7 +507,7 @@ tests:
     interval: 15s
     input_series:
       - {series: 'scatter_txn_oldest_intent_seconds{scatter_cluster="a", instance="node-1"}', values: '16x20'}
-      - {series: 'scatter_txn_oldest_intent_seconds{scatter_cluster="a", instance="node-2"}', values: '16x4 15+15x3 0x10'}
+      - {series: 'scatter_txn_oldest_intent_seconds{scatter_cluster="a", instance="node-2"}', values: '0x4 15+15x3 0'}
     alert_rule_test:
       - eval_time: 2m
         alertname: ScatterStuckTransaction
