@@ -1,4 +1,5 @@
-//! An exhaustive model checker for Scatter's merge and repartition protocol.
+//! An exhaustive model checker for Scatter's merge and repartition protocol. [`txn`] is a separate model of
+//! transactions.
 //!
 //! The simulator runs the real code through many random executions. This crate explores *every* execution of a much
 //! smaller abstraction, so it checks the protocol and not the implementation. The model has two groups on three or four
@@ -40,4 +41,5 @@ pub mod scenario;
 pub mod sets;
 pub mod state;
 mod trace;
+pub mod txn;
 pub mod witness;

@@ -4,11 +4,12 @@ use clap::{Parser, Subcommand, ValueEnum};
 use scatter_model::check::{Counterexample, Report};
 use scatter_model::mistake::Mistake;
 use scatter_model::scenario::{SCENARIOS, Scenario};
+use scatter_model::txn;
 use std::io::{self, Write};
 use std::process::ExitCode;
 use std::time::Instant;
 
-/// Exhaustively checks a small model of Scatter's merge and repartition protocol.
+/// Exhaustively checks small models of Scatter's merge, repartition and transaction protocols.
 #[derive(Parser)]
 #[command(version)]
 struct Arguments {
@@ -33,6 +34,12 @@ enum Command {
         #[arg(long)]
         mistake: Option<Mistake>,
     },
+    /// Check only the scenarios of the transaction protocol.
+    Txn {
+        /// Enable this bug instead, and print a shortest counterexample.
+        #[arg(long)]
+        mistake: Option<txn::Mistake>,
+    },
 }
 
 fn named(name: &str) -> Result<Scenario, String> {
@@ -43,11 +50,17 @@ fn named(name: &str) -> Result<Scenario, String> {
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
     let threads = arguments.threads.unwrap_or_else(|| std::thread::available_parallelism().map_or(1, usize::from));
+    let transactions = [txn::SMALL, txn::LARGE].concat();
     let result = match arguments.command {
         Some(Command::Planted { mistake: Some(mistake) }) => show(mistake, threads),
         Some(Command::Planted { mistake: None }) => planted(threads),
-        Some(Command::Run { scenario: Some(scenario) }) => explore(&[scenario], threads),
-        Some(Command::Run { scenario: None }) | None => explore(SCENARIOS, threads),
+        Some(Command::Run { scenario: Some(scenario) }) => explore(&[scenario], &[], threads),
+        Some(Command::Run { scenario: None }) | None => explore(SCENARIOS, &transactions, threads),
+        Some(Command::Txn { mistake: None }) => explore(&[], &transactions, threads),
+        Some(Command::Txn { mistake: Some(mistake) }) => {
+            let report = mistake.search();
+            write_txn_path(&mut io::stdout(), &report).map(|()| report.violation == Some(mistake.planted().1))
+        }
     };
     match result {
         Ok(true) => ExitCode::SUCCESS,
@@ -60,7 +73,7 @@ fn main() -> ExitCode {
 }
 
 /// Explores the scenarios. Returns true if all of them pass.
-fn explore(scenarios: &[Scenario], threads: usize) -> io::Result<bool> {
+fn explore(scenarios: &[Scenario], transactions: &[txn::Scenario], threads: usize) -> io::Result<bool> {
     let mut out = io::stdout().lock();
     let mut good = true;
     let (mut all_states, mut all_steps, began) = (0, 0, Instant::now());
@@ -78,6 +91,18 @@ fn explore(scenarios: &[Scenario], threads: usize) -> io::Result<bool> {
             write_path(&mut out, found)?;
         }
         good &= report.passed();
+    }
+    for scenario in transactions {
+        let (began, report) = (Instant::now(), scenario.explore(threads));
+        let txn::Report { states, steps, .. } = &report;
+        writeln!(out, "{:<28} {states:>11} {steps:>11} {:>8.1}", scenario.name, began.elapsed().as_secs_f64())?;
+        all_states += states;
+        all_steps += steps;
+        for unseen in &report.unseen {
+            writeln!(out, "    the expected witness {unseen:?} was never reached")?;
+        }
+        write_txn_path(&mut out, &report)?;
+        good &= report.violation.is_none() && report.unseen.is_empty();
     }
     writeln!(out, "{:<28} {all_states:>11} {all_steps:>11} {:>8.1}", "all", began.elapsed().as_secs_f64())?;
     writeln!(out, "model: {}", if good { "every invariant holds in every state" } else { "FAILED" })?;
@@ -103,6 +128,15 @@ fn planted(threads: usize) -> io::Result<bool> {
         good &= violation == planted.expected;
         writeln!(out, "{:<30} {verdict}", format!("{mistake:?}"))?;
     }
+    for mistake in txn::Mistake::value_variants() {
+        let (report, (_, expected)) = (mistake.search(), mistake.planted());
+        let verdict = match report.violation {
+            Some(violation) if violation == expected => format!("{violation:?} after {} steps", report.path.len()),
+            violation => format!("{violation:?}, but {expected:?} was expected"),
+        };
+        good &= report.violation == Some(expected);
+        writeln!(out, "{:<30} {verdict}", format!("txn {mistake:?}"))?;
+    }
     Ok(good)
 }
 
@@ -117,6 +151,11 @@ fn show(mistake: Mistake, threads: usize) -> io::Result<bool> {
         None => writeln!(out, "{mistake:?} violates no invariant in {} states", report.states)?,
     }
     Ok(report.counterexample.and_then(|found| found.violation) == planted.expected)
+}
+
+fn write_txn_path(out: &mut impl Write, report: &txn::Report) -> io::Result<()> {
+    report.path.iter().zip(1..).try_for_each(|(step, number)| writeln!(out, "{number:>3}. {step}"))?;
+    report.violation.map_or(Ok(()), |violation| writeln!(out, "{violation:?}"))
 }
 
 fn write_path(out: &mut impl Write, found: &Counterexample) -> io::Result<()> {
