@@ -333,6 +333,28 @@ mod tests {
     }
 
     #[test]
+    fn only_a_new_cluster_raises_its_level_at_once() {
+        let identity = Identity {
+            cluster_name: String::new(),
+            cluster: None,
+            node: NodeId(1),
+            boot: 1,
+            nonce: 1,
+            earlier: Vec::new(),
+            peer_address: "127.0.0.1:1".to_owned(),
+            http_address: String::new(),
+            zone: String::new(),
+        };
+        let (start, latest) = (Instant(1), FeatureLevel::TRANSACTIONS);
+        for (is_new, at_first) in [(true, latest), (false, FeatureLevel::FIRST)] {
+            let mut gossip = GossipState::start(&identity, latest, is_new, Settings::default(), 1, start).unwrap();
+            let mut at = |now| (gossip.common_level(now), gossip.is_upgrading(now));
+            assert_eq!(at(start), (at_first, !is_new));
+            assert_eq!(at(start.after(LEVEL_STABLE_TIME)), (latest, false));
+        }
+    }
+
+    #[test]
     fn round_trips_are_republished_after_large_change() {
         let published = trips(&[("a", 300), ("b", 40_000)]);
         for (now, changed) in [

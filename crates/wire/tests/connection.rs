@@ -97,6 +97,7 @@ fn text(body: &ClientBody) -> String {
         | ClientBody::Leave { .. }
         | ClientBody::MemberRead { .. }
         | ClientBody::MemberScan { .. }
+        | ClientBody::Txn { .. }
         | ClientBody::Traced { .. } => panic!("not a write"),
     }
 }

@@ -11,6 +11,7 @@ use scatter_core::ops::claims::{Claim, RecoveryOrder};
 use scatter_core::ring::{Key, KeyRange, Position};
 use scatter_core::scan::{Page, PageLimits, RowsBuilder, Scan};
 use scatter_core::time::LogTime;
+use scatter_core::txn::{Part, ReadPart, ReadPurpose, Step, StepKind, Test, TxnOutcome, TxnRequest};
 use scatter_core::types::{
     Ballot, ClusterId, ConfigurationVersion, GroupId, Incarnation, NodeId, RangeVersion, RequestId, Slot, Version,
 };
@@ -189,6 +190,32 @@ fn scan() -> impl Strategy<Value = Scan> {
     })
 }
 
+fn txn_request() -> impl Strategy<Value = TxnRequest> {
+    let step = (key(), any::<u16>(), bytes()).prop_map(|(key, index, value)| Step {
+        key,
+        index,
+        kind: StepKind::If { test: Test::Value { value } },
+    });
+    let purpose = prop::sample::select(vec![ReadPurpose::Optimistic, ReadPurpose::Validate, ReadPurpose::Prepared]);
+    let read = (key(), prop::collection::vec(step, 0..3), purpose).prop_map(|(key, steps, purpose)| ReadPart {
+        key,
+        part: Part { steps },
+        purpose,
+    });
+    prop_oneof![
+        (bytes(), any::<u32>()).prop_map(|(command, wait_ms)| TxnRequest::Command { command, wait_ms }),
+        read.prop_map(|read| TxnRequest::Read { read }),
+    ]
+}
+
+fn txn_outcome() -> impl Strategy<Value = TxnOutcome> {
+    prop_oneof![
+        Just(TxnOutcome::Blocked),
+        any::<u128>().prop_map(|digest| TxnOutcome::Read { revision: Version(1), digest, vote: Box::default() }),
+        prop::collection::vec(key(), 0..3).prop_map(|remaining| TxnOutcome::Resolved { remaining }),
+    ]
+}
+
 fn request() -> impl Strategy<Value = ClientRequest> {
     let consistency = prop_oneof![
         Just(Consistency::Linearizable),
@@ -213,6 +240,7 @@ fn request() -> impl Strategy<Value = ClientRequest> {
         key().prop_map(|key| ClientBody::MemberRead { key }),
         scan().prop_map(|scan| ClientBody::MemberScan { scan, limits: PageLimits::default() }),
         Just(ClientBody::Describe),
+        txn_request().prop_map(|request| ClientBody::Txn { request }),
         admin().prop_map(|request| ClientBody::Administer { request }),
         boundary().prop_map(|position| ClientBody::Locate { position }),
     ];
@@ -384,6 +412,12 @@ fn reply_body() -> impl Strategy<Value = ReplyBody> {
         any::<(bool, u64)>()
             .prop_map(|(may_hold, ticket)| ReplyBody::Woken { woken: Wakeup { may_hold, ticket: Version(ticket) } }),
         Just(ReplyBody::Left),
+        (txn_outcome(), any::<[u64; 2]>(), epoch()).prop_map(|(outcome, [group, stamp], epoch)| ReplyBody::Txn {
+            outcome,
+            group: GroupId(group),
+            epoch,
+            stamp: Version(stamp)
+        }),
     ]
 }
 
@@ -481,6 +515,15 @@ fn version_4_has_fixed_tags() {
     let read = ClientBody::MemberRead { key: Key::new("k").expect("a key") };
     let scan = ClientBody::MemberScan { scan: Scan::all(), limits: PageLimits::default() };
     assert_eq!([read, scan].map(|body| (body.to_bytes()[0], body.since())), [(10, 4), (11, 4)]);
+}
+
+#[test]
+fn version_5_has_fixed_tags() {
+    let request = ClientBody::Txn { request: TxnRequest::Command { command: "c".into(), wait_ms: 7 } };
+    assert_eq!((&request.to_bytes()[..], request.since()), (&[12, 1, 1, 0, 0, 0, b'c', 7, 0, 0, 0][..], 5));
+    let reply =
+        ReplyBody::Txn { outcome: TxnOutcome::Blocked, group: GroupId(1), epoch: Epoch::default(), stamp: Version(0) };
+    assert_eq!(reply.to_bytes()[..2], [11, 40]);
 }
 
 #[test]

@@ -2,9 +2,11 @@
 //! the released executables.
 
 use scatter_e2e::cluster::{Cluster, Member, NO_POLICIES, get_with_retries, put_with_retries};
+use scatter_e2e::http::{Reply, Request};
 use scatter_e2e::operator::Operator;
 use scatter_e2e::workload::Workload;
 use scatter_e2e::{http, programs, wait};
+use serde_json::{Value, json};
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::Command;
@@ -13,6 +15,8 @@ use std::process::Command;
 const PROGRESS: u64 = 20;
 /// The number of keys that are written before the upgrade and never changed.
 const FIXED_KEYS: usize = 20;
+/// The number of counters that one transaction increments. They are spread over all groups.
+const COUNTERS: usize = 12;
 
 /// Maps a program name to the executable of one version.
 type Version = fn(&str) -> PathBuf;
@@ -75,14 +79,7 @@ impl Upgrade {
     /// Uses a scan to count the keys that were written before the upgrade and never changed. Each page is requested
     /// from a different server, so that each release must read scan cursors that the other release created.
     fn count_fixed_keys(&self, first_address: usize) -> usize {
-        let (mut count, mut path) = (0, "/v1/kv?prefix=fixed-".to_owned());
-        for &address in self.addresses.iter().cycle().skip(first_address) {
-            let page = wait::until(&path, || http::get(address, &path).ok().filter(|reply| reply.status == 200)).json();
-            count += page["keys"].as_array().map_or(0, Vec::len);
-            let Some(cursor) = page["cursor"].as_str() else { break };
-            path = format!("/v1/kv?prefix=fixed-&cursor={cursor}");
-        }
-        count
+        scan(&self.addresses, first_address, "fixed-").len()
     }
 
     /// Kills a node while it leads, and starts it as `version` once the other two have made progress.
@@ -143,6 +140,74 @@ impl Upgrade {
             self.cluster.nodes.iter().any(|node| reads(node) > Some(0))
         });
     }
+
+    /// Checks that the upgraded gateway rejects a transaction with the reason.
+    fn check_transactions_are_rejected(&self) {
+        wait::until_true("a transaction is rejected with the reason", || {
+            let reply = self.increment_counters("rejected");
+            assert!(reply.status >= 500, "{}", reply.text());
+            reply.status == 503 && reply.json()["type"].as_str().is_some_and(|it| it.ends_with("upgrade-incomplete"))
+        });
+    }
+
+    /// Checks that the last release's gateway sees each transaction as soon as the transaction is acknowledged, when
+    /// most of its keys are still locked.
+    fn check_released_gateway_sees_transactions(&self) {
+        let gateway = self.released_gateway.http;
+        let increment =
+            |id: String| wait::until_true("a transaction commits", || self.increment_counters(&id).status == 200);
+        for round in 0..COUNTERS {
+            let (key, before) = (format!("counter-{round}"), 3 * round);
+            increment(format!("get-{round}"));
+            assert_eq!(get_with_retries(gateway, &key), Some((before + 1).to_string().into_bytes()));
+
+            increment(format!("scan-{round}"));
+            let values = Vec::from_iter(scan(&[gateway], 0, "counter-").iter().map(|row| row["value"].clone()));
+            assert_eq!(values, vec![json!((before + 2).to_string()); COUNTERS]);
+
+            // The transaction's delayed write must not replace a later put.
+            increment(format!("put-{round}"));
+            put_with_retries(gateway, &key, b"plain");
+            assert_eq!(get_with_retries(gateway, &key).as_deref(), Some(&b"plain"[..]));
+            put_with_retries(gateway, &key, (before + 3).to_string().as_bytes());
+        }
+    }
+
+    fn increment_counters(&self, idempotency_key: &str) -> Reply {
+        let add = |number| json!({ "op": "add", "key": format!("counter-{number}"), "by": 1 });
+        let body = json!({ "then": Vec::from_iter((0..COUNTERS).map(add)) }).to_string();
+        let headers = ["Content-Type: application/json", &format!("Idempotency-Key: {idempotency_key}")];
+        let gateway = self.cluster.gateway.as_ref().expect("the server was started").http;
+        Request::new("POST", "/v1/txn")
+            .with_headers(&headers)
+            .with_body(body.as_bytes())
+            .call(gateway)
+            .expect("a reply")
+    }
+
+    /// Checks that the last release exits on a store with transactions, and leaves the node's data usable.
+    fn check_late_rollback_is_rejected(&mut self) {
+        let node = &mut self.cluster.nodes[0];
+        let id = node.id();
+        assert!(node.terminate().success());
+        node.set_executable(RELEASED("scatter-node"));
+        node.start();
+        assert!(!node.wait().success());
+        node.wait_for_log("it has format 2");
+        start_node(node, CURRENT, &id);
+    }
+}
+
+/// Returns all rows with `prefix`. The pages are requested from `addresses` in turn, beginning at index `first`.
+fn scan(addresses: &[SocketAddr], first: usize, prefix: &str) -> Vec<Value> {
+    let (mut rows, mut path) = (Vec::new(), format!("/v1/kv?prefix={prefix}"));
+    for &address in addresses.iter().cycle().skip(first) {
+        let page = wait::until(&path, || http::get(address, &path).ok().filter(|reply| reply.status == 200)).json();
+        rows.extend(page["keys"].as_array().into_iter().flatten().cloned());
+        let Some(cursor) = page["cursor"].as_str() else { break };
+        path = format!("/v1/kv?prefix={prefix}&cursor={cursor}");
+    }
+    rows
 }
 
 fn scatterctl(version: Version, gateway: SocketAddr, arguments: &[&str]) {
@@ -175,6 +240,7 @@ fn a_rolling_upgrade_with_kills_is_linearizable() {
     replace_node(&mut upgrade.cluster.nodes[0], CURRENT);
     for (node, version) in [(0, CURRENT), (1, RELEASED)] {
         upgrade.lead_from(node);
+        upgrade.check_transactions_are_rejected();
         upgrade.split_and_merge();
         upgrade.kill_and_start(node, version);
     }
@@ -194,6 +260,8 @@ fn a_rolling_upgrade_with_kills_is_linearizable() {
     // The gateway and `scatterctl` of the last release keep working after the upgrade.
     upgrade.export_and_import();
     upgrade.wait_for_new_formats();
+    upgrade.check_released_gateway_sees_transactions();
+    upgrade.check_late_rollback_is_rejected();
     upgrade.cluster.nodes.iter_mut().for_each(Member::kill);
     upgrade.cluster.start_nodes();
     upgrade.cluster.wait_ready();

@@ -1,5 +1,7 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+mod transactions;
+
 use super::*;
 use crate::metrics::NodeCounts;
 use crate::storage::rocks::RocksSettings;

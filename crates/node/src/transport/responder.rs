@@ -97,7 +97,7 @@ impl Responder {
     }
 
     /// Stops counting the request towards the connection's limits on requests in flight. Another limit must apply.
-    pub(crate) fn exempt_from_limits(&mut self) {
+    pub fn exempt_from_limits(&mut self) {
         let Some(client) = self.client.as_ref().filter(|_| self.weight > 0) else { return };
         let mut state = client.state.lock();
         state.requests -= 1;

@@ -88,6 +88,23 @@ fn dropped_responder_replies_unknown() {
 }
 
 #[test]
+fn exempt_request_does_not_block_its_connection() {
+    local(async {
+        let node = Node::start(ALICE, TransportConfig { max_client_requests: 1, ..config() });
+        node.service.hold();
+        let connection = Connection::connect(&node.address(), client_options()).await.expect("connected");
+        let waiting = connection.call(write("waits"), 1000, 0).expect("sent");
+        until(|| node.transport.metrics().client_pauses.get() > 0).await;
+        let mut held = node.service.release().remove(0);
+        node.service.answer_at_once();
+        held.responder.exempt_from_limits();
+        assert_eq!(connection.request(write("unlocks"), 1000, 0).await, answered("unlocks"));
+        echo(held);
+        assert_eq!(waiting.await, answered("waits"));
+    });
+}
+
+#[test]
 fn in_flight_requests_per_client_are_bounded() {
     local(async {
         let node = Node::start(ALICE, TransportConfig { max_client_requests: 10, ..config() });

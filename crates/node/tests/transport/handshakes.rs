@@ -53,7 +53,7 @@ fn newer_wire_version_is_rejected() {
         stream.shutdown().await.expect("shut down");
         let answer = closed(&mut stream).await;
         assert!(answer.starts_with(&MAGIC));
-        assert!(String::from_utf8_lossy(&answer).contains("no version in common: theirs are 5 to 5, ours 1 to 4"));
+        assert!(String::from_utf8_lossy(&answer).contains("no version in common: theirs are 6 to 6, ours 1 to 5"));
         node.still_serves().await;
     });
 }

@@ -1,10 +1,15 @@
 //! Certificate-based authorization on the peer port, tested with a raw protocol client.
 
 use super::{admin, gateway, reload};
+use scatter_core::codec::Encode as _;
 use scatter_core::command::{Command, Condition, Operation, Write};
 use scatter_core::ring::Key;
 use scatter_core::scan::{PageLimits, Scan};
-use scatter_core::types::{GroupId, NodeId};
+use scatter_core::txn::{
+    Action, Branch, Commit, Decision, Part, Prepare, ReadPart, ReadPurpose, Step, StepKind, TxnCommand, TxnId,
+    TxnRequest, Vote,
+};
+use scatter_core::types::{ClientId, GroupId, NodeId, Version};
 use scatter_core::wait::{Ask, Until};
 use scatter_e2e::cluster::{Cluster, get_with_retries, put_with_retries};
 use scatter_e2e::http::{self, Credentials, Request};
@@ -17,6 +22,8 @@ use scatter_wire::{
 };
 use std::io::{Read as _, Write as _};
 use std::time::{Duration, SystemTime};
+
+const ATTEMPT: TxnId = TxnId { client_id: ClientId(1), lane: 0, sequence: 1, revision: Version(0) };
 
 fn dialler(security: &Security, stem: &str) -> Dialler {
     let [certificate, key] = ["pem", "key"].map(|end| security.path(&format!("{stem}.{end}")));
@@ -52,7 +59,8 @@ fn requests_for_key(name: &str) -> Vec<ClientBody> {
     let limits = PageLimits { rows: 1, bytes: 1, records: 1, keys_only: true };
     let read = ClientBody::Read { key: key.clone(), consistency: Consistency::Any };
     let trace = Trace { id: TraceId::new("a".into()).expect("an id"), span: None, times: false };
-    vec![
+    let transactional = txn_requests_for_key(&key, &open);
+    let plain = vec![
         ClientBody::Traced { request: Box::new(Traced { trace, body: read.clone() }) },
         read,
         ClientBody::Scan {
@@ -72,7 +80,60 @@ fn requests_for_key(name: &str) -> Vec<ClientBody> {
         }),
         write(Operation::Put { key: key.clone(), value: "x".into(), ttl_ms: None, condition: Condition::Always }),
         write(Operation::Delete { key, condition: Condition::Always }),
+    ];
+    [plain, transactional].concat()
+}
+
+/// Returns one request for each place in which a transaction can name `key`. All other places name `open`.
+fn txn_requests_for_key(key: &Key, open: &Key) -> Vec<ClientBody> {
+    let part = |key: &Key| {
+        let kind = StepKind::Do { branch: Branch::Else, action: Action::Get };
+        Part { steps: vec![Step { key: key.clone(), index: 0, kind }] }
+    };
+    let read = |routed: &Key, own| {
+        let read = ReadPart { key: routed.clone(), part: part(own), purpose: ReadPurpose::Prepared };
+        ClientBody::Txn { request: TxnRequest::Read { read } }
+    };
+    let prepare = |anchor: &Key, own| {
+        let prepare = Prepare { id: ATTEMPT, anchor: anchor.clone(), timeout_ms: 0, part: part(own) };
+        txn_body(&TxnCommand::Prepare { prepare })
+    };
+    let commit = |anchor: &Key, own, prepared: &Key| {
+        let commit = Commit {
+            id: ATTEMPT,
+            anchor: anchor.clone(),
+            idempotency: None,
+            part: part(own),
+            prepared: vec![vec![prepared.clone()]],
+            revision: Version(0),
+            vote: Vote::default(),
+        };
+        txn_body(&TxnCommand::Commit { commit })
+    };
+    vec![
+        read(key, open),
+        read(open, key),
+        prepare(key, open),
+        prepare(open, key),
+        commit(key, open, open),
+        commit(open, key, open),
+        commit(open, open, key),
+        txn_body(&TxnCommand::Resolve { id: ATTEMPT, decision: None, keys: vec![open.clone(), key.clone()] }),
     ]
+}
+
+fn requests_for_nodes_only() -> Vec<ClientBody> {
+    let key = Key::new("public/1").expect("a key");
+    let decision = Some(Decision { version: Version(1), branch: Branch::Then });
+    vec![
+        txn_body(&TxnCommand::Abort { id: ATTEMPT, anchor: key.clone() }),
+        txn_body(&TxnCommand::Resolve { id: ATTEMPT, decision, keys: vec![key.clone()] }),
+        txn_body(&TxnCommand::Forget { records: vec![(key, ATTEMPT)] }),
+    ]
+}
+
+fn txn_body(command: &TxnCommand) -> ClientBody {
+    ClientBody::Txn { request: TxnRequest::Command { command: command.to_bytes(), wait_ms: 0 } }
 }
 
 fn is_forbidden(reply: &ReplyBody) -> bool {
@@ -112,6 +173,10 @@ fn node_authorizes_requests_by_certificate() {
             .flat_map(|stem| send(stem, requests_for_key("public/1")))
             .any(|reply| is_forbidden(&reply))
     );
+    for stem in ["edge", "gateway", "admin", "node"] {
+        let replies = send(stem, requests_for_nodes_only());
+        assert!(replies.iter().all(|reply| is_forbidden(reply) == (stem != "node")), "{stem}: {replies:?}");
+    }
 
     let operations = [
         AdminRequest::Status,
