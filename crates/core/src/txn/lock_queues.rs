@@ -28,8 +28,11 @@ pub const MAX_LOCK_WAIT: Duration = Duration::from_secs(5);
 /// The maximum number of waiting requests in one group.
 pub const MAX_LOCK_WAITERS: usize = 4_096;
 
-/// The maximum size of the waiting commands on one node, in bytes.
+/// The maximum size of the waiting requests on one node, in bytes.
 pub const MAX_LOCK_WAITER_BYTES: usize = 64 << 20;
+
+/// The estimated memory for tracking and reserving one key of a waiting request.
+const KEY_OVERHEAD_BYTES: usize = 192;
 
 /// How long a proposed `Prepare` keeps its reservations if its intents do not appear.
 const PROPOSAL_TIMEOUT: Duration = Duration::from_millis(100);
@@ -391,7 +394,10 @@ impl Request {
     }
 
     fn bytes(&self) -> usize {
-        if let Self::Command { command, .. } = self { command.len() } else { 0 }
+        match self {
+            Self::Read { key, .. } => key.bytes().len() + KEY_OVERHEAD_BYTES,
+            Self::Command { command, keys, .. } => command.len() + keys.len() * KEY_OVERHEAD_BYTES,
+        }
     }
 }
 

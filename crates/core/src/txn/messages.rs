@@ -118,6 +118,12 @@ impl TxnCommand {
         command.first().is_some_and(|tag| *tag >= 16)
     }
 
+    /// Returns true if an encoded command is a `Resolve`, `Abort` or `Forget`.
+    #[must_use]
+    pub fn is_finishing(command: &[u8]) -> bool {
+        matches!(command.first(), Some(18..=20))
+    }
+
     /// Returns the key whose owner must apply the command. Only a malformed command has none.
     #[must_use]
     pub fn routing_key(&self) -> Option<&Key> {
@@ -166,7 +172,8 @@ impl TxnCommand {
     }
 
     /// Returns the highest revision that the command can make a group adopt.
-    pub(crate) fn highest_revision(&self) -> Version {
+    #[must_use]
+    pub fn highest_revision(&self) -> Version {
         match self {
             Self::Prepare { prepare: Prepare { id, .. } } | Self::Abort { id, .. } => id.revision,
             Self::Commit { commit } => commit.id.revision.max(commit.revision),

@@ -28,7 +28,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// No job starts while this many calls are in flight.
 const MAX_CALLS: usize = 4_096;
 
-/// The maximum number of jobs that one sweep repeats, so that an unreachable group cannot use up [`MAX_CALLS`].
+/// A sweep stops repeating jobs after this many calls, so that an unreachable group cannot use up [`MAX_CALLS`].
 const MAX_REPEATS_PER_SWEEP: usize = 64;
 
 /// The unfinished transactions of the groups that a node leads, as of the last sweep.
@@ -156,12 +156,18 @@ impl Resolver {
                 job.due = now.after(RETRY_DELAY);
                 finished.entry(*group).or_default().push((anchor.clone(), *attempt));
             } else {
-                due.push((job.has_run, job.due, id.clone()));
+                due.push((job.has_run, job.due, id.clone(), job.unresolved.len()));
             }
         }
         due.sort_unstable();
-        due.truncate(due.partition_point(|(has_run, ..)| !has_run) + MAX_REPEATS_PER_SWEEP);
-        due.iter().for_each(|(.., id)| self.run(id));
+        let mut repeats = 0;
+        for (has_run, _, id, calls) in due {
+            self.run(&id);
+            repeats += if has_run { calls } else { 0 };
+            if repeats >= MAX_REPEATS_PER_SWEEP {
+                break;
+            }
+        }
         for records in finished.values().flat_map(|records| records.chunks(MAX_STEPS)) {
             self.calls.push(Call::command(None, &TxnCommand::Forget { records: records.to_vec() }, Duration::ZERO));
         }

@@ -13,7 +13,7 @@ use crate::planted::{self, Bug, OrBug};
 use crate::ring::Key;
 use crate::store::{Store, StoreError};
 use crate::time::{Instant, Now};
-use crate::txn::TxnCommand;
+use crate::txn::{TxnCommand, TxnId};
 use crate::types::{GroupId, Version};
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
@@ -63,6 +63,9 @@ struct WaitQueue {
     active_writer: Option<u64>,
     /// True if no writer's condition holds for `current`. This avoids a scan of the queue for every repeated poll.
     no_writer_ready: bool,
+    /// The exclusive intent that a poll has met. No writer wakes until it is resolved, because `current` may be
+    /// outdated. Later intents are ignored, so that a series of transactions cannot starve the writers.
+    awaited_intent: Option<TxnId>,
 }
 
 /// All wait queues of one node. `W` is the handle for replying to a poll.
@@ -128,6 +131,7 @@ impl<W> WaitQueues<W> {
                 queue.current = current;
             }
             queue.last_enqueued = now.instant;
+            queue.awaited_intent = exclusive_intent(applier, group, &key);
             if until.writes() {
                 queue.writers.insert((ticket, waiter));
                 queue.no_writer_ready &= !until.is_met(queue.current);
@@ -189,6 +193,11 @@ impl<W> WaitQueues<W> {
                 // The key can no longer be read here. Release its waiters, which get the error when they poll again.
                 Some(Ok(None) | Err(_)) | None => self.remove_queue(group, &key),
             }
+            if let Some(queue) = self.queues.get_mut(&group).and_then(|queues| queues.get_mut(&key))
+                && queue.awaited_intent.take_if(|id| exclusive_intent(applier, group, &key) != Some(*id)).is_some()
+            {
+                self.wake_next_writer(group, &key, now);
+            }
         }
     }
 
@@ -244,7 +253,7 @@ impl<W> WaitQueues<W> {
             }
             return;
         }
-        if queue.active_writer.is_some() || queue.no_writer_ready {
+        if queue.active_writer.is_some() || queue.no_writer_ready || queue.awaited_intent.is_some() {
             return;
         }
         let mut writers = queue.writers.iter().filter_map(|(_, waiter)| Some((*waiter, self.waiters.get(waiter)?)));
@@ -290,6 +299,10 @@ impl<W> WaitQueues<W> {
             self.remove(waiter);
         }
     }
+}
+
+fn exclusive_intent<S: Store>(applier: &Applier<S>, group: GroupId, key: &Key) -> Option<TxnId> {
+    applier.machine(group)?.transactions().writer(key)
 }
 
 /// Returns the keys that an entry may have changed.

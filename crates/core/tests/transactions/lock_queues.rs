@@ -206,3 +206,13 @@ fn full_queue_rejects_only_requests_that_would_wait() {
         assert_empty(&ring);
     }
 }
+
+#[test]
+fn short_keys_count_towards_the_memory_limit() {
+    let mut ring = locked(&[1]);
+    (0..63).for_each(|client| park(&mut ring, client, &plain_put(1, vec![0; 1 << 20])));
+    let wide = lock(1, &(1..1_000).collect::<Vec<_>>());
+    assert!(10 * wide.to_bytes().len() < 1 << 19);
+    (0..10).for_each(|_| admit(&mut ring, 100, &wide));
+    assert_eq!(ring.queues.take_woken().first(), Some(&(FIRST, 100, Wake::Rejected)));
+}

@@ -2,7 +2,7 @@
 
 use crate::fixtures::{commit, each, id, key, lock, prepare};
 use crate::ring::{FIRST, Ring};
-use scatter_core::txn::{Action, Backlog, TxnOutcome};
+use scatter_core::txn::{Action, Backlog, TxnCommand, TxnOutcome};
 use std::time::Duration;
 
 fn committed() -> Ring {
@@ -93,4 +93,17 @@ fn calls_are_bounded_and_retries_leave_room_for_new_decisions() {
     ring.send(&lock(1, &[1]));
     ring.send(&commit(id(1), &[1], &[9]));
     assert_eq!(fail_calls(&mut ring), 64 + 2, "64 repeats, the job that had to wait, and the new decision");
+}
+
+#[test]
+fn repeats_are_limited_by_their_calls() {
+    let mut ring = Ring::new(&[100]);
+    for client in 1..=3 {
+        let TxnCommand::Commit { mut commit } = commit(id(client), &[], &[200]) else { unreachable!() };
+        commit.prepared = (0..70).map(|index| vec![key(index)]).collect();
+        ring.send(&TxnCommand::Commit { commit });
+    }
+    assert_eq!(fail_calls(&mut ring), 3 * 70);
+    ring.tick(500);
+    assert_eq!(fail_calls(&mut ring), 70);
 }

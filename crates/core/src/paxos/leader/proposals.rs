@@ -7,6 +7,7 @@ use crate::paxos::counting::Count;
 use crate::paxos::membership::{MembershipChange, Structural};
 use crate::planted::{self, Bug, OrBug};
 use crate::replica::Context;
+use crate::txn::TxnCommand;
 use crate::types::{RequestId, Slot};
 use bytes::{BufMut, Bytes, BytesMut};
 
@@ -24,6 +25,10 @@ const ENTRY_MARGIN: usize = 64 << 10;
 /// `Promise` message must fit these entries, and any undecided entries of an earlier leader, into one network frame.
 const MAX_UNDECIDED_BYTES: usize = MAX_ENTRY_BYTES - ENTRY_MARGIN;
 
+/// Commands that finish transactions may fill the queue to this multiple of its limits. A bulk writer could otherwise
+/// keep committed keys locked.
+const FINISHING_QUEUE_FACTOR: usize = 2;
+
 impl Leading<'_> {
     /// Queues a client's command, or rejects it if the disks or the queue are full.
     pub(crate) fn on_propose(&mut self, request: RequestId, command: Bytes, cx: &mut Context<'_>) {
@@ -34,12 +39,15 @@ impl Leading<'_> {
             return cx.reply(request, Reply::Refused(Refused::NotLeader { leader: None }));
         }
         let bytes = self.leader.queue_bytes + command.len();
+        let factor = if TxnCommand::is_finishing(&command) { FINISHING_QUEUE_FACTOR } else { 1 };
+        let is_full = self.leader.queue.len() >= cx.config.queue_commands.saturating_mul(factor)
+            || bytes > cx.config.queue_bytes.saturating_mul(factor);
         let refused = if !self.leader.disk_space.min(cx.disk_space).admits_command(&command) {
             // If the followers have less disk space than the leader, request a heartbeat round. The leader learns only
             // from their replies that they have free space again.
             self.leader.rounds.wanted |= self.leader.disk_space < cx.disk_space;
             Some(Refused::DiskFull)
-        } else if self.leader.queue.len() >= cx.config.queue_commands || bytes > cx.config.queue_bytes {
+        } else if is_full {
             Some(Refused::Overloaded)
         } else if command.len() > MAX_ENTRY_BYTES - ENTRY_MARGIN {
             Some(Refused::Invalid("the command is larger than an entry".to_owned()))

@@ -6,7 +6,8 @@ use crate::entry::{Entry, EntryClock};
 use crate::group::{Configuration, GroupState, Limits};
 use crate::store::map::MapStore;
 use crate::time::LogTime;
-use crate::types::{ClusterId, ConfigurationVersion, Incarnation, NodeId, ReplicaName};
+use crate::txn::{Action, Branch, Decision, Part, Prepare, Transaction, TxnId};
+use crate::types::{ClientId, ClusterId, ConfigurationVersion, FeatureLevel, Incarnation, NodeId, ReplicaName};
 
 const GROUP: GroupId = GroupId(1);
 
@@ -40,10 +41,13 @@ impl Fixture {
     }
 
     fn apply(&mut self, operation: Operation, idempotency: Option<Idempotency>) {
-        let body = vec![Command { lane: None, idempotency, operation }.to_bytes()].to_bytes();
+        self.append(EntryKind::Commands, vec![Command { lane: None, idempotency, operation }.to_bytes()].to_bytes());
+    }
+
+    fn append(&mut self, kind: EntryKind, body: Bytes) {
         let clock = EntryClock { revision: Version(0), advance_micros: 0 };
         let slot = self.applier.state(GROUP).expect("a state").applied.next();
-        let entries = vec![(slot, Entry { kind: EntryKind::Commands, clock, body })];
+        let entries = vec![(slot, Entry { kind, clock, body })];
         let done = self.applier.apply(&Apply { group: GROUP, entries, waiting: Vec::new() }).expect("applied");
         self.waits.on_applied(&self.applier, &done, self.now.instant);
     }
@@ -169,4 +173,26 @@ fn ready_writer_overtakes_blocked_writers() {
     fixture.waits.leave(0, fixture.now.instant);
     fixture.delete();
     assert_eq!(fixture.replies(), [(1, true)]);
+}
+
+#[test]
+fn writer_waits_only_for_the_intent_that_its_poll_met() {
+    let id = |sequence| TxnId { client_id: ClientId(1), lane: 0, sequence, revision: Version(1) };
+    let prepare = |id| {
+        let then = vec![(key(), Action::Add { by: 1, ttl_ms: None })];
+        let part = Part::whole(Transaction { then, ..Transaction::default() });
+        TxnCommand::Prepare { prepare: Prepare { id, anchor: key(), timeout_ms: 1_000, part } }.to_bytes()
+    };
+    let committed = Decision { version: Version(1_000), branch: Branch::Then };
+    for (decision, replies) in [(None, vec![(1, true)]), (Some(committed), vec![])] {
+        let mut fixture = Fixture::new();
+        fixture.delete();
+        fixture.append(EntryKind::FeatureLevel, FeatureLevel::TRANSACTIONS.to_bytes());
+        fixture.append(EntryKind::Commands, vec![prepare(id(1))].to_bytes());
+        fixture.ask(1, absent(None), None);
+        assert_eq!(fixture.replies(), []);
+        let resolve = TxnCommand::Resolve { id: id(1), decision, keys: vec![key()] };
+        fixture.append(EntryKind::Commands, vec![resolve.to_bytes(), prepare(id(2))].to_bytes());
+        assert_eq!(fixture.replies(), replies);
+    }
 }
