@@ -28,6 +28,7 @@ use crate::time::LogTime;
 use crate::txn::TxnCommand;
 use crate::types::{FeatureLevel, MAX_CLOCK, Slot, Version};
 use bytes::{Buf, Bytes, BytesMut};
+use std::collections::BTreeMap;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// Buffers and caches that are reused across batches.
@@ -43,6 +44,9 @@ pub(super) struct Scratch {
     pub(super) recent: RecentWrites,
     /// The values that this batch has written.
     pub(super) values: BatchValues,
+    /// The transaction records that this batch has created, by store key. They join the store batch last, because a
+    /// follower often applies an intent and its resolution together, and then need not write the intent at all.
+    pub(super) txn_records: BTreeMap<Bytes, Bytes>,
     /// This batch's changes to idempotency records.
     pub(super) idempotency: idempotency::Changes,
     /// Encoded outcomes, for the fingerprint.

@@ -36,6 +36,8 @@ impl BatchValues {
 impl<S: Store> KeySource for ApplyContext<'_, S> {
     fn key_state(&mut self, key: &Key) -> Result<Option<KeyState>, StoreError> {
         let current = self.locate_current(key)?;
+        // A write of the same key usually follows, and then needs no second lookup.
+        self.scratch.recent.set(key.bytes(), current);
         Ok(current.map(|it| KeyState { version: it.version, value_bytes: it.bytes as usize - key.bytes().len() }))
     }
 

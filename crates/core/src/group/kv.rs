@@ -114,7 +114,7 @@ impl KeyMeta {
     }
 }
 
-/// A cache of the metadata of recently written keys. It lets a batch see its own earlier writes, and saves a store
+/// A cache of the metadata of recently used keys. It lets a batch see its own earlier writes, and saves a store
 /// lookup when a key is written again.
 ///
 /// The cache is coherent because only this state machine writes its range, and because a failed batch discards the
@@ -136,7 +136,7 @@ impl RecentWrites {
         self.younger.get(key).or_else(|| self.older.get(key)).copied()
     }
 
-    fn set(&mut self, key: &[u8], current: Option<KeyMeta>) {
+    pub(super) fn set(&mut self, key: &[u8], current: Option<KeyMeta>) {
         if let Some(known) = self.younger.get_mut(key) {
             *known = current;
         } else {

@@ -316,6 +316,9 @@ impl<S: Store> StateMachine<S> {
         if let Some(error) = failed {
             return Err(error);
         }
+        for (at, record) in std::mem::take(&mut self.scratch.txn_records) {
+            batch.put(&at, &record);
+        }
         let change: Option<TabletChange<S>> =
             reshaped.map(|reshaped| self.reshape(reshaped, colocated, &mut batch)).transpose()?;
         let tablets = change.as_ref().map_or(&self.tablets, |change| &change.tablets);

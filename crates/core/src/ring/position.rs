@@ -65,7 +65,8 @@ impl Key {
     /// Compares the positions of two keys without building them.
     #[must_use]
     pub fn ring_cmp(&self, other: &Self) -> std::cmp::Ordering {
-        (xxh3_64(self.partition()), &self.0).cmp(&(xxh3_64(other.partition()), &other.0))
+        let (ours, theirs) = (self.partition(), other.partition());
+        if ours == theirs { self.0.cmp(&other.0) } else { (xxh3_64(ours), &self.0).cmp(&(xxh3_64(theirs), &other.0)) }
     }
 
     /// Appends the bytes of [`Key::position`], for callers that build a longer byte string around them.

@@ -7,7 +7,7 @@ use crate::planted::{Bug, OrBug};
 use crate::ring::Key;
 use crate::types::Version;
 use crate::{codec_enum, codec_struct};
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use std::time::Duration;
 
 /// How long a leader keeps the intents of a transaction's first attempt before it tries to abort the attempt.
@@ -15,6 +15,10 @@ pub const INTENT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The limit for [`Prepare::timeout_ms`], which doubles after each aborted attempt.
 pub const MAX_INTENT_TIMEOUT: Duration = Duration::from_secs(16);
+
+/// The typical encoded sizes of a command without its steps, and of a step without its key and value.
+const COMMAND_BYTES: usize = 256;
+const STEP_BYTES: usize = 32;
 
 /// The ID of one attempt of a transaction. The anchor's group deduplicates the attempt's `Commit` under this ID.
 pub type TxnId = LaneUse;
@@ -276,13 +280,12 @@ pub struct Call {
 impl Call {
     pub(super) fn command(token: Option<u64>, command: &TxnCommand, wait: Duration) -> Self {
         let key = command.routing_key().expect("a command that this module builds names a key").clone();
+        let steps = command.part().into_iter().flat_map(|part| &part.steps);
+        let mut encoded =
+            BytesMut::with_capacity(COMMAND_BYTES + steps.map(|it| STEP_BYTES + it.bytes()).sum::<usize>());
+        command.encode(&mut encoded);
         let wait_ms = u32::try_from(wait.as_micros().div_ceil(1_000)).unwrap_or(u32::MAX);
-        Self {
-            token,
-            key,
-            request: TxnRequest::Command { command: command.to_bytes(), wait_ms },
-            delay: Duration::ZERO,
-        }
+        Self { token, key, request: TxnRequest::Command { command: encoded.freeze(), wait_ms }, delay: Duration::ZERO }
     }
 }
 
@@ -396,7 +399,7 @@ impl TxnOutcome {
 }
 
 impl Encode for Box<Vote> {
-    fn encode(&self, out: &mut bytes::BytesMut) {
+    fn encode(&self, out: &mut BytesMut) {
         Vote::encode(self, out);
     }
 }

@@ -239,7 +239,7 @@ impl<S: Store> ApplyContext<'_, S> {
     fn insert_txn_record(&mut self, record: &TxnRecord) -> Result<(), StoreError> {
         self.locate(record.key())?;
         let stored = record.stored();
-        self.batch.put(&record.store_key(self.scratch.location.tablet), &stored);
+        self.scratch.txn_records.insert(record.store_key(self.scratch.location.tablet), stored.clone());
         // `record` refers to the bytes of its log entry. The decoded copy does not pin that entry in memory.
         self.transactions.insert(TxnRecord::parse(stored)?);
         Ok(())
@@ -247,7 +247,10 @@ impl<S: Store> ApplyContext<'_, S> {
 
     fn delete_txn_record(&mut self, record: &TxnRecord) -> Result<(), StoreError> {
         self.locate(record.key())?;
-        self.batch.delete(&record.store_key(self.scratch.location.tablet));
+        let at = record.store_key(self.scratch.location.tablet);
+        if self.scratch.txn_records.remove(&at).is_none() {
+            self.batch.delete(&at);
+        }
         Ok(())
     }
 }

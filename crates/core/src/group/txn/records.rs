@@ -2,13 +2,13 @@
 //! splits, range transfers and snapshots.
 
 use crate::codec::{Decode, Encode};
-use crate::group::layout::{self, Keyspace, undecodable, unversioned, versioned};
+use crate::group::layout::{self, Keyspace, undecodable, unversioned};
 use crate::ring::Key;
 use crate::store::StoreError;
 use crate::txn::{Action, Decision, TxnId};
 use crate::types::{TabletId, Version};
 use crate::{codec_enum, codec_struct};
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 
 /// The format byte of a record.
 const FORMAT: u8 = 1;
@@ -91,7 +91,15 @@ impl TxnRecord {
     }
 
     pub(super) fn stored(&self) -> Bytes {
-        versioned(FORMAT, self)
+        let weight = match self {
+            Self::Intent { intent } => intent.weight(),
+            Self::Commit { record } => record.weight(),
+        };
+        // The fixed fields are much smaller in their encoding than in memory.
+        let mut out = BytesMut::with_capacity(weight - RECORD_BYTES / 4 * 3);
+        FORMAT.encode(&mut out);
+        self.encode(&mut out);
+        out.freeze()
     }
 
     /// Returns the key at whose position the record is stored.
@@ -102,16 +110,17 @@ impl TxnRecord {
         }
     }
 
-    pub(in crate::group) fn store_key(&self, tablet: TabletId) -> Vec<u8> {
+    pub(in crate::group) fn store_key(&self, tablet: TabletId) -> Bytes {
         let (kind, id) = match self {
             Self::Intent { intent } => (1, &intent.id),
             Self::Commit { record } => (2, &record.id),
         };
-        let mut at = Vec::with_capacity(64 + self.key().bytes().len());
+        let mut at = Vec::with_capacity(80 + self.key().bytes().len());
         layout::begin(&mut at, tablet, Keyspace::Transactions);
         layout::put_ordered(&self.key().position().0, &mut at);
         at.push(kind);
-        at.extend_from_slice(&id.to_bytes());
-        at
+        let mut at = BytesMut::from(Bytes::from(at));
+        id.encode(&mut at);
+        at.freeze()
     }
 }
