@@ -47,7 +47,7 @@ pub struct ScaleOptions {
     /// The window over which a rate is averaged.
     #[arg(long, default_value = "10s", value_parser = parse_duration)]
     pub window: Duration,
-    /// The age at which a new cluster is first measured; it enables its newest features after 30 s.
+    /// The age at which a new cluster is first measured. Older releases enable their features after 30 s.
     #[arg(long, default_value = "35s", value_parser = parse_duration)]
     pub warm_up: Duration,
     /// The longest duration of a growth step.

@@ -1,7 +1,4 @@
 //! Follower reads: linearizable reads at voters other than the leader.
-//!
-//! A new cluster serves follower reads only after it has raised its feature level (like etcd's cluster version), which
-//! takes 30 s. The scenarios therefore share one cluster.
 
 use scatter_e2e::cluster::{Cluster, NO_POLICIES, get_with_retries, put_with_retries};
 use scatter_e2e::operator::Operator;
