@@ -132,3 +132,17 @@ async fn batch_is_repeated_singly_only_after_a_definite_rejection() {
         assert_eq!(server.take_methods(), "POST POST PUT PUT POST", "{kind}");
     }
 }
+
+#[tokio::test]
+async fn failed_import_reports_that_later_keys_may_be_written() {
+    let server = Server::with_transactions().await;
+    server.commit(json!([]));
+    server.commit(json!([{}, {}]));
+    server.problem(413, "too-large", false);
+    // The large value is sent singly, after the batch with the two later lines.
+    let lines = [("p/a", 300_000), ("p/b", 1), ("p/c", 1)]
+        .map(|(key, bytes)| json!({ "key": key, "value": "x".repeat(bytes) }).to_string());
+    let message = text(&server.run(&["import"], lines.join("\n").as_bytes()).await.stderr);
+    assert_eq!(server.take_methods(), "POST POST PUT");
+    assert!(message.contains("the first 0 keys, and may have written any of the next 3"), "{message}");
+}

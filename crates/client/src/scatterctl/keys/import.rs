@@ -25,7 +25,7 @@ const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) async fn import(remote: &Remote, output: &Output, import: Import) -> Result<(), Failure> {
     let (pacer, allows_incomplete) = (&Pacer::new(remote), import.allow_incomplete);
     let writer = &Writer::new(pacer, import.create);
-    let mut importer = Importer { writer, done: Checkpoint::default(), checkpoint_path: None };
+    let mut importer = Importer { writer, done: Checkpoint::default(), unfinished: 0, checkpoint_path: None };
     match import.file.as_deref().filter(|file| *file != Path::new("-")) {
         Some(path) if path.metadata().map_err(io_error("read", path))?.is_file() => {
             importer.file(path, import.resume, allows_incomplete).await?
@@ -52,6 +52,8 @@ pub(crate) async fn import(remote: &Remote, output: &Output, import: Import) -> 
 struct Importer<'a> {
     writer: &'a Writer<'a>,
     done: Checkpoint,
+    /// After a failed write, the number of keys beyond `done` that may have been written.
+    unfinished: usize,
     /// The path of the checkpoint, or `None` if the import cannot be resumed.
     checkpoint_path: Option<PathBuf>,
 }
@@ -102,9 +104,14 @@ impl Importer<'_> {
     async fn all(&mut self, lines: Lines, bar: ProgressBar) -> Result<(), Failure> {
         self.in_chunks(lines, &bar).await.map_err(|Failure { exit, text, .. }| {
             let next = if self.checkpoint_path.is_some() { "; continue with --resume and the same file" } else { "" };
+            let later = match self.unfinished {
+                // The failure's text covers the key that failed.
+                0 | 1 => String::new(),
+                keys => format!(", and may have written any of the next {keys}"),
+            };
             Failure::new(
                 bulk_exit_code(exit),
-                format!("{text}; processed the first {}{next}", key_count(self.done.keys)),
+                format!("{text}; processed the first {}{later}{next}", key_count(self.done.keys)),
             )
         })
     }
@@ -147,6 +154,7 @@ impl Importer<'_> {
         };
         writer.write_all(&writes, on_done).await.map_err(|(index, Failure { exit, text, .. })| {
             self.save_checkpoint();
+            self.unfinished = chunk.len() - next;
             let Put { line, key, .. } = &chunk[index];
             Failure::new(exit, format!("line {line}, key {}: {text}", printable(key.bytes())))
         })
