@@ -14,7 +14,7 @@ use crate::search::refresh_periodically;
 use crate::shared::Shared;
 use crate::trace::Trace;
 use crate::work::{ReadWork, WriteWork};
-use crate::write_windows::large_bytes;
+use crate::write_windows::{WriteWindows, large_bytes};
 use bytes::Bytes;
 use scatter_core::command::{Condition, Idempotency, Operation, Write};
 use scatter_core::ring::Key;
@@ -221,19 +221,40 @@ impl Client {
         };
         let shared = &self.shared;
         shared.metrics.writes.add();
-        let overloaded = || {
-            shared.metrics.shed.add();
-            WriteError::NotApplied { reason: Reason::Overloaded { retry_after: SHED_RETRY_AFTER } }
-        };
-        let _permit = shared.in_flight.admit().ok_or_else(overloaded)?;
+        let _permit = shared.in_flight.admit().ok_or_else(|| self.shed_write())?;
         let deadline = self.deadline(timeout);
-        let _window_permit = match large_bytes(&operation) {
-            Some(bytes) => Some(self.reserve_window(&key, bytes, deadline).await.ok_or_else(overloaded)?),
-            None => None,
-        };
-        let lane = self.open_lane(deadline).await.ok_or_else(overloaded)?;
-        let work = WriteWork::new(operation, idempotency, lane);
-        let result = RetryLoop::new(shared, RoutingKey::Key(&key), ReplicaChoice::Leader, deadline, work)
+        let mut _blocked_permit = None;
+        if let Some(bytes) = large_bytes(&operation) {
+            let window = self.reserve_window(&shared.write_windows, &key, bytes, deadline).await;
+            let window = Some(window.ok_or_else(|| self.shed_write())?);
+            let sealed = match self.send_write(&key, operation.clone(), idempotency.clone(), window, deadline).await {
+                Err(error @ WriteError::NotApplied { reason: Reason::Sealed { .. } }) => error,
+                result => return result,
+            };
+            // The key may stay locked for long. Retry in a separate window, so that writes to other keys can proceed.
+            let window = self.reserve_window(&shared.blocked_windows, &key, bytes, deadline).await;
+            _blocked_permit = Some(window.filter(|_| Instant::now() < deadline).ok_or(sealed)?);
+        }
+        self.send_write(&key, operation, idempotency, None, deadline).await
+    }
+
+    fn shed_write(&self) -> WriteError {
+        self.shared.metrics.shed.add();
+        WriteError::NotApplied { reason: Reason::Overloaded { retry_after: SHED_RETRY_AFTER } }
+    }
+
+    async fn send_write(
+        &self,
+        key: &Key,
+        operation: Operation,
+        idempotency: Option<Idempotency>,
+        window: Option<OwnedSemaphorePermit>,
+        deadline: Instant,
+    ) -> Result<WriteReply, WriteError> {
+        let shared = &self.shared;
+        let lane = self.open_lane(deadline).await.ok_or_else(|| self.shed_write())?;
+        let work = WriteWork::new(operation, idempotency, lane, window);
+        let result = RetryLoop::new(shared, RoutingKey::Key(key), ReplicaChoice::Leader, deadline, work)
             .traced(self.trace.as_ref())
             .run()
             .await;
@@ -319,13 +340,14 @@ impl Client {
     /// Reserves `bytes` in the write window of the key's group. Returns `None` if the window stays full.
     pub(crate) async fn reserve_window(
         &self,
+        windows: &WriteWindows,
         key: &Key,
         bytes: usize,
         deadline: Instant,
     ) -> Option<OwnedSemaphorePermit> {
         let shared = &self.shared;
         let group = shared.cache.view().owner(&key.position()).map(|route| route.group);
-        tokio::time::timeout(self.max_queue_wait(deadline), shared.write_windows.reserve(group, bytes)).await.ok()?
+        tokio::time::timeout(self.max_queue_wait(deadline), windows.reserve(group, bytes)).await.ok()?
     }
 
     /// Returns how long a write may wait in the client before it is shed.

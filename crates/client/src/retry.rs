@@ -122,6 +122,7 @@ pub(crate) struct RetryLoop<'a, W> {
     member: Option<Target>,
     /// A guard that counts this read as in flight at the voter that the read router chose.
     open_read: Option<OpenRead<'a>>,
+    begun: Instant,
     deadline: Instant,
     work: W,
     trace: Option<&'a Trace>,
@@ -164,6 +165,7 @@ impl<'a, W: Work> RetryLoop<'a, W> {
             may_use_member: false,
             member: None,
             open_read: None,
+            begun: Instant::now(),
             deadline,
             work,
             trace: None,
@@ -485,12 +487,17 @@ impl<'a, W: Work> RetryLoop<'a, W> {
         // many backoffs indicate a lasting outage.
         let is_prolonged = group
             .map_or(self.backoffs > BACKOFFS_BEFORE_SHEDDING, |group| self.shared.leaderless.record_no_leader(group));
-        let is_half_full = self.shared.in_flight.is_half_full() || self.shared.lanes.is_half_full();
-        if is_prolonged && is_half_full && self.open.is_empty() && self.work.give_up() == Certainty::NotApplied {
+        if is_prolonged && self.may_shed() {
             self.stop_reason = Some(if group.is_some() { Reason::NoLeader } else { Reason::NoOwner });
         } else {
             self.back_off(Duration::ZERO);
         }
+    }
+
+    /// Returns true if the client has used half of its capacity, and no attempt of this request can be applied.
+    fn may_shed(&self) -> bool {
+        let is_half_full = self.shared.in_flight.is_half_full() || self.shared.lanes.is_half_full();
+        is_half_full && self.open.is_empty() && self.work.give_up() == Certainty::NotApplied
     }
 
     fn failure(&self, reason: Reason) -> Failure {

@@ -9,7 +9,7 @@ use crate::nodes::{NodeError, Nodes};
 use crate::read_routing::ReadRouting;
 use crate::search::Searches;
 use crate::shared_reads::SharedReads;
-use crate::txn::{Admission, SupportingGroups};
+use crate::txn::{Admission, ReadBudget, SupportingGroups};
 use crate::write_windows::WriteWindows;
 use scatter_core::group::Descriptor;
 use scatter_core::types::{ClientId, GroupId, NodeId, Version};
@@ -43,9 +43,10 @@ pub(crate) struct Shared {
     pub(crate) reads: ReadRouting,
     pub(crate) shared_reads: SharedReads,
     pub(crate) write_windows: WriteWindows,
-    /// Separate windows for the large commands of transactions that wait at a leader for locked keys.
+    /// Separate windows for large writes and transactions that wait for locked keys or a sealed range.
     pub(crate) blocked_windows: WriteWindows,
     pub(crate) txn_admission: Admission,
+    pub(crate) txn_reads: ReadBudget,
     pub(crate) supporting_groups: SupportingGroups,
 }
 
@@ -78,6 +79,7 @@ impl Shared {
             write_windows: WriteWindows::default(),
             blocked_windows: WriteWindows::default(),
             txn_admission: Admission::new(config.lanes as usize),
+            txn_reads: ReadBudget::default(),
             supporting_groups: SupportingGroups::default(),
             config,
         }

@@ -2,6 +2,7 @@
 //! admin operations.
 
 use crate::attempts::{Answer, Attempts, Certainty, Step};
+use crate::client::SHED_RETRY_AFTER;
 use crate::error::{AdminError, ReadError, Reason, WriteError};
 use crate::lanes::OpenLane;
 use crate::requests::{ReadReply, Served, WriteReply};
@@ -10,6 +11,7 @@ use scatter_core::ring::Key;
 use scatter_core::types::Version;
 use scatter_wire::{AdminRequest, ClientBody, Connection, Consistency, Refusal, ReplyBody};
 use std::time::Duration;
+use tokio::sync::OwnedSemaphorePermit;
 
 /// The result of one attempt.
 pub(crate) enum AttemptResult {
@@ -109,12 +111,20 @@ pub(crate) struct WriteWork {
     body: ClientBody,
     lane: OpenLane,
     attempts: Attempts,
+    /// A large write's share of its group's write window. A `Sealed` reply releases it, and also ends the write unless
+    /// the write may have been applied.
+    window: Option<OwnedSemaphorePermit>,
 }
 
 impl WriteWork {
-    pub(crate) fn new(operation: Operation, idempotency: Option<Idempotency>, lane: OpenLane) -> Self {
+    pub(crate) fn new(
+        operation: Operation,
+        idempotency: Option<Idempotency>,
+        lane: OpenLane,
+        window: Option<OwnedSemaphorePermit>,
+    ) -> Self {
         let command = Command { lane: Some(lane.lane_use()), idempotency, operation };
-        Self { body: ClientBody::write(&command), command, lane, attempts: Attempts::default() }
+        Self { body: ClientBody::write(&command), command, lane, attempts: Attempts::default(), window }
     }
 
     fn renew(&mut self, stamp: Version) {
@@ -137,6 +147,7 @@ impl Work for WriteWork {
     }
 
     fn ended(&mut self, ended: AttemptResult) -> NextStep<WriteReply> {
+        let left_window = matches!(ended, AttemptResult::Refused(Refusal::Sealed)) && self.window.take().is_some();
         let mut served = None;
         let answer = match ended {
             AttemptResult::NotSent => Answer::NotSent,
@@ -157,6 +168,10 @@ impl Work for WriteWork {
             }
         };
         match (self.attempts.ended(answer), served) {
+            (Step::Again, _) if left_window && self.give_up() == Certainty::NotApplied => {
+                let reason = Reason::Sealed { retry_after: SHED_RETRY_AFTER };
+                NextStep::Failed(Failure { certainty: Certainty::NotApplied, reason })
+            }
             (Step::Again, _) => NextStep::Retry,
             (Step::Renew { stamp }, _) => {
                 self.renew(stamp);

@@ -2,6 +2,8 @@
 //! addresses.
 
 mod fake;
+#[path = "against_fakes/stalled.rs"]
+mod stalled;
 #[path = "against_fakes/txn.rs"]
 mod txn;
 

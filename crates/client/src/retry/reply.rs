@@ -2,6 +2,7 @@
 //! retry.
 
 use super::{ReplicaChoice, RetryLoop, RetryTiming, RoutingKey, Target};
+use crate::client::SHED_RETRY_AFTER;
 use crate::error::Reason;
 use crate::search::Suspect;
 use crate::work::{AttemptResult, NextStep, Work};
@@ -20,6 +21,10 @@ const MAX_OVERLOAD_RETRIES: u32 = 3;
 /// The maximum number of times that a write is restarted with a new deduplication ID (sequence number and revision),
 /// after the group has rejected its revision as too old or too new.
 const MAX_RENEWALS: u32 = 8;
+
+/// A busy client sheds a request of this age if its key is still sealed or locked. The age exceeds the usual seal of a
+/// range transfer, and is just below the second for which a leader lets a plain request wait for a lock.
+const SEALED_SHEDDING_AGE: Duration = Duration::from_millis(900);
 
 impl<W: Work> RetryLoop<'_, W> {
     pub(super) fn on_attempt_ended(
@@ -60,7 +65,12 @@ impl<W: Work> RetryLoop<'_, W> {
                 (if error.is_definite() { AttemptResult::NotSent } else { AttemptResult::Lost }, timing)
             }
         };
+        let is_sealed = matches!(ended, AttemptResult::Refused(Refusal::Sealed));
         match self.work.ended(ended) {
+            NextStep::Retry if is_sealed && self.begun.elapsed() >= SEALED_SHEDDING_AGE && self.may_shed() => {
+                self.shared.metrics.shed.add();
+                NextStep::Failed(self.failure(Reason::Sealed { retry_after: SHED_RETRY_AFTER }))
+            }
             NextStep::Retry => {
                 self.schedule_retry(timing);
                 NextStep::Retry

@@ -123,7 +123,7 @@ impl Client {
     ) -> Result<Delivery, Failure> {
         let (begun, bytes) = (Instant::now(), command.len());
         let first = {
-            let permit = self.reserve_window(&call.key, bytes, deadline).await;
+            let permit = self.reserve_window(&self.shared.write_windows, &call.key, bytes, deadline).await;
             let _permit = permit.ok_or(not_sent(Reason::Overloaded { retry_after: SHED_RETRY_AFTER }))?;
             let request = TxnRequest::Command { command, wait_ms: 0 };
             self.deliver(Call { request, ..call.clone() }, begun, deadline).await?

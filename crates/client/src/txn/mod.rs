@@ -34,6 +34,7 @@ mod builder;
 mod calls;
 mod closure;
 mod error;
+mod read_budget;
 mod reply;
 mod run;
 
@@ -44,5 +45,6 @@ pub use builder::{If, Op, Txn};
 pub(crate) use calls::SupportingGroups;
 pub use closure::TxnHandle;
 pub use error::TxnError;
+pub(crate) use read_budget::ReadBudget;
 pub use reply::{Entry, OpReply, TxnReply};
 pub use scatter_core::txn::{Branch, InvalidTransaction, MAX_ADDS, MAX_STEPS, MAX_TRANSACTION_BYTES, OpErrorKind};

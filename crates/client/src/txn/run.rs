@@ -1,5 +1,6 @@
 //! Drives the core's [`Coordinator`] over the network.
 
+use super::read_budget::HeldReads;
 use super::{SupportingGroups, TxnError};
 use crate::attempts::Certainty;
 use crate::cache::RingView;
@@ -45,36 +46,41 @@ impl Client {
         let admit_by = Instant::now() + self.max_queue_wait(deadline);
         let admitted = tokio::time::timeout_at(admit_by, shared.txn_admission.admit(&transaction)).await;
         let admitted = admitted.ok().flatten().ok_or_else(|| self.shed())?;
-        let lane = self.open_lane(deadline).await.ok_or_else(|| self.shed())?;
+        let mut lane = self.open_lane(deadline).await.ok_or_else(|| self.shed())?;
         let begun = Instant::now();
-        let coordinator = {
+        let mut coordinator = {
             let routes = CachedRoutes(&shared.cache.view(), &shared.supporting_groups);
             Coordinator::new(transaction, idempotency_key, lane.lane_use(), &routes, START, deadline - begun)?
         };
-        if coordinator.parts() == 1 {
-            return self.coordinate(coordinator, lane, begun, deadline).await;
+        if coordinator.parts() == 1
+            && let Some(result) = self.coordinate(&mut coordinator, &mut lane, begun, deadline).await
+        {
+            return result;
         }
         // A separate task finishes the transaction even if the caller drops this future. The keys would otherwise stay
         // locked until their intents time out.
         let client = self.clone();
         let task = tokio::spawn(async move {
             let _permits = (permit, admitted);
-            client.coordinate(coordinator, lane, begun, deadline).await
+            client.coordinate(&mut coordinator, &mut lane, begun, deadline).await.expect("there are several parts")
         });
         task.await.unwrap_or_else(|error| Err(TxnError::Unknown { reason: Reason::Unavailable(error.to_string()) }))
     }
 
+    /// Runs the transaction to its end. Returns `None`, with no call in flight, if its only part is cut in two.
     async fn coordinate(
         &self,
-        mut coordinator: Coordinator,
-        mut lane: OpenLane,
+        coordinator: &mut Coordinator,
+        lane: &mut OpenLane,
         begun: Instant,
         deadline: Instant,
-    ) -> Result<TxnResult, TxnError> {
+    ) -> Option<Result<TxnResult, TxnError>> {
+        let (has_one_part, mut held) = (coordinator.parts() == 1, HeldReads::default());
         let mut in_flight = FuturesUnordered::new();
         let (mut ending, mut reason) = (None, Reason::Forgotten);
         loop {
-            lane.advance_to(coordinator.id().sequence);
+            let attempt = coordinator.id().sequence;
+            lane.advance_to(attempt);
             for call in coordinator.take_calls() {
                 if let Some(token) = call.token {
                     in_flight.push(async move { (token, self.deliver_in_window(call, deadline).await) });
@@ -84,14 +90,26 @@ impl Client {
                 }
             }
             if let Some(ending) = ending {
-                return Result::map_err(ending, |failure| self.txn_error(failure, reason));
+                return Some(Result::map_err(ending, |failure| self.txn_error(failure, reason)));
             }
             let (token, result) = in_flight.next().await.expect("an unfinished transaction has a call in flight");
-            let delivery = result.unwrap_or_else(|failure| {
+            let mut delivery = result.unwrap_or_else(|failure| {
                 reason = failure.reason;
                 Delivery { outcome: None, in_doubt: failure.certainty == Certainty::Unknown }
             });
+            // A transaction with one part ends as soon as it has its values.
+            if !has_one_part && delivery.outcome.take_if(|it| !held.charge(&self.shared.txn_reads, it)).is_some() {
+                self.shared.metrics.shed.add();
+                reason = Reason::Overloaded { retry_after: SHED_RETRY_AFTER };
+            }
             ending = coordinator.on_delivery(token, delivery, START.after(begun.elapsed()));
+            if has_one_part && coordinator.parts() > 1 && ending.is_none() {
+                return None;
+            }
+            if coordinator.id().sequence != attempt {
+                // The new attempt has discarded the values.
+                held = HeldReads::default();
+            }
         }
     }
 

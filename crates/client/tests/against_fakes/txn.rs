@@ -11,22 +11,22 @@ use scatter_core::txn::{
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-fn decided(failed: Option<u16>, results: Vec<(u16, OpResult)>) -> Option<TxnOutcome> {
+pub(super) fn decided(failed: Option<u16>, results: Vec<(u16, OpResult)>) -> Option<TxnOutcome> {
     let verdict = Verdict { version: Version(7), failed, error: None, replayed: false, results: results.to_bytes() };
     Some(TxnOutcome::Decided { verdict })
 }
 
-fn validated(failed: Option<u16>) -> Option<TxnOutcome> {
+pub(super) fn validated(failed: Option<u16>) -> Option<TxnOutcome> {
     Some(TxnOutcome::Read { revision: Version(7), digest: 0, vote: Box::new(Vote { failed, ..Vote::default() }) })
 }
 
 impl Cluster {
-    fn script(&self, outcomes: impl IntoIterator<Item = Option<TxnOutcome>>) {
+    pub(super) fn script(&self, outcomes: impl IntoIterator<Item = Option<TxnOutcome>>) {
         self.group.lock().txn_outcomes.extend(outcomes);
     }
 
     /// Returns each `Commit` that has arrived, with the time that it may wait for locks.
-    fn commits(&self) -> Vec<(Commit, u32)> {
+    pub(super) fn commits(&self) -> Vec<(Commit, u32)> {
         let commit = |request: &TxnRequest| {
             let TxnRequest::Command { command, wait_ms } = request else { return None };
             let Ok(TxnCommand::Commit { commit }) = TxnCommand::from_all(command.clone()) else { return None };

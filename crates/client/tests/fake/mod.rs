@@ -12,7 +12,7 @@ use scatter_core::ops::OperationId;
 use scatter_core::ring::{Key, KeyRange, Position};
 use scatter_core::scan::{Page, RowsBuilder};
 use scatter_core::time::LogTime;
-use scatter_core::txn::{TxnOutcome, TxnRequest};
+use scatter_core::txn::{ReadPart, TxnOutcome, TxnRequest};
 use scatter_core::types::{
     Ballot, ClientId, ClusterId, ConfigurationVersion, GroupId, Incarnation, NodeId, RangeVersion, RequestId, Slot,
     Version,
@@ -89,6 +89,8 @@ pub(crate) struct Group {
     pub(crate) member_reads: Vec<NodeId>,
     /// While true, reads of the key `slow` get no reply.
     pub(crate) holds_slow: bool,
+    /// Puts and reads of this key, including the reads of transactions, are rejected with `Sealed`.
+    pub(crate) sealed_key: Option<Key>,
     /// Every request of the transaction protocol that reached the leader.
     pub(crate) txn_requests: Vec<TxnRequest>,
     /// The replies to the next such requests. `None` closes the connection. Further requests get `Unsupported`.
@@ -366,6 +368,12 @@ impl Cluster {
     /// Returns the reply to a request, or `None` to close the connection.
     fn answer(&self, id: NodeId, address: &str, request: &ClientRequest) -> Option<ReplyBody> {
         match &request.body {
+            ClientBody::Read { key, .. }
+            | ClientBody::Txn { request: TxnRequest::Read { read: ReadPart { key, .. } } }
+                if self.is_sealed(key) =>
+            {
+                Some(self.reject(Refusal::Sealed))
+            }
             ClientBody::Describe => Some(ReplyBody::Description { description: self.describe(id, address) }),
             ClientBody::MemberRead { .. } | ClientBody::MemberScan { .. } => self.member_read(id, &request.body),
             ClientBody::Scan { .. } | ClientBody::Wait { .. } | ClientBody::Leave { .. } => None,
@@ -405,6 +413,9 @@ impl Cluster {
                 let command = Command::from_all(command.clone()).expect("a command");
                 if !self.leads(id) {
                     return Some(self.reject(Refusal::NotLeader));
+                }
+                if matches!(&command.operation, Operation::Put { key, .. } if self.is_sealed(key)) {
+                    return Some(self.reject(Refusal::Sealed));
                 }
                 self.write(command)
             }
@@ -539,6 +550,10 @@ impl Cluster {
         group.applied.push((lane, operation));
         group.lanes.insert((lane.client_id, lane.lane), (lane.sequence, outcome.clone()));
         outcome
+    }
+
+    fn is_sealed(&self, key: &Key) -> bool {
+        self.group.lock().sealed_key.as_ref() == Some(key)
     }
 
     fn leads(&self, id: NodeId) -> bool {
