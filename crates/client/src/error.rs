@@ -21,8 +21,9 @@ pub enum Reason {
         /// The suggested delay before a retry.
         retry_after: Duration,
     },
-    /// The key's range is temporarily sealed (not served) while a group operation, such as a merge, is in progress.
-    #[error("the key's range is temporarily sealed by a group operation")]
+    /// The key's range is temporarily sealed (not served) while a group operation, such as a merge, is in progress,
+    /// or an unfinished transaction has locked the key.
+    #[error("the key's range is temporarily sealed by a group operation, or a transaction has locked the key")]
     Sealed {
         /// The suggested delay before a retry.
         retry_after: Duration,

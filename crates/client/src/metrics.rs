@@ -59,7 +59,7 @@ counters! {
     walks,
     /// Nodes queried during ring walks.
     walk_steps,
-    /// Attempts rejected because a group operation had temporarily sealed the key's range.
+    /// Attempts rejected because a group operation had sealed the key's range, or a transaction had locked the key.
     sealed,
     /// Connections that reached a different node than expected.
     wrong_node,

@@ -2,6 +2,7 @@
 //! retry.
 
 use super::{ReplicaChoice, RetryLoop, RetryTiming, RoutingKey, Target};
+use crate::attempts::Certainty;
 use crate::client::SHED_RETRY_AFTER;
 use crate::error::Reason;
 use crate::search::Suspect;
@@ -11,6 +12,7 @@ use scatter_core::txn::TxnOutcome;
 use scatter_core::types::{GroupId, NodeId, Version};
 use scatter_wire::{CallError, ReadSource, Refusal, ReplyBody};
 use std::time::Duration;
+use tokio::time::Instant;
 
 /// The number of redirects that a request follows immediately. Further redirects wait for a backoff.
 const MAX_REDIRECTS: u32 = 8;
@@ -25,6 +27,10 @@ const MAX_RENEWALS: u32 = 8;
 /// A busy client sheds a request of this age if its key is still sealed or locked. The age exceeds the usual seal of a
 /// range transfer, and is just below the second for which a leader lets a plain request wait for a lock.
 const SEALED_SHEDDING_AGE: Duration = Duration::from_millis(900);
+
+/// A request whose key has been sealed or locked for twice this long is not retried this close to its deadline. The
+/// retry could time out while it waits at the leader, which would turn a definite failure into an unknown outcome.
+const SEALED_DEADLINE_MARGIN: Duration = Duration::from_millis(300);
 
 impl<W: Work> RetryLoop<'_, W> {
     pub(super) fn on_attempt_ended(
@@ -67,6 +73,9 @@ impl<W: Work> RetryLoop<'_, W> {
         };
         let is_sealed = matches!(ended, AttemptResult::Refused(Refusal::Sealed));
         match self.work.ended(ended) {
+            NextStep::Retry if is_sealed && self.is_too_late_to_wait() => {
+                NextStep::Failed(self.failure(Reason::Sealed { retry_after: SHED_RETRY_AFTER }))
+            }
             NextStep::Retry if is_sealed && self.begun.elapsed() >= SEALED_SHEDDING_AGE && self.may_shed() => {
                 self.shared.metrics.shed.add();
                 NextStep::Failed(self.failure(Reason::Sealed { retry_after: SHED_RETRY_AFTER }))
@@ -91,6 +100,13 @@ impl<W: Work> RetryLoop<'_, W> {
             }
             verdict @ (NextStep::Done(_) | NextStep::Failed(_)) => verdict,
         }
+    }
+
+    fn is_too_late_to_wait(&self) -> bool {
+        let now = Instant::now();
+        now - self.begun >= 2 * SEALED_DEADLINE_MARGIN
+            && now + SEALED_DEADLINE_MARGIN > self.deadline
+            && self.work.give_up() == Certainty::NotApplied
     }
 
     fn learn_reply(&mut self, target: Target, reply: &ReplyBody) -> RetryTiming {

@@ -40,8 +40,9 @@ impl Leading<'_> {
         }
         let bytes = self.leader.queue_bytes + command.len();
         let factor = if TxnCommand::is_finishing(&command) { FINISHING_QUEUE_FACTOR } else { 1 };
+        // An empty queue accepts one command of any size, because a transaction may be larger than the whole queue.
         let is_full = self.leader.queue.len() >= cx.config.queue_commands.saturating_mul(factor)
-            || bytes > cx.config.queue_bytes.saturating_mul(factor);
+            || bytes > cx.config.queue_bytes.saturating_mul(factor) && !self.leader.queue.is_empty();
         let refused = if !self.leader.disk_space.min(cx.disk_space).admits_command(&command) {
             // If the followers have less disk space than the leader, request a heartbeat round. The leader learns only
             // from their replies that they have free space again.
