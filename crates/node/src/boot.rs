@@ -183,6 +183,9 @@ fn open(settings: &NodeSettings, progress: &dyn Fn(&str)) -> Result<BootedNode, 
         },
     };
     let (machines, reader) = (applier.reports(), log.reader());
+    if machines.live.iter().any(|(_, report)| report.state.has_transactions()) {
+        store.check_format_for_transactions()?;
+    }
     truncate_to_retention(&mut log, &mut recovered.replicas, &machines, config.log_retain_bytes as u64)?;
     for replica in &mut recovered.replicas {
         replica.entries = reader.unapplied(replica.replica.group, last_unneeded_slot(replica, &machines))?;
@@ -316,9 +319,11 @@ mod tests {
 
     use super::*;
     use bytes::Bytes;
+    use scatter_core::effects::ApplierTask;
     use scatter_core::entry::{Entry, EntryClock, EntryKind};
-    use scatter_core::group::{Configuration, GroupState};
+    use scatter_core::group::{Configuration, GroupState, Member, Role};
     use scatter_core::input::ApplyReport;
+    use scatter_core::store::Store as _;
     use scatter_core::time::LogTime;
     use scatter_core::types::{
         Ballot, ClusterId, ConfigurationVersion, FeatureLevel, GroupId, Incarnation, ReplicaName, Version,
@@ -336,9 +341,36 @@ mod tests {
         }
     }
 
+    #[test]
+    fn store_is_set_aside_only_if_an_older_release_applied_the_level_of_transactions() {
+        let (old, new) = (FeatureLevel::MEMBER_READS, FeatureLevel::TRANSACTIONS);
+        for (level, format, keeps_id, final_format) in
+            [(old, Some("1"), true, 1), (new, Some("2"), true, 2), (new, Some("1"), false, 1), (new, None, true, 2)]
+        {
+            let scratch = tempfile::tempdir().unwrap();
+            let mut settings = crate::settings::tests::sample();
+            settings.node.data_dir = scratch.path().to_owned();
+            let mut booted = boot(&settings).unwrap();
+            let replica = ReplicaName { group: GroupId(1), node: booted.node.id(), incarnation: Incarnation(1) };
+            let mut state = Box::new(GroupState::clone(&machine(replica, 1).live[0].1.state));
+            state.feature_level = level;
+            booted.applier.execute(&ApplierTask::Create { replica, state }, crate::clock::instant()).unwrap();
+            booted.store.flush().unwrap();
+            drop(booted);
+            let (store, file) = (scratch.path().join("store"), scratch.path().join("store/FORMAT"));
+            format.map_or_else(|| std::fs::remove_file(&file), |format| std::fs::write(&file, format)).unwrap();
+            // An interrupted startup must not change the result.
+            drop(RocksStore::open(&store, &RocksSettings::default()).unwrap());
+            assert_eq!(boot(&settings).unwrap().node.id() == replica.node, keeps_id, "{level:?}, {format:?}");
+            assert_eq!(rocks::check_format(&store), Ok(Some(final_format)));
+        }
+    }
+
     /// Returns the report of a state machine that has applied through slot `applied`.
     fn machine(name: ReplicaName, applied: u64) -> StateMachines {
-        let configuration = Configuration { version: ConfigurationVersion(1), members: Vec::new() };
+        let member =
+            Member { node: name.node, incarnation: name.incarnation, role: Role::Voter, address: "a:1".into() };
+        let configuration = Configuration { version: ConfigurationVersion(1), members: vec![member] };
         let report = ApplyReport {
             incarnation: name.incarnation,
             applied: Slot(applied),

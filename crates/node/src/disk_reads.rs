@@ -80,6 +80,13 @@ impl DiskReads {
     pub fn read(&self, read: impl FnOnce() + Send + 'static) {
         self.0.send(Box::new(read));
     }
+
+    /// Like [`Self::read`], but returns the result, or `None` if the read was dropped.
+    pub(crate) async fn run<T: Send + 'static>(&self, read: impl FnOnce() -> T + Send + 'static) -> Option<T> {
+        let (answer, answered) = tokio::sync::oneshot::channel();
+        self.read(move || drop(answer.send(read())));
+        answered.await.ok()
+    }
 }
 
 fn add_thread(shared: &Shared, runtime: &Handle) {

@@ -137,6 +137,8 @@ pub struct Driver {
     serving: Arc<ServingState>,
     inbox: Arc<Inbox>,
     identity: Identity,
+    /// True if the node already had a bootstrap binding when the process started.
+    was_bound: bool,
     pending: HashMap<RequestId, PendingRequest>,
     /// The peak number of in-flight reads and writes since the last load measurement.
     peak_requests: usize,
@@ -203,6 +205,7 @@ impl Driver {
         let backpressure = Backpressure::new(parts.queue_bytes, parts.node.config().disk_stall);
         let catching_up = CatchUpTracker::new(parts.node.groups());
         let mut driver = Self {
+            was_bound: parts.node.record().binding.is_some(),
             node: parts.node,
             effects: Effects::default(),
             transport: None,

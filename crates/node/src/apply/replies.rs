@@ -3,7 +3,7 @@
 use super::{Worker, refused};
 use crate::events::Waiter;
 use scatter_core::applier::RequestOutcome;
-use scatter_core::command::{CommandOutcome, Outcome};
+use scatter_core::command::{CommandOutcome, Found, Outcome};
 use scatter_core::group::read_gate::ReadGate;
 use scatter_core::group::{Descriptor, GroupState};
 use scatter_core::ring::Key;
@@ -11,6 +11,9 @@ use scatter_core::txn::TxnOutcome;
 use scatter_core::types::{GroupId, RequestId, Version};
 use scatter_wire::{Epoch, ReadSource, Refusal, ReplyBody};
 use std::sync::Arc;
+
+/// The result of the previous read in a series between whose reads no entry is applied.
+type LastRead = Option<(GroupId, Key, Option<Found>)>;
 
 impl Worker {
     pub(super) fn answer(&mut self, answered: RequestOutcome) {
@@ -46,12 +49,19 @@ impl Worker {
         if self.applier.machine(group).is_some_and(|machine| machine.transactions().writer(key).is_some()) {
             self.park_read(group, gate, key, waiter);
         } else {
-            self.read_unlocked(group, gate, key, waiter);
+            self.read_unlocked(group, gate, key, waiter, &mut None);
         }
     }
 
     /// Serves a confirmed read whose key has been unlocked at some time since the confirmation.
-    pub(super) fn read_unlocked(&self, group: GroupId, gate: &Arc<ReadGate>, key: &Key, waiter: Waiter) {
+    pub(super) fn read_unlocked(
+        &self,
+        group: GroupId,
+        gate: &Arc<ReadGate>,
+        key: &Key,
+        waiter: Waiter,
+        last: &mut LastRead,
+    ) {
         let position = key.position();
         // A replica that was removed and re-added since the read was confirmed may hold older data.
         let is_same_replica = self.gates.get(&group).is_some_and(|current| Arc::ptr_eq(current, gate));
@@ -62,8 +72,10 @@ impl Worker {
             return waiter.answer(refused(Refusal::Sealed));
         }
         let (epoch, stamp) = (epoch(state), state.revision);
-        match self.applier.read(group, key) {
+        let repeated = last.take().filter(|(last_group, last_key, _)| *last_group == group && last_key == key);
+        match repeated.map_or_else(|| self.applier.read(group, key), |(.., found)| Ok(found)) {
             Ok(found) => {
+                *last = Some((group, key.clone(), found.clone()));
                 let path = if self.leads(group) { ReadSource::Quorum } else { ReadSource::Member };
                 self.serving.counts.on_read(path.into());
                 if let Some(stats) = self.stats.get(&group) {

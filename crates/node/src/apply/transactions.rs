@@ -33,6 +33,12 @@ pub(super) enum Parked {
     Page(oneshot::Sender<()>),
 }
 
+impl Parked {
+    fn is_abandoned(&self) -> bool {
+        matches!(self, Self::Txn(waiter) | Self::Write(waiter) | Self::Read(.., waiter) if waiter.is_expired())
+    }
+}
+
 impl Worker {
     pub(super) fn handle_txn_job(&mut self, job: TxnJob) {
         let now = crate::clock::instant();
@@ -104,9 +110,10 @@ impl Worker {
             // The send fails only while the process exits.
             let _ = self.resolver_calls.send(calls);
         }
+        let woken = self.take_woken();
         self.serving.counts.transactions.set_lock_waiters(self.locks.waiting());
-        let mut proposals = Vec::new();
-        for (group, parked, wake) in self.locks.take_woken() {
+        let (mut proposals, mut reads) = (Vec::new(), Vec::new());
+        for (group, parked, wake) in woken {
             match (parked, wake) {
                 (Parked::Page(resolved), Wake::Read) => _ = resolved.send(()),
                 (Parked::Page(_), _) => {}
@@ -116,7 +123,7 @@ impl Worker {
                 (Parked::Txn(waiter) | Parked::Write(waiter), Wake::Propose(command)) => {
                     proposals.push(Event::Propose { group, command, waiter });
                 }
-                (Parked::Read(gate, key, waiter), Wake::Read) => self.read_unlocked(group, &gate, &key, waiter),
+                (Parked::Read(gate, key, waiter), Wake::Read) => reads.push((group, gate, key, waiter)),
                 (Parked::Txn(waiter) | Parked::Write(waiter) | Parked::Read(.., waiter), _) if !self.leads(group) => {
                     waiter.answer(self.serving.not_leader(group));
                 }
@@ -127,5 +134,32 @@ impl Worker {
         if !proposals.is_empty() {
             self.inbox.extend(proposals);
         }
+        // Sorting lets all reads of a key share one lookup.
+        reads.sort_by(|(_, _, a, _), (_, _, b, _)| a.cmp(b));
+        let mut last = None;
+        for (group, gate, key, waiter) in reads {
+            self.read_unlocked(group, &gate, &key, waiter, &mut last);
+        }
+    }
+
+    /// Returns the requests whose wait has ended. An abandoned command passes its turn on at once.
+    fn take_woken(&mut self) -> Vec<(GroupId, Parked, Wake)> {
+        let mut woken = self.locks.take_woken();
+        let abandoned: Vec<_> = woken
+            .extract_if(.., |(_, parked, wake)| matches!(wake, Wake::Propose(_)) && parked.is_abandoned())
+            .collect();
+        if abandoned.is_empty() {
+            return woken;
+        }
+        let now = crate::clock::instant();
+        self.locks.reject_abandoned(&self.applier, Parked::is_abandoned, now);
+        for (group, parked, wake) in abandoned {
+            if let Wake::Propose(command) = wake {
+                // Parking without a wait rejects the command, and releases the reservations of a `Prepare`.
+                self.locks.park(&self.applier, group, &command, parked, Duration::ZERO, now);
+            }
+        }
+        woken.extend(self.locks.take_woken());
+        woken
     }
 }

@@ -23,8 +23,7 @@ impl Driver {
     pub(super) fn run_gossip(&mut self) {
         let now = crate::clock::instant();
         if self.gossip.is_none() && self.node.cluster().is_some() {
-            // `self.identity` has no cluster if the node had none when the process started.
-            let has_bootstrapped = self.identity.cluster.is_none() && self.node.record().binding.is_some();
+            let has_bootstrapped = !self.was_bound && self.node.record().binding.is_some();
             let (level, settings) = (self.node.config().feature_level, self.gossip_settings.clone());
             match GossipState::start(&self.identity(), level, has_bootstrapped, settings, rand::random(), now) {
                 Ok(mut gossip) => {

@@ -55,7 +55,7 @@ impl PageReaders {
 
     /// Runs `read` on a scan thread and returns its result. The scan thread does not send the reply itself. Sending
     /// takes a lock that the event loop needs, and a low-priority thread could be preempted while holding it.
-    pub(super) async fn read<T: Send + 'static>(&self, read: impl FnOnce() -> T + Send + 'static) -> Option<T> {
+    async fn read<T: Send + 'static>(&self, read: impl FnOnce() -> T + Send + 'static) -> Option<T> {
         let (answer, answered) = oneshot::channel();
         self.readings.send(Box::new(move || drop(answer.send(read())))).ok()?;
         answered.await.ok()
@@ -193,10 +193,36 @@ impl NodeService {
             return Err(self.serving.drop_expired());
         }
         let (serving, replica, scan) = (self.serving.clone(), self.refreshed(replica, &scan.edge())?, scan.clone());
-        match self.page_readers.read(move || serving.page(replica, &scan, limits, basis, awaited.as_ref())).await {
+        let has_locks = replica.locked.was_used();
+        match self
+            .read_at_low_priority(has_locks, move || serving.pin_page(replica, scan, limits, basis, awaited))
+            .await
+        {
             Some(Ok(page)) => Ok(Some(page)),
             Some(Err(ReadError::Failed(error))) => Err(store_error_reply(&error)),
             Some(Err(ReadError::NotPermitted | ReadError::NotInMemory)) | None => Ok(None),
+        }
+    }
+
+    /// Calls `pin`, and runs the read that it returns on a scan thread.
+    ///
+    /// Pinning keeps the replica's locked keys from changing, so a preempted scan thread would stall the apply thread.
+    /// It also takes RocksDB's mutex, which the consensus thread must not wait for. A disk reader thread therefore pins
+    /// the view if the replica `has_locks`.
+    pub(super) async fn read_at_low_priority<
+        T: Send + 'static,
+        R: FnOnce() -> Result<T, ReadError> + Send + 'static,
+    >(
+        &self,
+        has_locks: bool,
+        pin: impl FnOnce() -> Result<R, ReadError> + Send + 'static,
+    ) -> Option<Result<T, ReadError>> {
+        if !has_locks {
+            return self.page_readers.read(move || pin()?()).await;
+        }
+        match self.serving.disk_reads.run(pin).await? {
+            Ok(read) => self.page_readers.read(read).await,
+            Err(error) => Some(Err(error)),
         }
     }
 
@@ -216,16 +242,16 @@ impl NodeService {
 }
 
 impl ServingState {
-    /// Reads a page from a snapshot of the store, and returns the page with its maximum staleness. Checks both before
-    /// and after the read that the replica's `ReadGate` permits it. The snapshot is released before the reply is sent.
-    fn page(
+    /// Pins a snapshot of the store, and returns a function that reads the page and releases the snapshot. The
+    /// replica's `ReadGate` must permit the read both before the pinning and after the reading.
+    fn pin_page(
         &self,
         replica: Arc<ReplicaView>,
-        scan: &Scan,
+        scan: Scan,
         limits: PageLimits,
         basis: ReadBasis,
-        awaited: Option<&Key>,
-    ) -> Result<LocalPage, ReadError> {
+        awaited: Option<Key>,
+    ) -> Result<impl FnOnce() -> Result<LocalPage, ReadError> + use<>, ReadError> {
         let permit = match basis {
             ReadBasis::Lease(permit) => permit,
             ReadBasis::Confirmed(_) | ReadBasis::Stale(_) => {
@@ -233,7 +259,7 @@ impl ServingState {
             }
         };
         let fresh = replica.gate.fresh();
-        let age = || match basis {
+        let age = move || match basis {
             ReadBasis::Lease(_) | ReadBasis::Confirmed(_) => Ok(Some(Duration::ZERO)),
             ReadBasis::Stale(max_age) => {
                 let age = fresh.map(|at| crate::clock::instant().since(at));
@@ -247,10 +273,13 @@ impl ServingState {
         if age().is_err() || !self.is_current(&replica) {
             return Err(ReadError::NotPermitted);
         }
-        let mut pinned = PinnedPage::pin(&self.store, &replica.locked, scan);
+        let mut pinned = PinnedPage::pin(&self.store, &replica.locked, &scan);
         let ignores_locks = matches!(basis, ReadBasis::Stale(None)) && pinned.ignore_locks();
-        let page = pinned.read(&replica.tablets, scan, limits, replica.stats.log_time(), awaited)?;
-        let (page, locked) = page.filter(|_| replica.gate.confirms(permit)).ok_or(ReadError::NotPermitted)?;
-        Ok(LocalPage { page, replica, basis, age: age()?.filter(|_| !ignores_locks), locked })
+        let log_time = replica.stats.log_time();
+        Ok(move || {
+            let page = pinned.read(&replica.tablets, &scan, limits, log_time, awaited.as_ref())?;
+            let (page, locked) = page.filter(|_| replica.gate.confirms(permit)).ok_or(ReadError::NotPermitted)?;
+            Ok(LocalPage { page, replica, basis, age: age()?.filter(|_| !ignores_locks), locked })
+        })
     }
 }

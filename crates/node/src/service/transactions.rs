@@ -4,17 +4,15 @@ use super::NodeService;
 use crate::apply::TxnJob;
 use crate::events::{Event, ReadAt, Waiter, store_error_reply};
 use crate::request_trace::Step;
-use crate::serving::{ReplicaView, ServingState};
+use crate::serving::{ReadError, ReplicaView, ServingState};
 use bytes::Bytes;
 use scatter_core::codec::Decode as _;
 use scatter_core::group::txn::PinnedPart;
 use scatter_core::ring::Key;
-use scatter_core::store::StoreError;
 use scatter_core::txn::{MAX_LOCK_WAIT, ReadPart, ReadPurpose, TxnCommand, TxnOutcome, TxnRequest};
 use scatter_wire::{Refusal, ReplyBody};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::oneshot;
 
 /// A read with more steps than this runs on the low-priority scan threads, unless its transaction holds locks.
 const MAX_SMALL_READ_STEPS: usize = 128;
@@ -125,18 +123,17 @@ impl NodeService {
             return Err(self.serving.drop_expired());
         }
         let (serving, replica) = (self.serving.clone(), self.refreshed(replica, &read.key.position())?);
-        let evaluate = move || serving.part(&replica, &read);
+        let has_locks = replica.locked.was_used();
+        let pin = move || serving.pin_part(replica, read);
         let result = if is_urgent {
-            let (answer, answered) = oneshot::channel();
-            self.serving.disk_reads.read(move || drop(answer.send(evaluate())));
-            answered.await.ok()
+            self.serving.disk_reads.run(move || pin()?()).await
         } else {
-            self.page_readers.read(evaluate).await
+            self.read_at_low_priority(has_locks, pin).await
         };
         match result {
-            Some(Ok(Some(outcome))) => Ok(outcome),
-            Some(Ok(None)) => Err(ReplyBody::refused(Refusal::Sealed)),
-            Some(Err(error)) => Err(store_error_reply(&error)),
+            Some(Ok(outcome)) => Ok(outcome),
+            Some(Err(ReadError::NotPermitted | ReadError::NotInMemory)) => Err(ReplyBody::refused(Refusal::Sealed)),
+            Some(Err(ReadError::Failed(error))) => Err(store_error_reply(&error)),
             None => Err(ReplyBody::refused(Refusal::Overloaded)),
         }
     }
@@ -148,14 +145,21 @@ impl NodeService {
 }
 
 impl ServingState {
-    /// Evaluates a part on a snapshot of the store. Returns `None` if the part's first key is sealed, or if the
-    /// replica's data was moved.
-    fn part(&self, replica: &ReplicaView, read: &ReadPart) -> Result<Option<TxnOutcome>, StoreError> {
-        let Some(permit) = replica.gate.permit_without_lease().filter(|_| self.is_current(replica)) else {
-            return Ok(None);
-        };
-        let outcome = PinnedPart::pin(&self.store, &replica.locked, read).read(replica.group, &replica.tablets, read);
-        if replica.gate.confirms(permit) { outcome } else { Ok(None) }
+    /// Pins a snapshot of the store, and returns a function that evaluates the part. The read is not permitted if the
+    /// part's first key is sealed, or if the replica's data was moved.
+    fn pin_part(
+        &self,
+        replica: Arc<ReplicaView>,
+        read: Arc<ReadPart>,
+    ) -> Result<impl FnOnce() -> Result<TxnOutcome, ReadError> + use<>, ReadError> {
+        let permit =
+            replica.gate.permit_without_lease().filter(|_| self.is_current(&replica)).ok_or(ReadError::NotPermitted)?;
+        let pinned = PinnedPart::pin(&self.store, &replica.locked, &read);
+        Ok(move || {
+            let outcome = pinned.read(replica.group, &replica.tablets, &read);
+            let outcome = if replica.gate.confirms(permit) { outcome? } else { None };
+            outcome.ok_or(ReadError::NotPermitted)
+        })
     }
 }
 

@@ -9,6 +9,9 @@ use scatter_core::txn::{Commit, Prepare, ReadPart, Step, TxnCommand, TxnRequest}
 use scatter_core::wait::{Ask, Until};
 use scatter_wire::{AdminRequest, ClientBody, ClientRequest, Traced};
 
+/// How far ahead of this node's wall clock a revision may be if the client cannot write: one day.
+const MAX_READER_LEAD_MICROS: u64 = 24 * 3600 * 1_000_000;
+
 /// A peer port request, wrapped for authorization.
 #[derive(Debug)]
 pub struct PeerPortRequest(pub ClientRequest);
@@ -62,12 +65,20 @@ fn needs<E>(body: &ClientBody, need: &mut impl FnMut(Permission<'_>) -> Result<(
 }
 
 fn txn_command_needs<E>(command: &TxnCommand, need: &mut impl FnMut(Permission<'_>) -> Result<(), E>) -> Result<(), E> {
+    // Raising a group's revision and storing an idempotency record affect other clients, so they count as writes.
+    let is_far_ahead = command.highest_revision().0.saturating_sub(crate::clock::now().wall.0) > MAX_READER_LEAD_MICROS;
     match command {
         TxnCommand::Prepare { prepare: Prepare { id: _, anchor, timeout_ms: _, part } } => {
+            if is_far_ahead {
+                needs_any_write(anchor, part.keys(), need)?;
+            }
             txn_needs(&part.steps, [anchor], need)
         }
         TxnCommand::Commit { commit } => {
-            let Commit { id: _, anchor, idempotency: _, part, prepared, revision: _, vote: _ } = commit;
+            let Commit { id: _, anchor, idempotency, part, prepared, revision: _, vote: _ } = commit;
+            if is_far_ahead || idempotency.is_some() {
+                needs_any_write(anchor, part.keys().chain(prepared.iter().flatten()), need)?;
+            }
             txn_needs(&part.steps, prepared.iter().flatten().chain([anchor]), need)
         }
         TxnCommand::Resolve { id: _, decision: None, keys } => txn_needs(&[], keys, need),
@@ -85,6 +96,16 @@ fn txn_needs<'a, E>(
 ) -> Result<(), E> {
     steps.iter().try_for_each(|step| scatter_api::check_step_permissions(step, need))?;
     named.into_iter().try_for_each(|key| need(Permission::ReadOrWrite(key.bytes())))
+}
+
+/// Checks for the permission to write the anchor or any of the other keys.
+fn needs_any_write<'a, E>(
+    anchor: &Key,
+    mut others: impl Iterator<Item = &'a Key>,
+    need: &mut impl FnMut(Permission<'_>) -> Result<(), E>,
+) -> Result<(), E> {
+    let mut write = |key: &Key| need(Permission::Write(key.bytes()));
+    if others.any(|key| write(key).is_ok()) { Ok(()) } else { write(anchor) }
 }
 
 const fn admin_permission(request: &AdminRequest) -> Permission<'static> {
@@ -106,4 +127,47 @@ const fn admin_permission(request: &AdminRequest) -> Permission<'static> {
         | AdminRequest::RecoverBeside { group: _, order: _ }
         | AdminRequest::Condemn { nodes: _ } => AdminOperation::Recover,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use scatter_core::command::Idempotency;
+    use scatter_core::txn::{Action, Part, Transaction, TxnId, Vote};
+    use scatter_core::types::{ClientId, Version};
+
+    #[test]
+    fn idempotency_records_and_future_revisions_need_a_writable_key() {
+        let key = |name: &'static str| Key::new(name).expect("a key");
+        let get = || Transaction { then: vec![(key("own"), Action::Get)], ..Transaction::default() };
+        let id = |revision| TxnId { client_id: ClientId(1), lane: 0, sequence: 1, revision };
+        let prepare = |id| TxnCommand::Prepare {
+            prepare: Prepare { id, anchor: key("other"), timeout_ms: 0, part: Part::whole(get()) },
+        };
+        let commit = |id, revision, idempotency: Option<Idempotency>| {
+            let (part, prepared, vote) = (Part::whole(get()), vec![vec![key("other")]], Vote::default());
+            TxnCommand::Commit {
+                commit: Commit { id, anchor: key("own"), idempotency, part, prepared, revision, vote },
+            }
+        };
+        let (now, future) = (Version(crate::clock::now().wall.0), Version(1 << 61));
+        let once = Idempotency { key: "once".into(), method: Default::default(), digest: Default::default() };
+        for (command, reader_may) in [
+            (prepare(id(now)), true),
+            (commit(id(now), now, None), true),
+            (prepare(id(future)), false),
+            (commit(id(future), now, None), false),
+            (commit(id(now), future, None), false),
+            (commit(id(now), now, Some(once)), false),
+        ] {
+            let allowed = ["unrelated", "other"].map(|writable| {
+                let mut need = |permission: Permission<'_>| match permission {
+                    Permission::Write(key) if key != writable.as_bytes() => Err(()),
+                    _ => Ok(()),
+                };
+                txn_command_needs(&command, &mut need).is_ok()
+            });
+            assert_eq!(allowed, [reader_may, true], "{command:?}");
+        }
+    }
 }

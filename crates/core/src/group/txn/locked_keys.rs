@@ -15,6 +15,7 @@ use std::sync::{PoisonError, RwLock, RwLockReadGuard};
 pub struct LockedKeys {
     /// True if `positions` is not empty. Reads in a group without intents check only this flag.
     any: AtomicBool,
+    was_used: AtomicBool,
     positions: RwLock<BTreeSet<Position>>,
 }
 
@@ -27,6 +28,12 @@ impl LockedKeys {
         is_locked.or_bug(Bug::ReadIgnoresIntent, || false)
     }
 
+    /// Returns true if any key has been locked since the replica was opened.
+    #[must_use]
+    pub fn was_used(&self) -> bool {
+        self.was_used.load(Ordering::Relaxed)
+    }
+
     /// Keeps the set from changing. A view of the store that is pinned meanwhile has no other exclusive intents.
     pub(super) fn hold(&self) -> RwLockReadGuard<'_, BTreeSet<Position>> {
         self.positions.read().unwrap_or_else(PoisonError::into_inner)
@@ -35,6 +42,7 @@ impl LockedKeys {
     pub(super) fn update(&self, change: impl FnOnce(&mut BTreeSet<Position>)) {
         let mut positions = self.positions.write().unwrap_or_else(PoisonError::into_inner);
         change(&mut positions);
+        self.was_used.fetch_or(!positions.is_empty(), Ordering::Relaxed);
         self.any.store(!positions.is_empty(), Ordering::SeqCst);
     }
 }

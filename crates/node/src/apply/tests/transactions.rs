@@ -147,3 +147,26 @@ fn store_format_rises_with_the_level_of_transactions() {
         assert_eq!(check_format(fixture._directory.path()), Ok(Some(format)));
     }
 }
+
+#[test]
+fn abandoned_prepares_do_not_delay_the_next_waiter() {
+    let mut fixture = Fixture::locked();
+    let [_, _, _answer] = [2, 3, 4].map(|sequence| fixture.submit(commands(vec![prepare(sequence)]), HOUR));
+    fixture.apply(TARGET, commands(vec![fixture.resolution()]));
+    assert_eq!((fixture.take_proposals(), fixture.worker.locks.waiting()), (1, 0));
+}
+
+#[test]
+fn woken_reads_share_one_copy_of_the_value() {
+    let mut fixture = Fixture::locked();
+    let (value, condition) = (vec![0; 1 << 20].into(), Condition::Always);
+    let operation = Operation::Put { key: key(), value, ttl_ms: None, condition };
+    let put = Command { lane: None, idempotency: None, operation }.to_bytes();
+    let answers = [fixture.read(HOUR), fixture.read(HOUR)];
+    fixture.apply(TARGET, commands(vec![fixture.resolution(), put]));
+    let [first, second] = answers.map(|answer| match answered(answer) {
+        ReplyBody::Value { found: Some(found), .. } => found.value,
+        other => panic!("{other:?}"),
+    });
+    assert_eq!(first.as_ptr(), second.as_ptr());
+}

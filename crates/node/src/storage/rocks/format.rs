@@ -33,12 +33,27 @@ pub fn check_format(path: &Path) -> Result<Option<u32>, StoreError> {
     }
 }
 
-/// Records the format version of a store that has none. This must precede any other write to the store.
+/// Records the format version of a new store. This must precede any other write to the store.
+///
+/// An existing store without a format file gets none here, because its groups may already support transactions.
 pub(super) fn record_format(path: &Path) -> Result<(), StoreError> {
-    if check_format(path)? >= Some(INITIAL_FORMAT) { Ok(()) } else { write_format(path, INITIAL_FORMAT) }
+    let is_new = check_format(path)?.is_none() && !path.join("CURRENT").exists();
+    if is_new { write_format(path, INITIAL_FORMAT) } else { Ok(()) }
 }
 
 impl RocksStore {
+    /// Checks the format version of a store that has a group with transactions, and restores a missing format file.
+    ///
+    /// This release raises the format before it stores such a group. The initial format therefore proves that an older
+    /// release has applied the feature level, and that release skips the commands of transactions.
+    pub(crate) fn check_format_for_transactions(&self) -> Result<(), StoreError> {
+        if check_format(self.inner.db.path())? == Some(INITIAL_FORMAT) {
+            let why = "an older release has applied feature level 4, and may have skipped transactions";
+            return Err(StoreError::Corrupt(why.to_owned()));
+        }
+        self.raise_format_if(|| true)
+    }
+
     /// Durably records the latest format version if `is_needed` returns true. Older releases then reject the store.
     pub(crate) fn raise_format_if(&self, is_needed: impl FnOnce() -> bool) -> Result<(), StoreError> {
         if !self.inner.has_latest_format.load(Ordering::Relaxed) && is_needed() {
@@ -107,11 +122,11 @@ mod tests {
         batch.put(b"key", b"value");
         store.write(batch).unwrap();
         drop(store);
+        let own = std::fs::read_to_string(&note).unwrap();
+        assert_eq!(own, format!("{INITIAL_FORMAT} of scatter-node {VERSION}\n"));
         // The first releases wrote no format file.
         std::fs::remove_file(&note).unwrap();
         assert_eq!(open(directory.path()).unwrap().get(b"key").unwrap().unwrap(), "value");
-        let own = std::fs::read_to_string(&note).unwrap();
-        assert_eq!(own, format!("{INITIAL_FORMAT} of scatter-node {VERSION}\n"));
 
         for newer in ["3 of scatter-node 7.8.9\n", "an unparsable future format"] {
             std::fs::write(&note, newer).unwrap();
