@@ -11,7 +11,8 @@
 #   scripts/images.sh --archives SOURCE PROGRAMS TAG OUT
 #       only writes archives of the four programs' images into OUT, from the Dockerfile of the checkout SOURCE
 #
-# The images stay in the storage of buildah and podman, and as archives for `docker load` in target/images.
+# The script adds the images to the local image store that buildah and podman share. It also writes them to
+# target/images as archives for `docker load`.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 out=${CARGO_TARGET_DIR:-target}/images
