@@ -210,6 +210,8 @@ pub enum Scenario {
     IntentsOnFullDisks,
     /// A group loses its majority, and the survivor has missed some commands of transactions.
     TornTransactions,
+    /// Writes, an abort, a split and lane evictions occur between the calls of one coordinator.
+    DelayedCalls,
 }
 
 impl World {
@@ -288,6 +290,7 @@ impl World {
             Some(Scenario::SharedLocks) => self.overlap_shared_locks(),
             Some(Scenario::IntentsOnFullDisks) => self.abandon_on_full_disks(),
             Some(Scenario::TornTransactions) => self.recover_during_transactions(),
+            Some(Scenario::DelayedCalls) => self.delay_calls(),
             Some(Scenario::Leftovers) => self.with_trio(Self::miss_both_outcomes),
             Some(Scenario::TwoUnflushedTransfers) => self.with_trio(Self::crash_after_two_transfers),
         }

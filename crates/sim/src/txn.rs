@@ -6,6 +6,7 @@
 
 mod calls;
 mod clients;
+mod delayed_calls;
 mod generator;
 mod oracle;
 mod phases;
@@ -48,6 +49,10 @@ pub struct Transactions {
     clients: Vec<clients::Client>,
     /// The unfinished calls of clients and resolvers, by the number of their current attempt.
     calls: BTreeMap<u64, calls::OpenCall>,
+    /// The calls that a scenario holds back.
+    held: Vec<calls::OpenCall>,
+    /// True while a scenario keeps committed transactions from being resolved.
+    withholds_decisions: bool,
     last_attempt: u64,
     oracle: oracle::Oracle,
     /// The number of operations that clients have started.
@@ -68,6 +73,8 @@ impl Transactions {
             keys,
             clients: Vec::new(),
             calls: BTreeMap::new(),
+            held: Vec::new(),
+            withholds_decisions: false,
             last_attempt: 0,
             oracle: oracle::Oracle::default(),
             started: 0,

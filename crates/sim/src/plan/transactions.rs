@@ -61,7 +61,12 @@ pub(super) fn draw(seed: u64) -> Plan {
     if has_disasters {
         plan.scenario = Some(Scenario::TornTransactions);
     } else {
-        plan.scenario = *random.pick(&[Some(Scenario::SharedLocks), Some(Scenario::IntentsOnFullDisks), None, None]);
+        plan.scenario = *random.pick(&[
+            Some(Scenario::SharedLocks),
+            Some(Scenario::IntentsOnFullDisks),
+            Some(Scenario::DelayedCalls),
+            None,
+        ]);
         plan.faults.extend([Fault::FullDisk, Fault::WallJump, Fault::Merge, Fault::Repartition, Fault::Members]);
         if random.permille(120) {
             plan.releases.oldest = FeatureLevel::MEMBER_READS;

@@ -71,12 +71,12 @@ pub(super) struct OpenCall {
     pub(super) sender: Sender,
     /// `None` if the sender does not need the result.
     pub(super) token: Option<u64>,
-    position: Position,
-    request: Request,
+    pub(super) position: Position,
+    pub(super) request: Request,
     deadline: Time,
     is_sent: bool,
     /// True if a copy has received neither a result nor a definite rejection.
-    in_doubt: bool,
+    pub(super) in_doubt: bool,
 }
 
 impl OpenCall {
@@ -116,7 +116,7 @@ impl World {
             Sender::Resolver(..) => return Ok(()),
         };
         call.in_doubt |= call.is_sent;
-        if self.now >= call.deadline {
+        if self.now >= call.deadline || self.is_withheld(&call.request) {
             return self.end_call(call, None);
         }
         let (position, request) = (call.position.clone(), call.request.clone());

@@ -33,6 +33,8 @@ pub(super) enum Script {
     Repeat(Job, Time),
     /// Start the transaction, and die once it has locked keys.
     Abandon(Job),
+    /// Let a scenario send the calls of the current transaction, and then stop.
+    Hold,
 }
 
 #[derive(Default, Debug)]
@@ -86,6 +88,15 @@ impl World {
         self.refresh_routes(client);
         self.at(self.now, Event::Txn(TxnEvent::Client(client)));
         client
+    }
+
+    /// Starts a transaction whose calls are held back. It needs no probe, and its revision is ahead of all groups.
+    pub(super) fn add_held_client(&mut self, job: Job) {
+        let (client, groups) = (self.add_txn_client(Script::Hold), self.groups());
+        let highest = groups.iter().filter_map(|group| Some(self.observer.newest(*group)?.revision.0)).max();
+        self.txn.clients[client].lane.revision = Version(highest.unwrap_or_default() + 60_000_000);
+        self.txn.clients[client].routes.supporting.extend(groups);
+        self.start_job(client, job);
     }
 
     pub(super) fn stop_txn_clients(&mut self) {
@@ -158,7 +169,12 @@ impl World {
                 delay += self.txn.random.below(300 * MILLISECOND);
             }
             let deadline = call.token.map_or(self.now + nanos(INTENT_TIMEOUT), |_| self.txn.clients[client].deadline);
-            self.schedule_call(OpenCall::from_core(Sender::Client(client), call, deadline), delay);
+            let call = OpenCall::from_core(Sender::Client(client), call, deadline);
+            if matches!(self.txn.clients[client].script, Script::Hold) {
+                self.txn.held.push(call);
+            } else {
+                self.schedule_call(call, delay);
+            }
         }
     }
 

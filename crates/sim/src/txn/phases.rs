@@ -143,18 +143,28 @@ impl World {
     }
 
     fn has_small_limits(&self) -> bool {
-        self.plan.txn.max_intent_bytes.is_some() || self.plan.max_lanes < 100
+        self.plan.txn.max_intent_bytes.is_some() || self.has_few_lanes()
     }
 
-    /// Waits for the ring to settle, and returns keys of two groups in ring order, if the run suits a scenario.
+    pub(super) fn has_few_lanes(&self) -> bool {
+        self.plan.max_lanes < 100
+    }
+
+    /// Returns keys of two groups in ring order, unless the run has small limits.
     fn keys_of_two_groups(&mut self) -> Result<Option<[Key; 2]>, InvariantViolation> {
-        let is_ready = self.is_upgraded() && !self.has_small_limits() && self.await_idle()?;
+        if self.has_small_limits() { Ok(None) } else { self.neighbouring_keys(false) }
+    }
+
+    /// Waits for the ring to settle, and returns two consecutive keys of one group or of two groups.
+    pub(super) fn neighbouring_keys(&mut self, share_group: bool) -> Result<Option<[Key; 2]>, InvariantViolation> {
+        let is_ready = self.is_upgraded() && self.await_idle()?;
         let owner = |key: &Key| self.server_of(&key.position());
-        let pair = self.txn.keys.windows(2).find(|pair| is_ready && owner(&pair[0]) != owner(&pair[1]));
+        let pair =
+            self.txn.keys.windows(2).find(|pair| is_ready && (owner(&pair[0]) == owner(&pair[1])) == share_group);
         Ok(pair.map(|pair| [pair[0].clone(), pair[1].clone()]))
     }
 
-    fn run_script(&mut self, invariant: u32, problem: &str, script: Script) -> CheckResult {
+    pub(super) fn run_script(&mut self, invariant: u32, problem: &str, script: Script) -> CheckResult {
         let client = self.add_txn_client(script);
         self.expect_soon(invariant, problem, |world| world.txn.clients[client].successes > 0)
     }
