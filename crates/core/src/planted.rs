@@ -632,8 +632,6 @@ bugs! {
     RowsFillLanes => "rows-fill-lanes",
     /// A leader keeps proposing the expiry of a locked key.
     LockedExpiryRepeated => "locked-expiry-repeated",
-    /// A key that was locked at its deadline never expires.
-    UnlockedKeyStays => "unlocked-key-stays",
     /// A group that is low on disk space rejects a transaction that only deletes.
     FullDiskRejectsDeletes => "full-disk-rejects-deletes",
 }

@@ -22,7 +22,6 @@ use crate::command::CommandOutcome;
 use crate::durable::MergeTarget;
 use crate::entry::Entry;
 use crate::ops::OperationId;
-use crate::planted::{Bug, OrBug};
 use crate::store::{Batch, Store, StoreError};
 use crate::time::LogTime;
 use crate::types::{GroupId, ReplicaName, Slot, TabletId, Version};
@@ -265,7 +264,7 @@ impl<S: Store> StateMachine<S> {
             }
         };
         self.scratch.settle(&self.limits);
-        self.resume_held_expiry((self.transactions.changes() != lock_changes).or_bug(Bug::UnlockedKeyStays, || false));
+        self.resume_held_expiry(self.transactions.changes() != lock_changes);
         if expired {
             // Ignoring an error is safe: `next_expiry` remains a valid lower bound, and at worst causes a needless
             // expiry scan.
