@@ -18,8 +18,12 @@ use scatter_core::types::{ClientId, GroupId, Version};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// The longest timeout of an operation.
+/// The longest timeout of an ordinary operation.
 const MAX_TIMEOUT: Time = 8 * SECOND;
+
+/// The timeout of clients that compete without think time. An attempt that waits for locks beyond its intent timeout is
+/// aborted. The protocol therefore prevents starvation only if that timeout can double until it covers the wait.
+pub(super) const RIVAL_TIMEOUT: Time = 60 * SECOND;
 
 /// What a client does next.
 #[derive(Clone, Debug)]
@@ -128,6 +132,8 @@ impl World {
     fn start_job(&mut self, client: usize, job: Job) {
         self.note([53, client as u64, 0], || format!("Client({client}) starts {job:?}"));
         let timeout = if self.txn_fault(1_000) { self.txn.random.spread(SECOND, MAX_TIMEOUT) } else { MAX_TIMEOUT };
+        let is_rival = matches!(self.txn.clients[client].script, Script::Repeat(_, 0));
+        let timeout = if is_rival { RIVAL_TIMEOUT } else { timeout };
         let ahead = if self.txn_fault(self.plan.txn.ahead_permille) { self.txn.random.spread(1, 8_000) } else { 0 };
         let (deadline, state) = (self.now + timeout, &mut self.txn.clients[client]);
         self.txn.started += 1;

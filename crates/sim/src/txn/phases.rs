@@ -1,7 +1,7 @@
 //! The start of the transaction clients, and the liveness checks and scenarios that follow the fault phase.
 
 use super::calls::MAX_LATENESS;
-use super::clients::{Client, Script};
+use super::clients::{Client, RIVAL_TIMEOUT, Script};
 use super::generator::Job;
 use crate::history::Time;
 use crate::invariants::{CheckResult, InvariantViolation, require};
@@ -51,7 +51,9 @@ impl World {
             self.add_txn_client(if is_limited { Script::Once(job) } else { Script::Repeat(job, 0) });
         }
         let wanted = if self.has_small_limits() { 1 } else { 3 };
-        self.expect_soon(83, "a client starves", |it| it.txn.clients[first..].iter().all(|it| it.successes >= wanted))?;
+        let is_fair = |world: &Self| world.txn.clients[first..].iter().all(|client| client.successes >= wanted);
+        let is_fair = self.idle_until(Time::from(wanted) * RIVAL_TIMEOUT, is_fair)?;
+        require(83, is_fair, || format!("a client starves\n{}", describe(self)))?;
         self.finish_transactions(None)
     }
 
