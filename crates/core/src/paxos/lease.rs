@@ -2,8 +2,8 @@
 //!
 //! A follower that grants a lease promises no other ballot for the lease's length, counted on its own clock from the
 //! arrival of the request. The leader counts from the send time, and subtracts twice the bound on clock drift. The
-//! lease therefore ends at the leader first. A lease needs grants from a majority of voters, so every new leader needs
-//! a promise from at least one voter that granted the lease.
+//! lease therefore ends at the leader first. A lease and an election each need a majority of voters, so every new
+//! leader needs a promise from at least one voter that granted the lease.
 //!
 //! The leader discards its lease before it proposes a configuration, because the majority may change. Only messages
 //! sent after the configuration is decided can renew the lease.

@@ -58,7 +58,8 @@ pub(crate) struct MembershipChange {
     deadline: Instant,
     /// The upper limit for `deadline`.
     limit: Instant,
-    /// A periodic sample of the decided slot, with its time. The next field holds the previous sample.
+    /// A periodic sample of the decided slot, with its time. The leader uses the samples to judge whether a learner has
+    /// caught up. The next field holds the previous sample.
     sample: (Instant, Slot),
     previous_sample: Slot,
     /// Only replies to messages sent after this time prove that a member is alive.

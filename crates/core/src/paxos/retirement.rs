@@ -203,8 +203,8 @@ impl Replica {
     /// Deletes the replica, now that no other node needs its data.
     fn dismiss(&mut self, cx: &mut Context<'_>) {
         self.state.dismissed = true;
-        // Keep the replica while another group on this node would need it after a crash, to repeat a split or a range
-        // transfer that is not flushed yet.
+        // Keep the replica while another group on this node depends on it. After a crash, that group would need the
+        // replica to repeat a split or a range transfer that is not flushed yet.
         if !self.state.is_needed_here(cx) {
             self.write_tombstone(None, cx);
         }

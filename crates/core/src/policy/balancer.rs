@@ -112,7 +112,7 @@ impl fmt::Display for Blocked {
     }
 }
 
-/// The next step of an assignment.
+/// The next step of an assignment, which is one planned move of load.
 #[derive(Clone, Debug)]
 pub(super) struct Step {
     pub(super) state: LedGroup,

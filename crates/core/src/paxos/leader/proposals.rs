@@ -25,8 +25,8 @@ const ENTRY_MARGIN: usize = 64 << 10;
 /// `Promise` message must fit these entries, and any undecided entries of an earlier leader, into one network frame.
 const MAX_UNDECIDED_BYTES: usize = MAX_ENTRY_BYTES - ENTRY_MARGIN;
 
-/// Commands that finish transactions may fill the queue to this multiple of its limits. A bulk writer could otherwise
-/// keep committed keys locked.
+/// Commands that finish transactions may fill the queue to this multiple of its limits. Otherwise, a bulk writer that
+/// keeps the queue full could block these commands, and the keys of committed transactions would stay locked.
 const FINISHING_QUEUE_FACTOR: usize = 2;
 
 impl Leading<'_> {

@@ -56,8 +56,8 @@ impl Leading<'_> {
             self.leader.last_sent_at = Instant(self.leader.last_sent_at.0 + 1);
             peer.echoed = self.leader.last_sent_at;
         }
-        // A duplicate or reordered request needs no reply, because the reply to a later request also covers this
-        // request's reads.
+        // A duplicate or reordered request needs no reply. The leader has already received the same or a later request,
+        // and one reply covers both.
         if (number <= peer.last_read_request).or_bug(Bug::ReadIndexNumbersRepeat, || false) {
             return;
         }
