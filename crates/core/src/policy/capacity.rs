@@ -26,7 +26,8 @@ const SLACK: f64 = 1.15;
 /// The maximum factor by which measurements may raise the assumed cost of leading.
 const MAX_LEADERSHIP_WEIGHT: f64 = 20.0;
 
-/// The maximum number of member sets that are read to find out which nodes share groups.
+/// The maximum number of member sets that the balancer reads to find out which nodes share groups. A member set is the
+/// set of nodes that host one group.
 pub const MAX_MEMBER_SETS: usize = 2048;
 
 /// One node that can take work.

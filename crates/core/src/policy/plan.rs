@@ -311,7 +311,8 @@ impl<'a> Planner<'a> {
         (measured_gap >= gap || hidden).then(|| Route { pairs, cost, excess: mean(&excess), headroom, busy, urgent })
     }
 
-    /// Pairs each member that has excess work with a replacement, if there is one that preserves zone diversity.
+    /// Pairs each member that has excess work with a replacement node. A member is left out if no replacement would
+    /// preserve the group's zone diversity.
     fn replacements(&self, group: &Movable, quotas: &Quotas) -> Vec<(&'a Estimate<'a>, &'a Estimate<'a>)> {
         let mut members: Vec<&NodeHint> = group.voters.iter().map(|node| self.nodes[node].hint).collect();
         let mut leaving: Vec<(NodeId, f64)> =

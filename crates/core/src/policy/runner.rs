@@ -119,7 +119,7 @@ impl Runner {
         Usage { work: self.meter.work(), leadership_work, unsettled: self.balancer.is_unsettled(now), ..measured }
     }
 
-    /// Returns the reason why the node is not moving load to other nodes even though it is busy or has a plan to do so.
+    /// Returns the reason why the node is not moving load to other nodes, although it is busy or plans to move load.
     #[must_use]
     pub fn blocked(&self) -> Option<Blocked> {
         self.balancer.blocked()

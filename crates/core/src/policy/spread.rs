@@ -70,8 +70,8 @@ impl Data {
     }
 }
 
-/// Returns true if moving a replica of `bytes` bytes would make the disk of `to` so full that the disk space rule would
-/// move the replica back to `from`.
+/// Returns true if moving a replica of `bytes` bytes would leave the disk of `to` too full. The disk space rule would
+/// then move the replica back to `from`.
 pub(super) fn would_fill(settings: &Settings, from: &NodeHint, to: &NodeHint, bytes: u64) -> bool {
     let bytes = i64::try_from(bytes).unwrap_or(i64::MAX);
     Data::of(to, bytes).is_filling(Data::of(from, -bytes), settings)

@@ -14,9 +14,9 @@ use std::time::Duration;
 /// still has no leader then stops delaying readiness, because the node can serve the remaining groups.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// For this long after a leader's first message, its later messages can raise the slot that the replica must apply to
-/// be caught up. The decided slot in the first message may be stale, because that message may have been queued while
-/// this node was down.
+/// To be caught up, a replica must apply a target slot: the decided slot that its leader reports. Later messages can
+/// raise the target for this long after the leader's first message. The slot in the first message may be stale, because
+/// that message may have been queued while this node was down.
 const TARGET_WINDOW: Duration = Duration::from_millis(250);
 
 /// The slot that a replica must apply to be caught up, and the time at which its leader was first seen.

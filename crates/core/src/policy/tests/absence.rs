@@ -47,7 +47,7 @@ impl Cluster {
         })
     }
 
-    /// All nodes restart, so gossip forgets member 3.
+    /// Simulates a restart of all nodes, which makes gossip forget member 3.
     fn restart(&mut self, clock: Instant) {
         self.fixture.absences = Absences::restore(&self.fixture.absences.records(&self.fixture.settings));
         self.fixture.nodes.retain(|hint| hint.node != NodeId(3));

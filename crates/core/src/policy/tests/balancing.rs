@@ -124,7 +124,7 @@ fn requests(key: impl Fn(u32) -> u32) -> Vec<Position> {
 }
 
 impl Cluster {
-    /// Three equal nodes with one group, saturated by writes to many keys.
+    /// Creates a cluster of three equal nodes with one group, saturated by writes to many keys.
     fn new(seed: u64) -> Self {
         let mut cluster = Self {
             nodes: BTreeMap::new(),
