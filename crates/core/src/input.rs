@@ -171,7 +171,7 @@ pub enum Input {
         group: GroupId,
         /// The id to pass in the next `Count` task to continue the recount; zero if the recount was cancelled.
         count: u64,
-        /// After the last slice: an encoded [`crate::group::Correction`].
+        /// An encoded [`crate::group::Correction`] of the counters, set only after the last step of the recount.
         correction: Option<Bytes>,
     },
     /// A state machine has read a snapshot chunk.

@@ -172,8 +172,8 @@ impl Node {
     }
 
     /// Creates an empty replica, which asks `inviter` for the group's state. Check the node's replica limits before
-    /// calling this method. The limits do not apply to the child group of a split if the parent group's replica on this
-    /// node is waiting for that child.
+    /// calling this method. The limits do not apply to a split's child group while the parent's local replica waits for
+    /// that child.
     pub(super) fn invite(&mut self, now: Now, name: ReplicaName, inviter: ReplicaName, effects: &mut Effects) {
         if let Some(waiting) = self.replicas.get_mut(&name.group) {
             // The previous inviter may not know the group, so try the new one.

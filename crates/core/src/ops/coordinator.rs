@@ -18,7 +18,7 @@ use crate::types::{FeatureLevel, GroupId, NodeId, Slot};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// The limit, in bytes, on the lanes (clients' write deduplication records) in a range transfer's commit entry. On a
+/// A range transfer's commit entry holds at most this many bytes of lanes (clients' write deduplication records). On a
 /// full disk, the entry must fit into the disk reserve, the emergency log space that all groups of a node share.
 const MAX_COMMIT_LANE_BYTES: usize = 512 << 10;
 

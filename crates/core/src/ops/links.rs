@@ -8,9 +8,9 @@
 //!   | <---- NeighbourAck(link, known: true) - |
 //! ```
 //!
-//! The reply carries the neighbour's own link, which corrects an outdated link at the sender. If no reply arrives, both
-//! groups may have replaced all the members that the other one knows. The sender then also contacts adjacent groups
-//! from routing hints, but changes its links only after a reply.
+//! The reply carries the neighbour's own link, which corrects an outdated link at the sender. If no reply arrives, each
+//! group may know only former members of the other. The sender then also contacts adjacent groups from routing hints,
+//! but changes its links only after a reply.
 
 use super::messages::GroupMessage;
 use super::transitions::is_newer;

@@ -1,4 +1,5 @@
-//! Neighbour probes: a leader learns the load of its ring neighbours, and maintains its far links.
+//! Neighbour probes: a leader learns the load of its ring neighbours, and maintains its far links (routing shortcuts to
+//! distant groups on the ring).
 //!
 //! ```text
 //! sender                                       the group at level i of the far links (level 0 is the successor)

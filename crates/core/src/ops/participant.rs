@@ -114,8 +114,7 @@ impl Leading<'_> {
             // coordinator repeats its request.
             return;
         }
-        // If this leader is running an admin operation of its own, that operation is a reason to vote no only after it
-        // has proposed an entry.
+        // This leader's own admin operation is a reason to vote no only after that operation has proposed an entry.
         let busy = self.is_busy_with(Activity::EXCLUSIVE) || self.is_operation_in_flight();
         let ends = prepare.transfer.merge.or_bug(Bug::RecoveredMergesEarly, || false);
         let refusal = if busy {

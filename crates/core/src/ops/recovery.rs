@@ -37,8 +37,8 @@ use std::collections::BTreeSet;
 /// A recovery in progress.
 #[derive(Clone, Debug)]
 pub(crate) struct Recovery {
-    /// The request to reply to. `None` for an auxiliary recovery, which only repeats this group's lost
-    /// `TransferPrepare` entry so that the target group of that range transfer can be recovered.
+    /// The request to reply to. `None` for an auxiliary recovery. Such a recovery only repeats this group's lost
+    /// `TransferPrepare` entry, so that the range transfer's target group can be recovered.
     request: Option<RequestId>,
     /// The surviving voters, sorted by id.
     survivors: Vec<NodeId>,
@@ -91,10 +91,9 @@ impl Recovery {
 
     /// Returns true if an undecided entry from a survivor's log may be decided now. Two kinds of entry can be rejected.
     ///
-    /// A `Split` is rejected if the group that it would create appears in no ownership claim, and another group owns
-    /// the range that it would split off. Such a split cannot have been decided. The `Recover` entry of an earlier
-    /// attempt is rejected if it conflicts with the current claims, or if less than a majority of the survivors that it
-    /// lists remain.
+    /// A `Split` is rejected if no ownership claim names its child group and another live group owns part of the
+    /// child's range. Such a split cannot have been decided. The `Recover` entry of an earlier attempt is rejected if
+    /// it conflicts with the current claims. It is also rejected unless a majority of its listed survivors remain.
     fn may_adopt(&self, entry: &Entry, state: &GroupState) -> bool {
         match entry.kind {
             EntryKind::Recover => Recover::from_all(entry.body.clone()).is_ok_and(|found| {
@@ -391,7 +390,7 @@ impl ReplicaState {
         !recovery.claims.iter().any(|claim| claim.lives && claim.range.overlaps(&transfer.moving) && owns(claim))
     }
 
-    /// Returns a range transfer out of this group for which the target group's replica on this node is waiting, if any.
+    /// Returns an outgoing range transfer if the target group's replica on this node is waiting for it.
     fn awaited_by_target(&self, cx: &Context<'_>) -> Option<Awaited> {
         let state = &self.report.as_ref().filter(|report| report.state.pending.is_none())?.state;
         let own = |transfer: &RangeTransfer| transfer.source == state.group;

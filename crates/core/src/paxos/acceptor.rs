@@ -240,7 +240,8 @@ impl Replica {
 }
 
 impl ReplicaState {
-    /// Restarts the cursor at the decided slot, for the promised ballot.
+    /// Resets the cursor to the decided slot. The cursor marks the end of the contiguous entries accepted in the
+    /// promised ballot.
     pub(crate) fn reset_cursor(&mut self, cx: &mut Context<'_>) {
         self.cursor = Cursor { ballot: self.promised, through: self.decided, durable: None };
         self.unsynced.push_back((cx.write, Unsynced::Stream(self.promised, self.decided)));

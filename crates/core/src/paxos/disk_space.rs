@@ -27,7 +27,8 @@ const MAX_RESERVE_BYTES: usize = 1 << 20;
 /// `MAX_RESERVE_BYTES`. The log needs the rest of the reserve for its own records.
 const MAX_RESERVE_ENTRY_BYTES: usize = 7 << 18;
 
-/// The time after which a leader steps down if members with full disks keep rejecting an entry that blocks the log.
+/// The time after which a leader steps down if members with full disks keep rejecting an entry. No later entry can be
+/// decided until a quorum accepts that entry.
 const REJECTED_ENTRY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Returns true if outstanding writes of this size may use the disk reserve.
@@ -98,9 +99,9 @@ impl Leading<'_> {
     /// Returns the slot up to which a member with a full disk must write missing entries into its disk reserve; zero
     /// for none.
     ///
-    /// The reserve is used only if an entry that is not allowed on a full disk blocks a later entry that is allowed,
-    /// such as a delete. The reserve is not used for a large backlog. If a quorum has more free space than this member,
-    /// the member uses its reserve only for a change of the members or the key range.
+    /// A full disk allows only some entries, such as deletes. The reserve is used only if such an entry waits behind an
+    /// entry that is not allowed. The reserve is not used for a large backlog. If a quorum has more free space than
+    /// this member, the member uses its reserve only for a change of the members or the key range.
     pub(super) fn reserve_slot_for(&self, node: NodeId, cx: &Context<'_>) -> Slot {
         self.reserve_slot_with(node, Slot(0), &[], cx)
     }
@@ -151,8 +152,8 @@ impl Leading<'_> {
         if is_blocked && waits { self.state.cursor.through } else { use_reserve_through }
     }
 
-    /// Nominates another member as the next leader if an entry that blocks the log is too large for the members' disk
-    /// reserves. Returns true if this leader must step down.
+    /// Nominates another member as the next leader if an entry cannot be decided because it is too large for the
+    /// members' disk reserves. Returns true if this leader must step down.
     ///
     /// This replica then does not vote for a while, so that the members without the entry can elect a leader that drops
     /// the entry. If the votes include one from another member that holds the entry, the new leader adopts the entry

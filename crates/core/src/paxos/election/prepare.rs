@@ -158,7 +158,8 @@ impl Replica {
         self.become_leader(ballot, accepted, cx);
     }
 
-    /// Becomes leader after phase 1: proposes the adopted entries again, followed by a barrier.
+    /// Becomes leader after phase 1: proposes the adopted entries again, followed by a barrier (the first new entry of
+    /// this ballot).
     fn become_leader(&mut self, ballot: Ballot, accepted: BTreeMap<Slot, (Ballot, Entry)>, cx: &mut Context<'_>) {
         let first = self.state.decided.next();
         let mut entries = Vec::new();
