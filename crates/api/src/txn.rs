@@ -76,7 +76,7 @@ impl<B: Backend> Transactions<B> {
         let (transaction, has_else) = parse::transaction(text, self.settings.maximum_value_bytes)?;
         let request =
             caller.authorize(TxnRequest { transaction, idempotency_key: headers.idempotency_key, deadline })?;
-        // Admission has counted one request.
+        // Each step counts as one request. Admission has already counted the first.
         caller.charge_requests(request.transaction.steps() - 1);
         let shape = ReplyShape::new(&request.transaction, has_else);
         let (json, memory) = if request.transaction.is_read_only() {

@@ -1,4 +1,4 @@
-//! Invalid requests are rejected with their place and limit, and apply nothing.
+//! Invalid requests apply nothing. Their errors name the position of the mistake, or the exceeded limit.
 
 use crate::{Server, TXN, add, assert_rejected, get, put};
 use serde_json::json;

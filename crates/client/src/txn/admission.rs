@@ -79,7 +79,7 @@ async fn acquire(limit: Arc<Semaphore>) -> Option<OwnedSemaphorePermit> {
 
 fn sorted_keys(transaction: &Transaction) -> BTreeSet<&Key> {
     let used = transaction.then.iter().chain(&transaction.otherwise).map(|(key, _)| key);
-    // A longer transaction fails validation after its admission.
+    // A transaction with more than `MAX_STEPS` steps fails validation after its admission.
     transaction.conditions.iter().map(|(key, _)| key).chain(used).take(MAX_STEPS).collect()
 }
 

@@ -66,7 +66,7 @@ impl Work for CallWork {
     }
 
     fn ended(&mut self, ended: AttemptResult) -> NextStep<Delivery> {
-        // `attempts` tracks only the copies whose effect is unknown. The coordinator interprets outcomes.
+        // `attempts` tracks only the sends whose effect is unknown. The coordinator interprets outcomes.
         self.attempts.ended(match &ended {
             AttemptResult::NotSent | AttemptResult::Reply(ReplyBody::Txn { .. }) => Answer::Refused,
             AttemptResult::Refused(refusal) if refusal.is_definite() => Answer::Refused,
@@ -113,7 +113,7 @@ impl Client {
     }
 
     /// A command that waited for a lock inside the write window would delay all large writes to its group. The first
-    /// copy therefore does not wait. If that copy is blocked, a second one waits in a separate window.
+    /// send therefore does not wait. If that send is blocked, a second one waits in a separate window.
     async fn deliver_large(
         &self,
         call: Call,
@@ -128,7 +128,7 @@ impl Client {
             let request = TxnRequest::Command { command, wait_ms: 0 };
             self.deliver(Call { request, ..call.clone() }, begun, deadline).await?
         };
-        // The coordinator must learn of a copy that is in doubt. It then repeats the call itself.
+        // The coordinator must learn of a send whose effect is unknown. It then repeats the call itself.
         if first.outcome != Some(TxnOutcome::Blocked) || first.in_doubt || wait.is_zero() {
             return Ok(first);
         }

@@ -45,7 +45,8 @@ impl Accesses {
     }
 }
 
-/// The access to keys for one run of the closure of [`Client::transact`]. Writes after the end of that run are ignored.
+/// Reads and writes keys for one run of the closure of [`Client::transact`]. Writes after the end of that run are
+/// ignored.
 #[derive(Debug)]
 pub struct TxnHandle {
     client: Client,

@@ -48,7 +48,8 @@ pub trait Routes {
 pub struct Delivery {
     /// The outcome, or `None` if the I/O layer gave up.
     pub outcome: Option<TxnOutcome>,
-    /// True if a copy of the request was sent, and got neither this outcome nor a definite rejection.
+    /// True if the request may have had an unreported effect: one of its sends got neither this outcome nor a definite
+    /// rejection.
     pub in_doubt: bool,
 }
 
@@ -106,7 +107,7 @@ enum Progress {
 /// The state of one part.
 #[derive(Clone, Debug)]
 struct Participant {
-    /// The part's steps. The start is the token of the part's calls.
+    /// The part's steps. The start of this range is the token of the part's calls.
     steps: Range<usize>,
     progress: Progress,
     /// True if the current attempt may have left intents on the part's keys.
@@ -140,7 +141,7 @@ pub struct Coordinator {
     /// True if a `Commit` of this attempt may have succeeded, or may still succeed.
     in_doubt: bool,
     intent_timeout: Duration,
-    /// The end of waiting for locks. It leaves time for a definite answer before the transaction's timeout.
+    /// The deadline for lock waits. It leaves time for a definite answer before the transaction's timeout.
     wait_until: Instant,
     vote: Vote,
     prepared_revision: Version,
@@ -274,7 +275,7 @@ impl Coordinator {
     }
 
     fn on_commit_outcome(&mut self, at: usize, outcome: TxnOutcome) -> Result<Option<TxnResult>, TxnFailure> {
-        // A recorded outcome also answers every other copy of the `Commit`.
+        // A recorded outcome also answers every other send of the same `Commit`.
         let was_in_doubt = std::mem::take(&mut self.in_doubt).or_bug(Bug::StaleCommitRepeated, || false);
         match outcome {
             TxnOutcome::Decided { verdict } => return self.on_verdict(&verdict).map(Some),
@@ -414,7 +415,7 @@ impl Coordinator {
         self.calls.push(Call { token, delay, ..call });
     }
 
-    /// Discards the attempt's intents without waiting for the result. Intents that this misses time out.
+    /// Discards the attempt's intents without waiting for the result. Any remaining intents time out.
     fn release(&mut self) {
         for at in 0..self.parts() {
             if std::mem::take(&mut self.participants[at].may_be_locked) {

@@ -5,7 +5,8 @@
 //! have. Later `Prepare`s cannot pass a reservation, so the command does not starve. Coordinators take their locks in
 //! the same order, so waiting cannot deadlock.
 //!
-//! A read reserves nothing, and waits only for the intent that it met. A later intent belongs to a transaction that was
+//! A read reserves nothing, and waits only for the intent that first blocked it. A later intent belongs to a
+//! transaction that was
 //! undecided when the read began, so the read may ignore it.
 
 use super::{TxnCommand, TxnId};
@@ -42,7 +43,7 @@ const PROPOSAL_TIMEOUT: Duration = Duration::from_millis(100);
 pub enum Wake {
     /// The command's keys are free. Propose the command, in the order of [`LockQueues::take_woken`].
     Propose(Bytes),
-    /// The intent that the read met is resolved. Read the key at this replica, and ignore any newer intent.
+    /// The intent that blocked the read is resolved. Read the key at this replica, and ignore any newer intent.
     Read,
     /// The request has not run. It timed out, the queue is full, or the group's leader or range has changed.
     Rejected,
@@ -73,7 +74,7 @@ struct Waiter<W> {
     reply_to: Option<W>,
 }
 
-/// The order of service: false for requests that take no locks and so go first, then the number of arrival.
+/// A waiter's place in the queue: whether it takes locks, and its arrival number. Requests that take no locks go first.
 type Ticket = (bool, u64);
 
 #[derive(Debug)]

@@ -349,7 +349,8 @@ pub enum TxnOutcome {
     Aborted,
     /// The idempotency key was used for a different request. Recorded.
     IdempotencyMismatch,
-    /// The group rejects the revision in the attempt's ID. This `Commit` changed nothing, but an earlier copy may have.
+    /// The group rejects the revision in the attempt's ID. This `Commit` changed nothing, but an earlier send of it may
+    /// have taken effect.
     Stale {
         /// A revision that the group would accept.
         revision: Version,

@@ -97,7 +97,7 @@ impl Resolver {
         self.next_sweep
     }
 
-    /// Returns the figures for metrics.
+    /// Returns the backlog that the last sweep found.
     #[must_use]
     pub const fn backlog(&self) -> Backlog {
         self.backlog

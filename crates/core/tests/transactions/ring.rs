@@ -1,4 +1,4 @@
-//! One node that leads every group of a ring. An entry is decided as soon as a test appends it.
+//! Simulates one node that leads every group of a ring. An entry is decided as soon as a test appends it.
 
 use crate::fixtures::{id, key};
 use bytes::Bytes;

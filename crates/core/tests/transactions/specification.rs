@@ -109,7 +109,7 @@ struct Request {
     runs: usize,
     /// The supposed owner of each key, unrelated to the real ring.
     routes: Vec<Option<u64>>,
-    /// For each call: true if a copy without a reply comes first, and the event after that copy.
+    /// For each call: whether an unanswered duplicate precedes it, and the event that follows that duplicate.
     events: Vec<(bool, Option<Event>)>,
 }
 

@@ -18,7 +18,8 @@ use bytes::Bytes;
 impl<S: Store> ApplyContext<'_, S> {
     /// Applies an encoded [`TxnCommand`].
     pub(in crate::group) fn txn_command(&mut self, bytes: Bytes) -> Result<CommandOutcome, StoreError> {
-        // Below the feature level, the outcome must equal that of an older release, which cannot decode the command.
+        // Until transactions are enabled, the outcome must equal that of an older release, which cannot decode the
+        // command.
         let is_enabled = self.state.has_transactions().or_bug(Bug::TransactionBelowLevel, || true);
         let command = TxnCommand::from_all(bytes.clone()).ok().filter(|it| is_enabled && it.is_well_formed());
         // The cap prevents overflow. It rises with the clock, so a group that has reached it is soon below it again.
@@ -165,7 +166,8 @@ impl<S: Store> ApplyContext<'_, S> {
         let (served, remaining): (Vec<Key>, Vec<Key>) = keys.into_iter().partition(|key| self.serves(key));
         for key in served {
             let Some(intent) = self.transactions.remove_intent(&key, id) else { continue };
-            // An intent above the version comes from a late copy of the `Prepare`. The original is already resolved.
+            // If an intent's revision is not below the decision's version, a late duplicate of the `Prepare` created
+            // it. The original is already resolved.
             let is_original = |it: &Decision| (intent.revision < it.version).or_bug(Bug::LatePrepareApplied, || true);
             if let Some(Decision { version, branch }) = decision.filter(is_original)
                 && let Some(action) = if branch == Branch::Then { &intent.then } else { &intent.otherwise }

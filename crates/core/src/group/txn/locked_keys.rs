@@ -34,7 +34,8 @@ impl LockedKeys {
         self.was_used.load(Ordering::Relaxed)
     }
 
-    /// Keeps the set from changing. A view of the store that is pinned meanwhile has no other exclusive intents.
+    /// Keeps the set from changing. A view of the store that is pinned meanwhile has no exclusive intents outside the
+    /// set.
     pub(super) fn hold(&self) -> RwLockReadGuard<'_, BTreeSet<Position>> {
         self.positions.read().unwrap_or_else(PoisonError::into_inner)
     }

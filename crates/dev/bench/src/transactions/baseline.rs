@@ -15,7 +15,7 @@ use crate::workload::Op;
 
 /// Rounds after which both clusters are replaced, so that a lucky memory layout cannot decide the result.
 const ROUNDS_PER_CLUSTER: usize = 10;
-/// Divisor of the duration and the warm-up.
+/// Baseline runs divide the configured duration and warm-up by this number.
 const SHORTER: u32 = 5;
 
 /// Measures the binaries in `older` and the current ones. Returns a Markdown table.
