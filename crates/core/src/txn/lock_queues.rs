@@ -6,8 +6,7 @@
 //! the same order, so waiting cannot deadlock.
 //!
 //! A read reserves nothing, and waits only for the intent that first blocked it. A later intent belongs to a
-//! transaction that was
-//! undecided when the read began, so the read may ignore it.
+//! transaction that was undecided when the read began, so the read may ignore it.
 
 use super::{TxnCommand, TxnId};
 use crate::applier::{Applier, ApplyOutput};
