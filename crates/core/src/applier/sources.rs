@@ -17,7 +17,7 @@ use std::time::Duration;
 /// The maximum number of pinned snapshots.
 const MAX_PINNED: usize = 4;
 
-/// The maximum number of receivers in the FIFO queue for a snapshot.
+/// The maximum number of receivers that wait in the FIFO queue for a snapshot to be pinned.
 const MAX_WAITING: usize = 4096;
 
 /// A pinned snapshot may be evicted once it has been unused for `idle_timeout / EVICTION_DIVISOR`. A receiver retries a

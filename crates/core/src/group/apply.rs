@@ -44,8 +44,8 @@ pub(super) struct Scratch {
     pub(super) recent: RecentWrites,
     /// The values that this batch has written.
     pub(super) values: BatchValues,
-    /// The transaction records that this batch has created, by store key. They join the store batch last, because a
-    /// follower often applies an intent and its resolution together, and then need not write the intent at all.
+    /// The transaction records that this batch has created, by store key. They are added to the store batch last. A
+    /// follower often applies an intent and its resolution in one batch, and the intent is then never written.
     pub(super) txn_records: BTreeMap<Bytes, Bytes>,
     /// This batch's changes to idempotency records.
     pub(super) idempotency: idempotency::Changes,

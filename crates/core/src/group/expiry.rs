@@ -46,7 +46,8 @@ const SWEEP_BATCH: usize = 500;
 const MAX_SWEEP_BACKOFF: u32 = 1 << 12;
 
 impl<S: Store> ApplyContext<'_, S> {
-    /// Applies an `Expire` entry. Skips items that were overwritten, are locked or not due, or have left this group.
+    /// Applies an `Expire` entry. Skips an item if it was overwritten, is locked by a transaction, is not due yet, or
+    /// has left this group.
     pub(super) fn expire(&mut self, body: Bytes) -> Result<(), StoreError> {
         let Ok(due) = Vec::<Expiry>::from_all(body) else { return Ok(()) };
         self.expired = true;

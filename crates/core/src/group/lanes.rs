@@ -306,8 +306,8 @@ impl Lanes {
     }
 
     /// Merges in the lanes of another group. If both groups know a lane, the state with the higher sequence number
-    /// wins. Returns the highest revision of the evicted lanes. The changes stay in memory until the next
-    /// [`Lanes::save`].
+    /// wins. If the merged table exceeds `limits`, evicts the oldest lanes and returns the highest revision among them.
+    /// The changes stay in memory until the next [`Lanes::save`].
     ///
     /// The two groups assigned revisions from independent clocks, so the winning state may have the lower revision.
     /// With `keep_max_revision`, the lane keeps the higher of the two revisions. Evicting the lane then raises the

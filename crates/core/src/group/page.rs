@@ -13,8 +13,8 @@ use crate::store::{RangeScan, StoreError, Visit};
 use crate::time::LogTime;
 use bytes::Bytes;
 
-/// A page that reaches this many rows is expected to become full, so its whole buffer is then reserved to avoid
-/// reallocations.
+/// The number of rows at which a page reserves its whole buffer, to avoid reallocations. A page with this many rows is
+/// expected to become full.
 const SAMPLE_ROWS: usize = 32;
 
 /// Reads the next page of `scan` from `view`. Returns `None` if the scan's next position is outside `tablets`.

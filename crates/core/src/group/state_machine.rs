@@ -214,7 +214,8 @@ impl<S: Store> StateMachine<S> {
         self.next_expiry.into_iter().chain(self.held_expiry).min()
     }
 
-    /// Makes the next expiry scan revisit the sealed and locked items, unless none of them can have become free.
+    /// Makes the next expiry scan revisit the items that were skipped as sealed or locked. Does nothing if none of them
+    /// can have been unsealed or unlocked.
     fn resume_held_expiry(&mut self, have_locks_changed: bool) {
         if have_locks_changed || self.state.sealed().is_none() && !self.transactions.has_intents() {
             self.next_expiry = self.earliest_expiry();
