@@ -63,7 +63,8 @@ struct WaitQueue {
     active_writer: Option<u64>,
     /// True if no writer's condition holds for `current`. This avoids a scan of the queue for every repeated poll.
     no_writer_ready: bool,
-    /// The exclusive intent that a poll has met. No writer wakes until it is resolved, because `current` may be
+    /// The transaction whose exclusive intent (write lock) a poll found on the key.
+    /// No writer wakes until that intent is resolved, because `current` may be
     /// outdated. Later intents are ignored, so that a series of transactions cannot starve the writers.
     awaited_intent: Option<TxnId>,
 }
