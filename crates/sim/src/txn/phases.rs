@@ -41,6 +41,8 @@ impl World {
         if !self.is_upgraded() {
             return Ok(());
         }
+        // Simulated nodes have no backpressure, so clients without think time would swamp a slow applier.
+        self.plan.speed.apply_jitter = self.plan.speed.apply_jitter.min(MILLISECOND);
         let first = self.txn.clients.len();
         for _ in 0..RIVALS {
             // Small limits reject large transactions, and reject competing transactions in no particular order.
