@@ -1,7 +1,8 @@
 //! Raises the store's format version before the first group on this node gets the feature level of transactions.
 //!
-//! Release 53e02bc loads a group's deduplication records before it checks the group's feature level. It would take the
-//! outcome of a transaction for corruption and set the data aside. The format version makes it reject the store first.
+//! Release 53e02bc loads a group's deduplication records before it checks the group's feature level. After a downgrade,
+//! it would mistake a transaction's outcome in those records for corruption, and set the data aside. The higher format
+//! version makes that release reject the store before it loads any record.
 
 use crate::storage::rocks::RocksStore;
 use scatter_core::codec::Decode as _;
@@ -12,12 +13,13 @@ use scatter_core::ops::Decide;
 use scatter_core::store::StoreError;
 use scatter_core::types::FeatureLevel;
 
-/// Must succeed before `apply` is applied.
+/// Raises the format version if an entry enables transactions. This call must succeed before the entries are applied.
 pub(super) fn prepare_for_entries(store: &RocksStore, apply: &Apply) -> Result<(), StoreError> {
     store.raise_format_if(|| apply.entries.iter().any(|(_, entry)| level_in(entry) >= Some(FeatureLevel::TRANSACTIONS)))
 }
 
-/// Must succeed before `task` is executed.
+/// Raises the format version if `task` stores a snapshot of a group that supports transactions. This call must succeed
+/// before the task runs.
 pub(super) fn prepare_for_task(store: &RocksStore, task: &ApplierTask) -> Result<(), StoreError> {
     let ApplierTask::StoreSnapshot { chunk, .. } = task else { return Ok(()) };
     store.raise_format_if(|| {

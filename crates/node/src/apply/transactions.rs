@@ -76,12 +76,13 @@ impl Worker {
 
     /// Returns how long a request may wait for locks. Requests wait only at the leader.
     fn begin_wait(&self, group: GroupId, waiter: &mut Waiter) -> Duration {
-        // The request that frees the key may have to arrive on the same connection.
+        // A waiting request must not count towards its connection's limits, because the request that frees the key may
+        // have to arrive on the same connection.
         waiter.responder().into_iter().for_each(Responder::exempt_from_limits);
         if self.leads(group) && !waiter.is_expired() { waiter.lock_wait() } else { Duration::ZERO }
     }
 
-    /// Shows an output of the applier to the lock queues and the resolver.
+    /// Passes an output of the applier to the lock queues and the resolver.
     pub(super) fn track_transactions(&mut self, done: &ApplyOutput) {
         let Self { applier, serving, locks, resolver, .. } = self;
         let now = crate::clock::instant();
@@ -142,7 +143,8 @@ impl Worker {
         }
     }
 
-    /// Returns the requests whose wait has ended. An abandoned command passes its turn on at once.
+    /// Returns the requests whose wait has ended. A command whose caller has given up is rejected instead of proposed,
+    /// so that the next request in the queue can proceed at once.
     fn take_woken(&mut self) -> Vec<(GroupId, Parked, Wake)> {
         let mut woken = self.locks.take_woken();
         let abandoned: Vec<_> = woken

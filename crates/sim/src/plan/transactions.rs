@@ -41,7 +41,7 @@ pub(super) fn is_drawn(seed: u64) -> bool {
     Random::new(seed ^ SALT).permille(333)
 }
 
-/// Derives a plan from one of the `ring` or `disaster` profile.
+/// Draws a plan of the `ring` or `disaster` profile, and adapts it for transactions.
 pub(super) fn draw(seed: u64) -> Plan {
     let mut random = Random::new(seed.rotate_left(32) ^ SALT);
     let has_disasters = random.permille(100);

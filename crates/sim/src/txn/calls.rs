@@ -15,7 +15,7 @@ use scatter_core::txn::{Call, ReadPart, TxnOutcome, TxnRequest};
 use scatter_core::types::GroupId;
 use scatter_core::wait::Ask;
 
-/// The time after which an unanswered attempt is repeated. The first copy may then still wait for a lock.
+/// The time after which an unanswered request is sent again. The earlier attempt may still be waiting for a lock.
 const ATTEMPT_TIMEOUT: Time = 1_500 * MILLISECOND;
 
 /// The maximum delay of a late copy.
@@ -75,7 +75,7 @@ pub(super) struct OpenCall {
     pub(super) request: Request,
     deadline: Time,
     is_sent: bool,
-    /// True if a copy has received neither a result nor a definite rejection.
+    /// True if some attempt of this call has received neither a result nor a definite rejection.
     pub(super) in_doubt: bool,
 }
 
@@ -147,7 +147,8 @@ impl World {
         self.send(self.hosts.len(), host, Packet::TxnRequest { attempt, position, request }, false);
     }
 
-    /// Returns a host that believes that it leads the owner of `position`, or with the given probability any host.
+    /// Returns a host that considers itself the leader of the group at `position`. With the given probability, returns
+    /// a random host instead.
     fn pick_host(&mut self, position: &Position, any_permille: u32) -> usize {
         let (hosts, group) = (self.hosts.len(), self.server_of(position));
         let first = self.txn.random.index(hosts);

@@ -22,7 +22,8 @@ use std::time::Duration;
 const MAX_TIMEOUT: Time = 8 * SECOND;
 
 /// The timeout of clients that compete without think time. An attempt that waits for locks beyond its intent timeout is
-/// aborted. The protocol therefore prevents starvation only if that timeout can double until it covers the wait.
+/// aborted, and its retry doubles the intent timeout. A client could starve if it gave up before the intent timeout had
+/// grown to cover the wait.
 pub(super) const RIVAL_TIMEOUT: Time = 60 * SECOND;
 
 /// What a client does next.

@@ -11,7 +11,8 @@ use scatter_core::txn::{Action, MAX_INLINE_BYTES, Test, Transaction};
 use scatter_core::types::Version;
 use scatter_core::wait::{Ask, Until};
 
-/// The range of generated numbers. A sum is practically never 0, which an `add` could not tell from an expired key.
+/// The range of generated numbers. It is so large that a sum is practically never 0. The result of an `add` would not
+/// show whether the key held 0 or had expired.
 const NUMBERS: u64 = 1 << 48;
 
 /// An operation that a client is about to start.

@@ -88,7 +88,7 @@ impl World {
         (0..self.hosts.len()).try_for_each(|host| self.set_disk_space(host, DiskSpace::Enough))
     }
 
-    /// Starts clients that run until `until`, and whose transactions unsafe recovery may tear.
+    /// Starts clients that run until `until`. Unsafe recovery may leave their transactions partly applied.
     pub(crate) fn start_unchecked_txn_clients(&mut self, until: Time) {
         self.txn.oracle.is_suspended = true;
         for _ in 0..RIVALS {

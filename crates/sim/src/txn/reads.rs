@@ -1,4 +1,4 @@
-//! The node's reads of keys that transactions may have locked. A reader can be paused between its steps.
+//! Simulates how a node reads keys that transactions may have locked. A read can be paused between its steps.
 
 use super::calls::{Request, Response};
 use super::service::{OpenRequest, TxnWork};

@@ -1,4 +1,5 @@
-//! The node's side of transactions: proposes commands, and runs the lock queues and the resolver beside the applier.
+//! Simulates a node's side of transactions. The node proposes commands, and runs the lock queues and the resolver
+//! beside the applier.
 
 use super::calls::{OpenCall, Request, Response, Sender};
 use super::reads::ReadState;

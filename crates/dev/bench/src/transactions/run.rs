@@ -71,7 +71,8 @@ impl fmt::Display for Run {
     }
 }
 
-/// State shared by the clients. Conflicts and errors also count outside the window, which is shorter than a timeout.
+/// State shared by the clients. Conflicts and errors are also counted outside the measurement window, because a
+/// request's timeout is longer than that window.
 struct Shared {
     window: Window,
     tally: RefCell<Tally>,

@@ -33,7 +33,8 @@ pub(super) fn markdown(runs: &[Run], baseline: String) -> String {
 /// Selects runs by case, by system, and by whether they use the gateway.
 type Side = (Case, System, bool);
 
-/// Divides `metric` of the fastest run of one side by that of the other in each round.
+/// Returns the spread of `above` / `below` over the rounds. In each round, a side's value is the `metric` of its
+/// fastest run.
 fn ratio(runs: &[Run], metric: Metric, above: Side, below: Side) -> Option<Spread> {
     let best = |round, side| {
         let matches =

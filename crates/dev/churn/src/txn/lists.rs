@@ -26,8 +26,8 @@ struct Rounds {
     current: Arc<Round>,
     /// Number of reads started in the current round.
     reads: usize,
-    /// Rounds that await their check. Clients check these before they use the current round, so there is at most one
-    /// per client.
+    /// Rounds that have ended but are not checked yet. Clients check these before they use the current round, so the
+    /// list holds at most one round per client.
     ended: Vec<Arc<Round>>,
 }
 

@@ -138,7 +138,7 @@ fn committed_writes_are_visible_at_every_server() {
         for consistency in ["linearizable", "bounded&max_staleness=1ms", "any"] {
             let read = |path: String| {
                 if consistency.starts_with("bounded") {
-                    // The read may miss writes that are younger than its bound.
+                    // A bounded read may miss writes that are more recent than its staleness bound.
                     std::thread::sleep(Duration::from_millis(2));
                 }
                 let path = format!("/v1/kv{path}consistency={consistency}");
@@ -242,7 +242,7 @@ fn abandoned_transaction_is_aborted_once_its_anchor_is_available() {
     ring.wait_for_gauge("scatter_txn_intents", 1);
 
     put_with_retries(ring.gateway, "k/0/unlocked", b"");
-    // The put keeps the value, because a write that times out may still be applied.
+    // The put writes the key's current value, because a write that times out may still be applied.
     for (method, path, body) in [
         ("GET", "/v1/kv/k/0", ""),
         ("GET", "/v1/kv/k/0?consistency=bounded&max_staleness=1ms", ""),

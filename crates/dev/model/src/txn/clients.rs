@@ -118,7 +118,8 @@ impl Step<'_> {
         }
     }
 
-    /// Ends the transaction after a timeout. A coordinator that dies is the same, except that its release is lost.
+    /// Ends the transaction after a timeout. This also models a coordinator that dies, because the message that
+    /// releases the intents may be lost.
     pub(super) fn give_up(&mut self, id: Id) {
         let in_doubt = self.client(id).in_doubt;
         if !in_doubt || self.has(Mistake::IntentsReleasedInDoubt) {

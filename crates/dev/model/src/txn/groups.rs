@@ -100,7 +100,8 @@ impl Step<'_> {
     pub(super) fn abort(&mut self, id: Id) -> Option<()> {
         let (group, attempt) = (self.state.server(last(self.program(id).keys))?, *self.state.attempt(id));
         if attempt.record.is_some() && !self.has(Mistake::AbortIgnoresCommit) {
-            // The reply leads to a `Resolve` with the decision, which may already arrive at any time.
+            // The reply would lead to a `Resolve` with the decision. The model already lets that `Resolve` arrive at
+            // any time, so this `Abort` changes nothing.
             return None;
         }
         self.witness(Witness::AbortAfterForget, attempt.decision.is_some());

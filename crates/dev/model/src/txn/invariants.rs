@@ -6,7 +6,7 @@ use super::state::{Client, Id, KEYS, Phase, Values, members};
 /// A violated property.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Violation {
-    /// A key's value, after its committed intent, differs from the result of the serial execution.
+    /// A key's value differs from the result of the serial execution. A committed intent counts as already applied.
     NotAtomic,
     /// A transaction has committed twice.
     CommittedTwice,
@@ -35,7 +35,7 @@ pub enum Witness {
     CommitStale,
     /// A `Commit` names keys of two groups.
     CommitCut,
-    /// An attempt that may not wait meets a lock.
+    /// An attempt that is not allowed to wait meets a lock, and restarts to lock its keys in ring order.
     RestartsInOrder,
     /// A key changes between the two reads of a read-only transaction.
     ValidationFails,

@@ -113,7 +113,7 @@ pub(super) enum Phase {
     Lock,
     Applied,
     NotApplied,
-    /// The client has ended without making any claim.
+    /// The client has ended without reporting "applied" or "not applied".
     #[default]
     Gone,
 }
@@ -131,7 +131,8 @@ pub(super) struct Client {
     pub(super) vote: Vote,
     /// For each key that was read optimistically: its version, or the group's revision if it was absent.
     pub(super) digest: [u8; KEYS],
-    /// The serial states since a read without locks began, newest first. The read must return one of them.
+    /// The states that the serial execution has had since this client began to read without locks, newest first. The
+    /// read must return one of them.
     pub(super) allowed: [Option<Values>; CLIENTS],
 }
 

@@ -25,7 +25,7 @@ pub(super) enum Fault {
     LostCommit,
     /// A transaction is applied but reported as not applied.
     AppliedButRejected,
-    /// The reply is a client error that no request of the workloads deserves.
+    /// The store answers a valid request with a client error.
     WrongStatus,
 }
 
