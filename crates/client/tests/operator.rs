@@ -29,7 +29,7 @@ struct Cluster {
     problems: Vec<Value>,
     /// The nodes in `/v1/health`, or `None` to mimic an older release without that route.
     health: Option<Value>,
-    /// Further fields of nodes in `/v1/nodes`, by id.
+    /// The load fields to add to each node's entry in `/v1/nodes`, by node ID.
     loads: BTreeMap<&'static str, Value>,
     /// The error message for each path whose admin operation is rejected.
     rejections: BTreeMap<String, &'static str>,

@@ -158,9 +158,9 @@ impl<S: Store> ApplyContext<'_, S> {
             let version = self.next_version();
             return Ok(self.execute_idempotent(&command, version)?.into());
         };
-        // Raise the group's revision to at least the client's revision, so that the client's deduplication lane is
-        // recorded with a revision above the client's. If the lane is later evicted, `evicted_revision` therefore
-        // exceeds the client's revision. A retry is then rejected instead of applied twice.
+        // `lane.revision` is the latest revision that the client knew before its first attempt. The next two lines
+        // move the group's revision above it, and the lane is recorded with that higher revision. Evicting the lane
+        // then raises `evicted_revision` above `lane.revision`, so a retry is rejected instead of applied twice.
         self.state.revision = self.state.revision.max(lane.revision);
         let version = self.next_version();
         let outcome = self.execute_idempotent(&command, version)?.into();

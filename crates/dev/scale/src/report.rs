@@ -59,7 +59,8 @@ fn lookups(out: &mut String, lookups: &Lookups) {
         out,
         "### Lookups\n\n\
          Hops count the nodes contacted, including the owner's leader, as mean/p99/max of 20,000 random lookups.\n\
-         Caches are empty, replies carry at most {HINTS} hints, and nodes have far links but no routes from gossip.\n\
+         Each lookup starts with an empty routing cache, and a reply suggests at most {HINTS} groups to ask next.\n\
+         Nodes know their far links (shortcuts to distant groups), but learn no routes from gossip.\n\
          In the last column, one group in ten has just split.\n\n\
          | groups | far links per group | from a new client | from a node | from a node, stale links |\n\
          | ---: | ---: | ---: | ---: | ---: |"

@@ -206,9 +206,9 @@ impl NodeService {
 
     /// Calls `pin`, and runs the read that it returns on a scan thread.
     ///
-    /// Pinning keeps the replica's locked keys from changing, so a preempted scan thread would stall the apply thread.
-    /// It also takes RocksDB's mutex, which the consensus thread must not wait for. A disk reader thread therefore pins
-    /// the view if the replica `has_locks`.
+    /// While `pin` runs, the apply thread cannot update the replica's set of locked keys. A scan thread that was
+    /// preempted inside `pin` would stall it. `pin` also takes RocksDB's mutex, which the consensus thread must not
+    /// wait for. A disk reader thread therefore pins the view if the replica `has_locks`.
     pub(super) async fn read_at_low_priority<
         T: Send + 'static,
         R: FnOnce() -> Result<T, ReadError> + Send + 'static,

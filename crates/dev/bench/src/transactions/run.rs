@@ -81,7 +81,8 @@ struct Shared {
     errors: RefCell<BTreeMap<Failure, u64>>,
 }
 
-/// Prepares the keys, runs the load on `endpoints`, and verifies the stored data. `pids` are the servers.
+/// Prepares the keys, runs the load on `endpoints`, and verifies the stored data. Measures the CPU time of the server
+/// processes in `pids`.
 pub(super) fn measure(
     options: &TransactionOptions,
     turn: Turn,
