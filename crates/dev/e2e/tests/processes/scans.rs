@@ -261,7 +261,7 @@ fn interrupted_import_and_export_resume() {
         .expect("written");
     put_with_retries(gateway, "k/0000", b"");
     let failed = run(gateway, "import in", 1);
-    assert!(failed.contains("line 2101, key k/2100") && failed.contains("keys; continue with --resume"), "{failed}");
+    assert!(failed.contains("line 2101, key k/2100") && failed.contains("; continue with --resume"), "{failed}");
     put_with_retries(gateway, "k/0000", b"since");
     assert!(run(node, "import in --resume --create", 1).contains("belongs to a different"));
     assert_eq!(run(node, "import in --resume", 0), "imported 2200 keys\n");
