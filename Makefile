@@ -23,6 +23,7 @@ MODEL ?=
 .PHONY: help deps deps-lint run test unified verify fmt-check fmt shellcheck clippy doc deny fix chart manifests
 .PHONY: monitor dashboards settings sim compare processes planted model loom openapi scale churn clean browser
 .PHONY: bench bench-full bench-scans bench-security bench-neighbours bench-groups bench-scale bench-sites
+.PHONY: bench-transactions
 .PHONY: images containers package package-test
 .PHONY: build-tests verify-all lint script-test released upgrade-test interface-test interface-list pods
 
@@ -48,7 +49,7 @@ run: deps ## Builds and runs three nodes, a gateway and the admin page locally; 
 	@exec scripts/run.sh
 
 # The scatter-e2e tests start the real programs, so those must be built first.
-BUILD_TESTS := $(CARGO) build --workspace --bins --tests
+BUILD_TESTS := $(CARGO) build --workspace --bins --tests --example transfer
 WITH_PROGRAMS := SCATTER_PROGRAMS="$(abspath $(TARGET))/debug"
 NEXTEST := cargo nextest --version >/dev/null 2>&1
 
@@ -138,8 +139,8 @@ browser: deps ## Tests the admin page in Chromium and saves screenshots in targe
 	@$(BUILD) $(PROGRAMS)
 	@$(WITH_PROGRAMS) exec scripts/browser.sh $(ARGS)
 
-openapi: deps ## Generates a Python client from /openapi.json and tests it against a local cluster
-	@$(BUILD) $(PROGRAMS)
+openapi: deps ## Tests a Python client generated from /openapi.json, and the examples of docs/how-to/clients.md
+	@$(BUILD) $(PROGRAMS) --bins --example transfer
 	@python=$$(scripts/python.sh crates/api/clients/requirements.txt); \
 	    exec "$$python/python" -B crates/api/clients/python.py "$(TARGET)/debug/scatterctl"
 
@@ -190,6 +191,9 @@ bench-full: deps ## Measures 10 million keys, then larger values, against etcd; 
 
 bench-scans: deps ## Measures scans against etcd, and a scan of 10 million keys; updates benchmarks.md
 	@exec scripts/bench.sh scans $(ARGS)
+
+bench-transactions: deps ## Measures transactions, batches and counters against etcd; updates benchmarks.md
+	@exec scripts/bench.sh transactions $(ARGS)
 
 bench-security: deps ## Measures the cost of TLS, authentication and connection floods; updates benchmarks.md
 	@exec scripts/bench.sh security $(ARGS)

@@ -79,18 +79,26 @@ pub enum Permission<'a> {
     Public,
     /// Granted to every authenticated user.
     Authenticated,
+    /// Permission to read or write at least one key. Checked before a request's keys are known.
+    SomeKey,
     /// Permission to read a key.
     Read(&'a [u8]),
     /// Permission to write a key. The reply to a write also reveals the key's version to the user.
     Write(&'a [u8]),
+    /// Permission to read or to write a key. Either reveals the key's existence and version.
+    ReadOrWrite(&'a [u8]),
     /// Permission to read every key in a range.
     List(Keys<'a>),
+    /// Permission to write every key in a range.
+    WriteRange(Keys<'a>),
     /// Permission to view the ring, nodes and events.
     Status,
     /// Permission to view metrics.
     Metrics,
     /// Permission to run an admin operation.
     AdminOperation(AdminOperation),
+    /// Granted only to the certificates of nodes. No role in the auth file includes it.
+    Node,
 }
 
 /// A request that can list the permissions it requires.
@@ -125,12 +133,19 @@ impl fmt::Display for Permission<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Public | Self::Authenticated => f.write_str("make this request"),
+            Self::SomeKey => f.write_str("read or write any key"),
             Self::Read(key) => write!(f, "read {}", display_key(key)),
             Self::Write(key) => write!(f, "write {}", display_key(key)),
+            Self::ReadOrWrite(key) => write!(f, "read or write {}", display_key(key)),
             Self::List(Keys::All) => f.write_str("scan all keys (required for a prefix without a slash)"),
             Self::List(Keys::Between(from, to)) => {
                 write!(f, "list the keys from {} up to {}", display_key(from), display_key(to))
             }
+            Self::WriteRange(Keys::All) => f.write_str("write all keys"),
+            Self::WriteRange(Keys::Between(from, to)) => {
+                write!(f, "write the keys from {} up to {}", display_key(from), display_key(to))
+            }
+            Self::Node => f.write_str("send a request that is reserved for nodes"),
             Self::Status => f.write_str("see the status"),
             Self::Metrics => f.write_str("see the metrics"),
             Self::AdminOperation(operation) => write!(f, "run the admin operation {}", operation.name()),

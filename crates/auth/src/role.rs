@@ -73,10 +73,13 @@ impl Role {
 
     pub(crate) fn allows(&self, permission: Permission<'_>) -> bool {
         match permission {
-            Permission::Public | Permission::Authenticated => false,
+            Permission::Public | Permission::Authenticated | Permission::Node => false,
+            Permission::SomeKey => !self.read.is_empty() || !self.write.is_empty(),
             Permission::Read(key) => self.read.iter().any(|pattern| pattern.matches(key)),
             Permission::Write(key) => self.write.iter().any(|pattern| pattern.matches(key)),
+            Permission::ReadOrWrite(key) => self.read.iter().chain(&self.write).any(|pattern| pattern.matches(key)),
             Permission::List(keys) => self.read.iter().any(|pattern| pattern.matches_all(keys)),
+            Permission::WriteRange(keys) => self.write.iter().any(|pattern| pattern.matches_all(keys)),
             Permission::Status => self.status,
             Permission::Metrics => self.metrics,
             Permission::AdminOperation(operation) => self.orders.contains(&operation),
@@ -89,13 +92,19 @@ impl Role {
             Permission::Read(_) | Permission::List(_) => {
                 ("reads", self.read.iter().map(|pattern| &*pattern.0).collect())
             }
-            Permission::Write(_) => ("writes", self.write.iter().map(|pattern| &*pattern.0).collect()),
+            Permission::Write(_) | Permission::WriteRange(_) => {
+                ("writes", self.write.iter().map(|pattern| &*pattern.0).collect())
+            }
+            Permission::SomeKey | Permission::ReadOrWrite(_) => {
+                let write_only = self.write.iter().filter(|pattern| !self.read.contains(pattern));
+                ("reads or writes", self.read.iter().chain(write_only).map(|pattern| &*pattern.0).collect())
+            }
             Permission::AdminOperation(_) => {
                 ("may run", self.orders.iter().map(|operation| operation.name()).collect())
             }
             Permission::Status => ("sees", Vec::from_iter(self.status.then_some("the status"))),
             Permission::Metrics => ("sees", Vec::from_iter(self.metrics.then_some("the metrics"))),
-            Permission::Public | Permission::Authenticated => return None,
+            Permission::Public | Permission::Authenticated | Permission::Node => return None,
         };
         let more = if names.len() > MAX_LISTED_PATTERNS { " and more" } else { "" };
         let listed = names[..names.len().min(MAX_LISTED_PATTERNS)].join(", ");

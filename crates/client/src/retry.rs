@@ -122,6 +122,7 @@ pub(crate) struct RetryLoop<'a, W> {
     member: Option<Target>,
     /// A guard that counts this read as in flight at the voter that the read router chose.
     open_read: Option<OpenRead<'a>>,
+    begun: Instant,
     deadline: Instant,
     work: W,
     trace: Option<&'a Trace>,
@@ -137,6 +138,8 @@ pub(crate) struct RetryLoop<'a, W> {
     /// flight succeeds.
     stop_reason: Option<Reason>,
     last_error: Option<Reason>,
+    /// True if the leader's wire version is too old for the request.
+    is_unsupported: bool,
     reconnected: bool,
     attempts: u32,
     backoffs: u32,
@@ -162,6 +165,7 @@ impl<'a, W: Work> RetryLoop<'a, W> {
             may_use_member: false,
             member: None,
             open_read: None,
+            begun: Instant::now(),
             deadline,
             work,
             trace: None,
@@ -173,6 +177,7 @@ impl<'a, W: Work> RetryLoop<'a, W> {
             hedge_at: None,
             stop_reason: None,
             last_error: None,
+            is_unsupported: false,
             reconnected: false,
             attempts: 0,
             backoffs: 0,
@@ -215,7 +220,7 @@ impl<'a, W: Work> RetryLoop<'a, W> {
             if self.open.is_empty()
                 && let Some(reason) = self.stop_reason.take()
             {
-                return Err(self.failure(reason));
+                return self.work.unsupported().filter(|_| self.is_unsupported).ok_or_else(|| self.failure(reason));
             }
             let verdict = match self.next_event().await {
                 Event::AttemptEnded(target, result) => self.on_attempt_ended(target, result),
@@ -311,6 +316,7 @@ impl<'a, W: Work> RetryLoop<'a, W> {
             }
             let text = format!("node {} runs a release without scans and long polls; upgrade it", target.node);
             self.stop_reason = Some(Reason::Unavailable(text));
+            self.is_unsupported = true;
             return;
         }
         if let Some(trace) = self.trace.filter(|_| connection.supports_traces()) {
@@ -481,12 +487,17 @@ impl<'a, W: Work> RetryLoop<'a, W> {
         // many backoffs indicate a lasting outage.
         let is_prolonged = group
             .map_or(self.backoffs > BACKOFFS_BEFORE_SHEDDING, |group| self.shared.leaderless.record_no_leader(group));
-        let is_half_full = self.shared.in_flight.is_half_full() || self.shared.lanes.is_half_full();
-        if is_prolonged && is_half_full && self.open.is_empty() && self.work.give_up() == Certainty::NotApplied {
+        if is_prolonged && self.may_shed() {
             self.stop_reason = Some(if group.is_some() { Reason::NoLeader } else { Reason::NoOwner });
         } else {
             self.back_off(Duration::ZERO);
         }
+    }
+
+    /// Returns true if the client has used half of its capacity, and no attempt of this request can be applied.
+    fn may_shed(&self) -> bool {
+        let is_half_full = self.shared.in_flight.is_half_full() || self.shared.lanes.is_half_full();
+        is_half_full && self.open.is_empty() && self.work.give_up() == Certainty::NotApplied
     }
 
     fn failure(&self, reason: Reason) -> Failure {

@@ -9,6 +9,7 @@ use crate::nodes::{NodeError, Nodes};
 use crate::read_routing::ReadRouting;
 use crate::search::Searches;
 use crate::shared_reads::SharedReads;
+use crate::txn::{Admission, ReadBudget, SupportingGroups};
 use crate::write_windows::WriteWindows;
 use scatter_core::group::Descriptor;
 use scatter_core::types::{ClientId, GroupId, NodeId, Version};
@@ -42,6 +43,11 @@ pub(crate) struct Shared {
     pub(crate) reads: ReadRouting,
     pub(crate) shared_reads: SharedReads,
     pub(crate) write_windows: WriteWindows,
+    /// Separate windows for large writes and transactions that wait for locked keys or a sealed range.
+    pub(crate) blocked_windows: WriteWindows,
+    pub(crate) txn_admission: Admission,
+    pub(crate) txn_reads: ReadBudget,
+    pub(crate) supporting_groups: SupportingGroups,
 }
 
 impl Shared {
@@ -71,6 +77,10 @@ impl Shared {
             reads: ReadRouting::default(),
             shared_reads: SharedReads::default(),
             write_windows: WriteWindows::default(),
+            blocked_windows: WriteWindows::default(),
+            txn_admission: Admission::new(config.lanes as usize),
+            txn_reads: ReadBudget::default(),
+            supporting_groups: SupportingGroups::default(),
             config,
         }
     }
@@ -174,6 +184,7 @@ impl Shared {
                 | ReplyBody::Page { .. }
                 | ReplyBody::Woken { .. }
                 | ReplyBody::Left
+                | ReplyBody::Txn { .. }
                 | ReplyBody::Description { .. } => {
                     Err(NodeError::Failed(format!("node {node} sent an unexpected reply")))
                 }
@@ -213,6 +224,7 @@ impl Shared {
             | ReplyBody::Page { .. }
             | ReplyBody::Woken { .. }
             | ReplyBody::Left
+            | ReplyBody::Txn { .. }
             | ReplyBody::Located { .. } => {
                 Err(failed(format!("node {} sent an unexpected reply", connection.identity().node)))
             }

@@ -2,6 +2,10 @@
 //! addresses.
 
 mod fake;
+#[path = "against_fakes/stalled.rs"]
+mod stalled;
+#[path = "against_fakes/txn.rs"]
+mod txn;
 
 use fake::{Cluster, Fault, GROUP, InProcessNode, TIMES};
 use futures::StreamExt as _;

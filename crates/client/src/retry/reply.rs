@@ -2,13 +2,17 @@
 //! retry.
 
 use super::{ReplicaChoice, RetryLoop, RetryTiming, RoutingKey, Target};
+use crate::attempts::Certainty;
+use crate::client::SHED_RETRY_AFTER;
 use crate::error::Reason;
 use crate::search::Suspect;
 use crate::work::{AttemptResult, NextStep, Work};
 use scatter_core::command::Outcome;
+use scatter_core::txn::TxnOutcome;
 use scatter_core::types::{GroupId, NodeId, Version};
 use scatter_wire::{CallError, ReadSource, Refusal, ReplyBody};
 use std::time::Duration;
+use tokio::time::Instant;
 
 /// The number of redirects that a request follows immediately. Further redirects wait for a backoff.
 const MAX_REDIRECTS: u32 = 8;
@@ -19,6 +23,14 @@ const MAX_OVERLOAD_RETRIES: u32 = 3;
 /// The maximum number of times that a write is restarted with a new deduplication ID (sequence number and revision),
 /// after the group has rejected its revision as too old or too new.
 const MAX_RENEWALS: u32 = 8;
+
+/// A busy client sheds a request of this age if its key is still sealed or locked. The age exceeds the usual seal of a
+/// range transfer, and is just below the second for which a leader lets a plain request wait for a lock.
+const SEALED_SHEDDING_AGE: Duration = Duration::from_millis(900);
+
+/// A request whose key has been sealed or locked for twice this long is not retried this close to its deadline. The
+/// retry could time out while it waits at the leader, which would turn a definite failure into an unknown outcome.
+const SEALED_DEADLINE_MARGIN: Duration = Duration::from_millis(300);
 
 impl<W: Work> RetryLoop<'_, W> {
     pub(super) fn on_attempt_ended(
@@ -59,7 +71,15 @@ impl<W: Work> RetryLoop<'_, W> {
                 (if error.is_definite() { AttemptResult::NotSent } else { AttemptResult::Lost }, timing)
             }
         };
+        let is_sealed = matches!(ended, AttemptResult::Refused(Refusal::Sealed));
         match self.work.ended(ended) {
+            NextStep::Retry if is_sealed && self.is_too_late_to_wait() => {
+                NextStep::Failed(self.failure(Reason::Sealed { retry_after: SHED_RETRY_AFTER }))
+            }
+            NextStep::Retry if is_sealed && self.begun.elapsed() >= SEALED_SHEDDING_AGE && self.may_shed() => {
+                self.shared.metrics.shed.add();
+                NextStep::Failed(self.failure(Reason::Sealed { retry_after: SHED_RETRY_AFTER }))
+            }
             NextStep::Retry => {
                 self.schedule_retry(timing);
                 NextStep::Retry
@@ -82,6 +102,13 @@ impl<W: Work> RetryLoop<'_, W> {
         }
     }
 
+    fn is_too_late_to_wait(&self) -> bool {
+        let now = Instant::now();
+        now - self.begun >= 2 * SEALED_DEADLINE_MARGIN
+            && now + SEALED_DEADLINE_MARGIN > self.deadline
+            && self.work.give_up() == Certainty::NotApplied
+    }
+
     fn learn_reply(&mut self, target: Target, reply: &ReplyBody) -> RetryTiming {
         match reply {
             ReplyBody::Value { group, epoch, stamp, path, .. } => {
@@ -93,6 +120,13 @@ impl<W: Work> RetryLoop<'_, W> {
                 self.shared.learn_epoch(target.node, *group, *epoch, *stamp);
                 if *outcome == Outcome::NotOwner {
                     return self.on_rejected(target, &Refusal::NotOwner, Duration::ZERO);
+                }
+            }
+            ReplyBody::Txn { outcome, group, epoch, stamp } => {
+                self.record_leader_reply(*group);
+                self.shared.learn_epoch(target.node, *group, *epoch, *stamp);
+                if *outcome != TxnOutcome::Unsupported {
+                    self.shared.supporting_groups.insert(*group);
                 }
             }
             ReplyBody::Page { group, epoch, path, .. } => {

@@ -62,6 +62,13 @@ impl Key {
         Position(bytes.freeze())
     }
 
+    /// Compares the positions of two keys without building them.
+    #[must_use]
+    pub fn ring_cmp(&self, other: &Self) -> std::cmp::Ordering {
+        let (ours, theirs) = (self.partition(), other.partition());
+        if ours == theirs { self.0.cmp(&other.0) } else { (xxh3_64(ours), &self.0).cmp(&(xxh3_64(theirs), &other.0)) }
+    }
+
     /// Appends the bytes of [`Key::position`], for callers that build a longer byte string around them.
     pub fn put_position(&self, out: &mut impl BufMut) {
         out.put_u64(xxh3_64(self.partition()));

@@ -6,13 +6,14 @@
 use super::{Ask, MAX_POLL_TIMEOUT, Until, Wakeup};
 use crate::applier::{AppliedEntry, Applier, ApplyOutput};
 use crate::codec::Decode;
-use crate::command::{Command, Outcome};
+use crate::command::{Command, CommandOutcome, Outcome};
 use crate::entry::EntryKind;
 use crate::group::Expiry;
 use crate::planted::{self, Bug, OrBug};
 use crate::ring::Key;
 use crate::store::{Store, StoreError};
 use crate::time::{Instant, Now};
+use crate::txn::{TxnCommand, TxnId};
 use crate::types::{GroupId, Version};
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
@@ -62,6 +63,10 @@ struct WaitQueue {
     active_writer: Option<u64>,
     /// True if no writer's condition holds for `current`. This avoids a scan of the queue for every repeated poll.
     no_writer_ready: bool,
+    /// The transaction whose exclusive intent (write lock) a poll found on the key.
+    /// No writer wakes until that intent is resolved, because `current` may be
+    /// outdated. Later intents are ignored, so that a series of transactions cannot starve the writers.
+    awaited_intent: Option<TxnId>,
 }
 
 /// All wait queues of one node. `W` is the handle for replying to a poll.
@@ -127,6 +132,7 @@ impl<W> WaitQueues<W> {
                 queue.current = current;
             }
             queue.last_enqueued = now.instant;
+            queue.awaited_intent = exclusive_intent(applier, group, &key);
             if until.writes() {
                 queue.writers.insert((ticket, waiter));
                 queue.no_writer_ready &= !until.is_met(queue.current);
@@ -188,6 +194,11 @@ impl<W> WaitQueues<W> {
                 // The key can no longer be read here. Release its waiters, which get the error when they poll again.
                 Some(Ok(None) | Err(_)) | None => self.remove_queue(group, &key),
             }
+            if let Some(queue) = self.queues.get_mut(&group).and_then(|queues| queues.get_mut(&key))
+                && queue.awaited_intent.take_if(|id| exclusive_intent(applier, group, &key) != Some(*id)).is_some()
+            {
+                self.wake_next_writer(group, &key, now);
+            }
         }
     }
 
@@ -243,7 +254,7 @@ impl<W> WaitQueues<W> {
             }
             return;
         }
-        if queue.active_writer.is_some() || queue.no_writer_ready {
+        if queue.active_writer.is_some() || queue.no_writer_ready || queue.awaited_intent.is_some() {
             return;
         }
         let mut writers = queue.writers.iter().filter_map(|(_, waiter)| Some((*waiter, self.waiters.get(waiter)?)));
@@ -291,18 +302,29 @@ impl<W> WaitQueues<W> {
     }
 }
 
+fn exclusive_intent<S: Store>(applier: &Applier<S>, group: GroupId, key: &Key) -> Option<TxnId> {
+    applier.machine(group)?.transactions().writer(key)
+}
+
 /// Returns the keys that an entry may have changed.
 fn changed_keys(applied: &AppliedEntry) -> Vec<Key> {
     let body = applied.entry.body.clone();
     match applied.entry.kind {
         EntryKind::Commands => {
             let commands = Vec::<Bytes>::from_all(body).unwrap_or_default().into_iter().zip(&applied.outcomes);
-            let wrote = commands.filter(|(_, outcome)| {
-                matches!(outcome, Outcome::Written { .. } | Outcome::Deleted { .. } | Outcome::BatchWritten { .. })
-            });
             let mut keys = Vec::new();
-            for command in wrote.filter_map(|(command, _)| Command::from_all(command).ok()) {
-                keys.extend(command.operation.keys().into_iter().cloned());
+            for (command, outcome) in commands {
+                match outcome {
+                    CommandOutcome::Write(
+                        Outcome::Written { .. } | Outcome::Deleted { .. } | Outcome::BatchWritten { .. },
+                    ) => {
+                        keys.extend(Command::from_all(command).iter().flat_map(|it| it.operation.keys()).cloned());
+                    }
+                    CommandOutcome::Txn(_) => {
+                        keys.extend(TxnCommand::from_all(command).into_iter().flat_map(TxnCommand::into_changed_keys))
+                    }
+                    CommandOutcome::Write(_) | CommandOutcome::Blocked(_) => {}
+                }
             }
             keys
         }

@@ -1,0 +1,157 @@
+//! Delivers one request of the transaction protocol to the leader of a key's group.
+
+use crate::attempts::{Answer, Attempts, Certainty};
+use crate::client::{Client, SHED_RETRY_AFTER};
+use crate::error::Reason;
+use crate::retry::{ReplicaChoice, RetryLoop, RoutingKey};
+use crate::work::{AttemptResult, Failure, NextStep, Work};
+use crate::write_windows::SMALL_WRITE_BYTES;
+use bytes::Bytes;
+use parking_lot::RwLock;
+use scatter_core::txn::{Call, Delivery, TxnOutcome, TxnRequest};
+use scatter_core::types::GroupId;
+use scatter_wire::{ClientBody, ReplyBody};
+use std::collections::HashSet;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// The maximum number of groups in [`SupportingGroups`].
+const MAX_SUPPORTING_GROUPS: usize = 1 << 17;
+
+/// The groups that are known to support transactions. A group's feature level never falls.
+#[derive(Default, Debug)]
+pub(crate) struct SupportingGroups(RwLock<HashSet<GroupId>>);
+
+impl SupportingGroups {
+    pub(super) fn contains(&self, group: GroupId) -> bool {
+        self.0.read().contains(&group)
+    }
+
+    pub(crate) fn insert(&self, group: GroupId) {
+        if !self.contains(group) {
+            let mut groups = self.0.write();
+            if groups.len() >= MAX_SUPPORTING_GROUPS {
+                groups.clear();
+            }
+            groups.insert(group);
+        }
+    }
+}
+
+struct CallWork {
+    request: TxnRequest,
+    begun: Instant,
+    attempts: Attempts,
+}
+
+impl CallWork {
+    fn delivery(&self, outcome: TxnOutcome) -> Delivery {
+        Delivery { outcome: Some(outcome), in_doubt: self.give_up() == Certainty::Unknown }
+    }
+}
+
+impl Work for CallWork {
+    type Output = Delivery;
+
+    fn body(&self) -> ClientBody {
+        let mut request = self.request.clone();
+        if let TxnRequest::Command { wait_ms, .. } = &mut request {
+            *wait_ms = wait_ms.saturating_sub(u32::try_from(self.begun.elapsed().as_millis()).unwrap_or(u32::MAX));
+        }
+        ClientBody::Txn { request }
+    }
+
+    fn sent(&mut self) {
+        self.attempts.sent();
+    }
+
+    fn ended(&mut self, ended: AttemptResult) -> NextStep<Delivery> {
+        // `attempts` tracks only the sends whose effect is unknown. The coordinator interprets outcomes.
+        self.attempts.ended(match &ended {
+            AttemptResult::NotSent | AttemptResult::Reply(ReplyBody::Txn { .. }) => Answer::Refused,
+            AttemptResult::Refused(refusal) if refusal.is_definite() => Answer::Refused,
+            AttemptResult::Lost | AttemptResult::Refused(_) | AttemptResult::Reply(_) => Answer::Lost,
+        });
+        match ended {
+            AttemptResult::Reply(ReplyBody::Txn { outcome, .. }) => NextStep::Done(self.delivery(outcome)),
+            _ => NextStep::Retry,
+        }
+    }
+
+    fn unsupported(&self) -> Option<Delivery> {
+        Some(self.delivery(TxnOutcome::Unsupported))
+    }
+
+    fn give_up(&self) -> Certainty {
+        self.attempts.give_up()
+    }
+}
+
+const fn not_sent(reason: Reason) -> Failure {
+    Failure { certainty: Certainty::NotApplied, reason }
+}
+
+impl Client {
+    /// Sends a call of a node's resolver. Returns `None` if it has no outcome within `timeout`. This method is not part
+    /// of the stable interface.
+    #[doc(hidden)]
+    pub async fn send_txn_call(&self, call: Call, timeout: Duration) -> Option<TxnOutcome> {
+        let begun = Instant::now();
+        self.deliver(call, begun, begun + timeout).await.ok()?.outcome
+    }
+
+    /// Like [`Self::deliver`], but a large command first waits for space in its group's write window.
+    pub(super) async fn deliver_in_window(&self, call: Call, deadline: Instant) -> Result<Delivery, Failure> {
+        let begun = Instant::now();
+        match &call.request {
+            TxnRequest::Command { command, wait_ms } if command.len() > SMALL_WRITE_BYTES => {
+                let (command, wait) = (command.clone(), Duration::from_millis((*wait_ms).into()));
+                Box::pin(self.deliver_large(call, command, wait, deadline)).await
+            }
+            TxnRequest::Command { .. } | TxnRequest::Read { .. } => self.deliver(call, begun, deadline).await,
+        }
+    }
+
+    /// A command that waited for a lock inside the write window would delay all large writes to its group. The first
+    /// send therefore does not wait. If that send is blocked, a second one waits in a separate window.
+    async fn deliver_large(
+        &self,
+        call: Call,
+        command: Bytes,
+        wait: Duration,
+        deadline: Instant,
+    ) -> Result<Delivery, Failure> {
+        let (begun, bytes) = (Instant::now(), command.len());
+        let first = {
+            let permit = self.reserve_window(&self.shared.write_windows, &call.key, bytes, deadline).await;
+            let _permit = permit.ok_or(not_sent(Reason::Overloaded { retry_after: SHED_RETRY_AFTER }))?;
+            let request = TxnRequest::Command { command, wait_ms: 0 };
+            self.deliver(Call { request, ..call.clone() }, begun, deadline).await?
+        };
+        // The coordinator must learn of a send whose effect is unknown. It then repeats the call itself.
+        if first.outcome != Some(TxnOutcome::Blocked) || first.in_doubt || wait.is_zero() {
+            return Ok(first);
+        }
+        let group = self.shared.cache.view().owner(&call.key.position()).map(|route| route.group);
+        match tokio::time::timeout_at(begun + wait, self.shared.blocked_windows.reserve(group, bytes)).await {
+            Ok(_permit) => self.deliver(Call { delay: Duration::ZERO, ..call }, begun, deadline).await,
+            Err(_) => Ok(first),
+        }
+    }
+
+    /// Repeats a call until it has an outcome. The time that it may wait for locks counts from `begun`.
+    async fn deliver(&self, call: Call, begun: Instant, deadline: Instant) -> Result<Delivery, Failure> {
+        let work = CallWork { request: call.request, begun, attempts: Attempts::default() };
+        if !call.delay.is_zero() {
+            tokio::time::sleep(call.delay).await;
+        }
+        // A late `Commit` would only turn a definite failure into an unknown outcome.
+        if Instant::now() >= deadline {
+            return Err(not_sent(Reason::Deadline));
+        }
+        RetryLoop::new(&self.shared, RoutingKey::Key(&call.key), ReplicaChoice::Leader, deadline, work)
+            .traced(self.trace.as_ref())
+            .run()
+            .await
+    }
+}

@@ -1,0 +1,137 @@
+//! Drives the core's [`Coordinator`] over the network.
+
+use super::read_budget::HeldReads;
+use super::{SupportingGroups, TxnError};
+use crate::attempts::Certainty;
+use crate::cache::RingView;
+use crate::client::{Client, SHED_RETRY_AFTER};
+use crate::error::Reason;
+use crate::lanes::OpenLane;
+use bytes::Bytes;
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
+use scatter_core::ring::Key;
+use scatter_core::txn::{Coordinator, Delivery, INTENT_TIMEOUT, OpError, Routes, Transaction, TxnFailure, TxnResult};
+use scatter_core::types::GroupId;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// The coordinator's clock reading at the start of a transaction.
+const START: scatter_core::time::Instant = scatter_core::time::Instant(0);
+
+struct CachedRoutes<'a>(&'a RingView, &'a SupportingGroups);
+
+impl Routes for CachedRoutes<'_> {
+    fn owner(&self, key: &Key) -> Option<GroupId> {
+        self.0.whole().or_else(|| self.0.owner(&key.position())).map(|route| route.group)
+    }
+
+    fn supports_transactions(&self, group: GroupId) -> bool {
+        self.1.contains(group)
+    }
+}
+
+impl Client {
+    /// Runs a transaction in the core's types, for gateways. This method is not part of the stable interface.
+    #[doc(hidden)]
+    pub async fn run_transaction(
+        &self,
+        transaction: Transaction,
+        idempotency_key: Option<Bytes>,
+        timeout: Option<Duration>,
+    ) -> Result<TxnResult, TxnError> {
+        let (shared, deadline) = (&self.shared, self.deadline(timeout));
+        if transaction.is_read_only() { &shared.metrics.reads } else { &shared.metrics.writes }.add();
+        let permit = shared.in_flight.admit().ok_or_else(|| self.shed())?;
+        let admit_by = Instant::now() + self.max_queue_wait(deadline);
+        let admitted = tokio::time::timeout_at(admit_by, shared.txn_admission.admit(&transaction)).await;
+        let admitted = admitted.ok().flatten().ok_or_else(|| self.shed())?;
+        let mut lane = self.open_lane(deadline).await.ok_or_else(|| self.shed())?;
+        let begun = Instant::now();
+        let mut coordinator = {
+            let routes = CachedRoutes(&shared.cache.view(), &shared.supporting_groups);
+            Coordinator::new(transaction, idempotency_key, lane.lane_use(), &routes, START, deadline - begun)?
+        };
+        if coordinator.parts() == 1
+            && let Some(result) = self.coordinate(&mut coordinator, &mut lane, begun, deadline).await
+        {
+            return result;
+        }
+        // A separate task finishes the transaction even if the caller drops this future. The keys would otherwise stay
+        // locked until their intents time out.
+        let client = self.clone();
+        let task = tokio::spawn(async move {
+            let _permits = (permit, admitted);
+            client.coordinate(&mut coordinator, &mut lane, begun, deadline).await.expect("there are several parts")
+        });
+        task.await.unwrap_or_else(|error| Err(TxnError::Unknown { reason: Reason::Unavailable(error.to_string()) }))
+    }
+
+    /// Runs the transaction to its end. Returns `None`, with no call in flight, if its only part is cut in two.
+    async fn coordinate(
+        &self,
+        coordinator: &mut Coordinator,
+        lane: &mut OpenLane,
+        begun: Instant,
+        deadline: Instant,
+    ) -> Option<Result<TxnResult, TxnError>> {
+        let (has_one_part, mut held) = (coordinator.parts() == 1, HeldReads::default());
+        let mut in_flight = FuturesUnordered::new();
+        let (mut ending, mut reason) = (None, Reason::Forgotten);
+        loop {
+            let attempt = coordinator.id().sequence;
+            lane.advance_to(attempt);
+            for call in coordinator.take_calls() {
+                if let Some(token) = call.token {
+                    in_flight.push(async move { (token, self.deliver_in_window(call, deadline).await) });
+                } else {
+                    let client = self.clone();
+                    tokio::spawn(async move { client.send_txn_call(call, INTENT_TIMEOUT).await });
+                }
+            }
+            if let Some(ending) = ending {
+                return Some(Result::map_err(ending, |failure| self.txn_error(failure, reason)));
+            }
+            let (token, result) = in_flight.next().await.expect("an unfinished transaction has a call in flight");
+            let mut delivery = result.unwrap_or_else(|failure| {
+                reason = failure.reason;
+                Delivery { outcome: None, in_doubt: failure.certainty == Certainty::Unknown }
+            });
+            // A transaction with one part ends as soon as it has its values.
+            if !has_one_part && delivery.outcome.take_if(|it| !held.charge(&self.shared.txn_reads, it)).is_some() {
+                self.shared.metrics.shed.add();
+                reason = Reason::Overloaded { retry_after: SHED_RETRY_AFTER };
+            }
+            ending = coordinator.on_delivery(token, delivery, START.after(begun.elapsed()));
+            if has_one_part && coordinator.parts() > 1 && ending.is_none() {
+                return None;
+            }
+            if coordinator.id().sequence != attempt {
+                // The new attempt has discarded the values.
+                held = HeldReads::default();
+            }
+        }
+    }
+
+    fn txn_error(&self, failure: TxnFailure, reason: Reason) -> TxnError {
+        match failure {
+            TxnFailure::Operation(branch, OpError { index, kind }) => {
+                TxnError::Operation { branch, index: index.into(), kind }
+            }
+            TxnFailure::IdempotencyMismatch => TxnError::IdempotencyMismatch,
+            TxnFailure::Conflict => TxnError::Conflict,
+            TxnFailure::Full => self.shed(),
+            TxnFailure::Unsupported => TxnError::Unsupported,
+            TxnFailure::Undelivered => TxnError::NotApplied { reason },
+            TxnFailure::Unknown => {
+                self.shared.metrics.unknown_outcomes.add();
+                TxnError::Unknown { reason }
+            }
+        }
+    }
+
+    fn shed(&self) -> TxnError {
+        self.shared.metrics.shed.add();
+        TxnError::NotApplied { reason: Reason::Overloaded { retry_after: SHED_RETRY_AFTER } }
+    }
+}
