@@ -59,7 +59,7 @@ pub struct Commit {
 
 codec_struct!(Commit { id, anchor, idempotency, part, prepared, revision, vote });
 
-/// What the prepared groups of a committed transaction must write.
+/// The result of a committed transaction. Groups need it to apply their intents.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Decision {
     /// The version of all writes.

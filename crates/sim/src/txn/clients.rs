@@ -26,7 +26,7 @@ const MAX_TIMEOUT: Time = 8 * SECOND;
 /// grown to cover the wait.
 pub(super) const RIVAL_TIMEOUT: Time = 60 * SECOND;
 
-/// What a client does next.
+/// The next activity of a simulated client.
 #[derive(Clone, Debug)]
 pub(super) enum Script {
     Stop,

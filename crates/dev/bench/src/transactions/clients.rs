@@ -1,4 +1,4 @@
-//! What one client does before, during and after a run.
+//! The behaviour of one benchmark client before, during and after a run.
 
 use std::cell::RefCell;
 use std::ops::Range;
