@@ -14,6 +14,7 @@
 //! it records follow-up work before starting that work.
 
 mod counts;
+mod cuts;
 mod output;
 mod queue;
 mod removal;
@@ -37,6 +38,7 @@ use crate::ring::Key;
 use crate::store::{Store, StoreError};
 use crate::types::{GroupId, Incarnation, ReplicaName, Slot, TabletId};
 use counts::Recounts;
+use cuts::Cuts;
 use output::report;
 use queue::Queue;
 use removal::Removals;
@@ -76,6 +78,7 @@ pub struct Applier<S: Store> {
     sources: Sources<S::View>,
     sinks: Sinks<S>,
     counts: Recounts<S::View>,
+    cuts: Cuts<S::View>,
     next_tablet: TabletId,
 }
 
@@ -123,6 +126,7 @@ impl<S: Store> Applier<S> {
             removals: Removals::default(),
             sources: Sources::new(nonce, idle_timeout),
             counts: Recounts::new(nonce, idle_timeout),
+            cuts: Cuts::new(),
             next_tablet,
         };
         applier.mark_durable();

@@ -228,6 +228,18 @@ impl Decode for String {
     }
 }
 
+impl<T: Encode> Encode for Box<T> {
+    fn encode(&self, out: &mut BytesMut) {
+        T::encode(self, out);
+    }
+}
+
+impl<T: Decode> Decode for Box<T> {
+    fn decode(from: &mut Bytes) -> Result<Self, DecodeError> {
+        T::decode(from).map(Self::new)
+    }
+}
+
 impl<T: Encode> Encode for Option<T> {
     fn encode(&self, out: &mut BytesMut) {
         match self {

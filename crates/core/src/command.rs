@@ -4,6 +4,7 @@
 //! until the command is applied. Decoding slices the same buffer.
 
 use crate::codec::{Decode, DecodeError, Encode};
+use crate::cut::CutOutcome;
 use crate::ring::Key;
 use crate::txn::TxnOutcome;
 use crate::types::{ClientId, Version};
@@ -258,13 +259,15 @@ codec_enum!(Outcome {
     11 => Malformed,
 });
 
-/// The result of applying a [`Command`] or a [`crate::txn::TxnCommand`].
+/// The result of applying a [`Command`], a [`crate::txn::TxnCommand`] or a [`crate::cut::CutCommand`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum CommandOutcome {
-    /// The outcome of a `Command`. A `TxnCommand` can also get [`Outcome::NotOwner`] and [`Outcome::Malformed`].
+    /// The outcome of a `Command`. The other types can also get [`Outcome::NotOwner`] and [`Outcome::Malformed`].
     Write(Outcome),
     /// The outcome of a `TxnCommand`.
     Txn(TxnOutcome),
+    /// The outcome of a `CutCommand`.
+    Cut(Box<CutOutcome>),
     /// A transaction has locked a key, so nothing was applied or recorded. The variant holds the encoded command, which
     /// the leader may propose again ([`crate::txn::LockQueues`]).
     Blocked(Bytes),
@@ -287,6 +290,7 @@ impl Encode for CommandOutcome {
         match self {
             Self::Write(outcome) => outcome.encode(out),
             Self::Txn(outcome) => outcome.encode(out),
+            Self::Cut(outcome) => outcome.encode(out),
             Self::Blocked(_) => TxnOutcome::Blocked.encode(out),
         }
     }
@@ -294,7 +298,9 @@ impl Encode for CommandOutcome {
 
 impl Decode for CommandOutcome {
     fn decode(from: &mut Bytes) -> Result<Self, DecodeError> {
-        if TxnOutcome::is_encoded_in(from) {
+        if CutOutcome::is_encoded_in(from) {
+            Decode::decode(from).map(Self::Cut)
+        } else if TxnOutcome::is_encoded_in(from) {
             TxnOutcome::decode(from).map(Self::Txn)
         } else {
             Outcome::decode(from).map(Self::Write)

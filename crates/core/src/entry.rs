@@ -2,6 +2,7 @@
 
 use crate::codec::{Decode, DecodeError, Encode};
 use crate::command::Command;
+use crate::cut::CutCommand;
 use crate::txn::TxnCommand;
 use crate::types::Version;
 use crate::{codec_enum, codec_struct};
@@ -16,7 +17,7 @@ pub enum EntryKind {
     /// An empty entry. For example, a new leader proposes one to mark the start of its leadership (its barrier). A
     /// leader also proposes one to advance log time.
     Noop,
-    /// Client commands, each a byte string (a [`Command`] or a [`TxnCommand`]), applied in order.
+    /// Client commands, each a byte string (a [`Command`], [`TxnCommand`] or [`CutCommand`]), applied in order.
     Commands,
     /// A [`crate::group::Configuration`], which takes effect from the next slot.
     Configuration,
@@ -118,11 +119,12 @@ pub enum DiskSpace {
 codec_enum!(DiskSpace { 0 => Reserve, 1 => Removals, 2 => Enough });
 
 impl DiskSpace {
-    /// Returns true if the disk accepts this encoded [`Command`] or [`TxnCommand`].
+    /// Returns true if the disk accepts this encoded command.
     #[must_use]
     pub fn admits_command(self, command: &Bytes) -> bool {
         match self {
             Self::Enough => true,
+            Self::Removals if CutCommand::is_encoded_in(command) => true,
             Self::Removals if TxnCommand::is_encoded_in(command) => {
                 TxnCommand::from_all(command.clone()).is_ok_and(|command| command.needs_little_space())
             }

@@ -57,6 +57,7 @@ pub mod bootstrap;
 pub mod codec;
 pub mod command;
 pub mod config;
+pub mod cut;
 pub mod durable;
 pub mod effects;
 pub mod entry;

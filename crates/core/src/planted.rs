@@ -634,6 +634,40 @@ bugs! {
     LockedExpiryRepeated => "locked-expiry-repeated",
     /// A group that is low on disk space rejects a transaction that only deletes.
     FullDiskRejectsDeletes => "full-disk-rejects-deletes",
+    /// A `Pin` succeeds although the group has applied writes since the `Hold`.
+    PinIgnoresRevision => "pin-ignores-revision",
+    /// A `Pin` succeeds although the group's range has changed since the `Hold`.
+    PinIgnoresRange => "pin-ignores-range",
+    /// A group claims a sealed range for its part of a cut.
+    CutIncludesSealedRange => "cut-includes-sealed-range",
+    /// A cut lacks the second span of the range that wraps around the end of the ring.
+    CutOmitsWrappedSpan => "cut-omits-wrapped-span",
+    /// A cut ignores the intents of committed transactions.
+    CutOmitsDecisions => "cut-omits-decisions",
+    /// A cut lacks a committed key that exists only as an intent.
+    CutOmitsNewKey => "cut-omits-new-key",
+    /// A cut applies the intent of a late copy of a `Prepare`.
+    CutAppliesLateIntent => "cut-applies-late-intent",
+    /// A cut reports the revision of one group instead of the highest.
+    CutVersionOfOneGroup => "cut-version-of-one-group",
+    /// A view is pinned after later entries of the same store batch.
+    ViewAfterLaterEntries => "view-after-later-entries",
+    /// A node stops serving a view when the group's replica is merged away or removed.
+    ViewGoesWithReplica => "view-goes-with-replica",
+    /// A reader gives up on a cut when one member has no view.
+    CutLostWithOneMember => "cut-lost-with-one-member",
+    /// A late `Free` of a failed attempt drops the views of the next attempt.
+    FreeHitsLaterAttempt => "free-hits-later-attempt",
+    /// A cut expires although it was renewed.
+    RenewalIgnored => "renewal-ignored",
+    /// A node keeps the views of an abandoned cut.
+    CutNeverExpires => "cut-never-expires",
+    /// A leader stays paused if the cut's coordinator disappears.
+    HoldNeverLapses => "hold-never-lapses",
+    /// A sweep reaches only the groups that its caller knows of.
+    SweepTrustsRoutes => "sweep-trusts-routes",
+    /// A group acknowledges a version floor without raising its revision.
+    FloorIgnored => "floor-ignored",
 }
 
 /// Plants a bug in a value or a condition.

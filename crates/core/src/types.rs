@@ -128,6 +128,8 @@ impl FeatureLevel {
     pub const MEMBER_READS: Self = Self(3);
     /// Adds the commands and records of transactions ([`crate::txn`]).
     pub const TRANSACTIONS: Self = Self(4);
+    /// Adds the commands of cuts and version floors ([`crate::cut`]).
+    pub const CUTS: Self = Self(5);
 }
 
 number! {

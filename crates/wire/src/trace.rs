@@ -92,18 +92,18 @@ pub struct Traced {
     pub body: ClientBody,
 }
 
-impl Encode for Box<Traced> {
+impl Encode for Traced {
     fn encode(&self, out: &mut BytesMut) {
         self.trace.encode(out);
         self.body.encode(out);
     }
 }
 
-impl Decode for Box<Traced> {
+impl Decode for Traced {
     fn decode(from: &mut Bytes) -> Result<Self, DecodeError> {
         let trace = Trace::decode(from)?;
         reject_nested(TRACED_TAG, from)?;
-        Ok(Self::new(Traced { trace, body: ClientBody::decode(from)? }))
+        Ok(Self { trace, body: ClientBody::decode(from)? })
     }
 }
 
@@ -160,18 +160,18 @@ pub struct Timed {
     pub body: ReplyBody,
 }
 
-impl Encode for Box<Timed> {
+impl Encode for Timed {
     fn encode(&self, out: &mut BytesMut) {
         self.times.encode(out);
         self.body.encode(out);
     }
 }
 
-impl Decode for Box<Timed> {
+impl Decode for Timed {
     fn decode(from: &mut Bytes) -> Result<Self, DecodeError> {
         let times = Times::decode(from)?;
         reject_nested(TIMED_TAG, from)?;
-        Ok(Self::new(Timed { times, body: ReplyBody::decode(from)? }))
+        Ok(Self { times, body: ReplyBody::decode(from)? })
     }
 }
 

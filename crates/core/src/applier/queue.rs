@@ -4,9 +4,11 @@
 use super::Applier;
 use super::output::{AppliedEntry, ApplyOutput, RequestOutcome, report};
 use crate::command::{CommandOutcome, Outcome};
+use crate::cut::CutCommand;
 use crate::effects::Apply;
 use crate::entry::Entry;
 use crate::input::Input;
+use crate::planted::{Bug, OrBug};
 use crate::store::{Store, StoreError};
 use crate::types::{GroupId, RequestId, Slot};
 use std::collections::{BTreeMap, VecDeque};
@@ -141,7 +143,10 @@ impl<S: Store> Applier<S> {
             let independent = queue.entries.iter().take_while(|(_, entry)| !entry.kind.moves_positions()).count();
             if independent > 0 {
                 let run = &queue.entries.make_contiguous()[..independent];
-                let result = machine.apply(run)?;
+                // A cut command ends the store batch, so that a view pinned for it contains no later entry.
+                let cut = run.iter().position(|(_, entry)| CutCommand::of(entry).is_some());
+                let result =
+                    machine.apply(cut.or_bug(Bug::ViewAfterLaterEntries, || None).map_or(run, |at| &run[..=at]))?;
                 self.report_outcomes(group, result.outcomes, output);
                 continue;
             }
@@ -152,7 +157,7 @@ impl<S: Store> Applier<S> {
         }
     }
 
-    /// Dequeues the applied entries, and adds their outcomes to the output.
+    /// Dequeues the applied entries, carries out their cut commands, and adds their outcomes to the output.
     pub(super) fn report_outcomes(
         &mut self,
         group: GroupId,
@@ -160,10 +165,14 @@ impl<S: Store> Applier<S> {
         output: &mut ApplyOutput,
     ) {
         let Some(queue) = self.queues.get_mut(&group) else { return };
+        let machine = self.machines.get(&group);
         for (slot, outcomes) in results {
             let Some((_, entry)) = queue.pop_front() else { return };
+            let refusal = machine.and_then(|machine| self.cuts.on_applied(machine, &entry, &outcomes));
+            let mut refusal = refusal.map(|refusal| CommandOutcome::Cut(Box::new(refusal)));
             for (index, request) in queue.waiting.remove(&slot).unwrap_or_default().into_iter().enumerate() {
-                let outcome = outcomes.get(index).cloned().unwrap_or(Outcome::Unknown.into());
+                let outcome =
+                    refusal.take().or_else(|| outcomes.get(index).cloned()).unwrap_or(Outcome::Unknown.into());
                 output.outcomes.push(RequestOutcome { request, group, slot, outcome: Some(outcome) });
             }
             output.entries.push(AppliedEntry { group, slot, entry, outcomes });

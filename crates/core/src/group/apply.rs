@@ -19,6 +19,7 @@ use crate::codec::{Decode, Encode};
 use crate::command::{
     Command, CommandOutcome, LaneUse, MAX_BATCH_OPERATIONS, MAX_IDEMPOTENCY_KEY_BYTES, Operation, Outcome,
 };
+use crate::cut::CutCommand;
 use crate::entry::{Entry, EntryKind};
 use crate::ops::transitions::RangeChange;
 use crate::ops::{Begin, Decide, OperationId, Prepare, Recover, Resolve, Split};
@@ -98,6 +99,9 @@ impl<S: Store> ApplyContext<'_, S> {
         let mut outcomes = Vec::new();
         match entry.kind {
             EntryKind::Noop => {}
+            EntryKind::Commands if let Some(command) = CutCommand::of(entry) => {
+                outcomes.push(self.cut_command(&command))
+            }
             EntryKind::Commands => outcomes = self.commands(&entry.body)?,
             EntryKind::Configuration => self.configure(entry.body.clone()),
             EntryKind::Expire => self.expire(entry.body.clone())?,

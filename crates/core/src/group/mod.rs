@@ -3,6 +3,7 @@
 mod apply;
 mod batch_values;
 pub mod count;
+pub(crate) mod cut;
 mod expiry;
 mod idempotency;
 pub mod kv;

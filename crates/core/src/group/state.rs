@@ -287,6 +287,12 @@ impl GroupState {
         self.feature_level >= FeatureLevel::TRANSACTIONS
     }
 
+    /// Returns true if the group's feature level allows cuts.
+    #[must_use]
+    pub fn has_cuts(&self) -> bool {
+        self.feature_level >= FeatureLevel::CUTS
+    }
+
     /// Returns the range that the group has stopped serving in order to transfer it.
     #[must_use]
     pub fn sealed(&self) -> Option<&KeyRange> {

@@ -14,6 +14,7 @@
 //! piggybacked on the next message. In lease mode, every message also renews the lease ([`crate::paxos::lease`]).
 
 mod activity;
+mod holds;
 mod log_time;
 mod peer;
 mod proposals;
@@ -40,6 +41,7 @@ use crate::replica::{Context, Replica, ReplicaState};
 use crate::time::Instant;
 use crate::types::{Ballot, NodeId, ReplicaName, RequestId, Slot};
 use bytes::Bytes;
+use holds::Holds;
 use reads::PendingRead;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -91,8 +93,9 @@ pub(crate) struct Leader {
     /// The number of commands in the last entry.
     last_batch: usize,
     batched_at: Instant,
-    /// The time until which queued commands wait for a larger batch.
+    /// The time until which queued commands wait for a larger batch, or for the end of a pause.
     lingers_until: Option<Instant>,
+    holds: Holds,
     /// Queued internal entries, which are proposed before client commands.
     pub(super) internal_queue: VecDeque<(EntryKind, Bytes)>,
     pub(crate) waiting: BTreeMap<Slot, Vec<RequestId>>,
@@ -153,6 +156,7 @@ impl Leader {
             last_batch: 0,
             batched_at: Instant(0),
             lingers_until: None,
+            holds: Holds::default(),
             internal_queue: VecDeque::new(),
             waiting: BTreeMap::new(),
             reads: VecDeque::new(),

@@ -398,15 +398,3 @@ impl TxnOutcome {
         outcome.first().is_some_and(|tag| *tag >= 32)
     }
 }
-
-impl Encode for Box<Vote> {
-    fn encode(&self, out: &mut BytesMut) {
-        Vote::encode(self, out);
-    }
-}
-
-impl Decode for Box<Vote> {
-    fn decode(from: &mut Bytes) -> Result<Self, DecodeError> {
-        Vote::decode(from).map(Self::new)
-    }
-}

@@ -43,4 +43,4 @@ pub use transaction::{
     Action, Branch, InvalidTransaction, MAX_ADDS, MAX_STEPS, MAX_TRANSACTION_BYTES, Test, Transaction,
 };
 pub use vote::{BranchVote, KeyRow, MAX_INLINE_BYTES, OpError, OpErrorKind, OpResult, Vote};
-pub(crate) use vote::{KeySource, KeyState, evaluate, sum};
+pub(crate) use vote::{KeySource, KeyState, evaluate, parse_number, sum};

@@ -261,8 +261,13 @@ fn number(source: &mut impl KeySource, key: &Key) -> Result<Option<i64>, StoreEr
     Ok(match source.key_state(key)? {
         None => Some(0),
         Some(state) if state.value_bytes > MAX_NUMBER_BYTES => None,
-        Some(_) => str::from_utf8(&source.row(key)?.value).ok().and_then(|text| text.parse().ok()),
+        Some(_) => parse_number(&source.row(key)?.value),
     })
+}
+
+/// Parses the value of a counter.
+pub(crate) fn parse_number(value: &[u8]) -> Option<i64> {
+    str::from_utf8(value).ok()?.parse().ok()
 }
 
 /// Returns the result of adding `by` to a key's value.

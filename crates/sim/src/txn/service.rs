@@ -148,7 +148,7 @@ impl World {
             }
             CommandOutcome::Txn(outcome) => Response::Txn(group, outcome),
             CommandOutcome::Write(Outcome::NotOwner) => Response::Refused,
-            CommandOutcome::Write(Outcome::Unknown) => Response::Lost,
+            CommandOutcome::Write(Outcome::Unknown) | CommandOutcome::Cut(_) => Response::Lost,
             CommandOutcome::Write(Outcome::Malformed) => Response::Txn(group, TxnOutcome::Unsupported),
             CommandOutcome::Write(outcome) => Response::Write(outcome),
         };

@@ -103,12 +103,12 @@ impl<S: Store> ApplyContext<'_, S> {
                 return Ok(TxnOutcome::Stale { revision: stamp });
             }
             Some(CommandOutcome::Txn(recorded)) => return Ok(recorded),
-            Some(CommandOutcome::Write(_) | CommandOutcome::Blocked(_)) => return Ok(TxnOutcome::Unknown),
+            Some(_) => return Ok(TxnOutcome::Unknown),
         }
         let replay = commit.idempotency.as_ref().map(|it| self.idempotent_outcome(&commit.anchor, it)).transpose()?;
         let replay = replay.flatten().map(|recorded| match recorded {
             CommandOutcome::Txn(outcome) => outcome,
-            CommandOutcome::Write(_) | CommandOutcome::Blocked(_) => TxnOutcome::IdempotencyMismatch,
+            _ => TxnOutcome::IdempotencyMismatch,
         });
         let settled = replay.or(cut);
         if settled.is_none() && self.is_part_blocked(&commit.part) {
@@ -166,13 +166,10 @@ impl<S: Store> ApplyContext<'_, S> {
         let (served, remaining): (Vec<Key>, Vec<Key>) = keys.into_iter().partition(|key| self.serves(key));
         for key in served {
             let Some(intent) = self.transactions.remove_intent(&key, id) else { continue };
-            // If an intent's revision is not below the decision's version, a late duplicate of the `Prepare` created
-            // it. The original is already resolved.
-            let is_original = |it: &Decision| (intent.revision < it.version).or_bug(Bug::LatePrepareApplied, || true);
-            if let Some(Decision { version, branch }) = decision.filter(is_original)
-                && let Some(action) = if branch == Branch::Then { &intent.then } else { &intent.otherwise }
+            if let Some(decision) = decision
+                && let Some(action) = intent.committed_write(decision)
             {
-                self.write(&key, action, version)?;
+                self.write(&key, action, decision.version)?;
             }
             self.delete_txn_record(&TxnRecord::Intent { intent })?;
         }

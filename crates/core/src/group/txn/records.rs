@@ -3,9 +3,10 @@
 
 use crate::codec::{Decode, Encode};
 use crate::group::layout::{self, Keyspace, undecodable, unversioned};
+use crate::planted::{Bug, OrBug};
 use crate::ring::Key;
 use crate::store::StoreError;
-use crate::txn::{Action, Decision, TxnId};
+use crate::txn::{Action, Branch, Decision, TxnId};
 use crate::types::{TabletId, Version};
 use crate::{codec_enum, codec_struct};
 use bytes::{Bytes, BytesMut};
@@ -45,6 +46,19 @@ impl Intent {
     #[must_use]
     pub const fn is_exclusive(&self) -> bool {
         self.then.is_some() || self.otherwise.is_some()
+    }
+
+    /// Returns the write in `branch`.
+    pub(in crate::group) fn write(&self, branch: Branch) -> Option<&Action> {
+        if branch == Branch::Then { self.then.as_ref() } else { self.otherwise.as_ref() }
+    }
+
+    /// Returns the write that `decision` has committed.
+    pub(in crate::group) fn committed_write(&self, decision: Decision) -> Option<&Action> {
+        // If the intent's revision is not below the decision's version, a late duplicate of the `Prepare` created it.
+        // The original is already resolved.
+        let is_original = (self.revision < decision.version).or_bug(Bug::LatePrepareApplied, || true);
+        self.write(decision.branch).filter(|_| is_original)
     }
 
     pub(super) fn weight(&self) -> usize {

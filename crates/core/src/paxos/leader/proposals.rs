@@ -1,6 +1,7 @@
 //! Proposals: queues client commands with backpressure, batches them into entries, and bounds the pipeline.
 
 use super::{Activity, COMMAND_OVERHEAD, Leader, Leading};
+use crate::cut::CutCommand;
 use crate::effects::{Refused, Reply};
 use crate::entry::{DiskSpace, Entry, EntryKind, MAX_ENTRY_BYTES};
 use crate::paxos::counting::Count;
@@ -48,7 +49,7 @@ impl Leading<'_> {
             // from their replies that they have free space again.
             self.leader.rounds.wanted |= self.leader.disk_space < cx.disk_space;
             Some(Refused::DiskFull)
-        } else if is_full {
+        } else if is_full && !CutCommand::is_encoded_in(&command) {
             Some(Refused::Overloaded)
         } else if command.len() > MAX_ENTRY_BYTES - ENTRY_MARGIN {
             Some(Refused::Invalid("the command is larger than an entry".to_owned()))
@@ -57,6 +58,7 @@ impl Leading<'_> {
         };
         match refused {
             Some(refused) => cx.reply(request, Reply::Refused(refused)),
+            None if CutCommand::is_encoded_in(&command) => self.queue_cut_command(request, command, cx),
             None => {
                 self.leader.queue_bytes = bytes;
                 self.leader.queue.push_back((request, command));
@@ -79,12 +81,22 @@ impl Leading<'_> {
             // Limit the bytes of undecided entries. In the next election, a voter sends all of them in one `Promise`
             // message, which must fit into a network frame.
             let undecided = self.state.log.bytes_above(self.state.decided);
+            let cut_command = self.next_cut_command();
             let next = match self.leader.internal_queue.front() {
+                _ if let Some(command) = &cut_command => command.len(),
                 Some((EntryKind::Expire | EntryKind::TransferDecide, body)) => body.len(),
                 Some(_) => 0,
                 None => self.leader.next_batch_bytes(cx.config.entry_bytes),
             };
             if in_flight > 0 && undecided + next > MAX_UNDECIDED_BYTES && next > 0 {
+                return;
+            }
+            if let Some(command) = cut_command {
+                self.propose_cut_command(command, cx);
+                continue;
+            }
+            if let Some(end) = self.leader.holds.paused_until(cx.now.instant) {
+                self.leader.lingers_until = Some(end);
                 return;
             }
             if let Some((kind, body)) = self.leader.internal_queue.pop_front() {
@@ -186,7 +198,7 @@ impl Leader {
     }
 
     /// Dequeues the commands that fit into one entry. The body is a count followed by length-prefixed commands.
-    fn take_batch(&mut self, limit: usize) -> (Bytes, Vec<RequestId>) {
+    pub(super) fn take_batch(&mut self, limit: usize) -> (Bytes, Vec<RequestId>) {
         let mut size = COMMAND_OVERHEAD;
         let mut count = 0;
         for (_, command) in &self.queue {

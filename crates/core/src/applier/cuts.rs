@@ -1,0 +1,149 @@
+//! Keeps the views of cuts. They belong to the node, so they outlive the replicas that pinned them, but not the process.
+
+use super::Applier;
+use crate::command::CommandOutcome;
+use crate::cut::{BackupRecord, CutAction, CutCommand, CutCursor, CutId, CutOutcome, CutView, MAX_CUTS, MissingView};
+use crate::entry::Entry;
+use crate::group::{GroupState, StateMachine};
+use crate::planted::{self, Bug, OrBug};
+use crate::store::Store;
+use crate::time::{Instant, LogTime};
+use crate::types::GroupId;
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The number of freed cuts that a node remembers, so that a lagging replica does not pin them again.
+const MAX_FREED: usize = 64;
+
+/// The TTL of a cut, measured by two clocks. The cut expires when either has run out.
+#[derive(Clone, Copy)]
+struct Lifetime {
+    ttl: Duration,
+    /// The deadline by the node's clock. The next [`Applier::expire_cuts`] sets it.
+    deadline: Option<Instant>,
+    /// The deadline by a group's log time. It ends a cut that a replica pins while it replays an old log.
+    log_deadline: (GroupId, LogTime),
+}
+
+impl Lifetime {
+    fn new(state: &GroupState, ttl_ms: u32) -> Self {
+        let log_deadline = (state.group, state.log_time.after_micros(u64::from(ttl_ms) * 1_000));
+        Self { ttl: Duration::from_millis(ttl_ms.into()), deadline: None, log_deadline }
+    }
+}
+
+struct OpenCut<V> {
+    views: BTreeMap<GroupId, Arc<CutView<V>>>,
+    lifetime: Lifetime,
+}
+
+pub(super) struct Cuts<V> {
+    open: BTreeMap<CutId, OpenCut<V>>,
+    freed: VecDeque<CutId>,
+    backup: Option<BackupRecord>,
+}
+
+impl<V> Cuts<V> {
+    pub(super) const fn new() -> Self {
+        Self { open: BTreeMap::new(), freed: VecDeque::new(), backup: None }
+    }
+
+    /// Carries out the local effects of `entry`, which `machine` has just applied. If this node cannot keep the cut,
+    /// returns the outcome that a waiting client gets instead of the replicated one.
+    pub(super) fn on_applied<S: Store<View = V>>(
+        &mut self,
+        machine: &StateMachine<S>,
+        entry: &Entry,
+        outcomes: &[CommandOutcome],
+    ) -> Option<CutOutcome> {
+        let action = CutCommand::of(entry)?.action;
+        let is_done = matches!(outcomes, [CommandOutcome::Cut(it)] if matches!(**it, CutOutcome::Done { .. }));
+        match action {
+            CutAction::Free { id } => self.free(id),
+            _ if !is_done => {}
+            CutAction::Probe { id } => return self.refusal(id),
+            CutAction::Pin { id, .. } if let Some(refusal) = self.refusal(id) => return Some(refusal),
+            CutAction::Pin { id, decisions, ttl_ms, .. } => {
+                self.open.retain(|other, _| other.request != id.request || *other == id);
+                let lifetime = Lifetime::new(machine.state(), ttl_ms);
+                let cut = self.open.entry(id).or_insert_with(|| OpenCut { views: BTreeMap::new(), lifetime });
+                cut.views.entry(machine.state().group).or_insert_with(|| Arc::new(CutView::pin(machine, &decisions)));
+            }
+            CutAction::Renew { id, ttl_ms } => {
+                let cut = self.open.get_mut(&id).or_bug(Bug::RenewalIgnored, || None)?;
+                cut.lifetime = Lifetime::new(machine.state(), ttl_ms);
+            }
+            CutAction::RecordBackup { age_ms, keys, bytes } => {
+                let time_ms = (entry.clock.revision.0 / 1_000).saturating_sub(age_ms);
+                self.backup = Some(BackupRecord { time_ms, keys, bytes });
+            }
+            CutAction::Hold { .. } | CutAction::RaiseFloor { .. } => {}
+        }
+        None
+    }
+
+    fn refusal(&self, id: CutId) -> Option<CutOutcome> {
+        if self.is_over(id) {
+            return Some(CutOutcome::Changed);
+        }
+        let open: Vec<CutId> = self.open.keys().copied().filter(|other| other.request != id.request).collect();
+        (open.len() >= MAX_CUTS).then_some(CutOutcome::TooManyCuts { open })
+    }
+
+    /// Returns true if an attempt was freed, or replaced by a later one.
+    fn is_over(&self, id: CutId) -> bool {
+        self.freed.iter().chain(self.open.keys().filter(|other| **other != id)).any(|other| other.covers(id))
+    }
+
+    fn free(&mut self, id: CutId) {
+        let is_freed =
+            |other: CutId| id.covers(other).or_bug(Bug::FreeHitsLaterAttempt, || other.request == id.request);
+        self.open.retain(|other, _| !is_freed(*other));
+        if !self.freed.contains(&id) {
+            self.freed.truncate(MAX_FREED - 1);
+            self.freed.push_front(id);
+        }
+    }
+}
+
+impl<S: Store> Applier<S> {
+    /// Returns the view that `cursor` refers to. Any thread may read it, without a read gate.
+    pub fn cut_view(&self, cursor: &CutCursor) -> Result<Arc<CutView<S::View>>, MissingView> {
+        let state = self.state(cursor.group);
+        let view = self.cuts.open.get(&cursor.id).and_then(|cut| cut.views.get(&cursor.group));
+        let view = view.or_bug(Bug::ViewGoesWithReplica, || view.filter(|_| state.is_some()));
+        let lags = state.is_some_and(|state| state.applied < cursor.slot) && !self.cuts.is_over(cursor.id);
+        view.cloned().ok_or(if lags { MissingView::Pending } else { MissingView::Gone })
+    }
+
+    /// Drops the cuts that have expired, and returns the next deadline. The I/O layer calls this after it has applied
+    /// entries, and at that deadline.
+    pub fn expire_cuts(&mut self, now: Instant) -> Option<Instant> {
+        if planted::on(Bug::CutNeverExpires) {
+            return None;
+        }
+        self.cuts.open.retain(|_, OpenCut { lifetime, .. }| {
+            let (group, log_deadline) = lifetime.log_deadline;
+            now < *lifetime.deadline.get_or_insert(now.after(lifetime.ttl))
+                && self.machines.get(&group).is_none_or(|machine| machine.state().log_time < log_deadline)
+        });
+        self.cuts.open.values().filter_map(|cut| cut.lifetime.deadline).min()
+    }
+
+    /// Drops all cuts. The I/O layer calls this when the disk's space level falls, because views keep overwritten and
+    /// deleted data on the disk.
+    pub fn drop_cuts(&mut self) {
+        self.cuts.open.clear();
+    }
+
+    /// Iterates over the cuts for which this node keeps views.
+    pub fn open_cuts(&self) -> impl ExactSizeIterator<Item = CutId> {
+        self.cuts.open.keys().copied()
+    }
+
+    /// Returns the last backup that was recorded since the previous call.
+    pub const fn take_backup_record(&mut self) -> Option<BackupRecord> {
+        self.cuts.backup.take()
+    }
+}

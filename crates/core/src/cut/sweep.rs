@@ -1,0 +1,128 @@
+//! Sends one action to the owners of all positions, even while groups split and merge.
+
+use super::{CutAction, CutCall, CutCommand, CutId, CutOutcome, GroupMark};
+use crate::planted::{self, Bug};
+use crate::ring::Position;
+use crate::types::GroupId;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+/// The reason why a cut or a sweep has failed.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum CutFailure {
+    /// The owner of this position gave no outcome before the deadline.
+    Unavailable(Position),
+    /// A write or a range change interrupted every attempt.
+    Interrupted,
+    /// A node already keeps these cuts, and has no room for another.
+    TooManyCuts(Vec<CutId>),
+    /// A group's feature level does not allow cuts yet.
+    Unsupported,
+}
+
+/// A state machine that the I/O layer drives by delivering its calls concurrently.
+pub trait CutProtocol {
+    /// The result on success.
+    type Output;
+
+    /// Returns the new calls. The I/O layer calls this at the start and after each outcome, including the last one.
+    fn take_calls(&mut self) -> Vec<CutCall>;
+
+    /// Handles the outcome of an awaited call, or `None` if it got none before the deadline. Returns the final result
+    /// once there is one.
+    fn on_outcome(
+        &mut self,
+        command: &CutCommand,
+        outcome: Option<CutOutcome>,
+    ) -> Option<Result<Self::Output, CutFailure>>;
+}
+
+/// Sends an action to every group. Each reply names the range that the group served, and the sweep continues at the end
+/// of that range. The replies therefore cover the ring, whatever the starting positions were.
+///
+/// If a group fails, the sweep still finishes the other groups that it knows of.
+#[derive(Debug)]
+pub struct Sweep {
+    action: CutAction,
+    asked: BTreeSet<Position>,
+    pending: BTreeSet<Position>,
+    marks: BTreeMap<GroupId, GroupMark>,
+    failure: Option<CutFailure>,
+    calls: Vec<CutCall>,
+}
+
+impl Sweep {
+    /// Starts a sweep in parallel at `starts`, the range starts that the caller knows of. They may be outdated or empty.
+    pub fn new(action: CutAction, starts: impl IntoIterator<Item = Position>) -> Self {
+        let (asked, pending, marks) = Default::default();
+        let mut sweep = Self { action, asked, pending, marks, failure: None, calls: Vec::new() };
+        starts.into_iter().for_each(|at| sweep.ask(at));
+        if sweep.asked.is_empty() {
+            sweep.ask(Position::first());
+        }
+        sweep
+    }
+
+    /// Delays the first calls.
+    pub(super) fn delayed(mut self, delay: Duration) -> Self {
+        self.calls.iter_mut().for_each(|call| call.delay = delay);
+        self
+    }
+
+    /// Returns the positions to which the action was sent.
+    pub(super) const fn asked(&self) -> &BTreeSet<Position> {
+        &self.asked
+    }
+
+    /// Returns true if the sweep waits for the outcome of `command`.
+    pub(super) fn awaits(&self, command: &CutCommand) -> bool {
+        command.action == self.action && self.pending.contains(&command.at)
+    }
+
+    fn ask(&mut self, at: Position) {
+        if self.asked.insert(at.clone()) {
+            self.pending.insert(at.clone());
+            let command = CutCommand { at, action: self.action.clone() };
+            self.calls.push(CutCall { command, delay: Duration::ZERO, is_awaited: true });
+        }
+    }
+}
+
+impl CutProtocol for Sweep {
+    /// One mark for each group: that of its last reply.
+    type Output = Vec<GroupMark>;
+
+    fn take_calls(&mut self) -> Vec<CutCall> {
+        std::mem::take(&mut self.calls)
+    }
+
+    fn on_outcome(
+        &mut self,
+        command: &CutCommand,
+        outcome: Option<CutOutcome>,
+    ) -> Option<Result<Vec<GroupMark>, CutFailure>> {
+        self.pending.take(&command.at)?;
+        match mark_of(command, outcome.as_ref()) {
+            Ok(mark) => {
+                if !planted::on(Bug::SweepTrustsRoutes) {
+                    self.ask(mark.served.end.clone());
+                }
+                self.marks.insert(mark.group, mark.clone());
+            }
+            Err(failure) => _ = self.failure.get_or_insert(failure),
+        }
+        let marks = || Ok(std::mem::take(&mut self.marks).into_values().collect());
+        self.pending.is_empty().then(|| self.failure.take().map_or_else(marks, Err))
+    }
+}
+
+/// Returns the mark of a successful outcome.
+pub(super) fn mark_of<'a>(command: &CutCommand, outcome: Option<&'a CutOutcome>) -> Result<&'a GroupMark, CutFailure> {
+    match outcome {
+        Some(CutOutcome::Done { mark } | CutOutcome::Held { mark, .. }) => Ok(mark),
+        Some(CutOutcome::Changed) => Err(CutFailure::Interrupted),
+        Some(CutOutcome::TooManyCuts { open }) => Err(CutFailure::TooManyCuts(open.clone())),
+        Some(CutOutcome::Unsupported) => Err(CutFailure::Unsupported),
+        None => Err(CutFailure::Unavailable(command.at.clone())),
+    }
+}

@@ -1,0 +1,67 @@
+//! Computes the outcomes of cut commands. Only `RaiseFloor` changes the replicated state.
+
+use crate::command::{CommandOutcome, Outcome};
+use crate::cut::{CutAction, CutCommand, CutOutcome, GroupMark, MAX_CUT_TRANSACTIONS};
+use crate::group::apply::ApplyContext;
+use crate::planted::{Bug, OrBug};
+use crate::ring::Position;
+use crate::store::Store;
+use std::collections::BTreeSet;
+
+impl<S: Store> ApplyContext<'_, S> {
+    pub(in crate::group) fn cut_command(&mut self, command: &CutCommand) -> CommandOutcome {
+        // Until cuts are enabled, the outcome must equal that of an older release, which cannot decode the command.
+        if !self.state.has_cuts() {
+            return Outcome::Malformed.into();
+        }
+        let outcome = match (&command.action, self.mark(&command.at)) {
+            (CutAction::Hold { .. }, Some(mark)) => self.held(mark),
+            (CutAction::Pin { held, .. }, Some(mark)) if is_unchanged(held, &mark) => CutOutcome::Done { mark },
+            // The other groups are paused, so the coordinator must not spend time on finding the position's new owner.
+            (CutAction::Hold { .. } | CutAction::Pin { .. }, _) => CutOutcome::Changed,
+            (_, None) => return Outcome::NotOwner.into(),
+            (CutAction::RaiseFloor { above }, Some(mark)) => {
+                self.state.revision = mark.revision.max(*above).or_bug(Bug::FloorIgnored, || mark.revision);
+                CutOutcome::Done { mark }
+            }
+            (_, Some(mark)) => CutOutcome::Done { mark },
+        };
+        CommandOutcome::Cut(Box::new(outcome))
+    }
+
+    /// Returns the group's mark if the group serves `at`.
+    fn mark(&self, at: &Position) -> Option<GroupMark> {
+        let state = &*self.state;
+        let served = state.served().or_bug(Bug::CutIncludesSealedRange, || Some(state.range.clone()));
+        // After a range change, the estimated counters can be negative.
+        let [keys, bytes] = [state.keys, state.bytes].map(|estimate| estimate.cast_signed().max(0).cast_unsigned());
+        Some(GroupMark {
+            group: state.group,
+            slot: state.applied.next(),
+            served: served.filter(|served| served.contains(at))?,
+            range_version: state.range_version,
+            revision: state.revision,
+            clock: self.clock,
+            members: state.configuration.members.iter().map(|member| member.node).collect(),
+            keys,
+            bytes,
+        })
+    }
+
+    fn held(&self, mark: GroupMark) -> CutOutcome {
+        let table = &*self.transactions;
+        let committed: Vec<_> = table.commit_records().map(|record| (record.id, record.decision)).collect();
+        let writers: BTreeSet<_> = table.intents().filter(|it| it.is_exclusive()).map(|intent| intent.id).collect();
+        if committed.len() + writers.len() > MAX_CUT_TRANSACTIONS {
+            return CutOutcome::Changed;
+        }
+        CutOutcome::Held { mark, committed, writers: writers.into_iter().collect() }
+    }
+}
+
+/// Returns true if the group has had the same values, intents and commit records at all slots between the two marks.
+fn is_unchanged(held: &GroupMark, now: &GroupMark) -> bool {
+    let has_same_range = (held.group, held.range_version, &held.served) == (now.group, now.range_version, &now.served);
+    has_same_range.or_bug(Bug::PinIgnoresRange, || true)
+        && (held.revision == now.revision).or_bug(Bug::PinIgnoresRevision, || true)
+}

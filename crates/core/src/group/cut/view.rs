@@ -1,0 +1,124 @@
+//! One group's data at the time of a cut.
+
+use crate::cut::CutCursor;
+use crate::group::kv::ValueHeader;
+use crate::group::layout::{self, Keyspace, corrupt};
+use crate::group::tablets::{Location, MAX_DEADLINE};
+use crate::group::{StateMachine, TabletMap, read_page};
+use crate::planted::{Bug, OrBug};
+use crate::scan::{Page, PageLimits};
+use crate::store::{RangeScan, Store, StoreError, Visit};
+use crate::time::LogTime;
+use crate::txn::{Action, Decision, TxnId, parse_number};
+use crate::types::Version;
+use std::collections::BTreeMap;
+use std::ops::Bound;
+
+/// A write of a committed transaction that the store holds only as an intent.
+#[derive(Debug)]
+struct CommittedWrite {
+    action: Action,
+    version: Version,
+    location: Location,
+}
+
+/// A pinned view of the store, with everything that is needed to read it after the replica has changed or gone.
+#[derive(Debug)]
+pub struct CutView<V> {
+    view: V,
+    tablets: TabletMap,
+    log_time: LogTime,
+    /// The writes that pages show on top of `view`, by store key.
+    writes: BTreeMap<Vec<u8>, CommittedWrite>,
+}
+
+impl<V> CutView<V> {
+    /// Pins the current state of `machine`.
+    pub(crate) fn pin<S: Store<View = V>>(machine: &StateMachine<S>, decisions: &[(TxnId, Decision)]) -> Self {
+        let (tablets, decisions) = (machine.readable_tablets(), BTreeMap::from_iter(decisions.iter().copied()));
+        let writes = machine.transactions().intents().filter_map(|intent| {
+            let (decision, position) = (*decisions.get(&intent.id)?, intent.key.position());
+            let action = intent.committed_write(decision);
+            let action = action.or_bug(Bug::CutAppliesLateIntent, || intent.write(decision.branch))?.clone();
+            let location = tablets.find(&position.0)?.location();
+            let at = layout::data_key(location.tablet, Keyspace::Values, &position.0);
+            Some((at, CommittedWrite { action, version: decision.version, location }))
+        });
+        Self { writes: writes.collect(), view: machine.store().view(), tablets, log_time: machine.state().log_time }
+    }
+}
+
+impl<V: RangeScan> CutView<V> {
+    /// Reads the page at `cursor`. Returns `None` if the cursor is outside the view's range. The rows have the TTLs that
+    /// remained at the time of the cut.
+    pub fn read(&self, cursor: &CutCursor, limits: PageLimits) -> Result<Option<Page>, StoreError> {
+        read_page(&Resolved(self), &self.tablets, &cursor.scan(), limits, self.log_time)
+    }
+}
+
+/// The records that a view would have after its committed transactions were resolved.
+struct Resolved<'a, V>(&'a CutView<V>);
+
+impl<V: RangeScan> RangeScan for Resolved<'_, V> {
+    fn scan_range(
+        &self,
+        start: &[u8],
+        end: &[u8],
+        reverse: bool,
+        visit: &mut dyn FnMut(&[u8], &[u8]) -> Visit,
+    ) -> Result<(), StoreError> {
+        assert!(!reverse, "cuts are read in ring order");
+        let CutView { view, log_time, writes, .. } = self.0;
+        let writes = writes.range::<[u8], _>((Bound::Included(start), Bound::Unbounded));
+        let mut writes = writes.map(|(at, write)| (&at[..], write)).take_while(|(at, _)| *at < end).peekable();
+        // Visits the new keys before a stored pair, and then that pair. `None` stands for the end of the range.
+        let mut advance = |stored: Option<(&[u8], &[u8])>| {
+            while let Some((at, write)) = writes.next_if(|(at, _)| stored.is_none_or(|(key, _)| *at <= key)) {
+                let replaced = stored.filter(|(key, _)| *key == at).map(|(_, record)| record);
+                let record = write.record(replaced, *log_time)?;
+                let record = record.filter(|_| true.or_bug(Bug::CutOmitsNewKey, || replaced.is_some()));
+                let next = record.map_or(Visit::Continue, |record| visit(at, &record));
+                if next == Visit::Stop || replaced.is_some() {
+                    return Ok(next);
+                }
+            }
+            Ok(stored.map_or(Visit::Stop, |(key, record)| visit(key, record)))
+        };
+        let mut last: Result<Visit, StoreError> = Ok(Visit::Continue);
+        view.scan_range(start, end, false, &mut |key, record| {
+            last = advance(Some((key, record)));
+            *last.as_ref().unwrap_or(&Visit::Stop)
+        })?;
+        if last? == Visit::Continue {
+            advance(None)?;
+        }
+        Ok(())
+    }
+}
+
+impl CommittedWrite {
+    /// Returns the record that a `Resolve` at the log time `now` would store in place of `stored`.
+    fn record(&self, stored: Option<&[u8]>, now: LogTime) -> Result<Option<Vec<u8>>, StoreError> {
+        let deadline_after = |ttl_ms: Option<u64>| {
+            let deadline = now.after_micros(ttl_ms?.saturating_mul(1_000)).min(MAX_DEADLINE);
+            Some(self.location.stored_time(deadline))
+        };
+        let record = |value: &[u8], deadline| {
+            let mut record = Vec::new();
+            let header = ValueHeader { version: self.version, modified: self.location.stored_time(now), deadline };
+            header.put_record(value, &mut record);
+            record
+        };
+        Ok(match (&self.action, stored) {
+            (Action::Get, _) => stored.map(<[u8]>::to_vec),
+            (Action::Delete, _) => None,
+            (Action::Put { value, ttl_ms }, _) => Some(record(value, deadline_after(*ttl_ms))),
+            (Action::Add { by, ttl_ms }, None) => Some(record(by.to_string().as_bytes(), deadline_after(*ttl_ms))),
+            (Action::Add { by, .. }, Some(stored)) => {
+                let (header, value_at) = ValueHeader::parse(stored).ok_or_else(|| corrupt("a value record"))?;
+                let sum = parse_number(&stored[value_at..]).and_then(|number| number.checked_add(*by));
+                Some(sum.map_or_else(|| stored.to_vec(), |sum| record(sum.to_string().as_bytes(), header.deadline)))
+            }
+        })
+    }
+}
