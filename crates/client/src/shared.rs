@@ -185,6 +185,8 @@ impl Shared {
                 | ReplyBody::Woken { .. }
                 | ReplyBody::Left
                 | ReplyBody::Txn { .. }
+                | ReplyBody::Cut { .. }
+                | ReplyBody::NoView { .. }
                 | ReplyBody::Description { .. } => {
                     Err(NodeError::Failed(format!("node {node} sent an unexpected reply")))
                 }
@@ -225,6 +227,8 @@ impl Shared {
             | ReplyBody::Woken { .. }
             | ReplyBody::Left
             | ReplyBody::Txn { .. }
+            | ReplyBody::Cut { .. }
+            | ReplyBody::NoView { .. }
             | ReplyBody::Located { .. } => {
                 Err(failed(format!("node {} sent an unexpected reply", connection.identity().node)))
             }

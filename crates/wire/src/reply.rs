@@ -2,6 +2,7 @@
 
 use crate::trace::Timed;
 use scatter_core::command::{Found, Outcome};
+use scatter_core::cut::{CutOutcome, MissingView};
 use scatter_core::group::Descriptor;
 use scatter_core::ops::OperationId;
 use scatter_core::ring::KeyRange;
@@ -213,6 +214,16 @@ pub enum ReplyBody {
         /// The group's revision.
         stamp: Version,
     },
+    /// The reply to [`crate::request::ClientBody::Cut`].
+    Cut {
+        /// The outcome of the command.
+        outcome: Box<CutOutcome>,
+    },
+    /// The reply to [`crate::request::ClientBody::CutPage`] from a node that lacks the view.
+    NoView {
+        /// The reason.
+        missing: MissingView,
+    },
 }
 
 codec_enum!(ReplyBody {
@@ -227,6 +238,8 @@ codec_enum!(ReplyBody {
     9 => Woken { woken },
     10 => Left,
     11 => Txn { outcome, group, epoch, stamp },
+    12 => Cut { outcome },
+    13 => NoView { missing },
 });
 
 /// The text prefix that marks a [`Refusal::Malformed`] as an authorization failure: the client's certificate does not
@@ -253,7 +266,9 @@ impl ReplyBody {
             | Self::Located { .. }
             | Self::Woken { .. }
             | Self::Left
-            | Self::Txn { .. } => {}
+            | Self::Txn { .. }
+            | Self::Cut { .. }
+            | Self::NoView { .. } => {}
         }
     }
 }

@@ -4,6 +4,7 @@ use crate::trace::Traced;
 use bytes::{Bytes, BytesMut};
 use scatter_core::codec::{Decode, DecodeError, Encode};
 use scatter_core::command::Command;
+use scatter_core::cut::{CutCommand, CutCursor};
 use scatter_core::ops::admin::Side;
 use scatter_core::ops::claims::RecoveryOrder;
 use scatter_core::ring::{Key, MAX_POSITION_BYTES, Position};
@@ -99,6 +100,18 @@ pub enum ClientBody {
         /// The request.
         request: TxnRequest,
     },
+    /// A command of the cut protocol, for the leader.
+    Cut {
+        /// The command.
+        command: Box<CutCommand>,
+    },
+    /// Reads a page of a cut from this node's view. The reply is a `Page` or `NoView`.
+    CutPage {
+        /// The start of the page.
+        cursor: Box<CutCursor>,
+        /// The size limits of the page.
+        limits: PageLimits,
+    },
 }
 
 codec_enum!(ClientBody {
@@ -114,6 +127,8 @@ codec_enum!(ClientBody {
     10 => MemberRead { key },
     11 => MemberScan { scan, limits },
     12 => Txn { request },
+    13 => Cut { command },
+    14 => CutPage { cursor, limits },
 });
 
 impl ClientBody {
@@ -137,7 +152,9 @@ impl ClientBody {
             | Self::Leave { .. }
             | Self::MemberRead { .. }
             | Self::MemberScan { .. }
-            | Self::Txn { .. } => None,
+            | Self::Txn { .. }
+            | Self::Cut { .. }
+            | Self::CutPage { .. } => None,
         }
     }
 
@@ -153,6 +170,7 @@ impl ClientBody {
             Self::Scan { .. } | Self::Wait { .. } | Self::Leave { .. } => 3,
             Self::MemberRead { .. } | Self::MemberScan { .. } => crate::ReadSource::HINTS_SINCE,
             Self::Txn { .. } => 5,
+            Self::Cut { .. } | Self::CutPage { .. } => 6,
         }
     }
 }

@@ -98,6 +98,8 @@ fn text(body: &ClientBody) -> String {
         | ClientBody::MemberRead { .. }
         | ClientBody::MemberScan { .. }
         | ClientBody::Txn { .. }
+        | ClientBody::Cut { .. }
+        | ClientBody::CutPage { .. }
         | ClientBody::Traced { .. } => panic!("not a write"),
     }
 }

@@ -136,6 +136,8 @@ impl<W: Work> RetryLoop<'_, W> {
             ReplyBody::Refused { .. }
             | ReplyBody::Woken { .. }
             | ReplyBody::Left
+            | ReplyBody::Cut { .. }
+            | ReplyBody::NoView { .. }
             | ReplyBody::Description { .. }
             | ReplyBody::Administered { .. }
             | ReplyBody::Located { .. }
