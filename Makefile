@@ -23,7 +23,7 @@ MODEL ?=
 .PHONY: help deps deps-lint run test unified verify fmt-check fmt shellcheck clippy doc deny fix chart manifests
 .PHONY: monitor dashboards settings sim compare processes planted model loom openapi scale churn clean browser
 .PHONY: bench bench-full bench-scans bench-security bench-neighbours bench-groups bench-scale bench-sites
-.PHONY: bench-transactions
+.PHONY: bench-transactions bench-backup external-test deps-test
 .PHONY: images containers package package-test
 .PHONY: build-tests verify-all lint script-test released upgrade-test interface-test interface-list pods
 
@@ -37,6 +37,9 @@ help: ## Lists the targets
 
 deps: ## Installs missing build dependencies
 	@scripts/deps.sh
+
+deps-test:
+	@scripts/deps.sh test
 
 deps-lint:
 	@scripts/deps.sh lint
@@ -53,7 +56,7 @@ BUILD_TESTS := $(CARGO) build --workspace --bins --tests --example transfer
 WITH_PROGRAMS := SCATTER_PROGRAMS="$(abspath $(TARGET))/debug"
 NEXTEST := cargo nextest --version >/dev/null 2>&1
 
-build-tests: deps
+build-tests: deps-test
 	@$(BUILD_TESTS)
 
 test: build-tests ## Runs the tests; ARGS goes to the test runner
@@ -86,6 +89,13 @@ upgrade-test: deps ## Upgrades a cluster of the last release under load, with ki
 	@released=$$(scripts/release.sh $(RELEASE)); SCATTER_RELEASED=$$released $(WITH_PROGRAMS) \
 	    exec $(CARGO) test --workspace --test upgrade -- --test-threads=1 $(ARGS)
 
+external-test: deps ## Tests backups to an S3 server, and imports from etcd and Consul
+	@$(BUILD) $(PROGRAMS)
+	@tools=$$(scripts/tools.sh weed consul etcd etcdctl zstd jq); \
+	    mkdir -p "$(TARGET)/tools"; xargs -d '\n' ln -sf -t "$(TARGET)/tools" <<<"$$tools"
+	@PATH="$(abspath $(TARGET))/tools:$$PATH" $(WITH_PROGRAMS) \
+	    exec $(CARGO) test --workspace --test external -- --test-threads=1 $(ARGS)
+
 INTERFACE := python3 -B crates/dev/e2e/interface/interface.py
 
 interface-test: $(if $(PREBUILT),,doc) ## Checks that the public interface is compatible with the last release
@@ -114,7 +124,7 @@ shellcheck: deps-lint
 
 clippy: deps-lint
 	$(CARGO) clippy --workspace --all-targets -- -D warnings
-	$(CARGO) clippy --workspace --test upgrade -- -D warnings
+	$(CARGO) clippy --workspace --test upgrade --test external -- -D warnings
 	$(CARGO) clippy -p scatter-sim -p scatter-core --all-targets --features scatter-sim/planted -- -D warnings
 
 doc: deps
@@ -194,6 +204,9 @@ bench-scans: deps ## Measures scans against etcd, and a scan of 10 million keys;
 
 bench-transactions: deps ## Measures transactions, batches and counters against etcd; updates benchmarks.md
 	@exec scripts/bench.sh transactions $(ARGS)
+
+bench-backup: deps ## Measures backup and restore against etcd's snapshots; updates benchmarks.md
+	@exec scripts/bench.sh backup $(ARGS)
 
 bench-security: deps ## Measures the cost of TLS, authentication and connection floods; updates benchmarks.md
 	@exec scripts/bench.sh security $(ARGS)

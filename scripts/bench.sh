@@ -3,7 +3,7 @@
 #
 # Builds the release binaries, gets etcd through scripts/etcd.sh, and runs `scatter-bench compare`.
 # Arguments are passed on and override the defaults below: `scripts/bench.sh --rounds 1 --connections 64,256`.
-# A first argument of `scans`, `transactions`, `security`, `neighbours`, `full` or `scale` selects that subcommand.
+# The first argument may be a subcommand: scans, transactions, backup, security, neighbours, full or scale.
 #   ETCD   path of the etcd binary (default: Debian 13's)
 set -euo pipefail
 top=$(cd "$(dirname "$0")/.." && pwd)
@@ -18,6 +18,7 @@ export ROCKSDB_LIB_DIR ROCKSDB_STATIC=1
 echo "bench.sh: building the release binaries" >&2
 packages=(-p scatter-node -p scatter-gateway -p scatter-bench)
 [ "${1:-}" != transactions ] || packages+=(-p scatter-admin)
+[ "${1:-}" != backup ] || packages+=(-p scatter-admin -p scatter-client)
 cargo build --release "${packages[@]}"
 binaries=${CARGO_TARGET_DIR:-target}/release
 echo "bench.sh: measuring; run nothing else on this host" >&2
@@ -35,7 +36,7 @@ if [ "${1:-}" = scale ]; then
     exec "${isolate[@]}" "$binaries/scatter-bench" scale --etcd "$etcd" --made-by "scripts/bench.sh $*" \
         --json "$binaries/growth.json" --write docs/reference/benchmarks.md "${@:2}"
 fi
-if [[ ${1:-} =~ ^(scans|full|transactions)$ ]]; then
+if [[ ${1:-} =~ ^(scans|full|transactions|backup)$ ]]; then
     exec "${isolate[@]}" "$binaries/scatter-bench" "$@" --etcd "$etcd" --made-by "scripts/bench.sh $*" \
         --write docs/reference/benchmarks.md
 fi

@@ -26,7 +26,7 @@ case ${1:-} in
         export HELM HELM3 KUBECTL
         shift 3
         # On failure, tools.sh prints which tool is missing.
-        if servers=$(scripts/tools.sh etcd kube-apiserver kube-controller-manager); then
+        if servers=$(scripts/tools.sh kube-etcd kube-apiserver kube-controller-manager); then
             { read -r ETCD; read -r KUBE_APISERVER; read -r KUBE_CONTROLLER_MANAGER; } <<<"$servers"
             export ETCD KUBE_APISERVER KUBE_CONTROLLER_MANAGER
         elif [ -n "${SCATTER_RUN_ALL:-}" ] && command -v micromamba >/dev/null; then

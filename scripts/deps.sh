@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
 # Checks the build dependencies, and installs missing ones from Debian.
 #
-#   scripts/deps.sh         for building and testing: cargo, a C++ compiler, libclang, flock
+#   scripts/deps.sh         for building: cargo, a C++ compiler, libclang, flock
+#   scripts/deps.sh test    zstd and jq as well, with which the tests read backups
 #   scripts/deps.sh lint    rustfmt, clippy and shellcheck as well
 #
 #   CXX             the C++ compiler (default: c++)
@@ -88,6 +89,12 @@ check_packages() {
     [ ${#missing[@]} = 0 ] || install_packages "${missing[@]}"
 }
 
+check_test() {
+    local program missing=()
+    for program in zstd jq; do command -v $program >/dev/null || missing+=("$program"); done
+    [ ${#missing[@]} = 0 ] || install_packages "${missing[@]}"
+}
+
 check_lint() {
     command -v shellcheck >/dev/null || install_packages shellcheck
     local missing=()
@@ -104,4 +111,5 @@ check_lint() {
 check_rust
 check_packages
 check_compiler
+if [ "${1:-}" = test ]; then check_test; fi
 if [ "${1:-}" = lint ]; then check_lint; fi

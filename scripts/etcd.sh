@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# Prints the path of the etcd server that the benchmarks compare with: Debian 13's etcd 3.5.
+# Prints the path of the etcd server for benchmarks and tests: Debian 13's etcd 3.5, with etcdctl and etcdutl beside it.
 #
-# The first call downloads the package `etcd-server` from the Debian mirror that apt already uses and unpacks it into
+# The first call downloads etcd's packages from the Debian mirror that apt already uses and unpacks them into
 # the cache. apt runs with its own source list and state, so nothing is installed and root is not needed.
 #   ETCD            another etcd server to use instead
 #   SCATTER_CACHE   cache directory (default: $XDG_CACHE_HOME/scatter or ~/.cache/scatter)
@@ -16,7 +16,7 @@ fail() { echo "etcd.sh: $*; set ETCD to the path of an etcd server instead" >&2;
 download() {
     command -v apt-get >/dev/null || fail "apt-get is missing"
     [ -r "$keyring" ] || fail "the package debian-archive-keyring is missing"
-    local mirror apt
+    local mirror apt package
     # shellcheck disable=SC2016  # apt expands $(REPO_URI)
     mirror=$(apt-get indextargets --no-release-info --format '$(REPO_URI)' | awk '/\/debian(\.list)?\/?$/ && !found++')
     [ -n "$mirror" ] || fail "apt's sources name no Debian mirror"
@@ -29,17 +29,17 @@ download() {
     apt=(apt-get -qq -o "Dir::Etc::SourceList=$work/sources.list" -o "Dir::Etc::SourceParts=$work/parts"
         -o "Dir::State::Lists=$work/lists" -o "Dir::State::Status=$work/status" -o "Dir::Cache=$work/cache"
         -o Acquire::Languages=none -o "APT::Sandbox::User=$(id -un)")
-    echo "etcd.sh: downloading etcd-server of Debian $suite" >&2
+    echo "etcd.sh: downloading etcd of Debian $suite" >&2
     "${apt[@]}" --error-on=any update >&2 || fail "apt could not read or verify Debian $suite's package list"
-    (cd "$work" && "${apt[@]}" download etcd-server >&2) || fail "apt could not download etcd-server"
-    dpkg -x "$work"/etcd-server_*.deb "$work/package"
+    (cd "$work" && "${apt[@]}" download etcd-server etcd-client >&2) || fail "apt could not download etcd"
+    for package in "$work"/*.deb; do dpkg -x "$package" "$work/package"; done
     "$work/package/usr/bin/etcd" --version >/dev/null || fail "Debian $suite's etcd does not run on this system"
-    mv "$work/package/usr/bin/etcd" "$etcd"
+    mv "$work"/package/usr/bin/etcd{,ctl,utl} "${etcd%/*}"
 }
 
 if [ -n "${ETCD:-}" ]; then
     command -v "$ETCD" || { echo "etcd.sh: ETCD=$ETCD is not a program" >&2; exit 1; }
     exit
 fi
-[ -x "$etcd" ] || download
+[[ -x $etcd && -x ${etcd}ctl && -x ${etcd}utl ]] || download
 echo "$etcd"

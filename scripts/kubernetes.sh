@@ -20,7 +20,7 @@ set -euo pipefail
 self=$(realpath "$0")
 cache=${SCATTER_CACHE:-${XDG_CACHE_HOME:-${HOME:-}/.cache}/scatter}
 state=$(realpath -m "${KUBERNETES_STATE:-$cache/kubernetes}")
-tools=(etcd kube-apiserver kube-controller-manager kube-scheduler kubelet kube-proxy coredns
+tools=(kube-etcd kube-apiserver kube-controller-manager kube-scheduler kubelet kube-proxy coredns
     containerd containerd-shim ctr runc cni ip iptables helm kubectl)
 system_path=/usr/sbin:/usr/bin:/sbin:/bin
 host=10.244.0.1 pods=10.244.0.0/20 services=10.96.0.0/16

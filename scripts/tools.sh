@@ -147,6 +147,18 @@ find_ip() { debian ip iproute2; }
 
 find_iptables() { debian iptables iptables; }
 
+find_zstd() { debian zstd zstd; }
+
+find_jq() { debian jq jq; }
+
+find_etcd() { "$(dirname "$0")/etcd.sh"; }
+
+find_etcdctl() {
+    local etcd
+    etcd=$(find_etcd)
+    on_path "${etcd%/*}/etcdctl" || fail "there is no etcdctl beside $etcd"
+}
+
 # conda PACKAGE=VERSION PROGRAM: a self-contained program from a conda-forge package.
 conda() {
     on_path "$2" && return
@@ -192,9 +204,15 @@ find_node() {
     fi
 }
 
+# SeaweedFS is the S3 server of the tests.
+find_weed() { conda seaweedfs=4.18 weed; }
+
+find_consul() { conda consul=1.7.3 consul; }
+
 kubernetes=1.34.3
 
-find_etcd() { conda etcd=3.4.16 etcd; }
+# The API server's store. Unlike Debian's etcd, it does not need apt.
+find_kube-etcd() { conda etcd=3.4.16 etcd; }
 
 find_coredns() { conda coredns=1.8.4 coredns; }
 
