@@ -24,6 +24,8 @@ pub(crate) struct Role {
     pub(crate) write: Texts,
     pub(crate) status: bool,
     pub(crate) metrics: bool,
+    pub(crate) backup: bool,
+    pub(crate) restore: bool,
     pub(crate) orders: Texts,
 }
 

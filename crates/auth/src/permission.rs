@@ -97,6 +97,10 @@ pub enum Permission<'a> {
     Metrics,
     /// Permission to run an admin operation.
     AdminOperation(AdminOperation),
+    /// Permission to take and free cuts, and to record a backup. Cuts also require permission to read all keys.
+    Backup,
+    /// Permission to raise the version floor.
+    Restore,
     /// Granted only to the certificates of nodes. No role in the auth file includes it.
     Node,
 }
@@ -148,6 +152,8 @@ impl fmt::Display for Permission<'_> {
             Self::Node => f.write_str("send a request that is reserved for nodes"),
             Self::Status => f.write_str("see the status"),
             Self::Metrics => f.write_str("see the metrics"),
+            Self::Backup => f.write_str("take backups (requires a role with `backup = true`)"),
+            Self::Restore => f.write_str("restore backups (requires a role with `restore = true`)"),
             Self::AdminOperation(operation) => write!(f, "run the admin operation {}", operation.name()),
         }
     }

@@ -223,7 +223,7 @@ fn redact_quoted(message: &str) -> String {
 }
 
 fn role(name: String, raw: file::Role) -> Result<Role, ParseError> {
-    let file::Role { read, write, status, metrics, orders: named } = raw;
+    let file::Role { read, write, status, metrics, backup, restore, orders: named } = raw;
     let patterns = |texts: Vec<Spanned<String>>| {
         texts
             .iter()
@@ -240,5 +240,5 @@ fn role(name: String, raw: file::Role) -> Result<Role, ParseError> {
             name => orders.push(AdminOperation::from_name(name).map_err(|error| error_at(operation, error))?),
         }
     }
-    Ok(Role { name, read: patterns(read)?, write: patterns(write)?, status, metrics, orders })
+    Ok(Role { name, read: patterns(read)?, write: patterns(write)?, status, metrics, backup, restore, orders })
 }

@@ -50,6 +50,8 @@ pub(crate) struct Role {
     pub(crate) write: Vec<Pattern>,
     pub(crate) status: bool,
     pub(crate) metrics: bool,
+    pub(crate) backup: bool,
+    pub(crate) restore: bool,
     pub(crate) orders: Vec<AdminOperation>,
 }
 
@@ -57,7 +59,16 @@ impl Role {
     pub(crate) fn everything() -> Self {
         let all = vec![Pattern("*".to_owned())];
         let name = "everything".to_owned();
-        Self { name, read: all.clone(), write: all, status: true, metrics: true, orders: AdminOperation::ALL.to_vec() }
+        Self {
+            name,
+            read: all.clone(),
+            write: all,
+            status: true,
+            metrics: true,
+            backup: true,
+            restore: true,
+            orders: AdminOperation::ALL.to_vec(),
+        }
     }
 
     /// Returns the built-in role of a node, gateway or admin server that authenticates with its certificate on the peer
@@ -67,7 +78,7 @@ impl Role {
         match program {
             Program::Node => all,
             Program::Gateway => Self { status: false, metrics: false, orders: Vec::new(), ..all },
-            Program::Admin => Self { read: Vec::new(), write: Vec::new(), ..all },
+            Program::Admin => Self { read: Vec::new(), write: Vec::new(), backup: false, restore: false, ..all },
         }
     }
 
@@ -82,6 +93,8 @@ impl Role {
             Permission::WriteRange(keys) => self.write.iter().any(|pattern| pattern.matches_all(keys)),
             Permission::Status => self.status,
             Permission::Metrics => self.metrics,
+            Permission::Backup => self.backup,
+            Permission::Restore => self.restore,
             Permission::AdminOperation(operation) => self.orders.contains(&operation),
         }
     }
@@ -104,6 +117,8 @@ impl Role {
             }
             Permission::Status => ("sees", Vec::from_iter(self.status.then_some("the status"))),
             Permission::Metrics => ("sees", Vec::from_iter(self.metrics.then_some("the metrics"))),
+            Permission::Backup => ("takes", Vec::from_iter(self.backup.then_some("backups"))),
+            Permission::Restore => ("restores", Vec::from_iter(self.restore.then_some("backups"))),
             Permission::Public | Permission::Authenticated | Permission::Node => return None,
         };
         let more = if names.len() > MAX_LISTED_PATTERNS { " and more" } else { "" };

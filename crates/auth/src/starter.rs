@@ -22,6 +22,8 @@ write = ["*"]
 [role.operator]
 status = true
 orders = ["*", "recover"]
+backup = true
+restore = true
 
 [role.scrape]
 metrics = true

@@ -63,6 +63,8 @@ pub(crate) enum Action {
     Status,
     Metrics,
     Order,
+    Backup,
+    Restore,
 }
 
 pub(crate) async fn auth(connections: &Connections, output: &Output, command: AuthCommand) -> Result<(), Failure> {
@@ -120,6 +122,8 @@ fn explain(output: &Output, file: &Path, caller: &str, action: Action, object: &
         }
         Action::Status => Permission::Status,
         Action::Metrics => Permission::Metrics,
+        Action::Backup => Permission::Backup,
+        Action::Restore => Permission::Restore,
         Action::Order => {
             Permission::AdminOperation(AdminOperation::from_name(&String::from_utf8_lossy(object)).map_err(usage)?)
         }
