@@ -244,6 +244,7 @@ mod tests {
             absorbed: Vec::new(),
             recovered: Vec::new(),
             has_transactions: true,
+            has_cuts: true,
             locked: Arc::default(),
             gate: Arc::default(),
             stats: Arc::default(),

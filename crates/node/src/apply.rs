@@ -6,6 +6,7 @@
 //! writes while the disk still has space for all unapplied entries.
 
 mod count_scheduler;
+mod cuts;
 mod disk_space;
 mod flusher;
 mod long_polls;
@@ -16,6 +17,7 @@ mod snapshot_reader;
 mod store_format;
 mod transactions;
 
+pub use cuts::ViewRequest;
 pub use flusher::start_flusher;
 pub use long_polls::{LongPollJob, LongPollWaiter};
 pub use transactions::TxnJob;
@@ -69,6 +71,8 @@ pub enum Job {
     LongPoll(Box<LongPollJob>),
     /// Queues a request for locked keys, or reports results to the resolver.
     Txn(Box<TxnJob>),
+    /// Looks up the view of a cut.
+    CutView(Box<ViewRequest>),
     /// Ends a group's long polls and lock waits, because this node is no longer its leader.
     Deposed(GroupId),
     /// Attaches a new replica's `ReadGate` to its state machine. The gate tells other threads whether they may read
@@ -294,6 +298,7 @@ impl Worker {
             let is_low = self.reported_space < DiskSpace::Enough;
             let pauses = [
                 next_txn_timer,
+                self.maintain_cuts(),
                 self.next_long_poll_timeout(),
                 self.count_scheduler.due_in(),
                 is_low.then_some(STORE_RETRY_DELAY),
@@ -334,6 +339,7 @@ impl Worker {
                 Job::Read(group, gate, key, waiter) => self.read(group, &gate, &key, waiter),
                 Job::LongPoll(job) => self.handle_long_poll(*job),
                 Job::Txn(job) => self.handle_txn_job(*job),
+                Job::CutView(request) => drop(request.reply.send(self.applier.cut_view(&request.cursor))),
                 Job::Deposed(group) => self.on_deposed(group),
                 Job::Attach(group, gate) => {
                     self.applier.attach(group, gate.clone());

@@ -1,6 +1,6 @@
 //! The driver's inbox, its events, and the reply handles of waiting requests.
 
-use crate::apply::{LongPollJob, TxnJob};
+use crate::apply::{LongPollJob, TxnJob, ViewRequest};
 use crate::request_trace::{Step, TracedWaiter};
 use crate::storage::fsync::LogEvent;
 use crate::transport::Responder;
@@ -207,6 +207,8 @@ pub enum Event {
     LongPoll(Box<LongPollJob>),
     /// A job for the lock queues, to forward to the apply thread.
     Txn(Box<TxnJob>),
+    /// A request for the view of a cut, to forward to the apply thread.
+    CutView(Box<ViewRequest>),
     /// A request for a membership change.
     ChangeMembers {
         /// The group.

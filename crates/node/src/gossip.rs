@@ -208,14 +208,14 @@ impl GossipState {
         if self.is_cluster_new(now) { min } else { self.stable_level(now) }
     }
 
-    /// Returns true if groups cannot enable transactions yet, because a node runs an older release or might do so.
+    /// Returns true if groups cannot reach the latest level yet, because a node runs an older release or might do so.
     #[must_use]
     pub fn is_upgrading(&self, now: Instant) -> bool {
         if self.is_cluster_new(now) {
             let mut profiles = self.gossip.nodes().filter_map(scatter_gossip::Node::profile);
-            profiles.any(|profile| profile.flags.level() < FeatureLevel::TRANSACTIONS)
+            profiles.any(|profile| profile.flags.level() < FeatureLevel::CUTS)
         } else {
-            self.stable_level(now) < FeatureLevel::TRANSACTIONS
+            self.stable_level(now) < FeatureLevel::CUTS
         }
     }
 
@@ -345,7 +345,7 @@ mod tests {
             http_address: String::new(),
             zone: String::new(),
         };
-        let (start, latest) = (Instant(1), FeatureLevel::TRANSACTIONS);
+        let (start, latest) = (Instant(1), FeatureLevel::CUTS);
         for (is_new, at_first) in [(true, latest), (false, FeatureLevel::FIRST)] {
             let mut gossip = GossipState::start(&identity, latest, is_new, Settings::default(), 1, start).unwrap();
             let mut at = |now| (gossip.common_level(now), gossip.is_upgrading(now));

@@ -53,6 +53,7 @@ pub mod driver;
 pub mod events;
 pub mod gossip;
 mod host_limits;
+pub mod last_backup;
 pub mod memory;
 pub mod metrics;
 pub mod peer_admission;

@@ -113,6 +113,7 @@ async fn run(mut settings: NodeSettings, process: Process) -> Result<(), Failure
     tracing::info!(node = %identity.node, boot = identity.boot, "started");
     let serving =
         Arc::new(ServingState::new(store.clone(), NodeCounts::new()?, settings.policy.min_size, guard.clone()));
+    tokio::spawn(scatter_node::last_backup::load(&serving, settings.node.data_dir.clone()));
     let inbox = Inbox::new();
     let drain_marker = settings.node.data_dir.join(DRAIN_MARKER);
     let service = NodeService::new(serving.clone(), inbox.clone(), identity.clone(), drain_marker)?;

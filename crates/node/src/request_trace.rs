@@ -45,6 +45,7 @@ impl TracedWaiter {
             ClientBody::Scan { .. } | ClientBody::MemberScan { .. } => "scan",
             ClientBody::Wait { .. } | ClientBody::Leave { .. } => "wait",
             ClientBody::Txn { .. } => "txn",
+            ClientBody::Cut { .. } | ClientBody::CutPage { .. } => "cut",
             ClientBody::Traced { .. } => "request",
         };
         Self { trace, what, waiter, arrived: Instant::now(), reached: [None; 3] }
@@ -106,8 +107,8 @@ impl TracedWaiter {
 fn answer(body: &ReplyBody) -> &'static str {
     match body {
         ReplyBody::Value { .. } => "value",
-        ReplyBody::Outcome { .. } | ReplyBody::Txn { .. } => "outcome",
-        ReplyBody::Refused { .. } => "refused",
+        ReplyBody::Outcome { .. } | ReplyBody::Txn { .. } | ReplyBody::Cut { .. } => "outcome",
+        ReplyBody::NoView { .. } | ReplyBody::Refused { .. } => "refused",
         ReplyBody::Description { .. } | ReplyBody::Located { .. } => "description",
         ReplyBody::Page { .. } => "page",
         ReplyBody::Administered { .. } | ReplyBody::Woken { .. } | ReplyBody::Left => "done",

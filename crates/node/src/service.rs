@@ -5,6 +5,7 @@
 //! gets routing hints instead.
 
 mod admin;
+mod cuts;
 mod drain_marker;
 mod pages;
 mod reads;
@@ -117,6 +118,8 @@ impl NodeService {
             }
             ClientBody::Write { command } => self.write(command, waiter),
             ClientBody::Txn { request } => self.txn(request, waiter),
+            ClientBody::Cut { command } => self.cut_command(&command, waiter),
+            ClientBody::CutPage { cursor, limits } => self.cut_page(*cursor, limits, waiter),
             ClientBody::Describe => waiter.answer(ReplyBody::Description { description: self.describe() }),
             ClientBody::Administer { request } => self.administer(request, waiter),
             ClientBody::Locate { position } => {

@@ -12,6 +12,7 @@ mod stats;
 pub use stats::ReplicaStats;
 
 use crate::disk_reads::DiskReads;
+use crate::last_backup::LastBackup;
 use crate::metrics::NodeCounts;
 use crate::policy_runner::DecisionLog;
 use crate::storage::rocks::{CacheReader, RocksStore};
@@ -90,6 +91,8 @@ pub struct ReplicaView {
     pub tablets: TabletMap,
     /// True if the group's feature level allows transactions.
     pub has_transactions: bool,
+    /// True if the group's feature level allows cuts.
+    pub has_cuts: bool,
     /// The keys whose stored values may be outdated, because a transaction has locked them for writing.
     pub locked: Arc<LockedKeys>,
     /// The gate that decides whether the replica may serve a read.
@@ -323,6 +326,8 @@ pub struct ServingState {
     pub policies: Mutex<DecisionLog>,
     /// The node's metric counters.
     pub counts: NodeCounts,
+    /// The cluster's last complete backup.
+    pub last_backup: LastBackup,
     /// The setting `policy.min_size`: the minimum number of voters per group.
     pub min_size: usize,
     /// The TLS and authentication state.
@@ -344,6 +349,7 @@ impl ServingState {
             routes: RwLock::new(RoutingTable::new(MAX_NODE_ROUTES)),
             policies: Mutex::default(),
             counts,
+            last_backup: LastBackup::default(),
             min_size,
             guard,
             since: std::time::Instant::now(),

@@ -51,6 +51,10 @@ pub fn paths() -> Value {
             "policy": { "type": "array", "items": { "type": "object" }, "description": "Recent policy decisions." },
             "disk_full": { "type": "boolean", "description": "True if writes are rejected for lack of disk space." },
             "disk": { "type": ["object", "null"], "description": "The total and available bytes of the data disk." },
+            "last_backup": {
+                "type": ["object", "null"],
+                "description": "The `time_ms`, `keys` and `bytes` of the last complete backup that the node knows of.",
+            },
             "version": { "type": "string", "description": "The node's release." },
             "at_ms": { "type": "integer", "description": "The node's clock, in milliseconds since the Unix epoch." },
             "up_ms": { "type": "integer", "description": "Milliseconds since the process began to serve." },
@@ -129,6 +133,9 @@ pub fn status(serving: &ServingState, identity: &Identity) -> Value {
         "policy": serving.policies.lock().iter().map(decision).collect::<Vec<_>>(),
         "disk_full": view.disk_full,
         "disk": serving.store.disk_bytes().map(|(all, free)| json!({ "bytes": all, "available_bytes": free })),
+        "last_backup": serving.last_backup.get().map(|backup| {
+            json!({ "time_ms": backup.time_ms, "keys": backup.keys, "bytes": backup.bytes })
+        }),
         "version": env!("CARGO_PKG_VERSION"),
         "at_ms": milliseconds(std::time::SystemTime::now()),
         "up_ms": u64::try_from(serving.since.elapsed().as_millis()).unwrap_or(u64::MAX),

@@ -26,6 +26,7 @@
 //! | 3, since d1cb03c | `ClientBody::Scan`, `Wait` and `Leave`, and their replies |
 //! | 4, since b409e51 | `ClientBody::MemberRead` and `MemberScan`; the hot and member variants of [`ReadSource`] |
 //! | 5, since bf853e8 | `ClientBody::Txn` and `ReplyBody::Txn`, for transactions |
+//! | 6, since edf31ea | `ClientBody::Cut` and `CutPage`, `ReplyBody::Cut` and `NoView`, for cuts |
 //!
 //! * [`frame`]: length-prefixed frames and their buffers.
 //! * [`hello`] and [`handshake`]: identification and version negotiation.

@@ -303,7 +303,9 @@ async fn rejects_newer_version_with_reason() {
     stream.read_to_end(&mut answer).await.expect("a reply followed by EOF");
     drop(stream);
     let answer = String::from_utf8_lossy(&answer).into_owned();
-    assert!(answer.contains("no version in common: theirs are 6 to 8, ours 1 to 5"), "{answer}");
+    let (Versions { lowest, highest }, ours) = (newer, Versions::OURS.highest);
+    let expected = format!("no version in common: theirs are {lowest} to {highest}, ours 1 to {ours}");
+    assert!(answer.contains(&expected), "{answer}");
     assert!(matches!(server.await.expect("no panic"), HandshakeError::Frame(FrameError::Version { .. })));
 }
 

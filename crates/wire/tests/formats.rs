@@ -5,6 +5,7 @@ use proptest::option;
 use proptest::prelude::*;
 use scatter_core::codec::{Decode, Encode};
 use scatter_core::command::{Found, Outcome};
+use scatter_core::cut::{CutAction, CutCommand, CutCursor, CutId, CutOutcome, MissingView};
 use scatter_core::group::{Configuration, Descriptor, Member, Role};
 use scatter_core::ops::OperationId;
 use scatter_core::ops::claims::{Claim, RecoveryOrder};
@@ -524,6 +525,21 @@ fn version_5_has_fixed_tags() {
     let reply =
         ReplyBody::Txn { outcome: TxnOutcome::Blocked, group: GroupId(1), epoch: Epoch::default(), stamp: Version(0) };
     assert_eq!(reply.to_bytes()[..2], [11, 40]);
+}
+
+#[test]
+fn version_6_has_fixed_tags() {
+    let (id, from) = (CutId { request: 1, attempt: 2 }, Position::first());
+    let command = Box::new(CutCommand { at: from.clone(), action: CutAction::Free { id } });
+    let cursor = Box::new(CutCursor { id, group: GroupId(3), slot: Slot(4), nodes: vec![NodeId(5)], from, to: None });
+    for (request, tag) in
+        [(ClientBody::Cut { command }, 13), (ClientBody::CutPage { cursor, limits: PageLimits::default() }, 14)]
+    {
+        assert_eq!((request.to_bytes()[0], request.since()), (tag, 6));
+        assert_eq!(ClientBody::from_all(request.to_bytes()), Ok(request));
+    }
+    assert_eq!(ReplyBody::Cut { outcome: Box::new(CutOutcome::Changed) }.to_bytes()[..], [12, 66]);
+    assert_eq!(ReplyBody::NoView { missing: MissingView::Gone }.to_bytes()[..], [13, 2]);
 }
 
 #[test]

@@ -31,6 +31,9 @@ impl Worker {
         } else {
             DiskSpace::Enough
         };
+        if room < self.reported_space {
+            self.drop_cuts();
+        }
         if room != self.reported_space {
             self.reported_space = room;
             tracing::warn!(?room, needed, "the data store's disk space level changed");

@@ -69,6 +69,7 @@ impl Worker {
                 configuration: state.configuration.clone(),
                 tablets,
                 has_transactions: state.has_transactions(),
+                has_cuts: state.has_cuts(),
                 locked: machine.transactions().locked_keys().clone(),
                 links: state.links.clone(),
                 pending: held,
@@ -91,6 +92,7 @@ impl Worker {
         published.configuration.version != report.state.configuration.version
             || published.links.version != state.links.version
             || published.has_transactions != state.has_transactions()
+            || published.has_cuts != state.has_cuts()
             || published.range_version != state.range_version
             || published.pending.as_ref().map(|held| held.operation) != state.pending.as_ref().map(Pending::operation)
     }

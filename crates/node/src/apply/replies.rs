@@ -22,6 +22,7 @@ impl Worker {
         let outcome = match outcome {
             Some(CommandOutcome::Write(outcome)) => outcome,
             Some(CommandOutcome::Txn(outcome)) => return waiter.answer(self.txn_reply(group, outcome)),
+            Some(CommandOutcome::Cut(outcome)) => return waiter.answer(ReplyBody::Cut { outcome }),
             Some(CommandOutcome::Blocked(command)) => return self.park_command(group, &command, waiter),
             None => return waiter.answer(refused(Refusal::Unknown)),
         };

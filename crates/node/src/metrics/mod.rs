@@ -2,10 +2,12 @@
 //! histograms.
 
 mod counts;
+mod cuts;
 mod transactions;
 mod transport;
 
 pub use counts::{NodeCounts, ServedRead};
+pub use cuts::CutCounts;
 pub use transactions::TxnCounts;
 pub use transport::register as register_transport;
 

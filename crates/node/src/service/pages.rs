@@ -31,7 +31,7 @@ type Reading = Box<dyn FnOnce() + Send>;
 /// The pool of scan threads. Dropping it stops the threads.
 pub(super) struct PageReaders {
     readings: Sender<Reading>,
-    capacity: Arc<Semaphore>,
+    pub(super) capacity: Arc<Semaphore>,
     /// Limits the page reads submitted to the pool to two per thread. Further requests wait on this semaphore. If a
     /// request expires while it waits, its page is never read.
     pub(super) admission: Semaphore,
@@ -55,7 +55,7 @@ impl PageReaders {
 
     /// Runs `read` on a scan thread and returns its result. The scan thread does not send the reply itself. Sending
     /// takes a lock that the event loop needs, and a low-priority thread could be preempted while holding it.
-    async fn read<T: Send + 'static>(&self, read: impl FnOnce() -> T + Send + 'static) -> Option<T> {
+    pub(super) async fn read<T: Send + 'static>(&self, read: impl FnOnce() -> T + Send + 'static) -> Option<T> {
         let (answer, answered) = oneshot::channel();
         self.readings.send(Box::new(move || drop(answer.send(read())))).ok()?;
         answered.await.ok()

@@ -1,9 +1,10 @@
 //! The permissions required for requests on the peer port. A node checks these permissions against the connection's
 //! certificate, because it does not know a gateway's users.
 
-use scatter_auth::{AdminOperation, Permission, RequiresPermissions};
+use scatter_auth::{AdminOperation, Keys, Permission, RequiresPermissions};
 use scatter_core::codec::Decode as _;
 use scatter_core::command::Command;
+use scatter_core::cut::CutAction;
 use scatter_core::ring::Key;
 use scatter_core::txn::{Commit, Prepare, ReadPart, Step, TxnCommand, TxnRequest};
 use scatter_core::wait::{Ask, Until};
@@ -11,6 +12,9 @@ use scatter_wire::{AdminRequest, ClientBody, ClientRequest, Traced};
 
 /// How far ahead of this node's wall clock a revision may be if the client cannot write: one day.
 const MAX_READER_LEAD_MICROS: u64 = 24 * 3600 * 1_000_000;
+
+/// The permissions for taking, reading, renewing and freeing a cut.
+const CUT_PERMISSIONS: [Permission<'static>; 2] = [Permission::Backup, Permission::List(Keys::All)];
 
 /// A peer port request, wrapped for authorization.
 #[derive(Debug)]
@@ -44,6 +48,16 @@ fn needs<E>(body: &ClientBody, need: &mut impl FnMut(Permission<'_>) -> Result<(
         ClientBody::Txn { request: TxnRequest::Read { read: ReadPart { key, part, purpose: _ } } } => {
             txn_needs(&part.steps, [key], need)
         }
+        ClientBody::Cut { command } => match command.action {
+            CutAction::RaiseFloor { .. } => need(Permission::Restore),
+            CutAction::RecordBackup { .. } => need(Permission::Backup),
+            CutAction::Probe { .. }
+            | CutAction::Hold { .. }
+            | CutAction::Pin { .. }
+            | CutAction::Renew { .. }
+            | CutAction::Free { .. } => CUT_PERMISSIONS.into_iter().try_for_each(need),
+        },
+        ClientBody::CutPage { cursor: _, limits: _ } => CUT_PERMISSIONS.into_iter().try_for_each(need),
         // Any client whose certificate has a role may see routing data, including range boundaries, and may cancel long
         // polls. Poll IDs are random, so a client cannot guess the ID of another client's poll.
         ClientBody::Describe | ClientBody::Locate { position: _ } | ClientBody::Leave { waiter: _ } => {

@@ -9,6 +9,7 @@ use crate::events::plain_lock_wait;
 use crate::service::read_bytes;
 use parking_lot::Mutex;
 use scatter_auth::{Authorized, Caller};
+use scatter_core::codec::Encode as _;
 use scatter_core::txn::{Step, TxnRequest};
 use scatter_core::types::RequestId;
 use scatter_wire::{ClientBody, ClientReply, ClientRequest, FORBIDDEN, Refusal, ReplyBody, ReplyQueue, WriteBuffers};
@@ -224,6 +225,7 @@ impl Client {
             ReplyBody::Txn { ref outcome, .. } if read_bytes(outcome) <= SMALL_VALUE_BYTES => body,
             ReplyBody::Value { .. }
             | ReplyBody::Txn { .. }
+            | ReplyBody::Cut { .. }
             | ReplyBody::Page { .. }
             | ReplyBody::Description { .. }
             | ReplyBody::Located { .. } => {
@@ -234,6 +236,7 @@ impl Client {
             | ReplyBody::Refused { .. }
             | ReplyBody::Administered { .. }
             | ReplyBody::Woken { .. }
+            | ReplyBody::NoView { .. }
             | ReplyBody::Left => body,
         }
     }
@@ -316,7 +319,9 @@ impl Client {
     fn acquire_quota(&self, body: &ClientBody) -> Result<Option<OwnedSemaphorePermit>, TryAcquireError> {
         match body {
             ClientBody::Traced { request } => self.acquire_quota(&request.body),
-            ClientBody::Scan { .. } | ClientBody::MemberScan { .. } => self.pages.clone().try_acquire_owned().map(Some),
+            ClientBody::Scan { .. } | ClientBody::MemberScan { .. } | ClientBody::CutPage { .. } => {
+                self.pages.clone().try_acquire_owned().map(Some)
+            }
             ClientBody::Wait { .. } => self.waits.clone().try_acquire_owned().map(Some),
             _ => Ok(None),
         }
@@ -341,12 +346,14 @@ fn weight(request: &ClientRequest) -> usize {
                     + read.part.steps.iter().map(|step| size_of::<Step>() + step.bytes()).sum::<usize>()
             }
             ClientBody::Locate { position } => position.position().0.len(),
+            ClientBody::Cut { command } => command.to_bytes().len(),
             ClientBody::Wait { .. } => return 0,
             ClientBody::Describe
             | ClientBody::Administer { .. }
             | ClientBody::Traced { .. }
             | ClientBody::Scan { .. }
             | ClientBody::MemberScan { .. }
+            | ClientBody::CutPage { .. }
             | ClientBody::Leave { .. } => 0,
         }
 }
