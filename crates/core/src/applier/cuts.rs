@@ -16,20 +16,30 @@ use std::time::Duration;
 /// The number of freed cuts that a node remembers, so that a lagging replica does not pin them again.
 const MAX_FREED: usize = 64;
 
-/// The TTL of a cut, measured by two clocks. The cut expires when either has run out.
-#[derive(Clone, Copy)]
+/// The TTL of a cut, measured by the node's clock and by log time. The cut expires when either has run out.
+#[derive(Default)]
 struct Lifetime {
     ttl: Duration,
     /// The deadline by the node's clock. The next [`Applier::expire_cuts`] sets it.
     deadline: Option<Instant>,
-    /// The deadline by a group's log time. It ends a cut that a replica pins while it replays an old log.
-    log_deadline: (GroupId, LogTime),
+    /// The deadline by each group's log time. These end a cut that the node pins while it replays old logs. All of them
+    /// must pass, because one group can miss renewals.
+    log_deadlines: BTreeMap<GroupId, LogTime>,
 }
 
 impl Lifetime {
-    fn new(state: &GroupState, ttl_ms: u32) -> Self {
-        let log_deadline = (state.group, state.log_time.after_micros(u64::from(ttl_ms) * 1_000));
-        Self { ttl: Duration::from_millis(ttl_ms.into()), deadline: None, log_deadline }
+    fn restart(&mut self, state: &GroupState, ttl_ms: u32) {
+        (self.ttl, self.deadline) = (Duration::from_millis(ttl_ms.into()), None);
+        self.note_log_deadline(state, ttl_ms);
+    }
+
+    fn note_log_deadline(&mut self, state: &GroupState, ttl_ms: u32) {
+        self.log_deadlines.insert(state.group, state.log_time.after_micros(u64::from(ttl_ms) * 1_000));
+    }
+
+    fn has_expired(&mut self, now: Instant, log_time: impl Fn(GroupId) -> Option<LogTime>) -> bool {
+        now >= *self.deadline.get_or_insert(now.after(self.ttl))
+            || self.log_deadlines.iter().all(|(group, deadline)| log_time(*group) >= Some(*deadline))
     }
 }
 
@@ -66,13 +76,16 @@ impl<V> Cuts<V> {
             CutAction::Pin { id, .. } if let Some(refusal) = self.refusal(id) => return Some(refusal),
             CutAction::Pin { id, decisions, ttl_ms, .. } => {
                 self.open.retain(|other, _| other.request != id.request || *other == id);
-                let lifetime = Lifetime::new(machine.state(), ttl_ms);
+                let lifetime = Lifetime { ttl: Duration::from_millis(ttl_ms.into()), ..Lifetime::default() };
                 let cut = self.open.entry(id).or_insert_with(|| OpenCut { views: BTreeMap::new(), lifetime });
-                cut.views.entry(machine.state().group).or_insert_with(|| Arc::new(CutView::pin(machine, &decisions)));
+                cut.views.entry(machine.state().group).or_insert_with(|| {
+                    cut.lifetime.note_log_deadline(machine.state(), ttl_ms);
+                    Arc::new(CutView::pin(machine, &decisions))
+                });
             }
             CutAction::Renew { id, ttl_ms } => {
                 let cut = self.open.get_mut(&id).or_bug(Bug::RenewalIgnored, || None)?;
-                cut.lifetime = Lifetime::new(machine.state(), ttl_ms);
+                cut.lifetime.restart(machine.state(), ttl_ms);
             }
             CutAction::RecordBackup { age_ms, keys, bytes } => {
                 let time_ms = (entry.clock.revision.0 / 1_000).saturating_sub(age_ms);
@@ -123,11 +136,8 @@ impl<S: Store> Applier<S> {
         if planted::on(Bug::CutNeverExpires) {
             return None;
         }
-        self.cuts.open.retain(|_, OpenCut { lifetime, .. }| {
-            let (group, log_deadline) = lifetime.log_deadline;
-            now < *lifetime.deadline.get_or_insert(now.after(lifetime.ttl))
-                && self.machines.get(&group).is_none_or(|machine| machine.state().log_time < log_deadline)
-        });
+        let log_time = |group| self.machines.get(&group).map(|machine| machine.state().log_time);
+        self.cuts.open.retain(|_, cut| !cut.lifetime.has_expired(now, log_time));
         self.cuts.open.values().filter_map(|cut| cut.lifetime.deadline).min()
     }
 

@@ -10,6 +10,7 @@ use crate::effects::{Refused, Reply};
 use crate::entry::EntryKind;
 use crate::planted::{Bug, OrBug};
 use crate::replica::Context;
+use crate::ring::Position;
 use crate::time::Instant;
 use crate::types::RequestId;
 use bytes::Bytes;
@@ -108,9 +109,11 @@ impl Leading<'_> {
     /// Proposes `command`, the first in the queue, in an entry of its own.
     pub(super) fn propose_cut_command(&mut self, command: Bytes, cx: &mut Context<'_>) {
         let (holds, now) = (&mut self.leader.holds, cx.now.instant);
-        match CutCommand::from_all(command).map(|command| command.action) {
-            Ok(CutAction::Hold { id, hold_ms }) => holds.begin(id, Duration::from_millis(hold_ms.into()), now),
-            Ok(CutAction::Pin { id, .. } | CutAction::Free { id }) => holds.end(id, now),
+        // A `Hold` for a position that the group does not serve fails, and its `Free` may go to the new owner.
+        let serves = |at: &Position| self.state.report.as_ref().is_some_and(|report| report.state.serves(&at.0));
+        match CutCommand::from_all(command).map(|command| (command.action, serves(&command.at))) {
+            Ok((CutAction::Hold { id, hold_ms }, true)) => holds.begin(id, Duration::from_millis(hold_ms.into()), now),
+            Ok((CutAction::Pin { id, .. } | CutAction::Free { id }, _)) => holds.end(id, now),
             Ok(_) | Err(_) => {}
         }
         let (body, waiting) = self.leader.take_batch(0);
