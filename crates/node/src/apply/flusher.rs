@@ -20,6 +20,7 @@ pub fn start_flusher(
 ) -> std::io::Result<JoinHandle<()>> {
     std::thread::Builder::new().name("flush".to_owned()).spawn(move || {
         let mut last: Vec<(GroupId, Slot)> = Vec::new();
+        let mut last_view = 0;
         loop {
             std::thread::park_timeout(interval);
             store.adapt_sizing();
@@ -27,7 +28,7 @@ pub fn start_flusher(
             apply.push(Job::AppliedSlots(answer));
             let Ok(marks) = marks.recv() else { return };
             let flushed = if marks == last { Ok(()) } else { store.flush() };
-            store.compact_if_many_tombstones();
+            store.compact_if_many_tombstones(&mut last_view);
             if let Some(error) = store.fatal_error() {
                 // Report the fatal error to the driver from this thread. If a read hit the error, the read only
                 // recorded it in the store and did not notify the driver.

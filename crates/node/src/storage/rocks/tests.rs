@@ -598,7 +598,7 @@ fn only_many_deletes_trigger_compaction() {
     };
     let before = store.statistics();
     remove(0..600);
-    store.compact_if_many_tombstones();
+    store.compact_if_many_tombstones(&mut 0);
     wait_for_compactions(&store);
     assert_eq!(store.statistics().compaction_written_bytes, before.compaction_written_bytes);
     remove(600..8000);
@@ -607,9 +607,24 @@ fn only_many_deletes_trigger_compaction() {
     let deadline = Instant::now() + Duration::from_secs(120);
     while store.statistics().file_bytes > before.file_bytes / 2 {
         assert!(Instant::now() < deadline, "{:?}", store.statistics());
-        store.compact_if_many_tombstones();
+        store.compact_if_many_tombstones(&mut 0);
         wait_for_compactions(&store);
     }
+}
+
+#[test]
+fn open_view_allows_only_one_compaction_of_tombstones() {
+    let directory = tempfile::tempdir().unwrap();
+    let store = RocksStore::open(directory.path(), &small()).unwrap();
+    fill(&store, "k", 100);
+    let (_view, mut batch, mut last_view) = (store.view(), RocksBatch::default(), 0);
+    (0..100).for_each(|number| batch.delete(format!("k{number:06}").as_bytes()));
+    store.write(batch).unwrap();
+    store.flush().unwrap();
+    assert!(store.compact_if_many_tombstones(&mut last_view));
+    wait_for_compactions(&store);
+    assert!(!store.compact_if_many_tombstones(&mut last_view));
+    assert!(store.compact_if_many_tombstones(&mut 0), "the view has kept the tombstones");
 }
 
 #[test]

@@ -39,15 +39,23 @@ fn has_many_tombstones(files: &[LiveFile]) -> bool {
 
 impl RocksStore {
     /// Schedules a compaction of all levels if there are many tombstones. Call this periodically; it does not block.
-    pub fn compact_if_many_tombstones(&self) {
-        if !self.inner.db.live_files().is_ok_and(|files| has_many_tombstones(&files)) {
-            return;
+    /// Returns true if it has scheduled one.
+    ///
+    /// A compaction keeps the tombstones that are newer than an open view, such as that of a cut. To avoid rewriting the
+    /// store again and again, `last_view` remembers the oldest view at the last compaction.
+    pub fn compact_if_many_tombstones(&self, last_view: &mut u64) -> bool {
+        let oldest_view = self.int_property("rocksdb.oldest-snapshot-sequence");
+        let is_futile = oldest_view != 0 && oldest_view == *last_view;
+        if is_futile || !self.inner.db.live_files().is_ok_and(|files| has_many_tombstones(&files)) {
+            return false;
         }
+        *last_view = oldest_view;
         let mut error = null_mut();
         // SAFETY: the database stays open while it is borrowed. Null keys select the whole key space.
         unsafe { ffi::rocksdb_suggest_compact_range(self.inner.db.as_raw_ptr(), null(), 0, null(), 0, &raw mut error) };
         // `rocksdb_suggest_compact_range` is not expected to fail. If it does return an error string, this frees the
         // string.
         drop(take_text(error));
+        true
     }
 }
