@@ -2,6 +2,8 @@
 
 #[path = "command_line/bulk.rs"]
 mod bulk;
+#[path = "command_line/import.rs"]
+mod import;
 #[path = "command_line/txn.rs"]
 mod txn;
 

@@ -239,18 +239,43 @@ pub(crate) struct Export {
 
 #[derive(Args, Debug)]
 pub(crate) struct Import {
-    /// File of JSON lines with key, value and optional ttl_ms; a file is validated before the first write [default:
-    /// standard input]
+    /// Export of Scatter, etcd or Consul, which may be compressed with gzip or zstd; a file is validated before the
+    /// first write [default: standard input]
     pub(crate) file: Option<PathBuf>,
+    /// Format of the input [default: recognised from the content]
+    #[arg(long, value_enum)]
+    pub(crate) format: Option<ImportFormat>,
+    /// Removes this prefix, such as etcd's leading slash, from the keys that have it
+    #[arg(long, value_name = "PREFIX")]
+    pub(crate) strip_prefix: Option<OsString>,
+    /// Imports keys that have an etcd lease, with this time to live [default: skips them]
+    #[arg(long, value_name = "DURATION", value_parser = time_to_live)]
+    pub(crate) lease_ttl: Option<Duration>,
+    /// Validates the input and counts its keys, without contacting the cluster
+    #[arg(long, conflicts_with = "resume")]
+    pub(crate) dry_run: bool,
     /// Skips keys that already exist
     #[arg(long)]
     pub(crate) create: bool,
-    /// Accepts an export without its last line, such as one that was filtered or split
+    /// Accepts an export without its last line or page, such as one that was filtered or split
     #[arg(long)]
     pub(crate) allow_incomplete: bool,
+    /// Accepts an etcd export in which every value is empty, as with `etcdctl get --keys-only`
+    #[arg(long)]
+    pub(crate) allow_empty_values: bool,
     /// Resumes an interrupted import of the same file
     #[arg(long, requires = "file")]
     pub(crate) resume: bool,
+}
+
+#[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum ImportFormat {
+    /// JSON lines with key, value and optional ttl_ms
+    Scatter,
+    /// Output of `etcdctl get -w json`
+    Etcd,
+    /// Output of `consul kv export`
+    Consul,
 }
 
 #[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]

@@ -180,8 +180,7 @@ async fn an_export_file_is_private_follows_links_and_resumes() {
 async fn import_error_names_unsupported_format() {
     let server = Server::start().await;
     for (input, name) in [
-        (&b"\x1f\x8b\x08\0"[..], "gzip"),
-        (b"\x28\xb5\x2f\xfd\x04", "zstd"),
+        (&b"\xfd7zXZ\0"[..], "xz"),
         (b"PK\x03\x04\n\0", "zip archive"),
         (b"\xff\xfe{\0", "UTF-16"),
         (b"\0\0\0\0\0\0\0\0\x04\0\0\0\0\0\0\0\xed\xda\x0c\xed", "etcd snapshot"),
@@ -189,9 +188,9 @@ async fn import_error_names_unsupported_format() {
         (br#"[{"key":"a","value":"b"}]"#, "JSON array"),
         (b"{\n  \"key\": \"a\"\n}\n", "indented JSON"),
         (b"{\"keys\":[\n", "page of a scan"),
-        (b"[\n\t{\n\t\t\"key\": \"a\",\n\t\t\"flags\": 0,\n", "Consul export"),
-        (br#"{"header":{},"kvs":[]}"#, "etcd export"),
-        (br#"{"key":"YQ==","mod_revision":2,"value":"Yg=="}"#, "etcd export"),
+        (b"meta.json\0\0", "Consul snapshot"),
+        (b"/app/mode\nfast\n", "etcdctl's plain output"),
+        (br#"{"action":"get","node":{}}"#, "v2 API"),
         (PROBLEM.as_bytes(), "cut off"),
     ] {
         let message = server.expect(1, &["import"], input).await.1;

@@ -7,22 +7,23 @@ pub(super) const EXPECTED: &str = r#"each line must be one JSON object, such as 
 
 const UNPACK: &str = "extract the JSON lines from it first";
 const RECODE: &str = "save it as UTF-8";
-const BASE64: &str = "its values are in base64, so converted lines must have them under `value_base64`";
-const ETCD_BASE64: &str = "it is in base64, so converted lines must use `key_base64` and `value_base64`";
+const FROM_ETCD: &str = "export the keys with `etcdctl get '' --prefix -w json`";
+const FROM_CONSUL: &str = "export the keys with `consul kv export`";
 
 /// The recognised file formats. Each entry holds the offset of the magic bytes, those bytes, the format's name and
 /// advice for the user.
 const SIGNATURES: &[(usize, &[u8], &str, &str)] = &[
-    (0, b"\x1f\x8b", "gzip data", "pipe it through `gzip -dc`"),
-    (0, b"\x28\xb5\x2f\xfd", "zstd data", "pipe it through `zstd -dc`"),
+    (0, b"\x1f\x8b", "nested gzip data", "decompress it first"),
+    (0, b"\x28\xb5\x2f\xfd", "nested zstd data", "decompress it first"),
     (0, b"\xfd7zXZ", "xz data", "pipe it through `xz -dc`"),
     (4, b"1AY&SY", "bzip2 data", "pipe it through `bzip2 -dc`"),
     (0, b"\x04\x22\x4d\x18", "lz4 data", "pipe it through `lz4 -dc`"),
     (0, b"PK\x03\x04", "a zip archive or a spreadsheet", UNPACK),
     (0, b"7z\xbc\xaf", "a 7z archive", UNPACK),
+    (0, b"meta.json\0", "a Consul snapshot", FROM_CONSUL),
     (257, b"ustar\0", "a tar archive", UNPACK),
     (257, b"ustar  \0", "a tar archive", UNPACK),
-    (16, b"\xed\xda\x0c\xed", "an etcd snapshot or another bbolt database", EXPECTED),
+    (16, b"\xed\xda\x0c\xed", "an etcd snapshot or another bbolt database", FROM_ETCD),
     (0, b"SQLite format 3", "an SQLite database", EXPECTED),
     (0, b"REDIS0", "a Redis dump", EXPECTED),
     (0, b"\xff\xfe\0\0", "UTF-32 text", RECODE),
@@ -38,21 +39,32 @@ const SIGNATURES: &[(usize, &[u8], &str, &str)] = &[
 
 /// Describes input that failed to parse, given its bytes from the start of the invalid line.
 pub(super) fn describe(sample: &[u8]) -> Option<String> {
+    describe_signature(sample).or_else(|| text_format(&String::from_utf8_lossy(sample)).map(message))
+}
+
+/// Describes input that starts with the magic bytes of an unsupported format.
+pub(super) fn describe_signature(sample: &[u8]) -> Option<String> {
     let signed =
         SIGNATURES.iter().find(|(at, bytes, ..)| sample.get(*at..).is_some_and(|rest| rest.starts_with(bytes)));
-    let (format, remedy) = match signed {
-        Some((_, _, format, remedy)) => (*format, *remedy),
-        None => text_format(&String::from_utf8_lossy(sample))?,
-    };
-    Some(format!("this looks like {format}, which import does not read; {remedy}"))
+    signed.map(|(_, _, format, remedy)| message((format, remedy)))
+}
+
+fn message((format, remedy): (&str, &str)) -> String {
+    format!("this looks like {format}, which import does not read; {remedy}")
 }
 
 fn text_format(text: &str) -> Option<(&'static str, &'static str)> {
     let has = |field: &str| text.contains(&format!("\"{field}\":"));
     Some(match text.chars().next()? {
         _ if text.contains('\0') => ("binary data", EXPECTED),
-        '{' | '[' if has("kvs") || has("raft_term") || has("mod_revision") => ("an etcd export", ETCD_BASE64),
-        '{' | '[' if has("key") && has("flags") || has("LockIndex") => ("a Consul export", BASE64),
+        '{' | '[' if has("kvs") || has("raft_term") || has("mod_revision") => {
+            ("an etcd export among Scatter lines", "import it on its own, with --format etcd")
+        }
+        '{' | '[' if has("key") && has("flags") || has("LockIndex") => {
+            ("a Consul export among Scatter lines", "import it on its own, with --format consul")
+        }
+        '{' if has("action") && has("node") => ("a response of etcd's v2 API", "convert it to JSON lines"),
+        '/' if !text.starts_with("//") && !text.contains([',', ';', '\t']) => ("etcdctl's plain output", FROM_ETCD),
         '{' if has("type") && text.contains("urn:scatter:problem:") => {
             ("the error of a scan that was cut off", "repeat the scan")
         }
@@ -60,7 +72,7 @@ fn text_format(text: &str) -> Option<(&'static str, &'static str)> {
         '{' if text.contains('\n') => ("indented JSON", "pipe it through `jq -c .`"),
         '{' if text.contains("}\r{") => ("text with CR line endings", "save it with LF or CRLF"),
         '[' if text[1..].trim_start().starts_with(['{', '[', '"', ']']) => {
-            ("a JSON array", "pipe it through `jq -c '.[]'`")
+            ("a JSON array", "pass --format consul if its values are in base64, or else pipe it through `jq -c '.[]'`")
         }
         '{' | '#' => return None,
         _ if text.contains([',', ';', '\t']) && !text.ends_with('}') => ("CSV or TSV", EXPECTED),

@@ -1,17 +1,29 @@
-//! `scatterctl import`: writes one key per line. Puts run concurrently, but puts to the same key keep their order.
+//! `scatterctl import`: writes one key per entry. Puts run concurrently, but puts to the same key keep their order.
+
+mod documents;
+mod formats;
+mod plan;
+mod reader;
+mod scanner;
+mod source;
 
 use super::checkpoint::{Checkpoint, io_error, with_suffix};
-use super::lines::{Lines, Put};
+use super::lines::Put;
 use super::writer::{Write, Writer};
 use super::{Pacer, bulk_exit_code, key_count, printable, progress};
-use crate::arguments::Import;
+use crate::arguments::{Import, ImportFormat};
 use crate::error::{Exit, Failure};
 use crate::output::{self, Output};
 use crate::remote::Remote;
 use indicatif::ProgressBar;
+use plan::Plan;
+use reader::Reader;
 use serde_json::json;
+use source::{Source, Stream};
 use std::collections::HashSet;
-use std::io::IsTerminal as _;
+use std::fs::File;
+use std::io::{self, IsTerminal as _};
+use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -23,30 +35,77 @@ const CHUNK_BYTES: u64 = 32 << 20;
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(crate) async fn import(remote: &Remote, output: &Output, import: Import) -> Result<(), Failure> {
-    let (pacer, allows_incomplete) = (&Pacer::new(remote), import.allow_incomplete);
+    let pacer = &Pacer::new(remote);
     let writer = &Writer::new(pacer, import.create);
     let mut importer = Importer { writer, done: Checkpoint::default(), unfinished: 0, checkpoint_path: None };
-    match import.file.as_deref().filter(|file| *file != Path::new("-")) {
-        Some(path) if path.metadata().map_err(io_error("read", path))?.is_file() => {
-            importer.file(path, import.resume, allows_incomplete).await?
+    let (reader, plan) = importer
+        .prepare(&import)
+        .map_err(|failure| Failure::new(failure.exit, format!("{}; nothing was written", failure.text)))?;
+    let total = plan.as_ref().map(|plan| plan.keys);
+    let plan = plan.unwrap_or_default();
+    plan.notes().for_each(|note| output::print_stderr(&note));
+    let (keys, existing) = if import.dry_run {
+        (plan.keys, 0)
+    } else {
+        let is_interactive = io::stdin().is_terminal() && io::stderr().is_terminal();
+        if is_interactive && plan.leading_slashes.count > 0 && import.strip_prefix.is_none() && !import.resume {
+            output::confirm("The keys will keep their leading slash.")?;
         }
-        _ if import.resume => return Err(Failure::new(Exit::Usage, "--resume needs a regular file")),
-        Some(path) => importer.all(Lines::open(path, allows_incomplete)?, progress("importing", None)).await?,
-        None => {
-            if std::io::stdin().is_terminal() {
-                output::print_stderr("reading JSON lines from the terminal; end with Ctrl-D");
-            }
-            let lines = Lines::new(Box::new(std::io::stdin().lock()), "standard input".to_owned(), allows_incomplete);
-            importer.all(lines, progress("importing", None)).await?;
-        }
-    }
-    let Checkpoint { keys, existing, .. } = importer.done;
-    if keys == 0 {
+        importer.run(reader, total).await?;
+        (importer.done.keys, importer.done.existing)
+    };
+    if keys + plan.leased.count + plan.folders.count == 0 {
         output::print_stderr("the input is empty: the export had no keys, or was cut off before its first byte");
     }
-    let kept = if import.create { format!("; {existing} already existed and were skipped") } else { String::new() };
-    let message = format!("imported {}{kept}", key_count(keys - existing));
-    output.done(&json!({ "imported": keys - existing, "existing": existing }), &message)
+    let count = key_count(keys - existing);
+    let message = match (import.dry_run, import.create) {
+        (true, true) => format!("would import up to {count}; nothing was written"),
+        (true, false) => format!("would import {count}; nothing was written"),
+        (false, true) => format!("imported {count}; {existing} already existed and were skipped"),
+        (false, false) => format!("imported {count}"),
+    };
+    let document = json!({
+        "imported": keys - existing,
+        "existing": existing,
+        "skipped_leased": plan.leased.count,
+        "dropped_flags": plan.flags.count,
+        "dry_run": import.dry_run,
+    });
+    output.done(&document, &message)
+}
+
+impl Import {
+    /// Returns the path of the input, or `None` for standard input.
+    fn path(&self) -> Option<&Path> {
+        self.file.as_deref().filter(|file| *file != Path::new("-"))
+    }
+
+    fn input_name(&self) -> String {
+        self.path().map_or_else(|| "standard input".to_owned(), |path| path.display().to_string())
+    }
+
+    fn input_error(&self, why: &str) -> Failure {
+        Failure::new(Exit::Error, format!("{}: {why}", self.input_name()))
+    }
+
+    fn prefix(&self) -> &[u8] {
+        self.strip_prefix.as_deref().unwrap_or_default().as_bytes()
+    }
+
+    fn format_of(&self, stream: &Stream) -> ImportFormat {
+        self.format.unwrap_or_else(|| formats::detect(&stream.head))
+    }
+
+    /// Identifies the file and the options that determine the writes, for the checkpoint.
+    fn job(&self, path: &Path, source: &Source) -> io::Result<String> {
+        let (found, format) = (path.metadata()?, self.format_of(&source.open()?));
+        let job = format!("import {} {}.{} {}", found.len(), found.mtime(), found.mtime_nsec(), self.create);
+        // The checkpoints of earlier releases have only the short form.
+        if format == ImportFormat::Scatter && self.prefix().is_empty() {
+            return Ok(job);
+        }
+        Ok(format!("{job} {format:?} {:?} {}", self.lease_ttl, self.prefix().escape_ascii()))
+    }
 }
 
 struct Importer<'a> {
@@ -59,30 +118,46 @@ struct Importer<'a> {
 }
 
 impl Importer<'_> {
-    /// Validates every line of a file, and then imports the file with checkpoints.
-    async fn file(&mut self, path: &Path, resumes: bool, allows_incomplete: bool) -> Result<(), Failure> {
-        let (found, checkpoint_path) = (path.metadata().map_err(io_error("read", path))?, with_suffix(path, ".resume"));
-        let work = format!("import {} {}.{} {}", found.len(), found.mtime(), found.mtime_nsec(), self.writer.creates);
-        self.done = if resumes {
-            Checkpoint::read(&checkpoint_path, &work)?
-        } else {
-            Checkpoint { work, ..Checkpoint::default() }
+    /// Opens and validates the input, and loads the checkpoint. Plain Scatter lines from a pipe have no plan, because
+    /// they are imported as they arrive.
+    fn prepare<'a>(&mut self, import: &'a Import) -> Result<(Reader<'a>, Option<Plan>), Failure> {
+        let name = PathBuf::from(import.input_name());
+        let unreadable = &io_error("read", &name);
+        let source = match import.path() {
+            Some(path) if path.metadata().map_err(unreadable)?.is_file() => {
+                let source = Source::File(File::open(path).map_err(unreadable)?);
+                self.done.work = import.job(path, &source).map_err(unreadable)?;
+                let checkpoint_path = self.checkpoint_path.insert(with_suffix(path, ".resume"));
+                if import.resume {
+                    self.done = Checkpoint::read(checkpoint_path, &self.done.work)?;
+                }
+                source
+            }
+            _ if import.resume => return Err(Failure::new(Exit::Usage, "--resume needs a regular file")),
+            path => {
+                if path.is_none() && io::stdin().is_terminal() {
+                    output::print_stderr("reading JSON lines from the terminal; end with Ctrl-D");
+                }
+                let pipe = path.map_or_else(|| Stream::new(io::stdin()), |path| Stream::new(File::open(path)?));
+                let pipe = pipe.map_err(unreadable)?;
+                let is_plain = !pipe.is_compressed() && import.format_of(&pipe) == ImportFormat::Scatter;
+                if is_plain && import.prefix().is_empty() && !import.dry_run {
+                    return Ok((Reader::new(pipe, import)?, None));
+                }
+                // A wrong checksum, a missing page or a collision may show only at the end of the input.
+                Source::buffer(pipe.reader).map_err(unreadable)?
+            }
         };
-        let (mut lines, bar) = (Lines::open(path, allows_incomplete)?, progress("checking", None));
-        while lines
-            .next()
-            .map_err(|failure| Failure::new(failure.exit, format!("{}; nothing was written", failure.text)))?
-            .is_some()
-        {
-            bar.inc(1);
-        }
-        let keys = bar.position();
-        drop(bar);
-        self.checkpoint_path = Some(checkpoint_path);
+        let open = || Reader::new(source.open().map_err(unreadable)?, import);
+        let plan = Plan::new(open)?;
+        Ok((open()?, Some(plan)))
+    }
+
+    /// Writes the keys after the checkpoint.
+    async fn run(&mut self, mut reader: Reader<'_>, total: Option<u64>) -> Result<(), Failure> {
         self.save_checkpoint();
-        let mut lines = Lines::open(path, allows_incomplete)?;
-        while lines.offset < self.done.offset && lines.next()?.is_some() {}
-        self.all(lines, progress("importing", Some(keys)).with_position(self.done.keys)).await?;
+        while reader.offset() < self.done.offset && reader.next()?.is_some() {}
+        self.all(reader, progress("importing", total).with_position(self.done.keys)).await?;
         self.checkpoint_path.as_deref().map_or(Ok(()), |checkpoint_path| {
             std::fs::remove_file(checkpoint_path).map_err(io_error("remove", checkpoint_path))
         })
@@ -101,8 +176,8 @@ impl Importer<'_> {
         }
     }
 
-    async fn all(&mut self, lines: Lines, bar: ProgressBar) -> Result<(), Failure> {
-        self.in_chunks(lines, &bar).await.map_err(|Failure { exit, text, .. }| {
+    async fn all(&mut self, reader: Reader<'_>, bar: ProgressBar) -> Result<(), Failure> {
+        self.in_chunks(reader, &bar).await.map_err(|Failure { exit, text, .. }| {
             let next = if self.checkpoint_path.is_some() { "; continue with --resume and the same file" } else { "" };
             let later = match self.unfinished {
                 // The failure's text covers the key that failed.
@@ -116,15 +191,15 @@ impl Importer<'_> {
         })
     }
 
-    async fn in_chunks(&mut self, mut lines: Lines, bar: &ProgressBar) -> Result<(), Failure> {
+    async fn in_chunks(&mut self, mut reader: Reader<'_>, bar: &ProgressBar) -> Result<(), Failure> {
         let (mut chunk, mut keys) = (Vec::new(), HashSet::new());
         loop {
-            let next = lines.next();
+            let next = reader.next_put();
             let fits = |put: &Put| {
                 chunk.len() < CHUNK_KEYS && put.end - self.done.offset < CHUNK_BYTES && !keys.contains(&put.key)
             };
             if !matches!(&next, Ok(Some(put)) if fits(put)) {
-                self.write(std::mem::take(&mut chunk), bar).await?;
+                self.write(&reader, std::mem::take(&mut chunk), bar).await?;
                 keys.clear();
             }
             let Some(put) = next? else { return Ok(()) };
@@ -133,7 +208,7 @@ impl Importer<'_> {
         }
     }
 
-    async fn write(&mut self, chunk: Vec<Put>, bar: &ProgressBar) -> Result<(), Failure> {
+    async fn write(&mut self, reader: &Reader<'_>, chunk: Vec<Put>, bar: &ProgressBar) -> Result<(), Failure> {
         let write = |put: &Put| Write { key: put.key.clone(), value: Some(put.value.clone()), ttl_ms: put.ttl_ms };
         let (writer, writes) = (self.writer, chunk.iter().map(write).collect::<Vec<_>>());
         // Writes finish in any order. The checkpoint advances only up to the first unfinished write.
@@ -156,7 +231,7 @@ impl Importer<'_> {
             self.save_checkpoint();
             self.unfinished = chunk.len() - next;
             let Put { line, key, .. } = &chunk[index];
-            Failure::new(exit, format!("line {line}, key {}: {text}", printable(key.bytes())))
+            Failure::new(exit, format!("{}, key {}: {text}", reader.place(*line), printable(key.bytes())))
         })
     }
 }

@@ -9,8 +9,7 @@ use bytes::Bytes;
 use scatter_client::Key;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
-use std::fs::File;
-use std::io::{BufRead, BufReader, Read as _};
+use std::io::{BufRead, Read as _};
 use std::path::Path;
 
 /// The maximum length of a line. It is enough for the largest allowed value with every byte escaped.
@@ -65,11 +64,6 @@ pub(super) struct Lines {
 impl Lines {
     pub(super) fn new(input: Box<dyn BufRead>, name: String, allows_incomplete: bool) -> Self {
         Self { input, name, line: 0, offset: 0, marks: Marks::default(), allows_incomplete }
-    }
-
-    pub(super) fn open(path: &Path, allows_incomplete: bool) -> Result<Self, Failure> {
-        let file = File::open(path).map_err(io_error("read", path))?;
-        Ok(Self::new(Box::new(BufReader::with_capacity(1 << 20, file)), path.display().to_string(), allows_incomplete))
     }
 
     pub(super) fn next(&mut self) -> Result<Option<Put>, Failure> {

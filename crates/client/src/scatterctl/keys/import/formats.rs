@@ -1,0 +1,135 @@
+//! Recognises the exports of etcd and Consul, and decodes their entries.
+//!
+//! Unknown fields are rejected, so that lines of another format are not decoded as base64 by mistake.
+
+use super::scanner::{Scanner, parse};
+use crate::arguments::ImportFormat;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use serde::Deserialize;
+use serde::de::IgnoredAny;
+use serde_json::Value;
+
+/// The fields of etcd's range response.
+pub(super) const PAGE_FIELDS: [&str; 4] = ["header", "kvs", "more", "count"];
+
+/// Recognises a format by the field names of the first object. Scatter's format allows none of the names that select
+/// another format, so valid Scatter input is always recognised as such.
+pub(super) fn detect(head: &[u8]) -> ImportFormat {
+    let mut scanner = Scanner::new(head);
+    let mut search = || -> Result<ImportFormat, String> {
+        scanner.skip_byte_order_mark()?;
+        if scanner.accept(b'[')? && scanner.accept(b']')? {
+            return Ok(ImportFormat::Consul);
+        }
+        scanner.expect(b'{')?;
+        loop {
+            match scanner.field_name()?.as_str() {
+                "header" | "kvs" | "create_revision" | "mod_revision" => return Ok(ImportFormat::Etcd),
+                "flags" | "Flags" => return Ok(ImportFormat::Consul),
+                _ => scanner.value::<IgnoredAny>()?,
+            };
+            scanner.expect(b',')?;
+        }
+    };
+    search().unwrap_or(ImportFormat::Scatter)
+}
+
+/// A decoded entry of any format.
+#[derive(Default)]
+pub(super) struct Entry {
+    pub(super) key: Bytes,
+    pub(super) value: Bytes,
+    pub(super) ttl_ms: Option<u64>,
+    pub(super) is_leased: bool,
+    pub(super) has_flags: bool,
+    /// Consul's admin partition and namespace, unless both are the default.
+    pub(super) namespace: Option<String>,
+    /// True if no field shows which store wrote the entry.
+    pub(super) is_ambiguous: bool,
+}
+
+/// A 64-bit integer. etcd's HTTP gateway writes it as a string, and `jq` may round it to beyond 64 bits.
+#[derive(Deserialize)]
+#[serde(try_from = "Value")]
+pub(super) struct Number {
+    /// The absolute value, which is exact up to 2^53.
+    pub(super) magnitude: u64,
+}
+
+impl TryFrom<Value> for Number {
+    type Error = &'static str;
+
+    fn try_from(value: Value) -> Result<Self, Self::Error> {
+        let number = value.as_f64().or_else(|| value.as_str()?.parse().ok()).filter(|number| number.fract() == 0.0);
+        number.map(|number| Self { magnitude: number.abs() as u64 }).ok_or("expected an integer")
+    }
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct EtcdEntry {
+    key: String,
+    value: Option<String>,
+    lease: Option<Number>,
+    create_revision: Option<IgnoredAny>,
+    mod_revision: Option<IgnoredAny>,
+    #[serde(default, rename = "version")]
+    _version: IgnoredAny,
+}
+
+pub(super) fn etcd(text: &[u8]) -> Result<Entry, String> {
+    let entry: EtcdEntry = parse(text)?;
+    Ok(Entry {
+        key: decode("key", &entry.key)?,
+        value: decode("value", &entry.value.unwrap_or_default())?,
+        is_leased: entry.lease.is_some_and(|lease| lease.magnitude != 0),
+        is_ambiguous: entry.create_revision.or(entry.mod_revision).is_none(),
+        ..Entry::default()
+    })
+}
+
+/// An entry of `consul kv export`. The capitalised names are those of Consul's HTTP API.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct ConsulEntry {
+    #[serde(alias = "Key")]
+    key: String,
+    /// The field may be null, but Consul never omits it.
+    #[serde(alias = "Value", deserialize_with = "Option::deserialize")]
+    value: Option<String>,
+    #[serde(alias = "Flags")]
+    flags: Option<Number>,
+    #[serde(alias = "Namespace")]
+    namespace: Option<String>,
+    #[serde(alias = "Partition")]
+    partition: Option<String>,
+    #[serde(default, rename = "Session")]
+    _session: IgnoredAny,
+    #[serde(default, rename = "LockIndex")]
+    _lock_index: IgnoredAny,
+    #[serde(default, rename = "CreateIndex")]
+    _create_index: IgnoredAny,
+    #[serde(default, rename = "ModifyIndex")]
+    _modify_index: IgnoredAny,
+}
+
+pub(super) fn consul(text: &[u8]) -> Result<Entry, String> {
+    let entry: ConsulEntry = parse(text)?;
+    let scope = [&entry.partition, &entry.namespace]
+        .map(|name| name.as_deref().filter(|name| !name.is_empty()).unwrap_or("default"));
+    Ok(Entry {
+        key: entry.key.into(),
+        value: decode("value", &entry.value.unwrap_or_default())?,
+        is_ambiguous: entry.flags.is_none(),
+        has_flags: entry.flags.is_some_and(|flags| flags.magnitude != 0),
+        namespace: (scope != ["default"; 2]).then(|| scope.join("/")),
+        ..Entry::default()
+    })
+}
+
+fn decode(field: &str, base64: &str) -> Result<Bytes, String> {
+    let invalid = |error: base64::DecodeError| format!("`{field}` is not base64 ({error})");
+    STANDARD.decode(base64).map(Bytes::from).map_err(invalid)
+}

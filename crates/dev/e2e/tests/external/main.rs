@@ -1,0 +1,3 @@
+//! Tests against other projects' servers, which must be on `PATH`. `make external-test` provides them.
+
+mod migration;
