@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
 # Tests the Debian package on three machines (systemd-nspawn containers) in an isolated network. The machines install
-# the package, form a cluster and are upgraded in turn, with a read after each upgrade. One machine then removes the
-# package. The first machine generates the certificates and tokens for all three. The last step upgrades an installation
-# without security.
+# the package, form a cluster and are upgraded in turn, with a read after each upgrade. One machine then takes backups
+# and removes the package. The first machine generates the certificates and tokens for all three. The last step upgrades
+# an installation without security.
 #
 #   packaging/test.sh            builds the release package first
 #   packaging/test.sh --debug    uses the debug build
@@ -297,6 +297,64 @@ reload_keeps_the_process() {
     done
 }
 
+backups() { on 3 find /var/backups/scatter -name manifest.json; }
+has_backup() { [ -n "$(backups)" ]; }
+
+# Follows docs/how-to/debian.md.
+configure_backups() {
+    local i token
+    on 3 install -m 600 /etc/scatter/backup.sample.env /etc/scatter/backup.env
+    on 3 sed -i 's/--keep 7/--keep 1/' /etc/scatter/backup.env
+    if [ ${#access[@]} = 0 ]; then
+        on 3 sed -i -e s/https:/http:/ -e /^SCATTER_AUTHORITY/d /etc/scatter/backup.env
+        return
+    fi
+    if on 3 systemctl start scatter-backup 2>/dev/null; then fail "a backup without a token counts as a success"; fi
+    token=$(on 1 scatterctl auth token 2>"$work/token")
+    on 3 sed -i "s/^#SCATTER_TOKEN=/SCATTER_TOKEN=$token/" /etc/scatter/backup.env
+    for i in "${machines[@]}"; do
+        on "$i" sh -c 'cat >>/etc/scatter/security/auth.toml' <<TOML
+[role.backup-job]
+read = ["*"]
+backup = true
+[who.backup-job]
+roles = ["backup-job"]
+$(tail -n 1 "$work/token")
+TOML
+        on "$i" systemctl reload scatter-node
+    done
+    on 1 systemctl reload scatter-gateway
+}
+
+scheduled_backups() {
+    local first unit=/usr/lib/systemd/system/scatter-backup override=/etc/systemd/system/scatter-backup.timer.d
+    on 3 systemd-analyze verify --man=no $unit.{service,timer} || fail "the backup units are invalid"
+    on 3 systemd-analyze security --no-pager --offline=true --threshold=25 $unit.service | tail -n 1 \
+        || fail "scatter-backup is not sandboxed enough"
+    if is_active 3 scatter-backup.timer || on 3 systemctl --quiet is-enabled scatter-backup.timer; then
+        fail "the backup timer is on by default"
+    fi
+    if on 3 systemctl start scatter-backup 2>/dev/null; then fail "a backup starts without settings"; fi
+    configure_backups
+    on 3 mkdir $override
+    printf '[Timer]\nOnCalendar=\nOnCalendar=*:*:0/5\nRandomizedDelaySec=0\nAccuracySec=1\n' \
+        | on 3 sh -c "cat >$override/override.conf"
+    on 3 systemctl enable --quiet --now scatter-backup.timer
+    until_true "the timer has taken a backup" has_backup
+    first=$(backups | sort | head -n 1)
+    until_true "a newer backup has replaced the first" on 3 test ! -e "$first"
+}
+
+backup_has_ended() { [ "$(on 3 systemctl show --property MainPID --value scatter-backup)" = 0 ]; }
+
+backups_outlive_the_package() {
+    if is_active 3 scatter-backup.timer; then fail "the timer still runs after the package was removed"; fi
+    until_true "the last backup has ended" backup_has_ended
+    has_backup || fail "purging deleted the backups"
+    on 3 tar -C /var/backups -c scatter | on 1 tar -C /var/backups -x
+    on 1 scatterctl backup verify /var/backups/scatter >/dev/null || fail "the backup is damaged"
+}
+
 remove_and_purge() {
     on 3 apt-get remove -q -y scatter >/dev/null 2>&1
     if is_active 3 scatter-node; then fail "the node still runs after the package was removed"; fi
@@ -325,7 +383,10 @@ for i in "${machines[@]}"; do upgrade "$i"; done
 check_secured
 reload_keeps_the_process
 say "upgraded each machine to $(version_on 1); the key is still readable"
+scheduled_backups
+say "the timer took backups and deleted the older ones"
 remove_and_purge
+backups_outlive_the_package
 say "removed and purged the package on machine 3; the cluster still serves"
 upgrade_keeps_security_off
 say "an upgrade left security off"

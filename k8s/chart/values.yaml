@@ -156,7 +156,7 @@ admin:
   # Like `node.merge`, for Deployment, Service, NetworkPolicy, ServiceMonitor.
   merge: {}
 
-# scatterctl drains nodes before an upgrade, and runs `helm test`.
+# scatterctl drains nodes before an upgrade, and runs `helm test`. Backups use the same image.
 ctl:
   image:
     # The image's name in the registry.
@@ -180,6 +180,62 @@ ctl:
   # Priority class of the pods.
   priorityClassName: ""
   # Like `node.merge`, for ConfigMap, Job, Pod.
+  merge: {}
+
+# Scheduled backups to a volume or to S3.
+backup:
+  # Creates the backup CronJob and the template for restore jobs, and lets the `operator` role back up and restore.
+  enabled: false
+  # Schedule in cron format.
+  schedule: "0 3 * * *"
+  # Time zone of the schedule, such as Europe/Paris.
+  timeZone: Etc/UTC
+  # Pauses the schedule. Set it until a new cluster is restored, or the newest backup may be an empty one.
+  suspend: false
+  # Number of backups to keep. Older ones are deleted after a successful backup. 0 keeps all.
+  keep: 7
+  # Time limit of one backup, including its retries.
+  deadlineSeconds: 21600
+  # Age of the last backup at which an alert fires. Allow for the schedule's interval and the backup's duration.
+  alertAfterHours: 26
+  # More arguments for `scatterctl backup create`, such as `--hold=1s`.
+  extraArgs: []
+  # The volume holds the backups unless `s3.url` is set. Uninstalling keeps it.
+  volume:
+    # Size of the volume. It must hold one backup more than `keep`.
+    size: 50Gi
+    # Storage class. If empty, the cluster's default class is used.
+    class: ""
+    # Name of an existing PersistentVolumeClaim to use instead.
+    existingClaim: ""
+  s3:
+    # Location of the backups, as s3://BUCKET/PREFIX. Give each cluster its own prefix.
+    url: ""
+    # Region of the bucket.
+    region: ""
+    # URL of an S3 server other than Amazon's.
+    endpoint: ""
+    # Name of an existing secret with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.
+    secret: ""
+  # Annotations for the jobs' service account, such as `eks.amazonaws.com/role-arn` in place of `s3.secret`.
+  serviceAccountAnnotations: {}
+  # CPU and memory.
+  resources:
+    requests: {cpu: 100m, memory: 256Mi}
+    limits: {memory: 1Gi}
+  # Labels for the pods.
+  podLabels: {}
+  # Annotations for the pods.
+  podAnnotations: {}
+  # Node selector for the pods.
+  nodeSelector: {}
+  # Tolerations for the pods.
+  tolerations: []
+  # Affinity rules for the pods.
+  affinity: {}
+  # Priority class of the pods.
+  priorityClassName: ""
+  # Like `node.merge`, for CronJob, Job, PersistentVolumeClaim, ServiceAccount, NetworkPolicy, PrometheusRule.
   merge: {}
 
 # TLS and authentication. An empty mode means the strictest mode on installation, and the current mode on upgrade.
@@ -218,7 +274,7 @@ security:
     # Name of an existing ConfigMap whose auth.toml replaces the whole auth file. Requires `tokenSecret`.
     configMap: ""
     # Name of an existing secret with operator.token and prometheus.token, for hooks and monitors. If set, the chart
-    # generates no tokens or users. Define your users in `file` or `configMap`.
+    # generates no tokens or users. Define your users in `file` or `configMap`. Backups also need backup.token.
     tokenSecret: ""
     # Days for which the generated tokens are valid, counted from the latest installation or upgrade.
     tokenDays: 365

@@ -71,6 +71,7 @@ PRODUCTION = {
 }
 
 EVERYTHING_ON = {
+    "backup": {"enabled": True},
     "security": {
         "certificates": {"certManager": {"enabled": True}, "hosts": ["kv.example.net", "192.0.2.7"]},
         "callers": {
@@ -171,6 +172,16 @@ SETS = {
         }
     ),
     "open": Values(UNPROTECTED),
+    "s3": Values(
+        {
+            **UNPROTECTED,
+            "backup": {
+                "enabled": True,
+                "s3": {"url": "s3://bucket/scatter", "endpoint": "http://127.0.0.1:8333", "secret": "keys"},
+                "serviceAccountAnnotations": {"example.com/role": "backup"},
+            },
+        }
+    ),
     "own-secrets": Values(
         {
             "security": {
@@ -245,4 +256,6 @@ def pod_template(item: dict) -> dict | None:
     """Returns the object's pod template, if it has one."""
     if item["kind"] == "Pod":
         return item
+    if item["kind"] == "CronJob":
+        return item["spec"]["jobTemplate"]["spec"]["template"]
     return item.get("spec", {}).get("template") if item["kind"] in ("StatefulSet", "Deployment", "Job") else None

@@ -132,11 +132,15 @@ def test_install_creates_pods_claims_and_budgets(name: str, server: ApiServer) -
         sizes[item["metadata"]["labels"]["app.kubernetes.io/component"]] = item["spec"].get("replicas")
     for scaler in of_kind(found, "HorizontalPodAutoscaler"):
         sizes["gateway"] = scaler["spec"]["minReplicas"]
+    claims = {item["metadata"]["name"] for item in of_kind(found, "PersistentVolumeClaim")}
+    if claims:
+        # One pod binds the backup volume.
+        sizes["backup"] = 1
     assert_eventually(namespace.sizes, sizes)
     (nodes,) = (item["metadata"]["name"] for item in of_kind(found, "StatefulSet"))
     wanted = {f"{nodes}-{number}" for number in range(sizes["node"])}
     assert wanted <= namespace.pods().keys()
-    assert namespace.names("persistentvolumeclaims") == {f"data-{pod}" for pod in wanted}
+    assert namespace.names("persistentvolumeclaims") == claims | {f"data-{pod}" for pod in wanted}
 
     budgets = {item["metadata"]["name"]: item["metadata"]["labels"] for item in of_kind(found, "PodDisruptionBudget")}
     assert_eventually(

@@ -94,7 +94,7 @@ def test_selectors_match_one_component(name: str) -> None:
     pods = {
         item["metadata"]["labels"]["app.kubernetes.io/component"]: pod_template(item)["metadata"]["labels"]
         for item in found
-        if item["kind"] in ("StatefulSet", "Deployment")
+        if item["kind"] in ("StatefulSet", "Deployment", "CronJob")
     }
     selectors = {
         "StatefulSet": lambda spec: spec["selector"]["matchLabels"],
@@ -596,7 +596,7 @@ def test_programs_accept_their_settings(name: str, programs: Path) -> None:
 
 @every_set
 def test_scatterctl_accepts_hook_arguments(name: str, programs: Path) -> None:
-    jobs = [item for item in objects(SETS[name]) if item["kind"] in ("Job", "Pod")]
+    jobs = [item for item in objects(SETS[name]) if item["kind"] in ("CronJob", "Job", "Pod")]
     for spec in (pod_template(job)["spec"] for job in jobs):
         for container in [*spec.get("initContainers", []), *spec["containers"]]:
             # With `--help` last, scatterctl validates the other arguments but sends no request.

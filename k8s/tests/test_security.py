@@ -18,6 +18,7 @@ EXCEPTIONS = {
     ("CKV_K8S_15", "*"): "tags are immutable versions; users who build their own images set image.pullPolicy",
     ("CKV_K8S_43", "*"): "digests are only known after a push; users can set image.digest",
     ("CKV_K8S_40", "openshift/*"): "OpenShift assigns high user IDs to each namespace",
+    ("CKV_K8S_35", "s3/CronJob.*"): "S3 clients read their keys from environment variables",
     ("CKV_K8S_8", "*/Pod.*-test*"): "the test pod runs to completion",
     ("CKV_K8S_9", "*/Pod.*-test*"): "the test pod serves no requests",
     ("CKV2_K8S_6", "*/Pod.*-test*"): "the test pod opens no port",

@@ -66,7 +66,7 @@ def rows() -> list[tuple[str, str, str]]:
     for line in (CHART / "values.yaml").read_text().splitlines():
         if found := re.match(r"( *)# ?(.*)", line):
             comment.append(found[2])
-        elif found := re.match(r"( *)([A-Za-z]+):", line):
+        elif found := re.match(r"( *)([A-Za-z0-9]+):", line):
             path = [*path[: len(found[1]) // 2], found[2]]
             value = values
             # The keys of a free-form map are not chart values.

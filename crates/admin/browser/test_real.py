@@ -1,11 +1,13 @@
 """Tests of the page against a real cluster. The tests share the cluster and run in order, most destructive last."""
 
 import re
+import subprocess
 import urllib.request
+from pathlib import Path
 
 from selenium.webdriver.common.keys import Keys
 
-from conftest import eventually
+from conftest import Page, RealCluster, eventually
 from page_server import page as document
 
 # Headers that vary with the connection, the time or the request.
@@ -55,6 +57,17 @@ def test_split_appears_live(page, real):
     eventually(lambda: page.text("#count") == "2", "two groups are drawn")
     page.expect("#line", "was split; the new group is", "manual")
     page.screenshot("after-split")
+
+
+def test_the_last_backup_is_shown(page: Page, real: RealCluster, tmp_path: Path) -> None:
+    page.open(real.server.address)
+    page.expect("#backup", "No backup recorded")
+    command = [real.scatterctl, "--gateway", real.gateway, "backup", "create", tmp_path]
+    # A new cluster enables its newest features after a delay.
+    eventually(lambda: subprocess.run(command, check=False).returncode == 0, "a backup succeeds", 90)
+    page.find("#refresh").click()
+    page.expect("#backup", "Last backup", "ago · 40 keys")
+    page.screenshot("backup")
 
 
 def test_a_key_is_found(page, real):

@@ -1,7 +1,8 @@
-//! The report of `GET /v1/health`: the version, disk space and clock offset of each reachable node.
+//! The report of `GET /v1/health`: the version, disk space and clock offset of each reachable node, and the last
+//! backup.
 
 use crate::history::now_ms;
-use crate::node_status::{Disk, NodeStatus, POLL_CONCURRENCY};
+use crate::node_status::{Disk, LastBackup, NodeStatus, POLL_CONCURRENCY};
 use futures::StreamExt as _;
 use scatter_client::Client;
 use scatter_core::types::NodeId;
@@ -15,6 +16,8 @@ pub(crate) struct Health {
     version: &'static str,
     /// The admin server's Unix time, in milliseconds.
     at_ms: u64,
+    /// The newest backup that any reachable node knows of.
+    last_backup: Option<LastBackup>,
     /// The nodes, sorted by ID.
     nodes: Vec<Node>,
 }
@@ -50,16 +53,18 @@ impl Health {
         // `buffered` keeps the nodes in ID order.
         let replies =
             futures::stream::iter(nodes).map(|node| node_health(client, node, timeout)).buffered(POLL_CONCURRENCY);
-        Self { version: env!("CARGO_PKG_VERSION"), at_ms: now_ms(), nodes: replies.collect().await }
+        let (nodes, backups): (Vec<_>, Vec<_>) = replies.unzip().await;
+        let last_backup = backups.into_iter().flatten().max_by_key(|backup| backup.time_ms);
+        Self { version: env!("CARGO_PKG_VERSION"), at_ms: now_ms(), last_backup, nodes }
     }
 }
 
-async fn node_health(client: &Client, node: NodeId, timeout: Duration) -> Node {
+async fn node_health(client: &Client, node: NodeId, timeout: Duration) -> (Node, Option<LastBackup>) {
     let before = now_ms();
     let status = NodeStatus::fetch(client, node, timeout).await.unwrap_or_default();
     let clock = status.at_ms.map(|at| clock(before, at, now_ms()));
-    let NodeStatus { version, disk, disk_full, min_size, problem, unready, .. } = status;
-    Node { id: node.to_string(), version, disk, disk_full, clock, min_size, problem, unready }
+    let NodeStatus { version, disk, disk_full, min_size, problem, unready, last_backup, .. } = status;
+    (Node { id: node.to_string(), version, disk, disk_full, clock, min_size, problem, unready }, last_backup)
 }
 
 /// Estimates a node's clock offset. The node's clock showed the time `at` at some point between the local times

@@ -25,6 +25,7 @@ pub(crate) struct NodeStatus {
     pub(crate) min_size: Option<u64>,
     pub(crate) problem: Option<String>,
     pub(crate) unready: Option<String>,
+    pub(crate) last_backup: Option<LastBackup>,
     pub(crate) departed: Vec<String>,
     #[serde(deserialize_with = "crate::load::or_unknown")]
     load: Option<Load>,
@@ -63,6 +64,15 @@ impl NodeStatus {
 pub(crate) struct Disk {
     bytes: u64,
     available_bytes: u64,
+}
+
+/// The newest complete backup that a node knows of.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct LastBackup {
+    /// The Unix time of the backup's snapshot, in milliseconds.
+    pub(crate) time_ms: u64,
+    keys: u64,
+    bytes: u64,
 }
 
 /// A replica's entry in a node's status document.

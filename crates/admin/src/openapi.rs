@@ -60,7 +60,7 @@ pub(crate) fn paths() -> Value {
         } },
         "/v1/ring": query("All groups in ring order, and the detected problems.", json!([]), &[]),
         "/v1/nodes": all_nodes,
-        "/v1/health": query("The version, disk space and clock offset of each reachable node.", json!([]), &[]),
+        "/v1/health": query("Each node's version, disk space and clock offset, and the last backup.", json!([]), &[]),
         "/v1/lookup": query("The position and owner of a key.", json!([key]), &[]),
         "/v1/keys": scatter_api::scan_path(),
         "/v1/groups/{id}": query("One group with its replicas.", json!([id]), &["404"]),

@@ -306,3 +306,30 @@ groups:
           summary: "{{ $labels.scatter_cluster }}: programs have used different auth files for ten minutes"
           description: One program may accept a user that another rejects. A revoked token may still work.
           runbook_url: docs/runbooks.md#auth-files-differ
+
+      - alert: ScatterBackupOld
+        # The limit is 26 hours, unless a recording rule sets `scatter:backup_max_age_seconds` for the cluster.
+        expr: |
+          time() - max by (scatter_cluster) (scatter_backup_last_success_timestamp_seconds > 0)
+          > (
+            max by (scatter_cluster) (scatter:backup_max_age_seconds)
+            or 26 * 3600 * group by (scatter_cluster) (scatter_backup_last_success_timestamp_seconds)
+          )
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.scatter_cluster }}: the last backup is {{ $value | humanizeDuration }} old"
+          description: A restore would lose all writes since that backup. Check the backup job and its target.
+          runbook_url: docs/runbooks.md#backup-old-or-missing
+
+      - alert: ScatterBackupMissing
+        # The recording rule shows that the cluster is meant to have backups.
+        expr: |
+          max by (scatter_cluster) (scatter_backup_last_success_timestamp_seconds) == 0
+          and on (scatter_cluster) scatter:backup_max_age_seconds
+        for: 26h
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.scatter_cluster }}: there is no backup"
+          description: Backups are scheduled, but none has succeeded. Check the backup job and its target.
+          runbook_url: docs/runbooks.md#backup-old-or-missing

@@ -85,6 +85,33 @@ ctl:
   affinity: {}
   priorityClassName: ''
   merge: {}
+backup:
+  enabled: false
+  schedule: 0 3 * * *
+  timeZone: Etc/UTC
+  suspend: false
+  keep: 7
+  deadlineSeconds: 21600
+  alertAfterHours: 26
+  extraArgs: []
+  volume:
+    size: 50Gi
+    class: ''
+    existingClaim: ''
+  s3:
+    url: ''
+    region: ''
+    endpoint: ''
+    secret: ''
+  serviceAccountAnnotations: {}
+  resources: {}
+  podLabels: {}
+  podAnnotations: {}
+  nodeSelector: {}
+  tolerations: []
+  affinity: {}
+  priorityClassName: ''
+  merge: {}
 security:
   peers: ''
   http: ''

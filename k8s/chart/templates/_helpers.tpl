@@ -90,13 +90,14 @@ affinity: {{ toYaml . | nindent 2 }}
 {{- end }}
 {{- end -}}
 
-{{/* The fields common to all containers. */}}
+{{/* The fields common to all containers. A component without its own image runs scatterctl. */}}
 {{- define "scatter.container" -}}
 {{- $ := index . 0 -}}
 {{- $values := index $.Values (index . 1) -}}
-{{- $image := printf "%s:%s" $values.image.name ($.Values.image.tag | default $.Chart.AppVersion) -}}
+{{- $source := $values.image | default $.Values.ctl.image -}}
+{{- $image := printf "%s:%s" $source.name ($.Values.image.tag | default $.Chart.AppVersion) -}}
 {{- with $.Values.image.registry }}{{ $image = printf "%s/%s" (trimSuffix "/" .) $image }}{{ end -}}
-{{- with $values.image.digest }}{{ $image = printf "%s@%s" $image . }}{{ end -}}
+{{- with $source.digest }}{{ $image = printf "%s@%s" $image . }}{{ end -}}
 image: {{ $image }}
 imagePullPolicy: {{ $.Values.image.pullPolicy }}
 securityContext:

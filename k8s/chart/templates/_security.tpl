@@ -175,11 +175,15 @@ egress:
   - to:
       - podSelector:
           matchLabels: {{ include "scatter.selector" (list . "node") | nindent 12 }}
-  # DNS. OpenShift's DNS servers listen on 5353.
-  - ports: [{port: 53, protocol: UDP}, {port: 53}, {port: 5353, protocol: UDP}, {port: 5353}]
+  - {{ include "scatter.security.dns" . }}
 {{- else -}}
 policyTypes: [Ingress]
 {{- end -}}
+{{- end -}}
+
+{{/* The egress rule for DNS. OpenShift's DNS servers listen on 5353. */}}
+{{- define "scatter.security.dns" -}}
+ports: [{port: 53, protocol: UDP}, {port: 53}, {port: 5353, protocol: UDP}, {port: 5353}]
 {{- end -}}
 
 {{/* The scheme that proxies use for a Service. Both old and new pods must accept it during a rollout. */}}
@@ -200,12 +204,13 @@ env:
   - {name: {{ index . 1 }}, value: "{{ eq $access.http "off" | ternary "http" "https" }}://{{ index . 2 }}"}
 {{- if ne $access.http "off" }}
   - {name: SCATTER_AUTHORITY, value: /etc/scatter/security/authority.pem}
-  - {name: SCATTER_TOKEN_FILE, value: /etc/scatter/security/operator.token}
+  - {name: SCATTER_TOKEN_FILE, value: /etc/scatter/security/{{ $access.token | default "operator" }}.token}
 {{- end }}
 {{- end -}}
 
-{{/* The volume with scatterctl's CA certificate and token. Takes `running` or `wanted`. */}}
+{{/* The volume with scatterctl's CA certificate and token. Takes `running` or `wanted`, which may name a `token`. */}}
 {{- define "scatter.ctl.volumes" -}}
+{{- $token := print (.token | default "operator") ".token" -}}
 {{- if ne .http "off" -}}
 volumes:
   - name: security
@@ -214,6 +219,6 @@ volumes:
       sources:
         - {{ include "scatter.security.root" . }}
         # Optional, so that a missing token is reported by scatterctl and does not keep the pod from starting.
-        - secret: {name: {{ .tokens }}, optional: true, items: [{key: operator.token, path: operator.token}]}
+        - secret: {name: {{ .tokens }}, optional: true, items: [{key: {{ $token }}, path: {{ $token }}}]}
 {{- end -}}
 {{- end -}}

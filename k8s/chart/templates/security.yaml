@@ -5,7 +5,7 @@
 {{- if not .Values.security.tokens -}}
 {{- $found := fromJson (include "scatter.found" (list . "Secret" .Values.security.wanted.tokens)) -}}
 {{- $tokens := dict -}}
-{{- range list "operator" "app" "prometheus" -}}
+{{- range compact (list "operator" "app" "prometheus" (ternary "backup" "" .Values.backup.enabled)) -}}
 {{- $_ := set $tokens . (dig "data" (print . ".token") "" $found | b64dec | trim | default (print "scatter_" (randAlphaNum 43))) -}}
 {{- end -}}
 {{- $_ := set .Values.security "tokens" $tokens -}}
@@ -78,7 +78,10 @@ data: {{ toJson $data }}
 {{- end }}
 {{- end }}
 
-{{/* The auth file: the same roles and users as `scatterctl auth new` creates, plus additions from the values. */}}
+{{/*
+The auth file: the same roles and users as `scatterctl auth new` creates, plus additions from the values. The permissions
+`backup` and `restore` appear only if backups are enabled, because older programs reject a file that has them.
+*/}}
 {{- define "scatter.security.file" -}}
 {{- $callers := .Values.security.callers -}}
 [role.data]
@@ -88,6 +91,14 @@ write = ["*"]
 [role.operator]
 status = true
 orders = ["*", "recover"]
+{{- if .Values.backup.enabled }}
+backup = true
+restore = true
+
+[role.backup-job]
+read = ["*"]
+backup = true
+{{- end }}
 
 [role.scrape]
 metrics = true
@@ -99,6 +110,12 @@ metrics = true
 [who.{{ $caller }}]
 roles = {{ toJson $roles }}
 tokens = ["{{ $last }} sha256:{{ get $.Values.security.tokens $caller | sha256sum }}"]
+{{- end }}
+{{- with .Values.security.tokens.backup }}
+
+[who.backup-job]
+roles = ["backup-job"]
+tokens = ["{{ $last }} sha256:{{ sha256sum . }}"]
 {{- end }}
 {{- end }}
 {{- if $callers.kubernetes.enabled }}

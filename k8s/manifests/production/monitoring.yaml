@@ -283,6 +283,31 @@ spec:
           for: 10m
           labels:
             severity: warning
+        - alert: ScatterBackupOld
+          annotations:
+            description: A restore would lose all writes since that backup. Check the backup job and its target.
+            runbook_url: docs/runbooks.md#backup-old-or-missing
+            summary: '{{ $labels.scatter_cluster }}: the last backup is {{ $value | humanizeDuration }} old'
+          expr: |
+            time() - max by (scatter_cluster) (scatter_backup_last_success_timestamp_seconds > 0)
+            > (
+              max by (scatter_cluster) (scatter:backup_max_age_seconds)
+              or 26 * 3600 * group by (scatter_cluster) (scatter_backup_last_success_timestamp_seconds)
+            )
+          for: 10m
+          labels:
+            severity: warning
+        - alert: ScatterBackupMissing
+          annotations:
+            description: Backups are scheduled, but none has succeeded. Check the backup job and its target.
+            runbook_url: docs/runbooks.md#backup-old-or-missing
+            summary: '{{ $labels.scatter_cluster }}: there is no backup'
+          expr: |
+            max by (scatter_cluster) (scatter_backup_last_success_timestamp_seconds) == 0
+            and on (scatter_cluster) scatter:backup_max_age_seconds
+          for: 26h
+          labels:
+            severity: warning
 ---
 apiVersion: monitoring.coreos.com/v1
 kind: ServiceMonitor

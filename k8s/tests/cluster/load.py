@@ -21,10 +21,10 @@ class Load:
     def __init__(self, program: Path, proxy: Bearer) -> None:
         self.proxy = proxy
         loop = asyncio.new_event_loop()
-        address = loop.run_until_complete(proxy.open())
+        self.address = loop.run_until_complete(proxy.open())
         threading.Thread(target=loop.run_forever, daemon=True).start()
         self.process = subprocess.Popen(
-            [program, "judge", address, *OPTIONS], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
+            [program, "judge", self.address, *OPTIONS], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
         )
 
     def checkpoint(self) -> tuple[int, int]:

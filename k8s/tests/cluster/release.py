@@ -14,6 +14,8 @@ from cluster.load import Load
 
 K8S = Path(__file__).resolve().parents[2]
 CHART = K8S / "chart"
+# Selects the long-running programs.
+SERVERS = "--selector=app.kubernetes.io/component notin (ctl,backup)"
 VALUES = (
     # Several releases share one small host.
     *(f"{component}.resources.requests.cpu=30m" for component in ("node", "gateway", "admin", "ctl")),
@@ -59,6 +61,9 @@ class Release:
         return run(program, verb, "scatter", *arguments, "--namespace", self.namespace, f"--timeout={TIMEOUT}s")
 
     def scatterctl(self, *arguments: str) -> Any:
+        return json.loads(self.scatterctl_text("-o", "json", *arguments))
+
+    def scatterctl_text(self, *arguments: str) -> str:
         scheme = "https" if self.has_credentials else "http"
         options = [
             f"--{name}={scheme}://scatter-{name}.{self.namespace}.svc:{port}"
@@ -66,11 +71,11 @@ class Release:
         ]
         if self.has_credentials:
             options += [f"--authority={self.folder}/ca.crt", f"--token-file={self.folder}/operator.token"]
-        return json.loads(run(self.programs / "scatterctl", *options, "-o", "json", *arguments))
+        return run(self.programs / "scatterctl", *options, *arguments)
 
     def pods(self) -> dict[str, Any]:
-        """The pods by name, without those of hooks."""
-        pods = self.get("pods", "--selector=app.kubernetes.io/component!=ctl")["items"]
+        """The pods by name, without those of hooks and backups."""
+        pods = self.get("pods", SERVERS)["items"]
         return {pod["metadata"]["name"]: pod for pod in pods}
 
     def containers(self) -> dict[str, str]:
@@ -113,11 +118,18 @@ class Release:
     def upgrade(self, *values: str) -> None:
         self.helm("upgrade", CHART, "--reuse-values", "--force-conflicts", *settings(*values))
 
+    def run_job(self, name: str, cron_job: str) -> None:
+        """Runs a CronJob's job once. A failure includes the job's output."""
+        self.kubectl("create", "job", name, f"--from=cronjob/{cron_job}")
+        until(f"the job {name} has ended", lambda: self.get("job", name)["status"].get("conditions"))
+        if not self.get("job", name)["status"].get("succeeded"):
+            raise CommandError(self.kubectl("logs", f"job/{name}"))
+
     def wait_ready(self) -> None:
         """Waits until all pods are current and ready, and the old ones are gone."""
 
         def is_ready() -> bool:
-            items = self.get("statefulsets,deployments,pods", "--selector=app.kubernetes.io/component!=ctl")["items"]
+            items = self.get("statefulsets,deployments,pods", SERVERS)["items"]
             workloads = [item for item in items if item["kind"] != "Pod"]
             pods = [item for item in items if item["kind"] == "Pod"]
             return (

@@ -5,6 +5,7 @@ from collections.abc import Callable
 from functools import partial
 
 from cluster import dns
+from cluster.bank import Bank, audit
 from cluster.commands import CommandError, fails_with, run, until
 from cluster.release import CHART, K8S, VALUES, Release, settings
 
@@ -184,6 +185,38 @@ def one_node(release: Release) -> None:
         release.wait_healthy()
 
 
+def backup(release: Release) -> None:
+    """A backup taken during transfers outlives the release and its data, and restores into a smaller cluster."""
+    values = ("backup.enabled=true", "backup.suspend=true", "backup.resources.requests.cpu=30m")
+    install_with_groups(release)
+    with release.step("backups enabled"):
+        release.helm("upgrade", CHART, "--reuse-values", "--wait", *settings(*values))
+    assert release.load
+    bank = Bank(release.load.address)
+    with release.step("backup during transfers, after a node was killed", outage=True), bank.transferring():
+        bank.wait_for_transfers(50)
+        run("ctr", "tasks", "kill", "--signal=KILL", release.containers()[NODES[0]].removeprefix("containerd://"))
+        bank.wait_for_transfers(50)
+        required = set(bank.acknowledged)
+        release.run_job("backup-now", "scatter-backup")
+    release.say(release.load.finish())
+    release.load = None
+    with release.step("release and data volumes destroyed"):
+        release.helm("uninstall")
+        release.kubectl("delete", "pvc", "--selector=app.kubernetes.io/instance=scatter")
+        assert [claim["metadata"]["name"] for claim in release.get("pvc")["items"]] == ["scatter-backup"]
+    with release.step("restore into a new cluster of one node"):
+        release.helm("install", CHART, "--wait", *settings(*VALUES, *ONE_NODE, *values))
+        release.fetch_credentials()
+        until("the new cluster serves, and is empty", lambda: '"key"' not in release.scatterctl_text("export"))
+        release.run_job("restore", "scatter-restore")
+        restored = audit(release.scatterctl_text("export"), required)
+    release.say(f"{restored} transfers restored; {len(required)} were acknowledged before the backup")
+    with fails_with("--overwrite"):
+        release.run_job("restore-again", "scatter-restore")
+    release.start_load()
+
+
 def is_rejected(release: Release, reason: str) -> bool:
     try:
         release.scatterctl("nodes")
@@ -262,6 +295,7 @@ TRACKS: tuple[dict[str, Scenario], ...] = (
     {"scale": scale},
     {"released": released, "upgrade": upgrade},
     {"secure": secure, "dns": stale_dns, "disaster": disaster},
+    {"backup": backup},
     {"one-node": one_node, "tokens": tokens},
     {"template": template},
     {"manifests": manifests},

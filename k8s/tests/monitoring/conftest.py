@@ -32,6 +32,8 @@ def cluster(programs: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterato
                 (group,) = json.loads(cluster.run_scatterctl("ring", "--output", "json"))["groups"]
                 until("second group", lambda: cluster.run_scatterctl("split", group["id"]))
                 until("merge", lambda: cluster.run_scatterctl("merge", group["id"], "--yes"))
+                backup = ("--gateway", cluster.url(8080), "backup", "create", str(folder / "backups"))
+                until("backup", lambda: cluster.run_scatterctl(*backup))
                 yield cluster
             finally:
                 done.set()

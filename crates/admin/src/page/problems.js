@@ -267,6 +267,12 @@ function linkFor({ kind, groups, nodes }) {
   return hole ? "#arc/" + hole.from + "-" + hole.until : null;
 }
 
+// `backup` is undefined until a node has replied.
+function backupText(backup) {
+  if (!backup) return backup === null ? "No backup recorded" : "";
+  return `Last backup ${span(now() - backup.time_ms)} ago · ${plural(backup.keys, "key")} · ${bytes(backup.bytes)}`;
+}
+
 function showProblems(isGone) {
   const all = findings(),
     [sign, words] = headline(all, isGone);
@@ -292,6 +298,7 @@ function showProblems(isGone) {
           .filter(Boolean)
           .join(" · "),
   );
+  put(by("backup"), backupText(model.backup));
   show(
     by("problems"),
     all.map((one) => {

@@ -99,6 +99,17 @@ async fn health_reports_version_disk_and_clock() {
 }
 
 #[tokio::test]
+async fn health_reports_the_newest_backup_of_any_node() {
+    let admin = Admin::start().await;
+    assert_eq!(admin.get("/v1/health").await.1.get("last_backup"), Some(&Value::Null));
+    let backup = |time_ms: u64| json!({ "time_ms": time_ms, "keys": 100 - time_ms, "bytes": 9 });
+    for (node, time_ms) in [(1, 5), (2, 7), (3, 6)] {
+        admin.cluster.extra_status.lock().insert(NodeId(node), format!(r#","last_backup":{}"#, backup(time_ms)));
+    }
+    assert_eq!(admin.get("/v1/health").await.1["last_backup"], backup(7));
+}
+
+#[tokio::test]
 async fn health_report_is_cached() {
     let admin = Admin::start_with("admin.keep_ms=60000").await;
     let first = admin.get("/v1/health").await;
