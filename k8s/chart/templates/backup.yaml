@@ -49,8 +49,8 @@ wait for the first backup. The name has a hash, because a job's pod template is 
 {{- if include "scatter.backup.PersistentVolumeClaim" . }}
 {{- $claim := fromJson (include "scatter.found" (list . "PersistentVolumeClaim" (include "scatter.backup.name" .))) }}
 {{- if ne (dig "status" "phase" "" $claim) "Bound" }}
-{{- $pod := include "scatter.backup.pod" (list . "backup" (list "backup" "list" "/backups")) }}
-{{- $hash := print $pod (toJson .Values.backup.merge) | sha256sum | trunc 5 }}
+{{- $pod := include "scatter.backup.pod" (list . "backup" (list "--version")) }}
+{{- $hash := print $pod (dig "Job" "spec" dict .Values.backup.merge | toJson) | sha256sum | trunc 5 }}
 apiVersion: batch/v1
 kind: Job
 metadata: {{ include "scatter.metadata" (list . "backup" (printf "%s-bind-%s" (include "scatter.backup.name" .) $hash) dict) | nindent 2 }}
@@ -119,6 +119,10 @@ spec:
       volumeMounts: {{ toJson $mounts }}
       env:
         {{- toYaml $access.env | nindent 8 }}
+        {{- if not $backup.s3.url }}
+        # Keeps the checkpoint of a restore for the next job's --resume.
+        - {name: XDG_STATE_HOME, value: /backups/.state}
+        {{- end }}
         {{- with $backup.s3.region }}
         - {name: AWS_REGION, value: {{ quote . }}}
         {{- end }}
