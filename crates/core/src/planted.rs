@@ -668,6 +668,22 @@ bugs! {
     SweepTrustsRoutes => "sweep-trusts-routes",
     /// A group acknowledges a version floor without raising its revision.
     FloorIgnored => "floor-ignored",
+    /// A key expires without raising the revision, so a `Pin` does not notice it.
+    ExpiryKeepsRevision => "expiry-keeps-revision",
+    /// A coordinator pins each group as soon as that group has answered its `Hold`.
+    PinBeforeAllHeld => "pin-before-all-held",
+    /// A view is read through the group's current tablet map.
+    ViewUsesCurrentTablets => "view-uses-current-tablets",
+    /// A replica that replays the `Pin` of an expired cut keeps the view for another TTL.
+    ReplayPinsExpiredCut => "replay-pins-expired-cut",
+    /// A node keeps its views when it runs low on disk space.
+    LowDiskKeepsViews => "low-disk-keeps-views",
+    /// A group proposes and applies cut commands below their feature level.
+    CutBelowLevel => "cut-below-level",
+    /// A leader keeps proposing writes after a `Hold`.
+    HoldIgnored => "hold-ignored",
+    /// A node keeps the views of a freed cut until they expire.
+    FreeKeepsViews => "free-keeps-views",
 }
 
 /// Plants a bug in a value or a condition.

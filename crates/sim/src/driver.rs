@@ -76,6 +76,9 @@ impl World {
             .filter_map(|input| if let Input::DiskSpace { disk_space } = input { Some(*disk_space) } else { None });
         let before = process.disk_space;
         process.disk_space = space_reports.last().unwrap_or(before);
+        if process.disk_space < before {
+            process.drop_cuts()?;
+        }
         let fills = process.disk_space == DiskSpace::Reserve && before > DiskSpace::Reserve;
         let lines: Vec<String> =
             if keeps_text { inputs.iter().map(|input| format!("{input:?}")).collect() } else { vec![] };

@@ -8,6 +8,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 use scatter_sim::nemesis::steps::{FailureMode, Step, StepFault};
 use scatter_sim::plan::Profile;
 use scatter_sim::run::{Report, catch_panics, run};
+use scatter_sim::txn::CutCounts;
 use std::io::Write;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -125,7 +126,7 @@ fn run_seeds(arguments: &Run) -> bool {
     let next = AtomicU64::new(from);
     let stop = AtomicBool::new(false);
     let failed: Mutex<Vec<Report>> = Mutex::new(Vec::new());
-    let totals: Mutex<(u64, u64, u64)> = Mutex::new((0, 0, 0));
+    let totals: Mutex<(u64, u64, u64, CutCounts)> = Mutex::default();
     let step_faults: Mutex<Vec<StepFault>> = Mutex::new(Vec::new());
     std::thread::scope(|scope| {
         for _ in 0..threads(arguments.threads) {
@@ -141,6 +142,7 @@ fn run_seeds(arguments: &Run) -> bool {
                         totals.0 += report.events;
                         totals.1 += report.answered as u64;
                         totals.2 += report.time / 1_000_000_000;
+                        totals.3 += report.cuts;
                     }
                     if let Ok(mut step_faults) = step_faults.lock() {
                         let new: Vec<StepFault> =
@@ -159,8 +161,11 @@ fn run_seeds(arguments: &Run) -> bool {
         }
     });
     bar.finish_and_clear();
-    let (events, answered, seconds) = totals.into_inner().unwrap_or_default();
+    let (events, answered, seconds, cuts) = totals.into_inner().unwrap_or_default();
     print_line(&format!("{events} events, {answered} answered operations, {seconds} virtual seconds"));
+    if cuts.requested > 0 {
+        print_line(&cuts.to_string());
+    }
     print_line(&coverage(&step_faults.into_inner().unwrap_or_default()));
     let failed = failed.into_inner().unwrap_or_default();
     for report in &failed {

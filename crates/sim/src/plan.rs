@@ -4,6 +4,7 @@
 //! other draws of existing seeds unchanged.
 
 mod adverse;
+mod cuts;
 mod faults;
 mod transactions;
 
@@ -100,6 +101,8 @@ profiles! {
     Listing => "listing",
     /// The ring or disaster profile, with additional clients that run transactions.
     Transactions => "transactions",
+    /// The transactions profile, with additional clients that take cuts and raise the version floor.
+    Cuts => "cuts",
     /// A mix of nearly all fault kinds.
     Everything => "everything",
 }
@@ -111,7 +114,9 @@ impl Profile {
         Self::ALL
             .iter()
             .copied()
-            .filter(|profile| !matches!(profile, Self::Churn | Self::Disaster | Self::Listing | Self::Transactions))
+            .filter(|profile| {
+                !matches!(profile, Self::Churn | Self::Disaster | Self::Listing | Self::Transactions | Self::Cuts)
+            })
             .collect()
     }
 }
@@ -318,6 +323,7 @@ impl Plan {
     /// current release. A named profile keeps the releases under which its regression seeds were recorded.
     #[must_use]
     pub fn draw(seed: u64, profile: Option<Profile>) -> Self {
+        let profile = profile.or(cuts::is_drawn(seed).then_some(Profile::Cuts));
         let profile = profile.or(transactions::is_drawn(seed).then_some(Profile::Transactions));
         let mut plan = Self::draw_with(seed, profile, Reads::AtVoters);
         if profile.is_none() {
@@ -338,6 +344,9 @@ impl Plan {
         let drawn = if crate::churn::is_drawn(seed) { Profile::Churn } else { drawn };
         let drawn = if Random::new(seed ^ LISTING_SALT).permille(60) { Profile::Listing } else { drawn };
         let profile = profile.unwrap_or(drawn);
+        if profile == Profile::Cuts {
+            return cuts::draw(seed);
+        }
         if profile == Profile::Transactions {
             return transactions::draw(seed);
         }
@@ -427,6 +436,12 @@ impl Plan {
     #[must_use]
     pub const fn has_transactions(&self) -> bool {
         self.txn.clients > 0
+    }
+
+    /// Returns true if the run has clients that take cuts.
+    #[must_use]
+    pub fn has_cuts(&self) -> bool {
+        self.profile == Profile::Cuts
     }
 
     /// Draws the neighbour probe interval and whether leaders keep far links (routing shortcuts to distant groups).

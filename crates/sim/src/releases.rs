@@ -34,7 +34,7 @@ impl Releases {
 
     /// Replaces the release that introduced follower reads with the current release.
     pub(crate) fn with_current(self) -> Self {
-        let raise = |level| if level == FeatureLevel::MEMBER_READS { FeatureLevel::TRANSACTIONS } else { level };
+        let raise = |level| if level == FeatureLevel::MEMBER_READS { FeatureLevel::CUTS } else { level };
         Self { oldest: raise(self.oldest), newest: raise(self.newest), ..self }
     }
 
@@ -67,6 +67,7 @@ pub(crate) fn draw(plan: &mut Plan) {
         | Profile::Busy
         | Profile::Listing
         | Profile::Transactions
+        | Profile::Cuts
         | Profile::Birth => 0,
     };
     if !random.permille(permille) {

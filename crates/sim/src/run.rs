@@ -5,6 +5,7 @@ use crate::invariants::{CheckResult, InvariantViolation, require};
 use crate::linearizability;
 use crate::nemesis::steps::StepFault;
 use crate::plan::{MILLISECOND, Plan, Profile, SECOND};
+use crate::txn::CutCounts;
 use crate::world::{Event, World};
 use scatter_core::group::{Configuration, Role, kv};
 use scatter_core::store::Store;
@@ -34,6 +35,8 @@ pub struct Report {
     pub operations: usize,
     /// The number of client operations that received a response.
     pub answered: usize,
+    /// The results of the cut clients.
+    pub cuts: CutCounts,
     /// The faults that were injected at a step of a group operation.
     pub step_faults: Vec<StepFault>,
     /// A hash of the traced events, for comparing runs.
@@ -83,6 +86,7 @@ pub fn run_plan(plan: Plan, text: bool) -> Report {
         time: world.now,
         operations: history.len() + world.txn.started,
         answered: history.iter().filter(|operation| operation.response().is_some()).count() + world.txn.answered,
+        cuts: world.txn.cuts.counts,
         step_faults: world.nemesis.step_faults.clone(),
         digest: world.trace.digest(),
         failure: result.as_ref().err().map(ToString::to_string),
@@ -109,6 +113,7 @@ fn run_phases(world: &mut World) -> CheckResult {
     progress(world)?;
     resize(world)?;
     world.check_txn_progress()?;
+    world.check_cut_progress()?;
     world.run_scenario()?;
     quiesce(world)?;
     converge(world)?;
@@ -140,6 +145,7 @@ fn begin(world: &mut World) -> CheckResult {
     world.schedule_host_failures();
     world.start_scan_clients();
     world.start_txn_clients();
+    world.start_cut_clients();
     Ok(())
 }
 

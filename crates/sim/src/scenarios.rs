@@ -212,6 +212,14 @@ pub enum Scenario {
     TornTransactions,
     /// Writes, an abort, a split and lane evictions occur between the calls of one coordinator.
     DelayedCalls,
+    /// Writes, an expiry and a split occur between the calls of a cut's coordinator. Another coordinator dies.
+    DelayedCutCalls,
+    /// Cuts meet the intent of a committed transaction, and the intent of a late copy of its `Prepare`.
+    CutsOverIntents,
+    /// A split, a merge and a restart occur before a cut is read.
+    ChangesUnderCut,
+    /// A member is down while a cut is taken and expires, and then replays the `Pin`.
+    ReplayedPin,
 }
 
 impl World {
@@ -291,6 +299,10 @@ impl World {
             Some(Scenario::IntentsOnFullDisks) => self.abandon_on_full_disks(),
             Some(Scenario::TornTransactions) => self.recover_during_transactions(),
             Some(Scenario::DelayedCalls) => self.delay_calls(),
+            Some(Scenario::DelayedCutCalls) => self.with_cut_keys(Self::delay_cut_calls),
+            Some(Scenario::CutsOverIntents) => self.with_cut_keys(Self::cut_over_intents),
+            Some(Scenario::ChangesUnderCut) => self.with_cut_keys(Self::change_under_cut),
+            Some(Scenario::ReplayedPin) => self.with_cut_keys(Self::replay_expired_pin),
             Some(Scenario::Leftovers) => self.with_trio(Self::miss_both_outcomes),
             Some(Scenario::TwoUnflushedTransfers) => self.with_trio(Self::crash_after_two_transfers),
         }

@@ -6,6 +6,7 @@
 
 mod calls;
 mod clients;
+mod cuts;
 mod delayed_calls;
 mod generator;
 mod oracle;
@@ -15,6 +16,7 @@ mod service;
 mod specification;
 
 pub use calls::{Request, Response};
+pub use cuts::CutCounts;
 pub(crate) use service::POLLING_CLIENT;
 pub use service::{TxnService, TxnWork};
 
@@ -38,6 +40,8 @@ pub enum TxnEvent {
     Call(u64),
     /// A delayed copy of a request reaches the leader that serves this position.
     LateCopy(Position, Box<Request>),
+    /// A new client takes a cut or raises the version floor.
+    CutClient,
 }
 
 /// The transaction clients of a run, with their calls and their oracle.
@@ -55,6 +59,7 @@ pub struct Transactions {
     withholds_decisions: bool,
     last_attempt: u64,
     oracle: oracle::Oracle,
+    pub(crate) cuts: cuts::Cuts,
     /// The number of operations that clients have started.
     pub started: usize,
     /// The number of operations that have received a result.
@@ -77,6 +82,7 @@ impl Transactions {
             withholds_decisions: false,
             last_attempt: 0,
             oracle: oracle::Oracle::default(),
+            cuts: cuts::Cuts::default(),
             started: 0,
             answered: 0,
         }
@@ -88,6 +94,10 @@ impl World {
         match event {
             TxnEvent::Client(client) => {
                 self.start_operation(client);
+                Ok(())
+            }
+            TxnEvent::CutClient => {
+                self.start_cut_clients();
                 Ok(())
             }
             TxnEvent::Call(attempt) => self.on_call_timer(attempt),

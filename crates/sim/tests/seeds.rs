@@ -5,6 +5,7 @@ use scatter_sim::nemesis::steps::{FailureMode, Step};
 use scatter_sim::plan::{Plan, Profile};
 use scatter_sim::run::{catch_panics, run};
 use scatter_sim::scenarios::Scenario;
+use scatter_sim::txn::CutCounts;
 
 /// Seeds that once failed, each with its profile and the bug it exposed.
 const REGRESSIONS: &str = include_str!("regressions.txt");
@@ -94,9 +95,25 @@ fn partitions_cover_every_entry_kind() {
 }
 
 #[test]
+fn cuts_succeed_under_faults_and_meet_committed_intents() {
+    catch_panics();
+    let mut counts = CutCounts::default();
+    for seed in 13..=200 {
+        let report = run(seed, Some(Profile::Cuts), false);
+        assert_eq!(report.failure, None, "replay: scatter-sim run --seed {seed} --profile cuts --trace");
+        counts += report.cuts;
+        let CutCounts { under_faults, with_intents, across_range_changes, floors, .. } = counts;
+        if [under_faults, with_intents, across_range_changes, floors].iter().all(|count| *count >= 5) {
+            return;
+        }
+    }
+    panic!("{counts}");
+}
+
+#[test]
 fn runs_are_deterministic() {
     catch_panics();
-    for profile in [Profile::Everything, Profile::Birth, Profile::Snapshots, Profile::Transactions] {
+    for profile in [Profile::Everything, Profile::Birth, Profile::Snapshots, Profile::Transactions, Profile::Cuts] {
         let first = run(77, Some(profile), true);
         let second = run(77, Some(profile), true);
         assert!(first.text == second.text, "two runs of one seed differ");

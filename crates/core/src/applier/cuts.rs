@@ -67,6 +67,10 @@ impl<V> Cuts<V> {
         entry: &Entry,
         outcomes: &[CommandOutcome],
     ) -> Option<CutOutcome> {
+        if planted::on(Bug::ViewUsesCurrentTablets) {
+            let views = self.open.values_mut().filter_map(|cut| cut.views.get_mut(&machine.state().group));
+            views.filter_map(Arc::get_mut).for_each(|view| view.tablets = machine.readable_tablets());
+        }
         let action = CutCommand::of(entry)?.action;
         let is_done = matches!(outcomes, [CommandOutcome::Cut(it)] if matches!(**it, CutOutcome::Done { .. }));
         match action {
@@ -112,7 +116,7 @@ impl<V> Cuts<V> {
     fn free(&mut self, id: CutId) {
         let is_freed =
             |other: CutId| id.covers(other).or_bug(Bug::FreeHitsLaterAttempt, || other.request == id.request);
-        self.open.retain(|other, _| !is_freed(*other));
+        self.open.retain(|other, _| !is_freed(*other).or_bug(Bug::FreeKeepsViews, || false));
         if !self.freed.contains(&id) {
             self.freed.truncate(MAX_FREED - 1);
             self.freed.push_front(id);
@@ -136,7 +140,9 @@ impl<S: Store> Applier<S> {
         if planted::on(Bug::CutNeverExpires) {
             return None;
         }
-        let log_time = |group| self.machines.get(&group).map(|machine| machine.state().log_time);
+        let log_time = |group| {
+            self.machines.get(&group).or_bug(Bug::ReplayPinsExpiredCut, || None).map(|machine| machine.state().log_time)
+        };
         self.cuts.open.retain(|_, cut| !cut.lifetime.has_expired(now, log_time));
         self.cuts.open.values().filter_map(|cut| cut.lifetime.deadline).min()
     }
@@ -144,7 +150,9 @@ impl<S: Store> Applier<S> {
     /// Drops all cuts. The I/O layer calls this when the disk's space level falls, because views keep overwritten and
     /// deleted data on the disk.
     pub fn drop_cuts(&mut self) {
-        self.cuts.open.clear();
+        if !planted::on(Bug::LowDiskKeepsViews) {
+            self.cuts.open.clear();
+        }
     }
 
     /// Iterates over the cuts for which this node keeps views.

@@ -5,7 +5,7 @@ use super::{
     CutAction, CutCall, CutCommand, CutCursor, CutFailure, CutId, CutOutcome, CutProtocol, GroupMark, MAX_CUT_TTL,
     MAX_HOLD, Sweep,
 };
-use crate::planted::{Bug, OrBug};
+use crate::planted::{self, Bug, OrBug};
 use crate::ring::Position;
 use crate::txn::{Decision, TxnId};
 use crate::types::{GroupId, Version};
@@ -104,8 +104,15 @@ impl CutCoordinator {
                     return Err(CutFailure::Interrupted);
                 };
                 unfinished.insert(mark.group, Unfinished { committed, writers });
+                if planted::on(Bug::PinBeforeAllHeld) {
+                    let decisions = unfinished.values().flat_map(|group| &group.committed).copied().collect();
+                    self.calls.push(pin_call(self.id, mark.clone(), decisions, self.ttl_ms));
+                }
                 if let Some(marks) = self.sweep.on_outcome(command, Some(CutOutcome::Done { mark })).transpose()? {
                     let unfinished = std::mem::take(unfinished);
+                    if planted::on(Bug::PinBeforeAllHeld) {
+                        return self.pin(marks.clone(), &unfinished).map(|()| Some(assemble(self.id, &marks)));
+                    }
                     self.pin(marks, &unfinished)?;
                 }
             }
@@ -132,9 +139,7 @@ impl CutCoordinator {
         for held in marks {
             let writers = unfinished[&held.group].writers.iter();
             let decisions = writers.filter_map(|id| Some((*id, *committed.get(id)?))).collect();
-            let at = held.served.start.clone();
-            let action = CutAction::Pin { id: self.id, held, decisions, ttl_ms: self.ttl_ms };
-            self.calls.push(CutCall { command: CutCommand { at, action }, delay: Duration::ZERO, is_awaited: true });
+            self.calls.push(pin_call(self.id, held, decisions, self.ttl_ms));
         }
         self.round = Round::Pin { pending, pinned: Vec::new() };
         Ok(())
@@ -174,6 +179,11 @@ impl CutProtocol for CutCoordinator {
             Err(failure) => self.retry(failure).map(Err),
         }
     }
+}
+
+fn pin_call(id: CutId, held: GroupMark, decisions: Vec<(TxnId, Decision)>, ttl_ms: u32) -> CutCall {
+    let command = CutCommand { at: held.served.start.clone(), action: CutAction::Pin { id, held, decisions, ttl_ms } };
+    CutCall { command, delay: Duration::ZERO, is_awaited: true }
 }
 
 /// Builds the cut from the outcomes of the `Pin`s. A range that wraps around the end of the ring becomes two parts.

@@ -22,7 +22,7 @@ use super::state_machine::StateMachine;
 use super::tablets::Location;
 use crate::codec::Decode;
 use crate::ops::Pending;
-use crate::planted::{Bug, OrBug};
+use crate::planted::{self, Bug, OrBug};
 use crate::ring::Position;
 use crate::store::{Batch, Store, StoreError, Visit};
 use crate::time::LogTime;
@@ -61,7 +61,9 @@ impl<S: Store> ApplyContext<'_, S> {
                     let Some(current) = self.current(&key)? else { continue };
                     let is_due = current.deadline.is_some_and(|deadline| deadline <= self.state.log_time);
                     if (current.version == version && is_due).or_bug(Bug::ExpiryUnchecked, || true) {
-                        self.next_version();
+                        if !planted::on(Bug::ExpiryKeepsRevision) {
+                            self.next_version();
+                        }
                         self.delete(&key, current);
                     }
                 }

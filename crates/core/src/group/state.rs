@@ -7,6 +7,7 @@ use super::TabletMap;
 use crate::codec::{Decode, DecodeError, Encode};
 use crate::ops::{Import, OutboxItem, Pending, RecoveryRecord};
 use crate::paxos::quorum::majority_of;
+use crate::planted::{Bug, OrBug};
 use crate::ring::{Key, KeyRange};
 use crate::time::LogTime;
 use crate::types::{
@@ -290,7 +291,7 @@ impl GroupState {
     /// Returns true if the group's feature level allows cuts.
     #[must_use]
     pub fn has_cuts(&self) -> bool {
-        self.feature_level >= FeatureLevel::CUTS
+        (self.feature_level >= FeatureLevel::CUTS).or_bug(Bug::CutBelowLevel, || true)
     }
 
     /// Returns the range that the group has stopped serving in order to transfer it.

@@ -151,7 +151,7 @@ pub(super) fn faults_of(profile: Profile) -> Vec<Fault> {
                 FailCalls, FailCalls,
             ]
         }
-        Profile::Ring | Profile::Listing | Profile::Transactions => vec![
+        Profile::Ring | Profile::Listing | Profile::Transactions | Profile::Cuts => vec![
             Triggered,
             Triggered,
             Triggered,

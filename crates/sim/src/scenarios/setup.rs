@@ -147,7 +147,7 @@ impl World {
     }
 
     /// Returns a host that has a follower of `group` and can be lost without any group losing its majority.
-    pub(super) fn expendable_follower(&self, group: GroupId) -> Option<usize> {
+    pub(crate) fn expendable_follower(&self, group: GroupId) -> Option<usize> {
         let members = voters(self.observer.configuration(group)?);
         let hosts = members.iter().filter_map(|node| self.directory.get(node).copied());
         let mut followers = hosts.filter(|host| !self.leads(*host, group));

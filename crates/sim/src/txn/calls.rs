@@ -8,11 +8,12 @@ use crate::transport::Packet;
 use crate::world::{Event, World};
 use bytes::Bytes;
 use scatter_core::command::{Found, Outcome};
+use scatter_core::cut::{CutCursor, CutOutcome, MissingView};
 use scatter_core::ops::admin::AdminOperation;
 use scatter_core::ring::{Key, Position};
 use scatter_core::scan::{Page, PageLimits, Scan};
 use scatter_core::txn::{Call, ReadPart, TxnOutcome, TxnRequest};
-use scatter_core::types::GroupId;
+use scatter_core::types::{GroupId, NodeId};
 use scatter_core::wait::Ask;
 
 /// The time after which an unanswered request is sent again. The earlier attempt may still be waiting for a lock.
@@ -24,7 +25,7 @@ pub(super) const MAX_LATENESS: Time = 4 * SECOND;
 /// A request to a node.
 #[derive(Clone, Debug)]
 pub enum Request {
-    /// Apply an encoded `Command` or `TxnCommand`, which may wait this long for locks.
+    /// Apply an encoded `Command`, `TxnCommand` or `CutCommand`, which may wait this long for locks.
     Command(Bytes, Time),
     /// Evaluate a part of a transaction.
     Part(ReadPart),
@@ -36,6 +37,8 @@ pub enum Request {
     Page(Scan, PageLimits),
     /// Wait for a key to change.
     Poll(Ask),
+    /// Read a page of a cut at this node.
+    CutPage(NodeId, CutCursor, PageLimits),
 }
 
 /// A node's reply.
@@ -47,8 +50,12 @@ pub enum Response {
     Write(Outcome),
     /// The value of a key. For a bounded read, the second field is a time at which the replica was up to date.
     Found(Option<Found>, Option<Time>),
-    /// A page of a scan.
+    /// A page of a scan or of a cut.
     Page(Page),
+    /// The outcome of a cut command.
+    Cut(Box<CutOutcome>),
+    /// The node has no view for a page of a cut.
+    Missing(MissingView),
     /// A long poll has ended.
     Woken,
     /// The request was rejected and will never be applied.
@@ -61,6 +68,7 @@ pub enum Response {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Sender {
     Client(usize),
+    CutClient(usize),
     /// A resolver, with its host and the epoch of its process.
     Resolver(usize, u64),
 }
@@ -111,7 +119,7 @@ impl World {
     pub(super) fn on_call_timer(&mut self, attempt: u64) -> CheckResult {
         let Some(mut call) = self.txn.calls.remove(&attempt) else { return Ok(()) };
         let from = match call.sender {
-            Sender::Client(client) => self.hosts.len() + client % self.workload.clients(),
+            Sender::Client(client) | Sender::CutClient(client) => self.hosts.len() + client % self.workload.clients(),
             Sender::Resolver(host, epoch) if self.hosts[host].epoch == epoch => host,
             Sender::Resolver(..) => return Ok(()),
         };
@@ -131,7 +139,10 @@ impl World {
             return Ok(());
         }
         let suits_follower = matches!(request, Request::Get(_) | Request::BoundedGet(_) | Request::Page(..));
-        let host = self.pick_host(&position, if suits_follower { 500 } else { 50 });
+        let host = match &request {
+            Request::CutPage(node, ..) => self.directory[node],
+            _ => self.pick_host(&position, if suits_follower { 500 } else { 50 }),
+        };
         if self.hosts[host].is_online() {
             let attempt = self.schedule_call(OpenCall { is_sent: true, ..call }, ATTEMPT_TIMEOUT);
             self.send(from, host, Packet::TxnRequest { attempt, position, request }, false);
@@ -187,6 +198,7 @@ impl World {
     fn end_call(&mut self, call: OpenCall, response: Option<Response>) -> CheckResult {
         match (call.sender, call.token) {
             (Sender::Client(client), Some(token)) => return self.on_call_ended(client, token, response, call.in_doubt),
+            (Sender::CutClient(client), Some(_)) => return self.on_cut_call_ended(client, call.request, response),
             (Sender::Resolver(host, epoch), Some(token)) if self.hosts[host].epoch == epoch => {
                 self.report_to_resolver(host, token, response);
             }

@@ -11,7 +11,7 @@ use scatter_core::ops::admin::Side;
 use scatter_core::ring::Key;
 use scatter_core::txn::{Action, Branch, Decision, TxnCommand};
 
-fn put(key: &Key) -> (Key, Action) {
+pub(super) fn put(key: &Key) -> (Key, Action) {
     (key.clone(), Action::Put { value: "1".into(), ttl_ms: None })
 }
 
@@ -131,13 +131,13 @@ impl World {
     }
 
     /// Runs a job at a new client, and leaves time for its intents to be resolved.
-    fn run_job(&mut self, job: Job) -> CheckResult {
+    pub(super) fn run_job(&mut self, job: Job) -> CheckResult {
         self.run_script(83, "a transaction does not complete", Script::Once(job))?;
         self.idle_for(SECOND / 5)
     }
 
     /// Sends the held call for a key, and waits for its result.
-    fn release_call(&mut self, key: &Key) -> CheckResult {
+    pub(super) fn release_call(&mut self, key: &Key) -> CheckResult {
         if let Some(index) = self.txn.held.iter().position(|call| call.position == key.position()) {
             let call = self.txn.held.remove(index);
             self.schedule_call(call, 0);

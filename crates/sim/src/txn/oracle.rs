@@ -10,7 +10,7 @@
 
 mod entries;
 
-use super::specification::{Change, Ending, Rows, replayed, run_transaction, run_write, without_times};
+use super::specification::{Change, Ending, Rows, changes_of, replayed, run_transaction, run_write, without_times};
 use crate::history::Time;
 use crate::invariants::{CheckResult, require};
 use scatter_core::command::{Operation, Outcome};
@@ -18,12 +18,15 @@ use scatter_core::ring::Key;
 use scatter_core::txn::{Transaction, TxnFailure, TxnId, TxnResult, Verdict};
 use scatter_core::types::{GroupId, Slot, Version};
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 
 /// The reference map at one moment.
 #[derive(Clone, Default, Debug)]
 struct Reference {
     rows: Rows,
     maybe_expired: BTreeSet<Key>,
+    /// The highest version of all writes so far.
+    version: Version,
 }
 
 impl Reference {
@@ -80,6 +83,8 @@ pub(super) struct Oracle {
     futile_expiries: BTreeMap<Key, u32>,
     /// The last slot of each group that the oracle has processed.
     seen: BTreeMap<GroupId, Slot>,
+    /// The highest version floor that was acknowledged.
+    pub(super) floor: Version,
     /// True once unsafe recovery may lose decided entries. The oracle then checks nothing.
     pub(super) is_suspended: bool,
 }
@@ -107,6 +112,26 @@ impl Oracle {
         require(79, self.is_suspended || states.any(|rows| matches(&rows)), || {
             format!("no state since {since} ns explains {}; the last is {:?}", read(), self.current)
         })
+    }
+
+    /// Returns the number of the current state.
+    pub(super) const fn moment(&self) -> usize {
+        self.past.len()
+    }
+
+    /// Returns the highest version of all writes so far.
+    pub(super) const fn version(&self) -> Version {
+        self.current.version
+    }
+
+    /// I86: a cut equals the reference at one of `moments`. I87: no earlier write has a version above the cut's.
+    pub(super) fn check_cut(&self, moments: RangeInclusive<usize>, rows: &Rows, version: Version) -> CheckResult {
+        let state = |moment: usize| self.past.get(moment).map_or(&self.current, |(_, state)| state);
+        let Some(matching) = moments.clone().map(state).find(|it| it.possibilities().any(|it| it == *rows)) else {
+            let first = state(*moments.start());
+            return require(86, false, || format!("no state in {moments:?} equals {rows:?}; the first is {first:?}"));
+        };
+        require(87, matching.version <= version, || format!("a cut has version {version} after {}", matching.version))
     }
 
     /// I79: a client receives the reference's result. I80: a rejected transaction was not applied.
@@ -176,12 +201,22 @@ impl Oracle {
         self.change(id, changes.unwrap_or_default(), now)
     }
 
-    /// Applies writes to the reference. I8: the versions of a key rise.
+    /// Copies a write of the [workload](crate::workload) to the reference, because a cut contains those keys too. The
+    /// linearizability checker checks the outcome. A repeated write reports its old versions and changes nothing.
+    fn copy_write(&mut self, id: TxnId, operation: &Operation, outcome: &Outcome, now: Time) -> CheckResult {
+        let mut changes = changes_of(operation, outcome);
+        changes.retain(|(key, version, _)| self.last_writes.get(key).is_none_or(|(last, _)| last < version));
+        self.change(id, changes, now)
+    }
+
+    /// Applies writes to the reference. I8: the versions of a key rise. I87: they are above the floor.
     fn change(&mut self, id: TxnId, changes: Vec<Change>, now: Time) -> CheckResult {
         self.end_state(now);
         for (key, version, row) in changes {
             let last = self.last_writes.insert(key.clone(), (version, id)).map(|(last, _)| last);
             require(8, last < Some(version), || format!("{key:?} gets version {version} after {last:?}"))?;
+            require(87, self.floor < version, || format!("{key:?} gets version {version}, below {}", self.floor))?;
+            self.current.version = self.current.version.max(version);
             self.current.maybe_expired.remove(&key);
             match row {
                 Some(row) => self.current.rows.insert(key, row),

@@ -16,10 +16,10 @@ use scatter_core::txn::Action;
 use scatter_core::types::GroupId;
 
 /// The time within which each liveness check must succeed. It covers the longest intent timeout twice.
-const TIMEOUT: Time = 45 * SECOND;
+pub(super) const TIMEOUT: Time = 45 * SECOND;
 
 /// How long random operations continue after the fault phase. Pending upgrades complete during this time.
-const OVERTIME: Time = 3 * SECOND;
+pub(super) const OVERTIME: Time = 3 * SECOND;
 
 /// The number of clients that compete in a liveness check.
 const RIVALS: usize = 6;
@@ -111,7 +111,8 @@ impl World {
                     .all(|(host, group)| Some(host) == lagging || world.is_at_rest(host, group))
         })?;
         self.expect_soon(82, "a key never expires", |world| {
-            world.txn.oracle.is_suspended || world.txn.oracle.rows().values().all(|row| row.ttl_ms.is_none())
+            let mut rows = world.txn.keys.iter().filter_map(|key| world.txn.oracle.rows().get(key));
+            world.txn.oracle.is_suspended || rows.all(|row| row.ttl_ms.is_none())
         })
     }
 
@@ -125,7 +126,7 @@ impl World {
     }
 
     /// Returns the host and group of every current member.
-    fn members(&self) -> Vec<(usize, GroupId)> {
+    pub(super) fn members(&self) -> Vec<(usize, GroupId)> {
         let members_of = |group| {
             let members = self.observer.configuration(group).into_iter().flat_map(|it| &it.members);
             members.filter_map(move |member| Some((*self.directory.get(&member.node)?, group)))
@@ -173,7 +174,12 @@ impl World {
         self.expect_soon(invariant, problem, |world| world.txn.clients[client].successes > 0)
     }
 
-    fn expect_soon(&mut self, invariant: u32, problem: &str, condition: impl Fn(&Self) -> bool) -> CheckResult {
+    pub(super) fn expect_soon(
+        &mut self,
+        invariant: u32,
+        problem: &str,
+        condition: impl Fn(&Self) -> bool,
+    ) -> CheckResult {
         let holds = self.idle_until(TIMEOUT, condition)?;
         require(invariant, holds, || format!("{problem}\n{}", describe(self)))
     }

@@ -112,6 +112,6 @@ fn read_step(store: &HostStore, served: &ReplicaView, open: &OpenRequest) -> Res
                 page => Step::Done(page.map(|(page, _)| Response::Page(page))),
             }
         }
-        Request::Command(..) | Request::Poll(_) => unreachable!("only reads take read steps"),
+        Request::Command(..) | Request::Poll(_) | Request::CutPage(..) => unreachable!("only reads take read steps"),
     })
 }

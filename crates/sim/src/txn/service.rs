@@ -2,6 +2,7 @@
 //! beside the applier.
 
 use super::calls::{OpenCall, Request, Response, Sender};
+use super::cuts::PinnedViews;
 use super::reads::ReadState;
 use crate::history::Time;
 use crate::host::{PendingRequest, Work};
@@ -62,6 +63,7 @@ pub(super) struct OpenRequest {
 pub struct TxnService {
     pub(super) locks: LockQueues<u64>,
     resolver: Resolver,
+    pub(super) pinned: PinnedViews,
     pub(super) open: BTreeMap<u64, OpenRequest>,
     /// The time of the next tick, if one is scheduled.
     timer: Option<Time>,
@@ -69,7 +71,13 @@ pub struct TxnService {
 
 impl TxnService {
     pub(crate) fn new(applier: &Applier<HostStore>, now: Instant) -> Self {
-        Self { locks: LockQueues::default(), resolver: Resolver::new(applier, now), open: BTreeMap::new(), timer: None }
+        Self {
+            locks: LockQueues::default(),
+            resolver: Resolver::new(applier, now),
+            pinned: PinnedViews::default(),
+            open: BTreeMap::new(),
+            timer: None,
+        }
     }
 }
 
@@ -89,6 +97,11 @@ impl World {
         self.note([52, host as u64, attempt], || format!("host {host} receives attempt {attempt}: {request:?}"));
         let clock = self.hosts[host].clock.instant(self.now);
         let Some(process) = &mut self.hosts[host].process else { return Ok(()) };
+        if let Request::CutPage(node, cursor, limits) = &request {
+            let response = process.read_cut_page(*node, cursor, *limits)?;
+            self.send(host, from, Packet::TxnResponse { attempt, response }, false);
+            return Ok(());
+        }
         let needs_leader = matches!(request, Request::Command(..) | Request::Part(_));
         let Some(group) = process.find_at(position).filter(|it| !needs_leader || leads(&process.node, *it)) else {
             self.send(host, from, Packet::TxnResponse { attempt, response: Response::Refused }, false);
@@ -148,7 +161,8 @@ impl World {
             }
             CommandOutcome::Txn(outcome) => Response::Txn(group, outcome),
             CommandOutcome::Write(Outcome::NotOwner) => Response::Refused,
-            CommandOutcome::Write(Outcome::Unknown) | CommandOutcome::Cut(_) => Response::Lost,
+            CommandOutcome::Write(Outcome::Unknown) => Response::Lost,
+            CommandOutcome::Cut(outcome) => Response::Cut(outcome),
             CommandOutcome::Write(Outcome::Malformed) => Response::Txn(group, TxnOutcome::Unsupported),
             CommandOutcome::Write(outcome) => Response::Write(outcome),
         };
@@ -162,6 +176,7 @@ impl World {
             return Ok(());
         }
         self.observe_entries(host, output)?;
+        self.observe_cut_commands(host, output)?;
         let clock = self.hosts[host].clock.instant(self.now);
         let Some(process) = &mut self.hosts[host].process else { return Ok(()) };
         process.txn.locks.on_applied(&process.applier, output, clock);
@@ -205,12 +220,13 @@ impl World {
         self.flush_txn_service(host)
     }
 
-    /// Sends the resolver's calls, continues the requests whose wait has ended, and sets the timer.
+    /// Sends the resolver's calls, continues the requests whose wait has ended, expires cuts, and sets the timer.
     pub(crate) fn flush_txn_service(&mut self, host: usize) -> CheckResult {
         let target = &mut self.hosts[host];
-        let Some(service) = target.process.as_mut().map(|process| &mut process.txn) else { return Ok(()) };
+        let Some(process) = &mut target.process else { return Ok(()) };
+        let (service, next_expiry) = (&mut process.txn, process.applier.expire_cuts(target.clock.instant(self.now)));
         let (epoch, calls, woken) = (target.epoch, service.resolver.take_calls(), service.locks.take_woken());
-        let deadline = service.locks.deadline().into_iter().chain(service.resolver.deadline()).min();
+        let deadline = service.locks.deadline().into_iter().chain(service.resolver.deadline()).chain(next_expiry).min();
         let due = deadline.map(|deadline| target.clock.when(deadline, self.now).max(self.now + MILLISECOND));
         if let Some(due) = due.filter(|due| service.timer.is_none_or(|timer| *due < timer)) {
             service.timer = Some(due);

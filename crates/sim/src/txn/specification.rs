@@ -100,22 +100,31 @@ pub(super) fn run_write(rows: &Rows, operation: &Operation, outcome: &Outcome) -
             return (*outcome == Outcome::ConditionFailed { index, current }).then(Vec::new);
         }
     }
+    let is_possible = match (operation, outcome) {
+        (Operation::Put { key, .. }, Outcome::Written { created, .. }) => *created != rows.contains_key(key),
+        (Operation::Delete { key, .. }, Outcome::Deleted { .. }) => rows.contains_key(key),
+        (Operation::Delete { key, .. }, Outcome::NotFound) => !rows.contains_key(key),
+        (Operation::Batch { writes, .. }, Outcome::BatchWritten { versions }) => writes.len() == versions.len(),
+        _ => false,
+    };
+    is_possible.then(|| changes_of(operation, outcome))
+}
+
+/// Returns the writes that the outcome of a put, delete or batch reports.
+pub(super) fn changes_of(operation: &Operation, outcome: &Outcome) -> Vec<Change> {
     let put = |key: &Key, version, value: &Bytes, ttl| (key.clone(), version, Some(row(version, value.clone(), ttl)));
     match (operation, outcome) {
-        (Operation::Put { key, value, ttl_ms, .. }, Outcome::Written { version, created }) => {
-            (*created != rows.contains_key(key)).then(|| vec![put(key, *version, value, *ttl_ms)])
+        (Operation::Put { key, value, ttl_ms, .. }, Outcome::Written { version, .. }) => {
+            vec![put(key, *version, value, *ttl_ms)]
         }
-        (Operation::Delete { key, .. }, Outcome::Deleted { version }) => {
-            rows.contains_key(key).then(|| vec![(key.clone(), *version, None)])
-        }
-        (Operation::Delete { key, .. }, Outcome::NotFound) => (!rows.contains_key(key)).then(Vec::new),
-        (Operation::Batch { writes, .. }, Outcome::BatchWritten { versions }) if writes.len() == versions.len() => {
+        (Operation::Delete { key, .. }, Outcome::Deleted { version }) => vec![(key.clone(), *version, None)],
+        (Operation::Batch { writes, .. }, Outcome::BatchWritten { versions }) => {
             let changes = writes.iter().zip(versions).map(|(write, version)| match write {
                 Write::Put { key, value, ttl_ms } => put(key, *version, value, *ttl_ms),
                 Write::Delete { key } => (key.clone(), *version, None),
             });
-            Some(changes.collect())
+            changes.collect()
         }
-        _ => None,
+        _ => Vec::new(),
     }
 }

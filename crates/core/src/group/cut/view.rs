@@ -26,7 +26,7 @@ struct CommittedWrite {
 #[derive(Debug)]
 pub struct CutView<V> {
     view: V,
-    tablets: TabletMap,
+    pub(crate) tablets: TabletMap,
     log_time: LogTime,
     /// The writes that pages show on top of `view`, by store key.
     writes: BTreeMap<Vec<u8>, CommittedWrite>,

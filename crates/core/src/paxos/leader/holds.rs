@@ -61,7 +61,7 @@ impl Holds {
         if self.has_budget(now) && !self.recent.iter().any(|(known, _)| known.covers(id)) {
             let limit = self.paused_at.get_or_insert(now).after(MAX_HOLD);
             let end = now.after(hold).min(limit).or_bug(Bug::HoldNeverLapses, || Instant(u64::MAX));
-            self.remember(id, end);
+            self.remember(id, end.or_bug(Bug::HoldIgnored, || now));
         }
     }
 

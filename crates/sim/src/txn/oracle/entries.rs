@@ -53,10 +53,14 @@ impl World {
         if let (Ok(Command { lane: Some(id), operation, .. }), CommandOutcome::Write(outcome)) =
             (Command::from_all(bytes), outcome)
             && is_recorded(outcome)
-            && operation.keys().into_iter().any(|key| self.txn.keys.contains(key))
         {
-            self.note([50, group.0, 1], || format!("group {group} applies {operation:?}: {outcome:?}"));
-            return self.txn.oracle.write(id, &operation, outcome, self.now);
+            if operation.keys().into_iter().any(|key| self.txn.keys.contains(key)) {
+                self.note([50, group.0, 1], || format!("group {group} applies {operation:?}: {outcome:?}"));
+                return self.txn.oracle.write(id, &operation, outcome, self.now);
+            }
+            if self.plan.has_cuts() {
+                return self.txn.oracle.copy_write(id, &operation, outcome, self.now);
+            }
         }
         Ok(())
     }
@@ -82,7 +86,8 @@ impl World {
         let is_live = !self.txn.oracle.is_suspended && self.groups().contains(&group);
         let Some(machine) = process.applier.machine(group).filter(|_| is_live) else { return Ok(()) };
         let oracle = &mut self.txn.oracle;
-        for key in self.txn.keys.iter().filter(|key| machine.state().serves(&key.position().0)) {
+        let expiring = oracle.current.maybe_expired.clone();
+        for key in self.txn.keys.iter().chain(&expiring).filter(|key| machine.state().serves(&key.position().0)) {
             if oracle.last_writes.get(key).is_some_and(|(_, id)| machine.transactions().writer(key) == Some(*id)) {
                 continue;
             }
