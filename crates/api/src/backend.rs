@@ -3,10 +3,11 @@
 use bytes::Bytes;
 use scatter_auth::Authorized;
 use scatter_core::command::{Found, Idempotency, Operation, Outcome};
+use scatter_core::cut::{Cut, CutAction, CutCursor};
 use scatter_core::ring::Key;
-use scatter_core::scan::{Rows, Scan};
+use scatter_core::scan::{Page, Rows, Scan};
 use scatter_core::txn::{Transaction, TxnResult};
-use scatter_core::types::{ConfigurationVersion, GroupId, RangeVersion, Version};
+use scatter_core::types::{ClusterId, ConfigurationVersion, GroupId, RangeVersion, Version};
 use scatter_service::WriteOutcome;
 use std::borrow::Cow;
 use std::future::Future;
@@ -35,6 +36,15 @@ pub trait Backend: Clone + Send + Sync + 'static {
 
     /// Reads the first page of a scan.
     fn scan(&self, request: Authorized<ScanRequest>) -> impl Future<Output = Result<ScanReply, Failure>> + Send;
+
+    /// Takes a cut. If the future is dropped, the backend frees the cut.
+    fn take_cut(&self, request: Authorized<CutRequest>) -> impl Future<Output = Result<CutReply, Failure>> + Send;
+
+    /// Reads one page of a cut.
+    fn cut_page(&self, request: Authorized<CutPageRequest>) -> impl Future<Output = Result<Page, Failure>> + Send;
+
+    /// Applies an idempotent action in every group. After a failure, some groups may have applied it.
+    fn sweep(&self, request: Authorized<SweepRequest>) -> impl Future<Output = Result<(), Failure>> + Send;
 
     /// Long poll: waits until `is_wanted` accepts the key's version or `until` passes, and returns a linearizable read.
     fn read_when(
@@ -211,6 +221,46 @@ pub struct TxnRequest {
     pub deadline: Instant,
 }
 
+/// A request to take a cut: a linearizable snapshot of all keys.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct CutRequest {
+    /// The limit for the pause of writes.
+    pub hold: Duration,
+    /// How long the nodes keep the cut.
+    pub ttl: Duration,
+    /// The deadline for the reply.
+    pub deadline: Instant,
+}
+
+/// A new cut.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct CutReply {
+    /// The cut.
+    pub cut: Cut,
+    /// The cluster that keeps the cut.
+    pub cluster: ClusterId,
+}
+
+/// A request for one page of a cut.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct CutPageRequest {
+    /// The start of the page.
+    pub cursor: CutCursor,
+    /// The maximum number of rows.
+    pub limit: u32,
+    /// The deadline for the reply.
+    pub deadline: Instant,
+}
+
+/// A request to renew or free a cut, to record a backup, or to raise the version floor.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct SweepRequest {
+    /// The action for every group.
+    pub action: CutAction,
+    /// The deadline for the reply.
+    pub deadline: Instant,
+}
+
 /// The reason a request failed.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Reason {
@@ -222,6 +272,8 @@ pub enum Reason {
     Conflict,
     /// An add found a value that is not an integer, or its sum is out of range (409).
     AddFailed,
+    /// No node has a part of a cut any more (410).
+    CutLost,
     /// The request exceeds a size limit (413). The failure's `detail` text names the limit.
     TooLarge,
     /// Another node owns the key, and forwarding is disabled (421).
@@ -230,6 +282,8 @@ pub enum Reason {
     IdempotencyMismatch,
     /// The client has exceeded a quota (429).
     Quota,
+    /// The limit on open cuts is reached (429).
+    TooManyCuts,
     /// An internal error (500).
     Internal,
     /// The key's group has no leader or quorum, or has stopped serving the key's range while the range moves to another
@@ -258,17 +312,19 @@ pub struct Failure {
     pub retry_after: Option<Duration>,
     /// Whether a failed write could have been applied. Use `NotApplied` only if every attempt was definitely rejected.
     pub outcome: WriteOutcome,
+    /// The group that made a cut, a page of a cut or a sweep fail.
+    pub group: Option<GroupId>,
 }
 
 impl Failure {
     /// Creates the failure of a request that had no effect: any read, or a rejected write.
     pub fn rejected(reason: Reason, detail: impl Into<Cow<'static, str>>) -> Self {
-        Self { reason, detail: detail.into(), retry_after: None, outcome: WriteOutcome::NotApplied }
+        Self { reason, detail: detail.into(), retry_after: None, outcome: WriteOutcome::NotApplied, group: None }
     }
 
     /// Creates the failure of a write that may have been applied, or may still be applied later.
     pub fn unknown(reason: Reason, detail: impl Into<Cow<'static, str>>) -> Self {
-        Self { reason, detail: detail.into(), retry_after: None, outcome: WriteOutcome::Unknown }
+        Self { reason, detail: detail.into(), retry_after: None, outcome: WriteOutcome::Unknown, group: None }
     }
 
     /// Sets the suggested delay before a retry.

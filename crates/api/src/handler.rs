@@ -1,6 +1,7 @@
 //! The routes of the data API.
 
 use crate::backend::{Backend, Consistency, Failure, ReadReply, ReadRequest, Reason, WriteReply, WriteRequest};
+use crate::cuts::{CutOperation, Cuts};
 use crate::metrics::{ApiMetrics, RequestKind};
 use crate::outgoing::{Outgoing, reread_budget};
 use crate::reply::{self, Access, not_applied};
@@ -102,7 +103,7 @@ impl<B: Backend> Api<B> {
             if request.uri().path() == TXN_PATH {
                 return Box::pin(self.transact(request, caller)).await;
             }
-            return Box::pin(self.common.respond(request, caller)).await;
+            return Box::pin(self.cuts_or_common(request, caller)).await;
         }
         let started = Instant::now();
         let (head, body) = request.into_parts();
@@ -143,6 +144,24 @@ impl<B: Backend> Api<B> {
             _ => Err(wrong_method(&head, &caller, "POST")),
         };
         self.finish(RequestKind::Txn, answer.map_err(not_applied), started)
+    }
+
+    async fn cuts_or_common<T>(&self, request: Request<T>, caller: Caller) -> Response<Body>
+    where
+        T: HttpBody<Data = Bytes, Error: Into<axum::BoxError>> + Send + Unpin + 'static,
+    {
+        let started = Instant::now();
+        let (head, body) = request.into_parts();
+        match CutOperation::of(&head.method, head.uri.path()) {
+            None => self.common.respond(Request::from_parts(head, body), caller).await,
+            Some(Err(allowed)) => self.finish(RequestKind::Other, Err(wrong_method(&head, &caller, allowed)), started),
+            Some(Ok(operation)) => {
+                let cuts =
+                    Cuts { backend: &self.backend, scans: &self.scans, settings: &self.settings, caller: &caller };
+                let has_body = body.size_hint().lower() > 0;
+                self.finish(operation.kind(), cuts.respond(operation, &head, has_body).await, started)
+            }
+        }
     }
 
     /// Converts an error into a response, and records the request in the metrics.

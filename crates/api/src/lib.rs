@@ -1,4 +1,5 @@
-//! The HTTP data API: single keys on `/v1/kv/{key}`, scans and prefix deletes on `/v1/kv`, transactions on `/v1/txn`.
+//! The HTTP data API: single keys on `/v1/kv/{key}`, scans and prefix deletes on `/v1/kv`, transactions on `/v1/txn`,
+//! and snapshots for backups on `/v1/cuts`.
 //!
 //! [`Api`] handles a request in four steps:
 //!
@@ -8,6 +9,7 @@
 //! 4. `reply` converts the result into an HTTP response.
 
 mod backend;
+mod cuts;
 mod duration;
 mod entity_tag;
 mod handler;
@@ -24,8 +26,8 @@ mod txn;
 mod wait;
 
 pub use backend::{
-    Backend, Consistency, Epoch, Failure, ReadPath, ReadReply, ReadRequest, Reason, ScanReply, ScanRequest, TxnRequest,
-    WriteReply, WriteRequest,
+    Backend, Consistency, CutPageRequest, CutReply, CutRequest, Epoch, Failure, ReadPath, ReadReply, ReadRequest,
+    Reason, ScanReply, ScanRequest, SweepRequest, TxnRequest, WriteReply, WriteRequest,
 };
 pub use handler::Api;
 pub use metrics::ApiMetrics;

@@ -22,10 +22,14 @@ pub(crate) enum RequestKind {
     Txn,
     Add,
     DeletePrefix,
+    CutPage,
+    /// Any other request for backup and restore.
+    Backup,
 }
 
 impl RequestKind {
-    const NAMES: [&str; 10] = ["get", "head", "put", "delete", "other", "scan", "wait", "txn", "add", "delete_prefix"];
+    const NAMES: [&str; 12] =
+        ["get", "head", "put", "delete", "other", "scan", "wait", "txn", "add", "delete_prefix", "cut_page", "backup"];
 }
 
 impl From<&Method> for RequestKind {
@@ -42,7 +46,7 @@ impl From<&Method> for RequestKind {
 }
 
 /// The statuses that have their own counter. All other statuses share the last counter.
-const STATUSES: [(u16, &str); 21] = [
+const STATUSES: [(u16, &str); 22] = [
     (200, "200"),
     (201, "201"),
     (204, "204"),
@@ -54,6 +58,7 @@ const STATUSES: [(u16, &str); 21] = [
     (405, "405"),
     (408, "408"),
     (409, "409"),
+    (410, "410"),
     (412, "412"),
     (413, "413"),
     (415, "415"),

@@ -1,5 +1,6 @@
 //! Builds the OpenAPI 3.1 document that a program serves at `/openapi.json`.
 
+mod cuts;
 mod key;
 mod parts;
 mod scan;
@@ -21,7 +22,8 @@ pub fn openapi(program: &Program, more: &Value) -> Bytes {
     paths.insert("/v1/txn".into(), txn::txn_path());
     paths["/v1/kv"]["delete"] = txn::delete_prefix_operation();
     paths["/v1/kv/{key}"]["post"] = txn::add_operation();
-    document(program, paths, more, &txn::schemas())
+    paths.extend(cuts::paths());
+    document(program, paths, more, &[&txn::schemas()[..], &cuts::schemas()].concat())
 }
 
 /// Returns the JSON document for a program without the data API. `more` maps additional paths to their path items.
@@ -120,6 +122,7 @@ fn problem_schema() -> Value {
             "cursor": { "type": "string", "description": "For scans and prefix deletes: the cursor to resume from." },
             "deleted": { "type": "integer", "description": "For prefix deletes: the number of keys deleted so far." },
             "failed": { "type": "integer", "description": "For transactions: the index of the first false condition." },
+            "group": { "type": "string", "description": "For backup and restore: the group that has failed." },
             "request_id": { "type": "string", "description": "The value of the X-Request-Id header." },
         },
     })

@@ -1,9 +1,10 @@
 //! The permissions that data API requests require. Permissions are derived from the parsed request that the backend
 //! later executes, so the check and the execution cannot interpret a request differently.
 
-use crate::backend::{ReadRequest, ScanRequest, TxnRequest, WriteRequest};
-use scatter_auth::{Permission, RequiresPermissions};
+use crate::backend::{CutPageRequest, CutRequest, ReadRequest, ScanRequest, SweepRequest, TxnRequest, WriteRequest};
+use scatter_auth::{Keys, Permission, RequiresPermissions};
 use scatter_core::command::{Condition, Operation, Write};
+use scatter_core::cut::CutAction;
 use scatter_core::ring::Key;
 use scatter_core::txn::{Action, Step, StepKind, Test, Transaction};
 
@@ -34,6 +35,41 @@ impl RequiresPermissions for TxnRequest {
         conditions.iter().try_for_each(|(key, test)| check(test_permission(key, test)))?;
         then.iter().chain(otherwise).try_for_each(|(key, action)| check_action_permissions(key, action, &mut check))
     }
+}
+
+impl RequiresPermissions for CutRequest {
+    fn check_permissions<E>(&self, check: impl FnMut(Permission<'_>) -> Result<(), E>) -> Result<(), E> {
+        let Self { hold: _, ttl: _, deadline: _ } = self;
+        check_cut_permissions(check)
+    }
+}
+
+impl RequiresPermissions for CutPageRequest {
+    fn check_permissions<E>(&self, check: impl FnMut(Permission<'_>) -> Result<(), E>) -> Result<(), E> {
+        let Self { cursor: _, limit: _, deadline: _ } = self;
+        check_cut_permissions(check)
+    }
+}
+
+impl RequiresPermissions for SweepRequest {
+    fn check_permissions<E>(&self, mut check: impl FnMut(Permission<'_>) -> Result<(), E>) -> Result<(), E> {
+        let Self { action, deadline: _ } = self;
+        match action {
+            CutAction::RaiseFloor { .. } => check(Permission::Restore),
+            CutAction::RecordBackup { .. } => check(Permission::Backup),
+            CutAction::Probe { .. }
+            | CutAction::Hold { .. }
+            | CutAction::Pin { .. }
+            | CutAction::Renew { .. }
+            | CutAction::Free { .. } => check_cut_permissions(check),
+        }
+    }
+}
+
+/// Calls `check` for each permission that is required to take, read, renew or free a cut.
+pub(crate) fn check_cut_permissions<E>(mut check: impl FnMut(Permission<'_>) -> Result<(), E>) -> Result<(), E> {
+    check(Permission::Backup)?;
+    check(Permission::List(Keys::All))
 }
 
 /// Calls `check` for each permission that `operation` requires.

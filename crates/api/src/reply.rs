@@ -162,6 +162,8 @@ pub(crate) fn failure(failure: Failure, access: Access) -> Problem {
         Reason::TooLarge => Kind::TooLarge,
         Reason::Misdirected => Kind::Misdirected,
         Reason::Quota => Kind::Quota,
+        Reason::CutLost => Kind::CutLost,
+        Reason::TooManyCuts => Kind::TooManyCuts,
         Reason::Internal => Kind::Internal,
         Reason::Unavailable => Kind::Unavailable,
         Reason::Overloaded => Kind::Overloaded,
@@ -173,6 +175,7 @@ pub(crate) fn failure(failure: Failure, access: Access) -> Problem {
     let waits = matches!(kind.status(), StatusCode::SERVICE_UNAVAILABLE | StatusCode::TOO_MANY_REQUESTS);
     let retry_after = failure.retry_after.or(waits.then_some(DEFAULT_RETRY_AFTER));
     let mut problem = Problem::new(kind, failure.detail).with_retry_after(retry_after);
+    problem.group = failure.group.map(|group| group.to_string().into());
     if let Access::Write { is_idempotent } = access {
         problem.outcome = Some(failure.outcome);
         // A write that may have been applied is retryable only if it has an idempotency key.

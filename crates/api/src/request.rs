@@ -9,6 +9,7 @@ use http::{HeaderMap, HeaderValue};
 use scatter_core::codec::Encode as _;
 use scatter_core::command::{Condition, Idempotency, MAX_IDEMPOTENCY_KEY_BYTES};
 use scatter_core::ring::Key;
+use scatter_core::scan::MAX_PAGE_ROWS;
 use scatter_core::types::Version;
 use scatter_service::{Kind, Problem};
 use smallvec::SmallVec;
@@ -66,7 +67,10 @@ fn digit(byte: u8) -> Option<u8> {
 }
 
 /// Like [`raw_parameters`], but converts the values to strings.
-fn parameters<const N: usize>(query: Option<&str>, names: [&'static str; N]) -> Result<[Option<String>; N], Problem> {
+pub(crate) fn parameters<const N: usize>(
+    query: Option<&str>,
+    names: [&'static str; N],
+) -> Result<[Option<String>; N], Problem> {
     Ok(raw_parameters(query, names)?.map(|value| value.map(|value| String::from_utf8_lossy(&value).into_owned())))
 }
 
@@ -163,7 +167,26 @@ pub(crate) fn no_parameters(query: Option<&str>) -> Result<(), Problem> {
     parameters(query, []).map(|[]| ())
 }
 
-fn parse_duration(what: &str, name: &str, text: &str) -> Result<Duration, Problem> {
+pub(crate) fn flag(name: &str, value: Option<String>) -> Result<bool, Problem> {
+    match value.map(|value| value.to_ascii_lowercase()).as_deref() {
+        None | Some("false" | "0") => Ok(false),
+        Some("" | "true" | "1") => Ok(true),
+        Some(other) => {
+            Err(malformed(format!("the query parameter `{name}` = `{}` is not true or false", truncate(other))))
+        }
+    }
+}
+
+pub(crate) fn parse_limit(text: &str) -> Result<u32, Problem> {
+    text.parse().ok().filter(|rows| (1..=MAX_PAGE_ROWS).contains(rows)).ok_or_else(|| {
+        malformed(format!(
+            "the query parameter `limit` = `{}` is not a number from 1 to {MAX_PAGE_ROWS}",
+            truncate(text)
+        ))
+    })
+}
+
+pub(crate) fn parse_duration(what: &str, name: &str, text: &str) -> Result<Duration, Problem> {
     duration::parse(text).map_err(|error| malformed(format!("the {what} `{name}` = `{}` {error}", truncate(text))))
 }
 

@@ -1,5 +1,6 @@
 //! Scans (`GET /v1/kv?…`). Returns one page as JSON or Protocol Buffers, or streams all pages as JSON lines.
 
+mod cut;
 mod delete;
 mod format;
 mod json;
@@ -67,16 +68,12 @@ impl<B: Backend> Scans<B> {
         let scan = ActiveScan { backend, caller, query, format, timeout, slots, rereads, memory: Arc::clone(&memory) };
         let (bytes, ScanReply { rest, group, epoch, staleness, .. }) = scan.page(&scan.query.rest).await?;
         let is_stream = format == Format::Lines && scan.query.limit.is_none();
-        let mut response = Response::new(match rest {
+        let body = match rest {
             Some(rest) if is_stream => scan.stream(bytes, rest, self.shutdown.clone(), self.linger),
             _ => Body::from(bytes),
-        });
-        response.extensions_mut().insert(memory);
-        let headers = response.headers_mut();
-        headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(format.media_type()));
-        headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
-        headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
-        reply::add_read_headers(headers, consistency, group, epoch, staleness);
+        };
+        let mut response = page_response(body, format, memory);
+        reply::add_read_headers(response.headers_mut(), consistency, group, epoch, staleness);
         Ok(response)
     }
 }
@@ -100,30 +97,15 @@ impl<B: Backend> ActiveScan<B> {
     /// Reads the next page. Returns the encoded page and the backend's reply without its rows. Errors include the
     /// cursor to resume from.
     async fn page(&self, rest: &Scan) -> Result<(Vec<u8>, ScanReply), Problem> {
-        let resumable = |problem: Problem| problem.with_cursor(self.query.cursor(rest));
         self.memory.release();
         self.caller.throttle().await;
         let deadline = Instant::now() + self.timeout;
-        let mut reread = None;
-        loop {
-            let mut reply = self.read(rest, deadline).await.map_err(resumable)?;
-            let bytes = self.encode(&std::mem::take(&mut reply.rows), reply.rest.as_ref());
-            let length = bytes.len();
-            if length <= SMALL_REPLY_BYTES || self.memory.try_reserve(length) {
-                self.memory.start_transfer();
-                return Ok((bytes, reply));
-            }
-            // The page does not fit in the memory budget for replies. A request must not hold memory while it waits for
-            // that budget, so drop the page and read it again once the memory is reserved.
-            drop((bytes, reply, reread.take()));
-            self.memory.release();
-            self.memory.reserve(length, deadline.into()).await.map_err(resumable)?;
-            reread
-                .insert(self.rereads.lease(&self.caller))
-                .reserve(length, deadline.into())
-                .await
-                .map_err(resumable)?;
-        }
+        let read = || async move {
+            let mut reply = self.read(rest, deadline).await?;
+            Ok((self.encode(&std::mem::take(&mut reply.rows), reply.rest.as_ref()), reply))
+        };
+        let page = read_within_budget(&self.memory, &self.rereads, &self.caller, deadline, read).await;
+        page.map_err(|problem| problem.with_cursor(self.query.cursor(rest)))
     }
 
     async fn read(&self, rest: &Scan, deadline: Instant) -> Result<ScanReply, Problem> {
@@ -172,6 +154,42 @@ impl<B: Backend> ActiveScan<B> {
             Some((lines, (scan, rest, shutdown)))
         });
         Body::stream(axum::body::Body::from_stream(stream::iter([first]).chain(pages).map(Ok::<_, Infallible>)))
+    }
+}
+
+/// Builds the response for a page. `memory` stays reserved until the body is sent.
+fn page_response(body: Body, format: Format, memory: Arc<Lease>) -> Response<Body> {
+    let mut response = Response::new(body);
+    response.extensions_mut().insert(memory);
+    let headers = response.headers_mut();
+    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(format.media_type()));
+    headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+    response
+}
+
+/// Calls `read` for an encoded page, and reserves the page's size in `memory`.
+async fn read_within_budget<T, F: Future<Output = Result<(Vec<u8>, T), Problem>>>(
+    memory: &Lease,
+    rereads: &Budget,
+    caller: &Caller,
+    deadline: Instant,
+    read: impl Fn() -> F,
+) -> Result<(Vec<u8>, T), Problem> {
+    let mut reread = None;
+    loop {
+        let page = read().await?;
+        let length = page.0.len();
+        if length <= SMALL_REPLY_BYTES || memory.try_reserve(length) {
+            memory.start_transfer();
+            return Ok(page);
+        }
+        // The page does not fit in the memory budget for replies. A request must not hold memory while it waits for
+        // that budget, so drop the page and read it again once the memory is reserved.
+        drop((page, reread.take()));
+        memory.release();
+        memory.reserve(length, deadline.into()).await?;
+        reread.insert(rereads.lease(caller)).reserve(length, deadline.into()).await?;
     }
 }
 

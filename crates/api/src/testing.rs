@@ -1,19 +1,20 @@
 //! An in-memory backend for tests.
 
 use crate::backend::{
-    Backend, Consistency, Epoch, Failure, ReadPath, ReadReply, ReadRequest, Reason, ScanReply, ScanRequest, TxnRequest,
-    WriteReply, WriteRequest,
+    Backend, Consistency, CutPageRequest, CutReply, CutRequest, Epoch, Failure, ReadPath, ReadReply, ReadRequest,
+    Reason, ScanReply, ScanRequest, SweepRequest, TxnRequest, WriteReply, WriteRequest,
 };
 use bytes::Bytes;
 use parking_lot::Mutex;
 use scatter_auth::Authorized;
 use scatter_core::command::{Condition, Found, Idempotency, Operation, Outcome};
-use scatter_core::ring::Key;
-use scatter_core::scan::RowsBuilder;
+use scatter_core::cut::{Cut, CutAction, CutCursor, CutId, CutPart};
+use scatter_core::ring::{Key, Position};
+use scatter_core::scan::{Page, RowsBuilder, Scan};
 use scatter_core::time::LogTime;
 use scatter_core::txn::{Action, Branch, KeyRow, OpResult, Test, Transaction, TxnResult};
-use scatter_core::types::{ConfigurationVersion, GroupId, RangeVersion, Version};
-use std::collections::{HashMap, VecDeque};
+use scatter_core::types::{ClusterId, ConfigurationVersion, GroupId, NodeId, RangeVersion, Slot, Version};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -42,7 +43,12 @@ struct State {
     injected: VecDeque<InjectedResult>,
     writes: Vec<WriteRequest>,
     records_writes: bool,
+    cuts: HashMap<CutId, View>,
+    last_sweep: Option<CutAction>,
 }
+
+/// The keys of a cut, in ring order.
+type View = BTreeMap<Position, (Key, Found)>;
 
 #[derive(Debug)]
 struct Stored {
@@ -79,6 +85,12 @@ impl MemoryBackend {
         self.state.lock().records_writes = true;
     }
 
+    /// Returns the action of the latest successful sweep.
+    #[must_use]
+    pub fn last_sweep(&self) -> Option<CutAction> {
+        self.state.lock().last_sweep.clone()
+    }
+
     /// Waits until `is_wanted` accepts the key's version or `until` passes.
     async fn wait_for_version(&self, key: &Key, is_wanted: impl Fn(Option<Version>) -> bool, until: Instant) {
         loop {
@@ -100,9 +112,7 @@ impl MemoryBackend {
 impl Backend for MemoryBackend {
     async fn read(&self, request: Authorized<ReadRequest>) -> Result<ReadReply, Failure> {
         let mut state = self.state.lock();
-        if let Some(InjectedResult::Failure(failure)) = state.injected.pop_front() {
-            return Err(failure);
-        }
+        state.injected_failure()?;
         let (path, staleness) = match request.consistency {
             Consistency::Linearizable => (ReadPath::Lease, None),
             Consistency::Bounded { .. } | Consistency::Any => (ReadPath::Stale, Some(Duration::from_millis(12))),
@@ -127,9 +137,7 @@ impl Backend for MemoryBackend {
     async fn transact(&self, request: Authorized<TxnRequest>) -> Result<TxnResult, Failure> {
         let TxnRequest { transaction, idempotency_key, .. } = request.into_inner();
         let mut state = self.state.lock();
-        if let Some(InjectedResult::Failure(failure)) = state.injected.pop_front() {
-            return Err(failure);
-        }
+        state.injected_failure()?;
         if let Some((first, replay)) = idempotency_key.as_ref().and_then(|id| state.transactions.get(id)) {
             let mismatch = Failure::rejected(Reason::IdempotencyMismatch, "another transaction");
             return if *first == transaction { Ok(replay.clone()) } else { Err(mismatch) };
@@ -169,6 +177,42 @@ impl Backend for MemoryBackend {
         Ok(ScanReply { rows: rows.finish(), rest, group: GROUP, epoch: EPOCH, staleness: None })
     }
 
+    async fn take_cut(&self, _request: Authorized<CutRequest>) -> Result<CutReply, Failure> {
+        let mut state = self.state.lock();
+        state.injected_failure()?;
+        let id = CutId { request: state.next().0, attempt: 0 };
+        let view: View = state.keys.iter().map(|(key, it)| (key.position(), (key.clone(), it.found.clone()))).collect();
+        let bytes = view.values().map(|(key, found)| (key.bytes().len() + found.value.len()) as u64).sum();
+        let cursor =
+            CutCursor { id, group: GROUP, slot: Slot(1), nodes: vec![NodeId(1)], from: Position::first(), to: None };
+        let parts = vec![CutPart { cursor, keys: view.len() as u64, bytes }];
+        state.cuts.insert(id, view);
+        Ok(CutReply { cut: Cut { id, version: Version(state.last), parts }, cluster: ClusterId(1) })
+    }
+
+    async fn cut_page(&self, request: Authorized<CutPageRequest>) -> Result<Page, Failure> {
+        let mut state = self.state.lock();
+        state.injected_failure()?;
+        let view = state.cuts.get(&request.cursor.id).ok_or(Failure::rejected(Reason::CutLost, "the cut was freed"))?;
+        let (mut rest, mut rows) = (view.range(request.cursor.from.clone()..), RowsBuilder::new(false));
+        for (_, (key, found)) in rest.by_ref().take(request.limit as usize) {
+            rows.push(key.bytes(), found.version, found.modified, None, &found.value);
+        }
+        Ok(Page { rows: rows.finish(), rest: rest.next().map(|(at, _)| Scan::all().cut_at(at.clone())) })
+    }
+
+    async fn sweep(&self, request: Authorized<SweepRequest>) -> Result<(), Failure> {
+        let mut state = self.state.lock();
+        state.injected_failure()?;
+        match request.action {
+            CutAction::Free { id } => drop(state.cuts.remove(&id)),
+            CutAction::RaiseFloor { above } => state.last = state.last.max(above.0),
+            _ => {}
+        }
+        state.last_sweep = Some(request.into_inner().action);
+        Ok(())
+    }
+
     async fn read_when(
         &self,
         request: Authorized<ReadRequest>,
@@ -196,6 +240,13 @@ impl Backend for MemoryBackend {
 }
 
 impl State {
+    fn injected_failure(&mut self) -> Result<(), Failure> {
+        match self.injected.pop_front() {
+            Some(InjectedResult::Failure(failure)) => Err(failure),
+            _ => Ok(()),
+        }
+    }
+
     fn live(&mut self, key: &Key) -> Option<&Found> {
         if self.keys.get(key)?.expires.is_some_and(|end| end <= Instant::now()) {
             self.keys.remove(key);

@@ -141,7 +141,7 @@ impl fmt::Display for Permission<'_> {
             Self::Read(key) => write!(f, "read {}", display_key(key)),
             Self::Write(key) => write!(f, "write {}", display_key(key)),
             Self::ReadOrWrite(key) => write!(f, "read or write {}", display_key(key)),
-            Self::List(Keys::All) => f.write_str("scan all keys (required for a prefix without a slash)"),
+            Self::List(Keys::All) => f.write_str("scan all keys (required for cuts and for a prefix without a slash)"),
             Self::List(Keys::Between(from, to)) => {
                 write!(f, "list the keys from {} up to {}", display_key(from), display_key(to))
             }

@@ -38,6 +38,7 @@ mod admin;
 pub mod cache;
 mod client;
 mod config;
+mod cuts;
 mod error;
 mod lanes;
 mod limits;
@@ -62,6 +63,8 @@ mod write_windows;
 
 pub use client::Client;
 pub use config::ClientConfig;
+#[doc(hidden)]
+pub use cuts::CutError;
 pub use error::{AdminError, ReadError, Reason, StartError, WriteError};
 pub use limits::MAX_WAITING;
 pub use metrics::{ClientMetrics, MOST_HOPS};

@@ -203,6 +203,11 @@ impl Nodes {
         });
     }
 
+    /// Returns the cluster's ID, if a node has reported it.
+    pub(crate) fn cluster(&self) -> Option<ClusterId> {
+        self.book.lock().cluster
+    }
+
     /// Returns all nodes in the address book.
     pub(crate) fn known(&self) -> Vec<NodeId> {
         self.book.lock().addresses.keys().copied().collect()

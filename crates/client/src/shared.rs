@@ -2,6 +2,7 @@
 
 use crate::cache::RingCache;
 use crate::config::ClientConfig;
+use crate::cuts::CutState;
 use crate::lanes::Lanes;
 use crate::limits::{InFlight, LeaderlessGroups, MAX_WAITING, RetryBudget};
 use crate::metrics::ClientMetrics;
@@ -48,6 +49,7 @@ pub(crate) struct Shared {
     pub(crate) txn_admission: Admission,
     pub(crate) txn_reads: ReadBudget,
     pub(crate) supporting_groups: SupportingGroups,
+    pub(crate) cuts: CutState,
 }
 
 impl Shared {
@@ -81,6 +83,7 @@ impl Shared {
             txn_admission: Admission::new(config.lanes as usize),
             txn_reads: ReadBudget::default(),
             supporting_groups: SupportingGroups::default(),
+            cuts: CutState::default(),
             config,
         }
     }

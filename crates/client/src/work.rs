@@ -61,6 +61,11 @@ pub(crate) trait Work {
     fn may_retry(&self) -> bool {
         true
     }
+    /// Returns true if the request backs off until its deadline while the node is overloaded, without using the retry
+    /// budget. Such requests need their own limit on concurrency.
+    fn outlasts_overload(&self) -> bool {
+        false
+    }
     fn ended(&mut self, ended: AttemptResult) -> NextStep<Self::Output>;
     /// Returns the result to report if the leader's release is too old for the request, or `None` to fail instead.
     fn unsupported(&self) -> Option<Self::Output> {

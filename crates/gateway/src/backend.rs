@@ -2,15 +2,16 @@
 
 use crate::request_client::RequestClient;
 use scatter_api::{
-    Backend, Consistency, Epoch, Failure, ReadPath, ReadReply, ReadRequest, Reason, ScanReply, ScanRequest, TxnRequest,
-    WriteReply, WriteRequest,
+    Backend, Consistency, CutPageRequest, CutReply, CutRequest, Epoch, Failure, ReadPath, ReadReply, ReadRequest,
+    Reason, ScanReply, ScanRequest, SweepRequest, TxnRequest, WriteReply, WriteRequest,
 };
 use scatter_auth::Authorized;
 use scatter_client::txn::TxnError;
 use scatter_client::{
-    Client, GroupId, Outcome, PageReply, ReadError, ReadOptions, Reason as ClientReason, ScanOptions, Version,
-    WriteError,
+    Client, CutError, GroupId, Outcome, PageReply, ReadError, ReadOptions, Reason as ClientReason, ScanOptions,
+    Version, WriteError,
 };
+use scatter_core::scan::Page;
 use scatter_core::txn::{OpErrorKind, TxnResult};
 use std::time::{Duration, Instant};
 
@@ -70,6 +71,20 @@ impl Backend for ClientBackend {
         let PageReply { rows, rest, served, staleness, .. } = page.map_err(|ReadError { reason }| refused(reason))?;
         let staleness = staleness.filter(|_| requested != Consistency::Linearizable);
         Ok(ScanReply { rows, rest, group: served.group, epoch: epoch(served.epoch), staleness })
+    }
+
+    async fn take_cut(&self, request: Authorized<CutRequest>) -> Result<CutReply, Failure> {
+        let cut = self.client.take_cut(request.hold, request.ttl, time_left(request.deadline)).await;
+        Ok(CutReply { cut: cut.map_err(cut_failure)?, cluster: self.client.cluster_id().unwrap_or_default() })
+    }
+
+    async fn cut_page(&self, request: Authorized<CutPageRequest>) -> Result<Page, Failure> {
+        self.client.cut_page(&request.cursor, request.limit, time_left(request.deadline)).await.map_err(cut_failure)
+    }
+
+    async fn sweep(&self, request: Authorized<SweepRequest>) -> Result<(), Failure> {
+        let SweepRequest { action, deadline } = request.into_inner();
+        self.client.sweep(action, time_left(deadline)).await.map_err(cut_failure)
     }
 
     async fn read_when(
@@ -148,6 +163,25 @@ fn txn_failure(error: TxnError) -> Failure {
         _ => return Failure::unknown(Reason::Internal, detail),
     };
     Failure::rejected(reason, detail)
+}
+
+fn cut_failure(error: CutError) -> Failure {
+    let rejected = |reason| Failure::rejected(reason, error.to_string());
+    // A group that does not respond in time is treated like a group that reports that it has lost its quorum.
+    let caused_by = |reason: &ClientReason| match refused(reason.clone()) {
+        Failure { reason: Reason::Deadline, .. } => rejected(Reason::Unavailable),
+        failure if reason.is_retryable() => rejected(failure.reason),
+        failure => failure,
+    };
+    match &error {
+        CutError::Group { group, reason } => Failure { group: Some(*group), ..caused_by(reason) },
+        CutError::Throttled(group) => Failure { group: Some(*group), ..rejected(Reason::Overloaded) },
+        CutError::Interrupted => rejected(Reason::Unavailable),
+        CutError::TooManyCuts(_) => rejected(Reason::TooManyCuts),
+        CutError::Unsupported => rejected(Reason::UpgradeIncomplete),
+        CutError::Lost => rejected(Reason::CutLost),
+        CutError::Other(reason) => caused_by(reason),
+    }
 }
 
 /// Returns two durations for a long poll: the remaining wait, which ends at `until`, and the time from the end of that

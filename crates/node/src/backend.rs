@@ -6,10 +6,11 @@
 
 use crate::service::NodeService;
 use scatter_api::{
-    Backend, Consistency, Failure, ReadReply, ReadRequest, ScanReply, ScanRequest, TxnRequest, WriteReply, WriteRequest,
+    Backend, Consistency, CutPageRequest, CutReply, CutRequest, Failure, ReadReply, ReadRequest, ScanReply,
+    ScanRequest, SweepRequest, TxnRequest, WriteReply, WriteRequest,
 };
 use scatter_auth::Authorized;
-use scatter_core::scan::PageLimits;
+use scatter_core::scan::{Page, PageLimits};
 use scatter_core::txn::TxnResult;
 use scatter_core::types::{GroupId, Version};
 use scatter_gateway::{ClientBackend, consistency, epoch, read_path};
@@ -126,6 +127,18 @@ impl Backend for NodeBackend {
                 reply = self.leader.scan(request) => reply,
             },
         }
+    }
+
+    async fn take_cut(&self, request: Authorized<CutRequest>) -> Result<CutReply, Failure> {
+        self.routed.take_cut(request).await
+    }
+
+    async fn cut_page(&self, request: Authorized<CutPageRequest>) -> Result<Page, Failure> {
+        self.routed.cut_page(request).await
+    }
+
+    async fn sweep(&self, request: Authorized<SweepRequest>) -> Result<(), Failure> {
+        self.routed.sweep(request).await
     }
 
     async fn read_when(

@@ -1,7 +1,7 @@
 //! Error replies in the problem details format, `application/problem+json` (RFC 9457).
 //!
 //! The extension members are `retryable`, `request_id`, `outcome` (for writes), `cursor` (for scans and prefix
-//! deletes), `deleted` (for prefix deletes) and `failed` (for transactions).
+//! deletes), `deleted` (for prefix deletes), `failed` (for transactions) and `group` (for cuts).
 
 use crate::http::Body;
 use crate::trace;
@@ -75,6 +75,8 @@ kinds! {
     Conflict = "conflict", CONFLICT, "The request conflicts with the current state", true;
     /// An add found a value that is not an integer, or its sum is out of range.
     AddFailed = "add-failed", CONFLICT, "The amount cannot be added to the value", false;
+    /// No node has a part of a cut any more.
+    CutLost = "cut-lost", GONE, "The cut no longer exists", false;
     /// `If-Match`, `If-None-Match` or a condition of a transaction does not hold.
     ConditionFailed = "condition-failed", PRECONDITION_FAILED, "A precondition failed", false;
     /// The request body exceeds a size limit. The reply's `detail` field names that limit.
@@ -91,6 +93,8 @@ kinds! {
         "The idempotency key was used for another request", false;
     /// The client has exceeded a rate or concurrency limit.
     Quota = "quota", TOO_MANY_REQUESTS, "A quota is exceeded", true;
+    /// The limit on open cuts is reached.
+    TooManyCuts = "too-many-cuts", TOO_MANY_REQUESTS, "Too many cuts are open", true;
     /// The server hit a bug or corrupt data.
     Internal = "internal", INTERNAL_SERVER_ERROR, "The server failed", false;
     /// `Transfer-Encoding` has a value other than `chunked`.
@@ -137,6 +141,8 @@ pub struct Problem {
     pub progress: Option<Box<Progress>>,
     /// The index of a transaction's first false condition.
     pub failed: Option<u16>,
+    /// The ID of the group that made a request to all groups fail.
+    pub group: Option<Box<str>>,
     /// The delay to send in the `Retry-After` header.
     pub retry_after: Option<Duration>,
     /// Further headers, such as `Allow` or the current `ETag`.
@@ -166,6 +172,8 @@ struct Document<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     cursor: Option<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]
+    group: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     request_id: Option<&'a str>,
 }
 
@@ -179,6 +187,7 @@ impl Problem {
             outcome: None,
             progress: None,
             failed: None,
+            group: None,
             retry_after: None,
             headers: Vec::new(),
         }
@@ -247,6 +256,7 @@ impl Problem {
             retryable: self.retryable,
             outcome: self.outcome,
             failed: self.failed,
+            group: self.group.as_deref(),
             deleted: self.progress.as_ref().and_then(|progress| progress.deleted),
             cursor: self.progress.as_ref().map(|progress| &*progress.cursor),
             request_id,

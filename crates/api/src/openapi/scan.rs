@@ -57,12 +57,7 @@ pub fn scan_path() -> Value {
     let lines = "One Row per line. Without limit, all pages are streamed, and a failed page ends the stream with \
         a Problem. With limit, one page is returned, followed by a {\"cursor\"} line if more keys remain. A \
         server that shuts down also ends the stream with a Problem.";
-    let messages = format!("A Page message with this schema:\n\n```proto\n{SCHEMA}```");
-    responses["200"]["content"] = json!({
-        Format::Json.media_type(): { "schema": { "$ref": "#/components/schemas/Page" } },
-        Format::Lines.media_type(): { "schema": { "type": "string", "description": lines } },
-        Format::Protobuf.media_type(): { "schema": { "type": "string", "format": "binary", "description": messages } },
-    });
+    responses["200"]["content"] = page_content(lines);
     let description = format!(
         "A page ends at its limit, at {MAX_PAGE_BYTES} bytes of keys and values, after examining \
          {MAX_PAGE_RECORDS} records, or at the end of its group's key range. A key that exists throughout the \
@@ -72,6 +67,16 @@ pub fn scan_path() -> Value {
         "summary": "Lists keys", "description": description, "operationId": "scan",
         "parameters": parameters, "responses": responses,
     } })
+}
+
+/// Describes the formats of a page. `lines` is the description of JSON lines.
+pub(super) fn page_content(lines: &str) -> Value {
+    let messages = format!("A Page message with this schema:\n\n```proto\n{SCHEMA}```");
+    json!({
+        Format::Json.media_type(): { "schema": { "$ref": "#/components/schemas/Page" } },
+        Format::Lines.media_type(): { "schema": { "type": "string", "description": lines } },
+        Format::Protobuf.media_type(): { "schema": { "type": "string", "format": "binary", "description": messages } },
+    })
 }
 
 pub(super) fn page_schema() -> Value {

@@ -3,6 +3,7 @@
 use crate::reply::whole_seconds;
 use base64::Engine as _;
 use scatter_core::scan::{Row, Rows};
+use std::fmt::Write as _;
 use std::sync::LazyLock;
 
 /// The approximate number of bytes by which a JSON row is larger than the same row in [`Rows`].
@@ -11,6 +12,9 @@ pub(crate) const ROW_OVERHEAD_BYTES: usize = 80;
 /// The number of leading bytes of a key or value that get a quick check for invalid UTF-8, before the rest is examined.
 /// This many bytes are enough to recognize most binary values.
 const PREFIX_CHECK_BYTES: usize = 32;
+
+/// The number of bytes that [`lines_yielding`] encodes before it lets other tasks run.
+const YIELD_BYTES: usize = 64 << 10;
 
 /// A standard base64 codec that uses SIMD instructions where available.
 #[cfg(any(target_arch = "x86_64", target_arch = "aarch64"))]
@@ -43,6 +47,20 @@ pub(super) fn document(rows: &Rows, cursor: Option<&str>) -> Vec<u8> {
 pub(super) fn lines(rows: &Rows) -> Vec<u8> {
     let mut writer = Writer::new(rows);
     for row in rows.iter() {
+        writer.row(&row);
+        writer.put("\n");
+    }
+    writer.out
+}
+
+/// Like [`lines`], but yields regularly, so that a backup does not delay the other requests on this thread.
+pub(super) async fn lines_yielding(rows: &Rows) -> Vec<u8> {
+    let (mut writer, mut yield_at) = (Writer::new(rows), YIELD_BYTES);
+    for row in rows.iter() {
+        if writer.out.len() >= yield_at {
+            tokio::task::yield_now().await;
+            yield_at = writer.out.len() + YIELD_BYTES;
+        }
         writer.row(&row);
         writer.put("\n");
     }
@@ -87,7 +105,10 @@ impl Writer {
         self.number(row.version.0);
         let second = Some(row.modified.0 / 1_000_000);
         if self.modified.0 != second {
-            self.modified = (second, humantime::format_rfc3339_seconds(whole_seconds(row.modified)).to_string());
+            self.modified.0 = second;
+            self.modified.1.clear();
+            // The write cannot fail, because `whole_seconds` caps the year.
+            let _ = write!(self.modified.1, "{}", humantime::format_rfc3339_seconds(whole_seconds(row.modified)));
         }
         self.put(r#","modified":""#);
         self.out.extend_from_slice(self.modified.1.as_bytes());

@@ -1,10 +1,10 @@
 //! Parses and validates the query string of a scan.
 
 use crate::backend::Consistency;
-use crate::request::{self, malformed, truncate};
+use crate::request::{self, flag, malformed, parse_limit};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use scatter_core::scan::{MAX_PAGE_ROWS, Scan, ScanError};
+use scatter_core::scan::{Scan, ScanError};
 use scatter_service::Problem;
 
 /// The page size if the query has no `limit`.
@@ -61,7 +61,7 @@ impl ScanQuery {
         Ok(Self {
             whole,
             rest,
-            limit: limit.map(|text| rows(&text)).transpose()?,
+            limit: limit.map(|text| parse_limit(&text)).transpose()?,
             keys_only: flag("keys_only", keys_only)?,
             end_marker: flag("end_marker", end_marker)?,
             consistency: request::parse_consistency(consistency, max_staleness)?,
@@ -81,25 +81,6 @@ impl ScanQuery {
     pub(super) fn cursor(&self, rest: &Scan) -> String {
         URL_SAFE_NO_PAD.encode(self.whole.cursor(rest))
     }
-}
-
-fn flag(name: &str, value: Option<String>) -> Result<bool, Problem> {
-    match value.map(|value| value.to_ascii_lowercase()).as_deref() {
-        None | Some("false" | "0") => Ok(false),
-        Some("" | "true" | "1") => Ok(true),
-        Some(other) => {
-            Err(malformed(format!("the query parameter `{name}` = `{}` is not true or false", truncate(other))))
-        }
-    }
-}
-
-fn rows(text: &str) -> Result<u32, Problem> {
-    text.parse().ok().filter(|rows| (1..=MAX_PAGE_ROWS).contains(rows)).ok_or_else(|| {
-        malformed(format!(
-            "the query parameter `limit` = `{}` is not a number from 1 to {MAX_PAGE_ROWS}",
-            truncate(text)
-        ))
-    })
 }
 
 #[cfg(test)]

@@ -133,10 +133,10 @@ impl<W: Work> RetryLoop<'_, W> {
                 self.record_read(target.node, *group, *path);
                 self.shared.learn_epoch(target.node, *group, *epoch, Version(0));
             }
+            ReplyBody::Cut { .. } => self.record_leader_reply(target.group),
             ReplyBody::Refused { .. }
             | ReplyBody::Woken { .. }
             | ReplyBody::Left
-            | ReplyBody::Cut { .. }
             | ReplyBody::NoView { .. }
             | ReplyBody::Description { .. }
             | ReplyBody::Administered { .. }
@@ -202,7 +202,7 @@ impl<W: Work> RetryLoop<'_, W> {
     pub(super) fn on_overloaded(&mut self, retry_after: Duration) -> RetryTiming {
         self.overloaded += 1;
         let reason = Reason::Overloaded { retry_after: retry_after.max(Duration::from_millis(100)) };
-        if self.overloaded > MAX_OVERLOAD_RETRIES || !self.shared.budget.spend() {
+        if !self.work.outlasts_overload() && (self.overloaded > MAX_OVERLOAD_RETRIES || !self.shared.budget.spend()) {
             self.shared.metrics.budget_exhausted.add();
             return RetryTiming::GiveUp(reason);
         }

@@ -66,7 +66,7 @@ impl RequestScope {
 }
 
 /// Calls the closure with the current request's ID. Returns `None` outside a request.
-pub(crate) fn with_id<T>(take: impl FnOnce(&str) -> T) -> Option<T> {
+pub fn with_id<T>(take: impl FnOnce(&str) -> T) -> Option<T> {
     CURRENT.try_with(|current| current.id.to_str().ok().map(take)).ok().flatten()
 }
 

@@ -1,0 +1,157 @@
+//! The routes for backup and restore: `/v1/cuts`, `/v1/last-backup` and `/v1/version-floor`. The pages of a cut share
+//! the limits and encoders of scans, and are served by `scan/cut.rs`.
+
+mod audit;
+pub(crate) mod query;
+
+use crate::backend::{Backend, CutReply, CutRequest, SweepRequest};
+use crate::metrics::RequestKind;
+use crate::permissions::check_cut_permissions;
+use crate::reply::{self, Access};
+use crate::request::{self, Headers, malformed};
+use crate::scan::Scans;
+use crate::settings::ApiSettings;
+use audit::AuditGuard;
+use http::header::{self, HeaderValue};
+use http::request::Parts;
+use http::{Method, Response, StatusCode};
+use scatter_auth::{Caller, Permission};
+use scatter_core::cut::{CutAction, CutPart};
+use scatter_service::Problem;
+use scatter_service::http::Body;
+use serde_json::{Value, json};
+use std::time::{Duration, Instant, SystemTime};
+
+/// An operation of these routes. The text is the ID of a cut, not yet validated.
+#[derive(Clone, Copy)]
+pub(crate) enum CutOperation<'a> {
+    Create,
+    Read(&'a str),
+    Renew(&'a str),
+    Free(&'a str),
+    RecordBackup,
+    RaiseFloor,
+}
+
+impl<'a> CutOperation<'a> {
+    /// Returns `None` for the path of another route. The error lists the methods that the path allows.
+    pub(crate) fn of(method: &Method, path: &'a str) -> Option<Result<Self, &'static str>> {
+        let only = |allowed: &'static str, operation| if method == allowed { Ok(operation) } else { Err(allowed) };
+        Some(match path {
+            "/v1/cuts" => only("POST", Self::Create),
+            "/v1/last-backup" => only("PUT", Self::RecordBackup),
+            "/v1/version-floor" => only("POST", Self::RaiseFloor),
+            _ => match (method, path.strip_prefix("/v1/cuts/")?) {
+                (&Method::GET, id) => Ok(Self::Read(id)),
+                (&Method::PUT, id) => Ok(Self::Renew(id)),
+                (&Method::DELETE, id) => Ok(Self::Free(id)),
+                _ => Err("GET, PUT, DELETE"),
+            },
+        })
+    }
+
+    pub(crate) const fn kind(self) -> RequestKind {
+        match self {
+            Self::Read(_) => RequestKind::CutPage,
+            _ => RequestKind::Backup,
+        }
+    }
+
+    fn precheck(self, caller: &Caller) -> Result<(), Problem> {
+        Ok(match self {
+            Self::RecordBackup => caller.precheck(Permission::Backup),
+            Self::RaiseFloor => caller.precheck(Permission::Restore),
+            _ => check_cut_permissions(|permission| caller.precheck(permission)),
+        }?)
+    }
+}
+
+/// Answers one request of these routes.
+pub(crate) struct Cuts<'a, B> {
+    pub(crate) backend: &'a B,
+    pub(crate) scans: &'a Scans<B>,
+    pub(crate) settings: &'a ApiSettings,
+    pub(crate) caller: &'a Caller,
+}
+
+impl<B: Backend> Cuts<'_, B> {
+    pub(crate) async fn respond(
+        &self,
+        operation: CutOperation<'_>,
+        head: &Parts,
+        has_body: bool,
+    ) -> Result<Response<Body>, Problem> {
+        operation.precheck(self.caller)?;
+        if has_body {
+            return Err(malformed("this request takes no body; its parameters belong in the query"));
+        }
+        let deadline = Instant::now() + Headers::parse_unconditional(&head.headers)?.timeout(self.settings)?;
+        // The server leaves the in-flight permit of an upload to the handler.
+        let is_upload = matches!(head.method, Method::PUT | Method::POST);
+        let _permit = if is_upload { self.caller.acquire_permit()? } else { None };
+        let query = head.uri.query();
+        let action = match operation {
+            CutOperation::Create => return self.create(query::create(query, deadline)?).await,
+            CutOperation::Read(id) => {
+                return self.scans.cut_page(query::page(id, query, deadline)?, &head.headers, self.caller).await;
+            }
+            CutOperation::Renew(id) => query::renew(id, query)?,
+            CutOperation::Free(id) => {
+                request::no_parameters(query)?;
+                CutAction::Free { id: query::id(id)? }
+            }
+            CutOperation::RecordBackup => query::last_backup(query)?,
+            CutOperation::RaiseFloor => query::floor(query)?,
+        };
+        self.sweep(SweepRequest { action, deadline }).await
+    }
+
+    async fn create(&self, request: CutRequest) -> Result<Response<Body>, Problem> {
+        let request = self.caller.authorize(request)?;
+        let (ttl, mut audit) = (request.ttl, AuditGuard::for_cut(self.caller, &request));
+        let reply = self.backend.take_cut(request).await.map_err(|failure| reply::failure(failure, Access::Read));
+        let answer = reply.map(|reply| {
+            audit.set_cut(reply.cut.id);
+            created(&reply, ttl)
+        });
+        audit.end(&answer);
+        answer
+    }
+
+    async fn sweep(&self, request: SweepRequest) -> Result<Response<Body>, Problem> {
+        let request = self.caller.authorize(request)?;
+        let audit = AuditGuard::for_sweep(self.caller, &request.action);
+        // A sweep is idempotent, so it is as safe to retry as a read.
+        let result = self.backend.sweep(request).await.map_err(|failure| reply::failure(failure, Access::Read));
+        let answer = result.map(|()| {
+            let mut response = Response::new(Body::empty());
+            *response.status_mut() = StatusCode::NO_CONTENT;
+            response
+        });
+        if let Some(audit) = audit {
+            audit.end(&answer);
+        }
+        answer
+    }
+}
+
+fn created(CutReply { cut, cluster }: &CutReply, ttl: Duration) -> Response<Body> {
+    let part = |CutPart { cursor, keys, bytes }: &CutPart| {
+        let (start, end) = (cursor.from.to_string(), cursor.to.as_ref().map(ToString::to_string));
+        json!({ "cursor": query::cursor_text(cursor), "start": start, "end": end, "keys": keys, "bytes": bytes })
+    };
+    let document = json!({
+        "id": cut.id.to_string(),
+        "version": cut.version.0,
+        "time": humantime::format_rfc3339_millis(SystemTime::now()).to_string(),
+        "ttl_ms": ttl.as_millis() as u64,
+        "cluster": cluster.to_string(),
+        "parts": cut.parts.iter().map(part).collect::<Value>(),
+    });
+    let mut response = reply::json(format!("{document}\n").into_bytes());
+    *response.status_mut() = StatusCode::CREATED;
+    if let Ok(location) = HeaderValue::try_from(format!("/v1/cuts/{}", cut.id)) {
+        response.headers_mut().insert(header::LOCATION, location);
+    }
+    response
+}

@@ -1,0 +1,92 @@
+//! Parses and validates the parameters of backup and restore requests.
+
+use crate::backend::{CutPageRequest, CutRequest};
+use crate::duration::{self, DurationError};
+use crate::request::{flag, malformed, parameters, parse_duration, parse_limit, truncate};
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use scatter_core::cut::{CutAction, CutCursor, CutId, MAX_CUT_TTL, MAX_FLOOR, MAX_HOLD};
+use scatter_core::scan::MAX_PAGE_ROWS;
+use scatter_core::types::Version;
+use scatter_service::Problem;
+use std::time::{Duration, Instant, SystemTime};
+
+const DEFAULT_TTL: Duration = Duration::from_secs(3600);
+
+const DEFAULT_HOLD: Duration = Duration::from_millis(250);
+
+/// How far a version floor may be ahead of this server's clock without `force`: one year.
+const MAX_FLOOR_LEAD: Duration = Duration::from_secs(365 * 24 * 3600);
+
+pub(super) fn create(query: Option<&str>, deadline: Instant) -> Result<CutRequest, Problem> {
+    let [ttl, hold] = parameters(query, ["ttl", "hold"])?;
+    let ttl = duration_up_to("ttl", ttl, MAX_CUT_TTL)?.unwrap_or(DEFAULT_TTL);
+    Ok(CutRequest { hold: duration_up_to("hold", hold, MAX_HOLD)?.unwrap_or(DEFAULT_HOLD), ttl, deadline })
+}
+
+pub(super) fn page(cut: &str, query: Option<&str>, deadline: Instant) -> Result<CutPageRequest, Problem> {
+    let (id, [cursor, limit]) = (id(cut)?, parameters(query, ["cursor", "limit"])?);
+    let token = URL_SAFE_NO_PAD.decode(required("cursor", cursor)?).unwrap_or_default();
+    let cursor = CutCursor::from_token(id, &token)
+        .ok_or_else(|| malformed("the query parameter `cursor` is corrupt, or does not belong to this cut"))?;
+    Ok(CutPageRequest { cursor, limit: limit.map_or(Ok(MAX_PAGE_ROWS), |text| parse_limit(&text))?, deadline })
+}
+
+pub(super) fn renew(cut: &str, query: Option<&str>) -> Result<CutAction, Problem> {
+    let [ttl] = parameters(query, ["ttl"])?;
+    let ttl = duration_up_to("ttl", ttl, MAX_CUT_TTL)?.unwrap_or(DEFAULT_TTL);
+    Ok(CutAction::Renew { id: id(cut)?, ttl_ms: ttl.as_millis() as u32 })
+}
+
+pub(super) fn last_backup(query: Option<&str>) -> Result<CutAction, Problem> {
+    let [age, keys, bytes] = parameters(query, ["age", "keys", "bytes"])?;
+    let age = required("age", age)?;
+    let is_zero = duration::parse(&age) == Err(DurationError::Zero);
+    let age_ms = if is_zero { 0 } else { parse_duration("query parameter", "age", &age)?.as_millis() as u64 };
+    let (keys, bytes) = (number("keys", keys, u64::MAX)?, number("bytes", bytes, u64::MAX)?);
+    Ok(CutAction::RecordBackup { age_ms, keys, bytes })
+}
+
+pub(super) fn floor(query: Option<&str>) -> Result<CutAction, Problem> {
+    let [above, force] = parameters(query, ["above", "force"])?;
+    let above = number("above", above, MAX_FLOOR.0)?;
+    let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+    if !flag("force", force)? && Duration::from_micros(above) > now + MAX_FLOOR_LEAD {
+        return Err(malformed(format!(
+            "the floor {above} is more than a year ahead of this server's clock, which is at version {}; a floor \
+             cannot be lowered again, so confirm it with force=true",
+            now.as_micros()
+        )));
+    }
+    Ok(CutAction::RaiseFloor { above: Version(above) })
+}
+
+pub(super) fn id(text: &str) -> Result<CutId, Problem> {
+    CutId::parse(text).ok_or_else(|| {
+        malformed(format!("`{}` is not the ID of a cut, which has 18 lowercase hexadecimal digits", truncate(text)))
+    })
+}
+
+/// Encodes a cursor for the query parameter `cursor`.
+pub(crate) fn cursor_text(cursor: &CutCursor) -> String {
+    URL_SAFE_NO_PAD.encode(cursor.token())
+}
+
+fn required(name: &str, value: Option<String>) -> Result<String, Problem> {
+    value.ok_or_else(|| malformed(format!("the query parameter `{name}` is required")))
+}
+
+fn number(name: &str, value: Option<String>, max: u64) -> Result<u64, Problem> {
+    let text = required(name, value)?;
+    text.parse().ok().filter(|number| *number <= max).ok_or_else(|| {
+        malformed(format!("the query parameter `{name}` = `{}` is not a number from 0 to {max}", truncate(&text)))
+    })
+}
+
+fn duration_up_to(name: &str, value: Option<String>, max: Duration) -> Result<Option<Duration>, Problem> {
+    let duration = value.map(|text| parse_duration("query parameter", name, &text)).transpose()?;
+    if duration > Some(max) {
+        return Err(malformed(format!("the query parameter `{name}` is over the limit of {}s", max.as_secs())));
+    }
+    Ok(duration)
+}

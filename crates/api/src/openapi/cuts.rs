@@ -1,0 +1,137 @@
+//! The OpenAPI description of the routes for backup and restore.
+
+use super::parts::{Reply, duration_schema, problem, replies, request_timeout, retryable_problem};
+use super::scan::page_content;
+use scatter_core::cut::MAX_CUTS;
+use scatter_core::scan::MAX_PAGE_ROWS;
+use serde_json::{Value, json};
+
+const DONE: Reply = Reply {
+    status: 204,
+    description: "Every group has applied the request.",
+    media_type: None,
+    required_headers: &[],
+    optional_headers: &[],
+};
+
+/// Returns the paths with their path items.
+pub(super) fn paths() -> [(String, Value); 4] {
+    let id = json!({ "name": "id", "in": "path", "required": true, "schema": { "type": "string" } });
+    let cut = json!({
+        "parameters": [id],
+        "get": read(),
+        "put": operation("renewCut", "Restarts the time to live of a cut", vec![ttl()], DONE),
+        "delete": operation("freeCut", "Frees a cut", Vec::new(), DONE),
+    });
+    [
+        ("/v1/cuts", json!({ "post": create() })),
+        ("/v1/cuts/{id}", cut),
+        ("/v1/last-backup", json!({ "put": record_backup() })),
+        ("/v1/version-floor", json!({ "post": raise_floor() })),
+    ]
+    .map(|(path, item)| (path.to_owned(), item))
+}
+
+fn create() -> Value {
+    let hold = optional("hold", "The longest pause of writes: 250ms by default, at most 2s.", duration_schema());
+    let headers = &["Cache-Control", "X-Content-Type-Options", "Location"];
+    let created = Reply { status: 201, description: "The cut.", required_headers: headers, ..DONE };
+    let mut create = operation("createCut", "Takes a linearizable snapshot of all keys", vec![ttl(), hold], created);
+    create["description"] = format!("If {MAX_CUTS} cuts are open, the request fails with 429 and lists them.").into();
+    create["responses"]["201"]["content"] =
+        json!({ "application/json": { "schema": { "$ref": "#/components/schemas/Cut" } } });
+    create
+}
+
+fn read() -> Value {
+    let limit = json!({ "type": "integer", "minimum": 1, "maximum": MAX_PAGE_ROWS, "default": MAX_PAGE_ROWS });
+    let parameters = vec![
+        required("cursor", "The cursor of a part, or the cursor from the previous page.", json!({ "type": "string" })),
+        optional("limit", "The maximum number of keys in the page.", limit),
+    ];
+    let page = Reply {
+        status: 200,
+        description: "One page. It may be short or empty even if more pages follow.",
+        media_type: None,
+        required_headers: &["Cache-Control", "X-Content-Type-Options", "Scatter-Keys"],
+        optional_headers: &["Scatter-Cursor"],
+    };
+    let mut read = operation("readCut", "Reads a page of a cut", parameters, page);
+    read["responses"]["200"]["content"] = page_content("One Row per line. The cursor is only in Scatter-Cursor.");
+    read["responses"]["410"] = problem(410, "No node has this part of the cut any more.").document();
+    read
+}
+
+fn record_backup() -> Value {
+    let parameters = vec![
+        required("age", "The time since the backup's cut was taken.", duration_schema()),
+        required("keys", "The number of keys in the backup.", unsigned()),
+        required("bytes", "The size of the backup's files.", unsigned()),
+    ];
+    operation("recordBackup", "Records a complete backup for monitoring", parameters, DONE)
+}
+
+fn raise_floor() -> Value {
+    let flag = json!({ "type": "boolean", "default": false });
+    let parameters = vec![
+        required("above", "The floor. It cannot be lowered again.", unsigned()),
+        optional("force", "Allows a floor that is more than a year ahead of the server's clock.", flag),
+    ];
+    operation("raiseVersionFloor", "Makes all later versions higher than a floor", parameters, DONE)
+}
+
+fn operation(id: &str, summary: &str, mut parameters: Vec<Value>, success: Reply) -> Value {
+    parameters.push(request_timeout());
+    let responses = replies(&[
+        success,
+        problem(400, "A parameter or a header is malformed."),
+        problem(500, "The server failed."),
+        retryable_problem(503, "The request cannot be served at the moment. The field `group` names a failed group."),
+    ]);
+    json!({ "operationId": id, "summary": summary, "parameters": parameters, "responses": responses })
+}
+
+fn optional(name: &str, description: &str, schema: Value) -> Value {
+    json!({ "name": name, "in": "query", "description": description, "schema": schema })
+}
+
+fn required(name: &str, description: &str, schema: Value) -> Value {
+    json!({ "name": name, "in": "query", "required": true, "description": description, "schema": schema })
+}
+
+fn ttl() -> Value {
+    optional("ttl", "How long the nodes keep the cut: 1h by default, at most 24h.", duration_schema())
+}
+
+fn unsigned() -> Value {
+    json!({ "type": "integer", "format": "int64", "minimum": 0 })
+}
+
+pub(super) fn schemas() -> [(&'static str, Value); 2] {
+    let text = |description| json!({ "type": "string", "description": description });
+    let number = |description| json!({ "type": "integer", "format": "int64", "description": description });
+    let cut = json!({
+        "type": "object",
+        "required": ["id", "version", "time", "ttl_ms", "cluster", "parts"],
+        "properties": {
+            "id": text("The ID of the cut."),
+            "version": number("An upper bound on all versions that were assigned before the cut."),
+            "time": { "type": "string", "format": "date-time", "description": "The time by the server's clock." },
+            "ttl_ms": number("The time to live."),
+            "cluster": text("The ID of the cluster."),
+            "parts": { "type": "array", "items": { "$ref": "#/components/schemas/CutPart" } },
+        },
+    });
+    let part = json!({
+        "type": "object",
+        "required": ["cursor", "start", "end", "keys", "bytes"],
+        "properties": {
+            "cursor": text("The cursor of the first page."),
+            "start": text("The inclusive start on the ring, in hexadecimal."),
+            "end": { "type": ["string", "null"], "description": "The exclusive end, or null for the end of the ring." },
+            "keys": number("The estimated number of keys."),
+            "bytes": number("The estimated size of the keys and values."),
+        },
+    });
+    [("Cut", cut), ("CutPart", part)]
+}

@@ -1,0 +1,124 @@
+//! Cuts: linearizable snapshots of the whole ring, for backups. The core has the protocol, and this module adds the
+//! network. It serves the HTTP API, and is not part of the stable interface.
+
+mod driver;
+mod pages;
+
+use crate::client::{Client, SHED_RETRY_AFTER};
+use crate::error::Reason;
+use crate::limits::InFlight;
+use driver::{CLEANUP_TIMEOUT, Driver};
+use pages::FailedSources;
+use scatter_core::cut::{Cut, CutAction, CutCoordinator, CutId, MAX_CUTS, Sweep};
+use scatter_core::ring::Position;
+use scatter_core::types::{ClusterId, GroupId};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+
+/// The maximum number of cuts that one client takes at the same time.
+const MAX_CONCURRENT_CUTS: usize = 8;
+
+/// The maximum number of concurrent sweeps of one client. The limit is separate, so that waiting cuts cannot prevent
+/// the renewal of an open cut.
+const MAX_CONCURRENT_SWEEPS: usize = 32;
+
+/// A cut, a sweep or the read of a page has failed.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum CutError {
+    /// A group has rejected a request, or has not answered in time.
+    #[error("group {group} is unavailable: {reason}")]
+    Group {
+        /// The group.
+        group: GroupId,
+        /// The cause of the last attempt's failure.
+        reason: Reason,
+    },
+    /// The group's leader did not accept another pause of writes before the timeout.
+    #[error("group {0} accepts no cut yet: recent cuts have used up its budget for pauses, or it is overloaded")]
+    Throttled(GroupId),
+    /// No attempt paused all groups at the same time.
+    #[error("writes, range changes or leader changes interrupted every attempt; retry with a longer `hold`")]
+    Interrupted,
+    /// These cuts are open, and there is no room for another.
+    #[error("at most {MAX_CUTS} cuts can be open; free one of these, or wait until it expires: {}", list(.0))]
+    TooManyCuts(Vec<CutId>),
+    /// A node or a group does not support cuts yet.
+    #[error("backup and restore are unavailable until all nodes run a release that supports them")]
+    Unsupported,
+    /// No node has the view of a part.
+    #[error("no node has this part of the cut: the cut has expired, was freed, or was lost; take a new cut")]
+    Lost,
+    /// The failure concerns no known group.
+    #[error(transparent)]
+    Other(Reason),
+}
+
+fn list(ids: &[CutId]) -> String {
+    ids.iter().map(CutId::to_string).collect::<Vec<_>>().join(", ")
+}
+
+/// The state that all cuts of a client share.
+#[derive(Debug)]
+pub(crate) struct CutState {
+    cuts: Arc<InFlight>,
+    sweeps: Arc<InFlight>,
+    failed_sources: FailedSources,
+}
+
+impl Default for CutState {
+    fn default() -> Self {
+        let [cuts, sweeps] = [MAX_CONCURRENT_CUTS, MAX_CONCURRENT_SWEEPS].map(|limit| Arc::new(InFlight::new(limit)));
+        Self { cuts, sweeps, failed_sources: FailedSources::default() }
+    }
+}
+
+impl Client {
+    /// Takes a cut. If the future is dropped, the cut is finished and freed in the background, so no group stays paused.
+    #[doc(hidden)]
+    pub async fn take_cut(&self, hold: Duration, ttl: Duration, timeout: Option<Duration>) -> Result<Cut, CutError> {
+        let (driver, deadline) = (self.cut_driver(&self.shared.cuts.cuts)?, self.deadline(timeout));
+        let coordinator = CutCoordinator::new(rand::random(), hold, ttl, self.range_starts());
+        let ((sender, receiver), (accept, accepted)) = (oneshot::channel(), oneshot::channel());
+        tokio::spawn(async move {
+            let result = driver.run(coordinator, deadline).await;
+            drop(sender.send(result.clone()));
+            if let (Ok(cut), Err(_)) = (result, accepted.await) {
+                let starts = cut.parts.into_iter().map(|part| part.cursor.from);
+                let free = Sweep::new(CutAction::Free { id: cut.id }, starts);
+                // If this fails, the cut expires.
+                drop(driver.run(free, Instant::now() + CLEANUP_TIMEOUT).await);
+            }
+        });
+        let result = receiver.await;
+        let _ = accept.send(());
+        result.unwrap_or_else(|_| Err(CutError::Other(Reason::Unavailable("the client is shutting down".into()))))
+    }
+
+    /// Applies `action` in every group. After a failure, some groups may have applied it.
+    #[doc(hidden)]
+    pub async fn sweep(&self, action: CutAction, timeout: Option<Duration>) -> Result<(), CutError> {
+        let sweep = Sweep::new(action, self.range_starts());
+        self.cut_driver(&self.shared.cuts.sweeps)?.run(sweep, self.deadline(timeout)).await.map(drop)
+    }
+
+    /// Returns the cluster's ID, if a node has reported it.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn cluster_id(&self) -> Option<ClusterId> {
+        self.shared.nodes.cluster()
+    }
+
+    fn range_starts(&self) -> Vec<Position> {
+        self.ring().routes().iter().map(|route| route.range.start.clone()).collect()
+    }
+
+    fn cut_driver(&self, limit: &Arc<InFlight>) -> Result<Arc<Driver>, CutError> {
+        let permit = limit.admit().ok_or_else(|| {
+            self.shared.metrics.shed.add();
+            CutError::Other(Reason::Overloaded { retry_after: SHED_RETRY_AFTER })
+        })?;
+        Ok(Driver::new(Arc::clone(&self.shared), permit))
+    }
+}

@@ -1,0 +1,138 @@
+//! Reads the pages of a cut from the nodes that its cursors name.
+
+use super::CutError;
+use crate::client::{Client, SHED_RETRY_AFTER};
+use crate::error::Reason;
+use crate::limits::backoff;
+use crate::shared::NO_FORWARDING;
+use crate::survey::Survey;
+use parking_lot::Mutex;
+use scatter_core::cut::{CutCursor, MissingView, PageSources};
+use scatter_core::scan::{Page, PageLimits};
+use scatter_core::types::NodeId;
+use scatter_wire::{ClientBody, Refusal, ReplicaRole, ReplyBody};
+use std::collections::VecDeque;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// The timeout for one node in the first round. Each further round adds the same time, in case all nodes are slow.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How long a node is asked last after it has failed to serve a page.
+const FAILURE_EXPIRY: Duration = Duration::from_secs(60);
+
+/// The maximum number of nodes in [`FailedSources`].
+const MAX_FAILED_SOURCES: usize = 256;
+
+/// The nodes whose latest request for a page has failed, with the time of the failure, newest first.
+#[derive(Default, Debug)]
+pub(super) struct FailedSources(Mutex<VecDeque<(NodeId, Instant)>>);
+
+impl FailedSources {
+    fn failed_at(&self, node: NodeId) -> Option<Instant> {
+        self.0.lock().iter().find(|(known, at)| *known == node && at.elapsed() < FAILURE_EXPIRY).map(|(_, at)| *at)
+    }
+
+    fn record(&self, node: NodeId, has_failed: bool) {
+        let mut failed = self.0.lock();
+        failed.retain(|(known, _)| *known != node);
+        if has_failed {
+            failed.push_front((node, Instant::now()));
+            failed.truncate(MAX_FAILED_SOURCES);
+        }
+    }
+}
+
+/// The reason why a node has returned no page.
+enum Miss {
+    Gone,
+    Failed(Reason),
+}
+
+impl Client {
+    /// Reads the page at `cursor`, with at most `rows` rows. Asks the cursor's nodes in turn until the timeout.
+    #[doc(hidden)]
+    pub async fn cut_page(&self, cursor: &CutCursor, rows: u32, timeout: Option<Duration>) -> Result<Page, CutError> {
+        let _permit = self.admit_read().map_err(|error| CutError::Other(error.reason))?;
+        let (nodes, failed) = (&self.shared.nodes, &self.shared.cuts.failed_sources);
+        let deadline = self.deadline(timeout);
+        let left = || deadline.saturating_duration_since(Instant::now());
+        // Even a short timeout leaves time for a second and a third node.
+        let share = left() / cursor.nodes.len().clamp(1, 3) as u32;
+        let is_connected = |node| nodes.existing(node).is_some_and(|connection| !connection.is_closed());
+        let mut sources = PageSources::new(cursor, |node| (failed.failed_at(node), !is_connected(node)));
+        let (mut asked, mut round, mut survey, mut reason) = (Vec::new(), 0, None, Reason::Deadline);
+        while let Some(node) = sources.current() {
+            if asked.contains(&node) {
+                if survey.is_none() && !asked.iter().all(|node| is_connected(*node)) {
+                    // The survey finds the addresses of all nodes, including those that are in no group any more.
+                    survey = Some(self.survey(ATTEMPT_TIMEOUT.min(left() / 2)).await);
+                }
+                tokio::time::sleep(backoff(round).min(left())).await;
+                asked.clear();
+                round += 1;
+            }
+            if left().is_zero() {
+                return Err(CutError::Group { group: cursor.group, reason });
+            }
+            asked.push(node);
+            let limit = (ATTEMPT_TIMEOUT * (round + 1)).min(share).min(left());
+            let answer = tokio::time::timeout(limit, self.ask_for_page(node, cursor, rows, limit)).await;
+            failed.record(node, !matches!(answer, Ok(Ok(_))));
+            let is_gone = match answer {
+                Ok(Ok(page)) => return Ok(page),
+                Ok(Err(Miss::Gone)) => true,
+                Ok(Err(Miss::Failed(cause))) if !cause.is_retryable() => return Err(CutError::Other(cause)),
+                Ok(Err(Miss::Failed(cause))) => {
+                    reason = cause;
+                    !is_connected(node) && survey.as_ref().is_some_and(|survey| has_left(survey, node))
+                }
+                Err(_) => false,
+            };
+            sources.on_failure(is_gone.then_some(MissingView::Gone));
+        }
+        Err(CutError::Lost)
+    }
+
+    async fn ask_for_page(&self, node: NodeId, cursor: &CutCursor, rows: u32, limit: Duration) -> Result<Page, Miss> {
+        let unreachable = |text: String| Miss::Failed(Reason::Unreachable(text));
+        let connection = self.shared.nodes.connect(node).await.map_err(|error| unreachable(error.to_string()))?;
+        let limits = PageLimits { rows, ..PageLimits::default() };
+        let body = ClientBody::CutPage { cursor: Box::new(cursor.clone()), limits };
+        if !connection.supports_version(body.since()) {
+            return Err(Miss::Gone);
+        }
+        let reply = connection.request(body, u32::try_from(limit.as_millis()).unwrap_or(u32::MAX), NO_FORWARDING).await;
+        Err(Miss::Failed(match reply.map_err(|error| unreachable(error.to_string()))? {
+            // The page's epoch is not used for routing, because a view outlives changes of its group.
+            ReplyBody::Page { page, .. } => return Ok(page),
+            ReplyBody::NoView { missing: MissingView::Gone } => return Err(Miss::Gone),
+            ReplyBody::NoView { missing: MissingView::Pending } => {
+                Reason::Unavailable(format!("node {node} has not caught up with the cut yet"))
+            }
+            ReplyBody::Refused { refusal, .. } => match refusal {
+                Refusal::Malformed { text } => Reason::Malformed(text),
+                Refusal::Unavailable { text } => Reason::Unavailable(text),
+                Refusal::Overloaded => Reason::Overloaded { retry_after: SHED_RETRY_AFTER },
+                Refusal::Deadline => Reason::Deadline,
+                other => Reason::Unavailable(format!("node {node} rejected the request: {other:?}")),
+            },
+            _ => Reason::Unavailable(format!("node {node} sent an unexpected reply")),
+        }))
+    }
+}
+
+/// Returns true if a working cluster no longer knows `node`, or if another node has taken over its address. A node that
+/// is only reported as dead may be partitioned, and may still have its views.
+fn has_left(survey: &Survey, node: NodeId) -> bool {
+    let answers = || survey.descriptions.values();
+    let has_leader = answers().flat_map(|it| &it.node.replicas).any(|replica| replica.role == ReplicaRole::Leader);
+    if survey.incomplete || !has_leader || survey.descriptions.contains_key(&node) {
+        return false;
+    }
+    let members = answers().flat_map(|it| &it.descriptors).flat_map(|group| &group.configuration.members);
+    let members = members.map(|member| (member.node, &member.address));
+    let gossip = answers().flat_map(|it| &it.nodes).map(|info| (info.node, &info.peer_address));
+    let mut addresses = members.chain(gossip).filter(|(known, _)| *known == node);
+    addresses.all(|(_, address)| answers().any(|other| other.node.peer_address == *address))
+}
