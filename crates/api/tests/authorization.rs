@@ -123,7 +123,7 @@ fn target() -> impl Strategy<Value = String> {
         key().prop_map(|end| format!("end={end}")),
     ];
     prop_oneof![
-        1 => (select(paths), key()).prop_map(|(path, key)| path.replace("{key}", &key)),
+        1 => (select(paths), key()).prop_map(|(path, key)| path.replace("{key}", &key).replace("{id}", &key)),
         3 => (key(), of_key).prop_map(|(key, query)| format!("/v1/kv/{key}{query}")),
         1 => key().prop_map(|key| format!("/v1/kv/?key={key}")),
         3 => (range, of_scan).prop_map(|(range, more)| format!("/v1/kv?{range}{more}")),

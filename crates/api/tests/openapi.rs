@@ -63,6 +63,7 @@ impl Checker {
     fn check(&mut self, method: &str, target: &str, response: &Response<Body>) {
         let path = target.split('?').next().unwrap_or_default();
         let path = if path.starts_with("/v1/kv/") { "/v1/kv/{key}" } else { path };
+        let path = if path.starts_with("/v1/cuts/") { "/v1/cuts/{id}" } else { path };
         let status = response.status();
         let status = status.as_str();
         let what = format!("{method} {target}: {status}");
@@ -127,6 +128,7 @@ async fn server_conforms_to_the_openapi_document() {
     failures(&mut checker).await;
     scans(&mut checker).await;
     transactions(&mut checker).await;
+    cuts(&mut checker).await;
     for path in ["/livez", "/readyz", "/metrics", "/version", "/openapi.json", "/v1/auth"] {
         assert_eq!(checker.send(&format!("GET {path}"), &[], "").await.status(), 200);
     }
@@ -251,6 +253,37 @@ async fn transactions(checker: &mut Checker) {
     let request = Request::post("/v1/txn").header("request-timeout", "1ms").body(stalled).expect("a request");
     let response = checker.api.respond(request, scatter_auth::Auth::default().peer(None, None)).await;
     checker.check("POST", "/v1/txn", &response);
+}
+
+async fn cuts(checker: &mut Checker) {
+    let cut: Value = serde_json::from_slice(checker.send("POST /v1/cuts", &[], "").await.body()).expect("JSON");
+    let fields = |object: &Value| object.as_object().expect("an object").keys().cloned().collect::<BTreeSet<_>>();
+    for (schema, object) in [("Cut", &cut), ("CutPart", &cut["parts"][0])] {
+        assert_eq!(fields(&checker.document["components"]["schemas"][schema]["properties"]), fields(object));
+    }
+    let [id, cursor] = [&cut["id"], &cut["parts"][0]["cursor"]].map(|text| text.as_str().expect("text"));
+    let read = format!("GET /v1/cuts/{id}?cursor={cursor}&limit=1");
+    for accept in ["application/json", "application/x-protobuf", "application/x-ndjson"] {
+        let page = checker.send(&read, &[("accept", accept)], "").await;
+        let next = page.headers()["scatter-cursor"].to_str().expect("text");
+        assert_eq!(String::from_utf8_lossy(page.body()).contains(next), !accept.ends_with("ndjson"));
+    }
+    for (line, status) in [
+        ("POST /v1/cuts", 201),
+        (&format!("PUT /v1/cuts/{id}"), 204),
+        (&format!("DELETE /v1/cuts/{id}"), 204),
+        (&read, 410),
+        ("PUT /v1/last-backup?age=1s&keys=1&bytes=1", 204),
+        ("POST /v1/version-floor?above=1", 204),
+    ] {
+        assert_eq!(checker.send(line, &[], "").await.status(), status, "{line}");
+        for (reason, status) in
+            [(Reason::Malformed, 400), (Reason::TooManyCuts, 429), (Reason::Internal, 500), (Reason::Unavailable, 503)]
+        {
+            checker.memory.inject(InjectedResult::Failure(Failure::rejected(reason, "a test")));
+            assert_eq!(checker.send(line, &[], "").await.status(), status, "{line}");
+        }
+    }
 }
 
 async fn scans(checker: &mut Checker) {

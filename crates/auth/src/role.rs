@@ -151,6 +151,14 @@ mod tests {
     }
 
     #[test]
+    fn only_nodes_and_gateways_back_up_and_restore() {
+        for permission in [Permission::Backup, Permission::Restore] {
+            let programs = [Program::Node, Program::Gateway, Program::Admin];
+            assert_eq!(programs.map(|program| Role::for_program(program).allows(permission)), [true, true, false]);
+        }
+    }
+
+    #[test]
     fn pattern_allows_scans_of_its_own_keys() {
         let has = |pattern, from: &str, to: &str| {
             Pattern::new(pattern).expect(pattern).matches_all(Keys::Between(from.as_bytes(), to.as_bytes()))

@@ -1,6 +1,8 @@
 //! Tests the client against fake nodes: leader changes, rejections, crashes, frozen nodes, lost connections and reused
 //! addresses.
 
+#[path = "against_fakes/cuts.rs"]
+mod cuts;
 mod fake;
 #[path = "against_fakes/stalled.rs"]
 mod stalled;

@@ -6,6 +6,7 @@ mod fake;
 use fake::{Cluster, Fault, TIMES};
 use reqwest::{Client, StatusCode};
 use scatter_core::codec::Encode as _;
+use scatter_core::cut::{CutId, CutOutcome, MissingView};
 use scatter_core::txn::{OpError, OpErrorKind, OpResult, TxnOutcome, Verdict};
 use scatter_core::types::{NodeId, Version};
 use scatter_gateway::{GatewaySettings, PROGRAM};
@@ -73,6 +74,11 @@ impl Gateway {
         let request = headers.iter().fold(request, |request, (name, value)| request.header(*name, *value));
         let response = request.body(json!({ "then": [operation] }).to_string()).send().await.expect("a reply");
         response.json().await.expect("JSON")
+    }
+
+    async fn cut(&self, timeout: &str) -> Value {
+        let request = self.http.post(self.url("/v1/cuts")).header("Request-Timeout", timeout);
+        request.send().await.expect("a reply").json().await.expect("JSON")
     }
 
     async fn ready(&self) {
@@ -258,4 +264,43 @@ async fn transaction_errors_report_type_and_outcome() {
     gateway.cluster.freeze(1, true);
     let read = gateway.txn(json!({ "op": "get", "key": "n" }), &[("Request-Timeout", "200ms")]);
     check(read.await, "unavailable", "not_applied", true);
+}
+
+#[tokio::test]
+async fn cut_is_read_until_it_is_lost() {
+    let gateway = Gateway::start().await;
+    let cut = gateway.cut("20s").await;
+    assert_eq!(cut["cluster"], fake::CLUSTER.to_string());
+    let [id, cursor] = [&cut["id"], &cut["parts"][0]["cursor"]].map(|text| text.as_str().expect("text"));
+    let path = format!("/v1/cuts/{id}?cursor={cursor}");
+    let request = gateway.http.get(gateway.url(&path)).header("Accept", "application/x-ndjson");
+    let page = request.send().await.expect("a reply");
+    assert!(page.headers().contains_key("content-length"));
+    assert_eq!(page.json::<Value>().await.expect("one line")["value"], "value");
+    gateway.cluster.cuts.lock().missing.extend((1..=3).map(|node| (NodeId(node), MissingView::Gone)));
+    assert_eq!(gateway.get(&path).await.0, StatusCode::GONE);
+}
+
+#[tokio::test]
+async fn failed_cut_reports_its_cause() {
+    let gateway = Gateway::start().await;
+    let (cuts, group) = (&gateway.cluster.cuts, fake::GROUP.to_string());
+    let expect = async |timeout, kind: &str, detail: &str| {
+        let problem = gateway.cut(timeout).await;
+        assert_eq!(problem["type"], format!("urn:scatter:problem:{kind}"), "{problem}");
+        assert!(problem["detail"].as_str().expect("text").contains(detail), "{problem}");
+        problem["group"].clone()
+    };
+    let open = CutId { request: 7, attempt: 0 };
+    cuts.lock().pins.extend([CutOutcome::TooManyCuts { open: vec![open] }, CutOutcome::Unsupported]);
+    cuts.lock().pins.extend(vec![CutOutcome::Changed; 5]);
+    expect("20s", "too-many-cuts", &open.to_string()).await;
+    expect("20s", "upgrade-incomplete", "all nodes").await;
+    expect("20s", "unavailable", "longer `hold`").await;
+    cuts.lock().refusal = Some(Refusal::DiskFull);
+    assert_eq!(expect("20s", "storage-full", "disk space").await, group);
+    cuts.lock().refusal = Some(Refusal::Overloaded);
+    assert_eq!(expect("2s", "overloaded", "budget for pauses").await, group);
+    gateway.cluster.freeze(1, true);
+    assert_eq!(expect("200ms", "unavailable", &group).await, group);
 }

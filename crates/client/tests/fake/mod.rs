@@ -3,6 +3,8 @@
 
 #![allow(dead_code, reason = "each of the tests that share this uses a part of it")]
 
+mod cuts;
+
 use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
 use scatter_core::codec::Decode as _;
@@ -124,6 +126,7 @@ pub(crate) struct Cluster {
     /// restarts.
     pub(crate) host: String,
     pub(crate) group: Mutex<Group>,
+    pub(crate) cuts: Mutex<cuts::Cuts>,
     nodes: Mutex<Vec<RunningNode>>,
     members: Mutex<Vec<Member>>,
     /// Nodes that appear in descriptions but are not members of the group.
@@ -150,6 +153,7 @@ impl Cluster {
         let cluster = Arc::new(Self {
             host: host(),
             group: Mutex::new(group),
+            cuts: Mutex::default(),
             nodes: Mutex::default(),
             members: Mutex::default(),
             non_members: Mutex::default(),
@@ -402,6 +406,9 @@ impl Cluster {
                 let path = if *consistency == Consistency::Linearizable { leader_source } else { ReadSource::Stale };
                 Some(self.value(id, key, path))
             }
+            ClientBody::CutPage { .. } => Some(self.cut_page(id)),
+            ClientBody::Cut { command } if self.leads(id) => Some(self.cut_command(command)),
+            ClientBody::Cut { .. } => Some(self.reject(Refusal::NotLeader)),
             ClientBody::Txn { .. } if !self.leads(id) => Some(self.reject(Refusal::NotLeader)),
             ClientBody::Txn { request } => {
                 let mut group = self.group.lock();

@@ -271,7 +271,10 @@ fn a_rolling_upgrade_with_kills_is_linearizable() {
 
 #[test]
 fn an_unfinished_upgrade_with_tls_can_be_rolled_back() {
-    let (mut cluster, _security) = Cluster::prepare_secure(3);
+    let (mut cluster, security) = Cluster::prepare_secure(3);
+    // The released programs reject role fields that they do not know.
+    let auth = security.read("auth.toml").replace("backup = true\nrestore = true\n", "");
+    std::fs::write(security.path("auth.toml"), auth).expect("the auth file is written");
     cluster.nodes.iter_mut().for_each(|node| node.set_executable(RELEASED("scatter-node")));
     cluster.start_all();
     let addresses =
