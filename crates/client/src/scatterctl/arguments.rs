@@ -1,5 +1,6 @@
 //! The clap definitions of the commands and their arguments. Doc comments in this module become `--help` texts.
 
+use crate::backup::{BackupCommand, Restore};
 use crate::connections::Connections;
 use crate::duration::{duration, time_to_live};
 use crate::error::EXIT_CODES;
@@ -51,6 +52,11 @@ pub(crate) enum Command {
     Export(Export),
     /// Imports keys and values from an export
     Import(Import),
+    /// Creates, lists and verifies backups in a directory or in S3
+    #[command(subcommand)]
+    Backup(BackupCommand),
+    /// Restores the keys of a backup
+    Restore(Restore),
     /// Shows the ring's groups and any problems
     Ring(Ring),
     /// Shows all groups, or one group with its replicas

@@ -15,7 +15,9 @@ mod writer;
 pub(crate) use delete::delete_all;
 pub(crate) use export::export;
 pub(crate) use import::import;
+pub(crate) use pacer::Pacer;
 pub(crate) use scan::scan;
+pub(crate) use writer::{Write, Writer};
 
 use crate::error::{Exit, Failure};
 use crate::escape;
@@ -24,7 +26,6 @@ use crate::server::Effect;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use indicatif::{ProgressBar, ProgressStyle};
-use pacer::Pacer;
 use reqwest::Method;
 use scatter_client::MAX_PAGE_ROWS;
 use serde::{Deserialize, Serialize};
@@ -119,8 +120,20 @@ impl<'a> Pages<'a> {
     }
 }
 
+/// Returns true if any key starts with `prefix`.
+pub(crate) async fn has_keys(pacer: &Pacer<'_>, prefix: &[u8]) -> Result<bool, Failure> {
+    let prefix = (!prefix.is_empty()).then(|| OsStr::from_bytes(prefix));
+    let mut pages = Pages::new(pacer).with("prefix", prefix).with("keys_only", Some("true"));
+    while let Some(rows) = pages.next(1).await? {
+        if !rows.is_empty() {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
 /// Creates a progress bar if the number of keys is known, and a spinner otherwise.
-fn progress(action: &'static str, keys: Option<u64>) -> ProgressBar {
+pub(crate) fn progress(action: &'static str, keys: Option<u64>) -> ProgressBar {
     let (bar, template) = match keys {
         Some(keys) => (ProgressBar::new(keys), "{msg} {bar:40} {human_pos} of {human_len} keys, {eta} left"),
         None => (ProgressBar::no_length(), "{msg} {spinner} {human_pos} keys in {elapsed}"),
@@ -146,7 +159,7 @@ pub(crate) fn printable(bytes: &[u8]) -> String {
     text
 }
 
-fn key_count(keys: u64) -> String {
+pub(crate) fn key_count(keys: u64) -> String {
     format!("{keys} key{}", if keys == 1 { "" } else { "s" })
 }
 
@@ -156,6 +169,6 @@ fn invalid_row(text: String) -> Failure {
 
 /// Returns the exit code of a bulk command after one write failed with `exit`. `Unavailable` becomes `Unknown`, because
 /// other writes may have been applied.
-fn bulk_exit_code(exit: Exit) -> Exit {
+pub(crate) fn bulk_exit_code(exit: Exit) -> Exit {
     if exit == Exit::Unavailable { Exit::Unknown } else { exit }
 }

@@ -5,6 +5,7 @@
 mod address;
 mod admin_api;
 mod arguments;
+mod backup;
 mod bench;
 mod connections;
 mod credentials;
@@ -84,6 +85,8 @@ async fn run(arguments: Arguments) -> Result<(), Failure> {
         Command::Scan(scan) => keys::scan(&connections.gateway()?, &output, scan).await,
         Command::Export(export) => keys::export(&connections.gateway()?, &output, export).await,
         Command::Import(import) => keys::import(&connections.gateway()?, &output, import).await,
+        Command::Backup(command) => backup::backup(connections, &output, command).await,
+        Command::Restore(restore) => backup::restore(&connections.gateway()?, &output, restore).await,
         Command::Ring(ring) => ring::ring(&connections.admin()?, &output, ring).await,
         Command::Groups(groups) => ring::groups(&connections.admin()?, &output, groups).await,
         Command::Nodes(arguments) => ring::nodes(&connections.admin()?, &output, arguments).await,

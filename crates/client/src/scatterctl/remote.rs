@@ -24,6 +24,7 @@ const PATH: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'~')
 const TIMEOUT_MARGIN: Duration = Duration::from_secs(2);
 
 const TXN_PATH: &str = "/v1/txn";
+const BACKUP_PATHS: [&str; 3] = ["/v1/cuts", "/v1/last-backup", "/v1/version-floor"];
 
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
 const ADMIN_TIMEOUT: Duration = Duration::from_secs(90);
@@ -105,7 +106,13 @@ impl Remote {
         self.data_request(Method::POST, TXN_PATH).header(CONTENT_TYPE, "application/json").body(body)
     }
 
-    fn data_request(&self, method: Method, path: &str) -> RequestBuilder {
+    /// Returns the server's URL for display.
+    pub(crate) fn url(&self) -> &str {
+        &self.address.shown
+    }
+
+    /// Builds a request for any route of the data port.
+    pub(crate) fn data_request(&self, method: Method, path: &str) -> RequestBuilder {
         let timeout = self.timeout.unwrap_or(DEFAULT_TIMEOUT);
         let request =
             self.http.request(method, format!("{}{path}", self.address.base)).timeout(timeout + TIMEOUT_MARGIN);
@@ -142,7 +149,9 @@ impl Remote {
         let is_route = |path| response.url().path().ends_with(path) && !is_key(response.url());
         let is_txn = is_route(TXN_PATH);
         let format_of = if is_txn || is_route("/v1/auth") { Server::Admin } else { self.server };
-        if !is_page && !response::is_from_scatter(format_of, status, &headers) {
+        let is_backup = BACKUP_PATHS.iter().any(|path| response.url().path().contains(path)) && !is_key(response.url());
+        let is_expected = is_page || (is_backup && response::is_backup_reply(status, &headers));
+        if !is_expected && !response::is_from_scatter(format_of, status, &headers) {
             return Err(self.foreign(status, &headers, effect));
         }
         if let Some(encoding) = response::encoding(&headers) {
@@ -155,7 +164,13 @@ impl Remote {
         }
         let Some(problem) = Problem::read(&body) else { return Err(self.foreign(status, &headers, effect)) };
         let failure = if problem.is_unknown_path() {
-            let too_old = if is_txn { "runs a release without transactions, or " } else { "" };
+            let too_old = if is_txn {
+                "runs a release without transactions, or "
+            } else if is_backup {
+                "runs a release without backups, or "
+            } else {
+                ""
+            };
             let text = format!("{} {too_old}is not the {}: {}", self.address.shown, self.server.name(), problem.detail);
             Failure::new(Exit::Error, format!("{text}; {}", self.server.hint()))
         } else if is_txn && status == StatusCode::CONFLICT && problem.retryable {

@@ -61,6 +61,15 @@ pub(crate) fn is_page(status: StatusCode, headers: &HeaderMap) -> bool {
     status == StatusCode::OK && headers.contains_key("scatter-group") && media_type(headers) == Some("application/json")
 }
 
+/// Returns true if the status and headers match a successful response of a route for backups.
+pub(crate) fn is_backup_reply(status: StatusCode, headers: &HeaderMap) -> bool {
+    match status {
+        StatusCode::OK => headers.contains_key("scatter-keys"),
+        StatusCode::CREATED => media_type(headers) == Some("application/json"),
+        _ => status == StatusCode::NO_CONTENT,
+    }
+}
+
 /// Returns the body's `Content-Encoding`, unless it is `identity`.
 pub(crate) fn encoding(headers: &HeaderMap) -> Option<&str> {
     header(headers, &CONTENT_ENCODING).filter(|encoding| !encoding.eq_ignore_ascii_case("identity"))

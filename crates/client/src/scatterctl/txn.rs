@@ -59,7 +59,7 @@ pub(crate) async fn add(remote: &Remote, output: &Output, add: Add) -> Result<()
 }
 
 /// Parses a successful response of `POST /v1/txn`.
-pub(crate) fn parse_reply(remote: &Remote, response: &HttpResponse, effect: Effect) -> Result<Value, Failure> {
+fn parse_reply(remote: &Remote, response: &HttpResponse, effect: Effect) -> Result<Value, Failure> {
     let is_reply = |reply: &Value| reply["succeeded"].is_boolean() && reply["results"].is_array();
     let reply = serde_json::from_slice(&response.body).ok().filter(is_reply);
     reply.ok_or_else(|| remote.foreign(response.status, &response.headers, effect))

@@ -99,10 +99,10 @@ async fn bulk_commands_send_batches() {
     server.commit(json!([{}, {}]));
     server.expect(0, &["import", "--create"], TWO_LINES).await;
     let expected = json!({
-        "if": [{ "key_base64": "YQ==", "exists": false }, { "key_base64": "Yg==", "exists": false }],
+        "if": [{ "key": "a", "exists": false }, { "key": "b", "exists": false }],
         "then": [
-            { "op": "put", "key_base64": "YQ==", "value_base64": "MQ==", "ttl_ms": 9 },
-            { "op": "put", "key_base64": "Yg==", "value_base64": "Mg==" },
+            { "op": "put", "key": "a", "value": "1", "ttl_ms": 9 },
+            { "op": "put", "key": "b", "value": "2" },
         ],
     });
     assert_eq!(serde_json::from_slice::<Value>(&server.last().3).expect("JSON"), expected);

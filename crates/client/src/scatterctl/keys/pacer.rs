@@ -9,11 +9,14 @@ use crate::server::Effect;
 use reqwest::header::RETRY_AFTER;
 use reqwest::{RequestBuilder, StatusCode};
 use std::cell::Cell;
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 use tokio::sync::Semaphore;
 
 /// The minimum backoff before each retry while the cluster is unavailable, in milliseconds.
 const BACKOFF_MS: [u64; 5] = [100, 300, 600, 1_000, 2_000];
+/// After `BACKOFF_MS`, a persistent pacer retries at this interval until a request has failed for this long.
+const PERSISTENT_PAUSE: Duration = Duration::from_secs(2);
+const PERSISTENT_TIMEOUT: Duration = Duration::from_secs(120);
 /// The maximum number of retries of one request that is rejected with 429. With the `Retry-After` delay that Scatter
 /// sends, this many retries take at least 10 minutes.
 const MAX_THROTTLED_RETRIES: usize = 600;
@@ -27,30 +30,37 @@ const GROWTH_INTERVAL: u64 = 16;
 
 /// Sends requests, and limits how many are in flight at once. Each rejection lowers that limit (`window`) by one, so
 /// that requests do not starve each other under the server's rate limit.
-pub(super) struct Pacer<'a> {
-    pub(super) remote: &'a Remote,
+pub(crate) struct Pacer<'a> {
+    pub(crate) remote: &'a Remote,
     permits: Semaphore,
     window: Cell<usize>,
     served: Cell<u64>,
     has_warned: Cell<bool>,
+    pub(super) is_persistent: bool,
 }
 
 impl<'a> Pacer<'a> {
-    pub(super) fn new(remote: &'a Remote) -> Self {
+    pub(crate) fn new(remote: &'a Remote) -> Self {
         let (permits, window) = (Semaphore::new(MAX_CONCURRENT_WRITES), Cell::new(MAX_CONCURRENT_WRITES));
-        Self { remote, permits, window, served: Cell::new(0), has_warned: Cell::new(false) }
+        Self { remote, permits, window, served: Cell::new(0), has_warned: Cell::new(false), is_persistent: false }
     }
 
-    /// Sends a request until it is served or its retries are used up. A write with an unknown outcome is not retried.
-    /// If the write was in fact applied, a retry could overwrite another client's later write.
-    pub(super) async fn send(
+    /// Creates a pacer for requests that are safe to repeat. It waits out longer outages, and also retries unknown
+    /// outcomes and lock conflicts.
+    pub(crate) fn persistent(remote: &'a Remote) -> Self {
+        Self { is_persistent: true, ..Self::new(remote) }
+    }
+
+    /// Sends a request until it is served or its retries are used up. Only a persistent pacer retries a write with an
+    /// unknown outcome. If the write was in fact applied, a retry could overwrite another client's later write.
+    pub(crate) async fn send(
         &self,
         request: impl Fn() -> RequestBuilder,
         effect: Effect,
     ) -> Result<HttpResponse, Failure> {
         let (mut backoff, mut throttled) =
             (BACKOFF_MS.into_iter().map(Duration::from_millis), 0..MAX_THROTTLED_RETRIES);
-        let mut permit = None;
+        let (mut permit, mut first_failure) = (None, None);
         loop {
             if permit.is_none() {
                 permit = self.permits.acquire().await.ok();
@@ -65,6 +75,7 @@ impl<'a> Pacer<'a> {
                 Err(failure) if failure.lacks_transactions() && failure.exit == Exit::Unavailable => {
                     return Err(failure);
                 }
+                Err(failure) if self.is_persistent && is_temporary(&failure) => failure,
                 Err(failure) if failure.status == Some(StatusCode::CONFLICT) => return Err(failure),
                 Err(failure) if is_throttled || failure.exit == Exit::Unavailable => failure,
                 result => {
@@ -74,6 +85,9 @@ impl<'a> Pacer<'a> {
             };
             let pause = if is_throttled {
                 throttled.next().map(|_| server_delay.unwrap_or(DEFAULT_PAUSE))
+            } else if self.is_persistent {
+                let has_time = first_failure.get_or_insert_with(Instant::now).elapsed() < PERSISTENT_TIMEOUT;
+                has_time.then(|| backoff.next().unwrap_or(PERSISTENT_PAUSE).max(server_delay.unwrap_or_default()))
             } else if effect == Effect::Read && server_delay.is_none() && self.served.get() == 0 {
                 // No request has been served yet, so the server's address could be wrong. Report the failed read
                 // immediately instead of retrying it.
@@ -82,7 +96,7 @@ impl<'a> Pacer<'a> {
                 backoff.next().map(|pause| pause.max(server_delay.unwrap_or_default()))
             };
             let Some(pause) = pause else { return Err(failure) };
-            if (is_throttled || server_delay.is_some()) && !self.has_warned.replace(true) {
+            if (is_throttled || server_delay.is_some() || self.is_persistent) && !self.has_warned.replace(true) {
                 output::print_stderr(&format!("waiting to retry: {}", failure.text));
             }
             // Lower the limit on concurrent requests by discarding this request's semaphore permit. If the limit is
@@ -102,6 +116,12 @@ impl<'a> Pacer<'a> {
             self.permits.add_permits(1);
         }
     }
+}
+
+/// Returns true if repeating the request can succeed. A proxy's 4xx response has an unknown outcome, but is permanent.
+fn is_temporary(failure: &Failure) -> bool {
+    failure.exit == Exit::Unavailable
+        || (failure.exit == Exit::Unknown && failure.status.is_none_or(|status| status.is_server_error()))
 }
 
 /// Parses `Retry-After`. Scatter sends seconds; a proxy may send a date.

@@ -1,80 +1,125 @@
-//! Sends the writes of `import` and `delete --prefix`: in batches if the server has transactions, and otherwise singly.
+//! Sends the writes of bulk commands: in batches if the server has transactions, and otherwise singly.
 //!
 //! A batch that the server rejects has changed nothing, so its writes are repeated singly. The single requests then
 //! identify the key that is too large, forbidden or already present.
 
 use super::{MAX_CONCURRENT_WRITES, Pacer};
 use crate::error::{Exit, Failure};
+use crate::response::HttpResponse;
 use crate::server::Effect;
-use crate::txn::parse_reply;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use bytes::Bytes;
+use bytes::{Buf as _, Bytes};
 use futures::{StreamExt as _, stream};
 use reqwest::header::{CONTENT_TYPE, IF_NONE_MATCH};
-use reqwest::{Method, StatusCode};
+use reqwest::{Method, RequestBuilder, StatusCode};
 use scatter_client::Key;
-use serde_json::{Value, json};
+use serde::Deserialize;
 use std::cell::Cell;
+use tokio::sync::Semaphore;
 
-/// The maximum number of keys in a batch.
-const MAX_BATCH_KEYS: usize = 128;
+/// The maximum number of keys in a batch. It is halved if each key also has a condition.
+const MAX_BATCH_KEYS: usize = scatter_core::txn::MAX_STEPS;
 /// The maximum size of a batch's keys and values. The request stays below 1 MiB, a common limit of proxies.
 const MAX_BATCH_BYTES: usize = 256 << 10;
 /// The maximum number of partitions in a batch. Each partition can add a group to the transaction.
 const MAX_BATCH_PARTITIONS: usize = 16;
+/// A batch may have more partitions if their hashes differ by at most this, because such a range has few groups.
+const NARROW_SPAN: u64 = u64::MAX / 128;
 /// The maximum number of batches in flight.
 const MAX_CONCURRENT_BATCHES: usize = 16;
 
 /// A put, or a delete if `value` is `None`.
-pub(super) struct Write {
-    pub(super) key: Key,
-    pub(super) value: Option<Bytes>,
-    pub(super) ttl_ms: Option<u64>,
+pub(crate) struct Write {
+    pub(crate) key: Key,
+    pub(crate) value: Option<Bytes>,
+    pub(crate) ttl_ms: Option<u64>,
 }
 
 impl Write {
-    fn operation(&self) -> Value {
-        let key = STANDARD.encode(self.key.bytes());
-        let Some(value) = &self.value else { return json!({ "op": "delete", "key_base64": key }) };
-        let mut put = json!({ "op": "put", "key_base64": key, "value_base64": STANDARD.encode(value) });
-        if let Some(ttl_ms) = self.ttl_ms {
-            put["ttl_ms"] = ttl_ms.into();
-        }
-        put
+    fn size(&self) -> usize {
+        self.key.bytes().len() + self.value.as_ref().map_or(0, Bytes::len)
     }
 
-    fn if_absent(&self) -> Value {
-        json!({ "key_base64": STANDARD.encode(self.key.bytes()), "exists": false })
+    fn push_operation(&self, json: &mut String) {
+        json.push_str(if self.value.is_some() { r#"{"op":"put""# } else { r#"{"op":"delete""# });
+        push_field(json, "key", self.key.bytes());
+        if let Some(value) = &self.value {
+            push_field(json, "value", value);
+        }
+        json.extend(self.ttl_ms.map(|ttl_ms| format!(r#","ttl_ms":{ttl_ms}"#)));
+        json.push('}');
+    }
+
+    fn push_if_absent(&self, json: &mut String) {
+        json.push_str(r#"{"exists":false"#);
+        push_field(json, "key", self.key.bytes());
+        json.push('}');
     }
 }
 
-pub(super) struct Writer<'a> {
+/// Appends a field to a JSON object: as text if that needs no escapes, and otherwise in base64.
+fn push_field(json: &mut String, name: &str, bytes: &[u8]) {
+    // The compiler vectorizes `fold`, but not `any`.
+    let needs_escapes =
+        || bytes.iter().fold(false, |found, byte| found | (*byte < b' ') | (*byte == b'"') | (*byte == b'\\'));
+    match std::str::from_utf8(bytes) {
+        Ok(text) if !needs_escapes() => json.extend([",\"", name, "\":\"", text]),
+        _ => {
+            json.extend([",\"", name, "_base64\":\""]);
+            STANDARD.encode_string(bytes, json);
+        }
+    }
+    json.push('"');
+}
+
+/// The parts of a transaction's response that a batch needs.
+#[derive(Deserialize)]
+struct Reply {
+    #[serde(rename = "succeeded")]
+    _succeeded: bool,
+    results: Vec<OperationResult>,
+}
+
+#[derive(Deserialize)]
+struct OperationResult {
+    deleted: Option<bool>,
+}
+
+pub(crate) struct Writer<'a> {
     pacer: &'a Pacer<'a>,
     /// True if puts skip keys that exist.
-    pub(super) creates: bool,
+    pub(crate) creates: bool,
     /// Whether the server accepts transactions, or `None` before the first batch.
     has_transactions: Cell<Option<bool>>,
+    /// Limits the batches in flight across concurrent calls of `write_all`.
+    batch_permits: Semaphore,
 }
 
 impl<'a> Writer<'a> {
-    pub(super) const fn new(pacer: &'a Pacer<'a>, creates: bool) -> Self {
-        Self { pacer, creates, has_transactions: Cell::new(None) }
+    pub(crate) const fn new(pacer: &'a Pacer<'a>, creates: bool) -> Self {
+        Self {
+            pacer,
+            creates,
+            has_transactions: Cell::new(None),
+            batch_permits: Semaphore::const_new(MAX_CONCURRENT_BATCHES),
+        }
     }
 
     /// Applies writes to distinct keys, in any order. `on_done` receives the index of each finished write, and true if
     /// it changed its key. An error has the index of the write that failed.
-    pub(super) async fn write_all(
+    pub(crate) async fn write_all(
         &self,
         writes: &[Write],
         mut on_done: impl FnMut(usize, bool),
     ) -> Result<(), (usize, Failure)> {
-        let batches = batches(writes);
+        let batches = batches(writes, if self.creates { MAX_BATCH_KEYS / 2 } else { MAX_BATCH_KEYS });
         if self.has_transactions.get().is_none() && batches.len() < writes.len() {
             // Probe with a read. A server without the route may close the connection on a large body, which would leave
             // the outcome of a write unknown. The condition needs only the permission to write.
-            let probe = json!({ "if": [writes[0].if_absent()], "else": [] });
-            self.has_transactions.set(Some(self.send_txn(&probe, Effect::Read).await.is_ok()));
+            let mut probe = r#"{"else":[],"if":["#.to_owned();
+            writes[0].push_if_absent(&mut probe);
+            self.has_transactions.set(Some(self.send_txn(probe + "]}", Effect::Read).await.is_ok()));
         }
         let send = async |batch: Vec<usize>| (self.send_batch(writes, &batch).await, batch);
         let mut results = stream::iter(batches).map(&send).buffer_unordered(MAX_CONCURRENT_BATCHES);
@@ -99,13 +144,23 @@ impl<'a> Writer<'a> {
         if batch.len() == 1 || self.has_transactions.get() != Some(true) {
             return Ok(None);
         }
-        let each = |step: fn(&Write) -> Value| batch.iter().map(|index| step(&writes[*index])).collect::<Value>();
-        let mut txn = json!({ "then": each(Write::operation) });
+        let _permit = self.batch_permits.acquire().await;
+        let mut txn = String::with_capacity(2 * batch.iter().map(|index| writes[*index].size()).sum::<usize>());
+        let mut push_list = |start: &str, push_step: fn(&Write, &mut String)| {
+            for (nth, index) in batch.iter().enumerate() {
+                txn.push_str(if nth == 0 { start } else { "," });
+                push_step(&writes[*index], &mut txn);
+            }
+        };
+        push_list(r#"{"then":["#, Write::push_operation);
         if self.creates {
-            txn["if"] = each(Write::if_absent);
+            push_list(r#"],"if":["#, Write::push_if_absent);
         }
-        match self.send_txn(&txn, Effect::Write).await {
-            Ok(reply) => Ok(Some((0..batch.len()).map(|nth| reply["results"][nth]["deleted"] != false).collect())),
+        match self.send_txn(txn + "]}", Effect::Write).await {
+            Ok(Reply { results, .. }) => {
+                let is_changed = |nth: usize| results.get(nth).and_then(|result| result.deleted) != Some(false);
+                Ok(Some((0..batch.len()).map(is_changed).collect()))
+            }
             Err(failure) if failure.lacks_transactions() => {
                 self.has_transactions.set(Some(false));
                 Ok(None)
@@ -117,9 +172,20 @@ impl<'a> Writer<'a> {
         }
     }
 
-    async fn send_txn(&self, txn: &Value, effect: Effect) -> Result<Value, Failure> {
-        let (remote, body) = (self.pacer.remote, Bytes::from(txn.to_string()));
-        parse_reply(remote, &self.pacer.send(|| remote.txn(body.clone()), effect).await?, effect)
+    async fn send_txn(&self, txn: String, effect: Effect) -> Result<Reply, Failure> {
+        let (remote, body) = (self.pacer.remote, Bytes::from(txn));
+        let response = self.send(|| remote.txn(body.clone()), effect).await?;
+        serde_json::from_slice(&response.body).map_err(|_| remote.foreign(response.status, &response.headers, effect))
+    }
+
+    /// Sends a request. A write that the pacer may repeat gets an idempotency key, so that a delayed first attempt
+    /// cannot overwrite a later write.
+    async fn send(&self, request: impl Fn() -> RequestBuilder, effect: Effect) -> Result<HttpResponse, Failure> {
+        if effect == Effect::Read || !self.pacer.is_persistent {
+            return self.pacer.send(request, effect).await;
+        }
+        let key = format!("\"{:032x}\"", rand::random::<u128>());
+        self.pacer.send(|| request().header("Idempotency-Key", &key), effect).await
     }
 
     /// Returns true if the write changed its key.
@@ -133,7 +199,7 @@ impl<'a> Writer<'a> {
             request.header(CONTENT_TYPE, "application/octet-stream").body(value.clone())
         };
         let unchanged = if write.value.is_some() { Exit::ConditionFailed } else { Exit::NotFound };
-        match self.pacer.send(request, Effect::Write).await {
+        match self.send(request, Effect::Write).await {
             Ok(_) => Ok(true),
             Err(failure) if failure.exit == unchanged => Ok(false),
             Err(failure) => Err(failure),
@@ -152,21 +218,21 @@ fn is_rejection(failure: &Failure) -> bool {
 
 /// Groups the indexes of `writes` into batches. The keys of a batch are neighbours on the ring, so each boundary
 /// between two groups falls into at most one batch. Batches with earlier writes come first.
-fn batches(writes: &[Write]) -> Vec<Vec<usize>> {
-    let mut order: Vec<usize> = (0..writes.len()).collect();
-    order.sort_by_cached_key(|index| writes[*index].key.position());
-    let (mut batches, mut bytes, mut partitions, mut previous) = (Vec::<Vec<usize>>::new(), 0, 0, None);
-    for index in order {
-        let Write { key, value, .. } = &writes[index];
-        let size = key.bytes().len() + value.as_ref().map_or(0, Bytes::len);
+fn batches(writes: &[Write], max_keys: usize) -> Vec<Vec<usize>> {
+    let mut order: Vec<_> = writes.iter().map(|write| write.key.position()).zip(0..).collect();
+    order.sort_unstable();
+    let (mut batches, mut bytes, mut partitions) = (Vec::<Vec<usize>>::new(), 0, 0);
+    let (mut first_hash, mut previous_hash) = (0, None);
+    for (mut position, index) in order {
+        let (hash, size) = (position.0.get_u64(), Write::size(&writes[index]));
         bytes += size;
-        partitions += usize::from(previous.replace(key.partition()) != Some(key.partition()));
-        let fits = bytes <= MAX_BATCH_BYTES && partitions <= MAX_BATCH_PARTITIONS;
-        if let Some(batch) = batches.last_mut().filter(|batch| fits && batch.len() < MAX_BATCH_KEYS) {
+        partitions += usize::from(previous_hash.replace(hash) != Some(hash));
+        let fits = bytes <= MAX_BATCH_BYTES && (partitions <= MAX_BATCH_PARTITIONS || hash - first_hash <= NARROW_SPAN);
+        if let Some(batch) = batches.last_mut().filter(|batch| fits && batch.len() < max_keys) {
             batch.push(index);
         } else {
             batches.push(vec![index]);
-            (bytes, partitions) = (size, 1);
+            (bytes, partitions, first_hash) = (size, 1, hash);
         }
     }
     batches.iter_mut().for_each(|batch| batch.sort_unstable());
@@ -179,6 +245,14 @@ mod tests {
     use super::*;
 
     #[test]
+    fn neighbouring_partitions_fill_a_batch() {
+        let keys = (0..20_000).map(|nth| Key::new(nth.to_string()).expect("a key"));
+        let close = keys.filter(|key| key.position().0[0] == 7).take(50);
+        let writes: Vec<_> = close.map(|key| Write { key, value: None, ttl_ms: None }).collect();
+        assert_eq!(batches(&writes, 40).iter().map(Vec::len).max(), Some(40));
+    }
+
+    #[test]
     fn batches_respect_each_limit_and_cover_all_writes() {
         for (prefix, count, value_bytes, expected) in [
             ("a/", 300, 1, &[44, 128, 128][..]),
@@ -188,7 +262,7 @@ mod tests {
         ] {
             let key = |nth| Key::new(format!("{prefix}{nth}")).expect("a key");
             let write = |nth| Write { key: key(nth), value: Some(vec![0; value_bytes].into()), ttl_ms: None };
-            let batches = batches(&(0..count).map(write).collect::<Vec<_>>());
+            let batches = batches(&(0..count).map(write).collect::<Vec<_>>(), 128);
             let (mut sizes, mut all) = (batches.iter().map(Vec::len).collect::<Vec<_>>(), batches.concat());
             sizes.sort_unstable();
             all.sort_unstable();

@@ -1,0 +1,88 @@
+//! The checkpoint from which an interrupted restore resumes. It is in the user's state directory, because the backup
+//! may be read-only.
+
+use super::data_file::Selection;
+use super::manifest::Manifest;
+use super::{blocking, error, folder, sha256};
+use crate::error::Failure;
+use crate::keys::Write;
+use crate::output::print_stderr;
+use serde::{Deserialize, Serialize};
+use std::io;
+use std::path::PathBuf;
+
+/// The maximum size of a checkpoint file. It holds one key.
+const MAX_BYTES: u64 = 64 << 10;
+
+#[derive(Serialize, Deserialize, Default)]
+pub(super) struct Progress {
+    /// The number of leading files that are fully restored, and the number of their selected keys.
+    pub(super) files: usize,
+    pub(super) keys: u64,
+    /// A restored key with the longest TTL. A cluster without this key has lost the restored files.
+    pub(super) witness: Option<Vec<u8>>,
+    witness_ttl_ms: u64,
+}
+
+impl Progress {
+    pub(super) fn add_file(&mut self, writes: &[Write]) {
+        self.files += 1;
+        self.keys += writes.len() as u64;
+        let ttl_ms = |write: &&Write| write.ttl_ms.unwrap_or(u64::MAX);
+        if let Some(write) = writes.iter().max_by_key(ttl_ms).filter(|write| ttl_ms(write) >= self.witness_ttl_ms) {
+            (self.witness, self.witness_ttl_ms) = (Some(write.key.bytes().to_vec()), ttl_ms(&write));
+        }
+    }
+}
+
+pub(super) struct Checkpoint {
+    dir: PathBuf,
+    /// The file name, which is derived from the backup, the prefixes and the gateway.
+    name: String,
+    has_warned: bool,
+}
+
+impl Checkpoint {
+    pub(super) fn new(manifest: &Manifest, selection: &Selection, gateway: &str) -> Result<Self, Failure> {
+        let variable = |name| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
+        let state = variable("XDG_STATE_HOME").or_else(|| Some(variable("HOME")?.join(".local/state")));
+        let job = [&manifest.encode()?, &selection.from, &selection.to, gateway.as_bytes()].map(sha256).concat();
+        Ok(Self {
+            dir: state.map_or_else(|| ".".into(), |state| state.join("scatter")),
+            name: format!("restore-{}.json", &sha256(job.as_bytes())[..32]),
+            has_warned: false,
+        })
+    }
+
+    pub(super) fn exists(&self) -> bool {
+        self.dir.join(&self.name).exists()
+    }
+
+    pub(super) fn read(&self) -> Result<Progress, Failure> {
+        let path = self.dir.join(&self.name);
+        folder::get(&path, MAX_BYTES).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?)).map_err(|why| {
+            error(format!(
+                "cannot resume: no usable checkpoint for this backup, these prefixes and this gateway ({}: {why}); \
+                 start again with --overwrite instead of --resume",
+                path.display()
+            ))
+        })
+    }
+
+    /// Saves the progress. A failure, such as on a read-only file system, is only a warning.
+    pub(super) async fn save(&mut self, progress: &Progress) {
+        let (dir, name, bytes) = (self.dir.clone(), self.name.clone(), serde_json::to_vec(progress));
+        let saved: io::Result<()> =
+            blocking(move || folder::create(&dir).and_then(|()| folder::put(&dir, &name, &bytes?))).await;
+        if let Err(why) = saved
+            && !std::mem::replace(&mut self.has_warned, true)
+        {
+            print_stderr(&format!("warning: cannot save a checkpoint for --resume in {}: {why}", self.dir.display()));
+        }
+    }
+
+    pub(super) fn remove(self) {
+        // The restore is complete, so a remaining checkpoint is no reason to fail.
+        let _ = folder::delete(&self.dir, &self.name);
+    }
+}

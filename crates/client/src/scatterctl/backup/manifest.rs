@@ -1,0 +1,185 @@
+//! The manifest, which lists a backup's files. A backup is complete once it has a manifest.
+
+use super::store::{Listing, Store};
+use super::{data_file, error, sha256};
+use crate::error::Failure;
+use serde::{Deserialize, Serialize};
+use std::time::SystemTime;
+
+pub(super) const NAME: &str = "manifest.json";
+/// The format that this release writes. Every later release must read it.
+pub(super) const FORMAT: u64 = 1;
+/// The maximum size of a manifest. It is enough for about 700,000 files.
+pub(super) const MAX_BYTES: u64 = 256 << 20;
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct Manifest {
+    pub(super) format: u64,
+    #[serde(flatten)]
+    pub(super) summary: Summary,
+    pub(super) files: Vec<FileEntry>,
+}
+
+#[derive(Serialize, Deserialize, Clone)]
+pub(super) struct Summary {
+    pub(super) cluster: String,
+    /// The version of the cut. No key in the backup has a higher one.
+    pub(super) version: u64,
+    pub(super) time: Time,
+    pub(super) keys: u64,
+    /// The total size of the data files.
+    pub(super) bytes: u64,
+}
+
+#[derive(Serialize, Deserialize, Clone, Default)]
+pub(super) struct FileEntry {
+    pub(super) name: String,
+    /// The ring positions of the first and the last key, in hexadecimal.
+    pub(super) first: String,
+    pub(super) last: String,
+    pub(super) keys: u64,
+    pub(super) bytes: u64,
+    pub(super) uncompressed_bytes: u64,
+    pub(super) sha256: String,
+}
+
+/// A time that is serialized in RFC 3339 format.
+#[derive(Serialize, Deserialize, Clone, Copy)]
+#[serde(try_from = "String", into = "String")]
+pub(super) struct Time(pub(super) SystemTime);
+
+impl TryFrom<String> for Time {
+    type Error = humantime::TimestampError;
+
+    fn try_from(text: String) -> Result<Self, Self::Error> {
+        humantime::parse_rfc3339(&text).map(Self)
+    }
+}
+
+impl From<Time> for String {
+    fn from(time: Time) -> Self {
+        humantime::format_rfc3339_seconds(time.0).to_string()
+    }
+}
+
+/// The reason why a backup cannot be restored.
+pub(super) enum Defect {
+    Incomplete,
+    NewerFormat(u64),
+    Damaged { file: String, why: String },
+    Unreadable(String),
+}
+
+impl Defect {
+    pub(super) fn damaged(file: &str, why: impl ToString) -> Self {
+        Self::Damaged { file: file.to_owned(), why: why.to_string() }
+    }
+
+    pub(super) const fn state(&self) -> &'static str {
+        match self {
+            Self::Incomplete => "incomplete",
+            Self::NewerFormat(_) => "newer-format",
+            Self::Damaged { .. } => "damaged",
+            Self::Unreadable(_) => "unreadable",
+        }
+    }
+
+    pub(super) fn failure(&self, backup: &Store) -> Failure {
+        error(match self {
+            Self::Incomplete => format!("{backup}/{NAME} is missing: the backup is incomplete"),
+            Self::NewerFormat(format) => format!(
+                "{backup}/{NAME} has format {format}, but this release reads formats up to {FORMAT}; use a newer \
+                 scatterctl"
+            ),
+            Self::Damaged { file, why } => format!("{backup}/{file} is damaged: {why}"),
+            Self::Unreadable(text) => text.clone(),
+        })
+    }
+}
+
+impl Manifest {
+    pub(super) fn encode(&self) -> Result<Vec<u8>, Failure> {
+        let text = serde_json::to_string_pretty(self).map_err(|cause| error(cause.to_string()))? + "\n";
+        let sealed = seal(text.trim_start_matches("{\n").as_bytes());
+        if sealed.len() as u64 > MAX_BYTES {
+            return Err(error(format!("the manifest would exceed {MAX_BYTES} bytes")));
+        }
+        Ok(sealed)
+    }
+
+    pub(super) fn decode(bytes: &[u8]) -> Result<Self, Defect> {
+        #[derive(Deserialize)]
+        struct Header {
+            format: u64,
+        }
+        // A newer format may change everything else, including the checksum.
+        let Header { format } = serde_json::from_slice(bytes).map_err(|why| Defect::damaged(NAME, why))?;
+        if format > FORMAT {
+            return Err(Defect::NewerFormat(format));
+        }
+        if bytes.splitn(3, |byte| *byte == b'\n').nth(2).is_none_or(|fields| seal(fields) != bytes) {
+            return Err(Defect::damaged(NAME, "its SHA-256 checksum does not match"));
+        }
+        let manifest: Self = serde_json::from_slice(bytes).map_err(|why| Defect::damaged(NAME, why))?;
+        let total = |of: fn(&FileEntry) -> u64| manifest.files.iter().map(of).try_fold(0, u64::checked_add);
+        if total(|file| file.keys).zip(total(|file| file.bytes))
+            != Some((manifest.summary.keys, manifest.summary.bytes))
+        {
+            return Err(Defect::damaged(NAME, "its totals do not match its files"));
+        }
+        for file in &manifest.files {
+            if !data_file::is_name(&file.name) || file.bytes.max(file.uncompressed_bytes) > data_file::MAX_BYTES {
+                return Err(Defect::damaged(NAME, format!("the entry `{}` has an invalid name or size", file.name)));
+            }
+        }
+        Ok(manifest)
+    }
+
+    /// Checks that each data file exists and has the right size.
+    pub(super) fn check_sizes(&self, listing: &Listing) -> Result<(), Defect> {
+        self.files.iter().try_for_each(|FileEntry { name, bytes, .. }| match listing.files.get(name) {
+            Some(found) if found.bytes == *bytes => Ok(()),
+            Some(found) => Err(Defect::damaged(name, format!("it has {} bytes instead of {bytes}", found.bytes))),
+            None => Err(Defect::damaged(name, "the file is missing")),
+        })
+    }
+}
+
+/// Prepends the manifest's first two lines, which hold the checksum of the remaining lines.
+fn seal(fields: &[u8]) -> Vec<u8> {
+    [format!("{{\n  \"sha256\": \"{}\",\n", sha256(fields)).as_bytes(), fields].concat()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn encoded(name: &str, keys: u64, uncompressed_bytes: u64) -> Vec<u8> {
+        let summary = Summary { cluster: "c".into(), version: 7, time: Time(SystemTime::now()), keys: 1, bytes: 0 };
+        let files = vec![FileEntry { name: name.into(), keys, uncompressed_bytes, ..FileEntry::default() }];
+        Manifest { format: FORMAT, summary, files }.encode().unwrap()
+    }
+
+    #[test]
+    fn any_changed_byte_or_truncation_is_detected() {
+        let whole = encoded(&data_file::name(0, 0), 1, 1);
+        assert!(Manifest::decode(&whole).is_ok());
+        for at in 0..whole.len() {
+            let mut changed = whole.clone();
+            changed[at] ^= 1;
+            assert!(Manifest::decode(&changed).is_err() && Manifest::decode(&whole[..at]).is_err(), "{at}");
+        }
+    }
+
+    #[test]
+    fn invalid_entry_is_rejected_despite_a_valid_checksum() {
+        for (name, keys, bytes) in [
+            ("../0-0.jsonl.zst", 1, 1),
+            ("/0-0.jsonl.zst", 1, 1),
+            ("0-0.jsonl.zst", 2, 1),
+            ("0-0.jsonl.zst", 1, 1 << 40),
+        ] {
+            assert!(Manifest::decode(&encoded(name, keys, bytes)).is_err(), "{name} {keys} {bytes}");
+        }
+    }
+}

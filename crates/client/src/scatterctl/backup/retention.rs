@@ -1,0 +1,48 @@
+//! Chooses and deletes the backups that `--keep` no longer keeps.
+
+use super::catalog::{self, Entry};
+use super::manifest::{self, Defect, Summary};
+use super::store::Store;
+use crate::error::Failure;
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use std::time::Duration;
+
+/// An incomplete backup counts as abandoned once none of its files has been written for this long.
+const ABANDONED_AFTER: Duration = Duration::from_secs(24 * 3600);
+const MAX_CONCURRENT_DELETES: usize = 8;
+
+/// Returns the backups to delete once the backup `name` is complete.
+pub(super) async fn expired(
+    target: &Store,
+    name: &str,
+    new: &Summary,
+    keep: Option<u32>,
+) -> Result<Vec<Store>, Failure> {
+    let Some(keep) = keep else { return Ok(Vec::new()) };
+    let entries = catalog::entries(target).await?;
+    let is_superseded = |entry: &&Entry| {
+        entry.summary.as_ref().is_some_and(|old| {
+            // The order is total, so two concurrent runs never delete each other's backups.
+            let is_older = (old.version, entry.store.name().as_str()) < (new.version, name);
+            is_older && entry.defect.is_none() && old.cluster == new.cluster && (new.keys > 0 || old.keys == 0)
+        })
+    };
+    let mut older: Vec<_> = entries.iter().filter(is_superseded).collect();
+    older.sort_by_key(|entry| entry.summary.as_ref().map(|summary| summary.version));
+    older.truncate(older.len().saturating_sub(keep as usize - 1));
+    let abandoned = entries.iter().filter(|entry| {
+        let idle = entry.modified.and_then(|time| time.elapsed().ok());
+        matches!(entry.defect, Some(Defect::Incomplete)) && idle > Some(ABANDONED_AFTER)
+    });
+    Ok(older.into_iter().chain(abandoned).map(|entry| entry.store.clone()).collect())
+}
+
+/// Deletes a backup, but no foreign files. The manifest goes first, so that a partly deleted backup is incomplete.
+pub(super) async fn delete(backup: &Store) -> Result<(), Failure> {
+    backup.delete(manifest::NAME).await?;
+    let listing = backup.list().await?;
+    let names = stream::iter(listing.files.keys().filter(|name| catalog::is_backup_file(name)));
+    names.map(Ok).try_for_each_concurrent(MAX_CONCURRENT_DELETES, |name| backup.delete(name)).await?;
+    backup.remove_if_empty().await;
+    Ok(())
+}
