@@ -86,6 +86,7 @@ async fn recognises_every_layout() {
     for empty in ["[]\n", r#"{"header":{"revision":1}}"#, r#"{"kvs":null}"#] {
         check(empty, &[], 0, &[], "the input is empty").await;
     }
+    refused("", &["--format", "etcd"], "failed export").await;
 }
 
 #[tokio::test]

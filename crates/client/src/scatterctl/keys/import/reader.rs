@@ -40,6 +40,9 @@ impl<'a> Reader<'a> {
         let format = options.format_of(&stream);
         let input = if format == ImportFormat::Scatter {
             Input::Lines(Lines::new(stream.reader, options.input_name(), options.allow_incomplete))
+        } else if stream.head.is_empty() && !options.allow_incomplete {
+            // etcd and Consul write a JSON document even if they have no keys.
+            return Err(options.input_error("the input is empty, as after a failed export (see --allow-incomplete)"));
         } else if let Some(why) = detect_format::describe_signature(&stream.head) {
             return Err(options.input_error(&why));
         } else {

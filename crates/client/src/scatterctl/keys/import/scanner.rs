@@ -3,6 +3,7 @@
 //! The scanner only finds the end of a value. `serde_json` validates and parses it.
 
 use serde::de::DeserializeOwned;
+use serde_json::error::Category;
 use std::io::BufRead;
 
 /// The maximum size of one JSON value. It is enough for Scatter's largest value, 8 MiB, in base64.
@@ -114,6 +115,12 @@ impl<R: BufRead> Scanner<R> {
 
 /// Parses one value. The error omits the position within the value, which would be mistaken for one in the input.
 pub(super) fn parse<T: DeserializeOwned>(text: &[u8]) -> Result<T, String> {
-    serde_json::from_slice(text)
-        .map_err(|error| error.to_string().replace(&format!(" at line {} column {}", error.line(), error.column()), ""))
+    serde_json::from_slice(text).map_err(|error| {
+        let why = error.to_string().replace(&format!(" at line {} column {}", error.line(), error.column()), "");
+        match error.classify() {
+            Category::Data => why,
+            Category::Eof => "invalid JSON: a field name or value is missing".to_owned(),
+            Category::Syntax | Category::Io => format!("invalid JSON: {why}"),
+        }
+    })
 }
