@@ -50,7 +50,7 @@ pub(crate) enum Command {
     Scan(Scan),
     /// Exports keys and values as JSON lines
     Export(Export),
-    /// Imports keys and values from an export
+    /// Imports keys and values from an export of Scatter, etcd or Consul
     Import(Import),
     /// Creates, lists and verifies backups in a directory or in S3
     #[command(subcommand)]
