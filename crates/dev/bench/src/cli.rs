@@ -40,6 +40,8 @@ pub enum Command {
     Neighbours(crate::neighbours::NeighbourOptions),
     /// Compare transactions, batches and counters with etcd.
     Transactions(crate::transactions::TransactionOptions),
+    /// Measure cuts, backups and restores, beside etcd's snapshots.
+    Backup(crate::backup::BackupOptions),
     /// Serve an in-memory map over HTTP, as a baseline for the cost of HTTP alone.
     Floor {
         /// Address to listen on.

@@ -26,7 +26,14 @@ pub fn put(endpoint: SocketAddr, path: &str, body: &str, timeout: Duration) -> i
     send(endpoint, "PUT", path, body, timeout)
 }
 
-fn send(endpoint: SocketAddr, method: &str, path: &str, body: &str, timeout: Duration) -> io::Result<(u16, Vec<u8>)> {
+/// Sends a request on a new connection. Returns the status and the body.
+pub(crate) fn send(
+    endpoint: SocketAddr,
+    method: &str,
+    path: &str,
+    body: &str,
+    timeout: Duration,
+) -> io::Result<(u16, Vec<u8>)> {
     let mut stream = TcpStream::connect_timeout(&endpoint, timeout)?;
     stream.set_read_timeout(Some(timeout))?;
     stream.set_write_timeout(Some(timeout))?;

@@ -7,6 +7,12 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
+use crate::error::BoxError;
+use crate::interrupt;
+
+/// The nodes count as idle if they use less than this much CPU time per second. They are then assumed to have finished
+/// applying, flushing and compacting.
+const MAX_IDLE_CPU: Duration = Duration::from_millis(150);
 /// Time between SIGTERM and SIGKILL.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -148,6 +154,19 @@ pub fn cpu_time_of(pids: &[u32]) -> io::Result<Duration> {
     pids.iter().map(|&pid| cpu_time(pid)).sum()
 }
 
+/// Waits until the processes are idle. Returns the time until then, or `None` if they are still busy after `limit`.
+pub(crate) fn wait_idle(pids: &[u32], limit: Duration) -> Result<Option<Duration>, BoxError> {
+    let begun = Instant::now();
+    while begun.elapsed() < limit {
+        let (waited, before) = (begun.elapsed(), cpu_time_of(pids)?);
+        interrupt::sleep(Duration::from_secs(1))?;
+        if cpu_time_of(pids)?.saturating_sub(before) < MAX_IDLE_CPU {
+            return Ok(Some(waited));
+        }
+    }
+    Ok(None)
+}
+
 /// Returns the CPU time of the live threads whose names satisfy `counts`.
 pub fn thread_time(pid: u32, counts: impl Fn(&str) -> bool) -> io::Result<Duration> {
     let time = |thread: PathBuf| {
@@ -172,6 +191,8 @@ pub struct Memory {
     pub resident: u64,
     /// Peak resident set size.
     pub peak: u64,
+    /// The part of the current resident set that no file backs.
+    pub anonymous: u64,
 }
 
 /// Reads the memory usage of a process.
@@ -186,7 +207,7 @@ fn memory_of(status: &str) -> Option<Memory> {
         let kilobytes: u64 = line.trim().strip_suffix("kB")?.trim().parse().ok()?;
         kilobytes.checked_mul(1024)
     };
-    Some(Memory { resident: field("VmRSS:")?, peak: field("VmHWM:")? })
+    Some(Memory { resident: field("VmRSS:")?, peak: field("VmHWM:")?, anonymous: field("RssAnon:")? })
 }
 
 /// Returns the disk usage of a directory, in bytes. Hard-linked files count once.
@@ -216,8 +237,8 @@ mod tests {
 
     #[test]
     fn memory_is_read_in_bytes() {
-        let status = "Name:\tx\nVmHWM:\t   2048 kB\nVmRSS:\t    1024 kB\n";
-        assert_eq!(memory_of(status), Some(Memory { resident: 1 << 20, peak: 2 << 20 }));
+        let status = "Name:\tx\nVmHWM:\t   2048 kB\nVmRSS:\t    1024 kB\nRssAnon:\t     512 kB\n";
+        assert_eq!(memory_of(status), Some(Memory { resident: 1 << 20, peak: 2 << 20, anonymous: 512 << 10 }));
         assert_eq!(memory_of("VmRSS:\t12\n"), None);
     }
 

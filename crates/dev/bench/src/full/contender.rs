@@ -18,9 +18,6 @@ const CONNECTIONS: usize = 64;
 /// Time allowed for an election after the suspended node processes are resumed.
 const ELECTION_WAIT: Duration = Duration::from_millis(500);
 const WARM_UP: Duration = Duration::from_secs(1);
-/// The nodes count as idle if they use less than this much CPU time per second. They are then assumed to have finished
-/// applying, flushing and compacting.
-const MAX_IDLE_CPU: Duration = Duration::from_millis(150);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
 /// Metrics that count the bytes written by RocksDB.
 const STORE_WRITES: [&str; 2] = ["scatter_rocksdb_flush_bytes_total", "scatter_rocksdb_compaction_written_bytes_total"];
@@ -114,15 +111,8 @@ impl Contender {
 
     /// Waits until the nodes have been idle for one second. Returns the time waited, excluding that second.
     fn settle(&self) -> Result<Duration, BoxError> {
-        let (pids, begun) = (self.cluster.pids(false), Instant::now());
-        while begun.elapsed() < IDLE_TIMEOUT {
-            let (waited, before) = (begun.elapsed(), process::cpu_time_of(&pids)?);
-            interrupt::sleep(Duration::from_secs(1))?;
-            if process::cpu_time_of(&pids)?.saturating_sub(before) < MAX_IDLE_CPU {
-                return Ok(waited);
-            }
-        }
-        Err(format!("{} is still busy {IDLE_TIMEOUT:?} after its load", self.cluster.system).into())
+        let waited = process::wait_idle(&self.cluster.pids(false), IDLE_TIMEOUT)?;
+        waited.ok_or_else(|| format!("{} is still busy {IDLE_TIMEOUT:?} after its load", self.cluster.system).into())
     }
 
     /// Returns the size of one key and value, multiplied by the number of replicas.

@@ -17,6 +17,7 @@ use crate::workload::{Op, Values, Workload};
 use crate::{batches, interrupt, process};
 
 const VALUE_BYTES: usize = 64;
+const QUERY: &str = "prefix=text/";
 /// Duration of each run of single-key requests.
 const RUN: Duration = Duration::from_secs(2);
 /// Number of baseline runs before the scan, and again after it.
@@ -42,7 +43,7 @@ pub fn measure(programs: &Programs, dir: &Path, keys: u64) -> Result<String, Box
         Ok(load::start(plan(gateway, length))?.finish()?.summary(RUN))
     };
     let mut alone = (0..RUNS_ALONE).map(|_| run()).collect::<Result<Vec<_>, _>>()?;
-    let scanning = std::thread::spawn(move || stream(gateway, keys));
+    let scanning = std::thread::spawn(move || stream(gateway, QUERY, keys));
     let mut beside = vec![run()?];
     while !scanning.is_finished() {
         beside.push(run()?);
@@ -76,7 +77,7 @@ fn watch_memory(cluster: &Cluster, gateway: SocketAddr, keys: u64) -> Result<Str
         members.iter().map(|member| Ok(process::memory(member.server.pid())?.resident >> 20)).collect()
     };
     let mut samples = vec![sample()?];
-    let scanning = std::thread::spawn(move || stream(gateway, keys));
+    let scanning = std::thread::spawn(move || stream(gateway, QUERY, keys));
     while !scanning.is_finished() {
         interrupt::sleep(SAMPLE_INTERVAL)?;
         samples.push(sample()?);
@@ -105,12 +106,11 @@ fn plan(gateway: SocketAddr, length: Length) -> Plan {
     }
 }
 
-/// Streams the whole partition and returns the elapsed time. Fails unless exactly `written` keys arrive.
-fn stream(gateway: SocketAddr, written: u64) -> Result<Duration, BoxError> {
+/// Streams a whole scan and returns the elapsed time. Fails unless exactly `written` keys arrive.
+pub(crate) fn stream(gateway: SocketAddr, query: &str, written: u64) -> Result<Duration, BoxError> {
     let (mut stream, begun) = (TcpStream::connect(gateway)?, Instant::now());
-    stream.write_all(
-        b"GET /v1/kv?prefix=text/ HTTP/1.1\r\nhost: bench\r\naccept: application/x-ndjson\r\nconnection: close\r\n\r\n",
-    )?;
+    let headers = "host: bench\r\naccept: application/x-ndjson\r\nconnection: close\r\n";
+    stream.write_all(format!("GET /v1/kv?{query} HTTP/1.1\r\n{headers}\r\n").as_bytes())?;
     let (mut reader, mut line, mut keys) = (BufReader::with_capacity(1 << 18, stream), Vec::new(), 0);
     // HTTP chunks end at line boundaries, so chunk headers are separate lines and need no decoding.
     while reader.read_until(b'\n', &mut line)? > 0 {

@@ -1,0 +1,153 @@
+//! `scatter-bench backup`: measures cuts, backups and restores, beside etcd's snapshots.
+
+mod data;
+mod latency;
+mod steady;
+mod steps;
+
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+use clap::{Args, value_parser};
+
+use crate::cluster::{Cluster, Programs, Setup, System};
+use crate::error::BoxError;
+use crate::groups::setup::{node_ids, operator, policies_off};
+use crate::options::{TableOptions, parse_duration};
+use crate::workload::MAX_KEYS;
+use crate::{batches, etcd, process, scans};
+use steps::Steps;
+
+/// Name of the section of the benchmarks page that this subcommand generates.
+pub const SECTION: &str = "backup";
+
+/// The options of `backup`.
+#[derive(Args, Debug)]
+#[command(args_override_self = true)]
+pub struct BackupOptions {
+    /// Number of keys in Scatter. Speed and memory are also measured with a tenth of them.
+    #[arg(long, default_value_t = 10_000_000, value_parser = value_parser!(u64).range(10..=MAX_KEYS))]
+    keys: u64,
+    /// Number of keys in etcd; 0 skips etcd.
+    #[arg(long, default_value_t = 1_000_000, value_parser = value_parser!(u64).range(..=MAX_KEYS))]
+    etcd_keys: u64,
+    /// Number of groups in the cluster that is backed up.
+    #[arg(long, default_value_t = 32, value_parser = value_parser!(u16).range(1..))]
+    groups: u16,
+    /// Number of cuts for which the pause of writes is measured.
+    #[arg(long, default_value_t = 100)]
+    cuts: u16,
+    /// Requests per second of the steady client, which alternates between PUT and GET.
+    #[arg(long, default_value_t = 2_000, value_parser = value_parser!(u32).range(1..=100_000))]
+    requests: u32,
+    /// The --rate of the throttled backup, in bytes per second.
+    #[arg(long, default_value_t = 20_000_000, value_parser = value_parser!(u64).range(1..))]
+    rate: u64,
+    /// How long the steady client runs before each backup, and at most beside the throttled backup.
+    #[arg(long, default_value = "8s", value_parser = parse_duration)]
+    duration: Duration,
+    /// The longest wait for compactions after the keys are written.
+    #[arg(long, default_value = "20s", value_parser = parse_duration)]
+    settle: Duration,
+    /// Path of the etcd binary. etcdctl and etcdutl must be in the same directory.
+    #[arg(long, default_value = "etcd")]
+    pub etcd: PathBuf,
+    /// Directory with Scatter's binaries [default: the directory of this program].
+    #[arg(long)]
+    pub binaries: Option<PathBuf>,
+    /// Parent directory for temporary data and logs [default: the directory of this program].
+    #[arg(long)]
+    pub work: Option<PathBuf>,
+    /// Output options.
+    #[command(flatten)]
+    pub tables: TableOptions,
+}
+
+impl BackupOptions {
+    /// Returns the path of etcd if it is measured.
+    pub fn peer(&self) -> Option<&Path> {
+        (self.etcd_keys > 0).then_some(&self.etcd)
+    }
+
+    /// Describes the load in one sentence.
+    pub fn describe(&self) -> String {
+        let (Self { keys, groups, requests, .. }, bytes) = (self, data::VALUE_BYTES);
+        format!("{keys} keys with {bytes}-byte values in {groups} groups, a steady client with {requests} requests/s.")
+    }
+}
+
+/// Starts, measures and stops one cluster after another. Returns Markdown tables.
+pub fn measure(options: &BackupOptions, programs: &Programs, dir: &Path) -> Result<String, BoxError> {
+    rlimit::increase_nofile_limit(u64::MAX)?;
+    let (mut steps, mut text) = (Steps::new(dir), String::new());
+    if options.peer().is_some() {
+        measure_etcd(options, programs, tempfile::tempdir_in(dir)?.path(), &mut steps)?;
+    }
+    for keys in [options.keys / 10, options.keys] {
+        let (backups, source) = (tempfile::tempdir_in(dir)?, tempfile::tempdir_in(dir)?);
+        let mut run = |words: &str, cluster: &Cluster| {
+            let command = scatterctl(programs, gateway(cluster)?, words, backups.path());
+            steps.run(&format!("scatterctl {words}"), command, Some(cluster), keys, backups.path())
+        };
+        let cluster = start_filled(options, programs, source.path(), keys)?;
+        run("backup create", &cluster)?;
+        run("backup verify", &cluster)?;
+        if keys == options.keys {
+            text += &latency::during_cuts(options, gateway(&cluster)?)?;
+            text += &latency::during_backups(options, programs, gateway(&cluster)?, source.path())?;
+        }
+        drop((cluster, source));
+        let target = tempfile::tempdir_in(dir)?;
+        let cluster = Cluster::start(System::Scatter, programs, target.path())?;
+        run("restore", &cluster)?;
+        scans::long::stream(gateway(&cluster)?, "keys_only", keys)?;
+    }
+    Ok(text + &steps.markdown())
+}
+
+fn start_filled(options: &BackupOptions, programs: &Programs, dir: &Path, keys: u64) -> Result<Cluster, BoxError> {
+    eprintln!("writing {keys} keys to Scatter");
+    let setup = Setup { settings: policies_off().collect(), admin: true, ..Setup::default() };
+    let (mut cluster, _) = Cluster::start_with(&setup, programs, dir)?;
+    operator(&cluster)?.split_evenly(options.groups.into(), &node_ids(&cluster)?)?;
+    cluster.admin = None;
+    batches::fill(cluster.nodes[0].endpoint, keys, data::pair)?;
+    settle(&cluster, options.settle)?;
+    Ok(cluster)
+}
+
+fn measure_etcd(options: &BackupOptions, programs: &Programs, dir: &Path, steps: &mut Steps) -> Result<(), BoxError> {
+    let (keys, backups) = (options.etcd_keys, tempfile::tempdir_in(dir)?);
+    eprintln!("writing {keys} keys to etcd");
+    let cluster = Cluster::start_large_etcd(programs, dir)?;
+    let leader = cluster.nodes[cluster.leader()?].endpoint;
+    etcd::fill(leader, (0..keys).map(data::pair))?;
+    settle(&cluster, options.settle)?;
+    let mut run = |program: &str, verb: &str, option: String, cluster: Option<&Cluster>| {
+        let mut command = Command::new(programs.etcd.with_file_name(program));
+        command.args(["snapshot", verb, &option]).arg(backups.path().join("snapshot.db"));
+        steps.run(&format!("{program} snapshot {verb}"), command, cluster, keys, backups.path())
+    };
+    run("etcdctl", "save", format!("--endpoints=http://{leader}"), Some(&cluster))?;
+    drop(cluster);
+    run("etcdutl", "restore", format!("--data-dir={}", dir.join("restored").display()), None)
+}
+
+fn settle(cluster: &Cluster, limit: Duration) -> Result<(), BoxError> {
+    if process::wait_idle(&cluster.pids(false), limit)?.is_none() {
+        eprintln!("warning: {} is still busy after {limit:?}; raise --settle", cluster.system);
+    }
+    Ok(())
+}
+
+fn gateway(cluster: &Cluster) -> Result<SocketAddr, BoxError> {
+    Ok(cluster.gateway.as_ref().ok_or("there is no gateway")?.endpoint)
+}
+
+fn scatterctl(programs: &Programs, gateway: SocketAddr, words: &str, backups: &Path) -> Command {
+    let mut command = Command::new(programs.scatter.join("scatterctl"));
+    command.arg(format!("--gateway=http://{gateway}")).args(words.split(' ')).arg(backups);
+    command
+}
