@@ -68,7 +68,7 @@ impl Driver {
     async fn deliver(self: Arc<Self>, call: CutCall, deadline: Instant) -> (CutCommand, Result<CutOutcome, Reason>) {
         let CutCall { command, delay, .. } = call;
         if !delay.is_zero() {
-            // Only the retry of an interrupted attempt has a delay. The group is not to blame if no time is left for it.
+            // Only the retry of an interrupted attempt has a delay. The group is not to blame if time runs out.
             if Instant::now() + delay >= deadline {
                 return (command, Ok(CutOutcome::Changed));
             }

@@ -75,7 +75,7 @@ impl Default for CutState {
 }
 
 impl Client {
-    /// Takes a cut. If the future is dropped, the cut is finished and freed in the background, so no group stays paused.
+    /// Takes a cut. If the future is dropped, the cut is finished and freed in the background.
     #[doc(hidden)]
     pub async fn take_cut(&self, hold: Duration, ttl: Duration, timeout: Option<Duration>) -> Result<Cut, CutError> {
         let (driver, deadline) = (self.cut_driver(&self.shared.cuts.cuts)?, self.deadline(timeout));

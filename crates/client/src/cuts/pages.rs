@@ -18,6 +18,9 @@ use tokio::time::Instant;
 /// The timeout for one node in the first round. Each further round adds the same time, in case all nodes are slow.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// The interval at which a request surveys the cluster while it cannot reach a node.
+const SURVEY_INTERVAL: Duration = Duration::from_secs(2);
+
 /// How long a node is asked last after it has failed to serve a page.
 const FAILURE_EXPIRY: Duration = Duration::from_secs(60);
 
@@ -61,12 +64,14 @@ impl Client {
         let share = left() / cursor.nodes.len().clamp(1, 3) as u32;
         let is_connected = |node| nodes.existing(node).is_some_and(|connection| !connection.is_closed());
         let mut sources = PageSources::new(cursor, |node| (failed.failed_at(node), !is_connected(node)));
-        let (mut asked, mut round, mut survey, mut reason) = (Vec::new(), 0, None, Reason::Deadline);
+        let (mut asked, mut round, mut reason) = (Vec::new(), 0, Reason::Deadline);
+        let (mut survey, mut survey_at) = (Survey::default(), Instant::now());
         while let Some(node) = sources.current() {
             if asked.contains(&node) {
-                if survey.is_none() && !asked.iter().all(|node| is_connected(*node)) {
+                if Instant::now() >= survey_at && !asked.iter().all(|node| is_connected(*node)) {
                     // The survey finds the addresses of all nodes, including those that are in no group any more.
-                    survey = Some(self.survey(ATTEMPT_TIMEOUT.min(left() / 2)).await);
+                    survey = self.survey(ATTEMPT_TIMEOUT.min(left() / 2)).await;
+                    survey_at = Instant::now() + SURVEY_INTERVAL;
                 }
                 tokio::time::sleep(backoff(round).min(left())).await;
                 asked.clear();
@@ -85,7 +90,7 @@ impl Client {
                 Ok(Err(Miss::Failed(cause))) if !cause.is_retryable() => return Err(CutError::Other(cause)),
                 Ok(Err(Miss::Failed(cause))) => {
                     reason = cause;
-                    !is_connected(node) && survey.as_ref().is_some_and(|survey| has_left(survey, node))
+                    !is_connected(node) && has_left(&survey, node)
                 }
                 Err(_) => false,
             };
