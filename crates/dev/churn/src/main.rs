@@ -189,6 +189,9 @@ fn churn(options: &Options, events: &Events, fleet: &mut Fleet<'_>, random: &mut
                 let (stop, random) = (&shared.stop, random.fork());
                 scope.spawn(move || transactions.run_client(random, stop));
             }
+            if options.cuts {
+                scope.spawn(|| transactions.audit_cuts(&shared.stop));
+            }
         }
         if options.replace == Replace::ByHand {
             scope.spawn(|| repairs.replace_dead_members());

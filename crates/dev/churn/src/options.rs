@@ -78,6 +78,9 @@ pub(crate) struct Options {
     /// Number of additional clients that run bank transfers and list appends; 0 disables transactions.
     #[arg(long, default_value_t = 4)]
     pub txn_clients: u32,
+    /// Also check the bank's accounts in a cut every second. Each cut pauses all writes briefly.
+    #[arg(long, conflicts_with = "write")]
+    pub cuts: bool,
     /// Plant a bug in the transaction clients, to show that the checks detect it. The run should then fail.
     #[arg(long, value_enum, conflicts_with = "write")]
     pub plant: Option<Plant>,

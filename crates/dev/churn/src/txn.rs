@@ -28,6 +28,8 @@ use std::time::{Duration, Instant};
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// Delay before a final check is tried again.
 const RETRY_DELAY: Duration = Duration::from_millis(250);
+/// Delay between two cuts.
+const CUT_INTERVAL: Duration = Duration::from_secs(1);
 /// The node gauges that must return to zero after the clients have stopped.
 const GAUGES: [&str; 2] = ["scatter_txn_intents", "scatter_txn_commit_records"];
 
@@ -68,6 +70,16 @@ impl<'a> Transactions<'a> {
         }
     }
 
+    /// Checks the accounts in one cut after another until `stop` is set.
+    pub(crate) fn audit_cuts(&self, stop: &AtomicBool) {
+        let mut gateway = Gateway::connect(self.address, TIMEOUT, None);
+        while !stop.load(Ordering::Relaxed) {
+            // The churn may prevent a cut or destroy it. The bank records all other failures.
+            let _ = self.bank.audit_cut(&mut gateway);
+            std::thread::sleep(CUT_INTERVAL);
+        }
+    }
+
     /// Runs the final checks. `nodes` are the HTTP addresses of all running nodes.
     pub(crate) fn finish(self, nodes: &[SocketAddr]) -> TxnResults {
         let mut gateway = Gateway::connect(self.address, TIMEOUT, None);
@@ -77,10 +89,11 @@ impl<'a> Transactions<'a> {
         let leftovers = retry(deadline, no_leftovers).err();
         let accounts = retry(deadline, || self.bank.finish(&mut gateway));
         let lists = retry(deadline, || self.lists.finish(&mut gateway));
+        let cut = if self.options.cuts { retry(deadline, || self.bank.audit_cut(&mut gateway)) } else { Ok(()) };
         TxnResults {
             bank: self.bank.results(),
             lists: self.lists.results(),
-            unreadable: accounts.is_err() || lists.is_err(),
+            unreadable: accounts.is_err() || lists.is_err() || cut.is_err(),
             leftovers: leftovers.or_else(|| retry(deadline, no_leftovers).err()),
         }
     }

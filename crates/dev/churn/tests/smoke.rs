@@ -9,7 +9,7 @@ fn short_run_kills_nodes_and_checks_histories() {
     let programs = programs::path("scatter-node").parent().expect("a parent directory").to_owned();
     let run = Command::new(env!("CARGO_BIN_EXE_scatter-churn"))
         .args(["--duration", "6s", "--median-lifetime", "3s", "--absence", "500ms", "--nodes", "5", "--groups", "2"])
-        .args(["--clients", "4", "--keys", "8", "--turns-per-key", "50", "--kept-keys", "5"])
+        .args(["--clients", "4", "--keys", "8", "--turns-per-key", "50", "--kept-keys", "5", "--cuts"])
         .args(["--replace", "by-hand", "--replace-dead-after", "500ms", "--order-every", "2s"])
         .arg("--programs")
         .arg(programs)
@@ -27,5 +27,6 @@ fn short_run_kills_nodes_and_checks_histories() {
     for workload in ["bank", "lists"] {
         assert!(report["transactions"][workload]["committed"].as_u64() > Some(0), "{output}");
     }
+    assert!(report["transactions"]["bank"]["cuts"].as_u64() > Some(0), "{output}");
     assert!(out.join("churn.svg").is_file() && out.join("events.log").is_file());
 }

@@ -6,6 +6,7 @@
 
 pub mod clocks;
 pub mod cluster;
+pub mod cuts;
 pub mod http;
 pub mod operator;
 pub mod ports;

@@ -2,6 +2,7 @@
 //! the released executables.
 
 use scatter_e2e::cluster::{Cluster, Member, NO_POLICIES, get_with_retries, put_with_retries};
+use scatter_e2e::cuts::Cut;
 use scatter_e2e::http::{Reply, Request};
 use scatter_e2e::operator::Operator;
 use scatter_e2e::workload::Workload;
@@ -150,6 +151,26 @@ impl Upgrade {
         });
     }
 
+    /// Checks that the upgraded gateway and the first node reject cuts and version floors with the reason.
+    fn check_cuts_are_rejected(&self) {
+        for server in self.cluster.gateway.iter().chain(&self.cluster.nodes[..1]) {
+            for path in ["/v1/cuts", "/v1/version-floor?above=1"] {
+                wait::until_true(&format!("{} rejects {path} with the reason", server.name), || {
+                    let reply = Request::new("POST", path).call(server.http).expect("a reply");
+                    assert_eq!(reply.status, 503, "{}", reply.text());
+                    reply.json()["type"].as_str().is_some_and(|it| it.ends_with("upgrade-incomplete"))
+                });
+            }
+        }
+    }
+
+    /// Checks that a cut contains the keys from before the upgrade.
+    fn check_cut_has_fixed_keys(&self) {
+        let gateway = self.cluster.gateway.as_ref().expect("the server was started").http;
+        let rows = Cut::take(gateway, "1h").rows(gateway);
+        assert!((0..FIXED_KEYS).all(|number| rows[&format!("fixed-{number}")].1 == "value"));
+    }
+
     /// Checks that the last release's gateway sees each transaction as soon as the transaction is acknowledged, when
     /// most of its keys are still locked.
     fn check_released_gateway_sees_transactions(&self) {
@@ -241,6 +262,7 @@ fn a_rolling_upgrade_with_kills_is_linearizable() {
     for (node, version) in [(0, CURRENT), (1, RELEASED)] {
         upgrade.lead_from(node);
         upgrade.check_transactions_are_rejected();
+        upgrade.check_cuts_are_rejected();
         upgrade.split_and_merge();
         upgrade.kill_and_start(node, version);
     }
@@ -261,6 +283,7 @@ fn a_rolling_upgrade_with_kills_is_linearizable() {
     upgrade.export_and_import();
     upgrade.wait_for_new_formats();
     upgrade.check_released_gateway_sees_transactions();
+    upgrade.check_cut_has_fixed_keys();
     upgrade.check_late_rollback_is_rejected();
     upgrade.cluster.nodes.iter_mut().for_each(Member::kill);
     upgrade.cluster.start_nodes();

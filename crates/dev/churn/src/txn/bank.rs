@@ -4,7 +4,7 @@ use super::gateway::{Failure, Gateway};
 use super::lock;
 use super::results::WorkloadResults;
 use scatter_sim::random::Random;
-use serde_json::json;
+use serde_json::{Value, json};
 use std::sync::Mutex;
 
 const ACCOUNTS: usize = 10;
@@ -72,15 +72,26 @@ impl Bank {
 
     /// Reads all accounts in one transaction, and checks the balances and their sum.
     fn audit(&self, gateway: &mut Gateway<'_>) -> Result<Vec<i64>, Failure> {
-        let rows = gateway.read(&self.keys)?;
+        self.check("a read", &gateway.read(&self.keys)?)
+    }
+
+    /// Like [`Self::audit`], but reads the accounts from a new cut.
+    pub(super) fn audit_cut(&self, gateway: &mut Gateway<'_>) -> Result<(), Failure> {
+        let balances = gateway.read_from_cut(&self.keys).and_then(|rows| self.check("a cut", &rows));
+        balances.inspect_err(|failure| lock(&self.results).report_unexpected(failure))?;
+        lock(&self.results).cuts += 1;
+        Ok(())
+    }
+
+    fn check(&self, source: &str, rows: &[Value]) -> Result<Vec<i64>, Failure> {
         let balances: Option<Vec<i64>> = rows.iter().map(|row| row["value"].as_str()?.parse().ok()).collect();
         let balances = balances.ok_or_else(|| Failure::Unexpected(format!("a balance is missing: {}", json!(rows))))?;
         let mut results = lock(&self.results);
         results.checks += 1;
         if !balances.iter().copied().all(is_possible) {
-            results.violation(format!("a read returned an impossible balance: {balances:?}"));
+            results.violation(format!("{source} returned an impossible balance: {balances:?}"));
         } else if balances.iter().sum::<i64>() != TOTAL {
-            results.violation(format!("the balances do not add up to {TOTAL}: {balances:?}"));
+            results.violation(format!("the balances of {source} do not add up to {TOTAL}: {balances:?}"));
         }
         Ok(balances)
     }

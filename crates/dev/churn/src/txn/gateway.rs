@@ -1,4 +1,4 @@
-//! Sends transactions over REST and classifies the replies.
+//! Sends transactions and reads cuts over REST, and classifies the replies.
 
 use crate::client::GRACE;
 use crate::options::Plant;
@@ -67,6 +67,37 @@ impl<'a> Gateway<'a> {
             200 => Ok(json!({ "value": reply.text(), "version": reply.version() })),
             404 => Ok(Value::Null),
             _ => Err(failure(&format!("a read of {key}"), &reply)),
+        }
+    }
+
+    /// Takes a cut, reads all of it and frees it. Returns a row or null for each key.
+    pub(super) fn read_from_cut(&mut self, keys: &[String]) -> Result<Vec<Value>, Failure> {
+        let cut = self.cut_request("POST", "/v1/cuts?ttl=10s")?;
+        let path = format!("/v1/cuts/{}", cut["id"].as_str().unwrap_or_default());
+        let mut rows = vec![Value::Null; keys.len()];
+        let read = cut["parts"].as_array().into_iter().flatten().try_for_each(|part| {
+            let mut page = part.clone();
+            while let Some(cursor) = page["cursor"].as_str() {
+                page = self.cut_request("GET", &format!("{path}?cursor={cursor}"))?;
+                for row in page["keys"].as_array().into_iter().flatten() {
+                    if let Some(index) = keys.iter().position(|key| row["key"] == *key) {
+                        rows[index] = row.clone();
+                    }
+                }
+            }
+            Ok(())
+        });
+        // A cut that cannot be freed expires.
+        let _ = self.cut_request("DELETE", &path);
+        read.map(|()| rows)
+    }
+
+    fn cut_request(&mut self, method: &str, path: &str) -> Result<Value, Failure> {
+        let reply = self.send(method, path, "")?;
+        match reply.status {
+            200..300 => Ok(reply.json()),
+            410 | 429 => Err(Failure::Rejected),
+            _ => Err(failure(&format!("{method} {path}"), &reply)),
         }
     }
 

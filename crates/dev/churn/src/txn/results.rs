@@ -28,6 +28,8 @@ pub(super) struct WorkloadResults {
     pub failed_reads: u64,
     /// Number of sums or histories checked.
     pub checks: u64,
+    /// Number of sums that were read from cuts.
+    pub cuts: u64,
     /// Number of failed checks and unexpected replies.
     pub violations: u64,
     pub details: Vec<String>,
@@ -83,7 +85,7 @@ impl WorkloadResults {
         json!({
             "committed": self.committed, "condition_false": self.condition_false, "rejected": self.rejected,
             "unknown": self.unknown, "reads": self.reads, "failed_reads": self.failed_reads, "checks": self.checks,
-            "violations": self.violations,
+            "cuts": self.cuts, "violations": self.violations,
         })
     }
 }
@@ -112,8 +114,9 @@ impl TxnResults {
 
     /// Returns the report's rows, as pairs of label and text.
     pub(crate) fn rows(&self) -> [(&'static str, String); 3] {
+        let sums = if self.bank.cuts == 0 { "sums".into() } else { format!("sums ({} from cuts)", self.bank.cuts) };
         [
-            ("bank transfers", self.bank.text("sums")),
+            ("bank transfers", self.bank.text(&sums)),
             ("list appends", self.lists.text("histories")),
             ("intents and commit records", self.leftovers.clone().unwrap_or_else(|| "none at the end".into())),
         ]

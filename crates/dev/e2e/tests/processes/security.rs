@@ -1,6 +1,7 @@
 //! TLS, authentication, authorization, quotas and the audit log.
 
 mod authorization;
+mod backups;
 mod command_line;
 mod files;
 mod kubernetes;

@@ -17,12 +17,12 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 /// One key of each group, in ring order. The last one is the anchor. Each starts with the value 100.
-const KEYS: [&str; 3] = ["k/0", "k/1", "k/2"];
+pub(crate) const KEYS: [&str; 3] = ["k/0", "k/1", "k/2"];
 
 const LONG_TIMEOUT: &str = "Request-Timeout: 30s";
-const SHORT_TIMEOUT: &str = "Request-Timeout: 1s";
+pub(crate) const SHORT_TIMEOUT: &str = "Request-Timeout: 1s";
 
-fn post(to: SocketAddr, body: &Value, headers: &[&str]) -> Reply {
+pub(crate) fn post(to: SocketAddr, body: &Value, headers: &[&str]) -> Reply {
     let (body, headers) = (body.to_string(), [headers, &["Content-Type: application/json"]].concat());
     let request = Request { timeout: wait::TIMEOUT, ..Request::new("POST", "/v1/txn") };
     request.with_headers(&headers).with_body(body.as_bytes()).call(to).expect("a reply")
@@ -39,7 +39,7 @@ fn get(key: &str) -> Value {
     json!({"op": "get", "key": key})
 }
 
-fn put(key: &str, value: &str) -> Value {
+pub(crate) fn put(key: &str, value: &str) -> Value {
     json!({"op": "put", "key": key, "value": value})
 }
 
@@ -48,16 +48,16 @@ fn values(rows: &Value) -> Vec<String> {
 }
 
 /// A cluster with one group for each of [`KEYS`].
-struct ThreeGroups {
-    cluster: Cluster,
-    gateway: SocketAddr,
-    operator: Operator,
-    groups: Vec<String>,
+pub(crate) struct ThreeGroups {
+    pub(crate) cluster: Cluster,
+    pub(crate) gateway: SocketAddr,
+    pub(crate) operator: Operator,
+    pub(crate) groups: Vec<String>,
 }
 
 impl ThreeGroups {
     /// Replicates every group on all of `nodes` nodes.
-    fn start(nodes: usize) -> Self {
+    pub(crate) fn start(nodes: usize) -> Self {
         let mut cluster = Cluster::start_with(nodes, &NO_POLICIES);
         let (gateway, operator) = (cluster.start_gateway(), Operator { admin: cluster.start_admin() });
         run(gateway, KEYS.map(|key| put(key, "100")));
@@ -71,7 +71,7 @@ impl ThreeGroups {
     }
 
     /// Puts the only replica of group `n` on node `n`, so that a test can stop each group separately.
-    fn start_on_separate_nodes() -> Self {
+    pub(crate) fn start_on_separate_nodes() -> Self {
         let mut ring = Self::start(1);
         for group in &ring.groups[1..] {
             let index = ring.cluster.push_node(&NO_POLICIES);
@@ -88,20 +88,20 @@ impl ThreeGroups {
         values(&run(self.gateway, KEYS.map(get))["results"])
     }
 
-    fn wait_for_gauge(&self, name: &str, total: u64) {
+    pub(crate) fn wait_for_gauge(&self, name: &str, total: u64) {
         let nodes = self.cluster.nodes.iter().filter(|node| node.is_running());
         let sum = || nodes.clone().map(|node| http::metric(node.http, name)).sum::<Option<u64>>();
         wait::until_true(&format!("{name} is {total}"), || sum() == Some(total));
     }
 
-    fn wait_until_no_records_remain(&self) {
+    pub(crate) fn wait_until_no_records_remain(&self) {
         for gauge in ["scatter_txn_intents", "scatter_txn_commit_records", "scatter_txn_lock_waiters"] {
             self.wait_for_gauge(gauge, 0);
         }
     }
 
     /// Sends one command from a client that then disconnects.
-    fn send(&self, command: &TxnCommand) -> TxnOutcome {
+    pub(crate) fn send(&self, command: &TxnCommand) -> TxnOutcome {
         let nodes = self.cluster.nodes.iter().filter(|node| node.is_running());
         let config = ClientConfig { seeds: nodes.map(|node| node.peer.to_string()).collect(), ..Default::default() };
         let key = command.routing_key().expect("a key").clone();
@@ -114,7 +114,7 @@ impl ThreeGroups {
     }
 
     /// Runs the first round of a transaction that writes "new" to the first and last key. Returns its `Commit`.
-    fn prepare(&self, timeout: Duration) -> TxnCommand {
+    pub(crate) fn prepare(&self, timeout: Duration) -> TxnCommand {
         let [first, _, anchor] = KEYS.map(|key| Key::new(key).expect("a valid key"));
         let [first_part, part] = [&first, &anchor].map(|key| {
             let then = vec![(key.clone(), Action::Put { value: "new".into(), ttl_ms: None })];

@@ -192,6 +192,11 @@ impl Drop for DevCluster {
         // SIGTERM makes the supervisor stop every process, including a node that the tutorial restarted.
         self.supervisor.terminate();
         self.supervisor.wait();
+        // The backup guide replaces the cluster, and leaves a second supervisor running.
+        let pid_file = self.dir.path().join("data/run.pid");
+        if pid_file.exists() && self.run("kill $(cat data/run.pid)").status.success() {
+            wait::until_true("the second cluster stops", || !pid_file.exists());
+        }
         eprintln!("{}", read_log(self.dir.path()));
     }
 }
@@ -230,6 +235,14 @@ fn transactions_guide_matches_real_output() {
 #[test]
 fn clients_guide_matches_real_output() {
     check_page(include_str!("../../../../../docs/how-to/clients.md"));
+}
+
+#[test]
+fn backup_guide_matches_real_output() {
+    if ["zstd", "jq"].iter().any(|program| Command::new(program).arg("--version").output().is_err()) {
+        return scatter_e2e::skip("the backup guide", "zstd or jq is not installed");
+    }
+    check_page(include_str!("../../../../../docs/how-to/backup.md"));
 }
 
 #[test]

@@ -1,15 +1,16 @@
 //! Certificate-based authorization on the peer port, tested with a raw protocol client.
 
-use super::{admin, gateway, reload};
+use super::{add_user, admin, gateway, reload};
 use scatter_core::codec::Encode as _;
 use scatter_core::command::{Command, Condition, Operation, Write};
-use scatter_core::ring::Key;
+use scatter_core::cut::{CutAction, CutCommand, CutCursor, CutId};
+use scatter_core::ring::{Key, Position};
 use scatter_core::scan::{PageLimits, Scan};
 use scatter_core::txn::{
     Action, Branch, Commit, Decision, Part, Prepare, ReadPart, ReadPurpose, Step, StepKind, TxnCommand, TxnId,
     TxnRequest, Vote,
 };
-use scatter_core::types::{ClientId, GroupId, NodeId, Version};
+use scatter_core::types::{ClientId, GroupId, NodeId, Slot, Version};
 use scatter_core::wait::{Ask, Until};
 use scatter_e2e::cluster::{Cluster, get_with_retries, put_with_retries};
 use scatter_e2e::http::{self, Credentials, Request};
@@ -46,7 +47,7 @@ fn sign(security: &Security, stem: &str, name: &str) {
 fn add_edge(security: &Security, stem: &str) {
     sign(security, stem, "edge.example");
     let entry = "[role.public]\nread = [\"public/\"]\nwrite = [\"public/\"]\n\
-                 [who.edge]\nroles = [\"public\"]\ncertificate = \"edge.example\"";
+                 [who.edge]\nroles = [\"public\"]\ncertificate = \"edge.example\"\n";
     security.write("auth.toml", &(security.read("auth.toml") + entry));
 }
 
@@ -132,6 +133,25 @@ fn requests_for_nodes_only() -> Vec<ClientBody> {
     ]
 }
 
+fn cut_body(action: CutAction) -> ClientBody {
+    ClientBody::Cut { command: Box::new(CutCommand { at: Position::first(), action }) }
+}
+
+fn requests_for_backups() -> Vec<ClientBody> {
+    let id = CutId { request: 1, attempt: 0 };
+    let cursor =
+        CutCursor { id, group: GroupId(1), slot: Slot(1), nodes: vec![NodeId(1)], from: Position::first(), to: None };
+    let limits = PageLimits { rows: 1, bytes: 1, records: 1, keys_only: false };
+    vec![
+        cut_body(CutAction::Probe { id }),
+        cut_body(CutAction::Hold { id, hold_ms: 1 }),
+        cut_body(CutAction::Renew { id, ttl_ms: 1 }),
+        cut_body(CutAction::Free { id }),
+        cut_body(CutAction::RecordBackup { age_ms: 1, keys: 1, bytes: 1 }),
+        ClientBody::CutPage { cursor: Box::new(cursor), limits },
+    ]
+}
+
 fn txn_body(command: &TxnCommand) -> ClientBody {
     ClientBody::Txn { request: TxnRequest::Command { command: command.to_bytes(), wait_ms: 0 } }
 }
@@ -144,6 +164,14 @@ fn is_forbidden(reply: &ReplyBody) -> bool {
 fn node_authorizes_requests_by_certificate() {
     let (mut cluster, security) = Cluster::prepare_secure(1);
     add_edge(&security, "edge");
+    for (stem, permissions) in [
+        ("archiver", "backup = true\nread = [\"*\"]"),
+        ("restorer", "restore = true"),
+        ("powerful", "read = [\"*\"]\nwrite = [\"*\"]\norders = [\"*\"]"),
+    ] {
+        sign(&security, stem, &format!("{stem}.example"));
+        add_user(&security, stem, permissions, &format!("certificate = \"{stem}.example\""));
+    }
     sign(&security, "foreign", "node.other.scatter.internal");
     cluster.start_all();
     let (node, address) = (cluster.nodes[0].http, cluster.nodes[0].peer.to_string());
@@ -176,6 +204,13 @@ fn node_authorizes_requests_by_certificate() {
     for stem in ["edge", "gateway", "admin", "node"] {
         let replies = send(stem, requests_for_nodes_only());
         assert!(replies.iter().all(|reply| is_forbidden(reply) == (stem != "node")), "{stem}: {replies:?}");
+    }
+    let floor = cut_body(CutAction::RaiseFloor { above: Version(1) });
+    for (requests, user) in [(requests_for_backups(), "archiver"), (vec![floor], "restorer")] {
+        for stem in ["archiver", "restorer", "powerful", "edge", "admin", "gateway"] {
+            let (replies, allowed) = (send(stem, requests.clone()), [user, "gateway"].contains(&stem));
+            assert!(replies.iter().all(|reply| is_forbidden(reply) != allowed), "{stem}: {replies:?}");
+        }
     }
 
     let operations = [
