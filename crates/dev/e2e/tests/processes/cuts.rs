@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use std::net::SocketAddr;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-const OPEN_CUTS: &str = "scatter_cuts_open";
+pub(crate) const OPEN_CUTS: &str = "scatter_cuts_open";
 
 /// A day in microseconds, the unit of versions.
 pub(crate) const DAY: u64 = 24 * 3600 * 1_000_000;

@@ -1,12 +1,12 @@
 //! A disaster drill: a backup during bank transfers and churn, the loss of the whole cluster, and a restore.
 
-use crate::cuts::{DAY, write};
+use crate::cuts::{DAY, OPEN_CUTS, write};
 use crate::transactions::{post, put};
 use scatter_e2e::cluster::{Cluster, NO_POLICIES};
 use scatter_e2e::cuts::{Cut, Rows, expect_status};
 use scatter_e2e::operator::Operator;
 use scatter_e2e::process::Process;
-use scatter_e2e::{programs, wait};
+use scatter_e2e::{http, programs, wait};
 use scatter_sim::random::Random;
 use serde_json::json;
 use std::net::SocketAddr;
@@ -91,6 +91,7 @@ impl Site {
     fn scatterctl(&self, arguments: &[&str], backups: &Path) -> Process {
         let mut command = Command::new(programs::path("scatterctl"));
         command.args(arguments).arg(backups).args(["--gateway", &self.gateway.to_string()]);
+        command.env("XDG_STATE_HOME", self.cluster.dir());
         Process::start("scatterctl", command, &self.cluster.dir().join("scatterctl.log"))
     }
 
@@ -164,7 +165,8 @@ fn backup_during_churn_restores_one_moment_into_another_cluster() {
         let mut backup =
             old.scatterctl(&["backup", "create", "--hold", "2s", "--rate", BYTES_PER_SECOND], backups.path());
         wait::until_true("the backup has its cut", || {
-            backup.exit_status().is_some() || backups.path().read_dir().expect("a directory").next().is_some()
+            backup.exit_status().is_some()
+                || old.cluster.nodes.iter().all(|node| http::metric(node.http, OPEN_CUTS) == Some(1))
         });
         old.churn("60", &journal);
         assert_succeeds(backup);

@@ -1,9 +1,9 @@
 //! Runs the `console` blocks of the README, the tutorials and some guides against a `scatterctl dev` cluster.
 //!
 //! In a block, `$ ` starts a command and `# ` starts a comment. The other lines are the expected output, which is
-//! compared word by word. `...` matches any words, and a timestamp matches any timestamp. An example ID or version is
-//! bound to the real value where it first appears, and stands for that value in later commands and output. A
-//! command continues on the next line after a backslash and within single quotes.
+//! compared word by word. `...` matches any words, and a timestamp or backup name matches any other. An example ID or
+//! version is bound to the real value where it first appears, and stands for that value in later commands and output.
+//! A command continues on the next line after a backslash and within single quotes.
 
 use scatter_e2e::ports::{self, Port};
 use scatter_e2e::process::Process;
@@ -41,7 +41,7 @@ impl Step {
     fn can_retry(&self, output: &Output) -> bool {
         match words(&self.command).as_slice() {
             ["curl", arguments @ ..] => !arguments.contains(&"-X") && !arguments.contains(&"--json"),
-            ["scatterctl", "get" | "scan" | "lookup" | "ring" | "nodes", ..] => true,
+            ["scatterctl", "get" | "scan" | "lookup" | "ring" | "nodes", ..] | ["grep", ..] => true,
             _ => output.status.code().is_some_and(|code| RETRYABLE_EXIT_CODES.contains(&code)),
         }
     }
@@ -78,6 +78,10 @@ fn is_timestamp(word: &str) -> bool {
     word.replace(|letter: char| letter.is_ascii_digit(), "0") == "0000-00-00T00:00:00Z"
 }
 
+fn has_backup_name(word: &str) -> bool {
+    word.replace(|letter: char| letter.is_ascii_hexdigit(), "0").contains("00000000T000000.000Z-00000000")
+}
+
 /// If `actual` matches `expected`, returns `bindings` together with any new mappings from example IDs and versions to
 /// real values.
 fn match_words(expected: &[&str], actual: &[&str], mut bindings: Bindings) -> Option<Bindings> {
@@ -89,7 +93,7 @@ fn match_words(expected: &[&str], actual: &[&str], mut bindings: Bindings) -> Op
     let is_match = if is_id_or_version(example) && is_id_or_version(real) {
         bindings.entry(example.to_owned()).or_insert_with(|| real.to_owned()).as_str() == real
     } else {
-        example == real || (is_timestamp(example) && is_timestamp(real))
+        example == real || [is_timestamp, has_backup_name].iter().any(|varies| varies(example) && varies(real))
     };
     if is_match { match_words(expected, actual, bindings) } else { None }
 }

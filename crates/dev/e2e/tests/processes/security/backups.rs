@@ -43,7 +43,8 @@ fn backup_routes_need_their_own_permissions_and_are_audited() {
             [("operator", cut.id.as_str()), ("archiver", &cut.id), ("restorer", "424242"), ("powerful", "403")]
         {
             wait::until_true(&format!("{name} audits {detail} for {user}"), || {
-                let is_by_user = |line: &str| serde_json::from_str::<Value>(line).is_ok_and(|event| event["caller"] == user);
+                let is_by_user =
+                    |line: &str| serde_json::from_str::<Value>(line).is_ok_and(|event| event["caller"] == user);
                 let log = read_log();
                 log.lines().filter(|line| line.contains(detail)).any(is_by_user)
             });
