@@ -12,6 +12,7 @@ use std::net::SocketAddr;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 pub(crate) const OPEN_CUTS: &str = "scatter_cuts_open";
+const FREQUENT_FLUSHES: (&str, &str) = ("storage.flush_interval_ms", "100");
 
 /// A day in microseconds, the unit of versions.
 pub(crate) const DAY: u64 = 24 * 3600 * 1_000_000;
@@ -44,8 +45,7 @@ fn wait_for_flush(nodes: &[Member]) {
 
 #[test]
 fn contents_survive_writes_reshaping_and_failures_between_pages() {
-    let settings =
-        [&NO_POLICIES[..], &[("storage.flush_interval_ms", "100"), ("storage.memtable_bytes", "1048576")]].concat();
+    let settings = [&NO_POLICIES[..], &[FREQUENT_FLUSHES, ("policy.min_size", "1")]].concat();
     let mut cluster = Cluster::start_with(3, &settings);
     let (gateway, operator) = (cluster.start_gateway(), Operator { admin: cluster.start_admin() });
     let (lower, old_nodes) = cluster.group();
@@ -55,12 +55,12 @@ fn contents_survive_writes_reshaping_and_failures_between_pages() {
         let key = format!("key-{number}");
         (key.clone(), (write(gateway, &key, &value), value))
     };
-    let expected: Rows = (0..60).map(row).collect();
+    let expected: Rows = (0..40).map(row).collect();
     wait_for_flush(&cluster.nodes);
 
     let unread = Cut::take(gateway, "1h");
     let mut cut = unread.clone();
-    let mut read_on = |server| assert_eq!(cut.read_pages(server, 2), 2, "both parts have more pages");
+    let mut read_on = |server| assert_eq!(cut.read_pages(server, 1), 2, "both parts have more pages");
     read_on(gateway);
 
     for (index, key) in expected.keys().enumerate() {
@@ -165,7 +165,7 @@ fn cut_expires_after_its_latest_ttl() {
 
 #[test]
 fn cut_is_unavailable_while_its_node_is_down_and_lost_after_the_restart() {
-    let mut cluster = Cluster::start_with(1, &[("storage.flush_interval_ms", "100")]);
+    let mut cluster = Cluster::start_with(1, &[FREQUENT_FLUSHES]);
     let gateway = cluster.start_gateway();
     let cut = Cut::take(gateway, "1h");
     // Without a flush, the node would pin the view again when it replays its log.
@@ -192,17 +192,17 @@ fn group_without_a_majority_is_named_and_other_groups_accept_writes() {
     });
     ring.wait_for_gauge(OPEN_CUTS, 0);
 
-    // A paused group would not finish a write before the cut fails, because the hold is longer than the timeout.
-    wait::until_true("the other groups accept writes while a cut waits", || {
-        let gateway = ring.gateway;
-        let cut = std::thread::spawn(move || call_with_short_timeout(gateway, "POST", "/v1/cuts?hold=2s"));
-        let rounds = (0..10).map(|_| [KEYS[0], KEYS[2]].map(|key| write(gateway, key, "new")));
-        let in_time = rounds.take_while(|_| !cut.is_finished()).count();
-        assert_eq!(cut.join().expect("a reply").status, 503);
-        in_time == 10
+    // The log of a healthy group gets one `Probe` and the write. A pause would add a `Hold` and a `Free`.
+    let applied = || ring.cluster.nodes[2].status()["replicas"][0]["applied"].as_u64().expect("a slot");
+    wait::until_true("a healthy group accepts a write and is not paused", || {
+        let before = applied();
+        let cut = Request::new("POST", "/v1/cuts").with_headers(&[SHORT_TIMEOUT]).send(ring.gateway).expect("sent");
+        write(ring.gateway, KEYS[2], "new");
+        assert_eq!(cut.reply().expect("a reply").status, 503);
+        applied() == before + 2
     });
     ring.cluster.nodes[1].start();
-    assert_eq!(values(&Cut::take(ring.gateway, "1h"), ring.gateway), ["new", "100", "new"]);
+    assert_eq!(values(&Cut::take(ring.gateway, "1h"), ring.gateway), ["100", "100", "new"]);
 }
 
 #[test]
@@ -242,7 +242,7 @@ fn version_floor_survives_restarts_splits_and_merges() {
 #[test]
 fn last_backup_survives_a_restart() {
     let now = || SystemTime::now().duration_since(UNIX_EPOCH).expect("a time after 1970").as_secs();
-    let mut cluster = Cluster::start_with(2, &[("storage.flush_interval_ms", "100")]);
+    let mut cluster = Cluster::start_with(2, &[FREQUENT_FLUSHES]);
     let gateway = cluster.start_gateway();
     let metrics = |node: &Member| {
         ["success_timestamp_seconds", "keys", "bytes"]

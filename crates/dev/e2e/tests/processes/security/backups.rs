@@ -40,7 +40,7 @@ fn backup_routes_need_their_own_permissions_and_are_audited() {
         }
         let read_log = || std::fs::read_to_string(audit_file(name)).expect("an audit log");
         for (user, detail) in
-            [("operator", cut.id.as_str()), ("archiver", &cut.id), ("restorer", "424242"), ("powerful", "403")]
+            [("operator", cut.id.as_str()), ("archiver", &cut.id), ("restorer", "424242"), ("powerful", "refused")]
         {
             wait::until_true(&format!("{name} audits {detail} for {user}"), || {
                 let is_by_user =
