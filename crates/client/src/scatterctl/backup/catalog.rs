@@ -9,7 +9,7 @@ use crate::output::print_stderr;
 use futures::{StreamExt as _, stream};
 use std::time::SystemTime;
 
-/// The first file of a new backup. It proves that the target is writable, and is deleted before the manifest is written.
+/// The first file of a new backup. It proves that the target is writable, and is deleted after the copy.
 pub(super) const MARKER: &str = "in-progress";
 /// The number of backups that are examined at once.
 const MAX_CONCURRENT_BACKUPS: usize = 4;

@@ -10,6 +10,8 @@ use std::time::Duration;
 /// An incomplete backup counts as abandoned once none of its files has been written for this long.
 const ABANDONED_AFTER: Duration = Duration::from_secs(24 * 3600);
 const MAX_CONCURRENT_DELETES: usize = 8;
+/// The cancelled writes of a failed backup can still create and rename files until their directory is gone.
+const MAX_DELETE_PASSES: usize = 10;
 
 /// Returns the backups to delete once the backup `name` is complete.
 pub(super) async fn expired(
@@ -40,9 +42,13 @@ pub(super) async fn expired(
 /// Deletes a backup, but no foreign files. The manifest goes first, so that a partly deleted backup is incomplete.
 pub(super) async fn delete(backup: &Store) -> Result<(), Failure> {
     backup.delete(manifest::NAME).await?;
-    let listing = backup.list().await?;
-    let names = stream::iter(listing.files.keys().filter(|name| catalog::is_backup_file(name)));
-    names.map(Ok).try_for_each_concurrent(MAX_CONCURRENT_DELETES, |name| backup.delete(name)).await?;
-    backup.remove_if_empty().await;
+    for _ in 0..MAX_DELETE_PASSES {
+        let listing = backup.list().await?;
+        let names = stream::iter(listing.files.keys().filter(|name| catalog::is_backup_file(name)));
+        names.map(Ok).try_for_each_concurrent(MAX_CONCURRENT_DELETES, |name| backup.delete(name)).await?;
+        if backup.remove_if_empty().await {
+            break;
+        }
+    }
     Ok(())
 }

@@ -63,11 +63,10 @@ impl Store {
         blocking(move || folder::create(&dir)).await.map_err(self.failed("create", ""))
     }
 
-    pub(super) async fn remove_if_empty(&self) {
-        if let Self::Folder(dir) = self {
-            // The call fails if the directory holds foreign files, which must remain.
-            let _ = tokio::fs::remove_dir(dir).await;
-        }
+    /// Removes the directory if it is empty, and returns true on success. S3 has no directories to remove.
+    pub(super) async fn remove_if_empty(&self) -> bool {
+        let Self::Folder(dir) = self else { return true };
+        tokio::fs::remove_dir(dir).await.is_ok()
     }
 
     /// Writes a file atomically and durably.

@@ -1,0 +1,228 @@
+//! An in-memory gateway and S3 bucket on one loopback port, with injected faults.
+
+use axum::Router;
+use axum::body::{Body, Bytes};
+use axum::extract::{Request, State};
+use axum::http::request::Parts;
+use axum::response::Response;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use parking_lot::Mutex;
+use percent_encoding::percent_decode_str;
+use scatter_client::Key;
+use serde_json::{Value, json};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::{Duration, Instant, SystemTime};
+use tokio::net::TcpListener;
+
+/// Each key's value and TTL.
+pub(crate) type Data = BTreeMap<Vec<u8>, (Vec<u8>, Option<u64>)>;
+
+const PARTS: u8 = 4;
+const PAGE_ROWS: usize = 4;
+
+#[derive(Clone, Copy)]
+pub(crate) enum Fault {
+    Problem(u16, &'static str),
+    /// The body loses its last line, although the HTTP framing is intact.
+    ShortBody,
+    /// The connection closes inside the body.
+    Disconnect,
+    Hang,
+    /// The response waits until all other faults have been hit.
+    Delay,
+}
+
+#[derive(Default)]
+pub(crate) struct Mock {
+    pub(crate) data: Data,
+    pub(crate) cluster: &'static str,
+    pub(crate) version: u64,
+    pub(crate) floor: u64,
+    pub(crate) open_cuts: usize,
+    pub(crate) max_value_bytes: Option<usize>,
+    pub(crate) objects: BTreeMap<String, Bytes>,
+    /// Each request as `METHOD URI IDEMPOTENCY_KEY BODY_START`.
+    pub(crate) log: Vec<String>,
+    /// Each fault hits the next request whose log line contains the text.
+    pub(crate) faults: Vec<(String, Fault)>,
+}
+
+pub(crate) async fn serve(mock: Arc<Mutex<Mock>>) -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+    let url = format!("http://{}", listener.local_addr().expect("bound"));
+    tokio::spawn(async { axum::serve(listener, Router::new().fallback(handle).with_state(mock)).await });
+    url
+}
+
+pub(crate) async fn wait_for_faults(mock: &Mutex<Mock>) {
+    let started = Instant::now();
+    while !mock.lock().faults.is_empty() {
+        assert!(started.elapsed() < Duration::from_secs(60), "no request met the fault");
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
+}
+
+async fn handle(State(mock): State<Arc<Mutex<Mock>>>, request: Request) -> Response {
+    let (head, body) = request.into_parts();
+    let Ok(body) = axum::body::to_bytes(body, usize::MAX).await else { return Response::default() };
+    let start = String::from_utf8_lossy(&body[..body.len().min(2000)]);
+    let line = format!("{} {} {:?} {start}", head.method, head.uri, head.headers.get("idempotency-key"));
+    let fault = mock.lock().faults.extract_if(.., |(text, _)| line.contains(text.as_str())).next();
+    mock.lock().log.push(line);
+    let respond = || mock.lock().respond(&head, body);
+    match fault.map(|(_, fault)| fault) {
+        None => respond().map(Body::from),
+        Some(Fault::Problem(status, kind)) => problem(status, kind).map(Body::from),
+        Some(Fault::ShortBody) => respond().map(|body| {
+            body.slice(..body.trim_ascii_end().iter().rposition(|byte| *byte == b'\n').map_or(0, |at| at + 1)).into()
+        }),
+        Some(Fault::Disconnect) => {
+            respond().map(|body| Body::from_stream(futures::stream::iter([Ok(body.slice(..1)), Err("closed")])))
+        }
+        Some(Fault::Delay) => {
+            wait_for_faults(&mock).await;
+            respond().map(Body::from)
+        }
+        Some(Fault::Hang) => std::future::pending().await,
+    }
+}
+
+fn reply(status: u16, headers: &[(&str, &str)], body: impl Into<Bytes>) -> Response<Bytes> {
+    let response = headers.iter().fold(Response::builder(), |response, (name, value)| response.header(*name, *value));
+    response.status(status).body(body.into()).expect("a response")
+}
+
+fn document(status: u16, body: Value) -> Response<Bytes> {
+    reply(status, &[("content-type", "application/json"), ("scatter-group", "1"), ("etag", "\"7\"")], body.to_string())
+}
+
+fn problem(status: u16, kind: &str) -> Response<Bytes> {
+    let outcome = if status == 504 { "unknown" } else { "not_applied" };
+    let body =
+        json!({ "type": format!("urn:scatter:problem:{kind}"), "detail": kind, "outcome": outcome, "retryable": true });
+    reply(status, &[("content-type", "application/problem+json"), ("retry-after", "0")], body.to_string())
+}
+
+fn parameter(head: &Parts, name: &str) -> String {
+    let mut pairs = head.uri.query().unwrap_or_default().split('&');
+    let value = pairs.find_map(|pair| pair.strip_prefix(name)?.strip_prefix('=')).unwrap_or_default();
+    percent_decode_str(value).decode_utf8_lossy().into_owned()
+}
+
+pub(crate) fn position(key: &[u8]) -> Bytes {
+    Key::new(key.to_vec()).expect("a key").position().0
+}
+
+impl Mock {
+    fn respond(&mut self, head: &Parts, body: Bytes) -> Response<Bytes> {
+        match (head.method.as_str(), head.uri.path()) {
+            ("POST", "/v1/cuts") => {
+                self.open_cuts += 1;
+                self.version += 1;
+                let part = |part| json!({ "cursor": format!("{part}x0"), "keys": self.data.len() / 4, "bytes": 1 });
+                let time = humantime::format_rfc3339(SystemTime::now()).to_string();
+                let (parts, Self { version, cluster, .. }) = ((0..PARTS).map(part).collect::<Value>(), &self);
+                return document(
+                    201,
+                    json!({ "id": "c", "version": version, "time": time, "cluster": cluster, "parts": parts }),
+                );
+            }
+            ("GET", "/v1/cuts/c") => return self.page(&parameter(head, "cursor")),
+            ("DELETE", "/v1/cuts/c") => self.open_cuts -= 1,
+            ("PUT", "/v1/cuts/c" | "/v1/last-backup") => {}
+            ("POST", "/v1/version-floor") => self.floor = parameter(head, "above").parse().expect("a version"),
+            ("GET", "/v1/kv") if parameter(head, "cursor").is_empty() => {
+                return document(200, json!({ "keys": [], "cursor": "more" }));
+            }
+            ("GET", "/v1/kv") => {
+                let found = self.data.keys().find(|key| key.starts_with(parameter(head, "prefix").as_bytes()));
+                return document(200, json!({ "keys": found.map(|key| self.row(key)).as_slice() }));
+            }
+            ("POST", "/v1/txn") => return self.txn(&serde_json::from_slice(&body).expect("JSON")),
+            (_, path) if path.starts_with("/bucket") => return self.s3(head, body),
+            _ => return self.key(head, body),
+        }
+        reply(204, &[], "")
+    }
+
+    fn row(&self, key: &[u8]) -> Value {
+        let (value, ttl_ms) = &self.data[key];
+        let mut row =
+            json!({ "version": 7, "modified": "2026-01-01T00:00:00Z", "bytes": value.len(), "ttl_ms": ttl_ms });
+        for (name, bytes) in [("key", key), ("value", value)] {
+            match std::str::from_utf8(bytes) {
+                Ok(text) => row[name] = text.into(),
+                Err(_) => row[format!("{name}_base64")] = STANDARD.encode(bytes).into(),
+            }
+        }
+        row
+    }
+
+    /// Serves the cursor `PARTxOFFSET`. Each part ends with an empty page.
+    fn page(&self, cursor: &str) -> Response<Bytes> {
+        let (part, offset) = cursor.split_once('x').expect("a cursor");
+        let offset: usize = offset.parse().expect("an offset");
+        let mut keys: Vec<_> = self.data.keys().filter(|key| (position(key)[0] / 64).to_string() == part).collect();
+        keys.sort_by_key(|key| position(key));
+        let lines: Vec<_> =
+            keys.iter().skip(offset).take(PAGE_ROWS).map(|key| format!("{}\n", self.row(key))).collect();
+        let (count, next) = (lines.len().to_string(), format!("{part}x{}", offset + PAGE_ROWS));
+        let headers = [("scatter-keys", count.as_str()), ("scatter-cursor", &next)];
+        reply(200, &headers[..if lines.is_empty() { 1 } else { 2 }], lines.concat())
+    }
+
+    fn txn(&mut self, txn: &Value) -> Response<Bytes> {
+        let puts = txn["then"].as_array().map_or(&[][..], Vec::as_slice);
+        for put in puts {
+            let bytes = |name: &str| match put[format!("{name}_base64")].as_str() {
+                Some(text) => STANDARD.decode(text).expect("base64"),
+                None => put[name].as_str().expect("a string").into(),
+            };
+            self.data.insert(bytes("key"), (bytes("value"), put["ttl_ms"].as_u64()));
+        }
+        document(200, json!({ "succeeded": true, "results": vec![json!({}); puts.len()] }))
+    }
+
+    fn key(&mut self, head: &Parts, body: Bytes) -> Response<Bytes> {
+        let key: Vec<u8> = percent_decode_str(head.uri.path().strip_prefix("/v1/kv/").expect("a key")).collect();
+        if head.method == "GET" {
+            if self.data.contains_key(&key) { document(200, Value::Null) } else { problem(404, "key-not-found") }
+        } else if self.max_value_bytes.is_some_and(|limit| body.len() > limit) {
+            problem(413, "too-large")
+        } else if head.headers.contains_key("if-match") {
+            problem(412, "condition-failed")
+        } else {
+            self.data.insert(key, (body.into(), parameter(head, "ttl").trim_end_matches("ms").parse().ok()));
+            document(201, Value::Null)
+        }
+    }
+
+    fn s3(&mut self, head: &Parts, body: Bytes) -> Response<Bytes> {
+        let name = head.uri.path().trim_start_matches("/bucket").trim_start_matches('/');
+        let headers = [("etag", "\"1\""), ("last-modified", "Thu, 01 Jan 2026 00:00:00 GMT")];
+        match head.method.as_str() {
+            "PUT" => drop(self.objects.insert(name.to_owned(), body)),
+            "DELETE" => drop(self.objects.remove(name)),
+            _ if name.is_empty() => return reply(200, &[], self.s3_listing(&parameter(head, "prefix"))),
+            _ => return reply(200, &headers, self.objects[name].clone()),
+        }
+        reply(200, &headers, "")
+    }
+
+    fn s3_listing(&self, prefix: &str) -> String {
+        let time = humantime::format_rfc3339(SystemTime::now());
+        let element = |(name, body): (&String, &Bytes)| {
+            Some(match name.strip_prefix(prefix)?.split_once('/') {
+                Some((dir, _)) => format!("<CommonPrefixes><Prefix>{prefix}{dir}/</Prefix></CommonPrefixes>"),
+                None => format!(
+                    "<Contents><Key>{name}</Key><Size>{}</Size><LastModified>{time}</LastModified></Contents>",
+                    body.len()
+                ),
+            })
+        };
+        let elements: BTreeSet<_> = self.objects.iter().filter_map(element).collect();
+        format!("<ListBucketResult>{}</ListBucketResult>", String::from_iter(elements))
+    }
+}

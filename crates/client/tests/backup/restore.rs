@@ -1,0 +1,175 @@
+//! `restore` and `backup verify`.
+
+use crate::mock::Fault::{Disconnect, Hang, Problem};
+use crate::mock::{Data, position};
+use crate::{Setup, finish, sample, signal};
+use std::fs;
+use std::time::SystemTime;
+
+const LAST_FILE: &str = "00003-00000.jsonl.zst";
+
+/// Returns an empty cluster and the location of a backup of the sample.
+async fn backed_up() -> (Setup, String) {
+    let setup = Setup::new().await;
+    let backup = setup.create("t").await;
+    setup.take_data();
+    (setup, backup)
+}
+
+/// Returns a text that only the batch of one part contains.
+fn batch_of(part: u8) -> String {
+    let key = (0..20).map(|nth| format!("flat{nth}")).find(|key| position(key.as_bytes())[0] / 64 == part);
+    format!("\"{}\"", key.expect("a key in this part").to_uppercase())
+}
+
+fn assert_untouched(setup: &Setup) {
+    let mock = setup.mock.lock();
+    assert_eq!((mock.data.len(), mock.floor), (0, 0));
+}
+
+/// Every release must pass this test. Never regenerate the files.
+#[tokio::test]
+async fn format_1_is_readable() {
+    let setup = Setup::new().await;
+    setup.take_data();
+    setup.expect(0, concat!("restore '", env!("CARGO_MANIFEST_DIR"), "/tests/backup/format-1'"), "44 keys").await;
+    assert_eq!(setup.take_data(), sample());
+}
+
+#[tokio::test]
+async fn damage_is_named_before_anything_is_written() {
+    let setup = Setup::new().await;
+    setup.create("t").await;
+    let backup = setup.create("t").await;
+    setup.take_data();
+    let refuses = async |source: &str, message: String| {
+        setup.expect(1, &format!("backup verify {source}"), &message).await;
+        setup.expect(1, &format!("restore {source}"), &message).await;
+        assert_untouched(&setup);
+    };
+    let path = |name| setup.path(&backup).join(name);
+    let (data, manifest) = (fs::read(path(LAST_FILE)).unwrap(), fs::read_to_string(path("manifest.json")).unwrap());
+    let first_entry = &manifest[manifest.find("    {").unwrap()..manifest.find("},\n").unwrap() + 3];
+    for (name, content, message) in [
+        (LAST_FILE, data[..50].to_vec(), "is damaged: it has 50 bytes"),
+        (LAST_FILE, [&data[..50], &[!data[50]], &data[51..]].concat(), "is damaged: its SHA-256"),
+        ("manifest.json", manifest[..200].into(), "is damaged"),
+        ("manifest.json", manifest.replace(first_entry, "").into(), "is damaged: its SHA-256"),
+        ("manifest.json", manifest.replace("\"version\": 102", "\"version\": 100").into(), "is damaged"),
+        ("manifest.json", manifest.replace("\"format\": 1", "\"format\": 2").into(), "has format 2"),
+    ] {
+        fs::write(path(name), content).unwrap();
+        refuses("t", format!("{backup}/{name} {message}")).await;
+    }
+    fs::write(path("manifest.json"), &manifest).unwrap();
+    for (name, message) in [(LAST_FILE, "is damaged: the file is missing"), ("manifest.json", "is missing")] {
+        fs::remove_file(path(name)).unwrap();
+        refuses(&backup, format!("{name} {message}")).await;
+    }
+    setup.expect(0, "backup verify t", &format!("skipping {backup}")).await;
+}
+
+#[tokio::test]
+async fn destination_with_keys_needs_overwrite() {
+    let (setup, _) = backed_up().await;
+    setup.expect(0, "restore t --dry-run", "would restore 44 keys").await;
+    assert!(!setup.path(".local").exists());
+    assert_untouched(&setup);
+    let mut data = Data::from(["users/1", "other"].map(|key| (key.into(), (b"new".into(), None))));
+    setup.mock.lock().data = data.clone();
+    for options in ["", "--dry-run", "--prefix users/", "--prefix flat --to-prefix oth"] {
+        setup.expect(4, &format!("restore t {options}"), "--overwrite").await;
+    }
+    setup.expect(1, "restore t --resume", "no usable checkpoint").await;
+    assert_eq!(setup.mock.lock().data, data);
+    setup.expect(0, "restore t --prefix flat", "restored 20 keys").await;
+    setup.expect(0, "restore t --overwrite", "restored 44 keys").await;
+    data.extend(sample());
+    assert_eq!(setup.take_data(), data);
+}
+
+#[tokio::test]
+async fn prefixes_select_and_rename_keys() {
+    let (setup, backup) = backed_up().await;
+    setup.expect(1, &format!("restore t --to-prefix {}", "x".repeat(4088)), ".jsonl.zst: --to-prefix makes").await;
+    setup.expect(1, "restore t --prefix lease --to-prefix ''", "at least 1 byte").await;
+    setup.expect(2, "restore t --prefix ''", "is empty").await;
+    setup.expect(3, "restore t --prefix nothing/", "no key").await;
+    assert_untouched(&setup);
+    for (from, to) in [("users/1", "old/1"), ("", "copy/"), ("flat", ""), ("binary/", "b"), ("lease", "lease")] {
+        let prefix = if from.is_empty() { "" } else { "--prefix" };
+        setup.expect(0, &format!("restore t {prefix} {from} --to-prefix '{to}'"), "").await;
+        let rename = |key: Vec<u8>| Some([to.as_bytes(), key.strip_prefix(from.as_bytes())?].concat());
+        let expected: Data = sample().into_iter().filter_map(|(key, value)| Some((rename(key)?, value))).collect();
+        assert_eq!(setup.take_data(), expected);
+    }
+    for part in (0..4).filter(|part| *part != position(b"users/")[0] / 64) {
+        fs::remove_file(setup.path(format!("{backup}/0000{part}-00000.jsonl.zst"))).unwrap();
+    }
+    setup.expect(0, "restore t --prefix users/", "restored 20 keys").await;
+}
+
+#[tokio::test]
+async fn large_values_span_files_and_are_checked_against_the_limit() {
+    let setup = Setup::new().await;
+    setup.mock.lock().data = (0..9).map(|nth| (vec![b'a', b'/', nth], (vec![b'x'; 1 << 20], Some(5000)))).collect();
+    assert_eq!(setup.path(setup.create("t").await).read_dir().unwrap().count(), 3);
+    let data = setup.take_data();
+    setup.mock.lock().max_value_bytes = Some(1000);
+    setup.expect(1, "restore t", ".jsonl.zst: too-large; nothing was written").await;
+    assert_untouched(&setup);
+    setup.mock.lock().max_value_bytes = None;
+    setup.expect(0, "restore t --prefix a/", "").await;
+    assert!(setup.take_data() == data);
+}
+
+#[tokio::test]
+async fn floor_is_raised_before_the_first_write() {
+    let (setup, _) = backed_up().await;
+    setup.inject("version-floor", &[Problem(403, "forbidden")]);
+    setup.expect(8, "restore t", "cannot raise the version floor").await;
+    assert_untouched(&setup);
+    setup.expect(0, "restore t", "").await;
+    assert!(u128::from(setup.mock.lock().floor) > SystemTime::UNIX_EPOCH.elapsed().unwrap().as_micros());
+    assert_eq!(setup.requests("force=true").len(), 0);
+    setup.mock.lock().version = 1 << 60;
+    setup.create("t").await;
+    setup.expect(0, "restore t --overwrite", "").await;
+    assert!(setup.requests("force=true").len() == 1 && setup.mock.lock().floor > 1 << 60);
+}
+
+#[tokio::test]
+async fn restore_survives_temporary_faults_and_an_unwritable_home() {
+    let (setup, _) = backed_up().await;
+    fs::write(setup.path(".local"), "").unwrap();
+    setup.inject("version-floor", &[Problem(503, "unavailable")]);
+    setup.inject(&batch_of(1), &[Problem(504, "outcome-unknown"), Problem(409, "conflict"), Disconnect]);
+    setup.inject(&batch_of(2), &[Problem(429, "rate-limited"), Problem(503, "overloaded")]);
+    setup.expect(0, "restore t", "cannot save a checkpoint").await;
+    assert_eq!(setup.take_data(), sample());
+    let attempts = setup.requests(&batch_of(1));
+    assert!(attempts[0].starts_with("POST /v1/txn Some("), "the batch has an idempotency key");
+    assert_eq!(attempts, [attempts[0].as_str(); 4]);
+}
+
+#[tokio::test]
+async fn interrupted_restore_resumes_only_into_the_same_data() {
+    for (number, code, message) in [(libc::SIGINT, Some(1), "continue with --resume"), (libc::SIGKILL, None, "")] {
+        let (setup, _) = backed_up().await;
+        setup.inject(&batch_of(3), &[Hang]);
+        let child = setup.spawn("", "restore t --timeout 1m");
+        setup.wait_for_faults().await;
+        signal(&child, number);
+        finish(child, code, message).await;
+        setup.expect(4, "restore t", "--resume to continue").await;
+        for options in ["--prefix flat", &format!("--gateway {}", Setup::new().await.url)] {
+            setup.expect(1, &format!("restore t --resume {options}"), "no usable checkpoint").await;
+        }
+        let partial = setup.take_data();
+        setup.expect(1, "restore t --resume", "no longer has the restored key").await;
+        setup.mock.lock().data.extend(partial);
+        setup.expect(0, "restore t --resume", "restored 44 keys").await;
+        assert_eq!((setup.take_data(), setup.requests(&batch_of(1)).len()), (sample(), 1));
+        setup.expect(1, "restore t --resume", "no usable checkpoint").await;
+    }
+}
