@@ -191,11 +191,14 @@ impl Cluster {
         process.inbox.extend(done.inputs);
         done.moved.iter().for_each(|group| process.applier.on_tablets_published(*group));
         for answered in done.outcomes {
-            let CommandOutcome::Write(outcome) = answered.outcome.unwrap_or(Outcome::Unknown.into()) else {
-                panic!("this harness runs no transactions")
-            };
-            self.answer(letter, answered.request, &render::outcome(&outcome));
-            self.outcomes.insert(answered.request, outcome);
+            match answered.outcome.unwrap_or(Outcome::Unknown.into()) {
+                CommandOutcome::Write(outcome) => {
+                    self.answer(letter, answered.request, &render::outcome(&outcome));
+                    self.outcomes.insert(answered.request, outcome);
+                }
+                CommandOutcome::Cut(outcome) => _ = self.cut_outcomes.insert(answered.request, *outcome),
+                CommandOutcome::Txn(_) | CommandOutcome::Blocked(_) => panic!("this harness runs no transactions"),
+            }
         }
     }
 

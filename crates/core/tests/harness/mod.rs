@@ -19,6 +19,7 @@ use network::Network;
 use render::Names;
 use scatter_core::applier::Applier;
 use scatter_core::command::Outcome;
+use scatter_core::cut::CutOutcome;
 use scatter_core::durable::Write;
 use scatter_core::effects::{ApplierTask, Apply, Reply};
 use scatter_core::group::Limits;
@@ -91,6 +92,7 @@ pub(crate) struct Cluster {
     pub(crate) quiet: bool,
     pub(crate) trace: Vec<String>,
     pub(crate) outcomes: BTreeMap<RequestId, Outcome>,
+    pub(crate) cut_outcomes: BTreeMap<RequestId, CutOutcome>,
     pub(crate) replies: BTreeMap<RequestId, Reply>,
     pub(crate) names: Names,
     labels: BTreeMap<RequestId, String>,
@@ -133,6 +135,7 @@ impl Cluster {
             quiet: false,
             trace: Vec::new(),
             outcomes: BTreeMap::new(),
+            cut_outcomes: BTreeMap::new(),
             replies: BTreeMap::new(),
             names: Names::default(),
             labels: BTreeMap::new(),

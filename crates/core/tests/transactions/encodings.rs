@@ -20,11 +20,11 @@ use scatter_core::txn::{
 use scatter_core::types::{ClientId, Version};
 use std::fmt::Debug;
 
-const ATTEMPT: TxnId = TxnId { client_id: ClientId(1), lane: 2, sequence: 3, revision: Version(4) };
-const DECISION: Option<Decision> = Some(Decision { version: Version(7), branch: Branch::Else });
+pub(crate) const ATTEMPT: TxnId = TxnId { client_id: ClientId(1), lane: 2, sequence: 3, revision: Version(4) };
+pub(crate) const DECISION: Option<Decision> = Some(Decision { version: Version(7), branch: Branch::Else });
 
 /// Parses a layout. `n` is a byte, `n:w` is a little-endian integer of `w` bytes, and `'s` is a string with its length.
-fn layout(text: &str) -> Vec<u8> {
+pub(crate) fn layout(text: &str) -> Vec<u8> {
     let field = |word: &str| match (word, word.strip_prefix('\'')) {
         ("ID", _) => layout("1:16 2:4 3:8 4:8"),
         ("PART", _) => layout("1:4 'k 5:2 2 1 3"),
@@ -39,7 +39,7 @@ fn layout(text: &str) -> Vec<u8> {
 }
 
 #[track_caller]
-fn pin<T: Encode + Decode + PartialEq + Debug>(value: T, expected: &str) {
+pub(crate) fn pin<T: Encode + Decode + PartialEq + Debug>(value: T, expected: &str) {
     let bytes = Bytes::from(layout(expected));
     assert_eq!(value.to_bytes(), bytes, "{value:?}");
     assert!((0..bytes.len()).all(|end| T::from_all(bytes.slice(..end)).is_err()), "a prefix of {value:?} decodes");

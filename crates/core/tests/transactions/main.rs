@@ -1,10 +1,11 @@
-//! Tests of the transaction protocol on real state machines, without consensus or a network.
+//! Tests of the transaction and cut protocols on real state machines, without consensus or a network.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod commands;
 mod contention;
 mod coordinator;
+mod cuts;
 mod encodings;
 mod expiry;
 mod fixtures;

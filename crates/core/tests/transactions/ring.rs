@@ -55,7 +55,7 @@ impl Routes for Ring {
 impl Ring {
     /// Creates a ring in which a new group begins at each of the given keys.
     pub(crate) fn new(boundaries: &[usize]) -> Self {
-        Self::with(boundaries, Limits::default(), FeatureLevel::TRANSACTIONS)
+        Self::with(boundaries, Limits::default(), FeatureLevel::CUTS)
     }
 
     pub(crate) fn with(boundaries: &[usize], limits: Limits, feature_level: FeatureLevel) -> Self {
@@ -276,6 +276,6 @@ pub(crate) fn txn_outcome(outcome: CommandOutcome) -> TxnOutcome {
     match outcome {
         CommandOutcome::Txn(outcome) => outcome,
         CommandOutcome::Blocked(_) => TxnOutcome::Blocked,
-        CommandOutcome::Write(outcome) => panic!("a transaction's command got {outcome:?}"),
+        outcome => panic!("a transaction's command got {outcome:?}"),
     }
 }
