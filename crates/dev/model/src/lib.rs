@@ -1,5 +1,5 @@
 //! An exhaustive model checker for Scatter's merge and repartition protocol. [`txn`] is a separate model of
-//! transactions.
+//! transactions and cuts.
 //!
 //! The simulator runs the real code through many random executions. This crate explores *every* execution of a much
 //! smaller abstraction, so it checks the protocol and not the implementation. The model has two groups on three or four

@@ -9,7 +9,7 @@ use std::io::{self, Write};
 use std::process::ExitCode;
 use std::time::Instant;
 
-/// Exhaustively checks small models of Scatter's merge, repartition and transaction protocols.
+/// Exhaustively checks small models of Scatter's merge, repartition, transaction and cut protocols.
 #[derive(Parser)]
 #[command(version)]
 struct Arguments {
@@ -34,8 +34,11 @@ enum Command {
         #[arg(long)]
         mistake: Option<Mistake>,
     },
-    /// Check only the scenarios of the transaction protocol.
+    /// Check only the scenarios of transactions and cuts.
     Txn {
+        /// Check only the scenarios that take a cut.
+        #[arg(long, conflicts_with = "mistake")]
+        cuts: bool,
         /// Enable this bug instead, and print a shortest counterexample.
         #[arg(long)]
         mistake: Option<txn::Mistake>,
@@ -50,14 +53,17 @@ fn named(name: &str) -> Result<Scenario, String> {
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
     let threads = arguments.threads.unwrap_or_else(|| std::thread::available_parallelism().map_or(1, usize::from));
-    let transactions = [txn::SMALL, txn::LARGE].concat();
+    let mut transactions = [txn::SMALL, txn::LARGE].concat();
     let result = match arguments.command {
         Some(Command::Planted { mistake: Some(mistake) }) => show(mistake, threads),
         Some(Command::Planted { mistake: None }) => planted(threads),
         Some(Command::Run { scenario: Some(scenario) }) => explore(&[scenario], &[], threads),
         Some(Command::Run { scenario: None }) | None => explore(SCENARIOS, &transactions, threads),
-        Some(Command::Txn { mistake: None }) => explore(&[], &transactions, threads),
-        Some(Command::Txn { mistake: Some(mistake) }) => {
+        Some(Command::Txn { mistake: None, cuts }) => {
+            transactions.retain(|scenario| scenario.has_cut || !cuts);
+            explore(&[], &transactions, threads)
+        }
+        Some(Command::Txn { mistake: Some(mistake), .. }) => {
             let report = mistake.search();
             write_txn_path(&mut io::stdout(), &report).map(|()| report.violation == Some(mistake.planted().1))
         }

@@ -1,4 +1,4 @@
-//! Tests that the transaction protocol is correct in the small scenarios, and that its planted bugs are detected.
+//! Tests that transactions and cuts are correct in the small scenarios, and that their planted bugs are detected.
 
 use clap::ValueEnum;
 use scatter_model::txn::{Mistake, SMALL};

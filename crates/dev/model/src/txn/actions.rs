@@ -1,6 +1,7 @@
 //! The transitions of the transaction model.
 
 use super::check::Exploration;
+use super::cut::Cut;
 use super::scenario::Program;
 use super::state::{Attempt, CLIENTS, Discard, GROUPS, Id, KEYS, Keys, Phase, Request, State, last};
 use super::{Mistake, Witness};
@@ -42,6 +43,12 @@ pub(super) enum Action {
         target: u8,
     },
     Import,
+    Hold {
+        group: usize,
+    },
+    Pin {
+        group: usize,
+    },
 }
 
 impl Action {
@@ -99,6 +106,9 @@ impl Step<'_> {
         actions.extend(self.state.copies.into_iter().flatten().map(Action::DeliverCopy));
         for group in (0..GROUPS).filter(|_| budget.evictions > 0) {
             actions.extend((0..CLIENTS).map(|client| Action::Evict { group, client }));
+        }
+        if self.state.cut.is_some() {
+            actions.extend(Cut::actions());
         }
         if self.state.sealed.is_some() {
             return actions.push(Action::Import);
@@ -175,6 +185,8 @@ impl Step<'_> {
                 self.state.sealed = Some((key as u8, self.state.groups[usize::from(source)]));
             }
             Action::Import => self.import()?,
+            Action::Hold { group } => self.hold(group)?,
+            Action::Pin { group } => self.pin(group)?,
         }
         Some(self.state)
     }

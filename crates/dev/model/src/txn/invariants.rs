@@ -20,6 +20,12 @@ pub enum Violation {
     Deadlock,
     /// All clients have ended, and an intent or commit record may stay forever.
     Leftover,
+    /// A key is in no part of a cut.
+    IncompleteCut,
+    /// A cut has values that the serial execution did not have at any single moment while the cut was taken.
+    WrongCut,
+    /// A cut contains a version above the one that it reports.
+    CutVersionTooLow,
 }
 
 /// A situation that a scenario must reach, so that it cannot pass vacuously.
@@ -45,6 +51,16 @@ pub enum Witness {
     IntentMoves,
     /// A range transfer moves a commit record.
     RecordMoves,
+    /// A group's revision changes between a `Hold` and a `Pin`.
+    WriteInterruptsCut,
+    /// A group's range changes between a `Hold` and a `Pin`.
+    MoveInterruptsCut,
+    /// A view shows a committed intent as written.
+    CutAppliesIntent,
+    /// A view ignores an intent that a late copy of a committed `Prepare` has created.
+    CutSkipsLateIntent,
+    /// A cut succeeds although a transaction has committed since its first `Hold`.
+    CommitDuringCut,
 }
 
 impl Step<'_> {
@@ -65,6 +81,7 @@ impl Step<'_> {
         if !program.is_read_only() {
             self.state.commits[client] += 1;
             self.state.serial = std::array::from_fn(|key| program.written(id, key, self.state.serial[key]));
+            self.state.cut.iter_mut().for_each(|cut| cut.on_commit(self.state.serial));
             for reader in self.state.clients.iter_mut().filter(|reader| reader.allowed[0].is_some()) {
                 reader.allowed.rotate_right(1);
                 reader.allowed[0] = Some(self.state.serial);

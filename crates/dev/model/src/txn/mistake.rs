@@ -1,6 +1,6 @@
 //! Planted bugs of the transaction model. Each breaks one rule of the protocol.
 
-use super::scenario::{FAULTS, GET, LOCAL, MOVES, PARALLEL, READER, WRITER};
+use super::scenario::{CUT_COPY, CUT_MOVES, FAULTS, GET, LOCAL, MOVES, PARALLEL, READER, WRITER};
 use super::{Scenario, Violation};
 
 /// A planted bug.
@@ -46,6 +46,22 @@ pub enum Mistake {
     LanesNotImported,
     /// A range transfer does not raise the target's revision.
     RevisionNotImported,
+    /// A `Pin` succeeds although the pause has lapsed and the group has applied a write.
+    PinIgnoresRevision,
+    /// A `Pin` succeeds although the group's range has changed since the `Hold`.
+    PinIgnoresRange,
+    /// A coordinator sends a `Pin` before all groups have answered the `Hold`.
+    PinBeforeLastHold,
+    /// A coordinator waits for every group, but does not check that their ranges cover the ring.
+    CoverageNotChecked,
+    /// A cut ignores the intents of committed transactions.
+    CutOmitsDecisions,
+    /// A view uses the anchor's current commit records instead of those at its `Hold`.
+    CutAsksLiveAnchor,
+    /// A view applies the intent of a late `Prepare`.
+    CutAppliesLateIntent,
+    /// A cut reports the revision of one group instead of the highest.
+    CutVersionOfOneGroup,
 }
 
 impl Mistake {
@@ -71,6 +87,13 @@ impl Mistake {
                 (LOCAL, Violation::CommittedTwice)
             }
             Self::RevisionNotImported => (MOVES, Violation::NotAtomic),
+            Self::PinIgnoresRevision
+            | Self::PinBeforeLastHold
+            | Self::CutOmitsDecisions
+            | Self::CutAsksLiveAnchor
+            | Self::CutAppliesLateIntent => (CUT_COPY, Violation::WrongCut),
+            Self::PinIgnoresRange | Self::CoverageNotChecked => (CUT_MOVES, Violation::IncompleteCut),
+            Self::CutVersionOfOneGroup => (CUT_COPY, Violation::CutVersionTooLow),
         }
     }
 }

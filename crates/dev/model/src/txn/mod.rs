@@ -2,10 +2,12 @@
 //!
 //! `groups.rs` follows the core's `group/txn/apply.rs`, and `clients.rs` follows its `txn/coordinator.rs`. Each state
 //! also holds the result of running the committed transactions one at a time, against which `invariants.rs` checks it.
+//! In some scenarios, `cut.rs` takes a cut beside the transactions.
 
 mod actions;
 mod check;
 mod clients;
+mod cut;
 mod groups;
 mod invariants;
 mod mistake;

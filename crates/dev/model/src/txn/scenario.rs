@@ -1,6 +1,7 @@
 //! The clients, groups and fault budgets that are explored.
 
 use super::Witness::{self, *};
+use super::cut::Cut;
 use super::state::{Budget, Client, Id, KEYS, Keys, Phase, State, members};
 
 /// A client's transaction. It reads all of its keys. With a single key, it stands for a plain read or write.
@@ -35,14 +36,21 @@ pub struct Scenario {
     /// The group of each key. A scenario with a split must leave the last group unused.
     owners: [u8; KEYS],
     budget: Budget,
+    /// True if a cut is taken beside the transactions.
+    pub has_cut: bool,
     pub(super) expects: &'static [Witness],
 }
 
 impl Scenario {
+    const fn with_cut(self) -> Self {
+        Self { has_cut: true, ..self }
+    }
+
     /// Returns two states. In one, the first group's clock is ahead of the clients' and the other groups' clocks are
     /// behind. In the other, the roles are swapped.
     pub(super) fn initial_states(&self) -> Vec<State> {
-        let mut state = State { owners: self.owners, budget: self.budget, ..State::default() };
+        let cut = self.has_cut.then(Cut::default);
+        let mut state = State { owners: self.owners, cut, budget: self.budget, ..State::default() };
         for (client, program) in self.programs.iter().enumerate() {
             let keys: Vec<usize> = members(program.keys).collect();
             let starts: Keys = keys.chunk_by(|a, b| self.owners[*a] == self.owners[*b]).map(|part| 1 << part[0]).sum();
@@ -84,6 +92,8 @@ const EVERYTHING: Budget = Budget { split: true, transfer: true, ..EACH_FAULT };
 
 const FAULT_CASES: &[Witness] = &[LatePrepare, AbortAfterForget, CommitAborted, CommitStale];
 const MOVE_CASES: &[Witness] = &[CommitCut, IntentMoves, RecordMoves];
+const CUT_COPY_CASES: &[Witness] = &[WriteInterruptsCut, CutAppliesIntent, CutSkipsLateIntent, CommitDuringCut];
+const CUT_MOVE_CASES: &[Witness] = &[MoveInterruptsCut, IntentMoves, RecordMoves, CutAppliesIntent, CommitDuringCut];
 
 const fn scenario(
     name: &'static str,
@@ -91,7 +101,7 @@ const fn scenario(
     budget: Budget,
     expects: &'static [Witness],
 ) -> Scenario {
-    Scenario { name, programs, owners: [0, 1, 1], budget, expects }
+    Scenario { name, programs, owners: [0, 1, 1], budget, has_cut: false, expects }
 }
 
 pub(super) const FAULTS: Scenario = scenario("txn-faults", &[ALL], Budget { copies: 2, ..EACH_FAULT }, FAULT_CASES);
@@ -108,9 +118,12 @@ pub(super) const PARALLEL: Scenario = Scenario {
     owners: [0, 1, 2],
     ..scenario("txn-parallel", &[ALL, ALL], Budget { failures: 1, ..NONE }, &[RestartsInOrder])
 };
+pub(super) const CUT_COPY: Scenario =
+    scenario("cut-copy", &[ALL, adds(A)], Budget { copies: 1, ..NONE }, CUT_COPY_CASES).with_cut();
+pub(super) const CUT_MOVES: Scenario = scenario("cut-moves", &[adds(A | C)], EACH_MOVE, CUT_MOVE_CASES).with_cut();
 
 /// The scenarios that the crate's tests explore too.
-pub const SMALL: &[Scenario] = &[FAULTS, MOVES, LOCAL, READER, GET, WRITER, PARALLEL];
+pub const SMALL: &[Scenario] = &[FAULTS, MOVES, LOCAL, READER, GET, WRITER, PARALLEL, CUT_COPY, CUT_MOVES];
 
 /// The scenarios that need an optimised build.
 pub const LARGE: &[Scenario] = &[
@@ -120,4 +133,7 @@ pub const LARGE: &[Scenario] = &[
     Scenario { name: "txn-parallel-faults", budget: Budget { faults: 2, ..EACH_FAULT }, ..PARALLEL },
     scenario("txn-reader-moves", &[ALL, MOVE, reads(A | C)], EACH_MOVE, MOVE_CASES),
     scenario("txn-writer-moves", &[ALL, GUARDED, adds(A)], Budget { faults: 1, ..EVERYTHING }, MOVE_CASES),
+    scenario("cut-faults", &[ALL], FAULTS.budget, CUT_COPY_CASES).with_cut(),
+    scenario("cut-writers", &[ALL, MOVE, GUARDED], Budget { faults: 1, ..EACH_FAULT }, CUT_COPY_CASES).with_cut(),
+    scenario("cut-copy-moves", &[ALL], MOVES.budget, CUT_MOVE_CASES).with_cut(),
 ];

@@ -1,5 +1,7 @@
 //! The state of the transaction model.
 
+use super::cut::Cut;
+
 pub(super) const KEYS: usize = 3;
 pub(super) const CLIENTS: usize = 3;
 pub(super) const GROUPS: usize = 3;
@@ -183,6 +185,8 @@ pub(super) struct State {
     pub(super) clients: [Client; CLIENTS],
     /// The copies that are still in the network, sorted.
     pub(super) copies: [Option<Request>; 2],
+    /// The cut, if the scenario has one and it is not complete.
+    pub(super) cut: Option<Cut>,
     pub(super) budget: Budget,
     /// The result of running the committed transactions one at a time, in the order of their commits.
     pub(super) serial: Values,
