@@ -105,6 +105,8 @@ proptest! {
         (max_rows, bytes, records, keys_only) in (0..9u32, 0..60u32, 0..9u32, any::<bool>()),
     ) {
         let mut ring = Ring::new(&[4, KEYS]);
+        // Real log times are far from zero, so the offset of a merge cannot make a deadline negative.
+        ring.groups().into_iter().for_each(|group| ring.advance_log_time(group, u32::MAX));
         ring.run(Transaction { then: stored, ..Transaction::default() }).unwrap();
         // Two transactions write alternate keys. Their anchor is in the last group, so every write becomes an intent.
         for (parity, exists) in takes_else.into_iter().enumerate() {

@@ -33,7 +33,8 @@ struct Row {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Default, Debug)]
 pub(super) struct Cut {
     marks: [Option<Mark>; GROUPS],
-    is_pinned: [bool; GROUPS],
+    /// The revision of each group at its `Pin`.
+    pinned: [Option<u8>; GROUPS],
     rows: [Option<Row>; KEYS],
     /// The states that the serial execution has had since the first `Hold`, newest first. The cut must be one of them.
     allowed: [Option<Values>; CLIENTS + 1],
@@ -56,7 +57,7 @@ impl Cut {
 impl Step<'_> {
     pub(super) fn hold(&mut self, group: usize) -> Option<()> {
         let mut cut = self.state.cut?;
-        if cut.is_pinned[group] || cut.is_pinned.contains(&true) && !self.has(Mistake::PinBeforeLastHold) {
+        if cut.pinned[group].is_some() || cut.pinned != [None; GROUPS] && !self.has(Mistake::PinBeforeLastHold) {
             return None;
         }
         cut.marks[group] = Some(self.mark(group)?);
@@ -81,9 +82,9 @@ impl Step<'_> {
             cut.marks.iter().flatten().fold(0, |ids, mark| ids | mark.committed)
         };
         members(now.served).for_each(|key| cut.rows[key] = Some(self.row(key, decisions & held.writers)));
-        cut.is_pinned[group] = true;
+        cut.pinned[group] = Some(now.revision);
         self.state.cut = Some(cut);
-        if covers_ring && cut.marks.map(|mark| mark.is_some()) == cut.is_pinned {
+        if covers_ring && cut.marks.map(|mark| mark.is_some()) == cut.pinned.map(|revision| revision.is_some()) {
             self.finish(&cut);
         }
         Some(())
@@ -132,7 +133,7 @@ impl Step<'_> {
         let values = cut.rows.map(|row| row.map(|row| row.value));
         self.require(!values.contains(&None), Violation::IncompleteCut);
         self.require(cut.allowed.iter().flatten().any(|serial| serial.map(Some) == values), Violation::WrongCut);
-        let mut revisions = cut.marks.iter().flatten().map(|mark| mark.revision);
+        let mut revisions = cut.pinned.into_iter().flatten();
         let version = if self.has(Mistake::CutVersionOfOneGroup) { revisions.next() } else { revisions.max() };
         self.require(cut.rows.iter().flatten().all(|row| Some(row.version) <= version), Violation::CutVersionTooLow);
         self.witness(Witness::CommitDuringCut, cut.allowed[1].is_some());
