@@ -289,6 +289,8 @@ pub enum Reason {
     /// The key's group has no leader or quorum, or has stopped serving the key's range while the range moves to another
     /// group (503).
     Unavailable,
+    /// No attempt to take a cut paused all groups at the same time (503).
+    CutInterrupted,
     /// Too many requests are in flight (503).
     Overloaded,
     /// There is no disk space for writes (503).

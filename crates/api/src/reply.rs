@@ -163,6 +163,7 @@ pub(crate) fn failure(failure: Failure, access: Access) -> Problem {
         Reason::Misdirected => Kind::Misdirected,
         Reason::Quota => Kind::Quota,
         Reason::CutLost => Kind::CutLost,
+        Reason::CutInterrupted => Kind::CutInterrupted,
         Reason::TooManyCuts => Kind::TooManyCuts,
         Reason::Internal => Kind::Internal,
         Reason::Unavailable => Kind::Unavailable,

@@ -81,6 +81,10 @@ async fn pages_have_the_lines_of_a_scan_at_the_time_of_the_cut() {
     while let Some(cursor) = next {
         let page = server.send(&format!("GET /v1/cuts/{id}?cursor={cursor}&limit=4")).await;
         next = page.headers().get("scatter-cursor").map(|text| text.to_str().unwrap().to_owned());
+        assert_eq!(
+            page.headers().get("scatter-end").map(|text| text.to_str().unwrap()),
+            next.is_none().then_some("true")
+        );
         counts.push(page.headers()["scatter-keys"].clone());
         rows.extend(lines(page).await);
     }

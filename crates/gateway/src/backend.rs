@@ -176,7 +176,7 @@ fn cut_failure(error: CutError) -> Failure {
     match &error {
         CutError::Group { group, reason } => Failure { group: Some(*group), ..caused_by(reason) },
         CutError::Throttled(group) => Failure { group: Some(*group), ..rejected(Reason::Overloaded) },
-        CutError::Interrupted => rejected(Reason::Unavailable),
+        CutError::Interrupted => rejected(Reason::CutInterrupted),
         CutError::TooManyCuts(_) => rejected(Reason::TooManyCuts),
         CutError::Unsupported => rejected(Reason::UpgradeIncomplete),
         CutError::Lost => rejected(Reason::CutLost),

@@ -296,7 +296,7 @@ async fn failed_cut_reports_its_cause() {
     cuts.lock().pins.extend(vec![CutOutcome::Changed; 5]);
     expect("20s", "too-many-cuts", &open.to_string()).await;
     expect("20s", "upgrade-incomplete", "all nodes").await;
-    expect("20s", "unavailable", "longer `hold`").await;
+    expect("20s", "cut-interrupted", "longer `hold`").await;
     cuts.lock().refusal = Some(Refusal::DiskFull);
     assert_eq!(expect("20s", "storage-full", "disk space").await, group);
     cuts.lock().refusal = Some(Refusal::Overloaded);

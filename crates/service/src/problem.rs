@@ -102,6 +102,8 @@ kinds! {
     /// The request cannot be served now, for example because the group has no leader or quorum, or the key range is
     /// being transferred.
     Unavailable = "unavailable", SERVICE_UNAVAILABLE, "The request cannot be served at the moment", true;
+    /// No attempt to take a cut paused all groups at the same time.
+    CutInterrupted = "cut-interrupted", SERVICE_UNAVAILABLE, "The cut was interrupted", true;
     /// Too many requests are in flight.
     Overloaded = "overloaded", SERVICE_UNAVAILABLE, "The server is overloaded", true;
     /// Too few replicas have disk space for the write. Reads and deletes still work.

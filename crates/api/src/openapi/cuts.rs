@@ -54,7 +54,7 @@ fn read() -> Value {
         description: "One page. It may be short or empty even if more pages follow.",
         media_type: None,
         required_headers: &["Cache-Control", "X-Content-Type-Options", "Scatter-Keys"],
-        optional_headers: &["Scatter-Cursor"],
+        optional_headers: &["Scatter-Cursor", "Scatter-End"],
     };
     let mut read = operation("readCut", "Reads a page of a cut", parameters, page);
     read["responses"]["200"]["content"] = page_content("One Row per line. The cursor is only in Scatter-Cursor.");

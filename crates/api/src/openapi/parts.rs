@@ -76,6 +76,7 @@ fn header(name: &str, required: bool) -> Value {
         "Scatter-Staleness" => "An upper bound on the staleness of the reply, such as 12ms.",
         "Scatter-Keys" => "The number of keys in the page.",
         "Scatter-Cursor" => "The cursor for the next page. Absent on the last page of a part.",
+        "Scatter-End" => "`true` on the last page of a part. Each page has either this header or Scatter-Cursor.",
         "Location" => "The path of the cut.",
         "Retry-After" => "Seconds to wait before retrying.",
         "Allow" => "The methods that the path allows.",

@@ -13,6 +13,7 @@ use std::sync::Arc;
 
 const KEYS: HeaderName = HeaderName::from_static("scatter-keys");
 const CURSOR: HeaderName = HeaderName::from_static("scatter-cursor");
+const END: HeaderName = HeaderName::from_static("scatter-end");
 
 /// The values of a page's headers.
 struct Summary {
@@ -35,6 +36,8 @@ impl<B: Backend> Scans<B> {
         response.headers_mut().insert(KEYS, summary.keys.into());
         if let Some(cursor) = summary.cursor {
             response.headers_mut().insert(CURSOR, HeaderValue::try_from(cursor).expect("base64 is visible ASCII"));
+        } else {
+            response.headers_mut().insert(END, HeaderValue::from_static("true"));
         }
         Ok(response)
     }

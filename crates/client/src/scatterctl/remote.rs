@@ -106,6 +106,11 @@ impl Remote {
         self.data_request(Method::POST, TXN_PATH).header(CONTENT_TYPE, "application/json").body(body)
     }
 
+    /// Returns a client that uses `timeout` unless the user has passed `--timeout`.
+    pub(crate) fn with_default_timeout(&self, timeout: Duration) -> Self {
+        Self { timeout: self.timeout.or(Some(timeout)), ..self.clone() }
+    }
+
     /// Returns the server's URL for display.
     pub(crate) fn url(&self) -> &str {
         &self.address.shown

@@ -40,6 +40,7 @@ pub(crate) struct Problem {
     title: String,
     pub(crate) detail: String,
     outcome: Option<String>,
+    group: Option<serde_json::Value>,
     pub(crate) retryable: bool,
     /// The index of a transaction's first false condition.
     pub(crate) failed: Option<u64>,
@@ -127,6 +128,14 @@ impl Problem {
     /// Returns true if the request needs a feature that some nodes do not support yet.
     pub(crate) fn is_upgrade_incomplete(&self) -> bool {
         self.kind.strip_prefix(PROBLEM_TYPE_PREFIX) == Some("upgrade-incomplete")
+    }
+
+    /// For a failed cut: returns true if it was interrupted, or if a group had no budget for another pause.
+    pub(crate) fn needs_more_time(&self) -> bool {
+        matches!(
+            (self.kind.strip_prefix(PROBLEM_TYPE_PREFIX), &self.group),
+            (Some("cut-interrupted"), _) | (Some("overloaded"), Some(_))
+        )
     }
 
     pub(crate) fn failure(&self, status: StatusCode, effect: Effect) -> Failure {

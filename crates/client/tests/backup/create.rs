@@ -1,6 +1,6 @@
 //! `backup create`: faults and retention.
 
-use crate::mock::Fault::{Delay, Disconnect, Hang, Problem, ShortBody};
+use crate::mock::Fault::{Delay, Disconnect, Hang, Header, Problem, ShortBody};
 use crate::{Setup, finish, sample, signal};
 use std::fs::{self, File};
 use std::os::unix::fs::MetadataExt as _;
@@ -34,6 +34,8 @@ async fn failed_backup_frees_its_cut_and_changes_nothing() {
         ("POST /v1/cuts", &[Problem(503, "group 7 has no majority")][..], 6, "group 7"),
         ("POST /v1/cuts", &[Problem(404, "unknown-path")], 1, "release without backups"),
         ("cursor=3x4", &[Problem(410, "cut-lost"); 3], 1, "failed: cut-lost"),
+        ("cursor=1x0", &[Header("scatter-cursor", None)], 1, "exactly one of"),
+        ("cursor=2x0", &[Header("scatter-end", Some("true"))], 1, "exactly one of"),
         ("cursor=1x0", &[ShortBody; 5], 1, "Scatter-Keys"),
     ] {
         setup.inject(request, faults);
@@ -77,6 +79,7 @@ async fn s3_errors_are_retried_and_never_cost_an_older_backup() {
     setup.inject(&format!("DELETE /{}/00001", &old["s3://".len()..]), &[Problem(403, "AccessDenied")]);
     setup.expect(1, "backup create s3://bucket/t --keep 1", "is complete, but older backups may remain").await;
     assert_eq!(setup.list(target, "state").await[0], "incomplete", "the manifest is deleted first");
+    assert!(setup.mock.lock().objects.contains_key(&format!("{}/in-progress", &old["s3://bucket/".len()..])));
 }
 
 #[tokio::test]
@@ -157,15 +160,64 @@ async fn versions_order_backups_if_the_clock_went_back() {
 
 #[tokio::test]
 async fn backups_of_a_rebuilt_cluster_do_not_displace_the_old_ones() {
-    for (cluster, keys) in [("first", 0), ("second", 0), ("second", 2)] {
+    for (cluster, keys) in [("first", 0), ("second", 0), ("second", 2), ("second", 44)] {
         let setup = Setup::new().await;
         let old = setup.create("t").await;
         setup.mock.lock().data = sample().into_iter().take(keys).collect();
         setup.mock.lock().cluster = cluster;
         setup.create("t --keep 1").await;
         let new = setup.create("t --keep 1").await;
-        setup.expect(1, "restore t", &format!("{old} has 44 keys; name the backup")).await;
+        setup.expect(1, "restore t", &format!("{old} (44 keys, cluster first); name the backup")).await;
         setup.expect(0, &format!("restore {new} --overwrite"), &format!("restored {keys} keys")).await;
         assert_eq!(setup.list("t", "location").await, [old, new]);
     }
+}
+
+#[tokio::test]
+async fn collapse_demands_a_name_and_delays_retention_by_one_run() {
+    let setup = Setup::new().await;
+    let old = setup.create("t").await;
+    setup.mock.lock().data = sample().into_iter().take(1).collect();
+    setup.create("t --keep 1").await;
+    setup.create("t").await;
+    setup.expect(1, "restore t --overwrite", &format!("less than half the keys of {old}")).await;
+    let new = setup.create("t --keep 1").await;
+    assert_eq!(setup.list("t", "location").await, [new]);
+}
+
+#[tokio::test]
+async fn retention_spares_a_backup_that_is_being_copied_in() {
+    let setup = Setup::new().await;
+    let copy = setup.path(setup.create("t").await);
+    fs::remove_file(copy.join("manifest.json")).unwrap();
+    for file in copy.read_dir().unwrap() {
+        File::open(file.unwrap().path()).unwrap().set_modified(SystemTime::UNIX_EPOCH).unwrap();
+    }
+    setup.create("t --keep 1").await;
+    assert_eq!(copy.read_dir().unwrap().count(), 4);
+}
+
+#[tokio::test]
+async fn marker_outlasts_the_manifest_upload_and_is_optional_in_a_full_target() {
+    let setup = Setup::new().await;
+    let old = setup.create("s3://bucket/t").await;
+    let marker = format!("/{}/in-progress", &old["s3://".len()..]);
+    assert!(setup.requests("/bucket/").last().unwrap().starts_with(&format!("DELETE {marker}")));
+    setup.inject(&format!("PUT {marker}"), &[Problem(403, "QuotaExceeded"); 2]);
+    let new = setup.create("s3://bucket/t --keep 1").await;
+    setup.wait_for_faults().await;
+    assert_eq!(setup.list("s3://bucket/t", "location").await, [new]);
+}
+
+#[tokio::test]
+async fn hold_grows_to_its_limit_unless_it_was_given() {
+    let (setup, interrupted) = (Setup::new().await, Problem(503, "cut-interrupted"));
+    setup.inject("POST /v1/cuts", &[interrupted, Problem(503, "overloaded")]);
+    setup.expect(0, "backup create t", "retrying with --hold 2s").await;
+    assert!(setup.requests("hold=2000ms")[0].contains("50000ms"));
+    for (options, failures) in [("--hold 250ms", 1), ("", 3)] {
+        setup.inject("POST /v1/cuts", &vec![interrupted; failures]);
+        setup.expect(6, &format!("backup create t {options}"), "failed: cut-interrupted").await;
+    }
+    assert_eq!(setup.requests("POST /v1/cuts").len(), 7);
 }

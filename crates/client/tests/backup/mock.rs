@@ -29,6 +29,10 @@ pub(crate) enum Fault {
     ShortBody,
     /// The connection closes inside the body.
     Disconnect,
+    /// A proxy sets or removes a response header.
+    Header(&'static str, Option<&'static str>),
+    /// A proxy responds with this status.
+    Proxy(u16),
     Hang,
     /// The response waits until all other faults have been hit.
     Delay,
@@ -39,11 +43,13 @@ pub(crate) struct Mock {
     pub(crate) data: Data,
     pub(crate) cluster: &'static str,
     pub(crate) version: u64,
+    /// The number of writes of each key, which serves as its version.
+    pub(crate) writes: BTreeMap<Vec<u8>, u64>,
     pub(crate) floor: u64,
     pub(crate) open_cuts: usize,
     pub(crate) max_value_bytes: Option<usize>,
     pub(crate) objects: BTreeMap<String, Bytes>,
-    /// Each request as `METHOD URI IDEMPOTENCY_KEY BODY_START`.
+    /// Each request as `METHOD URI IDEMPOTENCY_KEY TIMEOUT BODY_START`.
     pub(crate) log: Vec<String>,
     /// Each fault hits the next request whose log line contains the text.
     pub(crate) faults: Vec<(String, Fault)>,
@@ -68,7 +74,8 @@ async fn handle(State(mock): State<Arc<Mutex<Mock>>>, request: Request) -> Respo
     let (head, body) = request.into_parts();
     let Ok(body) = axum::body::to_bytes(body, usize::MAX).await else { return Response::default() };
     let start = String::from_utf8_lossy(&body[..body.len().min(2000)]);
-    let line = format!("{} {} {:?} {start}", head.method, head.uri, head.headers.get("idempotency-key"));
+    let timeout = head.headers.get("request-timeout");
+    let line = format!("{} {} {:?} {timeout:?} {start}", head.method, head.uri, head.headers.get("idempotency-key"));
     let fault = mock.lock().faults.extract_if(.., |(text, _)| line.contains(text.as_str())).next();
     mock.lock().log.push(line);
     let respond = || mock.lock().respond(&head, body);
@@ -85,6 +92,15 @@ async fn handle(State(mock): State<Arc<Mutex<Mock>>>, request: Request) -> Respo
             wait_for_faults(&mock).await;
             respond().map(Body::from)
         }
+        Some(Fault::Header(name, value)) => {
+            let mut response = respond();
+            match value {
+                Some(value) => response.headers_mut().insert(name, value.parse().expect("a value")),
+                None => response.headers_mut().remove(name),
+            };
+            response.map(Body::from)
+        }
+        Some(Fault::Proxy(status)) => reply(status, &[], "").map(Body::from),
         Some(Fault::Hang) => std::future::pending().await,
     }
 }
@@ -100,8 +116,9 @@ fn document(status: u16, body: Value) -> Response<Bytes> {
 
 fn problem(status: u16, kind: &str) -> Response<Bytes> {
     let outcome = if status == 504 { "unknown" } else { "not_applied" };
-    let body =
+    let mut body =
         json!({ "type": format!("urn:scatter:problem:{kind}"), "detail": kind, "outcome": outcome, "retryable": true });
+    body["group"] = (kind == "overloaded").then_some("1").into();
     reply(status, &[("content-type", "application/problem+json"), ("retry-after", "0")], body.to_string())
 }
 
@@ -169,8 +186,8 @@ impl Mock {
         let lines: Vec<_> =
             keys.iter().skip(offset).take(PAGE_ROWS).map(|key| format!("{}\n", self.row(key))).collect();
         let (count, next) = (lines.len().to_string(), format!("{part}x{}", offset + PAGE_ROWS));
-        let headers = [("scatter-keys", count.as_str()), ("scatter-cursor", &next)];
-        reply(200, &headers[..if lines.is_empty() { 1 } else { 2 }], lines.concat())
+        let last = if lines.is_empty() { ("scatter-end", "true") } else { ("scatter-cursor", next.as_str()) };
+        reply(200, &[("scatter-keys", &count), last], lines.concat())
     }
 
     fn txn(&mut self, txn: &Value) -> Response<Bytes> {
@@ -180,6 +197,14 @@ impl Mock {
                 Some(text) => STANDARD.decode(text).expect("base64"),
                 None => put[name].as_str().expect("a string").into(),
             };
+            if self.max_value_bytes.is_some_and(|limit| bytes("value").len() > limit) {
+                return problem(413, "too-large");
+            }
+            let exists = self.data.contains_key(&bytes("key"));
+            if txn["if"].as_array().into_iter().flatten().any(|condition| condition["exists"] != exists) {
+                return problem(412, "condition-failed");
+            }
+            *self.writes.entry(bytes("key")).or_default() += 1;
             self.data.insert(bytes("key"), (bytes("value"), put["ttl_ms"].as_u64()));
         }
         document(200, json!({ "succeeded": true, "results": vec![json!({}); puts.len()] }))
@@ -188,12 +213,13 @@ impl Mock {
     fn key(&mut self, head: &Parts, body: Bytes) -> Response<Bytes> {
         let key: Vec<u8> = percent_decode_str(head.uri.path().strip_prefix("/v1/kv/").expect("a key")).collect();
         if head.method == "GET" {
-            if self.data.contains_key(&key) { document(200, Value::Null) } else { problem(404, "key-not-found") }
-        } else if self.max_value_bytes.is_some_and(|limit| body.len() > limit) {
-            problem(413, "too-large")
-        } else if head.headers.contains_key("if-match") {
-            problem(412, "condition-failed")
+            if !self.data.contains_key(&key) {
+                return problem(404, "key-not-found");
+            }
+            reply(200, &[("scatter-group", "1"), ("etag", &format!("\"{}\"", self.writes[&key]))], "")
         } else {
+            // Conditions in headers are ignored, as if a proxy had dropped them.
+            *self.writes.entry(key.clone()).or_default() += 1;
             self.data.insert(key, (body.into(), parameter(head, "ttl").trim_end_matches("ms").parse().ok()));
             document(201, Value::Null)
         }

@@ -1,6 +1,6 @@
 //! `restore` and `backup verify`.
 
-use crate::mock::Fault::{Disconnect, Hang, Problem};
+use crate::mock::Fault::{Disconnect, Hang, Problem, Proxy};
 use crate::mock::{Data, position};
 use crate::{Setup, finish, sample, signal};
 use std::fs;
@@ -171,5 +171,52 @@ async fn interrupted_restore_resumes_only_into_the_same_data() {
         setup.expect(0, "restore t --resume", "restored 44 keys").await;
         assert_eq!((setup.take_data(), setup.requests(&batch_of(1)).len()), (sample(), 1));
         setup.expect(1, "restore t --resume", "no usable checkpoint").await;
+    }
+}
+
+async fn fail_in_last_file(setup: &Setup) {
+    setup.inject(&batch_of(3), &[Problem(500, "internal")]);
+    setup.expect(1, "restore t", "continue with --resume").await;
+}
+
+#[tokio::test]
+async fn resume_ignores_a_backup_of_the_partly_restored_cluster() {
+    for cluster in ["first", "second"] {
+        let (setup, backup) = backed_up().await;
+        setup.mock.lock().cluster = cluster;
+        fail_in_last_file(&setup).await;
+        let partial = setup.create("t").await;
+        setup.expect(1, &format!("restore {partial} --resume"), &format!("used {backup}")).await;
+        setup.expect(0, "restore t --resume", &backup).await;
+        assert_eq!(setup.take_data(), sample());
+    }
+}
+
+#[tokio::test]
+async fn resume_detects_a_restore_from_another_host() {
+    let (setup, backup) = backed_up().await;
+    fail_in_last_file(&setup).await;
+    let other = setup.create("other").await;
+    finish(setup.spawn("export XDG_STATE_HOME=state", &format!("restore {other} --overwrite")), Some(0), "").await;
+    setup.expect(1, "restore t --resume", &format!("--overwrite and the source {backup}")).await;
+}
+
+#[tokio::test]
+async fn probe_changes_no_key_and_tolerates_the_size_limit_of_a_proxy() {
+    let setup = Setup::new().await;
+    setup.create("t").await;
+    setup.expect(0, "restore t --overwrite --dry-run", "would restore").await;
+    assert_eq!(setup.take_data(), sample());
+    setup.inject("POST /v1/txn", &[Proxy(413)]);
+    setup.expect(0, "restore t", "a proxy may refuse").await;
+}
+
+#[tokio::test]
+async fn batch_is_not_split_after_an_unknown_outcome() {
+    for rejection in [Problem(403, "forbidden"), Problem(503, "upgrade-incomplete"), Proxy(413)] {
+        let (setup, _) = backed_up().await;
+        setup.inject("POST /v1/txn Some(", &[Problem(504, "outcome-unknown"), rejection]);
+        setup.expect(5, "restore t --prefix users/", "an earlier attempt has an unknown outcome").await;
+        assert_eq!(setup.requests("PUT /v1/kv"), [""; 0]);
     }
 }

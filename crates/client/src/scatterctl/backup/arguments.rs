@@ -35,9 +35,9 @@ pub(crate) struct Create {
     /// After a successful backup, deletes all but the N newest backups of this cluster
     #[arg(long, value_name = "N", value_parser = value_parser!(u32).range(1..))]
     pub(super) keep: Option<u32>,
-    /// Longest pause of writes for each attempt to take the cut, at most 2s
-    #[arg(long, value_name = "TIME", value_parser = duration, default_value = "250ms")]
-    pub(super) hold: Duration,
+    /// Longest pause of writes for each attempt to take the cut, at most 2s [default: 250ms, then 1s and 2s]
+    #[arg(long, value_name = "TIME", value_parser = duration)]
+    pub(super) hold: Option<Duration>,
     /// Limits how fast the cluster is read, measured before compression
     #[arg(long, value_name = "BYTES_PER_SECOND", value_parser = value_parser!(u64).range(1..))]
     pub(super) rate: Option<u64>,
@@ -63,7 +63,7 @@ pub(crate) struct Restore {
     /// Checks the backup and the destination, and writes nothing
     #[arg(long)]
     pub(super) dry_run: bool,
-    /// Resumes an interrupted restore with the same backup, prefixes and gateway
+    /// Resumes an interrupted restore from the backup that it used; needs the same prefixes and gateway
     #[arg(long)]
     pub(super) resume: bool,
 }

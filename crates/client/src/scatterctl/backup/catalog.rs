@@ -9,10 +9,12 @@ use crate::output::print_stderr;
 use futures::{StreamExt as _, stream};
 use std::time::SystemTime;
 
-/// The first file of a new backup. It proves that the target is writable, and is deleted after the copy.
+/// An empty file that marks a backup while it is written or deleted. Retention may delete the remains of such a backup.
 pub(super) const MARKER: &str = "in-progress";
 /// The number of backups that are examined at once.
 const MAX_CONCURRENT_BACKUPS: usize = 4;
+/// The maximum number of backups that an error lists.
+const MAX_CANDIDATES: usize = 10;
 
 /// Returns a name such as `20261228T111832.123Z-5be1c0de`. Names sort by time.
 pub(super) fn new_name() -> String {
@@ -41,8 +43,8 @@ pub(super) struct Entry {
     pub(super) store: Store,
     pub(super) summary: Option<Summary>,
     pub(super) defect: Option<Defect>,
-    /// The time of the last write to any of its files.
-    pub(super) modified: Option<SystemTime>,
+    /// The time of the last write to any of its files, if it has the marker.
+    pub(super) last_progress: Option<SystemTime>,
 }
 
 /// Returns the backups in `target`, ordered by name.
@@ -61,7 +63,7 @@ async fn examine(store: Store) -> Option<Entry> {
                 store,
                 summary: None,
                 defect: Some(Defect::Unreadable(failure.text)),
-                modified: None,
+                last_progress: None,
             });
         }
     };
@@ -71,7 +73,7 @@ async fn examine(store: Store) -> Option<Entry> {
         Ok(manifest) => (manifest.check_sizes(&listing).err(), Some(manifest.summary)),
         Err(defect) => (Some(defect), None),
     };
-    Some(Entry { store, summary, defect, modified: Some(modified) })
+    Some(Entry { store, summary, defect, last_progress: listing.files.contains_key(MARKER).then_some(modified) })
 }
 
 async fn read_manifest(backup: &Store, listing: &Listing) -> Result<Manifest, Defect> {
@@ -121,18 +123,18 @@ fn newest(entries: &[Entry]) -> Option<&Entry> {
     entries.iter().max_by_key(|entry| Some(entry.summary.as_ref().filter(|other| other.cluster == *cluster)?.version))
 }
 
-/// Detects a scheduled backup of a cluster that was rebuilt but not yet restored.
+/// Detects a scheduled backup of a cluster that was rebuilt or wiped, and not yet fully restored.
 fn doubt_about(newest: &Entry, entries: &[Entry]) -> Option<String> {
     let summary = newest.summary.as_ref()?;
-    let mut others = entries.iter().filter_map(|entry| Some((&entry.store, entry.summary.as_ref()?)));
+    let all = entries.iter().filter_map(|entry| Some((&entry.store, entry.summary.as_ref()?)));
     let (store, other) =
-        others.rfind(|(_, other)| other.keys > 0 && (summary.keys == 0 || other.cluster != summary.cluster))?;
-    (summary.keys < other.keys.div_ceil(2)).then(|| {
-        format!(
-            "the newest backup may be of a rebuilt cluster: {} has {}, but {store} has {}",
-            newest.store,
-            key_count(summary.keys),
-            key_count(other.keys)
-        )
-    })
+        all.clone().rfind(|(_, other)| other.cluster != summary.cluster || summary.has_collapsed_from(other))?;
+    let reason =
+        if other.cluster == summary.cluster { "has less than half the keys of" } else { "is of another cluster than" };
+    let candidates = all
+        .rev()
+        .take(MAX_CANDIDATES)
+        .map(|(store, Summary { keys, cluster, .. })| format!("{store} ({}, cluster {cluster})", key_count(*keys)));
+    let candidates = candidates.collect::<Vec<_>>().join(", ");
+    Some(format!("the newest backup {reason} {store}; the latest candidates are {candidates}"))
 }

@@ -2,7 +2,6 @@
 //! may be read-only.
 
 use super::data_file::Selection;
-use super::manifest::Manifest;
 use super::{blocking, error, folder, sha256};
 use crate::error::Failure;
 use crate::keys::Write;
@@ -16,54 +15,60 @@ const MAX_BYTES: u64 = 64 << 10;
 
 #[derive(Serialize, Deserialize, Default)]
 pub(super) struct Progress {
+    /// The location of the backup, and the checksum of its manifest.
+    pub(super) backup: String,
+    pub(super) manifest_sha256: String,
     /// The number of leading files that are fully restored, and the number of their selected keys.
     pub(super) files: usize,
     pub(super) keys: u64,
-    /// A restored key with the longest TTL. A cluster without this key has lost the restored files.
+    /// An early restored key with the longest TTL, and its version. Any other version shows that the restored files
+    /// were lost or overwritten.
     pub(super) witness: Option<Vec<u8>>,
+    pub(super) witness_version: Option<u64>,
     witness_ttl_ms: u64,
 }
 
 impl Progress {
-    pub(super) fn add_file(&mut self, writes: &[Write]) {
+    pub(super) fn new(backup: String, manifest_sha256: String) -> Self {
+        Self { backup, manifest_sha256, ..Self::default() }
+    }
+
+    /// Returns the new witness, if the file has a better one.
+    pub(super) fn add_file(&mut self, writes: &[Write]) -> Option<&[u8]> {
         self.files += 1;
         self.keys += writes.len() as u64;
         let ttl_ms = |write: &&Write| write.ttl_ms.unwrap_or(u64::MAX);
-        if let Some(write) = writes.iter().max_by_key(ttl_ms).filter(|write| ttl_ms(write) >= self.witness_ttl_ms) {
-            (self.witness, self.witness_ttl_ms) = (Some(write.key.bytes().to_vec()), ttl_ms(&write));
-        }
+        let write = writes.iter().max_by_key(ttl_ms).filter(|write| ttl_ms(write) > self.witness_ttl_ms)?;
+        (self.witness, self.witness_ttl_ms) = (Some(write.key.bytes().to_vec()), ttl_ms(&write));
+        self.witness.as_deref()
     }
 }
 
 pub(super) struct Checkpoint {
     dir: PathBuf,
-    /// The file name, which is derived from the backup, the prefixes and the gateway.
+    /// The file name, which is derived from the prefixes and the gateway.
     name: String,
     has_warned: bool,
 }
 
 impl Checkpoint {
-    pub(super) fn new(manifest: &Manifest, selection: &Selection, gateway: &str) -> Result<Self, Failure> {
+    pub(super) fn new(selection: &Selection, gateway: &str) -> Self {
         let variable = |name| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
         let state = variable("XDG_STATE_HOME").or_else(|| Some(variable("HOME")?.join(".local/state")));
-        let job = [&manifest.encode()?, &selection.from, &selection.to, gateway.as_bytes()].map(sha256).concat();
-        Ok(Self {
+        let job = [selection.from.as_slice(), &selection.to, gateway.as_bytes()].map(sha256).concat();
+        Self {
             dir: state.map_or_else(|| ".".into(), |state| state.join("scatter")),
             name: format!("restore-{}.json", &sha256(job.as_bytes())[..32]),
             has_warned: false,
-        })
-    }
-
-    pub(super) fn exists(&self) -> bool {
-        self.dir.join(&self.name).exists()
+        }
     }
 
     pub(super) fn read(&self) -> Result<Progress, Failure> {
         let path = self.dir.join(&self.name);
         folder::get(&path, MAX_BYTES).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?)).map_err(|why| {
             error(format!(
-                "cannot resume: no usable checkpoint for this backup, these prefixes and this gateway ({}: {why}); \
-                 start again with --overwrite instead of --resume",
+                "cannot resume: no usable checkpoint for these prefixes and this gateway ({}: {why}); \
+                 choose a backup with `scatterctl backup list`, and restore it by name with --overwrite",
                 path.display()
             ))
         })

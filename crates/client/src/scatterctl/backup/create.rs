@@ -40,10 +40,12 @@ pub(super) async fn create(remote: &Remote, output: &Output, options: Create) ->
         }
     };
     let finish = async {
+        // The credentials may not allow deletes. A marker next to a manifest has no meaning.
+        let _ = backup.delete(MARKER).await;
         record(remote, &summary, taken).await;
         let expired = retention::expired(&run.target, &backup.name(), &summary, run.options.keep).await?;
         for old in &expired {
-            retention::delete(old).await?;
+            retention::mark_and_delete(old).await?;
         }
         Ok(expired)
     };
@@ -69,7 +71,7 @@ impl Run<'_> {
     async fn write(&mut self, backup: &Store) -> Result<(Summary, Instant), Failure> {
         let is_local = matches!(backup, Store::Folder(_));
         backup.create().await?;
-        if let Err(failure) = self.signals.guard(backup.put(MARKER, b"This backup is not finished.\n".into())).await {
+        if let Err(failure) = self.signals.guard(backup.put(MARKER, Vec::new())).await {
             return Err(if is_local { self.discard(backup, failure).await } else { failure });
         }
         let (manifest, taken) = match self.write_data(backup).await {
@@ -93,11 +95,7 @@ impl Run<'_> {
         let copied = self.signals.guard(copy(self.remote, &cut, backup, self.options.rate)).await;
         cut.free(self.remote).await;
         let manifest = copied?;
-        let check = async {
-            // The credentials may not allow deletes. A marker next to a manifest has no meaning.
-            let _ = backup.delete(MARKER).await;
-            manifest.check_sizes(&backup.list().await?).map_err(|defect| defect.failure(backup))
-        };
+        let check = async { manifest.check_sizes(&backup.list().await?).map_err(|defect| defect.failure(backup)) };
         self.signals.guard(check).await?;
         Ok((manifest, cut.taken))
     }

@@ -7,7 +7,7 @@ use crate::error::Failure;
 use crate::keys::Pacer;
 use crate::output::print_stderr;
 use crate::remote::{Remote, encoded};
-use crate::response::{HttpResponse, header};
+use crate::response::{HttpResponse, Problem, header};
 use crate::server::Effect;
 use bytes::Bytes;
 use futures::FutureExt as _;
@@ -25,6 +25,11 @@ const RENEWAL_INTERVAL: Duration = Duration::from_secs(10);
 /// The longest wait for other cuts to end. It outlasts the cuts of killed backups.
 const MAX_WAIT: Duration = Duration::from_secs(TTL_SECONDS + 30);
 const WAIT_INTERVAL: Duration = Duration::from_secs(2);
+/// The holds that are tried in turn without `--hold`.
+const DEFAULT_HOLD: Duration = Duration::from_millis(250);
+const LONGER_HOLDS: [Duration; 2] = [Duration::from_secs(1), scatter_core::cut::MAX_HOLD];
+/// The request timeout of a longer hold, in holds. A leader needs ten holds to regain the budget for one attempt.
+const TIMEOUT_IN_HOLDS: u32 = 25;
 /// The maximum number of requests for a page whose body does not match its headers.
 const MAX_PAGE_ATTEMPTS: usize = 5;
 
@@ -54,12 +59,25 @@ pub(super) struct Page {
 }
 
 impl Cut {
-    pub(super) async fn take(remote: &Remote, hold: Duration, signals: &mut Signals) -> Result<Self, Failure> {
+    pub(super) async fn take(remote: &Remote, hold: Option<Duration>, signals: &mut Signals) -> Result<Self, Failure> {
+        let mut result = Self::take_with(remote, hold.unwrap_or(DEFAULT_HOLD), signals).await;
+        for longer in LONGER_HOLDS {
+            let Err(Failure { text, problem, .. }) = &result else { break };
+            if hold.is_some() || !problem.as_ref().is_some_and(Problem::needs_more_time) {
+                break;
+            }
+            print_stderr(&format!("retrying with --hold {longer:?}: {text}"));
+            result = Self::take_with(&remote.with_default_timeout(longer * TIMEOUT_IN_HOLDS), longer, signals).await;
+        }
+        result
+    }
+
+    async fn take_with(remote: &Remote, hold: Duration, signals: &mut Signals) -> Result<Self, Failure> {
         let path = format!("/v1/cuts?ttl={TTL_SECONDS}s&hold={}ms", hold.as_millis());
         let (started, mut has_warned) = (Instant::now(), false);
         loop {
-            // A signal does not cancel this request, because freeing the cut needs the ID in the response.
-            match remote.send(remote.data_request(Method::POST, &path), Effect::Read).await {
+            // If a signal cancels this request, the server frees the cut, or the cut expires.
+            match signals.guard(remote.send(remote.data_request(Method::POST, &path), Effect::Read)).await {
                 Ok(HttpResponse { status, headers, body }) => {
                     let cut = serde_json::from_slice(&body).ok().filter(|cut: &Self| !cut.parts.is_empty());
                     return cut.ok_or_else(|| remote.foreign(status, &headers, Effect::Read));
@@ -92,7 +110,14 @@ impl Cut {
             let field = |name| header(&headers, &HeaderName::from_static(name));
             let keys = field("scatter-keys").and_then(|text| text.parse().ok());
             if let Some(keys) = keys.filter(|keys| count_lines(&body) == Some(*keys)) {
-                return Ok(Page { lines: body, keys, next: field("scatter-cursor").map(str::to_owned) });
+                let next = field("scatter-cursor").map(str::to_owned);
+                if next.is_some() == (field("scatter-end") == Some("true")) {
+                    return Err(error(
+                        "a page of the cut needs exactly one of the headers Scatter-Cursor and Scatter-End; check the \
+                         proxies before the gateway",
+                    ));
+                }
+                return Ok(Page { lines: body, keys, next });
             }
         }
         Err(error("a page of the cut does not match its Scatter-Keys header; check the proxies before the gateway"))

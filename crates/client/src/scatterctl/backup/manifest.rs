@@ -31,6 +31,13 @@ pub(super) struct Summary {
     pub(super) bytes: u64,
 }
 
+impl Summary {
+    /// Returns true if this backup has less than half the keys of `other`, which suggests a loss of data.
+    pub(super) const fn has_collapsed_from(&self, other: &Self) -> bool {
+        self.keys < other.keys.div_ceil(2)
+    }
+}
+
 #[derive(Serialize, Deserialize, Clone, Default)]
 pub(super) struct FileEntry {
     pub(super) name: String,

@@ -7,16 +7,20 @@ use super::data_file::{self, Selection};
 use super::manifest::{FileEntry, Summary};
 use super::signals::Signals;
 use super::store::Store;
-use super::{error, inspect};
+use super::{error, inspect, sha256};
 use crate::error::{Exit, Failure};
 use crate::keys::{Pacer, Write, Writer, bulk_exit_code, has_keys, key_count, printable, progress};
 use crate::output::{Output, print_stderr};
 use crate::remote::Remote;
+use crate::response;
 use crate::server::Effect;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _};
-use reqwest::Method;
-use reqwest::header::IF_MATCH;
+use reqwest::{Method, StatusCode};
+use scatter_core::txn::MAX_TRANSACTION_BYTES;
+use serde_json::json;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt as _;
 use std::time::{Duration, SystemTime};
@@ -41,7 +45,11 @@ pub(crate) async fn restore(remote: &Remote, output: &Output, options: Restore) 
     }
     document["version_floor"] = job.raise_floor().await.map_err(unwritten)?.into();
     if let Err(Failure { exit, text, .. }) = Signals::install()?.guard(job.write(keys)).await {
-        let next = if job.checkpoint.exists() { "continue with --resume" } else { "start again with --overwrite" };
+        let next = if job.checkpoint.read().is_ok_and(|saved| saved.manifest_sha256 == job.done.manifest_sha256) {
+            "continue with --resume".to_owned()
+        } else {
+            restart_advice(&job.backup)
+        };
         let text = format!("{text}; at least {} of {what} were restored; {next}", job.done.keys);
         return Err(Failure::new(bulk_exit_code(exit), text));
     }
@@ -69,12 +77,27 @@ impl<'a> Job<'a> {
         let from = options.prefix.clone().unwrap_or_default().into_vec();
         let selection =
             Selection { to: options.to_prefix.clone().map_or_else(|| from.clone(), OsString::into_vec), from };
-        let Source { store: backup, mut manifest, doubt } = Source::find(Store::open(&options.source)?).await?;
-        if let Some(doubt) = doubt {
-            return Err(error(format!("{doubt}; name the backup to restore")));
+        let (mut source, checkpoint) = (Store::open(&options.source)?, Checkpoint::new(&selection, remote.url()));
+        let saved = options.resume.then(|| checkpoint.read()).transpose()?;
+        // The target may have gained newer backups, even of the partly restored cluster.
+        if let Some(name) = saved.as_ref().and_then(|saved| saved.backup.rsplit('/').next())
+            && source.list().await?.directories.contains(name)
+        {
+            source = source.child(name);
         }
-        let checkpoint = Checkpoint::new(&manifest, &selection, remote.url())?;
-        let done = if options.resume { checkpoint.read()? } else { Progress::default() };
+        let Source { store: backup, mut manifest, doubt } = Source::find(source).await?;
+        let manifest_sha256 = sha256(&manifest.encode()?);
+        let done = match (saved, doubt) {
+            (Some(saved), _) if saved.manifest_sha256 == manifest_sha256 => saved,
+            (Some(saved), _) => {
+                return Err(error(format!(
+                    "cannot resume: the interrupted restore used {}, not {backup}",
+                    saved.backup
+                )));
+            }
+            (None, Some(doubt)) => return Err(error(format!("{doubt}; name the backup to restore"))),
+            (None, None) => Progress::new(backup.to_string(), manifest_sha256),
+        };
         manifest.files = manifest.files.into_iter().filter(|file| selection.may_match(file)).skip(done.files).collect();
         manifest.check_sizes(&backup.list().await?).map_err(|defect| defect.failure(&backup))?;
         Ok(Self { remote, backup, summary: manifest.summary, selection, files: manifest.files, done, checkpoint })
@@ -121,20 +144,23 @@ impl<'a> Job<'a> {
             return Ok(());
         }
         let scope = if prefix.is_empty() { String::new() } else { format!(" with the prefix `{}`", printable(prefix)) };
-        let resume = if self.checkpoint.exists() { "--resume to continue the interrupted restore, or " } else { "" };
-        let text = format!("the cluster already has keys{scope}; pass {resume}--overwrite to restore over them");
+        let resume =
+            self.checkpoint.read().map(|saved| format!("--resume to continue restoring {}, or ", saved.backup));
+        let (resume, backup) = (resume.unwrap_or_default(), &self.backup);
+        let text =
+            format!("the cluster already has keys{scope}; pass {resume}--overwrite to restore {backup} over them");
         Err(Failure::new(Exit::ConditionFailed, text))
     }
 
     async fn check_witness(&self, pacer: &Pacer<'_>) -> Result<(), Failure> {
         let Some(key) = &self.done.witness else { return Ok(()) };
-        match pacer.send(|| self.remote.data_of(Method::GET, key), Effect::Read).await {
-            Err(failure) if failure.exit == Exit::NotFound => Err(error(format!(
-                "cannot resume: the cluster no longer has the restored key `{}`; start again without --resume",
-                printable(key)
-            ))),
-            result => result.map(drop),
-        }
+        let change = match version_of(pacer, key).await? {
+            None => "no longer has",
+            version if version == self.done.witness_version => return Ok(()),
+            Some(_) => "has another version of",
+        };
+        let (key, advice) = (printable(key), restart_advice(&self.backup));
+        Err(error(format!("cannot resume: the cluster {change} the restored key `{key}`; {advice}")))
     }
 
     async fn raise_floor(&self) -> Result<u64, Failure> {
@@ -169,18 +195,42 @@ impl<'a> Job<'a> {
         let files = data_file::read_all(&self.backup, &self.files, &self.selection);
         let mut written = files.map(&write_file).buffered(MAX_CONCURRENT_FILES);
         while let Some(writes) = written.try_next().await? {
-            self.done.add_file(&writes);
+            if let Some(witness) = self.done.add_file(&writes) {
+                // The suspended writes of the next file may hold all permits of `pacer`.
+                self.done.witness_version = version_of(&Pacer::persistent(self.remote), witness).await?;
+            }
             self.checkpoint.save(&self.done).await;
         }
         Ok(())
     }
 }
 
-/// Checks that the user may write `key` and that the server accepts a value of this size. The put changes nothing,
-/// because versions start at the time in microseconds, so that no key has version 1.
+fn restart_advice(backup: &Store) -> String {
+    format!("start again with --overwrite and the source {backup}")
+}
+
+async fn version_of(pacer: &Pacer<'_>, key: &[u8]) -> Result<Option<u64>, Failure> {
+    match pacer.send(|| pacer.remote.data_of(Method::GET, key), Effect::Read).await {
+        Err(failure) if failure.exit == Exit::NotFound => Ok(None),
+        result => Ok(response::version(&result?.headers)),
+    }
+}
+
+/// Checks that the user may write `key` and that the server accepts a value of this size. The transaction changes
+/// nothing, because its conditions contradict each other.
 async fn probe_write(pacer: &Pacer<'_>, key: &[u8], bytes: usize) -> Result<(), Failure> {
-    let request = || pacer.remote.data_of(Method::PUT, key).header(IF_MATCH, "\"1\"").body(vec![0; bytes]);
-    match pacer.send(request, Effect::Read).await {
+    let (value, key) = ("0".repeat(bytes.min(MAX_TRANSACTION_BYTES - 3 * key.len())), STANDARD.encode(key));
+    let txn = json!({
+        "if": [{ "key_base64": key, "exists": true }, { "key_base64": key, "exists": false }],
+        "then": [{ "op": "put", "key_base64": key, "value": value }],
+    });
+    let body = Bytes::from(txn.to_string());
+    match pacer.send(|| pacer.remote.txn(body.clone()), Effect::Read).await {
+        // The value alone is smaller than the transaction, so the proxy may still accept it.
+        Err(Failure { status: Some(StatusCode::PAYLOAD_TOO_LARGE), problem: None, .. }) => {
+            print_stderr(&format!("warning: a proxy may refuse the largest value, which has {bytes} bytes"));
+            Ok(())
+        }
         // An unknown outcome also shows that the server has accepted the request.
         Err(failure) if !matches!(failure.exit, Exit::ConditionFailed | Exit::Unknown) => Err(failure),
         _ => Ok(()),

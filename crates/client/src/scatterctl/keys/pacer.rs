@@ -58,6 +58,24 @@ impl<'a> Pacer<'a> {
         request: impl Fn() -> RequestBuilder,
         effect: Effect,
     ) -> Result<HttpResponse, Failure> {
+        let mut may_apply = false;
+        let result = self.retry(request, effect, &mut may_apply).await;
+        result.map_err(|failure| {
+            if !may_apply || effect == Effect::Read {
+                return failure;
+            }
+            // The status is dropped, because the rejection of a retry does not show that nothing has changed.
+            Failure::new(Exit::Unknown, format!("{}; an earlier attempt has an unknown outcome", failure.text))
+        })
+    }
+
+    /// Sets `may_apply` if it repeats an attempt whose outcome is unknown.
+    async fn retry(
+        &self,
+        request: impl Fn() -> RequestBuilder,
+        effect: Effect,
+        may_apply: &mut bool,
+    ) -> Result<HttpResponse, Failure> {
         let (mut backoff, mut throttled) =
             (BACKOFF_MS.into_iter().map(Duration::from_millis), 0..MAX_THROTTLED_RETRIES);
         let (mut permit, mut first_failure) = (None, None);
@@ -96,6 +114,7 @@ impl<'a> Pacer<'a> {
                 backoff.next().map(|pause| pause.max(server_delay.unwrap_or_default()))
             };
             let Some(pause) = pause else { return Err(failure) };
+            *may_apply |= failure.exit == Exit::Unknown && !is_throttled;
             if (is_throttled || server_delay.is_some() || self.is_persistent) && !self.has_warned.replace(true) {
                 output::print_stderr(&format!("waiting to retry: {}", failure.text));
             }

@@ -1,7 +1,8 @@
 //! Sends the writes of bulk commands: in batches if the server has transactions, and otherwise singly.
 //!
 //! A batch that the server rejects has changed nothing, so its writes are repeated singly. The single requests then
-//! identify the key that is too large, forbidden or already present.
+//! identify the key that is too large, forbidden or already present. After an attempt with an unknown outcome, a batch
+//! is never split, because single writes would bypass its idempotency key.
 
 use super::{MAX_CONCURRENT_WRITES, Pacer};
 use crate::error::{Exit, Failure};
@@ -210,10 +211,12 @@ impl<'a> Writer<'a> {
 /// Returns true if Scatter or a proxy refused a batch for a reason that need not apply to each of its writes.
 fn is_rejection(failure: &Failure) -> bool {
     use StatusCode as S;
-    matches!(
-        failure.status,
-        Some(S::BAD_REQUEST | S::FORBIDDEN | S::CONFLICT | S::PRECONDITION_FAILED | S::PAYLOAD_TOO_LARGE)
-    )
+    let is_unknown = failure.exit == Exit::Unknown && failure.problem.is_some();
+    !is_unknown
+        && matches!(
+            failure.status,
+            Some(S::BAD_REQUEST | S::FORBIDDEN | S::CONFLICT | S::PRECONDITION_FAILED | S::PAYLOAD_TOO_LARGE)
+        )
 }
 
 /// Groups the indexes of `writes` into batches. The keys of a batch are neighbours on the ring, so each boundary
