@@ -19,6 +19,8 @@ class Bearer:
         self.host, self.port = address.rsplit(":", 1)
         self.tls: dict[str, Any] = {}
         self.header = b""
+        # The event loop holds only weak references to tasks.
+        self.connections: set[asyncio.Task[None]] = set()
 
     def secure(self, authority: str, token: str, name: str) -> None:
         """New connections use TLS and expect this server name."""
@@ -27,8 +29,13 @@ class Bearer:
 
     async def open(self) -> str:
         """Starts listening and returns the address."""
-        self.server = await asyncio.start_server(self._serve, "127.0.0.1", 0)
+        self.server = await asyncio.start_server(self._accept, "127.0.0.1", 0)
         return f"127.0.0.1:{self.server.sockets[0].getsockname()[1]}"
+
+    def _accept(self, client: asyncio.StreamReader, reply: asyncio.StreamWriter) -> None:
+        task = asyncio.create_task(self._serve(client, reply))
+        self.connections.add(task)
+        task.add_done_callback(self.connections.discard)
 
     async def _serve(self, client: asyncio.StreamReader, reply: asyncio.StreamWriter) -> None:
         header = self.header
