@@ -192,15 +192,28 @@ def test_every_kind_of_upgrade(helm: str, server: ApiServer, tmp_path: Path) -> 
     assert_eventually(namespace.sizes, {"node": 3})
     claims = namespace.names("persistentvolumeclaims")
     namespace.deploy("upgrade", {"gateway": {"replicas": 6}})
+    # Helm 3 cannot roll back to a revision with an object that it has kept, such as the chart's own backup claim.
+    everything = merge_values(EVERYTHING_ON, {"backup": {"volume": {"existingClaim": "mine"}}})
     for cpu in (70, 80):
         # The autoscaler starts from the current number of gateways.
-        namespace.deploy("upgrade", merge_values(EVERYTHING_ON, {"gateway": {"autoscaling": {"cpu": cpu}}}))
+        namespace.deploy("upgrade", merge_values(everything, {"gateway": {"autoscaling": {"cpu": cpu}}}))
         assert replicas() == {"node": 3, "gateway": 6, "admin": 1}
     namespace.deploy("upgrade", EVERYTHING_OFF)
     assert_eventually(replicas, {"node": 3})
     namespace.helm("rollback", "scatter", "--no-hooks")
     assert replicas() == {"node": 3, "gateway": 6, "admin": 1}
     assert namespace.names("persistentvolumeclaims") == claims
+
+
+@pytest.mark.parametrize("helm", ["HELM3", "HELM"])
+def test_the_backup_claim_is_kept_and_reused(helm: str, server: ApiServer) -> None:
+    namespace, ids = Namespace(server, helm), set()
+    for verb, enabled in (("install", True), ("upgrade", False), ("upgrade", True)):
+        namespace.deploy(verb, {"backup": {"enabled": enabled}})
+        metadata = json.loads(namespace.kubectl("get", "pvc", "scatter-backup", "--output=json"))["metadata"]
+        assert "deletionTimestamp" not in metadata
+        ids.add(metadata["uid"])
+    assert len(ids) == 1
 
 
 @pytest.mark.parametrize("helm", ["HELM3", "HELM"])

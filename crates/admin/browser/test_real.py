@@ -65,7 +65,8 @@ def test_the_last_backup_is_shown(page: Page, real: RealCluster, tmp_path: Path)
     command = [real.scatterctl, "--gateway", real.gateway, "backup", "create", tmp_path]
     # A new cluster enables its newest features after a delay.
     eventually(lambda: subprocess.run(command, check=False).returncode == 0, "a backup succeeds", 90)
-    page.find("#refresh").click()
+    # The admin server caches its report briefly.
+    eventually(lambda: page.find("#refresh").click() or "Last" in page.text("#backup"), "the backup is shown")
     page.expect("#backup", "Last backup", "ago · 40 keys")
     page.screenshot("backup")
 

@@ -79,8 +79,8 @@ data: {{ toJson $data }}
 {{- end }}
 
 {{/*
-The auth file: the same roles and users as `scatterctl auth new` creates, plus additions from the values. The permissions
-`backup` and `restore` appear only if backups are enabled, because older programs reject a file that has them.
+The auth file: the same roles and users as `scatterctl auth new` creates, plus additions from the values. The
+permissions `backup` and `restore` appear only if backups are enabled, because older programs reject them.
 */}}
 {{- define "scatter.security.file" -}}
 {{- $callers := .Values.security.callers -}}
