@@ -32,6 +32,10 @@ use bytes::{Buf, Bytes, BytesMut};
 use std::collections::BTreeMap;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+/// The number of versions that an unsafe recovery skips if the revision is ahead of the clock, as after a restore. In
+/// that case the clock does not keep the group from reusing the versions of lost writes.
+const RECOVERY_SKIPPED_VERSIONS: u64 = 1 << 32;
+
 /// Buffers and caches that are reused across batches.
 #[derive(Default, Debug)]
 pub(super) struct Scratch {
@@ -266,7 +270,11 @@ impl<S: Store> ApplyContext<'_, S> {
             }
             EntryKind::Recover => {
                 if let Ok(recover) = Recover::from_all(body) {
-                    let child = self.state.recover(&recover, slot);
+                    let mut child = self.state.recover(&recover, slot);
+                    if let Some(child) = child.as_mut().filter(|child| child.has_cuts() && child.revision > self.clock)
+                    {
+                        child.revision.0 += RECOVERY_SKIPPED_VERSIONS;
+                    }
                     self.reshaped = child.map(|child| RangeChange::Recovered(Box::new(child)));
                 }
             }

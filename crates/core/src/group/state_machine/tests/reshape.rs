@@ -4,7 +4,7 @@
 use super::*;
 use crate::command::LaneUse;
 use crate::group::{Link, layout, merged_replicas, release};
-use crate::ops::{Begin, Decide, OperationId, Pending, Prepare, RangeTransfer, Resolve, SealedRange, Split};
+use crate::ops::{Begin, Decide, OperationId, Pending, Prepare, RangeTransfer, Recover, Resolve, SealedRange, Split};
 use crate::store::map::Fault;
 use crate::types::{ClientId, NodeId};
 use std::collections::BTreeMap;
@@ -320,6 +320,28 @@ fn tablets(pieces: &[(KeyRange, u64, i64)]) -> TabletMap {
         offset_micros: *offset,
     };
     TabletMap(pieces.iter().map(piece).collect())
+}
+
+#[test]
+fn recovery_skips_versions_only_if_the_revision_is_ahead_of_the_clock() {
+    for (level, revision, expected) in
+        [(FeatureLevel::CUTS, 7, 7 + (1 << 32)), (FeatureLevel::CUTS, 0, 0), (FeatureLevel::TRANSACTIONS, 7, 7)]
+    {
+        let mut lost = replica(&MapStore::new(), TARGET, range(0, 0), vec![(range(0, 0), 3, 0)]);
+        (lost.state.feature_level, lost.state.revision) = (level, Version(revision));
+        let (leader, range_version) = (lost.name().node, lost.state().range_version);
+        let recover = Recover {
+            child: GroupId(9),
+            leader,
+            survivors: vec![leader],
+            range_version,
+            kept: None,
+            already_removed: Vec::new(),
+        };
+        let mut colocated = Colocated { may_create_child: true, ..Colocated::none() };
+        apply_colocated(&mut lost, EntryKind::Recover, 0, recover.to_bytes(), &mut colocated).unwrap();
+        assert_eq!(colocated.created.unwrap().state().revision, Version(expected), "{level:?}");
+    }
 }
 
 #[test]
