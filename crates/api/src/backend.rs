@@ -272,7 +272,7 @@ pub enum Reason {
     Conflict,
     /// An add found a value that is not an integer, or its sum is out of range (409).
     AddFailed,
-    /// No node has a part of a cut any more (410).
+    /// A part of the cut no longer exists on any node (410).
     CutLost,
     /// The request exceeds a size limit (413). The failure's `detail` text names the limit.
     TooLarge,

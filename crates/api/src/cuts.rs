@@ -86,7 +86,7 @@ impl<B: Backend> Cuts<'_, B> {
             return Err(malformed("this request takes no body; its parameters belong in the query"));
         }
         let deadline = Instant::now() + Headers::parse_unconditional(&head.headers)?.timeout(self.settings)?;
-        // The server leaves the in-flight permit of an upload to the handler.
+        // For PUT and POST, the server does not acquire the user's in-flight permit, so the handler must.
         let is_upload = matches!(head.method, Method::PUT | Method::POST);
         let _permit = if is_upload { self.caller.acquire_permit()? } else { None };
         let query = head.uri.query();

@@ -75,7 +75,7 @@ kinds! {
     Conflict = "conflict", CONFLICT, "The request conflicts with the current state", true;
     /// An add found a value that is not an integer, or its sum is out of range.
     AddFailed = "add-failed", CONFLICT, "The amount cannot be added to the value", false;
-    /// No node has a part of a cut any more.
+    /// A part of the cut no longer exists on any node.
     CutLost = "cut-lost", GONE, "The cut no longer exists", false;
     /// `If-Match`, `If-None-Match` or a condition of a transaction does not hold.
     ConditionFailed = "condition-failed", PRECONDITION_FAILED, "A precondition failed", false;

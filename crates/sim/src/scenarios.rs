@@ -214,7 +214,7 @@ pub enum Scenario {
     DelayedCalls,
     /// Writes, an expiry and a split occur between the calls of a cut's coordinator. Another coordinator dies.
     DelayedCutCalls,
-    /// Cuts meet the intent of a committed transaction, and the intent of a late copy of its `Prepare`.
+    /// Cuts are taken while a committed transaction has an intent: first the original, then a late duplicate.
     CutsOverIntents,
     /// A split, a merge and a restart occur before a cut is read.
     ChangesUnderCut,

@@ -68,7 +68,8 @@ impl Driver {
     async fn deliver(self: Arc<Self>, call: CutCall, deadline: Instant) -> (CutCommand, Result<CutOutcome, Reason>) {
         let CutCall { command, delay, .. } = call;
         if !delay.is_zero() {
-            // Only the retry of an interrupted attempt has a delay. The group is not to blame if time runs out.
+            // Only the retry of an interrupted attempt has a delay. If the delay would pass the deadline, report the
+            // interruption instead of an unavailable group.
             if Instant::now() + delay >= deadline {
                 return (command, Ok(CutOutcome::Changed));
             }

@@ -41,7 +41,7 @@ pub enum CutError {
     /// No attempt paused all groups at the same time.
     #[error("writes, range changes or leader changes interrupted every attempt; retry with a longer `hold`")]
     Interrupted,
-    /// These cuts are open, and there is no room for another.
+    /// These cuts are open, and the limit allows no more.
     #[error("at most {MAX_CUTS} cuts can be open; free one of these, or wait until it expires: {}", list(.0))]
     TooManyCuts(Vec<CutId>),
     /// A node or a group does not support cuts yet.

@@ -21,7 +21,7 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The interval at which a request surveys the cluster while it cannot reach a node.
 const SURVEY_INTERVAL: Duration = Duration::from_secs(2);
 
-/// How long a node is asked last after it has failed to serve a page.
+/// After a node has failed to serve a page, requests prefer the other nodes for this long.
 const FAILURE_EXPIRY: Duration = Duration::from_secs(60);
 
 /// The maximum number of nodes in [`FailedSources`].

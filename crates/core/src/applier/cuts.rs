@@ -1,4 +1,4 @@
-//! Keeps the views of cuts. They belong to the node, so they outlive the replicas that pinned them, but not the process.
+//! Keeps the views of cuts. A view outlives the replica that pinned it, but is lost when the node restarts.
 
 use super::Applier;
 use crate::command::CommandOutcome;
@@ -22,8 +22,8 @@ struct Lifetime {
     ttl: Duration,
     /// The deadline by the node's clock. The next [`Applier::expire_cuts`] sets it.
     deadline: Option<Instant>,
-    /// The deadline by each group's log time. These end a cut that the node pins while it replays old logs. All of them
-    /// must pass, because one group can miss renewals.
+    /// The deadline by each group's log time. These deadlines end an expired cut whose `Pin` the node replays from an
+    /// old log. All deadlines must pass, because one group can miss renewals.
     log_deadlines: BTreeMap<GroupId, LogTime>,
 }
 

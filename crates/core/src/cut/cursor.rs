@@ -13,8 +13,9 @@ use xxhash_rust::xxh3::xxh3_64;
 /// The first byte of a token. The cursor of a scan begins with 1.
 const TOKEN_FORMAT: u8 = 2;
 
-/// The unread rest of one part. It names nodes instead of relying on routes, because views stay on their nodes when
-/// the group splits, merges or moves. It holds no address, so a forged cursor cannot direct a gateway to another host.
+/// The unread remainder of one part. The cursor names nodes instead of relying on routes, because views stay on their
+/// nodes when the group splits, merges or moves. It holds no address, so a forged cursor cannot direct a gateway to
+/// another host.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct CutCursor {
     /// The cut.

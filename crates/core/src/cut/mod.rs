@@ -1,4 +1,4 @@
-//! Cuts: linearizable snapshots of the whole ring, for backups. `docs/internals/cuts.md` has the protocol and its proof.
+//! Cuts: linearizable snapshots of the whole ring, for backups. `docs/internals/cuts.md` describes the protocol.
 //!
 //! | job | code | runs at |
 //! | --- | --- | --- |

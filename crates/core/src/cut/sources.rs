@@ -10,8 +10,8 @@ use std::collections::VecDeque;
 pub struct PageSources(VecDeque<NodeId>);
 
 impl PageSources {
-    /// Orders the cursor's nodes by `cost`, lowest first. Among equal nodes the order depends on the group, which spreads
-    /// the parts over the nodes.
+    /// Orders the cursor's nodes by `cost`, lowest first. Among nodes of equal cost, the order depends on the group,
+    /// which spreads the parts over the nodes.
     pub fn new<C: Ord>(cursor: &CutCursor, mut cost: impl FnMut(NodeId) -> C) -> Self {
         let mut nodes = cursor.nodes.clone();
         nodes.rotate_left((cursor.group.0 % cursor.nodes.len().max(1) as u64) as usize);

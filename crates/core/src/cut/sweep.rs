@@ -14,7 +14,7 @@ pub enum CutFailure {
     Unavailable(Position),
     /// A write or a range change interrupted every attempt.
     Interrupted,
-    /// A node already keeps these cuts, and has no room for another.
+    /// A node already keeps these cuts, and the limit allows no more.
     TooManyCuts(Vec<CutId>),
     /// A group's feature level does not allow cuts yet.
     Unsupported,
@@ -52,7 +52,7 @@ pub struct Sweep {
 }
 
 impl Sweep {
-    /// Starts a sweep in parallel at `starts`, the range starts that the caller knows of. They may be outdated or empty.
+    /// Starts a sweep in parallel at `starts`, the known range starts. The list may be outdated or empty.
     pub fn new(action: CutAction, starts: impl IntoIterator<Item = Position>) -> Self {
         let (asked, pending, marks) = Default::default();
         let mut sweep = Self { action, asked, pending, marks, failure: None, calls: Vec::new() };
@@ -89,7 +89,7 @@ impl Sweep {
 }
 
 impl CutProtocol for Sweep {
-    /// One mark for each group: that of its last reply.
+    /// The mark from each group's last reply.
     type Output = Vec<GroupMark>;
 
     fn take_calls(&mut self) -> Vec<CutCall> {

@@ -1,4 +1,4 @@
-//! `scatter-bench backup`: measures cuts, backups and restores, beside etcd's snapshots.
+//! `scatter-bench backup`: measures cuts, backups and restores, and compares them with etcd's snapshots.
 
 mod data;
 mod latency;

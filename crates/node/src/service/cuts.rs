@@ -17,7 +17,8 @@ impl NodeService {
         let Some(replica) = self.serving.groups.load().owner_at(&command.at).cloned() else {
             return waiter.answer(self.not_owner_of(&command.at));
         };
-        // A follower may only be lagging. Outside an upgrade the level is about to rise, and the core requests a retry.
+        // Only a leader reports `Unsupported`, because a follower's feature level may be outdated. If no upgrade is in
+        // progress, the level is about to rise, so the core asks the client to retry.
         if !replica.has_cuts && self.serving.leads(self.node(), replica.group) && self.serving.view.load().is_upgrading
         {
             return waiter.answer(ReplyBody::Cut { outcome: Box::new(CutOutcome::Unsupported) });

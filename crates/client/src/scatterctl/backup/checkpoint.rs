@@ -21,8 +21,8 @@ pub(super) struct Progress {
     /// The number of leading files that are fully restored, and the number of their selected keys.
     pub(super) files: usize,
     pub(super) keys: u64,
-    /// An early restored key with the longest TTL, and its version. Any other version shows that the restored files
-    /// were lost or overwritten.
+    /// A restored key with the longest TTL so far, and its version. `--resume` reads this key to detect that the
+    /// restored data was lost or overwritten.
     pub(super) witness: Option<Vec<u8>>,
     pub(super) witness_version: Option<u64>,
     witness_ttl_ms: u64,
@@ -33,7 +33,7 @@ impl Progress {
         Self { backup, manifest_sha256, ..Self::default() }
     }
 
-    /// Returns the new witness, if the file has a better one.
+    /// Counts a restored file. Returns the new witness if one of the file's keys has a longer TTL than the old one.
     pub(super) fn add_file(&mut self, writes: &[Write]) -> Option<&[u8]> {
         self.files += 1;
         self.keys += writes.len() as u64;

@@ -28,7 +28,8 @@ const WAIT_INTERVAL: Duration = Duration::from_secs(2);
 /// The holds that are tried in turn without `--hold`.
 const DEFAULT_HOLD: Duration = Duration::from_millis(250);
 const LONGER_HOLDS: [Duration; 2] = [Duration::from_secs(1), scatter_core::cut::MAX_HOLD];
-/// The request timeout of a longer hold, in holds. A leader needs ten holds to regain the budget for one attempt.
+/// The request timeout of a retry, as a multiple of its hold. A leader needs ten times the length of a pause to regain
+/// its pause budget.
 const TIMEOUT_IN_HOLDS: u32 = 25;
 /// The maximum number of requests for a page whose body does not match its headers.
 const MAX_PAGE_ATTEMPTS: usize = 5;

@@ -29,7 +29,8 @@ use std::time::{Duration, SystemTime};
 const MAX_CONCURRENT_FILES: usize = 2;
 /// The version floor is safe if this host's clock is at most this far behind the clocks of the original cluster.
 const MAX_CLOCK_SKEW: Duration = Duration::from_secs(3600);
-/// A floor that is this far ahead of this host's clock is forced. The server demands that from one year.
+/// A floor that is further ahead of this host's clock is sent with `force=true`. The server requires that parameter for
+/// a floor that is more than a year ahead.
 const FORCE_AHEAD: Duration = Duration::from_secs(360 * 86_400);
 
 pub(crate) async fn restore(remote: &Remote, output: &Output, options: Restore) -> Result<(), Failure> {
@@ -169,7 +170,7 @@ impl<'a> Job<'a> {
             print_stderr("warning: this host's clock is behind the backup's time; the version floor may be too low");
         }
         let floor = version_floor(&self.summary, now);
-        // If only the server considers the floor far ahead, then one of the two clocks is wrong and its refusal stands.
+        // If only the server considers the floor far ahead, one of the two clocks is wrong. The request must then fail.
         let force = if floor > microseconds(now + FORCE_AHEAD) { "&force=true" } else { "" };
         let request = || self.remote.data_request(Method::POST, &format!("/v1/version-floor?above={floor}{force}"));
         Pacer::persistent(self.remote).send(request, Effect::Write).await.map_err(
@@ -238,7 +239,7 @@ async fn probe_write(pacer: &Pacer<'_>, key: &[u8], bytes: usize) -> Result<(), 
 }
 
 /// Returns a version above all that the original cluster can have issued until `now`. Versions follow the clock in
-/// microseconds, but they stand still in an idle cluster and are ahead in a restored one.
+/// microseconds, but they lag behind it in an idle cluster and are ahead of it in a restored one.
 fn version_floor(backup: &Summary, now: SystemTime) -> u64 {
     let taken = microseconds(backup.time.0);
     let age_and_margin = microseconds(now.max(backup.time.0) + MAX_CLOCK_SKEW) - taken;

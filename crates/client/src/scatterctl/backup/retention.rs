@@ -10,7 +10,8 @@ use std::time::Duration;
 /// An incomplete backup with the marker counts as abandoned once none of its files has been written for this long.
 const ABANDONED_AFTER: Duration = Duration::from_secs(24 * 3600);
 const MAX_CONCURRENT_DELETES: usize = 8;
-/// The cancelled writes of a failed backup can still create and rename files until their directory is gone.
+/// A deletion may need several passes, because the cancelled writes of a failed backup can still create and rename
+/// files until their directory is gone.
 const MAX_DELETE_PASSES: usize = 10;
 
 /// Returns the backups to delete once the backup `name` is complete.

@@ -49,7 +49,7 @@ impl<V> CutView<V> {
 }
 
 impl<V: RangeScan> CutView<V> {
-    /// Reads the page at `cursor`. Returns `None` if the cursor is outside the view's range. The rows have the TTLs that
+    /// Reads the page at `cursor`. Returns `None` if the cursor is outside the view's range. Each row has the TTL that
     /// remained at the time of the cut.
     pub fn read(&self, cursor: &CutCursor, limits: PageLimits) -> Result<Option<Page>, StoreError> {
         read_page(&Resolved(self), &self.tablets, &cursor.scan(), limits, self.log_time)

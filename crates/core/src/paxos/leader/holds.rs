@@ -1,6 +1,6 @@
 //! Pauses a leader's proposals between the `Hold` and the `Pin` of a [cut](crate::cut).
 //!
-//! A pause only helps a cut to succeed. Safety comes from the `Pin`, which fails if the group has changed. The pause may
+//! A pause only helps a cut succeed. Safety comes from the `Pin`, which fails if the group has changed. The pause may
 //! therefore end at any time, and a new leader does not inherit it.
 
 use super::Leading;
@@ -36,7 +36,7 @@ pub(super) struct Holds {
     recent: VecDeque<(CutId, Instant)>,
     /// The start of the current pause.
     paused_at: Option<Instant>,
-    /// The time at which the finished pauses are down to their share of the leader's time.
+    /// The time at which the pause budget is full again. Each pause postpones it by `PAUSE_SHARE` times its length.
     repaid_at: Instant,
 }
 

@@ -174,7 +174,7 @@ proptest! {
     #[test]
     fn sweep_reaches_every_position_from_stale_starts(starts in starts(), events in events()) {
         let mut ring = Ring::new(&[1, 3, 5, 7]);
-        // A transaction would spread the floor by itself.
+        // Omit transactions, because they would carry the floor to groups that the sweep has missed.
         let events = events.into_iter().filter(|event| !matches!(event, Event::Write)).collect();
         interleave(&mut ring, Sweep::new(CutAction::RaiseFloor { above: FLOOR }, starts), events).unwrap();
         prop_assert!(ring.groups().into_iter().all(|group| ring.state(group).revision >= FLOOR));

@@ -2,7 +2,7 @@
 //!
 //! `groups.rs` follows the core's `group/txn/apply.rs`, and `clients.rs` follows its `txn/coordinator.rs`. Each state
 //! also holds the result of running the committed transactions one at a time, against which `invariants.rs` checks it.
-//! In some scenarios, `cut.rs` takes a cut beside the transactions.
+//! In some scenarios, `cut.rs` takes a cut concurrently with the transactions.
 
 mod actions;
 mod check;

@@ -36,7 +36,7 @@ pub struct Scenario {
     /// The group of each key. A scenario with a split must leave the last group unused.
     owners: [u8; KEYS],
     budget: Budget,
-    /// True if a cut is taken beside the transactions.
+    /// True if a cut is taken concurrently with the transactions.
     pub has_cut: bool,
     pub(super) expects: &'static [Witness],
 }

@@ -41,8 +41,8 @@ impl RocksStore {
     /// Schedules a compaction of all levels if there are many tombstones. Call this periodically; it does not block.
     /// Returns true if it has scheduled one.
     ///
-    /// A compaction keeps the tombstones that are newer than an open view, such as that of a cut. To avoid rewriting the
-    /// store again and again, `last_view` remembers the oldest view at the last compaction.
+    /// A compaction keeps the tombstones that are newer than an open view, such as that of a cut. `last_view` records
+    /// the oldest view at the last compaction. No further compaction is scheduled while that view is open.
     pub fn compact_if_many_tombstones(&self, last_view: &mut u64) -> bool {
         let oldest_view = self.int_property("rocksdb.oldest-snapshot-sequence");
         let is_futile = oldest_view != 0 && oldest_view == *last_view;

@@ -46,7 +46,7 @@ pub(super) struct Plan {
     pub(super) flags: Tally,
     pub(super) folders: Tally,
     pub(super) leading_slashes: Tally,
-    /// The longest common prefix of the original keys of `leading_slashes` that leaves none of them empty.
+    /// The longest common prefix of the keys in `leading_slashes`, before stripping. It is shorter than each key.
     common_prefix: Option<Bytes>,
     large_values: Tally,
     lossy_keys: Tally,
