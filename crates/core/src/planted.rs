@@ -284,7 +284,7 @@ bugs! {
     ReadIndexBeforeBarrier => "read-index-before-barrier",
     /// A leader answers a ReadIndex request without a confirmation from a majority.
     ReadIndexWithoutMajority => "read-index-without-majority",
-    /// A learner sends ReadIndex requests, and counts towards their majority.
+    /// A learner sends ReadIndex requests, and counts towards the majority that confirms the leader.
     LearnerReadIndexCounts => "learner-read-index-counts",
     /// A member keeps sending ReadIndex requests to the old leader after it has promised a higher ballot.
     ReadIndexAfterPromise => "read-index-after-promise",

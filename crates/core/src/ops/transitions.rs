@@ -459,8 +459,8 @@ impl GroupState {
         self.set_neighbour(&next, after);
     }
 
-    /// Sets the successor or the predecessor link. On a ring of two groups, also updates the opposite link if the
-    /// linked group is still adjacent on that side.
+    /// Sets the successor or the predecessor link. On a ring of two groups, both links name the same neighbour. The
+    /// other link is then updated too, if `link.range` also borders the other end of this group's range.
     fn set_neighbour(&mut self, link: &Link, successor: bool) {
         let before = link.range.end == self.range.start;
         let behind = link.range.start == self.range.end;

@@ -107,7 +107,7 @@ enum Progress {
 /// The state of one part.
 #[derive(Clone, Debug)]
 struct Participant {
-    /// The part's steps. The start of this range is the token of the part's calls.
+    /// The part's steps. Its calls carry `steps.start` as their token, which matches each result to the part.
     steps: Range<usize>,
     progress: Progress,
     /// True if the current attempt may have left intents on the part's keys.

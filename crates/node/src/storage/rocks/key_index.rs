@@ -19,7 +19,7 @@ use std::sync::LazyLock;
 const SHARDS: usize = 256;
 /// The length of the key prefix that selects the salt: a type letter and a tablet or group number.
 const PREFIX_BYTES: usize = 9;
-/// The maximum number of hash salts, of which each key prefix has one. Reaching this limit invalidates the whole index.
+/// The maximum number of hash salts. Each key prefix has one salt. Reaching this limit invalidates the whole index.
 const MAX_SALTS: usize = 1 << 17;
 /// The number of hash bytes stored per entry.
 const FINGERPRINT_BYTES: usize = 12;
