@@ -69,6 +69,12 @@ pub trait Read {
         None
     }
 
+    /// Returns true only if there is no key with `start <= key < end`. May return false if finding out is expensive.
+    fn is_known_empty(&self, start: &[u8], end: &[u8]) -> bool {
+        let _ = (start, end);
+        false
+    }
+
     /// Estimates the number of bytes between two keys. Returns `None` if this would need a scan.
     fn size_between(&self, start: &[u8], end: &[u8]) -> Option<u64> {
         let _ = (start, end);
@@ -172,6 +178,9 @@ pub trait Store: Read + Clone + Send + 'static {
     type Batch: Batch + Default + Send;
     /// An immutable point-in-time view of the store.
     type View: Read + Send + 'static;
+
+    /// The number of lookups from which it pays to call [`Read::is_known_empty`] first.
+    const MIN_BULK_LOOKUPS: usize = 2;
 
     /// Writes a batch atomically. The batch is visible to every later read, but durable only after [`Store::flush`].
     fn write(&self, batch: Self::Batch) -> Result<(), StoreError>;

@@ -79,6 +79,10 @@ impl Read for HostStore {
         self.store.cached_summary(key).filter(|_| self.failures().bad == 0)
     }
 
+    fn is_known_empty(&self, start: &[u8], end: &[u8]) -> bool {
+        self.failures().bad == 0 && self.store.is_known_empty(start, end)
+    }
+
     fn scan(&self, start: &[u8], end: &[u8], visit: &mut dyn FnMut(&[u8], &[u8]) -> Visit) -> Result<(), StoreError> {
         self.admit()?;
         self.store.scan(start, end, visit)

@@ -30,6 +30,7 @@ use crate::txn::TxnCommand;
 use crate::types::{FeatureLevel, MAX_CLOCK, Slot, Version};
 use bytes::{Buf, Bytes, BytesMut};
 use std::collections::BTreeMap;
+use std::ops::Range;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// The number of versions that an unsafe recovery skips if the revision is ahead of the clock, as after a restore. In
@@ -47,6 +48,8 @@ pub(super) struct Scratch {
     pub(super) record: Vec<u8>,
     /// The metadata of recently written keys, including this batch's writes, which the store does not show yet.
     pub(super) recent: RecentWrites,
+    /// A range of store keys that held no value before this batch.
+    pub(super) empty: Range<Vec<u8>>,
     /// The values that this batch has written.
     pub(super) values: BatchValues,
     /// The transaction records that this batch has created, by store key. They are added to the store batch last. A
@@ -63,6 +66,7 @@ impl Scratch {
     pub(super) fn settle(&mut self, limits: &Limits) {
         self.recent.rotate(limits);
         self.values.clear();
+        self.empty = Range::default();
         self.idempotency.clear();
     }
 }

@@ -308,6 +308,19 @@ impl<S: Store> ApplyContext<'_, S> {
         Ok(Outcome::BatchWritten { versions })
     }
 
+    /// Checks whether the store has any value from `first` through `last`. If it has none, as during a restore, this
+    /// batch needs no lookups for the keys in between.
+    pub(super) fn find_empty_range(&mut self, first: &Key, last: &Key) -> Result<(), StoreError> {
+        self.locate(first)?;
+        let start = self.scratch.key.clone();
+        self.locate(last)?;
+        let end = [&self.scratch.key[..], &[0]].concat();
+        if start < end && self.store.is_known_empty(&start, &end) {
+            self.scratch.empty = start..end;
+        }
+        Ok(())
+    }
+
     /// Locates a key that the group serves, and returns its metadata.
     pub(super) fn locate_current(&mut self, key: &Key) -> Result<Option<KeyMeta>, StoreError> {
         self.locate(key)?;
@@ -318,6 +331,9 @@ impl<S: Store> ApplyContext<'_, S> {
     pub(super) fn current(&mut self, key: &Key) -> Result<Option<KeyMeta>, StoreError> {
         if let Some(current) = self.scratch.recent.get(key.bytes()) {
             return Ok(current);
+        }
+        if self.scratch.empty.contains(&self.scratch.key) {
+            return Ok(None);
         }
         if let Some(current) =
             self.store.cached_summary(&self.scratch.key).and_then(|summary| KeyMeta::from_summary(key, summary))

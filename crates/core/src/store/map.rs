@@ -333,6 +333,15 @@ impl Read for MapStore {
         Ok(shared.get(key, shared.written))
     }
 
+    fn is_known_empty(&self, start: &[u8], end: &[u8]) -> bool {
+        let mut is_empty = true;
+        let scanned = self.scan(start, end, &mut |_, _| {
+            is_empty = false;
+            Visit::Stop
+        });
+        scanned.is_ok() && is_empty
+    }
+
     /// Returns a summary only if the number of batches written is even, and `None` otherwise. This mimics the real
     /// store, which has summaries of only some values.
     fn cached_summary(&self, key: &[u8]) -> Option<Summary> {

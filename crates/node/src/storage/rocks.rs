@@ -376,6 +376,15 @@ impl Read for RocksStore {
         summary
     }
 
+    fn is_known_empty(&self, start: &[u8], end: &[u8]) -> bool {
+        let mut options = range(start, end);
+        // A range of deleted keys can be long. The seek gives up with an error before it costs more than the lookups.
+        options.set_max_skippable_internal_keys(Self::MIN_BULK_LOOKUPS as u64);
+        let mut pairs = self.inner.db.raw_iterator_opt(options);
+        pairs.seek_to_first();
+        !pairs.valid() && pairs.status().is_ok()
+    }
+
     fn scan(&self, start: &[u8], end: &[u8], visit: &mut dyn FnMut(&[u8], &[u8]) -> Visit) -> Result<(), StoreError> {
         self.inject_fault()?;
         self.inner.walk(self.inner.db.raw_iterator_opt(range(start, end)), visit)
@@ -385,6 +394,8 @@ impl Read for RocksStore {
 impl Store for RocksStore {
     type Batch = RocksBatch;
     type View = RocksView;
+
+    const MIN_BULK_LOOKUPS: usize = 256;
 
     fn write(&self, batch: RocksBatch) -> Result<(), StoreError> {
         self.inject_fault()?;

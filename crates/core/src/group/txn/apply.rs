@@ -128,6 +128,11 @@ impl<S: Store> ApplyContext<'_, S> {
     /// Chooses the branch and executes the last part. This is the commit point of a transaction.
     fn decide(&mut self, commit: Commit, version: Version) -> Result<TxnOutcome, StoreError> {
         let Commit { id, anchor, idempotency, part, prepared, mut vote, .. } = commit;
+        if let [first, .., last] = &part.steps[..]
+            && part.steps.len() >= S::MIN_BULK_LOOKUPS
+        {
+            self.find_empty_range(&first.key, &last.key)?;
+        }
         vote.merge(evaluate(self, &part, MAX_INLINE_BYTES.or_bug(Bug::RowsFillLanes, || usize::MAX))?);
         let (failed, branch) = (vote.failed, Branch::after(vote.failed));
         let mut vote = vote.into_branch(branch);

@@ -628,6 +628,26 @@ fn open_view_allows_only_one_compaction_of_tombstones() {
 }
 
 #[test]
+fn range_is_known_empty_unless_it_has_a_key_or_many_tombstones() {
+    let directory = tempfile::tempdir().unwrap();
+    let store = RocksStore::open(directory.path(), &small()).unwrap();
+    fill(&store, "k", 1000);
+    store.flush().unwrap();
+    let (_keeps_tombstones, mut batch) = (store.view(), RocksBatch::default());
+    (0..999).for_each(|number| batch.delete(format!("k{number:06}").as_bytes()));
+    store.write(batch).unwrap();
+    for (start, end, expected) in [
+        ("l", "m", true),
+        ("k000990", "k000999", true),
+        ("k000990", "l", false),
+        ("k", "k000999", false),
+        ("k", "l", false),
+    ] {
+        assert_eq!(store.is_known_empty(start.as_bytes(), end.as_bytes()), expected, "{start}..{end}");
+    }
+}
+
+#[test]
 fn only_one_flush_runs_at_a_time() {
     let directory = tempfile::tempdir().unwrap();
     let _store = RocksStore::open(directory.path(), &RocksSettings { background_jobs: 16, ..small() }).unwrap();
