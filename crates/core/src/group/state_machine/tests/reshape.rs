@@ -6,7 +6,7 @@ use crate::command::LaneUse;
 use crate::group::{Link, layout, merged_replicas, release};
 use crate::ops::{Begin, Decide, OperationId, Pending, Prepare, RangeTransfer, Recover, Resolve, SealedRange, Split};
 use crate::store::map::Fault;
-use crate::types::{ClientId, NodeId};
+use crate::types::{ClientId, FeatureLevel, NodeId};
 use std::collections::BTreeMap;
 
 const TARGET: u64 = 1;
