@@ -6,7 +6,7 @@
 use super::RocksStore;
 use crate::storage::directories;
 use scatter_core::store::StoreError;
-use std::io::ErrorKind;
+use std::io::{ErrorKind, Write as _};
 use std::path::Path;
 use std::sync::atomic::Ordering;
 
@@ -57,7 +57,11 @@ impl RocksStore {
     /// Durably records the latest format version if `is_needed` returns true. Older releases then reject the store.
     pub(crate) fn raise_format_if(&self, is_needed: impl FnOnce() -> bool) -> Result<(), StoreError> {
         if !self.inner.has_latest_format.load(Ordering::Relaxed) && is_needed() {
-            write_format(self.inner.db.path(), FORMAT)?;
+            let path = self.inner.db.path();
+            match write_format(path, FORMAT) {
+                Err(StoreError::NoSpace) if raise_in_place(path).is_ok() => {}
+                result => result?,
+            }
             self.inner.has_latest_format.store(true, Ordering::Relaxed);
         }
         Ok(())
@@ -67,6 +71,15 @@ impl RocksStore {
 fn write_format(path: &Path, format: u32) -> Result<(), StoreError> {
     let text = format!("{format} of scatter-node {VERSION}\n");
     directories::write(path, NAME, text.as_bytes()).map_err(|error| failed("write", path, &error))
+}
+
+/// Overwrites the version's digit in the format file. This is atomic and needs no disk space. Waiting for space instead
+/// would block the apply thread, and with it all reads.
+fn raise_in_place(path: &Path) -> std::io::Result<()> {
+    const { assert!(FORMAT < 10, "the version must have one digit") };
+    let mut file = std::fs::File::options().write(true).open(path.join(NAME))?;
+    file.write_all(FORMAT.to_string().as_bytes())?;
+    file.sync_data()
 }
 
 fn failed(what: &str, path: &Path, error: &std::io::Error) -> StoreError {
@@ -146,6 +159,16 @@ mod tests {
             open(directory.path()).unwrap().raise_format_if(|| is_needed).unwrap();
             assert_eq!(check_format(directory.path()), Ok(Some(format)));
         }
+    }
+
+    #[test]
+    fn format_is_raised_without_space_for_a_new_file() {
+        let directory = tempfile::tempdir().unwrap();
+        let store = open(directory.path()).unwrap();
+        std::os::unix::fs::symlink("/dev/full", directory.path().join("FORMAT.unfinished")).unwrap();
+        assert_eq!(write_format(directory.path(), FORMAT), Err(StoreError::NoSpace));
+        store.raise_format_if(|| true).unwrap();
+        assert_eq!(check_format(directory.path()), Ok(Some(FORMAT)));
     }
 
     #[test]
