@@ -419,12 +419,14 @@ def test_admin_admits_only_hooks_and_prometheus() -> None:
     others = [
         pod_template(item)["metadata"]["labels"] for item in found if item["kind"] in ("StatefulSet", "Deployment")
     ]
+    (backup,) = (labels for labels in ctl if labels["app.kubernetes.io/component"] == "backup")
+    ctl.remove(backup)
     own, monitoring = only(found, "NetworkPolicy", "admin")["spec"]["ingress"]
     (source,) = own["from"]
     match_labels = source["podSelector"]["matchLabels"]
     assert len(ctl) == 5
     assert all(selects(match_labels, labels) for labels in ctl)
-    assert not any(selects(match_labels, labels) for labels in others)
+    assert not any(selects(match_labels, labels) for labels in [*others, backup])
     assert monitoring["from"] == [{"namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": "monitoring"}}}]
     (own, _) = only(found, "NetworkPolicy", "node")["spec"]["ingress"]
     assert all(selects(own["from"][0]["podSelector"]["matchLabels"], labels) for labels in others)
