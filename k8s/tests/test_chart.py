@@ -94,7 +94,7 @@ def test_selectors_match_one_component(name: str) -> None:
     pods = {
         item["metadata"]["labels"]["app.kubernetes.io/component"]: pod_template(item)["metadata"]["labels"]
         for item in found
-        if item["kind"] in ("StatefulSet", "Deployment")
+        if item["kind"] in ("StatefulSet", "Deployment", "CronJob")
     }
     selectors = {
         "StatefulSet": lambda spec: spec["selector"]["matchLabels"],
@@ -419,12 +419,14 @@ def test_admin_admits_only_hooks_and_prometheus() -> None:
     others = [
         pod_template(item)["metadata"]["labels"] for item in found if item["kind"] in ("StatefulSet", "Deployment")
     ]
+    (backup,) = (labels for labels in ctl if labels["app.kubernetes.io/component"] == "backup")
+    ctl.remove(backup)
     own, monitoring = only(found, "NetworkPolicy", "admin")["spec"]["ingress"]
     (source,) = own["from"]
     match_labels = source["podSelector"]["matchLabels"]
     assert len(ctl) == 5
     assert all(selects(match_labels, labels) for labels in ctl)
-    assert not any(selects(match_labels, labels) for labels in others)
+    assert not any(selects(match_labels, labels) for labels in [*others, backup])
     assert monitoring["from"] == [{"namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": "monitoring"}}}]
     (own, _) = only(found, "NetworkPolicy", "node")["spec"]["ingress"]
     assert all(selects(own["from"][0]["podSelector"]["matchLabels"], labels) for labels in others)
@@ -596,7 +598,7 @@ def test_programs_accept_their_settings(name: str, programs: Path) -> None:
 
 @every_set
 def test_scatterctl_accepts_hook_arguments(name: str, programs: Path) -> None:
-    jobs = [item for item in objects(SETS[name]) if item["kind"] in ("Job", "Pod")]
+    jobs = [item for item in objects(SETS[name]) if item["kind"] in ("CronJob", "Job", "Pod")]
     for spec in (pod_template(job)["spec"] for job in jobs):
         for container in [*spec.get("initContainers", []), *spec["containers"]]:
             # With `--help` last, scatterctl validates the other arguments but sends no request.

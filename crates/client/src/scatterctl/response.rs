@@ -40,6 +40,7 @@ pub(crate) struct Problem {
     title: String,
     pub(crate) detail: String,
     outcome: Option<String>,
+    group: Option<serde_json::Value>,
     pub(crate) retryable: bool,
     /// The index of a transaction's first false condition.
     pub(crate) failed: Option<u64>,
@@ -59,6 +60,15 @@ pub(crate) fn is_from_scatter(server: Server, status: StatusCode, headers: &Head
 /// Returns true if the status and headers match a scan page.
 pub(crate) fn is_page(status: StatusCode, headers: &HeaderMap) -> bool {
     status == StatusCode::OK && headers.contains_key("scatter-group") && media_type(headers) == Some("application/json")
+}
+
+/// Returns true if the status and headers match a successful response of a route for backups.
+pub(crate) fn is_backup_reply(status: StatusCode, headers: &HeaderMap) -> bool {
+    match status {
+        StatusCode::OK => headers.contains_key("scatter-keys"),
+        StatusCode::CREATED => media_type(headers) == Some("application/json"),
+        _ => status == StatusCode::NO_CONTENT,
+    }
 }
 
 /// Returns the body's `Content-Encoding`, unless it is `identity`.
@@ -118,6 +128,14 @@ impl Problem {
     /// Returns true if the request needs a feature that some nodes do not support yet.
     pub(crate) fn is_upgrade_incomplete(&self) -> bool {
         self.kind.strip_prefix(PROBLEM_TYPE_PREFIX) == Some("upgrade-incomplete")
+    }
+
+    /// For a failed cut: returns true if it was interrupted, or if a group had no budget for another pause.
+    pub(crate) fn needs_more_time(&self) -> bool {
+        matches!(
+            (self.kind.strip_prefix(PROBLEM_TYPE_PREFIX), &self.group),
+            (Some("cut-interrupted"), _) | (Some("overloaded"), Some(_))
+        )
     }
 
     pub(crate) fn failure(&self, status: StatusCode, effect: Effect) -> Failure {

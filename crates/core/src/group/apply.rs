@@ -19,6 +19,7 @@ use crate::codec::{Decode, Encode};
 use crate::command::{
     Command, CommandOutcome, LaneUse, MAX_BATCH_OPERATIONS, MAX_IDEMPOTENCY_KEY_BYTES, Operation, Outcome,
 };
+use crate::cut::CutCommand;
 use crate::entry::{Entry, EntryKind};
 use crate::ops::transitions::RangeChange;
 use crate::ops::{Begin, Decide, OperationId, Prepare, Recover, Resolve, Split};
@@ -29,7 +30,12 @@ use crate::txn::TxnCommand;
 use crate::types::{FeatureLevel, MAX_CLOCK, Slot, Version};
 use bytes::{Buf, Bytes, BytesMut};
 use std::collections::BTreeMap;
+use std::ops::Range;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+/// The number of versions that an unsafe recovery skips if the revision is ahead of the clock, as after a restore. In
+/// that case the clock does not keep the group from reusing the versions of lost writes.
+const RECOVERY_SKIPPED_VERSIONS: u64 = 1 << 32;
 
 /// Buffers and caches that are reused across batches.
 #[derive(Default, Debug)]
@@ -42,6 +48,8 @@ pub(super) struct Scratch {
     pub(super) record: Vec<u8>,
     /// The metadata of recently written keys, including this batch's writes, which the store does not show yet.
     pub(super) recent: RecentWrites,
+    /// A range of store keys that held no value before this batch.
+    pub(super) empty: Range<Vec<u8>>,
     /// The values that this batch has written.
     pub(super) values: BatchValues,
     /// The transaction records that this batch has created, by store key. They are added to the store batch last. A
@@ -58,6 +66,7 @@ impl Scratch {
     pub(super) fn settle(&mut self, limits: &Limits) {
         self.recent.rotate(limits);
         self.values.clear();
+        self.empty = Range::default();
         self.idempotency.clear();
     }
 }
@@ -98,6 +107,9 @@ impl<S: Store> ApplyContext<'_, S> {
         let mut outcomes = Vec::new();
         match entry.kind {
             EntryKind::Noop => {}
+            EntryKind::Commands if let Some(command) = CutCommand::of(entry) => {
+                outcomes.push(self.cut_command(&command))
+            }
             EntryKind::Commands => outcomes = self.commands(&entry.body)?,
             EntryKind::Configuration => self.configure(entry.body.clone()),
             EntryKind::Expire => self.expire(entry.body.clone())?,
@@ -262,7 +274,11 @@ impl<S: Store> ApplyContext<'_, S> {
             }
             EntryKind::Recover => {
                 if let Ok(recover) = Recover::from_all(body) {
-                    let child = self.state.recover(&recover, slot);
+                    let mut child = self.state.recover(&recover, slot);
+                    if let Some(child) = child.as_mut().filter(|child| child.has_cuts() && child.revision > self.clock)
+                    {
+                        child.revision.0 += RECOVERY_SKIPPED_VERSIONS;
+                    }
                     self.reshaped = child.map(|child| RangeChange::Recovered(Box::new(child)));
                 }
             }

@@ -103,12 +103,12 @@ impl<S: Store> ApplyContext<'_, S> {
                 return Ok(TxnOutcome::Stale { revision: stamp });
             }
             Some(CommandOutcome::Txn(recorded)) => return Ok(recorded),
-            Some(CommandOutcome::Write(_) | CommandOutcome::Blocked(_)) => return Ok(TxnOutcome::Unknown),
+            Some(_) => return Ok(TxnOutcome::Unknown),
         }
         let replay = commit.idempotency.as_ref().map(|it| self.idempotent_outcome(&commit.anchor, it)).transpose()?;
         let replay = replay.flatten().map(|recorded| match recorded {
             CommandOutcome::Txn(outcome) => outcome,
-            CommandOutcome::Write(_) | CommandOutcome::Blocked(_) => TxnOutcome::IdempotencyMismatch,
+            _ => TxnOutcome::IdempotencyMismatch,
         });
         let settled = replay.or(cut);
         if settled.is_none() && self.is_part_blocked(&commit.part) {
@@ -128,6 +128,11 @@ impl<S: Store> ApplyContext<'_, S> {
     /// Chooses the branch and executes the last part. This is the commit point of a transaction.
     fn decide(&mut self, commit: Commit, version: Version) -> Result<TxnOutcome, StoreError> {
         let Commit { id, anchor, idempotency, part, prepared, mut vote, .. } = commit;
+        if let [first, .., last] = &part.steps[..]
+            && part.steps.len() >= S::MIN_BULK_LOOKUPS
+        {
+            self.find_empty_range(&first.key, &last.key)?;
+        }
         vote.merge(evaluate(self, &part, MAX_INLINE_BYTES.or_bug(Bug::RowsFillLanes, || usize::MAX))?);
         let (failed, branch) = (vote.failed, Branch::after(vote.failed));
         let mut vote = vote.into_branch(branch);
@@ -166,13 +171,10 @@ impl<S: Store> ApplyContext<'_, S> {
         let (served, remaining): (Vec<Key>, Vec<Key>) = keys.into_iter().partition(|key| self.serves(key));
         for key in served {
             let Some(intent) = self.transactions.remove_intent(&key, id) else { continue };
-            // If an intent's revision is not below the decision's version, a late duplicate of the `Prepare` created
-            // it. The original is already resolved.
-            let is_original = |it: &Decision| (intent.revision < it.version).or_bug(Bug::LatePrepareApplied, || true);
-            if let Some(Decision { version, branch }) = decision.filter(is_original)
-                && let Some(action) = if branch == Branch::Then { &intent.then } else { &intent.otherwise }
+            if let Some(decision) = decision
+                && let Some(action) = intent.committed_write(decision)
             {
-                self.write(&key, action, version)?;
+                self.write(&key, action, decision.version)?;
             }
             self.delete_txn_record(&TxnRecord::Intent { intent })?;
         }

@@ -598,7 +598,7 @@ fn only_many_deletes_trigger_compaction() {
     };
     let before = store.statistics();
     remove(0..600);
-    store.compact_if_many_tombstones();
+    store.compact_if_many_tombstones(&mut 0);
     wait_for_compactions(&store);
     assert_eq!(store.statistics().compaction_written_bytes, before.compaction_written_bytes);
     remove(600..8000);
@@ -607,8 +607,43 @@ fn only_many_deletes_trigger_compaction() {
     let deadline = Instant::now() + Duration::from_secs(120);
     while store.statistics().file_bytes > before.file_bytes / 2 {
         assert!(Instant::now() < deadline, "{:?}", store.statistics());
-        store.compact_if_many_tombstones();
+        store.compact_if_many_tombstones(&mut 0);
         wait_for_compactions(&store);
+    }
+}
+
+#[test]
+fn open_view_allows_only_one_compaction_of_tombstones() {
+    let directory = tempfile::tempdir().unwrap();
+    let store = RocksStore::open(directory.path(), &small()).unwrap();
+    fill(&store, "k", 100);
+    let (_view, mut batch, mut last_view) = (store.view(), RocksBatch::default(), 0);
+    (0..100).for_each(|number| batch.delete(format!("k{number:06}").as_bytes()));
+    store.write(batch).unwrap();
+    store.flush().unwrap();
+    assert!(store.compact_if_many_tombstones(&mut last_view));
+    wait_for_compactions(&store);
+    assert!(!store.compact_if_many_tombstones(&mut last_view));
+    assert!(store.compact_if_many_tombstones(&mut 0), "the view has kept the tombstones");
+}
+
+#[test]
+fn range_is_known_empty_unless_it_has_a_key_or_many_tombstones() {
+    let directory = tempfile::tempdir().unwrap();
+    let store = RocksStore::open(directory.path(), &small()).unwrap();
+    fill(&store, "k", 1000);
+    store.flush().unwrap();
+    let (_keeps_tombstones, mut batch) = (store.view(), RocksBatch::default());
+    (0..999).for_each(|number| batch.delete(format!("k{number:06}").as_bytes()));
+    store.write(batch).unwrap();
+    for (start, end, expected) in [
+        ("l", "m", true),
+        ("k000990", "k000999", true),
+        ("k000990", "l", false),
+        ("k", "k000999", false),
+        ("k", "l", false),
+    ] {
+        assert_eq!(store.is_known_empty(start.as_bytes(), end.as_bytes()), expected, "{start}..{end}");
     }
 }
 

@@ -1,0 +1,267 @@
+//! `scatterctl restore`: checks the backup and the destination, raises the version floor, and writes the keys.
+
+use super::arguments::Restore;
+use super::catalog::Source;
+use super::checkpoint::{Checkpoint, Progress};
+use super::data_file::{self, Selection};
+use super::manifest::{FileEntry, Summary};
+use super::signals::Signals;
+use super::store::Store;
+use super::{error, inspect, sha256};
+use crate::error::{Exit, Failure};
+use crate::keys::{Pacer, Write, Writer, bulk_exit_code, has_keys, key_count, printable, progress};
+use crate::output::{Output, print_stderr};
+use crate::remote::Remote;
+use crate::response;
+use crate::server::Effect;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use futures::{StreamExt as _, TryStreamExt as _};
+use reqwest::{Method, StatusCode};
+use scatter_core::txn::MAX_TRANSACTION_BYTES;
+use serde_json::json;
+use std::ffi::OsString;
+use std::os::unix::ffi::OsStringExt as _;
+use std::time::{Duration, SystemTime};
+
+/// The number of files that are written at once. The second file keeps the cluster busy while the first one finishes.
+const MAX_CONCURRENT_FILES: usize = 2;
+/// The version floor is safe if this host's clock is at most this far behind the clocks of the original cluster.
+const MAX_CLOCK_SKEW: Duration = Duration::from_secs(3600);
+/// A floor that is further ahead of this host's clock is sent with `force=true`. The server requires that parameter for
+/// a floor that is more than a year ahead.
+const FORCE_AHEAD: Duration = Duration::from_secs(360 * 86_400);
+
+pub(crate) async fn restore(remote: &Remote, output: &Output, options: Restore) -> Result<(), Failure> {
+    let unwritten = |Failure { exit, text, .. }| Failure::new(exit, format!("{text}; nothing was written"));
+    let mut job = Job::open(remote, &options).await.map_err(unwritten)?;
+    let keys = job.check(&options).await.map_err(unwritten)?;
+    let mut document = inspect::document(&job.backup, Some(&job.summary));
+    document["restored"] = keys.into();
+    document["dry_run"] = options.dry_run.into();
+    let what = format!("{} as of {} from {}", key_count(keys), String::from(job.summary.time), job.backup);
+    if options.dry_run {
+        return output.show(&document, &format!("would restore {what}"));
+    }
+    document["version_floor"] = job.raise_floor().await.map_err(unwritten)?.into();
+    if let Err(Failure { exit, text, .. }) = Signals::install()?.guard(job.write(keys)).await {
+        let next = if job.checkpoint.read().is_ok_and(|saved| saved.manifest_sha256 == job.done.manifest_sha256) {
+            "continue with --resume".to_owned()
+        } else {
+            restart_advice(&job.backup)
+        };
+        let text = format!("{text}; at least {} of {what} were restored; {next}", job.done.keys);
+        return Err(Failure::new(bulk_exit_code(exit), text));
+    }
+    job.checkpoint.remove();
+    output.done(&document, &format!("restored {what}"))
+}
+
+struct Job<'a> {
+    remote: &'a Remote,
+    backup: Store,
+    summary: Summary,
+    selection: Selection,
+    /// The files that may have selected keys, without those that an earlier run has restored.
+    files: Vec<FileEntry>,
+    done: Progress,
+    checkpoint: Checkpoint,
+}
+
+impl<'a> Job<'a> {
+    async fn open(remote: &'a Remote, options: &Restore) -> Result<Self, Failure> {
+        if options.prefix.as_ref().is_some_and(|prefix| prefix.is_empty()) {
+            // An empty prefix most likely comes from an unset shell variable.
+            return Err(Failure::new(Exit::Usage, "--prefix is empty, which would match every key"));
+        }
+        let from = options.prefix.clone().unwrap_or_default().into_vec();
+        let selection =
+            Selection { to: options.to_prefix.clone().map_or_else(|| from.clone(), OsString::into_vec), from };
+        let (mut source, checkpoint) = (Store::open(&options.source)?, Checkpoint::new(&selection, remote.url()));
+        let saved = options.resume.then(|| checkpoint.read()).transpose()?;
+        // The target may have gained newer backups, even of the partly restored cluster.
+        if let Some(name) = saved.as_ref().and_then(|saved| saved.backup.rsplit('/').next())
+            && source.list().await?.directories.contains(name)
+        {
+            source = source.child(name);
+        }
+        let Source { store: backup, mut manifest, doubt } = Source::find(source).await?;
+        let manifest_sha256 = sha256(&manifest.encode()?);
+        let done = match (saved, doubt) {
+            (Some(saved), _) if saved.manifest_sha256 == manifest_sha256 => saved,
+            (Some(saved), _) => {
+                return Err(error(format!(
+                    "cannot resume: the interrupted restore used {}, not {backup}",
+                    saved.backup
+                )));
+            }
+            (None, Some(doubt)) => return Err(error(format!("{doubt}; name the backup to restore"))),
+            (None, None) => Progress::new(backup.to_string(), manifest_sha256),
+        };
+        manifest.files = manifest.files.into_iter().filter(|file| selection.may_match(file)).skip(done.files).collect();
+        manifest.check_sizes(&backup.list().await?).map_err(|defect| defect.failure(&backup))?;
+        Ok(Self { remote, backup, summary: manifest.summary, selection, files: manifest.files, done, checkpoint })
+    }
+
+    /// Checks the backup and the destination. Returns the number of selected keys.
+    async fn check(&self, options: &Restore) -> Result<u64, Failure> {
+        let bar = progress("verifying", Some(self.files.iter().map(|file| file.keys).sum()));
+        let mut files = data_file::read_all(&self.backup, &self.files, &self.selection);
+        let (mut keys, mut largest) = (self.done.keys, None);
+        let size = |write: &&Write| write.value.as_ref().map_or(0, Bytes::len);
+        for file in &self.files {
+            let writes = files.try_next().await?.unwrap_or_default();
+            let candidate =
+                writes.iter().max_by_key(size).map(|write| (size(&write), write.key.bytes().to_vec(), &file.name));
+            largest = largest.max(candidate);
+            keys += writes.len() as u64;
+            bar.inc(file.keys);
+        }
+        drop(bar);
+        if keys == 0 && options.prefix.is_some() {
+            let text = format!("no key in {} starts with `{}`", self.backup, printable(&self.selection.from));
+            return Err(Failure::new(Exit::NotFound, text));
+        }
+        // The destination is checked last, because it can change during a long verification.
+        let pacer = Pacer::new(self.remote);
+        if options.resume {
+            self.check_witness(&pacer).await?;
+        } else if !options.overwrite {
+            self.check_empty(&pacer).await?;
+        }
+        if let Some((bytes, key, file)) = largest {
+            probe_write(&pacer, &key, bytes).await.map_err(|Failure { exit, text, .. }| {
+                let key = printable(&key);
+                Failure::new(exit, format!("cannot write `{key}` ({bytes} bytes) of {}/{file}: {text}", self.backup))
+            })?;
+        }
+        Ok(keys)
+    }
+
+    async fn check_empty(&self, pacer: &Pacer<'_>) -> Result<(), Failure> {
+        let prefix = &self.selection.to;
+        if !has_keys(pacer, prefix).await? {
+            return Ok(());
+        }
+        let scope = if prefix.is_empty() { String::new() } else { format!(" with the prefix `{}`", printable(prefix)) };
+        let resume =
+            self.checkpoint.read().map(|saved| format!("--resume to continue restoring {}, or ", saved.backup));
+        let (resume, backup) = (resume.unwrap_or_default(), &self.backup);
+        let text =
+            format!("the cluster already has keys{scope}; pass {resume}--overwrite to restore {backup} over them");
+        Err(Failure::new(Exit::ConditionFailed, text))
+    }
+
+    async fn check_witness(&self, pacer: &Pacer<'_>) -> Result<(), Failure> {
+        let Some(key) = &self.done.witness else { return Ok(()) };
+        let change = match version_of(pacer, key).await? {
+            None => "no longer has",
+            version if version == self.done.witness_version => return Ok(()),
+            Some(_) => "has another version of",
+        };
+        let (key, advice) = (printable(key), restart_advice(&self.backup));
+        Err(error(format!("cannot resume: the cluster {change} the restored key `{key}`; {advice}")))
+    }
+
+    async fn raise_floor(&self) -> Result<u64, Failure> {
+        let now = SystemTime::now();
+        if self.summary.time.0 > now + MAX_CLOCK_SKEW {
+            print_stderr("warning: this host's clock is behind the backup's time; the version floor may be too low");
+        }
+        let floor = version_floor(&self.summary, now);
+        // If only the server considers the floor far ahead, one of the two clocks is wrong. The request must then fail.
+        let force = if floor > microseconds(now + FORCE_AHEAD) { "&force=true" } else { "" };
+        let request = || self.remote.data_request(Method::POST, &format!("/v1/version-floor?above={floor}{force}"));
+        Pacer::persistent(self.remote).send(request, Effect::Write).await.map_err(
+            |Failure { exit, text, .. }| {
+                let hint = if exit == Exit::Usage { "; check the clocks of this host and the cluster" } else { "" };
+                Failure::new(exit, format!("cannot raise the version floor: {text}{hint}"))
+            },
+        )?;
+        Ok(floor)
+    }
+
+    async fn write(&mut self, keys: u64) -> Result<(), Failure> {
+        self.checkpoint.save(&self.done).await;
+        let (pacer, bar) = (Pacer::persistent(self.remote), progress("restoring", Some(keys)));
+        let (writer, bar) = (Writer::new(&pacer, false), bar.with_position(self.done.keys));
+        let write_file = async |writes: Result<Vec<Write>, Failure>| {
+            let writes = writes?;
+            writer.write_all(&writes, |_, _| bar.inc(1)).await.map_err(|(index, Failure { exit, text, .. })| {
+                Failure::new(exit, format!("key {}: {text}", printable(writes[index].key.bytes())))
+            })?;
+            Ok::<_, Failure>(writes)
+        };
+        let files = data_file::read_all(&self.backup, &self.files, &self.selection);
+        let mut written = files.map(&write_file).buffered(MAX_CONCURRENT_FILES);
+        while let Some(writes) = written.try_next().await? {
+            if let Some(witness) = self.done.add_file(&writes) {
+                // The suspended writes of the next file may hold all permits of `pacer`.
+                self.done.witness_version = version_of(&Pacer::persistent(self.remote), witness).await?;
+            }
+            self.checkpoint.save(&self.done).await;
+        }
+        Ok(())
+    }
+}
+
+fn restart_advice(backup: &Store) -> String {
+    format!("start again with --overwrite and the source {backup}")
+}
+
+async fn version_of(pacer: &Pacer<'_>, key: &[u8]) -> Result<Option<u64>, Failure> {
+    match pacer.send(|| pacer.remote.data_of(Method::GET, key), Effect::Read).await {
+        Err(failure) if failure.exit == Exit::NotFound => Ok(None),
+        result => Ok(response::version(&result?.headers)),
+    }
+}
+
+/// Checks that the user may write `key` and that the server accepts a value of this size. The transaction changes
+/// nothing, because its conditions contradict each other.
+async fn probe_write(pacer: &Pacer<'_>, key: &[u8], bytes: usize) -> Result<(), Failure> {
+    let (value, key) = ("0".repeat(bytes.min(MAX_TRANSACTION_BYTES - 3 * key.len())), STANDARD.encode(key));
+    let txn = json!({
+        "if": [{ "key_base64": key, "exists": true }, { "key_base64": key, "exists": false }],
+        "then": [{ "op": "put", "key_base64": key, "value": value }],
+    });
+    let body = Bytes::from(txn.to_string());
+    match pacer.send(|| pacer.remote.txn(body.clone()), Effect::Read).await {
+        // The value alone is smaller than the transaction, so the proxy may still accept it.
+        Err(Failure { status: Some(StatusCode::PAYLOAD_TOO_LARGE), problem: None, .. }) => {
+            print_stderr(&format!("warning: a proxy may refuse the largest value, which has {bytes} bytes"));
+            Ok(())
+        }
+        // An unknown outcome also shows that the server has accepted the request.
+        Err(failure) if !matches!(failure.exit, Exit::ConditionFailed | Exit::Unknown) => Err(failure),
+        _ => Ok(()),
+    }
+}
+
+/// Returns a version above all that the original cluster can have issued until `now`. Versions follow the clock in
+/// microseconds, but they lag behind it in an idle cluster and are ahead of it in a restored one.
+fn version_floor(backup: &Summary, now: SystemTime) -> u64 {
+    let taken = microseconds(backup.time.0);
+    let age_and_margin = microseconds(now.max(backup.time.0) + MAX_CLOCK_SKEW) - taken;
+    backup.version.max(taken).saturating_add(age_and_margin)
+}
+
+fn microseconds(time: SystemTime) -> u64 {
+    time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_micros() as u64
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::backup::manifest::Time;
+
+    #[test]
+    fn floor_covers_idle_clusters_raised_versions_and_slow_clocks() {
+        let at = |seconds| SystemTime::UNIX_EPOCH + Duration::from_secs(seconds);
+        for (version, now, expected) in [(10, 150, 3750), (9000, 150, 12_650), (100, 20, 3700)] {
+            let version = microseconds(at(version));
+            let backup = Summary { cluster: String::new(), version, time: Time(at(100)), keys: 0, bytes: 0 };
+            assert_eq!(version_floor(&backup, at(now)), microseconds(at(expected)));
+        }
+    }
+}
