@@ -81,6 +81,8 @@ pub enum Permission<'a> {
     Authenticated,
     /// Permission to read or write at least one key. Checked before a request's keys are known.
     SomeKey,
+    /// Permission to write at least one key. Sessions require it.
+    AnyWrite,
     /// Permission to read a key.
     Read(&'a [u8]),
     /// Permission to write a key. The reply to a write also reveals the key's version to the user.
@@ -138,6 +140,7 @@ impl fmt::Display for Permission<'_> {
         match self {
             Self::Public | Self::Authenticated => f.write_str("make this request"),
             Self::SomeKey => f.write_str("read or write any key"),
+            Self::AnyWrite => f.write_str("write any key (required for sessions)"),
             Self::Read(key) => write!(f, "read {}", display_key(key)),
             Self::Write(key) => write!(f, "write {}", display_key(key)),
             Self::ReadOrWrite(key) => write!(f, "read or write {}", display_key(key)),

@@ -86,6 +86,7 @@ impl Role {
         match permission {
             Permission::Public | Permission::Authenticated | Permission::Node => false,
             Permission::SomeKey => !self.read.is_empty() || !self.write.is_empty(),
+            Permission::AnyWrite => !self.write.is_empty(),
             Permission::Read(key) => self.read.iter().any(|pattern| pattern.matches(key)),
             Permission::Write(key) => self.write.iter().any(|pattern| pattern.matches(key)),
             Permission::ReadOrWrite(key) => self.read.iter().chain(&self.write).any(|pattern| pattern.matches(key)),
@@ -105,7 +106,7 @@ impl Role {
             Permission::Read(_) | Permission::List(_) => {
                 ("reads", self.read.iter().map(|pattern| &*pattern.0).collect())
             }
-            Permission::Write(_) | Permission::WriteRange(_) => {
+            Permission::AnyWrite | Permission::Write(_) | Permission::WriteRange(_) => {
                 ("writes", self.write.iter().map(|pattern| &*pattern.0).collect())
             }
             Permission::SomeKey | Permission::ReadOrWrite(_) => {
