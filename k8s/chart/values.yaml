@@ -98,7 +98,7 @@ gateway:
     maxReplicas: 10
     # Target CPU usage, as a percentage of the request.
     cpu: 70
-  # An Ingress that exposes only /v1/kv.
+  # An Ingress that exposes only /v1/kv, /v1/txn, /v1/watch and /v1/sessions.
   ingress:
     # Creates the Ingress. Tokens pass through it, so configure its TLS with `merge`.
     enabled: false
@@ -106,10 +106,12 @@ gateway:
     className: ""
     # Host names to serve. If empty, all names are served.
     hosts: []
-    # Annotations for the Ingress. The defaults stop nginx from retrying writes and from limiting the body size.
+    # Annotations for the Ingress. The defaults stop nginx from retrying writes, from limiting the body size, and from
+    # ending a long poll or a wait for a lock before `api.maximum_wait_ms`.
     annotations:
       nginx.ingress.kubernetes.io/proxy-next-upstream: "off"
       nginx.ingress.kubernetes.io/proxy-body-size: "0"
+      nginx.ingress.kubernetes.io/proxy-read-timeout: "660"
   # Labels for the pods.
   podLabels: {}
   # Annotations for the pods.

@@ -406,7 +406,8 @@ def test_ingress_exposes_only_the_data_api() -> None:
     (ingress,) = of_kind(found, "Ingress")
     rules = ingress["spec"]["rules"]
     assert [rule["host"] for rule in rules] == ["kv.example.com", "kv.example.org"]
-    assert {path["path"] for rule in rules for path in rule["http"]["paths"]} == {"/v1/kv"}
+    for rule in rules:
+        assert [path["path"] for path in rule["http"]["paths"]] == ["/v1/kv", "/v1/txn", "/v1/watch", "/v1/sessions"]
     service = only(found, "Service", "gateway")["metadata"]["name"]
     backends = {path["backend"]["service"]["name"] for rule in rules for path in rule["http"]["paths"]}
     assert backends == {service}

@@ -77,6 +77,25 @@ groups:
           description: Requests for the locked keys fail. Usually the group that decides the transaction is down.
           runbook_url: docs/runbooks.md#stuck-transaction
 
+      - alert: ScatterStuckSessionCleanup
+        expr: max by (scatter_cluster) (scatter_session_cleanup_oldest_seconds) > 30
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.scatter_cluster }}: keys have outlived their session by {{ $value | humanizeDuration }}"
+          description: The session's locks stay taken. Usually a group that owns one of its keys is down.
+          runbook_url: docs/runbooks.md#stuck-session-cleanup
+
+      - alert: ScatterWatchResets
+        # A restart can reset every watch at once. That burst leaves the window before the alert fires.
+        expr: sum by (scatter_cluster) (rate(scatter_watch_resets_total[5m])) * 60 > 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.scatter_cluster }}: {{ $value | humanize }} watches are reset per minute"
+          description: Watchers keep falling behind the history of changes, and list their whole range again.
+          runbook_url: docs/runbooks.md#watch-resets
+
       - alert: ScatterNodeDown
         # With service discovery, a deleted node has no `up` series. The admin server still reports it as unreachable.
         expr: |

@@ -101,9 +101,11 @@ spec:
       {{ end }}http:
         paths:
           # Expose only the data API, not metrics or other internal routes.
-          - path: /v1/kv
+          {{- range list "/v1/kv" "/v1/txn" "/v1/watch" "/v1/sessions" }}
+          - path: {{ . }}
             pathType: Prefix
             backend: {service: {name: {{ $name }}, port: {name: http}}}
+          {{- end }}
     {{- end }}
 {{- end }}
 {{- end }}

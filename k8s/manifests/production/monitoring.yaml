@@ -78,6 +78,24 @@ spec:
           for: 1m
           labels:
             severity: critical
+        - alert: ScatterStuckSessionCleanup
+          annotations:
+            description: The session's locks stay taken. Usually a group that owns one of its keys is down.
+            runbook_url: docs/runbooks.md#stuck-session-cleanup
+            summary: '{{ $labels.scatter_cluster }}: keys have outlived their session by {{ $value | humanizeDuration }}'
+          expr: max by (scatter_cluster) (scatter_session_cleanup_oldest_seconds) > 30
+          for: 1m
+          labels:
+            severity: critical
+        - alert: ScatterWatchResets
+          annotations:
+            description: Watchers keep falling behind the history of changes, and list their whole range again.
+            runbook_url: docs/runbooks.md#watch-resets
+            summary: '{{ $labels.scatter_cluster }}: {{ $value | humanize }} watches are reset per minute'
+          expr: sum by (scatter_cluster) (rate(scatter_watch_resets_total[5m])) * 60 > 1
+          for: 15m
+          labels:
+            severity: warning
         - alert: ScatterNodeDown
           annotations:
             description: The node is unreachable or keeps crashing. Its groups tolerate one failure fewer.
