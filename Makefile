@@ -23,7 +23,7 @@ MODEL ?=
 .PHONY: help deps deps-lint run test unified verify fmt-check fmt shellcheck clippy doc deny fix chart manifests
 .PHONY: monitor dashboards settings sim compare processes planted model loom openapi scale churn clean browser
 .PHONY: bench bench-full bench-scans bench-security bench-neighbours bench-groups bench-scale bench-sites
-.PHONY: bench-transactions bench-backup external-test deps-test
+.PHONY: bench-transactions bench-coordination bench-backup recipes external-test deps-test
 .PHONY: images containers package package-test
 .PHONY: build-tests verify-all lint script-test released upgrade-test interface-test interface-list pods
 
@@ -147,7 +147,12 @@ chart: ## Tests the Helm chart and the manifests with the real Helm 3 and 4; ARG
 
 browser: deps ## Tests the admin page in Chromium and saves screenshots in target/browser; ARGS goes to pytest
 	@$(BUILD) $(PROGRAMS)
-	@$(WITH_PROGRAMS) exec scripts/browser.sh $(ARGS)
+	@$(WITH_PROGRAMS) exec scripts/browser.sh crates/admin/browser $(ARGS)
+
+recipes: deps ## Tests docs/how-to/coordination.md with curl, Python, and Chromium behind nginx; ARGS goes to pytest
+	@$(BUILD) $(PROGRAMS)
+	@tools=$$(scripts/tools.sh nginx curl jq); NGINX=$$(head -n 1 <<<"$$tools") $(WITH_PROGRAMS) \
+	    exec scripts/browser.sh recipes/tests $(ARGS)
 
 openapi: deps ## Tests a Python client generated from /openapi.json, and the examples of docs/how-to/clients.md
 	@$(BUILD) $(PROGRAMS) --bins --example transfer
@@ -204,6 +209,9 @@ bench-scans: deps ## Measures scans against etcd, and a scan of 10 million keys;
 
 bench-transactions: deps ## Measures transactions, batches and counters against etcd; updates benchmarks.md
 	@exec scripts/bench.sh transactions $(ARGS)
+
+bench-coordination: deps ## Measures watches, sessions and locks against etcd; updates benchmarks.md
+	@exec scripts/bench.sh coordination $(ARGS)
 
 bench-backup: deps ## Measures backup and restore against etcd's snapshots; updates benchmarks.md
 	@exec scripts/bench.sh backup $(ARGS)

@@ -1,16 +1,19 @@
 #!/usr/bin/env bash
-# Tests the admin page in Debian's Chromium, against a real cluster and mock clusters. Arguments go to pytest.
+# Runs tests that need Debian's Chromium: those of the admin page, or of the recipes.
 # Screenshots are written to $CARGO_TARGET_DIR/browser (default target/browser).
+#
+#   scripts/browser.sh DIRECTORY [pytest's arguments]
 #
 #   SCATTER_PROGRAMS   the directory of the built programs
 set -euo pipefail
 cd "$(dirname "$0")/.."
-tests=crates/admin/browser
+tests=${1:?the directory of the tests is missing}
+shift
 # Keep __pycache__ out of the source tree.
 export PYTHONDONTWRITEBYTECODE=1
-python=$(scripts/python.sh $tests/requirements.txt)
+python=$(scripts/python.sh crates/admin/browser/requirements.txt)
 # tools.sh prints one path per line.
 { read -r CHROMIUM; read -r CHROMEDRIVER; } < <(scripts/tools.sh chromium chromedriver)
 export CHROMIUM CHROMEDRIVER
-cd $tests
+cd "$tests"
 exec "$python/pytest" -q -p no:cacheprovider "$@"

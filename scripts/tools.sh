@@ -130,6 +130,8 @@ unpacked() {
 
 find_prometheus() { on_path prometheus || unpacked prometheus usr/bin/prometheus; }
 
+find_nginx() { on_path nginx || unpacked nginx usr/sbin/nginx; }
+
 find_promtool() { on_path promtool || unpacked prometheus usr/bin/promtool; }
 
 find_containerd() { on_path containerd || unpacked containerd usr/bin/containerd; }
@@ -148,6 +150,8 @@ find_ip() { debian ip iproute2; }
 find_iptables() { debian iptables iptables; }
 
 find_zstd() { debian zstd zstd; }
+
+find_curl() { debian curl curl; }
 
 find_jq() { debian jq jq; }
 
