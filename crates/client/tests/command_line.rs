@@ -2,8 +2,12 @@
 
 #[path = "command_line/bulk.rs"]
 mod bulk;
+#[path = "command_line/coordination.rs"]
+mod coordination;
 #[path = "command_line/import.rs"]
 mod import;
+#[path = "command_line/lock.rs"]
+mod lock;
 #[path = "command_line/txn.rs"]
 mod txn;
 

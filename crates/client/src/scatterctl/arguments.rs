@@ -4,8 +4,11 @@ use crate::backup::{BackupCommand, Restore};
 use crate::connections::Connections;
 use crate::duration::{duration, time_to_live};
 use crate::error::EXIT_CODES;
+use crate::lock::{LOCK_HELP, Lock};
 use crate::output::Format;
 use crate::security::{AuthCommand, CertsCommand};
+use crate::sessions::{SessionsCommand, session_id};
+use crate::watch::Watch;
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -48,6 +51,16 @@ pub(crate) enum Command {
     Txn(Txn),
     /// Lists keys
     Scan(Scan),
+    /// Prints the changes of a key or of many keys as they happen, and resumes after a lost connection
+    Watch(Watch),
+    /// Runs a command while holding a lock, and ends the command if the lock is lost
+    #[command(after_help = LOCK_HELP)]
+    Lock(Lock),
+    /// Lists, creates, renews and ends sessions, whose keys are deleted when they end
+    Sessions {
+        #[command(subcommand)]
+        command: Option<SessionsCommand>,
+    },
     /// Exports keys and values as JSON lines
     Export(Export),
     /// Imports keys and values from an export of Scatter, etcd or Consul
@@ -128,6 +141,9 @@ pub(crate) struct Put {
     /// Time to live, such as 30s, 2h30m or 1d
     #[arg(long, value_name = "TIME", value_parser = time_to_live)]
     pub(crate) ttl: Option<Duration>,
+    /// Binds the key to this session, so that the key is deleted when the session ends
+    #[arg(long, value_name = "ID", value_parser = session_id, conflicts_with = "ttl")]
+    pub(crate) session: Option<String>,
     /// Writes only if the key has this version
     #[arg(long, value_name = "VERSION", conflicts_with = "create")]
     pub(crate) if_version: Option<u64>,
@@ -658,6 +674,14 @@ mod tests {
             "scatterctl scan a/ --start a/1",
             "scatterctl scan --limit 0",
             "scatterctl scan --all --limit 5",
+            "scatterctl watch",
+            "scatterctl watch a --prefix b",
+            "scatterctl watch --segment 1/2 --end b",
+            "scatterctl watch a --from state --cursor c",
+            "scatterctl lock a",
+            "scatterctl lock a --ttl 1s -- true",
+            "scatterctl lock a --wait 1s --no-wait -- true",
+            "scatterctl sessions end ../kv/a",
             "scatterctl export --resume",
             "scatterctl import --resume",
             "scatterctl members abc",

@@ -26,6 +26,9 @@ pub(crate) async fn put(remote: &Remote, output: &Output, put: Put) -> Result<()
     if let Some(ttl) = put.ttl {
         request = request.query(&[("ttl", milliseconds(ttl))]);
     }
+    if let Some(session) = &put.session {
+        request = request.query(&[("session", session)]);
+    }
     if let Some(version) = put.if_version {
         request = request.header(IF_MATCH, format!("\"{version}\""));
     }
@@ -132,7 +135,7 @@ pub(crate) async fn delete(remote: &Remote, output: &Output, delete: Delete) -> 
     output.done(&json!({ "key": shown(&key), "deleted": true }), "deleted")
 }
 
-fn milliseconds(span: Duration) -> String {
+pub(crate) fn milliseconds(span: Duration) -> String {
     format!("{}ms", span.as_millis())
 }
 

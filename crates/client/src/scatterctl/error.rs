@@ -8,12 +8,13 @@ Exit codes:
   0  success
   1  other error
   2  invalid arguments
-  3  the key, group or node does not exist
+  3  the key, session, group or node does not exist
   4  a condition does not hold; nothing changed
   5  the outcome is unknown: the write or admin operation may have been applied, or may be later
   6  the cluster is unavailable; nothing changed, and a retry may succeed
   7  the operation conflicts with the group's state or the key's value; nothing changed
-  8  authentication or authorization failed; nothing changed";
+  8  authentication or authorization failed; nothing changed
+  9  the lock was lost, and the command that ran under it was ended";
 
 /// The exit code of a failed command.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -23,7 +24,7 @@ pub(crate) enum Exit {
     Error = 1,
     /// The arguments are invalid. `clap` uses the same code.
     Usage = 2,
-    /// The key, group or node does not exist.
+    /// The key, session, group or node does not exist.
     NotFound = 3,
     /// A condition does not hold; nothing changed.
     ConditionFailed = 4,
@@ -35,6 +36,8 @@ pub(crate) enum Exit {
     Conflict = 7,
     /// Authentication or authorization failed; nothing changed.
     Denied = 8,
+    /// The lock was lost, and the command that ran under it was ended.
+    LockLost = 9,
 }
 
 /// The exit code and error message of a failed command.
@@ -51,6 +54,15 @@ pub(crate) struct Failure {
 impl Failure {
     pub(crate) fn new(exit: Exit, text: impl Into<String>) -> Self {
         Self { exit, text: text.into(), status: None, problem: None }
+    }
+
+    /// Returns true if the same request may succeed later.
+    pub(crate) fn is_temporary(&self) -> bool {
+        match (&self.problem, self.status) {
+            (Some(problem), _) if problem.retryable => true,
+            (_, Some(status)) => status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS,
+            (_, None) => matches!(self.exit, Exit::Unavailable | Exit::Unknown),
+        }
     }
 
     /// For a failed transaction: returns true if the gateway or a node is too old for transactions.

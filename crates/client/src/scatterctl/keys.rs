@@ -163,7 +163,7 @@ pub(crate) fn key_count(keys: u64) -> String {
     format!("{keys} key{}", if keys == 1 { "" } else { "s" })
 }
 
-fn invalid_row(text: String) -> Failure {
+pub(crate) fn invalid_row(text: String) -> Failure {
     Failure::new(Exit::Error, format!("the server returned an invalid row: {text}"))
 }
 

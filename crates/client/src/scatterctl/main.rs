@@ -5,6 +5,7 @@
 mod address;
 mod admin_api;
 mod arguments;
+mod backoff;
 mod backup;
 mod bench;
 mod connections;
@@ -18,6 +19,7 @@ mod error;
 mod escape;
 mod keys;
 mod load;
+mod lock;
 mod manual;
 mod membership;
 mod output;
@@ -27,8 +29,11 @@ mod response;
 mod ring;
 mod security;
 mod server;
+mod sessions;
+mod signals;
 mod trace;
 mod txn;
+mod watch;
 
 use arguments::{Arguments, Command};
 use clap::{CommandFactory as _, Parser as _};
@@ -37,6 +42,9 @@ use output::Output;
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
+    if let Some(result) = lock::run_if_supervisor() {
+        return result.map_or_else(|failure| fail(&failure), ExitCode::from);
+    }
     let arguments = match Arguments::try_parse() {
         Ok(arguments) => arguments,
         Err(message) => return print_clap_message(&message),
@@ -83,6 +91,9 @@ async fn run(arguments: Arguments) -> Result<(), Failure> {
         Command::Add(add) => txn::add(&connections.gateway()?, &output, add).await,
         Command::Txn(txn) => txn::txn(&connections.gateway()?, &output, txn).await,
         Command::Scan(scan) => keys::scan(&connections.gateway()?, &output, scan).await,
+        Command::Watch(watch) => watch::watch(&connections.gateway()?, output, watch).await,
+        Command::Lock(lock) => std::process::exit(lock::lock(&connections.gateway()?, lock).await?),
+        Command::Sessions { command } => sessions::sessions(&connections.gateway()?, &output, command).await,
         Command::Export(export) => keys::export(&connections.gateway()?, &output, export).await,
         Command::Import(import) => keys::import(&connections.gateway()?, &output, import).await,
         Command::Backup(command) => backup::backup(connections, &output, command).await,

@@ -15,6 +15,7 @@ pub(crate) enum Format {
 }
 
 /// Writes to standard output in the format selected by `--output`.
+#[derive(Clone, Copy)]
 pub(crate) struct Output {
     format: Format,
 }

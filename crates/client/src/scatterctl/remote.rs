@@ -24,6 +24,8 @@ const PATH: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'~')
 const TIMEOUT_MARGIN: Duration = Duration::from_secs(2);
 
 const TXN_PATH: &str = "/v1/txn";
+pub(crate) const SESSIONS_PATH: &str = "/v1/sessions";
+pub(crate) const WATCH_PATH: &str = "/v1/watch";
 const BACKUP_PATHS: [&str; 3] = ["/v1/cuts", "/v1/last-backup", "/v1/version-floor"];
 
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -85,10 +87,7 @@ impl Remote {
 
     /// Builds a data API request for a key from the command line.
     pub(crate) fn data(&self, method: Method, key: &OsStr) -> Result<RequestBuilder, Failure> {
-        let key = Key::new(key.as_bytes().to_vec()).map_err(|error| Failure::new(Exit::Usage, error.to_string()))?;
-        let path = encoded_key(key.bytes())
-            .ok_or_else(|| Failure::new(Exit::Usage, "the keys `.` and `..` cannot be written in a URL"))?;
-        Ok(self.data_at(method, &format!("/{path}")))
+        Ok(self.data_request(method, &key_path(key)?))
     }
 
     /// Builds a data API request for any key, including `.` and `..`, which a path cannot express.
@@ -118,10 +117,28 @@ impl Remote {
 
     /// Builds a request for any route of the data port.
     pub(crate) fn data_request(&self, method: Method, path: &str) -> RequestBuilder {
-        let timeout = self.timeout.unwrap_or(DEFAULT_TIMEOUT);
-        let request =
-            self.http.request(method, format!("{}{path}", self.address.base)).timeout(timeout + TIMEOUT_MARGIN);
-        request.header("Request-Timeout", format!("{}ms", timeout.as_millis()))
+        let request = self.without_timeout(method, path).timeout(self.timeout() + TIMEOUT_MARGIN);
+        request.header("Request-Timeout", format!("{}ms", self.timeout().as_millis()))
+    }
+
+    /// Builds a request that the server holds for up to `wait`. It has no `Request-Timeout`, because that header
+    /// includes the wait and has a lower maximum.
+    pub(crate) fn long_poll(&self, method: Method, path: &str, wait: Duration) -> RequestBuilder {
+        if wait.as_millis() == 0 {
+            return self.data_request(method, path);
+        }
+        let request = self.without_timeout(method, path).timeout(wait + self.timeout() + TIMEOUT_MARGIN);
+        request.query(&[("wait", format!("{}ms", wait.as_millis()))])
+    }
+
+    /// Builds a request whose response may last forever.
+    pub(crate) fn without_timeout(&self, method: Method, path: &str) -> RequestBuilder {
+        self.http.request(method, format!("{}{path}", self.address.base))
+    }
+
+    /// Returns the timeout of a data request.
+    pub(crate) fn timeout(&self) -> Duration {
+        self.timeout.unwrap_or(DEFAULT_TIMEOUT)
     }
 
     /// Builds a GET request to the admin server.
@@ -153,9 +170,13 @@ impl Remote {
         let is_page = response.url().path().ends_with("/v1/kv") && response::is_page(status, &headers);
         let is_route = |path| response.url().path().ends_with(path) && !is_key(response.url());
         let is_txn = is_route(TXN_PATH);
+        let is_watch = is_route(WATCH_PATH);
+        let is_session = response.url().path().contains(SESSIONS_PATH) && !is_key(response.url());
         let format_of = if is_txn || is_route("/v1/auth") { Server::Admin } else { self.server };
         let is_backup = BACKUP_PATHS.iter().any(|path| response.url().path().contains(path)) && !is_key(response.url());
-        let is_expected = is_page || (is_backup && response::is_backup_reply(status, &headers));
+        let is_expected = is_page
+            || (is_session && response::is_session_reply(status, &headers))
+            || (is_backup && response::is_backup_reply(status, &headers));
         if !is_expected && !response::is_from_scatter(format_of, status, &headers) {
             return Err(self.foreign(status, &headers, effect));
         }
@@ -173,6 +194,8 @@ impl Remote {
                 "runs a release without transactions, or "
             } else if is_backup {
                 "runs a release without backups, or "
+            } else if is_watch || is_session {
+                "runs a release without watches and sessions, or "
             } else {
                 ""
             };
@@ -242,6 +265,14 @@ impl Remote {
             None => hint,
         }
     }
+}
+
+/// Validates a key from the command line, and returns its path in the data API.
+pub(crate) fn key_path(key: &OsStr) -> Result<String, Failure> {
+    let key = Key::new(key.as_bytes().to_vec()).map_err(|error| Failure::new(Exit::Usage, error.to_string()))?;
+    let path = encoded_key(key.bytes())
+        .ok_or_else(|| Failure::new(Exit::Usage, "the keys `.` and `..` cannot be written in a URL"))?;
+    Ok(format!("/v1/kv/{path}"))
 }
 
 fn is_key(url: &reqwest::Url) -> bool {

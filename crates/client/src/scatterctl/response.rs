@@ -38,6 +38,7 @@ pub(crate) struct Problem {
     #[serde(rename = "type")]
     kind: String,
     title: String,
+    pub(crate) status: u16,
     pub(crate) detail: String,
     outcome: Option<String>,
     group: Option<serde_json::Value>,
@@ -69,6 +70,16 @@ pub(crate) fn is_backup_reply(status: StatusCode, headers: &HeaderMap) -> bool {
         StatusCode::CREATED => media_type(headers) == Some("application/json"),
         _ => status == StatusCode::NO_CONTENT,
     }
+}
+
+/// Returns true if the status and headers match a successful response of a route for sessions.
+pub(crate) fn is_session_reply(status: StatusCode, headers: &HeaderMap) -> bool {
+    status == StatusCode::NO_CONTENT || (status.is_success() && media_type(headers) == Some("application/json"))
+}
+
+/// Returns true if the status and headers match an uncompressed stream of server-sent events.
+pub(crate) fn is_event_stream(status: StatusCode, headers: &HeaderMap) -> bool {
+    status == StatusCode::OK && media_type(headers) == Some("text/event-stream") && encoding(headers).is_none()
 }
 
 /// Returns the body's `Content-Encoding`, unless it is `identity`.

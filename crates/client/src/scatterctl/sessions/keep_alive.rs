@@ -1,0 +1,80 @@
+//! Keeps a session alive, and tracks how long it can be trusted.
+
+use crate::error::{Exit, Failure};
+use crate::output::print_stderr;
+use crate::remote::Remote;
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
+use std::time::Duration;
+use tokio::sync::watch;
+
+/// The share of the time to live for which a session is trusted. The rest allows for clock drift.
+const TRUSTED_PERCENT: u32 = 90;
+const KEEP_ALIVES_PER_TTL: u32 = 3;
+const RETRIES_PER_TTL: u32 = 10;
+const MAX_IN_FLIGHT: usize = 16;
+
+pub(crate) struct Session {
+    pub(crate) id: String,
+    pub(crate) ttl: Duration,
+    /// The [`uptime`] at which the latest confirmed keep-alive was sent.
+    pub(crate) renewed: watch::Sender<Duration>,
+}
+
+impl Session {
+    pub(super) fn new(id: String, ttl: Duration, sent: Duration) -> Self {
+        Self { id, ttl, renewed: watch::Sender::new(sent) }
+    }
+
+    /// Returns the [`uptime`] before which the session cannot expire.
+    pub(crate) fn trusted_until(&self) -> Duration {
+        *self.renewed.borrow() + self.ttl * TRUSTED_PERCENT / 100
+    }
+
+    /// Sends keep-alives until the server reports that the session has ended or that the user has lost the right to it.
+    pub(crate) async fn keep_alive(&self, remote: &Remote) -> Failure {
+        // A retry does not cancel earlier requests: a silent connection delays nothing, and a slow reply still counts.
+        let mut in_flight = FuturesUnordered::new();
+        let (mut next_retry, mut is_failing) = (Duration::ZERO, false);
+        loop {
+            let due = next_retry.max(*self.renewed.borrow() + self.ttl / KEEP_ALIVES_PER_TTL);
+            tokio::select! {
+                () = tokio::time::sleep(due.saturating_sub(uptime())), if in_flight.len() < MAX_IN_FLIGHT => {
+                    next_retry = uptime() + self.ttl / RETRIES_PER_TTL;
+                    in_flight.push(super::renew(remote, &self.id));
+                }
+                Some(result) = in_flight.next() => match result {
+                    Ok(session) => {
+                        is_failing = false;
+                        self.renewed.send_modify(|renewed| *renewed = (*renewed).max(*session.renewed.borrow()));
+                    }
+                    Err(failure) if matches!(failure.exit, Exit::NotFound | Exit::Denied) => return failure,
+                    Err(failure) => {
+                        if !std::mem::replace(&mut is_failing, true) {
+                            print_stderr(&format!("scatterctl: a keep-alive failed: {}; retrying", failure.text));
+                        }
+                    }
+                },
+            }
+        }
+    }
+}
+
+/// Returns the time since boot. Unlike `Instant`, it can be sent to another process and includes a suspend of the host.
+pub(crate) fn uptime() -> Duration {
+    let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
+    // SAFETY: the pointer is valid, and Linux always has this clock.
+    unsafe { libc::clock_gettime(libc::CLOCK_BOOTTIME, &raw mut time) };
+    Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn session_is_trusted_for_nine_tenths_of_its_ttl() {
+        let session = Session::new(String::new(), Duration::from_secs(20), Duration::from_secs(100));
+        assert_eq!(session.trusted_until(), Duration::from_secs(118));
+    }
+}

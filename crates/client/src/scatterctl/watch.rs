@@ -1,0 +1,199 @@
+//! `scatterctl watch`.
+
+mod events;
+
+use crate::backoff::Backoff;
+use crate::error::{Exit, Failure};
+use crate::escape;
+use crate::keys::{Row, invalid_row, printable};
+use crate::output::{self, Output, print_stderr};
+use crate::remote::{Remote, WATCH_PATH, encoded};
+use crate::response::{self, Problem};
+use crate::server::Effect;
+use crate::signals::{self, SignalStream};
+use clap::{ArgGroup, Args};
+use events::{Event, Parser};
+use reqwest::header::ACCEPT;
+use reqwest::{Method, Response, StatusCode};
+use serde::Deserialize as _;
+use serde_json::Value;
+use std::ffi::{OsStr, OsString};
+use std::os::unix::ffi::OsStrExt as _;
+use std::time::Duration;
+use tokio::time::timeout;
+
+/// The server sends a comment after this time without an event.
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(5);
+
+#[derive(Args, Debug)]
+#[command(group = ArgGroup::new("keys").required(true).multiple(true))]
+pub(crate) struct Watch {
+    /// The key to watch
+    #[arg(group = "keys", conflicts_with_all = ["prefix", "start", "end", "segment"])]
+    key: Option<OsString>,
+    /// Watches all keys with this prefix
+    #[arg(long, group = "keys", conflicts_with_all = ["start", "end", "segment"])]
+    prefix: Option<OsString>,
+    /// Watches keys from this key (inclusive), within its partition
+    #[arg(long, value_name = "KEY", group = "keys")]
+    start: Option<OsString>,
+    /// Watches keys up to this key (exclusive), within its partition
+    #[arg(long, value_name = "KEY", group = "keys")]
+    end: Option<OsString>,
+    /// Watches one of COUNT equal parts of the ring, numbered from 0; 0/1 is the whole ring
+    #[arg(long, value_name = "INDEX/COUNT", group = "keys", conflicts_with_all = ["start", "end"])]
+    segment: Option<OsString>,
+    /// Omits values
+    #[arg(long)]
+    keys_only: bool,
+    /// Starts with the next change, or with the current state of the keys [default: now]
+    #[arg(long, value_name = "START", value_parser = ["now", "state"])]
+    from: Option<String>,
+    /// Continues the same watch from a cursor that it printed
+    #[arg(long, conflicts_with = "from", allow_hyphen_values = true)]
+    cursor: Option<String>,
+}
+
+impl Watch {
+    fn path(&self) -> String {
+        let parameters = [
+            ("key", self.key.as_deref()),
+            ("prefix", self.prefix.as_deref()),
+            ("start", self.start.as_deref()),
+            ("end", self.end.as_deref()),
+            ("segment", self.segment.as_deref()),
+            ("keys_only", self.keys_only.then_some(OsStr::new("true"))),
+            ("from", self.from.as_deref().map(OsStr::new)),
+        ];
+        let pair = |(name, value): (&str, Option<&OsStr>)| Some(format!("{name}={}", encoded(value?.as_bytes())));
+        format!("{WATCH_PATH}?{}", parameters.into_iter().filter_map(pair).collect::<Vec<_>>().join("&"))
+    }
+}
+
+pub(crate) async fn watch(remote: &Remote, output: Output, watch: Watch) -> Result<(), Failure> {
+    if watch.key.as_ref().is_some_and(|key| key.as_bytes().ends_with(b"/")) {
+        print_stderr("this watches a single key; use --prefix for all keys that start with it");
+    }
+    let mut signals = SignalStream::install()?;
+    let mut watcher = Watcher { remote, output, watch, backoff: Backoff::default() };
+    let ended = tokio::select! {
+        signal = signals.next() => Ok(signal?),
+        result = watcher.run() => match result {
+            Ok(()) => return Ok(()),
+            Err(failure) if failure.exit == Exit::Usage => return Err(failure),
+            Err(failure) => Err(failure),
+        },
+    };
+    if let Some(cursor) = watcher.watch.cursor.filter(|_| !output.is_json()) {
+        print_stderr(&format!("continue with --cursor {cursor}"));
+    }
+    signals::exit_by(ended?.number)
+}
+
+struct Watcher<'a> {
+    remote: &'a Remote,
+    output: Output,
+    /// The arguments. Their cursor advances after each printed event.
+    watch: Watch,
+    backoff: Backoff,
+}
+
+impl Watcher<'_> {
+    /// Prints events until the reader closes the pipe or a permanent error occurs.
+    async fn run(&mut self) -> Result<(), Failure> {
+        // The first connection is not retried, so that a wrong URL is reported.
+        let mut result = self.follow(self.connect().await?).await;
+        while let Some(failure) = result.as_ref().err().filter(|failure| failure.is_temporary()) {
+            self.backoff.pause(failure).await;
+            result = async { self.follow(self.connect().await?).await }.await;
+        }
+        result
+    }
+
+    async fn connect(&self) -> Result<Response, Failure> {
+        let remote = self.remote;
+        let mut request = remote.without_timeout(Method::GET, &self.watch.path()).header(ACCEPT, "text/event-stream");
+        if let Some(cursor) = &self.watch.cursor {
+            request = request.header("Last-Event-ID", cursor);
+        }
+        let connect = async {
+            let response = remote.begin(request, Effect::Read).await?;
+            if response::is_event_stream(response.status(), response.headers()) {
+                return Ok(response);
+            }
+            let other = remote.finish(response, Effect::Read).await?;
+            Err(remote.foreign(other.status, &other.headers, Effect::Read))
+        };
+        self.unless_silent(connect).await?
+    }
+
+    async fn unless_silent<T>(&self, read: impl Future<Output = T>) -> Result<T, Failure> {
+        let limit = HEARTBEAT_INTERVAL + 2 * self.remote.timeout();
+        let silent = |_| Failure::new(Exit::Unavailable, format!("{} sent nothing for {limit:?}", self.remote.url()));
+        timeout(limit, read).await.map_err(silent)
+    }
+
+    /// Prints the events of one connection. Returns `Ok` if the reader has closed the pipe.
+    async fn follow(&mut self, mut response: Response) -> Result<(), Failure> {
+        let mut parser = Parser::default();
+        while let Ok(Some(chunk)) = self.unless_silent(response.chunk()).await? {
+            for event in parser.push(&chunk)? {
+                if event.name == "closed" {
+                    return Err(closed(&event));
+                }
+                let (output, text) = (self.output, self.format(&event)?);
+                // Another thread writes, so that a full pipe does not block the handling of signals.
+                let written = tokio::task::spawn_blocking(move || output.write_if_open(text.as_bytes()));
+                if !written.await.map_err(std::io::Error::from)?? {
+                    return Ok(());
+                }
+                self.watch.cursor = event.id.or(self.watch.cursor.take());
+                if event.name == "live" {
+                    self.backoff = Backoff::default();
+                    if !output.is_json() {
+                        print_stderr("watching for changes");
+                    }
+                }
+            }
+        }
+        Err(Failure::new(Exit::Unavailable, format!("the connection to {} was lost", self.remote.url())))
+    }
+
+    fn format(&self, event: &Event) -> Result<String, Failure> {
+        let mut data = serde_json::from_str(&event.data).map(Value::Object).map_err(|_| invalid(event))?;
+        if self.output.is_json() {
+            data["event"] = event.name.as_str().into();
+            data["cursor"] = event.id.as_deref().into();
+            return Ok(escape::json(&format!("{data}\n")).into_owned());
+        }
+        match event.name.as_str() {
+            "reset" => Ok("reset\n".into()),
+            "changes" => {
+                let changes = data["changes"].as_array().ok_or_else(|| invalid(event))?;
+                changes.iter().map(|change| self.format_change(change).map_err(invalid_row)).collect()
+            }
+            _ => Ok(String::new()),
+        }
+    }
+
+    fn format_change(&self, change: &Value) -> Result<String, String> {
+        let row = Row::deserialize(change).map_err(|error| error.to_string())?;
+        let (key, version) = (printable(&row.key()?), &change["version"]);
+        Ok(match change.get("deleted") {
+            Some(cause) => format!("delete\t{key}\t{version}\t{}\n", output::cell(cause)),
+            None if self.watch.keys_only => format!("put\t{key}\t{version}\n"),
+            None => format!("put\t{key}\t{version}\t{}\n", printable(&row.value()?)),
+        })
+    }
+}
+
+/// Returns the reason why the server has ended the watch.
+fn closed(event: &Event) -> Failure {
+    let Some(problem) = Problem::read(event.data.as_bytes()) else { return invalid(event) };
+    let Ok(status) = StatusCode::from_u16(problem.status) else { return invalid(event) };
+    Failure { status: Some(status), ..problem.failure(status, Effect::Read) }
+}
+
+fn invalid(event: &Event) -> Failure {
+    Failure::new(Exit::Error, format!("the server sent an invalid `{}` event", event.name))
+}
