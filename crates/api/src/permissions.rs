@@ -129,7 +129,9 @@ fn check_action_permissions<E>(
 ) -> Result<(), E> {
     match action {
         Action::Get => check(Permission::Read(key.bytes())),
-        Action::Put { value: _, ttl_ms: _ } | Action::Delete => check(Permission::Write(key.bytes())),
+        Action::Put { value: _, ttl_ms: _ } | Action::BoundPut { .. } | Action::Delete => {
+            check(Permission::Write(key.bytes()))
+        }
         // The sum reveals the value.
         Action::Add { by: _, ttl_ms: _ } => {
             check(Permission::Write(key.bytes()))?;

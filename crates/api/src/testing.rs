@@ -317,6 +317,10 @@ impl State {
                     writes.push(put(value.clone(), *ttl_ms));
                     OpResult::Put
                 }
+                Action::BoundPut { value, .. } => {
+                    writes.push(put(value.clone(), None));
+                    OpResult::Bound { created: self.live(key).is_none() }
+                }
                 Action::Delete => {
                     writes.push(Operation::Delete { key: key.clone(), condition: Condition::Always });
                     OpResult::Deleted { existed: self.live(key).is_some() }

@@ -190,6 +190,15 @@ impl<S: Store> Applier<S> {
         self.machines.get(&group)
     }
 
+    pub(crate) fn machine_mut(&mut self, group: GroupId) -> Option<&mut StateMachine<S>> {
+        self.machines.get_mut(&group)
+    }
+
+    /// Iterates over the groups that have sessions.
+    pub(crate) fn session_groups(&self) -> impl Iterator<Item = GroupId> {
+        self.machines.iter().filter(|(_, it)| !it.transactions().sessions().is_empty()).map(|(group, _)| *group)
+    }
+
     /// Iterates over the groups that have intents or commit records.
     pub fn transaction_tables(&self) -> impl Iterator<Item = (GroupId, &TxnTable)> {
         let tables = self.machines.iter().map(|(group, machine)| (*group, machine.transactions()));

@@ -75,11 +75,13 @@ pub mod replica;
 pub mod ring;
 pub mod rng;
 pub mod scan;
+pub mod session;
 pub mod store;
 pub mod time;
 pub mod txn;
 pub mod types;
 pub mod wait;
+pub mod watch;
 
 pub use bootstrap::BootstrapConfig;
 pub use config::{Config, ReadMode};

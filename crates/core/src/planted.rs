@@ -684,6 +684,92 @@ bugs! {
     HoldIgnored => "hold-ignored",
     /// A node keeps the views of a freed cut until they expire.
     FreeKeepsViews => "free-keeps-views",
+    /// A page of a listing advances the cursor of the earlier keys too, so their changes in between are lost.
+    PageAdvancesEarlierKeys => "page-advances-earlier-keys",
+    /// A watch reports `live` before its starting revisions are fixed.
+    LiveBeforeStart => "live-before-start",
+    /// A watch resets because an unconfirmed leader is behind its cursor.
+    LaggingLeaderResets => "lagging-leader-resets",
+    /// A feed claims to be complete after a restart or a snapshot.
+    FeedCompleteAfterSnapshot => "feed-complete-after-snapshot",
+    /// A feed claims to be complete for a range that came without its history.
+    ImportedRangeCountsAsComplete => "imported-range-counts-as-complete",
+    /// A split or range transfer moves the subscriptions, but not the changes.
+    FeedMovesWithoutChanges => "feed-moves-without-changes",
+    /// A split or range transfer leaves the feed behind.
+    FeedNotMoved => "feed-not-moved",
+    /// Only leaders keep a feed, so every leader change resets the watches.
+    FollowersKeepNoFeed => "followers-keep-no-feed",
+    /// A transaction's write enters the feed under its version instead of the group's revision.
+    VersionServesAsCursor => "version-serves-as-cursor",
+    /// A feed claims to have the changes that it has evicted.
+    EvictionKeepsFloor => "eviction-keeps-floor",
+    /// Evicting the changes of a busy range invalidates the cursors of quiet ranges.
+    EvictionRaisesAllFloors => "eviction-raises-all-floors",
+    /// A watch reports `live` and `progress` from a leader that no quorum has confirmed.
+    ProgressUnconfirmed => "progress-unconfirmed",
+    /// A watch reports `live` and `progress` while an acknowledged write is still an intent.
+    ProgressIgnoresIntents => "progress-ignores-intents",
+    /// An unsafe recovery keeps its revision, so the cursors of the lost history look valid later.
+    RecoveryReusesRevisions => "recovery-reuses-revisions",
+    /// A recovered group continues the feed of the lost group.
+    RecoveryKeepsFeed => "recovery-keeps-feed",
+    /// A reply advances the cursor for keys of the next group.
+    PollPassesGroupEnd => "poll-passes-group-end",
+    /// A group advances cursors for a range that it has sealed.
+    SealedRangeWatched => "sealed-range-watched",
+    /// A reply ends between two changes of one command.
+    ReplyCutsCommand => "reply-cuts-command",
+    /// A poll returns all changes after the cursor's lowest revision.
+    LowestMarkUsed => "lowest-mark-used",
+    /// A reader joins a shared feed that lacks events after its cursor.
+    SharedFeedJoinedEarly => "shared-feed-joined-early",
+    /// A reader that joins a shared feed gets changes that it already has.
+    SharedFeedRepeatsChanges => "shared-feed-repeats-changes",
+    /// A reader that has fallen behind a shared feed continues at its oldest event.
+    SlowReaderSkipsEvents => "slow-reader-skips-events",
+    /// A keep-alive revives an ended session.
+    KeepAliveRevives => "keep-alive-revives",
+    /// A late copy of a `Create` revives an ended session.
+    LateCreateRevivesSession => "late-create-revives-session",
+    /// An `Expire` entry ends a session that was renewed after it was listed.
+    RenewedSessionExpires => "renewed-session-expires",
+    /// A keep-alive reports a session of another group as absent.
+    MovedSessionNotFound => "moved-session-not-found",
+    /// A session's deadline is stored without the tablet's clock offset.
+    SessionIgnoresClockOffset => "session-ignores-clock-offset",
+    /// A group that is low on disk space rejects keep-alives.
+    FullDiskRejectsKeepAlives => "full-disk-rejects-keep-alives",
+    /// An ended session issues permits.
+    EndedSessionBinds => "ended-session-binds",
+    /// A waiter uses a permit after its session may have expired.
+    ExpiredPermitUsed => "expired-permit-used",
+    /// A group accepts a session's permits after its cleanup.
+    PermitsNotRevoked => "permits-not-revoked",
+    /// A group accepts revoked permits once it has evicted the revocation.
+    EvictedRevocationIgnored => "evicted-revocation-ignored",
+    /// A `Revoke` or `Bind` does not raise the group's revision.
+    RevokeKeepsRevision => "revoke-keeps-revision",
+    /// The cleanup deletes a key that is no longer bound to the session.
+    CleanupDeletesRewrittenKey => "cleanup-deletes-rewritten-key",
+    /// The cleanup releases a key that an intent is about to bind.
+    CleanupOverlooksIntent => "cleanup-overlooks-intent",
+    /// The cleanup deletes a key that a transaction has locked.
+    CleanupIgnoresLock => "cleanup-ignores-lock",
+    /// The cleanup does not wake the requests that wait for a key.
+    CleanupSkipsWaiters => "cleanup-skips-waiters",
+    /// The cleanup gives up after its first round.
+    CleanupNotRepeated => "cleanup-not-repeated",
+    /// A stream of transactions keeps the key of an ended session locked.
+    LocksExtendSession => "locks-extend-session",
+    /// The cleanup removes a binding before the key is gone.
+    BindingRemovedBeforeKey => "binding-removed-before-key",
+    /// Pruning removes the binding of a key that has been bound again.
+    UnbindIgnoresNewPermit => "unbind-ignores-new-permit",
+    /// A cut includes the keys of sessions.
+    CutIncludesSessionKeys => "cut-includes-session-keys",
+    /// A group applies session commands below their feature level.
+    SessionBelowLevel => "session-below-level",
 }
 
 /// Plants a bug in a value or a condition.

@@ -51,8 +51,13 @@ pub enum ScanError {
     Cursor,
 }
 
+/// The error for a segment whose index is not below the number of segments.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("segments are numbered from 0, so the index must be below the count, as in 0/16 to 15/16")]
+pub struct InvalidSegment;
+
 /// The keys that remain to be listed.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Scan {
     /// The inclusive lower bound.
     from: Position,
@@ -105,6 +110,31 @@ impl Scan {
         Ok(Self { from, to: Some(to), ..Self::all() })
     }
 
+    /// Creates a scan of one key.
+    #[must_use]
+    pub fn key(key: &Key) -> Self {
+        let (from, to) = Self::all().around(key);
+        Self { from, to: Some(to), ..Self::all() }
+    }
+
+    /// Creates a scan of one of `count` equal slices of the ring. All keys of a partition are in the same slice.
+    pub fn segment(index: u32, count: u32) -> Result<Self, InvalidSegment> {
+        if index >= count {
+            return Err(InvalidSegment);
+        }
+        let start = |index: u32| {
+            let hash = u64::try_from((u128::from(index) << 64) / u128::from(count)).ok().filter(|hash| *hash > 0)?;
+            Some(Position(Bytes::copy_from_slice(&hash.to_be_bytes())))
+        };
+        Ok(Self { from: start(index).unwrap_or_default(), to: start(index + 1), ..Self::all() })
+    }
+
+    /// Returns the key of a scan that [`Self::key`] has created.
+    #[must_use]
+    pub fn single_key(&self) -> Option<Key> {
+        self.from.key().filter(|key| Self::key(key) == *self)
+    }
+
     /// Returns the same scan in the opposite direction.
     #[must_use]
     pub fn reversed(self) -> Self {
@@ -120,8 +150,14 @@ impl Scan {
     /// Returns true if the scan covers `key`.
     #[must_use]
     pub fn contains(&self, key: &Key) -> bool {
-        let position = key.position();
-        self.from <= position && self.to.as_ref().is_none_or(|to| position < *to) && self.admits(key.bytes())
+        self.covers(&key.position())
+    }
+
+    /// Like [`Self::contains`], for the position of a key.
+    pub(crate) fn covers(&self, position: &Position) -> bool {
+        self.from <= *position
+            && self.to.as_ref().is_none_or(|to| position < to)
+            && self.admits(&position.0[HASH_BYTES..])
     }
 
     /// Returns the key bounds `[start, end)` of the scan, or `None` if the scan is not limited to one partition.
@@ -202,6 +238,17 @@ impl Scan {
         let is_longest = at.0.len() == MAX_POSITION_BYTES;
         let next = if is_longest { prefix_end(&at) } else { Position([&at.0[..], &[0]].concat().into()) };
         if self.reverse { (next, at) } else { (at, next) }
+    }
+
+    /// Returns the positions `[from, to)` of the scan.
+    pub(crate) fn span(&self) -> (Position, Option<Position>) {
+        (self.from.clone(), self.to.clone())
+    }
+
+    /// Returns the part of this scan within a span of positions.
+    pub(crate) fn clipped(&self, span: (Position, Option<Position>)) -> Self {
+        let (from, to) = self.within(span);
+        Self { from, to, prefix: self.prefix.clone(), reverse: self.reverse }
     }
 
     /// Returns the intersection of a span of positions with this scan.

@@ -75,7 +75,7 @@ fn estimated_bytes(keys: &[Key], results: &[OpResult]) -> usize {
 /// Writes the result of one operation. A get takes the next of `keys`.
 fn operation<'a>(out: &mut Writer, result: &OpResult, keys: &mut impl Iterator<Item = &'a Key>) {
     match result {
-        OpResult::Put => out.put("{}"),
+        OpResult::Put | OpResult::Bound { .. } => out.put("{}"),
         OpResult::Deleted { existed: true } => out.put(r#"{"deleted":true}"#),
         OpResult::Deleted { existed: false } => out.put(r#"{"deleted":false}"#),
         OpResult::Added { number } => {

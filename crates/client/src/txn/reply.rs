@@ -66,7 +66,7 @@ impl OpReply {
         match result {
             OpResult::Got { row } => Self::Get { entry: row.map(Entry::new) },
             OpResult::Omitted => Self::Omitted,
-            OpResult::Put => Self::Put,
+            OpResult::Put | OpResult::Bound { .. } => Self::Put,
             OpResult::Deleted { existed } => Self::Delete { existed },
             OpResult::Added { number } => Self::Add { number },
         }

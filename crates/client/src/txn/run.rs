@@ -122,7 +122,9 @@ impl Client {
             TxnFailure::Conflict => TxnError::Conflict,
             TxnFailure::Full => self.shed(),
             TxnFailure::Unsupported => TxnError::Unsupported,
-            TxnFailure::Undelivered => TxnError::NotApplied { reason },
+            TxnFailure::SessionNotFound | TxnFailure::SessionLimit(_) | TxnFailure::Undelivered => {
+                TxnError::NotApplied { reason }
+            }
             TxnFailure::Unknown => {
                 self.shared.metrics.unknown_outcomes.add();
                 TxnError::Unknown { reason }

@@ -28,6 +28,7 @@ use crate::store::{Store, StoreError};
 use crate::time::LogTime;
 use crate::txn::TxnCommand;
 use crate::types::{FeatureLevel, MAX_CLOCK, Slot, Version};
+use crate::watch::{Feed, Record};
 use bytes::{Buf, Bytes, BytesMut};
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -36,6 +37,10 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 /// The number of versions that an unsafe recovery skips if the revision is ahead of the clock, as after a restore. In
 /// that case the clock does not keep the group from reusing the versions of lost writes.
 const RECOVERY_SKIPPED_VERSIONS: u64 = 1 << 32;
+
+/// The lead over the clock with which a recovered group starts otherwise. Its revision is then above those of the lost
+/// writes, so it can tell that a watch cursor belongs to the lost history.
+const RECOVERY_CLOCK_MARGIN_MICROS: u64 = 60_000_000;
 
 /// Buffers and caches that are reused across batches.
 #[derive(Default, Debug)]
@@ -83,6 +88,9 @@ pub(super) struct ApplyContext<'a, S: Store> {
     pub(super) lanes: &'a mut Lanes,
     pub(super) transactions: &'a mut TxnTable,
     pub(super) scratch: &'a mut Scratch,
+    pub(super) feed: &'a Feed,
+    /// This batch's changes of watched keys. They enter the feed once the batch is in the store.
+    pub(super) changes: Vec<Record>,
     pub(super) batch: S::Batch,
     /// The reading of the leader's hybrid clock that is recorded in the entry being applied.
     pub(super) clock: Version,
@@ -278,6 +286,9 @@ impl<S: Store> ApplyContext<'_, S> {
                     if let Some(child) = child.as_mut().filter(|child| child.has_cuts() && child.revision > self.clock)
                     {
                         child.revision.0 += RECOVERY_SKIPPED_VERSIONS;
+                    } else if let Some(child) = child.as_mut().filter(|child| child.has_sessions()) {
+                        child.revision = Version(self.clock.0 + RECOVERY_CLOCK_MARGIN_MICROS)
+                            .or_bug(Bug::RecoveryReusesRevisions, || child.revision);
                     }
                     self.reshaped = child.map(|child| RangeChange::Recovered(Box::new(child)));
                 }

@@ -5,8 +5,10 @@ use super::kv::ValueHeader;
 use super::layout::corrupt;
 use crate::planted::{Bug, OrBug};
 use crate::ring::Key;
+use crate::session::SessionId;
 use crate::store::{Store, StoreError};
 use crate::txn::{KeyRow, KeySource, KeyState};
+use crate::types::Version;
 use bytes::Bytes;
 use std::collections::BTreeMap;
 
@@ -43,14 +45,23 @@ impl<S: Store> KeySource for ApplyContext<'_, S> {
 
     fn row(&mut self, key: &Key) -> Result<KeyRow, StoreError> {
         self.locate(key)?;
-        let (header, value) = match self.scratch.values.get(key).or_bug(Bug::BatchValueMissed, || None) {
-            Some(written) => written,
-            None => {
-                let record = self.store.get(&self.scratch.key)?.ok_or_else(|| corrupt("a value is missing"))?;
-                let (header, value_at) = ValueHeader::parse(&record).ok_or_else(|| corrupt("a value record"))?;
-                (header, record.slice(value_at..))
-            }
-        };
+        let (header, value) = self.value_record(key)?;
         Ok(header.row(self.scratch.location, self.state.log_time, value))
+    }
+
+    fn accepts_permit(&self, session: SessionId, permit: Version) -> bool {
+        self.is_permit_valid(session, permit)
+    }
+}
+
+impl<S: Store> ApplyContext<'_, S> {
+    /// Returns the header and value of the located key, which must exist.
+    pub(super) fn value_record(&mut self, key: &Key) -> Result<(ValueHeader, Bytes), StoreError> {
+        if let Some(written) = self.scratch.values.get(key).or_bug(Bug::BatchValueMissed, || None) {
+            return Ok(written);
+        }
+        let record = self.store.get(&self.scratch.key)?.ok_or_else(|| corrupt("a value is missing"))?;
+        let (header, value_at) = ValueHeader::parse(&record).ok_or_else(|| corrupt("a value record"))?;
+        Ok((header, record.slice(value_at..)))
     }
 }

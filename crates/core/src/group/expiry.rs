@@ -27,6 +27,7 @@ use crate::ring::Position;
 use crate::store::{Batch, Store, StoreError, Visit};
 use crate::time::LogTime;
 use crate::types::Version;
+use crate::watch::DeleteCause;
 use bytes::Bytes;
 
 /// How long a key is kept after its TTL deadline. This grace period is needed because a range transfer can move a
@@ -64,12 +65,13 @@ impl<S: Store> ApplyContext<'_, S> {
                         if !planted::on(Bug::ExpiryKeepsRevision) {
                             self.next_version();
                         }
-                        self.delete(&key, current);
+                        self.delete(&key, current, self.state.revision, DeleteCause::Expired);
                     }
                 }
                 Expiry::Idempotency { key, method, idempotency_key, version } => {
                     self.expire_record(&key, method, &idempotency_key, version)?;
                 }
+                Expiry::Session { id } => self.expire_session(id)?,
             }
         }
         Ok(())
@@ -96,7 +98,14 @@ impl<S: Store> StateMachine<S> {
     /// Returns up to `limit` items that are due at `log_time`. A scan that finds none advances
     /// [`StateMachine::next_expiry`].
     pub fn expired_at(&mut self, log_time: LogTime, limit: usize) -> Result<Vec<Expiry>, StoreError> {
-        if self.next_expiry().is_none_or(|next| next > log_time) {
+        let sessions = self.transactions().sessions().deadlines().take_while(|(deadline, _)| *deadline <= log_time);
+        let mut due: Vec<Expiry> = sessions.take(limit).map(|(_, id)| Expiry::Session { id }).collect();
+        due.extend(self.expired_in_indexes(log_time, limit - due.len())?);
+        Ok(due)
+    }
+
+    fn expired_in_indexes(&mut self, log_time: LogTime, limit: usize) -> Result<Vec<Expiry>, StoreError> {
+        if self.next_indexed_expiry().is_none_or(|next| next > log_time) {
             return Ok(Vec::new());
         }
         let scan = self.scan_deadlines(log_time, limit)?;
@@ -155,7 +164,7 @@ impl<S: Store> StateMachine<S> {
         scan: &mut DeadlineScan,
         skipped: &mut Vec<Vec<u8>>,
     ) -> Result<(), StoreError> {
-        let from = location.stored_bound(self.next_expiry().unwrap_or_default());
+        let from = location.stored_bound(self.next_indexed_expiry().unwrap_or_default());
         let start = layout::deadline_key(location.tablet, space, (from, Version(0)), &[]);
         let end = layout::keyspace_end(location.tablet, space);
         let sealed = self.state().pending.as_ref().and_then(Pending::sealed);

@@ -8,10 +8,12 @@ use super::tablets::{Location, MAX_DEADLINE, TabletMap, shifted};
 use crate::command::{Condition, Found, Operation, Outcome, Write};
 use crate::planted::{Bug, OrBug};
 use crate::ring::Key;
+use crate::session::SessionId;
 use crate::store::{Batch, Read, Store, StoreError, Summary};
 use crate::time::LogTime;
 use crate::txn::KeyRow;
 use crate::types::{TabletId, Version};
+use crate::watch::{ChangeKind, DeleteCause, Record};
 use bytes::{BufMut, Bytes};
 use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, Hasher};
@@ -22,6 +24,8 @@ const FORMAT: u8 = 1;
 /// The format byte of a value record that also has a deadline field. That field is stored between the modification time
 /// and the value.
 const FORMAT_WITH_DEADLINE: u8 = 2;
+/// The format byte of a value record that has a session ID in place of the deadline.
+const FORMAT_WITH_SESSION: u8 = 3;
 
 /// The header length of a [`FORMAT`] record, in bytes.
 const HEADER_BYTES: usize = 17;
@@ -37,16 +41,25 @@ pub(super) struct ValueHeader {
     pub(super) version: Version,
     pub(super) modified: LogTime,
     pub(super) deadline: Option<LogTime>,
+    /// The session that the key is bound to. Such a key has no deadline.
+    pub(super) session: Option<SessionId>,
 }
 
 impl ValueHeader {
     /// Appends a record with this header and `value`.
     pub(super) fn put_record(&self, value: &[u8], out: &mut Vec<u8>) {
-        out.push(if self.deadline.is_some() { FORMAT_WITH_DEADLINE } else { FORMAT });
+        out.push(match (self.deadline, self.session) {
+            (Some(_), _) => FORMAT_WITH_DEADLINE,
+            (None, Some(_)) => FORMAT_WITH_SESSION,
+            (None, None) => FORMAT,
+        });
         out.put_u64_le(self.version.0);
         out.put_u64_le(self.modified.0);
         if let Some(deadline) = self.deadline {
             out.put_u64_le(deadline.0);
+        } else if let Some(session) = self.session {
+            out.put_u64_le(session.nonce);
+            out.put_u64_le(session.created.0);
         }
         out.extend_from_slice(value);
     }
@@ -69,10 +82,14 @@ impl ValueHeader {
     /// Parses a record's header. Also returns the offset of the value.
     pub(super) fn parse(record: &[u8]) -> Option<(Self, usize)> {
         let number = |at: usize| record.get(at..at + 8)?.try_into().ok().map(u64::from_le_bytes);
-        let (version, modified) = (Version(number(1)?), LogTime(number(9)?));
+        let plain = Self { version: Version(number(1)?), modified: LogTime(number(9)?), deadline: None, session: None };
         match *record.first()? {
-            FORMAT => Some((Self { version, modified, deadline: None }, HEADER_BYTES)),
-            FORMAT_WITH_DEADLINE => Some((Self { version, modified, deadline: Some(LogTime(number(17)?)) }, 25)),
+            FORMAT => Some((plain, HEADER_BYTES)),
+            FORMAT_WITH_DEADLINE => Some((Self { deadline: Some(LogTime(number(17)?)), ..plain }, 25)),
+            FORMAT_WITH_SESSION => {
+                let session = SessionId { nonce: number(17)?, created: Version(number(25)?) };
+                Some((Self { session: Some(session), ..plain }, 33))
+            }
             _ => None,
         }
     }
@@ -84,9 +101,9 @@ pub(super) fn shift_record(record: &[u8], offset_micros: i64, out: &mut Vec<u8>)
     out.clear();
     let Some((head, value_at)) = ValueHeader::parse(record) else { return out.extend_from_slice(record) };
     let head = ValueHeader {
-        version: head.version,
         modified: shifted(head.modified, offset_micros),
         deadline: head.deadline.map(|deadline| shifted(deadline, offset_micros)),
+        ..head
     };
     head.put_record(&record[value_at..], out);
 }
@@ -98,19 +115,21 @@ pub(super) struct KeyMeta {
     /// The expiry time, in the group's log time.
     pub(super) deadline: Option<LogTime>,
     /// The size of the key plus its value, in bytes.
-    pub(super) bytes: u64,
+    pub(super) bytes: u32,
+    /// True if the key is bound to a session.
+    pub(super) is_bound: bool,
 }
 
 impl KeyMeta {
     /// Builds the metadata from the store's summary of a value record (its first bytes and its length). Returns `None`
-    /// if the record has a deadline, because a summary does not include the deadline.
+    /// if the record has a deadline or a session, which a summary does not include.
     fn from_summary(key: &Key, summary: Summary) -> Option<Self> {
         let [format, version @ ..] = summary.head;
         if (format != FORMAT).or_bug(Bug::SummaryDropsDeadline, || false) {
             return None;
         }
-        let bytes = entry_bytes(key, summary.length.checked_sub(HEADER_BYTES)?);
-        Some(Self { version: Version(u64::from_le_bytes(version)), deadline: None, bytes })
+        let bytes = entry_bytes(key, summary.length.checked_sub(HEADER_BYTES)?) as u32;
+        Some(Self { version: Version(u64::from_le_bytes(version)), deadline: None, bytes, is_bound: false })
     }
 }
 
@@ -260,7 +279,7 @@ impl<S: Store> ApplyContext<'_, S> {
                 if !holds(*condition, current.as_ref()) {
                     return Ok(condition_failed(0, current));
                 }
-                self.put(key, value, self.deadline_after(*ttl_ms), version, current);
+                self.put(key, value, self.deadline_after(*ttl_ms), None, version, current);
                 Ok(Outcome::Written { version, created: current.is_none() })
             }
             Operation::Delete { key, condition } => {
@@ -269,7 +288,7 @@ impl<S: Store> ApplyContext<'_, S> {
                     return Ok(condition_failed(0, current));
                 }
                 let Some(current) = current else { return Ok(Outcome::NotFound) };
-                self.delete(key, current);
+                self.delete(key, current, version, DeleteCause::Request);
                 Ok(Outcome::Deleted { version })
             }
             Operation::Batch { conditions, writes } => self.execute_batch(conditions, writes, version),
@@ -288,23 +307,25 @@ impl<S: Store> ApplyContext<'_, S> {
                 return Ok(condition_failed(index, current));
             }
         }
-        let mut versions = Vec::with_capacity(writes.len());
+        let (mut versions, first_change) = (Vec::with_capacity(writes.len()), self.changes.len());
         for (index, write) in writes.iter().enumerate() {
             // The first write uses the operation's version, and each later write allocates a new version.
             let version = if index == 0 { version } else { self.next_version() };
             match write {
                 Write::Put { key, value, ttl_ms } => {
                     let current = self.locate_current(key)?;
-                    self.put(key, value, self.deadline_after(*ttl_ms), version, current);
+                    self.put(key, value, self.deadline_after(*ttl_ms), None, version, current);
                 }
                 Write::Delete { key } => {
                     if let Some(current) = self.locate_current(key)? {
-                        self.delete(key, current);
+                        self.delete(key, current, version, DeleteCause::Request);
                     }
                 }
             }
             versions.push(version);
         }
+        // A shared revision keeps the changes together in one event.
+        self.changes[first_change..].iter_mut().for_each(|record| record.change.revision = self.state.revision);
         Ok(Outcome::BatchWritten { versions })
     }
 
@@ -346,7 +367,7 @@ impl<S: Store> ApplyContext<'_, S> {
             found = ValueHeader::parse(record).ok_or_else(|| corrupt("a value record")).map(|(head, value_at)| {
                 let bytes = entry_bytes(key, record.len() - value_at);
                 let deadline = head.deadline.map(|deadline| location.group_time(deadline));
-                Some(KeyMeta { version: head.version, deadline, bytes })
+                Some(KeyMeta { version: head.version, deadline, bytes: bytes as u32, is_bound: head.session.is_some() })
             });
         })?;
         found
@@ -363,13 +384,14 @@ impl<S: Store> ApplyContext<'_, S> {
         key: &Key,
         value: &Bytes,
         deadline: Option<LogTime>,
+        session: Option<SessionId>,
         version: Version,
         before: Option<KeyMeta>,
     ) {
         let log_time = self.state.log_time;
         let location = self.scratch.location;
         let stored = deadline.map(|deadline| location.stored_time(deadline));
-        let head = ValueHeader { version, modified: location.stored_time(log_time), deadline: stored };
+        let head = ValueHeader { version, modified: location.stored_time(log_time), deadline: stored, session };
         let record = &mut self.scratch.record;
         record.clear();
         head.put_record(value, record);
@@ -387,20 +409,37 @@ impl<S: Store> ApplyContext<'_, S> {
         let bytes = entry_bytes(key, value.len());
         self.state.keys = self.state.keys.wrapping_add(1);
         self.state.bytes = self.state.bytes.wrapping_add(bytes);
-        self.scratch.recent.set(key.bytes(), Some(KeyMeta { version, deadline, bytes }));
+        let meta = KeyMeta { version, deadline, bytes: bytes as u32, is_bound: session.is_some() };
+        self.scratch.recent.set(key.bytes(), Some(meta));
+        self.record_change(version, || ChangeKind::Put {
+            value: Some(value.clone()),
+            bytes: value.len() as u32,
+            modified: log_time,
+            ttl_ms: head.ttl_ms(location, log_time),
+        });
     }
 
     /// Deletes `key`, whose metadata is `current`. Call [`Self::locate`] first.
-    pub(super) fn delete(&mut self, key: &Key, current: KeyMeta) {
+    pub(super) fn delete(&mut self, key: &Key, current: KeyMeta, version: Version, cause: DeleteCause) {
         self.batch.delete(&self.scratch.key);
         self.uncount(current);
         self.scratch.recent.set(key.bytes(), None);
+        self.record_change(version, || ChangeKind::Deleted { cause });
+    }
+
+    /// Adds a change of the located key to this batch's changes, if the key is watched.
+    fn record_change(&mut self, version: Version, kind: impl FnOnce() -> ChangeKind) {
+        let position = &self.scratch.key[KEYSPACE_PREFIX..];
+        if self.feed.wants(position) {
+            let revision = self.state.revision.or_bug(Bug::VersionServesAsCursor, || version);
+            self.changes.push(Record::new(position, version, revision, kind()));
+        }
     }
 
     /// Subtracts a key's old value from the counters and removes its deadline index entry.
     fn uncount(&mut self, before: KeyMeta) {
         self.state.keys = self.state.keys.wrapping_sub(1);
-        self.state.bytes = self.state.bytes.wrapping_sub(before.bytes);
+        self.state.bytes = self.state.bytes.wrapping_sub(before.bytes.into());
         if let Some(deadline) = before.deadline {
             let position = &self.scratch.key[KEYSPACE_PREFIX..];
             let location = self.scratch.location;
@@ -427,10 +466,11 @@ mod tests {
     proptest! {
         #[test]
         fn record_round_trips_and_truncated_header_fails(
-            version: u64, modified: u64, deadline: Option<u64>, value: Vec<u8>,
+            version: u64, modified: u64, deadline: Option<u64>, nonce: Option<u64>, value: Vec<u8>,
         ) {
-            let head =
-                ValueHeader { version: Version(version), modified: LogTime(modified), deadline: deadline.map(LogTime) };
+            let session = nonce.filter(|_| deadline.is_none()).map(|nonce| SessionId { nonce, created: Version(5) });
+            let deadline = deadline.map(LogTime);
+            let head = ValueHeader { version: Version(version), modified: LogTime(modified), deadline, session };
             let mut record = Vec::new();
             head.put_record(&value, &mut record);
             let (parsed, at) = ValueHeader::parse(&record).unwrap();
@@ -443,11 +483,13 @@ mod tests {
 
         #[test]
         fn summary_matches_record_unless_it_has_deadline(version: u64, deadline: Option<u64>, value: Vec<u8>) {
-            let head = ValueHeader { version: Version(version), modified: LogTime(7), deadline: deadline.map(LogTime) };
+            let deadline = deadline.map(LogTime);
+            let head = ValueHeader { version: Version(version), modified: LogTime(7), deadline, session: None };
             let (key, mut record) = (Key::new("key").unwrap(), Vec::new());
             head.put_record(&value, &mut record);
             let summary = Summary { head: *record.first_chunk().unwrap(), length: record.len() };
-            let whole = KeyMeta { version: head.version, deadline: None, bytes: entry_bytes(&key, value.len()) };
+            let bytes = entry_bytes(&key, value.len()) as u32;
+            let whole = KeyMeta { version: head.version, deadline: None, bytes, is_bound: false };
             prop_assert_eq!(KeyMeta::from_summary(&key, summary), deadline.is_none().then_some(whole));
         }
 

@@ -7,6 +7,7 @@
 //!   3 position' method key                    -> idempotency record                    (idempotency.rs)
 //!   4 deadline version position' method key   -> empty: deadline index of idempotency records
 //!   5 position' kind attempt                  -> intent or commit record               (txn/records.rs)
+//!   5 position' kind [key]                    -> session or binding                    (txn/records.rs)
 //! R group 0                     replica metadata: name, tablets, group state           (records.rs)
 //! R group 1                     replica's apply state: applied slot, counters          (records.rs)
 //! R group 2 slot part           replica's lane log                                     (lanes.rs)
@@ -20,6 +21,7 @@
 //! their order when more bytes follow. The part of a key after the keyspace byte is its *suffix*. Every record begins
 //! with a format byte.
 
+use super::txn::TxnRecord;
 use super::{TabletMap, idempotency, kv};
 use crate::codec::{DecodeError, Encode};
 use crate::ring::Position;
@@ -347,7 +349,11 @@ pub(super) fn walk(
         }
         read.scan(&start, &end, &mut |key, value| {
             let value = match (offset_micros, space) {
-                (0, _) | (_, Keyspace::Transactions) => value,
+                (0, _) => value,
+                (_, Keyspace::Transactions) => {
+                    TxnRecord::shift(value, offset_micros, &mut moved);
+                    &moved
+                }
                 (_, Keyspace::Idempotency) => {
                     idempotency::shift_record(value, offset_micros, &mut moved);
                     &moved

@@ -1,5 +1,7 @@
 //! The limits of a state machine.
 
+use crate::session::{MAX_BINDING_BYTES, MAX_BINDINGS, MAX_SESSIONS};
+
 /// The limits on a group's deduplication state and caches. Unless marked as local, a limit affects the replicated state
 /// and must be equal on all replicas. Only tests and the simulator change the defaults.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -20,6 +22,15 @@ pub struct Limits {
     /// The memory size in bytes at which a group accepts no more intents. Commit records have the same limit
     /// separately. One command or a merge can exceed the limit.
     pub max_transaction_bytes: usize,
+    /// The maximum number of sessions in a group. A merge can exceed the limit.
+    pub max_sessions: usize,
+    /// The maximum number of bindings of one session.
+    pub max_bindings: usize,
+    /// The memory size in bytes at which a group accepts no more bindings. One command or a merge can exceed the limit.
+    pub max_binding_bytes: usize,
+    /// The number of new bindings before which a session's unused bindings are not pruned. This limit is local: it may
+    /// differ between replicas.
+    pub min_pruned_bindings: usize,
     /// The on-disk log of deduplication lanes is compacted when it holds more than `4 * lanes + lane_log_slack`
     /// changes. This limit is local: it may differ between replicas.
     pub lane_log_slack: usize,
@@ -39,6 +50,10 @@ impl Default for Limits {
             idempotency_ttl_micros: 24 * 3_600_000_000,
             max_idempotency_records: 1 << 17,
             max_transaction_bytes: 64 << 20,
+            max_sessions: MAX_SESSIONS,
+            max_bindings: MAX_BINDINGS,
+            max_binding_bytes: MAX_BINDING_BYTES,
+            min_pruned_bindings: 32,
             lane_log_slack: 4096,
             recent_keys: 1 << 14,
             snapshot_buffer: BufferLimits { max_bytes: 8 << 20, min_load_bytes: 1 << 20 },

@@ -15,6 +15,7 @@ pub mod read_gate;
 mod records;
 mod release;
 mod reshape;
+pub mod session;
 pub mod snapshot;
 mod split_point;
 pub mod state;

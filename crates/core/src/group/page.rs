@@ -153,8 +153,12 @@ mod tests {
         let mut batch = MapBatch::default();
         for (key, tablet) in keys().iter().flat_map(|key| [(key, 0), (key, 1)]) {
             let mut record = Vec::new();
-            let head =
-                ValueHeader { version: Version(tablet), modified: LogTime(1_000), deadline: Some(LogTime(9_000)) };
+            let head = ValueHeader {
+                version: Version(tablet),
+                modified: LogTime(1_000),
+                deadline: Some(LogTime(9_000)),
+                session: None,
+            };
             head.put_record(value, &mut record);
             batch.put(&layout::data_key(TabletId(tablet), Keyspace::Values, &key.position().0), &record);
         }

@@ -55,6 +55,8 @@ impl<S: Store> Colocated<'_, S> {
 /// The in-memory changes to make once the batch is written.
 pub(super) struct TabletChange<S: Store> {
     pub(super) tablets: TabletMap,
+    /// The range whose feed moves to the child or comes from the source. A recovered group starts a new feed.
+    feed_range: Option<KeyRange>,
     retained: Option<RetainedRange>,
     created: Option<StateMachine<S>>,
     /// True if a merge removes the source.
@@ -117,6 +119,9 @@ impl<S: Store> StateMachine<S> {
             RangeChange::Recovered(child) => {
                 let mut change = self.create_child(*child, self.idempotency_records(), colocated, batch)?;
                 self.release_rest(&mut change, batch)?;
+                if !planted::on(Bug::RecoveryKeepsFeed) {
+                    change.feed_range = None;
+                }
                 Ok(change)
             }
             RangeChange::Gained { operation, transfer, sealed_range, offset_micros } => {
@@ -139,7 +144,7 @@ impl<S: Store> StateMachine<S> {
     ) -> Result<TabletChange<S>, StoreError> {
         let (inside, outside) = self.tablets().cut(&child.range);
         self.set_idempotency_records(self.idempotency_records().wrapping_sub(records));
-        let mut created = None;
+        let (mut created, feed_range) = (None, Some(child.range.clone()));
         // A replica that joined after the split was decided is not a member of the child.
         let name = self.child_name(&child);
         if colocated.may_create_child && child.configuration.has(name) {
@@ -159,7 +164,14 @@ impl<S: Store> StateMachine<S> {
             // replica of the child.
             self.release_except(&inside, &outside, batch)?;
         }
-        Ok(TabletChange { tablets: outside, retained: None, created, removes_source: false, exported: None })
+        Ok(TabletChange {
+            tablets: outside,
+            feed_range,
+            retained: None,
+            created,
+            removes_source: false,
+            exported: None,
+        })
     }
 
     /// After an unsafe recovery, releases the data that the new group did not inherit because other groups own it.
@@ -206,7 +218,7 @@ impl<S: Store> StateMachine<S> {
             Some(_) => Some(LogTime(0)),
             None => source.earliest_expiry().map(|next| LogTime(next.0.saturating_add_signed(offset_micros))),
         };
-        self.set_next_expiry(self.next_expiry().into_iter().chain(theirs).min());
+        self.set_next_expiry(self.next_indexed_expiry().into_iter().chain(theirs).min());
         if transfer.merge {
             let (start, end) = layout::replica_span(transfer.source);
             batch.delete_range(&start, &end);
@@ -228,6 +240,7 @@ impl<S: Store> StateMachine<S> {
         }
         Ok(TabletChange {
             tablets,
+            feed_range: Some(transfer.moving.clone()),
             retained: None,
             created: None,
             removes_source: transfer.merge,
@@ -259,7 +272,14 @@ impl<S: Store> StateMachine<S> {
             self.release_except(&inside, &outside, batch)?;
         }
         let retained = lags.then_some(RetainedRange { operation, committed, tablets: inside });
-        Ok(TabletChange { tablets: outside, retained, created: None, removes_source: false, exported: None })
+        Ok(TabletChange {
+            tablets: outside,
+            feed_range: None,
+            retained,
+            created: None,
+            removes_source: false,
+            exported: None,
+        })
     }
 
     /// Returns the target groups for which this replica still keeps the data of a committed range transfer, so that
@@ -312,5 +332,11 @@ impl<S: Store> StateMachine<S> {
             source.filter_retained(|retained| retained.operation != operation);
         }
         colocated.created = change.created;
+        let revision = self.state().revision;
+        match (change.feed_range.or_bug(Bug::FeedNotMoved, || None), &mut colocated.created, &mut colocated.source) {
+            (Some(range), Some(child), _) => child.feed = self.feed.split_off(&range),
+            (Some(range), None, Some(source)) => self.feed.import(&mut source.feed, &range, revision),
+            (Some(_) | None, ..) => {}
+        }
     }
 }

@@ -8,7 +8,8 @@ use crate::codec::{Decode, DecodeError, Encode};
 use crate::ops::{Import, OutboxItem, Pending, RecoveryRecord};
 use crate::paxos::quorum::majority_of;
 use crate::planted::{Bug, OrBug};
-use crate::ring::{Key, KeyRange};
+use crate::ring::{Key, KeyRange, Position};
+use crate::session::SessionId;
 use crate::time::LogTime;
 use crate::types::{
     Ballot, ClusterId, ConfigurationVersion, FeatureLevel, GroupId, Incarnation, LinksVersion, NodeId,
@@ -193,9 +194,18 @@ pub enum Expiry {
         /// The version of the write that created the record.
         version: Version,
     },
+    /// A session.
+    Session {
+        /// The session's ID.
+        id: SessionId,
+    },
 }
 
-codec_enum!(Expiry { 1 => Key { key, version }, 2 => Idempotency { key, method, idempotency_key, version } });
+codec_enum!(Expiry {
+    1 => Key { key, version },
+    2 => Idempotency { key, method, idempotency_key, version },
+    3 => Session { id },
+});
 
 /// A group's replicated state, except for its key-value data and its deduplication table. Replicas at the same slot
 /// have the same state.
@@ -294,6 +304,12 @@ impl GroupState {
         (self.feature_level >= FeatureLevel::CUTS).or_bug(Bug::CutBelowLevel, || true)
     }
 
+    /// Returns true if the group's feature level allows sessions.
+    #[must_use]
+    pub fn has_sessions(&self) -> bool {
+        (self.feature_level >= FeatureLevel::SESSIONS).or_bug(Bug::SessionBelowLevel, || true)
+    }
+
     /// Returns the range that the group has stopped serving in order to transfer it.
     #[must_use]
     pub fn sealed(&self) -> Option<&KeyRange> {
@@ -304,6 +320,15 @@ impl GroupState {
     #[must_use]
     pub fn serves(&self, position: &[u8]) -> bool {
         self.range.contains_bytes(position) && self.sealed().is_none_or(|sealed| !sealed.contains_bytes(position))
+    }
+
+    /// Returns the end of the served span that starts at `from`, which is `Some(None)` at the end of the ring. Returns
+    /// `None` if the group does not serve `from`.
+    pub(crate) fn served_until(&self, from: &Position) -> Option<Option<Position>> {
+        let sealed = self.sealed().or_bug(Bug::SealedRangeWatched, || None);
+        let end = (!self.range.is_whole()).then_some(&self.range.end);
+        let end = end.into_iter().chain(sealed.map(|sealed| &sealed.start)).filter(|end| *end > from).min();
+        (self.range.contains(from) && sealed.is_none_or(|sealed| !sealed.contains(from))).then(|| end.cloned())
     }
 
     /// Returns the group's `tablets` without the sealed range.

@@ -25,6 +25,7 @@ use crate::ops::OperationId;
 use crate::store::{Batch, Store, StoreError};
 use crate::time::LogTime;
 use crate::types::{GroupId, ReplicaName, Slot, TabletId, Version};
+use crate::watch::Feed;
 use bytes::Bytes;
 use std::sync::Arc;
 use xxhash_rust::xxh3::xxh3_64;
@@ -64,6 +65,8 @@ pub struct StateMachine<S: Store> {
     fingerprint: u64,
     lanes: Lanes,
     transactions: TxnTable,
+    /// The recent changes of watched keys. The feed is local to this replica.
+    pub(crate) feed: Feed,
     next_expiry: Option<LogTime>,
     /// The earliest deadline that expiry scans skipped because its item is sealed for a range transfer or locked by a
     /// transaction.
@@ -98,7 +101,9 @@ impl<S: Store> StateMachine<S> {
         put_records(&mut batch, &meta, &apply_state);
         put_highest_tablet(&mut batch, tablet);
         store.write(batch)?;
-        Ok(Self::from_records(store, meta, &apply_state, Lanes::new(), TxnTable::default()))
+        let mut machine = Self::from_records(store, meta, &apply_state, Lanes::new(), TxnTable::default());
+        machine.feed.is_started = true;
+        Ok(machine)
     }
 
     /// Loads a replica from the store. Returns `None` if the store has no replica of `group`.
@@ -145,6 +150,7 @@ impl<S: Store> StateMachine<S> {
             fingerprint: apply_state.fingerprint,
             lanes,
             transactions,
+            feed: Feed::default(),
             next_expiry: None,
             held_expiry: None,
             skipped: Vec::new(),
@@ -198,6 +204,12 @@ impl<S: Store> StateMachine<S> {
 
     /// Returns a lower bound on the earliest expiry deadline, or `None` if there is no deadline.
     pub fn next_expiry(&self) -> Option<LogTime> {
+        let session = self.transactions.sessions().deadlines().next().map(|(deadline, _)| deadline);
+        self.next_expiry.into_iter().chain(session).min()
+    }
+
+    /// Like [`Self::next_expiry`], but only for the deadline indexes in the store, which do not list sessions.
+    pub(super) fn next_indexed_expiry(&self) -> Option<LogTime> {
         self.next_expiry
     }
 
@@ -209,7 +221,7 @@ impl<S: Store> StateMachine<S> {
         self.held_expiry = self.held_expiry.into_iter().chain(held).min();
     }
 
-    /// Like [`Self::next_expiry`], but includes the deadlines of sealed and locked items.
+    /// Like [`Self::next_indexed_expiry`], but includes the deadlines of sealed and locked items.
     pub(super) fn earliest_expiry(&self) -> Option<LogTime> {
         self.next_expiry.into_iter().chain(self.held_expiry).min()
     }
@@ -271,7 +283,7 @@ impl<S: Store> StateMachine<S> {
             // expiry scan.
             let _ = self.find_next_expiry();
         }
-        applied.next_expiry = self.next_expiry;
+        applied.next_expiry = self.next_expiry();
         Ok(applied)
     }
 
@@ -292,6 +304,8 @@ impl<S: Store> StateMachine<S> {
             lanes: &mut self.lanes,
             transactions: &mut self.transactions,
             scratch: &mut self.scratch,
+            feed: &self.feed,
+            changes: Vec::new(),
             batch: S::Batch::default(),
             clock: Version(0),
             earliest: None,
@@ -311,7 +325,8 @@ impl<S: Store> StateMachine<S> {
                 }
             }
         }
-        let ApplyContext { mut batch, earliest, expired, before: unchanged, configuration, reshaped, .. } = work;
+        let ApplyContext { mut batch, changes, earliest, expired, before: unchanged, configuration, reshaped, .. } =
+            work;
         *before = unchanged;
         if let Some(error) = failed {
             return Err(error);
@@ -341,6 +356,7 @@ impl<S: Store> StateMachine<S> {
             }
             self.transactions.publish_around(|| self.store.write(batch))?;
         }
+        self.feed.append(changes);
         if let Some(moved) = moved {
             self.transactions.replace(moved);
         }
@@ -371,6 +387,9 @@ impl<S: Store> StateMachine<S> {
         let mut again = again.ok_or_else(|| corrupt("the replica's record is missing"))?;
         self.transactions.replace(again.transactions);
         again.transactions = std::mem::take(&mut self.transactions);
+        if again.state.applied == self.state.applied {
+            again.feed = std::mem::take(&mut self.feed);
+        }
         *self = again.with_limits(self.limits.clone());
         Ok(())
     }

@@ -46,6 +46,11 @@ impl Key {
         &self.0
     }
 
+    /// Returns a copy that does not keep the buffer of a message or log entry in memory.
+    pub(crate) fn detached(&self) -> Self {
+        Self(Bytes::copy_from_slice(&self.0))
+    }
+
     /// Returns the part of the key before its first `/`, or the whole key. Keys of a partition are adjacent on the
     /// ring.
     #[must_use]
@@ -103,6 +108,11 @@ impl Position {
     #[must_use]
     pub const fn first() -> Self {
         Self(Bytes::new())
+    }
+
+    /// Like [`Key::detached`].
+    pub(crate) fn detached(&self) -> Self {
+        Self(Bytes::copy_from_slice(&self.0))
     }
 
     /// Returns the key at this position, or `None` if no key maps to the position. Most range boundaries have no key.

@@ -15,6 +15,8 @@
 //! - An attempt waits for a key only while all keys that it holds come earlier on the ring. The first attempt prepares
 //!   its parts in parallel and therefore does not wait. After a conflict, parts are prepared in ring order.
 
+mod binding;
+
 use super::{
     Action, Branch, Call, Commit, INTENT_TIMEOUT, InvalidTransaction, MAX_INTENT_TIMEOUT, MAX_LOCK_WAIT, OpError,
     OpResult, Part, Prepare, ReadPart, ReadPurpose, StepKind, Transaction, TxnCommand, TxnId, TxnOutcome, TxnRequest,
@@ -23,8 +25,10 @@ use super::{
 use crate::command::Idempotency;
 use crate::planted::{self, Bug, OrBug};
 use crate::ring::Key;
+use crate::session::{Binding, SessionLimit};
 use crate::time::Instant;
 use crate::types::{GroupId, Version};
+use binding::Binder;
 use bytes::Bytes;
 use std::ops::Range;
 use std::time::Duration;
@@ -77,7 +81,11 @@ pub enum TxnFailure {
     Conflict,
     /// A group stayed at its limit on intents or commit records.
     Full,
-    /// A group does not support transactions yet.
+    /// The session of a bound put has ended, has never existed, or belongs to another user.
+    SessionNotFound,
+    /// Binding the keys would exceed a limit.
+    SessionLimit(SessionLimit),
+    /// A group does not support transactions or sessions yet.
     Unsupported,
     /// The I/O layer gave up on the last reported call, or the reply made no sense.
     Undelivered,
@@ -91,6 +99,8 @@ type Ending = Result<TxnResult, TxnFailure>;
 enum Phase {
     Read,
     Validate,
+    /// Records the bound keys at their session.
+    Bind,
     /// Checks that the anchor's group supports transactions. Otherwise nobody could abort abandoned intents.
     Probe,
     Prepare,
@@ -129,6 +139,7 @@ pub struct Coordinator {
     whole: Part,
     anchor: Key,
     idempotency: Option<Idempotency>,
+    binder: Option<Box<Binder>>,
     is_read_only: bool,
     participants: Vec<Participant>,
     id: TxnId,
@@ -160,7 +171,21 @@ impl Coordinator {
         now: Instant,
         timeout: Duration,
     ) -> Result<Self, InvalidTransaction> {
+        Self::bound(transaction, idempotency_key, Binding::default(), id, routes, now, timeout)
+    }
+
+    /// Like [`Self::new`], for a transaction that may bind keys to a session of a named user.
+    pub fn bound(
+        transaction: Transaction,
+        idempotency_key: Option<Bytes>,
+        binding: Binding,
+        id: TxnId,
+        routes: &impl Routes,
+        now: Instant,
+        timeout: Duration,
+    ) -> Result<Self, InvalidTransaction> {
         transaction.validate()?;
+        let binder = transaction.session().map(|session| Binder::new(session, binding, now));
         let is_read_only = transaction.is_read_only();
         let idempotency =
             idempotency_key.filter(|_| !is_read_only).map(|key| transaction.idempotency(key)).transpose()?;
@@ -180,11 +205,12 @@ impl Coordinator {
             whole,
             anchor,
             idempotency,
+            binder,
             is_read_only,
             is_ordered: participants.len() <= 2,
             participants,
             id,
-            phase: if is_read_only { Phase::Read } else { Phase::Probe },
+            phase: if is_read_only { Phase::Read } else { Phase::Bind },
             anchor_is_supported: anchor_is_supported.or_bug(Bug::AnchorLevelUnchecked, || true),
             must_restart: false,
             in_doubt: false,
@@ -240,6 +266,7 @@ impl Coordinator {
     fn on_outcome(&mut self, at: usize, outcome: TxnOutcome, now: Instant) -> Result<Option<TxnResult>, TxnFailure> {
         match (self.phase, outcome) {
             (_, TxnOutcome::Unsupported) => return Err(TxnFailure::Unsupported),
+            (Phase::Bind, outcome) => self.on_bind_outcome(&outcome, now)?,
             (Phase::Read | Phase::Prepare, TxnOutcome::Read { digest, vote, .. }) => {
                 self.participants[at].digest = digest;
                 self.count_vote(at, *vote);
@@ -255,6 +282,8 @@ impl Coordinator {
             (Phase::Prepare, TxnOutcome::Prepared { revision, vote }) => {
                 self.prepared_revision = self.prepared_revision.max(revision);
                 if vote.then.lacks_rows() || vote.otherwise.lacks_rows() {
+                    // The read repeats the vote, but cannot check permits.
+                    self.vote.merge(vote.errors());
                     self.read(at, ReadPurpose::Prepared);
                 } else {
                     self.count_vote(at, *vote);
@@ -278,6 +307,9 @@ impl Coordinator {
         // A recorded outcome also answers every other send of the same `Commit`.
         let was_in_doubt = std::mem::take(&mut self.in_doubt).or_bug(Bug::StaleCommitRepeated, || false);
         match outcome {
+            TxnOutcome::Decided { verdict } if verdict.is_permit_revoked() => {
+                self.on_permit_revoked(verdict.version)?
+            }
             TxnOutcome::Decided { verdict } => return self.on_verdict(&verdict).map(Some),
             TxnOutcome::IdempotencyMismatch => return Err(TxnFailure::IdempotencyMismatch),
             TxnOutcome::Aborted => self.intent_timeout = (2 * self.intent_timeout).min(MAX_INTENT_TIMEOUT),
@@ -330,7 +362,7 @@ impl Coordinator {
             self.release();
             self.id.sequence += 1;
             (self.vote, self.prepared_revision, self.must_restart) = (Vote::default(), Version(0), false);
-            self.enter(Phase::Probe);
+            self.enter(Phase::Bind);
         } else if self.count(Progress::Done) == self.parts() {
             if (self.phase == Phase::Validate || self.parts() == 1).or_bug(Bug::ReadsNotValidated, || true) {
                 return Some(self.finish_reading());
@@ -354,6 +386,9 @@ impl Coordinator {
 
     fn send_next(&mut self, now: Instant) {
         let last = self.parts() - 1;
+        if self.phase == Phase::Bind {
+            self.skip_bind(now);
+        }
         if self.phase == Phase::Probe && (last == 0 || self.anchor_is_supported) {
             self.phase = Phase::Prepare;
         }
@@ -363,7 +398,7 @@ impl Coordinator {
         let (candidates, parallel) = match self.phase {
             Phase::Read | Phase::Validate => (0..last + 1, MAX_PARALLEL),
             Phase::Prepare => (0..last, if self.is_ordered { 1 } else { MAX_PARALLEL }),
-            Phase::Probe | Phase::Commit => (last..last + 1, 1),
+            Phase::Bind | Phase::Probe | Phase::Commit => (last..last + 1, 1),
         };
         let wait = self.wait_until.since(now).min(MAX_LOCK_WAIT);
         let mut in_flight = self.count(Progress::Sent);
@@ -375,6 +410,7 @@ impl Coordinator {
             match self.phase {
                 Phase::Read => self.read(at, ReadPurpose::Optimistic),
                 Phase::Validate | Phase::Probe => self.read(at, ReadPurpose::Validate),
+                Phase::Bind => self.bind(at, now),
                 Phase::Prepare => self.prepare(at, if self.is_ordered { wait } else { Duration::ZERO }),
                 Phase::Commit => self.commit(at, wait),
             }

@@ -1,11 +1,12 @@
 //! The requests of the transaction protocol, and their outcomes.
 
-use super::{Action, Branch, MAX_STEPS, OpError, OpResult, Part, Vote};
+use super::{Action, Branch, MAX_STEPS, OpError, OpErrorKind, OpResult, Part, Vote};
 use crate::codec::{Decode, DecodeError, Encode};
 use crate::command::{Idempotency, LaneUse, MAX_IDEMPOTENCY_KEY_BYTES};
 use crate::planted::{Bug, OrBug};
 use crate::ring::Key;
-use crate::types::Version;
+use crate::session::{SessionCommand, SessionOutcome};
+use crate::types::{FeatureLevel, Version};
 use crate::{codec_enum, codec_struct};
 use bytes::{Bytes, BytesMut};
 use std::time::Duration;
@@ -104,6 +105,11 @@ pub enum TxnCommand {
         /// The anchor and attempt of each record.
         records: Vec<(Key, TxnId)>,
     },
+    /// A command of the session protocol, which shares the delivery and the record storage of transactions.
+    Session {
+        /// The command.
+        command: SessionCommand,
+    },
 }
 
 // An encoded `Command` begins with 0 or 1, so both types can share an entry.
@@ -113,6 +119,7 @@ codec_enum!(TxnCommand {
     18 => Resolve { id, decision, keys },
     19 => Abort { id, anchor },
     20 => Forget { records },
+    21 => Session { command },
 });
 
 impl TxnCommand {
@@ -122,21 +129,37 @@ impl TxnCommand {
         command.first().is_some_and(|tag| *tag >= 16)
     }
 
-    /// Returns true if an encoded command is a `Resolve`, `Abort` or `Forget`.
+    /// Returns true if an encoded command is a `Resolve`, `Abort` or `Forget`, or renews or cleans up a session.
     #[must_use]
     pub fn is_finishing(command: &[u8]) -> bool {
-        matches!(command.first(), Some(18..=20))
+        match command {
+            [21, session @ ..] => SessionCommand::is_urgent(session),
+            _ => matches!(command.first(), Some(18..=20)),
+        }
+    }
+
+    /// Returns the feature level that a group needs to apply the command.
+    #[must_use]
+    pub fn level(&self) -> FeatureLevel {
+        let names_session = match self {
+            Self::Session { .. } => true,
+            Self::Commit { commit } if commit.vote.names_session() => true,
+            _ => self.part().is_some_and(|part| part.actions().any(|action| action.session().is_some())),
+        };
+        if names_session { FeatureLevel::SESSIONS } else { FeatureLevel::TRANSACTIONS }
     }
 
     /// Returns the key whose owner must apply the command. Only a malformed command has none.
     #[must_use]
-    pub fn routing_key(&self) -> Option<&Key> {
-        match self {
+    pub fn routing_key(&self) -> Option<Key> {
+        let key = match self {
             Self::Prepare { prepare } => prepare.part.keys().next(),
             Self::Commit { commit: Commit { anchor, .. } } | Self::Abort { anchor, .. } => Some(anchor),
             Self::Resolve { keys, .. } => keys.first(),
             Self::Forget { records } => records.first().map(|(anchor, _)| anchor),
-        }
+            Self::Session { command } => return command.routing_key(),
+        };
+        key.cloned()
     }
 
     /// Returns the steps of a `Prepare` or `Commit`.
@@ -146,7 +169,7 @@ impl TxnCommand {
             Self::Prepare { prepare: Prepare { part, .. } } | Self::Commit { commit: Commit { part, .. } } => {
                 Some(part)
             }
-            Self::Resolve { .. } | Self::Abort { .. } | Self::Forget { .. } => None,
+            Self::Resolve { .. } | Self::Abort { .. } | Self::Forget { .. } | Self::Session { .. } => None,
         }
     }
 
@@ -172,6 +195,7 @@ impl TxnCommand {
             Self::Resolve { keys, .. } => fits(keys.len()),
             Self::Abort { id, .. } => is_valid(id),
             Self::Forget { records } => fits(records.len()),
+            Self::Session { command } => command.is_well_formed(),
         }
     }
 
@@ -183,6 +207,7 @@ impl TxnCommand {
             Self::Commit { commit } => commit.id.revision.max(commit.revision),
             Self::Resolve { decision: Some(decision), .. } => decision.version,
             Self::Resolve { decision: None, .. } | Self::Forget { .. } => Version(0),
+            Self::Session { command } => command.highest_revision(),
         }
     }
 
@@ -193,6 +218,7 @@ impl TxnCommand {
                 .actions()
                 .all(|action| matches!(action, Action::Get | Action::Delete))
                 .or_bug(Bug::FullDiskRejectsDeletes, || false),
+            None if let Self::Session { command } = self => command.needs_little_space(),
             None => true.or_bug(Bug::FullDiskKeepsIntents, || false),
         }
     }
@@ -205,6 +231,9 @@ impl TxnCommand {
         match self {
             Self::Commit { commit } => commit.idempotency.is_some() || commit.part.actions().any(has_ttl),
             Self::Resolve { decision, .. } => decision.is_some(),
+            Self::Session { command } => {
+                matches!(command, SessionCommand::Create { .. } | SessionCommand::KeepAlive { .. })
+            }
             Self::Prepare { .. } | Self::Abort { .. } | Self::Forget { .. } => false,
         }
     }
@@ -213,6 +242,9 @@ impl TxnCommand {
     pub(crate) fn into_changed_keys(self) -> Vec<Key> {
         match self {
             Self::Resolve { keys, .. } => keys.or_bug(Bug::ResolveSkipsWaiters, Vec::new),
+            Self::Session { command: SessionCommand::Revoke { keys, .. } } => {
+                keys.or_bug(Bug::CleanupSkipsWaiters, Vec::new)
+            }
             other => other.part().into_iter().flat_map(Part::keys).cloned().collect(),
         }
     }
@@ -278,8 +310,8 @@ pub struct Call {
 }
 
 impl Call {
-    pub(super) fn command(token: Option<u64>, command: &TxnCommand, wait: Duration) -> Self {
-        let key = command.routing_key().expect("a command that this module builds names a key").clone();
+    pub(crate) fn command(token: Option<u64>, command: &TxnCommand, wait: Duration) -> Self {
+        let key = command.routing_key().expect("a command that this crate builds names a key");
         let steps = command.part().into_iter().flat_map(|part| &part.steps);
         let mut encoded =
             BytesMut::with_capacity(COMMAND_BYTES + steps.map(|it| STEP_BYTES + it.bytes()).sum::<usize>());
@@ -308,6 +340,10 @@ pub struct Verdict {
 codec_struct!(Verdict { version, failed, error, replayed, results });
 
 impl Verdict {
+    pub(crate) fn is_permit_revoked(&self) -> bool {
+        self.error.is_some_and(|error| error.kind == OpErrorKind::PermitRevoked)
+    }
+
     /// Decodes the results.
     pub fn decode_results(&self) -> Result<Vec<(u16, OpResult)>, DecodeError> {
         Vec::from_all(self.results.clone())
@@ -373,6 +409,11 @@ pub enum TxnOutcome {
         /// The decision in the commit record. Without one, any remaining intents of the attempt must be discarded.
         decision: Option<Decision>,
     },
+    /// A session command was applied.
+    Session {
+        /// The command's outcome.
+        outcome: SessionOutcome,
+    },
 }
 
 // The tags do not overlap with those of `Outcome`, so `CommandOutcome` needs no tag of its own.
@@ -390,6 +431,7 @@ codec_enum!(TxnOutcome {
     42 => Unsupported,
     43 => Resolved { remaining },
     44 => Settled { decision },
+    45 => Session { outcome },
 });
 
 impl TxnOutcome {

@@ -1,4 +1,5 @@
-//! Finishes the transactions that have left records in the groups that a node leads.
+//! Finishes the transactions that have left records in the groups that a node leads, and runs the [`Reaper`] of
+//! their sessions.
 //!
 //! ```text
 //! commit record:  at once           Resolve(decision) to each part --> all keys resolved --> Forget
@@ -13,6 +14,7 @@ use crate::applier::{Applier, ApplyOutput};
 use crate::group::txn::{CommitRecord, TxnTable};
 use crate::planted::{self, Bug, OrBug};
 use crate::ring::Key;
+use crate::session::{Reaper, SessionBacklog};
 use crate::store::Store;
 use crate::time::Instant;
 use crate::types::GroupId;
@@ -40,6 +42,8 @@ pub struct Backlog {
     pub commit_records: usize,
     /// How long this leader has seen its oldest intent.
     pub oldest_intent: Duration,
+    /// The sessions.
+    pub sessions: SessionBacklog,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -79,6 +83,7 @@ pub struct Resolver {
     next_token: u64,
     next_sweep: Option<Instant>,
     backlog: Backlog,
+    reaper: Reaper,
     calls: Vec<Call>,
 }
 
@@ -86,9 +91,10 @@ impl Resolver {
     /// Creates the resolver of a node that has just started.
     #[must_use]
     pub fn new<S: Store>(applier: &Applier<S>, now: Instant) -> Self {
-        let next_sweep = applier.transaction_tables().next().map(|_| now);
-        let (jobs, in_flight) = (BTreeMap::new(), BTreeMap::new());
-        Self { jobs, in_flight, next_token: 0, next_sweep, backlog: Backlog::default(), calls: Vec::new() }
+        let has_records = applier.transaction_tables().next().is_some() || applier.session_groups().next().is_some();
+        let next_sweep = has_records.then_some(now);
+        let (jobs, in_flight, reaper) = (BTreeMap::new(), BTreeMap::new(), Reaper::default());
+        Self { jobs, in_flight, next_token: 0, next_sweep, backlog: Backlog::default(), reaper, calls: Vec::new() }
     }
 
     /// Returns the time at which [`Self::tick`] must be called next.
@@ -105,6 +111,7 @@ impl Resolver {
 
     /// Removes and returns the calls to send.
     pub fn take_calls(&mut self) -> Vec<Call> {
+        self.calls.append(&mut self.reaper.calls);
         std::mem::take(&mut self.calls)
     }
 
@@ -118,11 +125,12 @@ impl Resolver {
     ) {
         for group in output.groups() {
             let table = applier.machine(group).map(|machine| machine.transactions());
-            let Some(table) = table.filter(|table| !table.is_empty()) else { continue };
+            let Some(table) = table.filter(|table| !table.is_empty() || !table.sessions().is_empty()) else { continue };
             self.next_sweep.get_or_insert(now.after(SWEEP_INTERVAL));
             if !leads(group) {
                 continue;
             }
+            self.reaper.on_applied(applier, group, now);
             for record in table.latest_commit_records() {
                 let id = self.track_commit_record(group, record, now);
                 if self.jobs.get(&id).is_some_and(|job| !job.has_run) {
@@ -137,7 +145,9 @@ impl Resolver {
         if self.next_sweep.take_if(|due| *due <= now).is_none() {
             return;
         }
-        self.backlog = Backlog::default();
+        self.next_sweep = applier.session_groups().next().map(|_| now.after(SWEEP_INTERVAL));
+        let led: Vec<GroupId> = applier.session_groups().filter(|group| leads(*group)).collect();
+        self.backlog = Backlog { sessions: self.reaper.sweep(applier, &led, now), ..Backlog::default() };
         self.jobs.values_mut().for_each(|job| job.is_present = false);
         for (group, table) in applier.transaction_tables() {
             // Followers keep sweeping too, because they may become the leader.
@@ -175,7 +185,9 @@ impl Resolver {
 
     /// Handles the result of a call. `None` means that the I/O layer gave up.
     pub fn on_delivery(&mut self, token: u64, outcome: Option<TxnOutcome>, now: Instant) {
-        let Some((id, keys)) = self.in_flight.remove(&token) else { return };
+        let Some((id, keys)) = self.in_flight.remove(&token) else {
+            return self.reaper.on_delivery(token, outcome, now);
+        };
         let Some(job) = self.jobs.get_mut(&id) else { return };
         job.calls -= 1;
         match outcome {

@@ -3,6 +3,7 @@
 use crate::codec::Encode;
 use crate::command::{Idempotency, MAX_IDEMPOTENCY_KEY_BYTES};
 use crate::ring::Key;
+use crate::session::SessionId;
 use crate::types::Version;
 use crate::{codec_enum, codec_struct};
 use bytes::Bytes;
@@ -83,11 +84,38 @@ pub enum Action {
         /// The time to live in milliseconds, if the key is created. An existing key keeps its deadline.
         ttl_ms: Option<u64>,
     },
+    /// Sets the key, and binds it to a session. The key is deleted when the session ends, unless it is written again.
+    BoundPut {
+        /// The new value.
+        value: Bytes,
+        /// The session.
+        session: SessionId,
+        /// The revision of a [`crate::session::Permit`]. The coordinator fills it in.
+        permit: Version,
+    },
 }
 
-codec_enum!(Action { 1 => Get, 2 => Put { value, ttl_ms }, 3 => Delete, 4 => Add { by, ttl_ms } });
+codec_enum!(Action {
+    1 => Get,
+    2 => Put { value, ttl_ms },
+    3 => Delete,
+    4 => Add { by, ttl_ms },
+    5 => BoundPut { value, session, permit },
+});
 
 impl Action {
+    /// Returns a put that binds its key to `session`.
+    #[must_use]
+    pub const fn bound_put(value: Bytes, session: SessionId) -> Self {
+        Self::BoundPut { value, session, permit: Version(0) }
+    }
+
+    /// Returns the session to which the operation binds its key.
+    #[must_use]
+    pub const fn session(&self) -> Option<SessionId> {
+        if let Self::BoundPut { session, .. } = self { Some(*session) } else { None }
+    }
+
     /// Returns true if the operation can change its key.
     #[must_use]
     pub const fn writes(&self) -> bool {
@@ -95,7 +123,7 @@ impl Action {
     }
 
     pub(crate) fn value_bytes(&self) -> usize {
-        if let Self::Put { value, .. } = self { value.len() } else { 0 }
+        if let Self::Put { value, .. } | Self::BoundPut { value, .. } = self { value.len() } else { 0 }
     }
 }
 
@@ -166,6 +194,9 @@ pub enum InvalidTransaction {
     /// The idempotency key exceeds [`MAX_IDEMPOTENCY_KEY_BYTES`].
     #[error("an idempotency key may have at most {MAX_IDEMPOTENCY_KEY_BYTES} bytes")]
     IdempotencyKeyTooLong,
+    /// The puts name different sessions.
+    #[error("a transaction may name at most one session")]
+    SeveralSessions,
 }
 
 impl Transaction {
@@ -194,20 +225,29 @@ impl Transaction {
         self.operations().all(|(_, action)| !action.writes())
     }
 
+    /// Returns the session to which the transaction binds keys.
+    #[must_use]
+    pub fn session(&self) -> Option<SessionId> {
+        self.operations().find_map(|(_, action)| action.session())
+    }
+
     /// Checks the limits, and that no branch writes a key twice.
     pub fn validate(&self) -> Result<(), InvalidTransaction> {
         let adds = self.operations().filter(|(_, action)| matches!(action, Action::Add { .. })).count();
+        let mut sessions = self.operations().filter_map(|(_, action)| action.session());
+        let has_several_sessions = sessions.next().is_some_and(|first| sessions.any(|other| other != first));
         match (self.steps(), self.bytes()) {
             (0, _) => Err(InvalidTransaction::Empty),
             (steps, _) if steps > MAX_STEPS => Err(InvalidTransaction::TooManySteps(steps)),
             (_, bytes) if bytes > MAX_TRANSACTION_BYTES => Err(InvalidTransaction::TooLarge(bytes)),
+            _ if has_several_sessions => Err(InvalidTransaction::SeveralSessions),
             _ if adds > MAX_ADDS => Err(InvalidTransaction::TooManyAdds(adds)),
             _ => [Branch::Then, Branch::Else].into_iter().try_for_each(|branch| self.check_single_writes(branch)),
         }
     }
 
     /// Combines a user's idempotency key with the digest of this transaction.
-    pub(super) fn idempotency(&self, key: Bytes) -> Result<Idempotency, InvalidTransaction> {
+    pub fn idempotency(&self, key: Bytes) -> Result<Idempotency, InvalidTransaction> {
         if key.len() > MAX_IDEMPOTENCY_KEY_BYTES {
             return Err(InvalidTransaction::IdempotencyKeyTooLong);
         }

@@ -2,6 +2,7 @@
 
 use super::{Action, Branch, MAX_TRANSACTION_BYTES, Part, StepKind, Test};
 use crate::ring::Key;
+use crate::session::SessionId;
 use crate::store::StoreError;
 use crate::time::LogTime;
 use crate::types::Version;
@@ -55,9 +56,21 @@ pub enum OpResult {
         /// The new value.
         number: i64,
     },
+    /// The result of a put that binds its key to a session.
+    Bound {
+        /// True if the key did not exist before.
+        created: bool,
+    },
 }
 
-codec_enum!(OpResult { 1 => Put, 2 => Got { row }, 3 => Omitted, 4 => Deleted { existed }, 5 => Added { number } });
+codec_enum!(OpResult {
+    1 => Put,
+    2 => Got { row },
+    3 => Omitted,
+    4 => Deleted { existed },
+    5 => Added { number },
+    6 => Bound { created },
+});
 
 impl OpResult {
     pub(crate) const fn is_read(&self) -> bool {
@@ -78,9 +91,12 @@ pub enum OpErrorKind {
     /// The values that the branch reads exceed [`MAX_TRANSACTION_BYTES`].
     #[error("a transaction may read at most {MAX_TRANSACTION_BYTES} bytes of values")]
     ReadsTooLarge,
+    /// The group rejects the permit of a bound put. The coordinator binds the key again, so callers never see this.
+    #[error("the permit to bind the key was revoked")]
+    PermitRevoked,
 }
 
-codec_enum!(OpErrorKind { 1 => NotANumber, 2 => Overflow, 3 => ReadsTooLarge });
+codec_enum!(OpErrorKind { 1 => NotANumber, 2 => Overflow, 3 => ReadsTooLarge, 4 => PermitRevoked });
 
 /// An operation that prevents its whole branch from running.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -100,7 +116,7 @@ pub struct BranchVote {
     pub error: Option<OpError>,
     /// The size of the values that the branch reads, including omitted values.
     pub read_bytes: u64,
-    /// The results by operation index, in no particular order. Puts are not listed.
+    /// The results by operation index, in no particular order. Puts without a session are not listed.
     pub results: Vec<(u16, OpResult)>,
 }
 
@@ -167,6 +183,20 @@ impl Vote {
         if branch == Branch::Then { self.then } else { self.otherwise }
     }
 
+    /// Returns true if the vote includes that of a bound put.
+    pub(super) fn names_session(&self) -> bool {
+        [&self.then, &self.otherwise].into_iter().any(|vote| {
+            vote.error.is_some_and(|error| error.kind == OpErrorKind::PermitRevoked)
+                || vote.results.iter().any(|(_, result)| matches!(result, OpResult::Bound { .. }))
+        })
+    }
+
+    /// Returns only the errors of the branches.
+    pub(super) fn errors(&self) -> Self {
+        let errors = |vote: &BranchVote| BranchVote { error: vote.error, ..BranchVote::default() };
+        Self { failed: None, then: errors(&self.then), otherwise: errors(&self.otherwise) }
+    }
+
     /// Returns the vote without the results of gets.
     #[must_use]
     pub fn without_reads(&self) -> Self {
@@ -187,6 +217,8 @@ pub(crate) trait KeySource {
     fn key_state(&mut self, key: &Key) -> Result<Option<KeyState>, StoreError>;
     /// Returns the row of a key that exists.
     fn row(&mut self, key: &Key) -> Result<KeyRow, StoreError>;
+    /// Returns true if a key may be bound to `session` under `permit`.
+    fn accepts_permit(&self, session: SessionId, permit: Version) -> bool;
 }
 
 /// Evaluates the conditions and both branches of a part. A branch's rows beyond `max_row_bytes` are omitted.
@@ -219,6 +251,11 @@ fn evaluate_branch(
         let result = match action {
             _ if *branch != wanted => continue,
             Action::Put { .. } => continue,
+            Action::BoundPut { session, permit, .. } if !source.accepts_permit(*session, *permit) => {
+                vote.fail(step.index, OpErrorKind::PermitRevoked);
+                continue;
+            }
+            Action::BoundPut { .. } => OpResult::Bound { created: source.key_state(&step.key)?.is_none() },
             Action::Delete => OpResult::Deleted { existed: source.key_state(&step.key)?.is_some() },
             Action::Add { by, .. } => match sum(source, &step.key, *by)? {
                 Ok(number) => OpResult::Added { number },

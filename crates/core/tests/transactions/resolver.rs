@@ -38,7 +38,8 @@ fn record_stays_while_its_delivery_is_in_flight_or_fails() {
     assert_eq!(fail_calls(&mut ring), 0, "a retry is delayed");
     ring.tick(400);
     assert_eq!(fail_calls(&mut ring), 1);
-    let backlog = Backlog { intents: 2, commit_records: 1, oldest_intent: Duration::from_millis(500) };
+    let backlog =
+        Backlog { intents: 2, commit_records: 1, oldest_intent: Duration::from_millis(500), ..Backlog::default() };
     assert_eq!(ring.resolver.backlog(), backlog);
     ring.settle();
     assert_eq!(ring.values(&[1, 3]), ["1", "1"]);

@@ -133,7 +133,7 @@ impl Ring {
 
     /// Applies a command at the group that serves its routing key.
     pub(crate) fn send(&mut self, command: &TxnCommand) -> TxnOutcome {
-        txn_outcome(self.apply(self.owner(command.routing_key().unwrap()).unwrap(), command))
+        txn_outcome(self.apply(self.owner(&command.routing_key().unwrap()).unwrap(), command))
     }
 
     /// Executes a call without waiting for locks.

@@ -55,6 +55,7 @@ impl Specification {
             let error = |kind| TxnFailure::Operation(branch, OpError { index, kind });
             results.push(match action {
                 Action::Get => OpResult::Got { row: before.cloned() },
+                Action::BoundPut { .. } => unreachable!("the strategies generate no sessions"),
                 Action::Delete => OpResult::Deleted { existed: after.remove(key).is_some() },
                 Action::Put { value, ttl_ms } => {
                     after.insert(key.clone(), row(value.clone(), *ttl_ms));

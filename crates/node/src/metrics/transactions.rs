@@ -81,6 +81,7 @@ impl TxnCounts {
             TxnOutcome::Unsupported => 10,
             TxnOutcome::Resolved { .. } => 11,
             TxnOutcome::Settled { .. } => 12,
+            TxnOutcome::Session { .. } => return,
         });
     }
 

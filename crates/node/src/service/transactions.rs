@@ -44,7 +44,7 @@ impl NodeService {
             Ok(command) => command,
             Err(error) => return waiter.answer(ReplyBody::refused(Refusal::Malformed { text: error.to_string() })),
         };
-        let Some(key) = command.routing_key().filter(|_| command.is_well_formed()) else {
+        let Some(key) = &command.routing_key().filter(|_| command.is_well_formed()) else {
             return waiter.answer(malformed());
         };
         let Some(replica) = self.serving.find(key) else { return waiter.answer(self.not_owner(Some(key))) };

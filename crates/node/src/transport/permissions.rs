@@ -96,9 +96,10 @@ fn txn_command_needs<E>(command: &TxnCommand, need: &mut impl FnMut(Permission<'
             txn_needs(&part.steps, prepared.iter().flatten().chain([anchor]), need)
         }
         TxnCommand::Resolve { id: _, decision: None, keys } => txn_needs(&[], keys, need),
-        TxnCommand::Resolve { decision: Some(_), .. } | TxnCommand::Abort { .. } | TxnCommand::Forget { .. } => {
-            need(Permission::Node)
-        }
+        TxnCommand::Resolve { decision: Some(_), .. }
+        | TxnCommand::Abort { .. }
+        | TxnCommand::Forget { .. }
+        | TxnCommand::Session { .. } => need(Permission::Node),
     }
 }
 

@@ -61,6 +61,9 @@ pub(super) fn run_transaction(rows: &Rows, transaction: &Transaction, version: V
                 continue;
             }
             Action::Put { value, ttl_ms } => (OpResult::Put, Some(row(version, value.clone(), *ttl_ms))),
+            Action::BoundPut { value, .. } => {
+                (OpResult::Bound { created: before.is_none() }, Some(row(version, value.clone(), None)))
+            }
             Action::Delete => (OpResult::Deleted { existed: before.is_some() }, None),
             Action::Add { by, ttl_ms } => {
                 let Some(number) = number(before) else { return fail(OpErrorKind::NotANumber) };

@@ -56,7 +56,7 @@ impl<V: RangeScan> CutView<V> {
     }
 }
 
-/// The records that a view would have after its committed transactions were resolved.
+/// The records that a view would have after its committed transactions were resolved, without the keys of sessions.
 struct Resolved<'a, V>(&'a CutView<V>);
 
 impl<V: RangeScan> RangeScan for Resolved<'_, V> {
@@ -82,7 +82,10 @@ impl<V: RangeScan> RangeScan for Resolved<'_, V> {
                     return Ok(next);
                 }
             }
-            Ok(stored.map_or(Visit::Stop, |(key, record)| visit(key, record)))
+            Ok(stored.map_or(
+                Visit::Stop,
+                |(key, record)| if is_bound(record) { Visit::Continue } else { visit(key, record) },
+            ))
         };
         let mut last: Result<Visit, StoreError> = Ok(Visit::Continue);
         view.scan_range(start, end, false, &mut |key, record| {
@@ -96,6 +99,13 @@ impl<V: RangeScan> RangeScan for Resolved<'_, V> {
     }
 }
 
+/// Returns true for a key of a session. Restoring such a key would create a lock that nobody releases.
+fn is_bound(record: &[u8]) -> bool {
+    ValueHeader::parse(record)
+        .is_some_and(|(header, _)| header.session.is_some())
+        .or_bug(Bug::CutIncludesSessionKeys, || false)
+}
+
 impl CommittedWrite {
     /// Returns the record that a `Resolve` at the log time `now` would store in place of `stored`.
     fn record(&self, stored: Option<&[u8]>, now: LogTime) -> Result<Option<Vec<u8>>, StoreError> {
@@ -105,13 +115,18 @@ impl CommittedWrite {
         };
         let record = |value: &[u8], deadline| {
             let mut record = Vec::new();
-            let header = ValueHeader { version: self.version, modified: self.location.stored_time(now), deadline };
+            let header = ValueHeader {
+                version: self.version,
+                modified: self.location.stored_time(now),
+                deadline,
+                session: None,
+            };
             header.put_record(value, &mut record);
             record
         };
         Ok(match (&self.action, stored) {
             (Action::Get, _) => stored.map(<[u8]>::to_vec),
-            (Action::Delete, _) => None,
+            (Action::Delete | Action::BoundPut { .. }, _) => None,
             (Action::Put { value, ttl_ms }, _) => Some(record(value, deadline_after(*ttl_ms))),
             (Action::Add { by, ttl_ms }, None) => Some(record(by.to_string().as_bytes(), deadline_after(*ttl_ms))),
             (Action::Add { by, .. }, Some(stored)) => {

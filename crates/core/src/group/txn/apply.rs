@@ -12,7 +12,8 @@ use crate::txn::{
     Action, Branch, Commit, Decision, KeySteps, MAX_INLINE_BYTES, Part, Prepare, TxnCommand, TxnId, TxnOutcome,
     Verdict, evaluate, sum,
 };
-use crate::types::{MAX_CLOCK, Version};
+use crate::types::{FeatureLevel, MAX_CLOCK, Version};
+use crate::watch::DeleteCause;
 use bytes::Bytes;
 
 impl<S: Store> ApplyContext<'_, S> {
@@ -22,10 +23,11 @@ impl<S: Store> ApplyContext<'_, S> {
         // command.
         let is_enabled = self.state.has_transactions().or_bug(Bug::TransactionBelowLevel, || true);
         let command = TxnCommand::from_all(bytes.clone()).ok().filter(|it| is_enabled && it.is_well_formed());
+        let command = command.filter(|it| self.state.has_sessions() || it.level() < FeatureLevel::SESSIONS);
         // The cap prevents overflow. It rises with the clock, so a group that has reached it is soon below it again.
         let command = command.filter(|it| it.highest_revision().0 <= MAX_CLOCK.0 + self.clock.0);
         let Some(command) = command else { return Ok(Outcome::Malformed.into()) };
-        if !command.routing_key().map_or(Ok(false), |key| self.locate(key))? {
+        if !command.routing_key().map_or(Ok(false), |key| self.locate(&key))? {
             return Ok(Outcome::NotOwner.into());
         }
         let outcome = match command {
@@ -34,6 +36,7 @@ impl<S: Store> ApplyContext<'_, S> {
             TxnCommand::Resolve { id, decision, keys } => self.resolve(id, decision, keys)?,
             TxnCommand::Abort { id, anchor } => self.abort(id, &anchor),
             TxnCommand::Forget { records } => self.forget(records)?,
+            TxnCommand::Session { command } => TxnOutcome::Session { outcome: self.session_command(command)? },
         };
         Ok(if outcome == TxnOutcome::Blocked { CommandOutcome::Blocked(bytes) } else { CommandOutcome::Txn(outcome) })
     }
@@ -62,20 +65,18 @@ impl<S: Store> ApplyContext<'_, S> {
         for steps in &wanted {
             // A locked key does not expire. To keep a stream of transactions from extending a key's life, an overdue
             // key must become free, and is then deleted before it is locked again.
-            let current = self.locate_current(steps.key())?;
-            let end = current.and_then(|current| current.deadline).map(|at| at.after_micros(EXPIRY_GRACE_MICROS));
-            let is_overdue = end.is_some_and(|end| end <= self.state.log_time).or_bug(Bug::LocksExtendTtl, || false);
-            if self.transactions.conflicts(steps.key(), steps.is_exclusive() || is_overdue) {
+            let overdue = self.overdue_cause(steps.key())?;
+            if self.transactions.conflicts(steps.key(), steps.is_exclusive() || overdue.is_some()) {
                 return Ok(TxnOutcome::Blocked);
             }
-            expired.extend(is_overdue.then(|| steps.key()));
+            expired.extend(overdue.map(|cause| (steps.key(), cause)));
         }
         if !wanted.is_empty() && self.transactions.intent_bytes() >= self.limits.max_transaction_bytes {
             return Ok(TxnOutcome::Full);
         }
         let revision = self.next_version();
-        for key in expired {
-            self.write(key, &Action::Delete, revision)?;
+        for (key, cause) in expired {
+            self.locate_current(key)?.into_iter().for_each(|current| self.delete(key, current, revision, cause));
         }
         for steps in wanted {
             if planted::on(Bug::SharedIntentOmitted) && !steps.is_exclusive() {
@@ -87,6 +88,16 @@ impl<S: Store> ApplyContext<'_, S> {
             self.insert_txn_record(&TxnRecord::Intent { intent })?;
         }
         Ok(TxnOutcome::Prepared { revision, vote: Box::new(evaluate(self, part, MAX_INLINE_BYTES)?) })
+    }
+
+    /// Returns the reason to delete a key whose TTL has passed or whose session has ended.
+    fn overdue_cause(&mut self, key: &Key) -> Result<Option<DeleteCause>, StoreError> {
+        let Some(current) = self.locate_current(key)? else { return Ok(None) };
+        let end = current.deadline.map(|at| at.after_micros(EXPIRY_GRACE_MICROS));
+        if end.is_some_and(|end| end <= self.state.log_time).or_bug(Bug::LocksExtendTtl, || false) {
+            return Ok(Some(DeleteCause::Expired));
+        }
+        Ok(self.is_orphaned(key, current)?.then_some(DeleteCause::Session))
     }
 
     fn commit(&mut self, commit: Commit) -> Result<TxnOutcome, StoreError> {
@@ -150,7 +161,8 @@ impl<S: Store> ApplyContext<'_, S> {
             }
         }
         let verdict = Verdict { version, failed, error: vote.error, replayed: false, results: vote.results.to_bytes() };
-        if let Some(idempotency) = &idempotency {
+        // The coordinator repeats a transaction whose permit was revoked, under the same idempotency key.
+        if let Some(idempotency) = idempotency.as_ref().filter(|_| !verdict.is_permit_revoked()) {
             vote.results.retain(|(_, result)| !result.is_read());
             let verdict = Verdict { replayed: true, results: vote.results.to_bytes(), ..verdict };
             self.record_idempotent(
@@ -216,12 +228,15 @@ impl<S: Store> ApplyContext<'_, S> {
         let before = self.locate_current(key)?;
         match action {
             Action::Get => {}
-            Action::Put { value, ttl_ms } => self.put(key, value, self.deadline_after(*ttl_ms), version, before),
-            Action::Delete => before.into_iter().for_each(|before| self.delete(key, before)),
+            Action::Put { value, ttl_ms } => self.put(key, value, self.deadline_after(*ttl_ms), None, version, before),
+            Action::BoundPut { value, session, .. } => self.put(key, value, None, Some(*session), version, before),
+            Action::Delete => {
+                before.into_iter().for_each(|before| self.delete(key, before, version, DeleteCause::Request))
+            }
             Action::Add { by, ttl_ms } => {
                 if let Ok(number) = sum(self, key, *by)? {
                     let deadline = before.map_or_else(|| self.deadline_after(*ttl_ms), |before| before.deadline);
-                    self.put(key, &Bytes::from(number.to_string()), deadline, version, before);
+                    self.put(key, &Bytes::from(number.to_string()), deadline, None, version, before);
                 }
             }
         }
@@ -241,7 +256,7 @@ impl<S: Store> ApplyContext<'_, S> {
     }
 
     fn insert_txn_record(&mut self, record: &TxnRecord) -> Result<(), StoreError> {
-        self.locate(record.key())?;
+        self.locate(&record.key())?;
         let stored = record.stored();
         self.scratch.txn_records.insert(record.store_key(self.scratch.location.tablet), stored.clone());
         // `record` refers to the bytes of its log entry. The decoded copy does not pin that entry in memory.
@@ -250,7 +265,7 @@ impl<S: Store> ApplyContext<'_, S> {
     }
 
     fn delete_txn_record(&mut self, record: &TxnRecord) -> Result<(), StoreError> {
-        self.locate(record.key())?;
+        self.locate(&record.key())?;
         let at = record.store_key(self.scratch.location.tablet);
         if self.scratch.txn_records.remove(&at).is_none() {
             self.batch.delete(&at);

@@ -11,6 +11,7 @@ use crate::group::{TabletMap, read_page};
 use crate::planted::{Bug, OrBug};
 use crate::ring::{HASH_BYTES, Key, Position};
 use crate::scan::{Page, PageLimits, Scan};
+use crate::session::SessionId;
 use crate::store::{RangeScan, Read, Store, StoreError};
 use crate::time::LogTime;
 use crate::txn::{KeyRow, KeySource, KeyState, ReadPart, ReadPurpose, TxnOutcome, Vote, evaluate};
@@ -115,6 +116,11 @@ impl<V: Read> KeySource for ViewSource<'_, V> {
             return Ok(row.clone());
         }
         self.look_up(key, usize::MAX)?.and_then(|(_, row)| row).ok_or_else(|| corrupt("a value is missing from a view"))
+    }
+
+    /// Accepts every permit, because the vote of the transaction's `Prepare` has checked it.
+    fn accepts_permit(&self, _: SessionId, _: Version) -> bool {
+        true
     }
 }
 

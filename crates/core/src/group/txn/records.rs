@@ -1,8 +1,10 @@
-//! The records of unfinished transactions. Each is stored at the position of a key, so it follows that key through
-//! splits, range transfers and snapshots.
+//! The records of unfinished transactions and of sessions. Each is stored at the position of a key, so it follows that
+//! key through splits, range transfers and snapshots.
 
 use crate::codec::{Decode, Encode};
 use crate::group::layout::{self, Keyspace, undecodable, unversioned};
+use crate::group::session::{BindingRecord, SessionRecord};
+use crate::group::tablets::shifted;
 use crate::planted::{Bug, OrBug};
 use crate::ring::Key;
 use crate::store::StoreError;
@@ -94,9 +96,16 @@ impl CommitRecord {
 pub(in crate::group) enum TxnRecord {
     Intent { intent: Intent },
     Commit { record: CommitRecord },
+    Session { session: SessionRecord },
+    Binding { binding: BindingRecord },
 }
 
-codec_enum!(TxnRecord { 1 => Intent { intent }, 2 => Commit { record } });
+codec_enum!(TxnRecord {
+    1 => Intent { intent },
+    2 => Commit { record },
+    3 => Session { session },
+    4 => Binding { binding },
+});
 
 impl TxnRecord {
     pub(in crate::group) fn parse(bytes: Bytes) -> Result<Self, StoreError> {
@@ -104,10 +113,22 @@ impl TxnRecord {
         Self::from_all(unversioned(bytes, FORMAT, what)?).map_err(undecodable(what))
     }
 
-    pub(super) fn stored(&self) -> Bytes {
+    /// Copies a stored record to `out`, with the deadline of a session shifted by `offset_micros`.
+    pub(in crate::group) fn shift(stored: &[u8], offset_micros: i64, out: &mut Vec<u8>) {
+        out.clear();
+        if let Ok(Self::Session { mut session }) = Self::parse(Bytes::copy_from_slice(stored)) {
+            session.deadline = shifted(session.deadline, offset_micros);
+            out.extend_from_slice(&Self::Session { session }.stored());
+        } else {
+            out.extend_from_slice(stored);
+        }
+    }
+
+    pub(in crate::group) fn stored(&self) -> Bytes {
         let weight = match self {
             Self::Intent { intent } => intent.weight(),
             Self::Commit { record } => record.weight(),
+            Self::Session { .. } | Self::Binding { .. } => RECORD_BYTES,
         };
         // The fixed fields are much smaller in their encoding than in memory.
         let mut out = BytesMut::with_capacity(weight - RECORD_BYTES / 4 * 3);
@@ -117,24 +138,28 @@ impl TxnRecord {
     }
 
     /// Returns the key at whose position the record is stored.
-    pub(in crate::group) const fn key(&self) -> &Key {
+    pub(in crate::group) fn key(&self) -> Key {
         match self {
-            Self::Intent { intent } => &intent.key,
-            Self::Commit { record } => &record.anchor,
+            Self::Intent { intent } => intent.key.clone(),
+            Self::Commit { record } => record.anchor.clone(),
+            Self::Session { session } => session.id.key(),
+            Self::Binding { binding } => binding.id.key(),
         }
     }
 
     pub(in crate::group) fn store_key(&self, tablet: TabletId) -> Bytes {
-        let (kind, id) = match self {
-            Self::Intent { intent } => (1, &intent.id),
-            Self::Commit { record } => (2, &record.id),
-        };
-        let mut at = Vec::with_capacity(80 + self.key().bytes().len());
+        let position = self.key().position();
+        let mut at = Vec::with_capacity(72 + position.0.len());
         layout::begin(&mut at, tablet, Keyspace::Transactions);
-        layout::put_ordered(&self.key().position().0, &mut at);
-        at.push(kind);
+        layout::put_ordered(&position.0, &mut at);
         let mut at = BytesMut::from(Bytes::from(at));
-        id.encode(&mut at);
+        match self {
+            Self::Intent { intent } => (1u8, intent.id).encode(&mut at),
+            Self::Commit { record } => (2u8, record.id).encode(&mut at),
+            // A session sorts before its bindings, so it is loaded first.
+            Self::Session { .. } => 3u8.encode(&mut at),
+            Self::Binding { binding } => (4u8, binding.key.clone()).encode(&mut at),
+        }
         at.freeze()
     }
 }

@@ -2,11 +2,15 @@
 
 use super::{CommitRecord, Intent, LockedKeys, TxnRecord};
 use crate::group::layout::{self, Keyspace};
+use crate::group::session::SessionTable;
 use crate::group::{GroupState, TabletMap};
 use crate::planted::{self, Bug};
 use crate::ring::Key;
+use crate::scan::Scan;
+use crate::session::SessionId;
 use crate::store::{Read, StoreError, Visit};
-use crate::txn::TxnId;
+use crate::txn::{Action, TxnId};
+use crate::types::Version;
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,6 +30,7 @@ pub struct TxnTable {
     /// The keys that gained or lost an exclusive intent in the current batch.
     unpublished: Vec<Key>,
     locked: Arc<LockedKeys>,
+    pub(in crate::group) sessions: SessionTable,
 }
 
 impl TxnTable {
@@ -33,6 +38,12 @@ impl TxnTable {
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.intents.is_empty() && self.commit_records.is_empty()
+    }
+
+    /// Returns the sessions, which are stored and moved like the records of transactions.
+    #[must_use]
+    pub const fn sessions(&self) -> &SessionTable {
+        &self.sessions
     }
 
     /// Iterates over all intents.
@@ -55,6 +66,20 @@ impl TxnTable {
     #[must_use]
     pub fn writer(&self, key: &Key) -> Option<TxnId> {
         self.intents.get(key)?.first().filter(|intent| intent.is_exclusive()).map(|intent| intent.id)
+    }
+
+    /// Returns the lowest revision of an exclusive intent on the keys of `scan`.
+    pub(crate) fn oldest_exclusive_intent(&self, scan: &Scan) -> Option<Version> {
+        let ((from, to), locked) = (scan.span(), self.locked.hold());
+        let inside = locked.range(from..).take_while(|position| to.as_ref().is_none_or(|to| *position < to));
+        let intents = inside.filter(|position| scan.covers(position)).filter_map(|it| self.intents.get(&it.key()?));
+        intents.flatten().map(|intent| intent.revision).min()
+    }
+
+    /// Returns true if an intent may bind `key` to the session.
+    pub(in crate::group) fn may_bind(&self, key: &Key, session: SessionId) -> bool {
+        let writes = self.intents.get(key).into_iter().flatten().flat_map(|it| it.then.iter().chain(&it.otherwise));
+        writes.filter_map(Action::session).any(|bound| bound == session)
     }
 
     pub(crate) fn has_intents(&self) -> bool {
@@ -105,6 +130,8 @@ impl TxnTable {
                 self.latest.push((record.id, record.anchor.clone()));
                 self.commit_records.insert((record.id, record.anchor.clone()), record);
             }
+            TxnRecord::Session { session } => self.sessions.put(&session),
+            TxnRecord::Binding { binding } => self.sessions.bind(&binding),
         }
     }
 
@@ -134,6 +161,7 @@ impl TxnTable {
 
     pub(in crate::group) fn begin_batch(&mut self) {
         self.latest.clear();
+        self.sessions.begin_batch();
     }
 
     /// Calls `write`, which stores the current batch. Readers see new locks before the write, and see released locks
@@ -178,6 +206,7 @@ impl TxnTable {
             return Ok(table);
         }
         let served = after.served_tablets(tablets);
+        table.sessions = self.sessions.filtered(|position| served.find(&position.0).is_some());
         let intents = self.intents().map(|intent| TxnRecord::Intent { intent: intent.clone() });
         let records = intents.chain(self.commit_records().map(|record| TxnRecord::Commit { record: record.clone() }));
         records.filter(|record| served.find(&record.key().position().0).is_some()).for_each(|it| table.insert(it));

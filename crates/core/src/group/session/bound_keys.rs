@@ -1,0 +1,84 @@
+//! Checks permits, and deletes the keys of ended sessions, in the group that owns the keys.
+//!
+//! A revocation is kept in the deduplication table, as a lane whose sequence number is the highest revoked permit. It
+//! therefore follows the keys through splits and range transfers, and takes bounded memory. When the lane is evicted,
+//! `evicted_revision` rejects the same permits.
+
+use crate::command::{CommandOutcome, LaneUse};
+use crate::group::apply::ApplyContext;
+use crate::group::kv::KeyMeta;
+use crate::planted::{self, Bug, OrBug};
+use crate::ring::Key;
+use crate::session::{SessionId, SessionOutcome};
+use crate::store::{Store, StoreError};
+use crate::txn::TxnOutcome;
+use crate::types::{ClientId, Version};
+use crate::watch::DeleteCause;
+
+/// The lane number of revocations. The lane's client ID is the session's ID.
+const REVOCATION_LANE: u32 = u32::MAX;
+
+/// The highest revoked permit of a session that has ended.
+const ALL_PERMITS: Version = Version(u64::MAX);
+
+impl<S: Store> ApplyContext<'_, S> {
+    /// Returns true if no `Revoke` for any of this group's keys can have covered the permit.
+    pub(in crate::group) fn is_permit_valid(&self, id: SessionId, permit: Version) -> bool {
+        let evicted = self.state.evicted_revision.or_bug(Bug::EvictedRevocationIgnored, || Version(0));
+        permit > self.revoked_through(id).max(evicted)
+    }
+
+    /// Returns true if the group knows that the session of the located key has ended.
+    pub(in crate::group) fn is_orphaned(&mut self, key: &Key, current: KeyMeta) -> Result<bool, StoreError> {
+        let is_orphaned = self.session_of(key, current)?.is_some_and(|id| self.revoked_through(id) == ALL_PERMITS);
+        Ok(is_orphaned.or_bug(Bug::LocksExtendSession, || false))
+    }
+
+    /// Applies a `Revoke`. The group's revision must already be above `through`.
+    pub(super) fn revoke(
+        &mut self,
+        id: SessionId,
+        through: Version,
+        has_ended: bool,
+        keys: Vec<Key>,
+    ) -> Result<SessionOutcome, StoreError> {
+        let Version(sequence) = if has_ended { ALL_PERMITS } else { through.max(self.revoked_through(id)) };
+        let lane = LaneUse { client_id: ClientId(id.bits()), lane: REVOCATION_LANE, sequence, revision: through };
+        if !planted::on(Bug::PermitsNotRevoked) {
+            self.record_in_lane(&lane, &CommandOutcome::Txn(TxnOutcome::Aborted));
+        }
+        let (mut released, mut remaining) = (Vec::new(), Vec::new());
+        for key in keys {
+            if !self.locate(&key)? {
+                remaining.push(key);
+            } else if self.release(id, &key, has_ended)? {
+                released.push(key);
+            }
+        }
+        Ok(SessionOutcome::Revoked { released, remaining })
+    }
+
+    /// Deletes the located key if its session has ended. Returns true if the key no longer needs a binding.
+    fn release(&mut self, id: SessionId, key: &Key, has_ended: bool) -> Result<bool, StoreError> {
+        if self.transactions.may_bind(key, id).or_bug(Bug::CleanupOverlooksIntent, || false) {
+            return Ok(false);
+        }
+        let Some(current) = self.current(key)? else { return Ok(true) };
+        if (self.session_of(key, current)? != Some(id)).or_bug(Bug::CleanupDeletesRewrittenKey, || false) {
+            return Ok(true);
+        }
+        let may_delete = has_ended && !self.transactions.conflicts(key, true).or_bug(Bug::CleanupIgnoresLock, || false);
+        if may_delete {
+            self.delete(key, current, self.state.revision, DeleteCause::Session);
+        }
+        Ok(may_delete)
+    }
+
+    fn session_of(&mut self, key: &Key, current: KeyMeta) -> Result<Option<SessionId>, StoreError> {
+        if current.is_bound { Ok(self.value_record(key)?.0.session) } else { Ok(None) }
+    }
+
+    fn revoked_through(&self, id: SessionId) -> Version {
+        Version(self.lanes.get((ClientId(id.bits()), REVOCATION_LANE)).map_or(0, |lane| lane.sequence))
+    }
+}

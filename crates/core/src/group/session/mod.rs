@@ -1,0 +1,7 @@
+//! A group's side of the [session protocol](crate::session): its sessions, and its keys that are bound to sessions.
+
+mod apply;
+mod bound_keys;
+mod table;
+
+pub use table::{BindingRecord, Session, SessionRecord, SessionTable};

@@ -1,0 +1,142 @@
+//! The events that a watch delivers.
+
+use super::Cursor;
+use crate::ring::Key;
+use crate::time::LogTime;
+use crate::types::Version;
+use crate::{codec_enum, codec_struct};
+use bytes::Bytes;
+use std::sync::{Arc, OnceLock};
+
+/// The reason why a key was deleted.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum DeleteCause {
+    /// A client deleted the key.
+    Request,
+    /// The key's TTL passed.
+    Expired,
+    /// The key's session ended.
+    Session,
+}
+
+codec_enum!(DeleteCause { 1 => Request, 2 => Expired, 3 => Session });
+
+impl DeleteCause {
+    /// Returns the name that the HTTP API uses.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Request => "request",
+            Self::Expired => "expired",
+            Self::Session => "session",
+        }
+    }
+}
+
+/// The new state of a key.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum ChangeKind {
+    /// The key has a value.
+    Put {
+        /// The value, or `None` in a keys-only watch.
+        value: Option<Bytes>,
+        /// The length of the value.
+        bytes: u32,
+        /// The group's log time at the write.
+        modified: LogTime,
+        /// The time to live in milliseconds that remained when the key was written or listed.
+        ttl_ms: Option<u64>,
+    },
+    /// The key no longer exists.
+    Deleted {
+        /// The reason.
+        cause: DeleteCause,
+    },
+}
+
+codec_enum!(ChangeKind { 1 => Put { value, bytes, modified, ttl_ms }, 2 => Deleted { cause } });
+
+/// One change of a key, or one existing key in a listing.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Change {
+    /// The key.
+    pub key: Key,
+    /// The version of the write or delete. It rises with each change of the key.
+    pub version: Version,
+    /// The group's revision after the command that made the change. Cursors refer to this number, because a group can
+    /// apply a transaction's write after writes of other keys that have higher versions.
+    pub revision: Version,
+    /// The key's new state.
+    pub kind: ChangeKind,
+}
+
+codec_struct!(Change { key, version, revision, kind });
+
+impl Change {
+    /// Returns the new value. A delete has none, nor has a put in a keys-only watch.
+    #[must_use]
+    pub const fn value(&self) -> Option<&Bytes> {
+        if let ChangeKind::Put { value, .. } = &self.kind { value.as_ref() } else { None }
+    }
+
+    /// Returns the approximate memory size in bytes.
+    #[must_use]
+    pub fn weight(&self) -> usize {
+        size_of::<Self>() + self.key.bytes().len() + self.value().map_or(0, Bytes::len)
+    }
+}
+
+/// The type of an [`Event`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum EventKind {
+    /// The reader must forget all keys. The existing keys follow as `Changes`, and then `Live`.
+    Reset,
+    /// Keys have changed. The event holds whole commands of one group, or one page of a listing.
+    Changes,
+    /// All later writes will be delivered. After a listing or a resumption, all writes that were acknowledged before it
+    /// began have been delivered.
+    Live,
+    /// Quorums have confirmed the leaders, and all writes that were acknowledged before that check have been delivered.
+    Progress,
+}
+
+impl EventKind {
+    /// Returns the name that the HTTP API uses.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Reset => "reset",
+            Self::Changes => "changes",
+            Self::Live => "live",
+            Self::Progress => "progress",
+        }
+    }
+}
+
+/// One event of a watch.
+#[derive(Clone, Debug)]
+pub struct Event {
+    /// The type of the event.
+    pub kind: EventKind,
+    /// The changes in the order of their application. Only an [`EventKind::Changes`] has any.
+    pub changes: Vec<Change>,
+    /// The cursor that resumes the watch after this event.
+    pub cursor: Arc<Cursor>,
+    /// A cache for the event's text, so that a gateway encodes it once for all watchers.
+    #[doc(hidden)]
+    pub rendered: OnceLock<Bytes>,
+}
+
+impl Event {
+    /// Creates an event.
+    #[must_use]
+    pub const fn new(kind: EventKind, changes: Vec<Change>, cursor: Arc<Cursor>) -> Self {
+        Self { kind, changes, cursor, rendered: OnceLock::new() }
+    }
+
+    /// Returns the approximate memory size in bytes, without the cached text.
+    #[must_use]
+    pub fn weight(&self) -> usize {
+        size_of::<Self>() + self.cursor.weight() + self.changes.iter().map(Change::weight).sum::<usize>()
+    }
+}

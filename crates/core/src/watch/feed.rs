@@ -1,0 +1,218 @@
+//! A replica's in-memory history of the changes to watched keys.
+//!
+//! The ring is cut into segments at the ends of the subscribed spans. For a subscribed segment that the group owns, the
+//! feed holds every change above the segment's *floor*. Evicting a change raises only the floor of its own segment, so
+//! a busy range does not invalidate the cursors of a quiet one.
+
+use super::{Change, ChangeKind, Span};
+use crate::planted::{self, Bug, OrBug};
+use crate::ring::{HASH_BYTES, Key, KeyRange, Position};
+use crate::time::Instant;
+use crate::types::Version;
+use bytes::Bytes;
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::Bound;
+
+/// The memory size of a feed's boundaries at which new subscriptions extend to the enclosing segments instead.
+const MAX_BOUNDARY_BYTES: usize = 4 << 20;
+
+/// The approximate memory size of a segment, or of a record beyond its [`Change`], excluding the position.
+const OVERHEAD_BYTES: usize = 96;
+
+/// A change with the position of its key.
+#[derive(Clone, Debug)]
+pub(crate) struct Record {
+    pub(super) position: Position,
+    pub(crate) change: Change,
+}
+
+impl Record {
+    /// Copies the position and the value, so that the record does not pin a whole log entry in memory.
+    pub(crate) fn new(position: &[u8], version: Version, revision: Version, mut kind: ChangeKind) -> Self {
+        let position = match &mut kind {
+            ChangeKind::Put { value: Some(value), .. } => {
+                *value = [position, value].concat().into();
+                value.split_to(position.len())
+            }
+            ChangeKind::Put { value: None, .. } | ChangeKind::Deleted { .. } => Bytes::copy_from_slice(position),
+        };
+        let key = Key::new(position.slice(HASH_BYTES..)).expect("the position is that of a key");
+        Self { position: Position(position), change: Change { key, version, revision, kind } }
+    }
+
+    fn weight(&self) -> usize {
+        OVERHEAD_BYTES + self.change.weight()
+    }
+}
+
+#[derive(Clone, Copy, Default, Debug)]
+struct Segment {
+    /// The revision above which all changes are kept, or `None` if the segment is not subscribed.
+    floor: Option<Version>,
+    /// The end of the last subscription that covers the segment.
+    until: Instant,
+    /// The end of the last subscription that needs the boundary at the segment's start.
+    boundary_until: Instant,
+}
+
+/// The recent changes of one replica.
+#[derive(Default, Debug)]
+pub(crate) struct Feed {
+    /// The segments by their first position. The positions before the first segment are not subscribed.
+    segments: BTreeMap<Bytes, Segment>,
+    boundary_bytes: usize,
+    /// The changes in order of revision.
+    records: VecDeque<Record>,
+    bytes: usize,
+    /// False if the replica was loaded from the store or a snapshot, and may have lost subscriptions.
+    pub(crate) is_started: bool,
+}
+
+impl Feed {
+    pub(super) fn is_subscribed(&self) -> bool {
+        !self.segments.is_empty()
+    }
+
+    /// Returns the memory size of the changes.
+    pub(super) const fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Returns true if the changes at `position` must be recorded.
+    pub(crate) fn wants(&self, position: &[u8]) -> bool {
+        self.is_subscribed() && self.segment(position).floor.is_some()
+    }
+
+    /// Appends the changes of a batch that has reached the store.
+    pub(crate) fn append(&mut self, records: Vec<Record>) {
+        self.bytes += records.iter().map(Record::weight).sum::<usize>();
+        self.records.extend(records);
+    }
+
+    /// Iterates over the changes above `revision`.
+    pub(super) fn after(&self, revision: Version) -> impl Iterator<Item = &Record> {
+        self.records.range(self.records.partition_point(|record| record.change.revision <= revision)..)
+    }
+
+    /// Returns true if the feed holds all changes of a non-empty span above `revision`.
+    pub(super) fn is_complete(&self, (from, to): &Span, revision: Version) -> bool {
+        let later = self.segments.range::<[u8], _>((Bound::Excluded(&from.0[..]), upper(to))).map(|(_, it)| *it);
+        later.chain([self.segment(&from.0)]).all(|segment| segment.floor.is_some_and(|floor| floor <= revision))
+    }
+
+    /// Records the changes of a non-empty span from the group's current `revision` on.
+    pub(super) fn subscribe(&mut self, (from, to): &Span, revision: Version, until: Instant) {
+        for at in to.iter().chain([from]) {
+            if self.boundary_bytes < MAX_BOUNDARY_BYTES || self.segments.contains_key(&at.0) {
+                self.cut(at, until);
+            }
+        }
+        self.cut(&Position::first(), Instant(0));
+        for (start, segment) in self.segments.range_mut::<[u8], _>((Bound::Unbounded, upper(to))).rev() {
+            segment.floor.get_or_insert(revision);
+            segment.until = segment.until.max(until);
+            if *start <= from.0 {
+                break;
+            }
+        }
+    }
+
+    /// Evicts the oldest changes until at most `bytes` remain.
+    pub(super) fn shrink_to(&mut self, bytes: usize) {
+        while self.bytes > bytes
+            && let Some(record) = self.records.pop_front()
+        {
+            self.bytes -= record.weight();
+            let revision = record.change.revision.or_bug(Bug::EvictionKeepsFloor, || Version(0));
+            let raise = |segment: &mut Segment| segment.floor = segment.floor.map(|floor| floor.max(revision));
+            self.segments.range_mut(..=record.position.0).next_back().into_iter().for_each(|(_, it)| raise(it));
+            if planted::on(Bug::EvictionRaisesAllFloors) {
+                self.segments.values_mut().for_each(raise);
+            }
+        }
+        if self.records.capacity() > 4 * self.records.len() {
+            self.records.shrink_to(2 * self.records.len());
+        }
+    }
+
+    /// Ends the subscriptions that were not renewed, and drops their changes and boundaries.
+    pub(super) fn expire(&mut self, now: Instant) {
+        let (mut kept, mut has_ended) = (Vec::<(Bytes, Segment)>::new(), false);
+        for (start, mut segment) in std::mem::take(&mut self.segments) {
+            has_ended |= segment.until <= now && segment.floor.take().is_some();
+            let last = kept.last_mut().map(|(_, last)| last).filter(|last| last.floor.is_some());
+            match (last, segment.floor) {
+                (None, None) => {}
+                (Some(last), Some(_)) if segment.boundary_until <= now => {
+                    (last.floor, last.until) = (last.floor.max(segment.floor), last.until.max(segment.until));
+                }
+                _ => kept.push((start, segment)),
+            }
+        }
+        self.segments = kept.into_iter().collect();
+        self.boundary_bytes = self.segments.keys().map(|start| OVERHEAD_BYTES + start.len()).sum();
+        if has_ended || !self.is_subscribed() {
+            let mut records = Vec::from(std::mem::take(&mut self.records));
+            records.retain(|record| self.wants(&record.position.0));
+            self.set_records(records);
+        }
+    }
+
+    /// Removes the changes of a range that moves to another group, and returns them with the subscriptions.
+    pub(crate) fn split_off(&mut self, range: &KeyRange) -> Self {
+        let (inside, outside) = self.records.drain(..).partition(|record| range.contains(&record.position));
+        self.set_records(outside);
+        let mut moved = Self { segments: self.segments.clone(), records: VecDeque::new(), ..*self };
+        moved.set_records(inside.or_bug(Bug::FeedMovesWithoutChanges, Vec::new));
+        moved
+    }
+
+    /// Takes over the history of `range` from the feed of its previous owner. `revision` is that of the new owner.
+    pub(crate) fn import(&mut self, source: &mut Self, range: &KeyRange, revision: Version) {
+        if !self.is_subscribed() && !source.is_subscribed() {
+            return;
+        }
+        let mut moved = source.split_off(range);
+        let until = self.segments.values().chain(moved.segments.values()).map(|it| it.until).max().unwrap_or_default();
+        for at in [&Position::first(), &range.start, &range.end] {
+            self.cut(at, until);
+            moved.cut(at, until);
+        }
+        self.segments.retain(|start, _| !range.contains_bytes(start));
+        for (start, segment) in moved.segments.into_iter().filter(|(start, _)| range.contains_bytes(start)) {
+            // The source's revision may have risen after it sealed the range, which has no changes that high.
+            let floor = segment.floor.map(|floor| floor.min(revision));
+            let floor = floor.or_bug(Bug::ImportedRangeCountsAsComplete, || Some(Version(0)));
+            self.segments.insert(start, Segment { floor, ..segment });
+        }
+        let own = self.records.drain(..).filter(|record| !range.contains(&record.position));
+        let mut records: Vec<Record> = own.chain(moved.records).collect();
+        records.sort_by_key(|record| record.change.revision);
+        self.set_records(records);
+    }
+
+    fn set_records(&mut self, mut records: Vec<Record>) {
+        records.shrink_to_fit();
+        self.bytes = records.iter().map(Record::weight).sum();
+        self.records = records.into();
+    }
+
+    fn segment(&self, position: &[u8]) -> Segment {
+        let mut earlier = self.segments.range::<[u8], _>((Bound::Unbounded, Bound::Included(position)));
+        earlier.next_back().map(|(_, segment)| *segment).unwrap_or_default()
+    }
+
+    /// Ensures that a segment starts at `at`.
+    fn cut(&mut self, at: &Position, boundary_until: Instant) {
+        if let Some(segment) = self.segments.get_mut(&at.0) {
+            segment.boundary_until = segment.boundary_until.max(boundary_until);
+        } else {
+            self.boundary_bytes += OVERHEAD_BYTES + at.0.len();
+            self.segments.insert(at.detached().0, Segment { boundary_until, ..self.segment(&at.0) });
+        }
+    }
+}
+
+fn upper(to: &Option<Position>) -> Bound<&[u8]> {
+    to.as_ref().map_or(Bound::Unbounded, |to| Bound::Excluded(&to.0[..]))
+}

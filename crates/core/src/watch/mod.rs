@@ -1,0 +1,42 @@
+//! Watches: streams of the changes to a range of keys. Watching writes nothing and is not replicated.
+//!
+//! A key's changes are applied at rising revisions, whichever group owns the key. A [`Cursor`] therefore needs only one
+//! revision for each span of the ring. It names no group and no node, so it survives splits, merges and leader changes.
+//!
+//! | role | type | runs in |
+//! | --- | --- | --- |
+//! | keeps the recent changes of watched spans | `Feed` | every replica |
+//! | answers [`Poll`]s, and bounds the feeds | [`WatchServer`] | every node |
+//! | polls the leaders, and produces [`Event`]s | [`Watcher`] | the client library |
+//! | passes one watcher's events to many readers | [`SharedFeed`] | the client library |
+//!
+//! `docs/internals/watches.md` gives the reasons and the proofs.
+
+mod cursor;
+mod event;
+mod feed;
+mod messages;
+mod parked;
+mod serve;
+mod server;
+mod shared;
+mod watcher;
+
+pub use cursor::{Cursor, MAX_CURSOR_BYTES};
+pub use event::{Change, ChangeKind, DeleteCause, Event, EventKind};
+pub(crate) use feed::{Feed, Record};
+pub use messages::{Batch, MAX_POLL_WAIT, Poll, PollReply, Query, Subscription, WatchError, WatchSpec};
+pub use serve::{Listing, PollError, Served};
+pub use server::{MAX_PARKED_BYTES, MIN_RETENTION, WatchLimits, WatchServer};
+pub use shared::{Follower, Next, SharedFeed};
+pub use watcher::{MAX_GROUPS, PROGRESS_INTERVAL, Start, WatchCall, Watcher};
+
+use crate::ring::Position;
+
+/// The positions `[from, to)`. `None` is the end of the ring.
+type Span = (Position, Option<Position>);
+
+/// Returns true if `position` is below the exclusive upper bound `to`.
+fn is_before(position: &Position, to: Option<&Position>) -> bool {
+    to.is_none_or(|to| position < to)
+}

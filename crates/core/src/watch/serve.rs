@@ -1,0 +1,126 @@
+//! Answers one poll from a replica's current state.
+
+use super::{Batch, Change, ChangeKind, Cursor, Feed, Poll, PollReply, Query, WatchLimits};
+use crate::group::{StateMachine, TabletMap, read_page};
+use crate::planted::{Bug, OrBug};
+use crate::ring::Key;
+use crate::scan::{Page, PageLimits, Row, Scan};
+use crate::store::{RangeScan, Store, StoreError};
+use crate::time::{Instant, LogTime};
+use crate::types::Version;
+use bytes::Bytes;
+
+/// The number of changes that one poll examines, including those of other keys. It bounds the pause of the applier.
+const MAX_EXAMINED: usize = 20_000;
+
+/// The reason why a node does not answer a poll.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum PollError {
+    /// The poll's first position is sealed for a range transfer, or belongs to another group.
+    NotServed,
+    /// The node holds [`super::MAX_PARKED_BYTES`] of polls.
+    Full,
+    /// The poll's range is empty or reversed.
+    Malformed,
+}
+
+/// The answer to a poll.
+#[derive(Debug)]
+pub enum Served<V> {
+    /// The reply is ready.
+    Reply(PollReply),
+    /// The reply must be read from the store, which any thread may do.
+    Listing(Listing<V>),
+}
+
+/// A view of the store that was pinned together with the group's revision.
+#[derive(Debug)]
+pub struct Listing<V> {
+    view: V,
+    tablets: TabletMap,
+    scan: Scan,
+    limits: PageLimits,
+    log_time: LogTime,
+    reply: PollReply,
+}
+
+impl<V: RangeScan> Listing<V> {
+    /// Reads the page. It ignores intents, because their writes follow as changes.
+    pub fn read(self) -> Result<PollReply, StoreError> {
+        let corrupt = |what: &str| StoreError::Corrupt(what.to_owned());
+        let page = read_page(&self.view, &self.tablets, &self.scan, self.limits, self.log_time)?;
+        let Page { rows, rest } = page.ok_or_else(|| corrupt("no tablet holds a served position"))?;
+        let through = self.reply.head;
+        let change = |Row { key, version, modified, bytes, ttl_ms, value }: Row<'_>| {
+            let key = Key::new(Bytes::copy_from_slice(key)).map_err(|_| corrupt("a stored key"))?;
+            let kind = ChangeKind::Put { value: value.map(Bytes::copy_from_slice), bytes, modified, ttl_ms };
+            Ok(Change { key, version, revision: through, kind })
+        };
+        let changes = rows.iter().map(change).collect::<Result<_, StoreError>>()?;
+        let to = rest.map(|rest| rest.frontier()).or(self.scan.span().1);
+        Ok(PollReply { batch: Some(Batch { to, through, changes }), ..self.reply })
+    }
+}
+
+/// Subscribes the replica to the keys of `poll`, and answers it without waiting.
+pub(super) fn serve<S: Store>(
+    machine: &mut StateMachine<S>,
+    poll: &Poll,
+    limits: &WatchLimits,
+    now: Instant,
+) -> Result<Served<S::View>, PollError> {
+    if poll.scan.is_empty() || poll.scan.is_reverse() {
+        return Err(PollError::Malformed);
+    }
+    let (state, from) = (machine.state(), poll.position());
+    let (group, head, log_time) = (state.group, state.revision, state.log_time);
+    let group_end = state.served_until(&from).ok_or(PollError::NotServed)?;
+    let scan = poll.scan.clipped((from, group_end.clone().or_bug(Bug::PollPassesGroupEnd, || None)));
+    machine.feed.subscribe(&scan.span(), head, now.after(limits.retention));
+    let oldest_intent = machine.transactions().oldest_exclusive_intent(&scan);
+    let reply = PollReply { group, group_end, head, oldest_intent, batch: None };
+    let batch = match &poll.query {
+        Query::Start => Some(Batch { to: scan.span().1, through: head, changes: Vec::new() }),
+        Query::Changes { after } => read_changes(&machine.feed, &scan, after, head, poll.keys_only, limits.reply_bytes),
+        Query::List => {
+            let limits = PageLimits { bytes: limits.reply_bytes, keys_only: poll.keys_only, ..PageLimits::default() };
+            let (view, tablets) = (machine.store().view(), machine.readable_tablets());
+            return Ok(Served::Listing(Listing { view, tablets, scan, limits, log_time, reply }));
+        }
+    };
+    Ok(Served::Reply(PollReply { batch, ..reply }))
+}
+
+/// Returns the changes after a cursor, or `None` if the feed lacks some of them or the cursor is ahead of the replica.
+fn read_changes(
+    feed: &Feed,
+    scan: &Scan,
+    after: &Cursor,
+    head: Version,
+    keys_only: bool,
+    max_bytes: u32,
+) -> Option<Batch> {
+    let after = after.within(&scan.span());
+    let mut through = head;
+    for (span, revision) in after.spans() {
+        through = through.min(revision.filter(|it| *it <= head && feed.is_complete(&scan.within(span), *it))?);
+    }
+    let (mut changes, mut bytes, to) = (Vec::new(), 0, scan.span().1);
+    for (examined, record) in feed.after(through).enumerate() {
+        let starts_command = (record.change.revision > through).or_bug(Bug::ReplyCutsCommand, || true);
+        if starts_command && (bytes > max_bytes as usize || examined >= MAX_EXAMINED) {
+            return Some(Batch { to, through, changes });
+        }
+        through = record.change.revision;
+        let is_new = || (Some(through) > after.at(&record.position)).or_bug(Bug::LowestMarkUsed, || true);
+        if scan.covers(&record.position) && is_new() {
+            let mut change = record.change.clone();
+            if keys_only && let ChangeKind::Put { value, .. } = &mut change.kind {
+                *value = None;
+            }
+            bytes += change.weight();
+            changes.push(change);
+        }
+    }
+    Some(Batch { to, through: head, changes })
+}

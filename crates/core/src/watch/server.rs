@@ -1,0 +1,265 @@
+//! A node's side of watches: holds polls until their keys change, and bounds the memory of the feeds.
+//!
+//! The server runs on the thread of the [`Applier`], so no entry is applied between checking a poll and parking it.
+
+use super::parked::ParkedPolls;
+use super::serve::serve;
+use super::{Cursor, MAX_POLL_WAIT, Poll, PollError, PollReply, Query, Served, Subscription};
+use crate::applier::{Applier, ApplyOutput};
+use crate::codec::{Decode, Encode};
+use crate::planted::{Bug, OrBug};
+use crate::ring::Position;
+use crate::store::Store;
+use crate::time::Instant;
+use crate::types::{GroupId, Version};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+/// The maximum memory size of the polls that wait on one node.
+pub const MAX_PARKED_BYTES: usize = 128 << 20;
+
+/// The minimum of [`WatchLimits::retention`]. Watchers renew their subscriptions three times in this period. A replica
+/// also records all changes for this long after a restart or a snapshot, because it does not know the watched keys yet.
+pub const MIN_RETENTION: Duration = Duration::from_secs(30);
+
+/// The approximate memory size of a parked poll, excluding its positions.
+const POLL_BYTES: usize = 2 << 10;
+
+/// The interval at which expired subscriptions are removed.
+const EXPIRY_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The limits of a node's feeds.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct WatchLimits {
+    /// The memory size of all feeds together. The largest feed is shortened first.
+    pub history_bytes: usize,
+    /// How long a replica keeps recording changes after the last poll or subscription.
+    pub retention: Duration,
+    /// The size at which a reply ends. The command or key that reaches this size is still included.
+    pub reply_bytes: u32,
+}
+
+impl Default for WatchLimits {
+    fn default() -> Self {
+        Self { history_bytes: 64 << 20, retention: Duration::from_secs(600), reply_bytes: 256 << 10 }
+    }
+}
+
+#[derive(Debug)]
+struct Waiter<W> {
+    group: GroupId,
+    poll: Poll,
+    weight: usize,
+    deadline: Instant,
+    reply_to: W,
+}
+
+/// The watch server of one node. `W` is the handle for replying to a poll, and `V` is the store's view.
+#[derive(Debug)]
+pub struct WatchServer<W, V> {
+    limits: WatchLimits,
+    /// The memory size of each feed that has subscriptions.
+    feeds: BTreeMap<GroupId, usize>,
+    history_bytes: usize,
+    next_expiry: Option<Instant>,
+    waiters: BTreeMap<u64, Waiter<W>>,
+    parked: BTreeMap<GroupId, ParkedPolls>,
+    parked_bytes: usize,
+    deadlines: BTreeSet<(Instant, u64)>,
+    last_number: u64,
+    replies: Vec<(W, Result<Served<V>, PollError>)>,
+}
+
+impl<W, V> WatchServer<W, V> {
+    /// Creates the server of a node that has just started.
+    pub fn new<S: Store<View = V>>(applier: &mut Applier<S>, limits: WatchLimits, now: Instant) -> Self {
+        let mut server = Self {
+            limits: WatchLimits { retention: limits.retention.max(MIN_RETENTION), ..limits },
+            feeds: BTreeMap::new(),
+            history_bytes: 0,
+            next_expiry: None,
+            waiters: BTreeMap::new(),
+            parked: BTreeMap::new(),
+            parked_bytes: 0,
+            deadlines: BTreeSet::new(),
+            last_number: 0,
+            replies: Vec::new(),
+        };
+        applier.applied_slots().into_iter().for_each(|(group, _)| server.track(applier, group, now));
+        server
+    }
+
+    /// Returns the number of waiting polls.
+    #[must_use]
+    pub fn polls(&self) -> usize {
+        self.waiters.len()
+    }
+
+    /// Returns the memory size of all feeds.
+    #[must_use]
+    pub const fn history_bytes(&self) -> usize {
+        self.history_bytes
+    }
+
+    /// Returns the time at which [`Self::tick`] must be called next.
+    #[must_use]
+    pub fn deadline(&self) -> Option<Instant> {
+        self.deadlines.first().map(|(at, _)| *at).into_iter().chain(self.next_expiry).min()
+    }
+
+    /// Removes and returns the answers that are ready.
+    pub fn take_replies(&mut self) -> Vec<(W, Result<Served<V>, PollError>)> {
+        std::mem::take(&mut self.replies)
+    }
+
+    /// Handles a poll for a group that this node leads. The caller has made the check of [`Poll::confirm`].
+    pub fn poll<S: Store<View = V>>(
+        &mut self,
+        applier: &mut Applier<S>,
+        group: GroupId,
+        poll: Poll,
+        reply_to: W,
+        now: Instant,
+    ) {
+        let served = self.serve(applier, group, &poll, now);
+        let head = match &served {
+            Ok(Served::Reply(reply)) if should_wait(&poll, reply) => reply.head,
+            _ => return self.replies.push((reply_to, served)),
+        };
+        // The copy keeps the poll from pinning the connection's receive buffer.
+        let encoded = Poll { query: Query::Start, ..poll }.to_bytes();
+        let weight = POLL_BYTES + encoded.len();
+        let Some(poll) = Poll::from_all(encoded).ok().filter(|_| self.parked_bytes < MAX_PARKED_BYTES) else {
+            return self.replies.push((reply_to, Err(PollError::Full)));
+        };
+        let deadline = now.after(Duration::from_millis(poll.wait_ms.into()).min(MAX_POLL_WAIT));
+        self.last_number += 1;
+        self.parked_bytes += weight;
+        let parked = self.parked.entry(group).or_default();
+        parked.quiet_through = head;
+        parked.insert(self.last_number, poll.scan.clone());
+        self.deadlines.insert((deadline, self.last_number));
+        self.waiters.insert(self.last_number, Waiter { group, poll, weight, deadline, reply_to });
+    }
+
+    /// Makes a local replica keep the changes of some keys.
+    pub fn subscribe<S: Store<View = V>>(&mut self, applier: &mut Applier<S>, request: &Subscription, now: Instant) {
+        let is_wanted = (!request.scan.is_empty()).or_bug(Bug::FollowersKeepNoFeed, || false);
+        if let Some(machine) = applier.machine_mut(request.group).filter(|_| is_wanted) {
+            let revision = machine.state().revision;
+            machine.feed.subscribe(&request.scan.span(), revision, now.after(self.limits.retention));
+            self.track(applier, request.group, now);
+        }
+    }
+
+    /// Answers the polls whose keys have changed. Must be called with every output of the applier, before any other
+    /// method.
+    pub fn on_applied<S: Store<View = V>>(&mut self, applier: &mut Applier<S>, output: &ApplyOutput, now: Instant) {
+        if self.feeds.is_empty() && output.moved.is_empty() {
+            return;
+        }
+        output.moved.iter().for_each(|group| self.on_deposed(applier, *group, now));
+        for group in output.groups() {
+            self.wake(applier, group, now);
+            self.track(applier, group, now);
+        }
+        while let Some(excess @ 1..) = self.history_bytes.checked_sub(self.limits.history_bytes)
+            && let Some((&group, &bytes)) = self.feeds.iter().max_by_key(|(_, bytes)| **bytes)
+        {
+            if let Some(machine) = applier.machine_mut(group) {
+                machine.feed.shrink_to(bytes.saturating_sub(excess));
+            }
+            self.track(applier, group, now);
+        }
+    }
+
+    /// Answers all polls of a group that this node no longer leads. The replies advance the cursors, which improves the
+    /// chance that the new leader's feed reaches back to them.
+    pub fn on_deposed<S: Store<View = V>>(&mut self, applier: &mut Applier<S>, group: GroupId, now: Instant) {
+        let numbers = self.parked.get(&group).map(ParkedPolls::numbers).unwrap_or_default();
+        self.answer(applier, group, numbers, now);
+    }
+
+    /// Answers the polls that have timed out, and ends the subscriptions that have expired.
+    pub fn tick<S: Store<View = V>>(&mut self, applier: &mut Applier<S>, now: Instant) {
+        while let Some(&(_, number)) = self.deadlines.first().filter(|(at, _)| *at <= now) {
+            self.answer(applier, self.waiters[&number].group, [number], now);
+        }
+        if self.next_expiry.take_if(|at| *at <= now).is_some() {
+            for group in self.feeds.keys().copied().collect::<Vec<_>>() {
+                applier.machine_mut(group).into_iter().for_each(|machine| machine.feed.expire(now));
+                self.track(applier, group, now);
+            }
+        }
+    }
+
+    fn wake<S: Store<View = V>>(&mut self, applier: &mut Applier<S>, group: GroupId, now: Instant) {
+        let Some(parked) = self.parked.get_mut(&group) else { return };
+        let Some(machine) = applier.machine(group).filter(|machine| machine.feed.is_started) else {
+            return self.on_deposed(applier, group, now);
+        };
+        let (mut woken, head) = (Vec::new(), machine.state().revision);
+        machine.feed.after(parked.quiet_through).for_each(|record| parked.take_covering(&record.position, &mut woken));
+        self.answer(applier, group, woken, now);
+        self.parked.entry(group).and_modify(|parked| parked.quiet_through = head);
+    }
+
+    fn answer<S: Store<View = V>>(
+        &mut self,
+        applier: &mut Applier<S>,
+        group: GroupId,
+        numbers: impl IntoIterator<Item = u64>,
+        now: Instant,
+    ) {
+        let mut parked = self.parked.remove(&group).unwrap_or_default();
+        for number in numbers {
+            let Some(Waiter { poll, weight, deadline, reply_to, .. }) = self.waiters.remove(&number) else { continue };
+            self.deadlines.remove(&(deadline, number));
+            self.parked_bytes -= weight;
+            parked.remove(number, &poll.scan);
+            let poll = Poll { query: Query::Changes { after: Cursor::uniform(parked.quiet_through) }, ..poll };
+            let served = self.serve(applier, group, &poll, now);
+            self.replies.push((reply_to, served));
+        }
+        if !parked.is_empty() {
+            self.parked.insert(group, parked);
+        }
+    }
+
+    fn serve<S: Store<View = V>>(
+        &mut self,
+        applier: &mut Applier<S>,
+        group: GroupId,
+        poll: &Poll,
+        now: Instant,
+    ) -> Result<Served<V>, PollError> {
+        let served = serve(applier.machine_mut(group).ok_or(PollError::NotServed)?, poll, &self.limits, now);
+        self.track(applier, group, now);
+        served
+    }
+
+    /// Starts the feed of a newly loaded replica, and updates the recorded size of the group's feed.
+    fn track<S: Store<View = V>>(&mut self, applier: &mut Applier<S>, group: GroupId, now: Instant) {
+        self.history_bytes -= self.feeds.remove(&group).unwrap_or(0);
+        let Some(machine) = applier.machine_mut(group) else { return };
+        if !std::mem::replace(&mut machine.feed.is_started, true) {
+            let floor = machine.state().revision.or_bug(Bug::FeedCompleteAfterSnapshot, || Version(0));
+            machine.feed.subscribe(&(Position::first(), None), floor, now.after(MIN_RETENTION));
+        }
+        if machine.feed.is_subscribed() {
+            self.history_bytes += machine.feed.bytes();
+            self.feeds.insert(group, machine.feed.bytes());
+            self.next_expiry.get_or_insert(now.after(EXPIRY_INTERVAL));
+        }
+    }
+}
+
+/// Returns true if the reply would tell the watcher only that none of its keys have changed.
+fn should_wait(poll: &Poll, reply: &PollReply) -> bool {
+    let Some(batch) = &reply.batch else { return false };
+    matches!(poll.query, Query::Changes { .. })
+        && poll.wait_ms > 0
+        && batch.changes.is_empty()
+        && batch.through == reply.head
+        && batch.to == poll.scan.span().1
+}
