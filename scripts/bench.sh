@@ -3,7 +3,7 @@
 #
 # Builds the release binaries, gets etcd through scripts/etcd.sh, and runs `scatter-bench compare`.
 # Arguments are passed on and override the defaults below: `scripts/bench.sh --rounds 1 --connections 64,256`.
-# The first argument may be a subcommand: scans, transactions, backup, security, neighbours, full or scale.
+# The first argument may be a subcommand: scans, transactions, coordination, backup, security, neighbours, full or scale.
 #   ETCD   path of the etcd binary (default: Debian 13's)
 set -euo pipefail
 top=$(cd "$(dirname "$0")/.." && pwd)
@@ -36,7 +36,7 @@ if [ "${1:-}" = scale ]; then
     exec "${isolate[@]}" "$binaries/scatter-bench" scale --etcd "$etcd" --made-by "scripts/bench.sh $*" \
         --json "$binaries/growth.json" --write docs/reference/benchmarks.md "${@:2}"
 fi
-if [[ ${1:-} =~ ^(scans|full|transactions|backup)$ ]]; then
+if [[ ${1:-} =~ ^(scans|full|transactions|coordination|backup)$ ]]; then
     exec "${isolate[@]}" "$binaries/scatter-bench" "$@" --etcd "$etcd" --made-by "scripts/bench.sh $*" \
         --write docs/reference/benchmarks.md
 fi

@@ -42,6 +42,8 @@ pub enum Command {
     Transactions(crate::transactions::TransactionOptions),
     /// Measure cuts, backups and restores, beside etcd's snapshots.
     Backup(crate::backup::BackupOptions),
+    /// Compare watches, sessions and locks with etcd.
+    Coordination(crate::coordination::CoordinationOptions),
     /// Serve an in-memory map over HTTP, as a baseline for the cost of HTTP alone.
     Floor {
         /// Address to listen on.

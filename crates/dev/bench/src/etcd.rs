@@ -1,5 +1,6 @@
 //! Load generator for etcd's gRPC API. The message types declare only the fields that the benchmarks use.
 
+pub(crate) mod lease;
 pub(crate) mod txn;
 
 use std::cell::RefCell;
@@ -32,7 +33,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum attempts for a batch, which can fail during an election.
 const FILL_ATTEMPTS: u32 = 10;
 
-/// `etcdserverpb.PutRequest`, without lease and flags.
+/// `etcdserverpb.PutRequest`, without flags.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct PutRequest {
     /// The key.
@@ -41,6 +42,9 @@ pub struct PutRequest {
     /// The value.
     #[prost(bytes = "bytes", tag = "2")]
     pub value: Bytes,
+    /// The lease that the key is bound to, or zero.
+    #[prost(int64, tag = "3")]
+    pub lease: i64,
 }
 
 /// A subset of `etcdserverpb.ResponseHeader`.
@@ -109,6 +113,9 @@ pub struct StatusResponse {
     /// Member ID of the leader, or zero if unknown.
     #[prost(uint64, tag = "4")]
     pub leader: u64,
+    /// The Raft term, which each election raises.
+    #[prost(uint64, tag = "6")]
+    pub raft_term: u64,
 }
 
 /// A gRPC channel to one node.
@@ -142,11 +149,11 @@ impl Client {
     }
 
     pub(crate) async fn put(&mut self, key: Bytes, value: Bytes) -> Result<(), Failure> {
-        let response = self.call::<_, PutResponse>("/etcdserverpb.KV/Put", PutRequest { key, value }).await;
+        let response = self.call::<_, PutResponse>("/etcdserverpb.KV/Put", PutRequest { key, value, lease: 0 }).await;
         response.map(|_| ()).map_err(|status| Failure::Grpc(status.code() as i32))
     }
 
-    async fn get(&mut self, key: Bytes, value_bytes: usize) -> Result<(), Failure> {
+    pub(crate) async fn get(&mut self, key: Bytes, value_bytes: usize) -> Result<(), Failure> {
         let response = self
             .call::<_, RangeResponse>("/etcdserverpb.KV/Range", RangeRequest { key, range_end: Bytes::new() })
             .await;
@@ -304,7 +311,7 @@ mod tests {
 
     #[test]
     fn requests_match_etcd_wire_format() {
-        let put = PutRequest { key: Bytes::from_static(b"k"), value: Bytes::from_static(b"vv") };
+        let put = PutRequest { key: Bytes::from_static(b"k"), value: Bytes::from_static(b"vv"), lease: 0 };
         assert_eq!(put.encode_to_vec(), b"\x0a\x01k\x12\x02vv");
         assert_eq!(
             RangeRequest { key: Bytes::from_static(b"k"), range_end: Bytes::new() }.encode_to_vec(),

@@ -3,17 +3,19 @@
 //! - A [`load::Plan`] describes a load, which [`http_load`], [`client_load`] or [`etcd`] generates. The generators draw
 //!   operations from a [`workload::OpSource`] and record results in a [`measure::Tally`].
 //! - [`cluster`] and [`process`] run the servers, optionally under a CPU [`quota`].
-//! - [`compare`], [`gap`], [`groups`], [`scans`], [`full`], [`security`], [`neighbours`], [`scale`], [`backup`] and
-//!   [`transactions`] implement the subcommands of the same names.
+//! - [`compare`], [`gap`], [`groups`], [`scans`], [`full`], [`security`], [`neighbours`], [`scale`], [`backup`],
+//!   [`transactions`] and [`coordination`] implement the subcommands of the same names.
 
 pub mod affinity;
 pub mod backup;
+mod baseline;
 pub mod batches;
 pub mod cli;
 pub mod client_load;
 pub mod cluster;
 pub mod compare;
 mod connection;
+pub mod coordination;
 pub mod error;
 pub mod etcd;
 pub mod floor;

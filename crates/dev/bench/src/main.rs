@@ -18,8 +18,8 @@ use scatter_bench::options::{
 use scatter_bench::report::Report;
 use scatter_bench::workload::{Values, key_text};
 use scatter_bench::{
-    backup, batches, compare, floor, full, gap, groups, host, interrupt, load, neighbours, options, process, report,
-    scale, scans, security, transactions,
+    backup, batches, compare, coordination, floor, full, gap, groups, host, interrupt, load, neighbours, options,
+    process, report, scale, scans, security, transactions,
 };
 
 fn main() -> ExitCode {
@@ -35,6 +35,7 @@ fn main() -> ExitCode {
         Command::Neighbours(options) => run_neighbours(&options),
         Command::Transactions(options) => run_transactions(&options),
         Command::Backup(options) => run_backup(&options),
+        Command::Coordination(options) => run_coordination(&options),
         Command::Floor { listen } => floor::serve(listen).map_err(Into::into),
     };
     match outcome {
@@ -235,6 +236,13 @@ fn run_backup(options: &backup::BackupOptions) -> Result<(), BoxError> {
     let facts = host::Provenance::gather(options.tables.command(), options.describe(), options.peer(), dir.path())?;
     let tables = backup::measure(options, &programs, dir.path())?;
     options.tables.publish(backup::SECTION, &(facts.markdown() + &tables))
+}
+
+fn run_coordination(options: &coordination::CoordinationOptions) -> Result<(), BoxError> {
+    interrupt::listen()?;
+    let programs = programs(&options.etcd, options.binaries.as_deref())?;
+    let dir = work_dir(&programs, options.work.as_deref())?;
+    coordination::run(options, &programs, dir.path())
 }
 
 fn run_scale(options: &scale::ScaleOptions) -> Result<(), BoxError> {

@@ -109,13 +109,14 @@ impl Server {
         Ok(())
     }
 
-    fn end(&mut self) -> io::Result<()> {
+    /// Sends SIGTERM and waits for the process to exit. Kills it after `patience`.
+    pub(crate) fn end(&mut self, patience: Duration) -> io::Result<()> {
         if self.exit_status().is_some() {
             return Ok(());
         }
         self.signal(Signal::Continue)?;
         self.signal(Signal::Terminate)?;
-        let deadline = Instant::now() + SHUTDOWN_TIMEOUT;
+        let deadline = Instant::now() + patience;
         while Instant::now() < deadline {
             if self.exit_status().is_some() {
                 return Ok(());
@@ -128,7 +129,7 @@ impl Server {
 
 impl Drop for Server {
     fn drop(&mut self) {
-        if let Err(error) = self.end() {
+        if let Err(error) = self.end(SHUTDOWN_TIMEOUT) {
             eprintln!("{} (pid {}) could not be terminated: {error}", self.name, self.pid());
         }
     }

@@ -1,10 +1,9 @@
 //! `scatter-bench transactions`: compares transactions, batches and counters with etcd in interleaved rounds.
 
-mod baseline;
 mod clients;
 mod layout;
 mod ledger;
-mod options;
+pub(crate) mod options;
 mod run;
 mod store;
 mod tables;
@@ -12,9 +11,9 @@ mod tables;
 use std::path::Path;
 
 use crate::cluster::{Cluster, LARGE_ETCD_QUOTA, Programs, System};
-use crate::compare;
 use crate::error::BoxError;
 use crate::report::Route;
+use crate::{baseline, compare};
 use layout::Layout;
 use options::Case;
 pub use options::TransactionOptions;
@@ -38,7 +37,11 @@ pub fn measure(options: &TransactionOptions, programs: &Programs, dir: &Path) ->
         return Err("the options select nothing to measure".into());
     }
     // The baseline comes first, so that a wrong directory is reported at once.
-    let single = options.baseline.as_ref().map(|older| baseline::measure(options, older, programs, dir)).transpose()?;
+    let single = options
+        .baseline
+        .as_ref()
+        .map(|older| baseline::measure(&options.comparison(), older, programs, dir))
+        .transpose()?;
     let runs = if turns.is_empty() { Vec::new() } else { run_all(options, &turns, programs, dir)? };
     Ok(tables::markdown(&runs, single.unwrap_or_default()))
 }

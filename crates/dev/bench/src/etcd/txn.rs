@@ -50,7 +50,7 @@ impl RequestOp {
     }
 
     pub(crate) fn put(key: Bytes, value: Bytes) -> Self {
-        Self { request_range: None, request_put: Some(PutRequest { key, value }) }
+        Self { request_range: None, request_put: Some(PutRequest { key, value, lease: 0 }) }
     }
 }
 

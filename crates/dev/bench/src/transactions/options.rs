@@ -7,15 +7,19 @@ use std::time::Duration;
 use clap::builder::{PossibleValuesParser, TypedValueParser as _};
 use clap::{Args, ValueEnum};
 
+use crate::baseline::Comparison;
 use crate::cluster::System;
 use crate::options::{TableOptions, parse_duration};
 use crate::report::Route;
+use crate::workload::Op;
 
-pub(super) const CONNECTIONS: usize = 64;
-pub(super) const VALUE_BYTES: usize = 256;
+pub(crate) const CONNECTIONS: usize = 64;
+pub(crate) const VALUE_BYTES: usize = 256;
 pub(super) const BATCH_KEYS: usize = 100;
 /// Request timeout. It exceeds the servers' own timeouts, so that their errors reach the clients.
-pub(super) const DEADLINE: Duration = Duration::from_secs(30);
+pub(crate) const DEADLINE: Duration = Duration::from_secs(30);
+/// Baseline runs divide the configured duration and warm-up by this number.
+const SHORTER: u32 = 5;
 
 /// The options of `transactions`.
 #[derive(Args, Debug)]
@@ -64,6 +68,16 @@ impl TransactionOptions {
     /// Returns the path of etcd if it is measured.
     pub fn peer(&self) -> Option<&Path> {
         (self.rounds > 0 && self.systems.contains(&System::Etcd)).then_some(&self.etcd)
+    }
+
+    pub(super) fn comparison(&self) -> Comparison<'_> {
+        Comparison {
+            operations: &[Op::Put, Op::Get],
+            routes: &self.routes,
+            rounds: self.baseline_rounds,
+            warm_up: self.warm_up / SHORTER,
+            duration: self.duration / SHORTER,
+        }
     }
 
     /// Describes the load in one sentence.

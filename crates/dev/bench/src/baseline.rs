@@ -4,34 +4,42 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
+use std::time::Duration;
 
-use super::options::{CONNECTIONS, DEADLINE, TransactionOptions, VALUE_BYTES};
 use crate::cluster::{Cluster, Programs, System};
 use crate::compare::{self, Settings};
 use crate::error::BoxError;
 use crate::report::{Case, Route, Run};
 use crate::table::{Table, cell, spread};
+use crate::transactions::options::{CONNECTIONS, DEADLINE, VALUE_BYTES};
 use crate::workload::Op;
 
 /// Rounds after which both clusters are replaced, so that a lucky memory layout cannot decide the result.
 const ROUNDS_PER_CLUSTER: usize = 10;
-/// Baseline runs divide the configured duration and warm-up by this number.
-const SHORTER: u32 = 5;
+
+/// The requests to compare, and the number and length of their runs.
+pub(crate) struct Comparison<'a> {
+    pub(crate) operations: &'a [Op],
+    pub(crate) routes: &'a [Route],
+    pub(crate) rounds: u16,
+    pub(crate) warm_up: Duration,
+    pub(crate) duration: Duration,
+}
 
 /// Measures the binaries in `older` and the current ones. Returns a Markdown table.
-pub(super) fn measure(
-    options: &TransactionOptions,
+pub(crate) fn measure(
+    comparison: &Comparison<'_>,
     older: &Path,
     programs: &Programs,
     dir: &Path,
 ) -> Result<String, BoxError> {
     let settings = Settings {
         systems: vec![System::Scatter],
-        operations: vec![Op::Put, Op::Get],
-        rounds: options.baseline_rounds.into(),
+        operations: comparison.operations.to_vec(),
+        rounds: comparison.rounds.into(),
         connections: vec![CONNECTIONS],
-        warm_up: options.warm_up / SHORTER,
-        duration: options.duration / SHORTER,
+        warm_up: comparison.warm_up,
+        duration: comparison.duration,
         keys: 10_000,
         value_bytes: VALUE_BYTES,
         deadline: DEADLINE,
@@ -40,7 +48,7 @@ pub(super) fn measure(
         gap_trials: 0,
     };
     let mut cases = compare::cases(&settings.systems, &settings.operations, &settings.connections, 0);
-    cases.retain(|case| case.route != Route::All && options.routes.contains(&case.route));
+    cases.retain(|case| case.route != Route::All && comparison.routes.contains(&case.route));
     if cases.is_empty() {
         return Err("--baseline needs the route leader or gateway".into());
     }
