@@ -13,6 +13,7 @@
 //! client        sends reads, writes, deletes and conditional writes
 //! histories     records and checks the history of each key
 //! txn           runs and checks bank transfers and list appends
+//! coordination  runs and checks watchers and lock holders
 //! timeline      records availability, latency and cluster size over time
 //! report, plot  decide whether the run passed, and render the results
 //! external      runs only the clients and the checker, against an external cluster
@@ -20,6 +21,7 @@
 
 mod admin_ops;
 mod client;
+mod coordination;
 mod dead_voters;
 mod events;
 mod external;
@@ -38,6 +40,7 @@ mod txn;
 use admin_ops::AdminOps;
 use clap::Parser;
 use client::{Client, Shared};
+use coordination::Coordination;
 use events::Events;
 use fleet::Fleet;
 use histories::Histories;
@@ -54,7 +57,7 @@ use std::time::{Duration, Instant};
 use timeline::Timeline;
 use txn::Transactions;
 
-const PROGRAMS: [&str; 3] = ["scatter-node", "scatter-gateway", "scatter-admin"];
+const PROGRAMS: [&str; 4] = ["scatter-node", "scatter-gateway", "scatter-admin", "scatterctl"];
 const TICK: Duration = Duration::from_millis(50);
 const SAMPLE: Duration = Duration::from_secs(1);
 /// Number of samples between two progress lines.
@@ -161,6 +164,7 @@ fn churn(options: &Options, events: &Events, fleet: &mut Fleet<'_>, random: &mut
         events.show("waiting until the cluster accepts transactions");
         Transactions::prepare(options, fleet.gateway())
     });
+    let coordination = Coordination::prepare(options, fleet.gateway(), fleet.cluster.dir());
     let admin_ops = AdminOps::new(fleet.operator(), options, events);
     admin_ops.prepare();
     let shared = Shared {
@@ -193,6 +197,7 @@ fn churn(options: &Options, events: &Events, fleet: &mut Fleet<'_>, random: &mut
                 scope.spawn(|| transactions.audit_cuts(&shared.stop));
             }
         }
+        coordination.spawn(scope, random, &shared.stop);
         if options.replace == Replace::ByHand {
             scope.spawn(|| repairs.replace_dead_members());
         }
@@ -210,6 +215,7 @@ fn churn(options: &Options, events: &Events, fleet: &mut Fleet<'_>, random: &mut
     events.show("reading every key once more");
     let unread = client::read_everything(&shared, options.patience, || fleet.detect_exits());
     let nodes: Vec<_> = fleet.cluster.nodes.iter().map(|node| node.http).collect();
+    let coordination = coordination.finish();
     let transactions = transactions.map(|transactions| transactions.finish(&nodes));
     fleet.detect_exits();
     let mut tally = admin_ops.tally();
@@ -224,6 +230,7 @@ fn churn(options: &Options, events: &Events, fleet: &mut Fleet<'_>, random: &mut
         stable_after,
         unread,
         transactions,
+        coordination,
         member_reads: member_reads::served(fleet.gateway()),
     }
 }

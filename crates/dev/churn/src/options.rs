@@ -78,6 +78,12 @@ pub(crate) struct Options {
     /// Number of additional clients that run bank transfers and list appends; 0 disables transactions.
     #[arg(long, default_value_t = 4)]
     pub txn_clients: u32,
+    /// Number of watchers, whose mirrors must equal a final scan; 0 disables them.
+    #[arg(long, default_value_t = 4)]
+    pub watchers: usize,
+    /// Number of processes that compete for a lock, and are sometimes killed while they hold it; 0 disables them.
+    #[arg(long, default_value_t = 3)]
+    pub lock_holders: usize,
     /// Also check the bank's accounts in a cut every second. Each cut pauses all writes briefly.
     #[arg(long, conflicts_with = "write")]
     pub cuts: bool,

@@ -2,6 +2,7 @@
 
 use crate::admin_ops::Tally;
 use crate::client::TIMEOUT_MS;
+use crate::coordination::CoordinationResults;
 use crate::fleet::Counts;
 use crate::histories::CheckResults;
 use crate::options::{Options, Replace};
@@ -39,6 +40,7 @@ pub(crate) struct Results {
     pub member_reads: u64,
     /// `None` if transactions are disabled.
     pub transactions: Option<TxnResults>,
+    pub coordination: CoordinationResults,
 }
 
 impl Results {
@@ -59,13 +61,14 @@ impl Results {
         let little = rate < MIN_RATE || self.stats.percent() < MIN_PERCENT;
         fail(little, format!("too few operations succeeded for a conclusive run: {rate:.0} per second"));
         failures.extend(self.transactions.iter().flat_map(TxnResults::failures));
+        failures.extend(self.coordination.failures());
         failures
     }
 
     /// Returns the full reports of violations, process exits and unexpected replies.
     pub(crate) fn details(&self) -> impl Iterator<Item = &String> {
-        let transactions = self.transactions.iter().flat_map(TxnResults::details);
-        self.checks.violations.iter().chain(transactions).chain(&self.nodes.ended).chain(&self.unexpected)
+        let workloads = self.transactions.iter().flat_map(TxnResults::details).chain(self.coordination.details());
+        self.checks.violations.iter().chain(workloads).chain(&self.nodes.ended).chain(&self.unexpected)
     }
 }
 
@@ -204,7 +207,7 @@ fn rows(options: &Options, results: &Results) -> Vec<(String, String)> {
         ),
     );
     row("violations", checks.violated.to_string());
-    for (name, text) in results.transactions.iter().flat_map(TxnResults::rows) {
+    for (name, text) in results.transactions.iter().flat_map(TxnResults::rows).chain(results.coordination.rows()) {
         row(name, text);
     }
     rows
@@ -219,6 +222,7 @@ fn command(options: &Options) -> String {
         seconds("absence", options.absence),
         format!("--nodes {} --groups {} --group-size {}", options.nodes, options.groups, options.group_size),
         format!("--clients {} --txn-clients {} --keys {}", options.clients, options.txn_clients, options.keys),
+        format!("--watchers {} --lock-holders {}", options.watchers, options.lock_holders),
         seconds("order-every", options.order_every),
         seconds("replace-dead-after", options.replace_dead_after),
     ];
@@ -290,6 +294,7 @@ pub(crate) fn json(options: &Options, results: &Results) -> Value {
             "lifetimes": "Weibull, shape 0.6", "absence_seconds": options.absence.as_secs_f64(), "nodes": options.nodes,
             "group_size": options.group_size, "groups": options.groups, "clients": options.clients,
             "txn_clients": options.txn_clients, "keys": options.keys,
+            "watchers": options.watchers, "lock_holders": options.lock_holders,
             "value_bytes": options.value_bytes, "seed": options.seed, "mercy": options.mercy,
             "replaced_by": replaced_by(options.replace),
             "replace_dead_after_seconds": options.replace_dead_after.as_secs_f64(),
@@ -315,6 +320,7 @@ pub(crate) fn json(options: &Options, results: &Results) -> Value {
             "violations": checks.violated, "unread": results.unread,
         },
         "transactions": results.transactions.as_ref().map(TxnResults::json),
+        "coordination": results.coordination.json(),
         "details": results.details().collect::<Vec<_>>(),
         "timeline": stats.buckets.iter().enumerate().map(bucket).collect::<Vec<_>>(),
         "marks": stats.marks.iter().map(mark).collect::<Vec<_>>(),
@@ -343,6 +349,7 @@ mod tests {
             unread: 0,
             member_reads: 0,
             transactions: None,
+            coordination: CoordinationResults::default(),
         }
     }
 

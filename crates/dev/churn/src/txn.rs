@@ -109,7 +109,7 @@ fn check_gauges(node: SocketAddr, metric: impl Fn(SocketAddr, &str) -> Option<u6
 }
 
 /// Repeats `attempt` until it succeeds or the deadline has passed, but runs it at least once.
-fn retry<E>(deadline: Instant, mut attempt: impl FnMut() -> Result<(), E>) -> Result<(), E> {
+pub(crate) fn retry<E>(deadline: Instant, mut attempt: impl FnMut() -> Result<(), E>) -> Result<(), E> {
     loop {
         match attempt() {
             Err(_) if Instant::now() < deadline => std::thread::sleep(RETRY_DELAY),
@@ -118,6 +118,6 @@ fn retry<E>(deadline: Instant, mut attempt: impl FnMut() -> Result<(), E>) -> Re
     }
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

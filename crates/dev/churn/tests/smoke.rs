@@ -28,5 +28,7 @@ fn short_run_kills_nodes_and_checks_histories() {
         assert!(report["transactions"][workload]["committed"].as_u64() > Some(0), "{output}");
     }
     assert!(report["transactions"]["bank"]["cuts"].as_u64() > Some(0), "{output}");
+    assert!(report["coordination"]["watches"]["matched"].as_u64() > Some(0), "{output}");
+    assert!(report["coordination"]["locks"]["holders"].as_u64() > Some(0), "{output}");
     assert!(out.join("churn.svg").is_file() && out.join("events.log").is_file());
 }
