@@ -190,6 +190,8 @@ impl Shared {
                 | ReplyBody::Txn { .. }
                 | ReplyBody::Cut { .. }
                 | ReplyBody::NoView { .. }
+                | ReplyBody::Watched { .. }
+                | ReplyBody::Sessions { .. }
                 | ReplyBody::Description { .. } => {
                     Err(NodeError::Failed(format!("node {node} sent an unexpected reply")))
                 }
@@ -232,6 +234,8 @@ impl Shared {
             | ReplyBody::Txn { .. }
             | ReplyBody::Cut { .. }
             | ReplyBody::NoView { .. }
+            | ReplyBody::Watched { .. }
+            | ReplyBody::Sessions { .. }
             | ReplyBody::Located { .. } => {
                 Err(failed(format!("node {} sent an unexpected reply", connection.identity().node)))
             }

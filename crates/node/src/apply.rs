@@ -16,15 +16,17 @@ mod replies;
 mod snapshot_reader;
 mod store_format;
 mod transactions;
+mod watches;
 
 pub use cuts::ViewRequest;
 pub use flusher::start_flusher;
 pub use long_polls::{LongPollJob, LongPollWaiter};
 pub use transactions::TxnJob;
+pub use watches::WatchJob;
 
 use crate::events::{Event, Inbox, Waiter};
 use crate::serving::{PendingOperation, ReplicaStats, ServingState};
-use crate::storage::rocks::RocksStore;
+use crate::storage::rocks::{RocksStore, RocksView};
 use count_scheduler::CountScheduler;
 use progress::Progress;
 use scatter_core::Input;
@@ -37,6 +39,7 @@ use scatter_core::store::StoreError;
 use scatter_core::txn::{Call, LockQueues, Resolver};
 use scatter_core::types::{GroupId, RangeVersion, RequestId, Slot};
 use scatter_core::wait::WaitQueues;
+use scatter_core::watch::{WatchLimits, WatchServer};
 use scatter_wire::{Refusal, ReplyBody};
 use snapshot_reader::SnapshotReader;
 use std::borrow::Cow;
@@ -48,6 +51,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc::UnboundedSender;
 use transactions::Parked;
+use watches::PollSender;
 
 /// The delay before a failed store operation is retried.
 const STORE_RETRY_DELAY: Duration = Duration::from_millis(if cfg!(test) { 1 } else { 100 });
@@ -73,6 +77,8 @@ pub enum Job {
     Txn(Box<TxnJob>),
     /// Looks up the view of a cut.
     CutView(Box<ViewRequest>),
+    /// Serves a poll or a subscription of a watch.
+    Watch(Box<WatchJob>),
     /// Ends a group's long polls and lock waits, because this node is no longer its leader.
     Deposed(GroupId),
     /// Attaches a new replica's `ReadGate` to its state machine. The gate tells other threads whether they may read
@@ -192,10 +198,18 @@ pub fn start(
     inbox: Arc<Inbox>,
     resolver_calls: UnboundedSender<Vec<Call>>,
     snapshot_bytes_per_second: u64,
+    watch_limits: WatchLimits,
 ) -> std::io::Result<(ApplyHandle, JoinHandle<()>)> {
     let (jobs, work) = channel();
-    let mut worker =
-        Worker::new(applier, store.clone(), serving.clone(), inbox, resolver_calls, snapshot_bytes_per_second)?;
+    let mut worker = Worker::new(
+        applier,
+        store.clone(),
+        serving.clone(),
+        inbox,
+        resolver_calls,
+        snapshot_bytes_per_second,
+        watch_limits,
+    )?;
     let handle = ApplyHandle {
         jobs,
         serving,
@@ -236,6 +250,7 @@ struct Worker {
     waits: WaitQueues<LongPollWaiter>,
     /// The requests that wait for locked keys.
     locks: LockQueues<Parked>,
+    watches: WatchServer<PollSender, RocksView>,
     resolver: Resolver,
     /// The channel to [`crate::resolver_calls`].
     resolver_calls: UnboundedSender<Vec<Call>>,
@@ -258,17 +273,19 @@ struct Worker {
 
 impl Worker {
     fn new(
-        applier: Applier<RocksStore>,
+        mut applier: Applier<RocksStore>,
         store: RocksStore,
         serving: Arc<ServingState>,
         inbox: Arc<Inbox>,
         resolver_calls: UnboundedSender<Vec<Call>>,
         snapshot_bytes_per_second: u64,
+        watch_limits: WatchLimits,
     ) -> std::io::Result<Self> {
         Ok(Self {
             snapshot_reader: SnapshotReader::start(&serving, inbox.clone(), snapshot_bytes_per_second)?,
             count_scheduler: CountScheduler::new(Instant::now()),
             locks: LockQueues::default(),
+            watches: WatchServer::new(&mut applier, watch_limits, crate::clock::instant()),
             resolver: Resolver::new(&applier, crate::clock::instant()),
             resolver_calls,
             applier,
@@ -299,6 +316,7 @@ impl Worker {
             let pauses = [
                 next_txn_timer,
                 self.maintain_cuts(),
+                self.run_watch_timers(),
                 self.next_long_poll_timeout(),
                 self.count_scheduler.due_in(),
                 is_low.then_some(STORE_RETRY_DELAY),
@@ -340,6 +358,7 @@ impl Worker {
                 Job::LongPoll(job) => self.handle_long_poll(*job),
                 Job::Txn(job) => self.handle_txn_job(*job),
                 Job::CutView(request) => drop(request.reply.send(self.applier.cut_view(&request.cursor))),
+                Job::Watch(job) => self.handle_watch_job(*job),
                 Job::Deposed(group) => self.on_deposed(group),
                 Job::Attach(group, gate) => {
                     self.applier.attach(group, gate.clone());
@@ -363,6 +382,8 @@ impl Worker {
     fn on_deposed(&mut self, group: GroupId) {
         self.waits.on_deposed(group);
         self.wake_long_polls();
+        self.watches.on_deposed(&mut self.applier, group, crate::clock::instant());
+        self.answer_polls();
         self.locks.on_deposed(group);
         self.dispatch_transactions();
     }
@@ -531,6 +552,12 @@ impl Worker {
     fn notify_driver(&self, results: JobResults) {
         let events = results.inputs.into_iter().map(Event::Input);
         if results.quiet { self.inbox.extend_quietly(events) } else { self.inbox.extend(events) }
+    }
+
+    /// Returns true if `gate` belongs to the group's current replica. A replica that was removed and re-added since a
+    /// read was confirmed may hold older data.
+    fn is_same_replica(&self, group: GroupId, gate: &Arc<ReadGate>) -> bool {
+        self.gates.get(&group).is_some_and(|current| Arc::ptr_eq(current, gate))
     }
 
     fn leads(&self, group: GroupId) -> bool {

@@ -183,8 +183,8 @@ fn open(settings: &NodeSettings, progress: &dyn Fn(&str)) -> Result<BootedNode, 
         },
     };
     let (machines, reader) = (applier.reports(), log.reader());
-    if machines.live.iter().any(|(_, report)| report.state.has_transactions()) {
-        store.check_format_for_transactions()?;
+    if let Some(level) = machines.live.iter().map(|(_, report)| report.state.feature_level).max() {
+        store.check_format_for(level)?;
     }
     truncate_to_retention(&mut log, &mut recovered.replicas, &machines, config.log_retain_bytes as u64)?;
     for replica in &mut recovered.replicas {
@@ -342,11 +342,17 @@ mod tests {
     }
 
     #[test]
-    fn store_is_set_aside_only_if_an_older_release_applied_the_level_of_transactions() {
+    fn store_is_set_aside_only_if_an_older_release_applied_a_newer_level() {
         let (old, new) = (FeatureLevel::MEMBER_READS, FeatureLevel::TRANSACTIONS);
-        for (level, format, keeps_id, final_format) in
-            [(old, Some("1"), true, 1), (new, Some("2"), true, 2), (new, Some("1"), false, 1), (new, None, true, 2)]
-        {
+        for (level, format, keeps_id, final_format) in [
+            (old, Some("1"), true, 1),
+            (new, Some("2"), true, 2),
+            (new, Some("1"), false, 1),
+            (new, None, true, 2),
+            (FeatureLevel::CUTS, Some("2"), true, 2),
+            (FeatureLevel::SESSIONS, Some("2"), false, 1),
+            (FeatureLevel::SESSIONS, None, true, 3),
+        ] {
             let scratch = tempfile::tempdir().unwrap();
             let mut settings = crate::settings::tests::sample();
             settings.node.data_dir = scratch.path().to_owned();

@@ -1,6 +1,6 @@
 //! The driver's inbox, its events, and the reply handles of waiting requests.
 
-use crate::apply::{LongPollJob, TxnJob, ViewRequest};
+use crate::apply::{LongPollJob, TxnJob, ViewRequest, WatchJob};
 use crate::request_trace::{Step, TracedWaiter};
 use crate::storage::fsync::LogEvent;
 use crate::transport::Responder;
@@ -95,6 +95,12 @@ impl Waiter {
     /// See [`Responder::try_reserve`].
     pub(crate) fn try_reserve(&mut self, bytes: usize) -> bool {
         self.responder().is_none_or(|responder| responder.try_reserve(bytes))
+    }
+
+    /// Calls [`Responder::reserve`], and returns the rejection if it fails.
+    pub(crate) async fn reserve(&mut self, bytes: usize) -> Result<(), ReplyBody> {
+        let Some(responder) = self.responder() else { return Ok(()) };
+        responder.reserve(bytes).await.then_some(()).ok_or(ReplyBody::refused(Refusal::Overloaded))
     }
 
     /// Returns true if the request is traced.
@@ -209,6 +215,8 @@ pub enum Event {
     Txn(Box<TxnJob>),
     /// A request for the view of a cut, to forward to the apply thread.
     CutView(Box<ViewRequest>),
+    /// A job for the watch server, to forward to the apply thread.
+    Watch(Box<WatchJob>),
     /// A request for a membership change.
     ChangeMembers {
         /// The group.

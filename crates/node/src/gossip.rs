@@ -213,9 +213,9 @@ impl GossipState {
     pub fn is_upgrading(&self, now: Instant) -> bool {
         if self.is_cluster_new(now) {
             let mut profiles = self.gossip.nodes().filter_map(scatter_gossip::Node::profile);
-            profiles.any(|profile| profile.flags.level() < FeatureLevel::CUTS)
+            profiles.any(|profile| profile.flags.level() < FeatureLevel::SESSIONS)
         } else {
-            self.stable_level(now) < FeatureLevel::CUTS
+            self.stable_level(now) < FeatureLevel::SESSIONS
         }
     }
 
@@ -345,7 +345,7 @@ mod tests {
             http_address: String::new(),
             zone: String::new(),
         };
-        let (start, latest) = (Instant(1), FeatureLevel::CUTS);
+        let (start, latest) = (Instant(1), FeatureLevel::SESSIONS);
         for (is_new, at_first) in [(true, latest), (false, FeatureLevel::FIRST)] {
             let mut gossip = GossipState::start(&identity, latest, is_new, Settings::default(), 1, start).unwrap();
             let mut at = |now| (gossip.common_level(now), gossip.is_upgrading(now));

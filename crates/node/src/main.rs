@@ -283,6 +283,7 @@ fn start_consensus(
         inbox.clone(),
         call_sender,
         settings.storage.snapshot_bytes_per_second,
+        settings.watch_limits(),
     )?;
     let interval = Duration::from_millis(settings.storage.flush_interval_ms);
     reclaim::start(store.clone(), settings.storage.drop_bytes_per_second)?;

@@ -29,6 +29,8 @@ pub struct MemoryBudget {
     pub commands: usize,
     /// The effective `api.maximum_buffered_bytes`.
     pub bodies: usize,
+    /// The effective `watch.history_bytes`.
+    pub history: usize,
     /// The size limit that applies separately to the driver's log backlog, the log thread's queue, and each
     /// connection's in-flight requests. The apply queue may be twice as large.
     pub entries: usize,
@@ -54,6 +56,7 @@ impl MemoryBudget {
             },
             commands: or(settings.consensus.queue_bytes, queue.max(MAX_ENTRY_BYTES)),
             bodies: or(settings.api.maximum_buffered_bytes, 2 * queue),
+            history: or(settings.watch.history_bytes, (memory / 32).min(256 * MIB)),
             entries: queue,
         }
     }
@@ -76,6 +79,7 @@ impl MemoryBudget {
             memtable_bytes,
             queue_bytes = self.commands,
             maximum_buffered_bytes = self.bodies,
+            history_bytes = self.history,
             "memory budget (`node.memory_bytes`)"
         );
         let bounds = [
@@ -85,6 +89,7 @@ impl MemoryBudget {
             ("consensus.queue_bytes", self.commands),
             ("consensus.log_memory_bytes", settings.consensus.log_memory_bytes),
             ("api.maximum_buffered_bytes (requests and responses)", self.bodies.saturating_mul(2)),
+            ("watch.history_bytes", self.history),
             ("log and apply queues", 4 * self.entries),
         ];
         let all = bounds.iter().fold(0, |all: u64, (_, bytes)| all.saturating_add(*bytes as u64));
@@ -115,12 +120,21 @@ mod tests {
             memtables: Memtables::UpTo(16 * MIB),
             commands: 16 * MIB,
             bodies: 32 * MIB,
+            history: 16 * MIB,
             entries: 16 * MIB,
         };
         assert_eq!(MemoryBudget::of(&settings), budget);
         (settings.storage.cache_bytes, settings.storage.index_bytes, settings.storage.memtable_bytes) = (1, 2, 3);
-        (settings.consensus.queue_bytes, settings.api.maximum_buffered_bytes) = (4, 5);
-        let set = MemoryBudget { cache: 1, index: 2, memtables: Memtables::Fixed(3), commands: 4, bodies: 5, ..budget };
+        (settings.consensus.queue_bytes, settings.api.maximum_buffered_bytes, settings.watch.history_bytes) = (4, 5, 6);
+        let set = MemoryBudget {
+            cache: 1,
+            index: 2,
+            memtables: Memtables::Fixed(3),
+            commands: 4,
+            bodies: 5,
+            history: 6,
+            ..budget
+        };
         assert_eq!(MemoryBudget::of(&settings), set);
     }
 

@@ -46,6 +46,8 @@ impl TracedWaiter {
             ClientBody::Wait { .. } | ClientBody::Leave { .. } => "wait",
             ClientBody::Txn { .. } => "txn",
             ClientBody::Cut { .. } | ClientBody::CutPage { .. } => "cut",
+            ClientBody::Watch { .. } | ClientBody::Subscribe { .. } => "watch",
+            ClientBody::Sessions { .. } => "sessions",
             ClientBody::Traced { .. } => "request",
         };
         Self { trace, what, waiter, arrived: Instant::now(), reached: [None; 3] }
@@ -110,7 +112,8 @@ fn answer(body: &ReplyBody) -> &'static str {
         ReplyBody::Outcome { .. } | ReplyBody::Txn { .. } | ReplyBody::Cut { .. } => "outcome",
         ReplyBody::NoView { .. } | ReplyBody::Refused { .. } => "refused",
         ReplyBody::Description { .. } | ReplyBody::Located { .. } => "description",
-        ReplyBody::Page { .. } => "page",
+        ReplyBody::Page { .. } | ReplyBody::Sessions { .. } => "page",
+        ReplyBody::Watched { .. } => "changes",
         ReplyBody::Administered { .. } | ReplyBody::Woken { .. } | ReplyBody::Left => "done",
         ReplyBody::Timed { .. } => "times",
     }

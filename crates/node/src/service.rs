@@ -9,13 +9,16 @@ mod cuts;
 mod drain_marker;
 mod pages;
 mod reads;
+mod sessions;
 mod transactions;
+mod watches;
 
 pub(crate) use pages::MAX_PAGES;
 pub use reads::LocalRead;
 pub(crate) use transactions::read_bytes;
+pub(crate) use watches::{MAX_WATCH_POLLS, poll_weight};
 
-use crate::apply::{LongPollJob, LongPollWaiter};
+use crate::apply::{LongPollJob, LongPollWaiter, WatchJob};
 use crate::batcher::Batcher;
 use crate::events::{Event, Inbox, ReadAt, Reader, Waiter};
 use crate::request_trace::TracedWaiter;
@@ -59,6 +62,10 @@ pub struct NodeService {
     part_reads: Arc<Semaphore>,
     /// Limits concurrent long polls.
     waiters: Arc<Semaphore>,
+    /// See [`MAX_WATCH_POLLS`].
+    watch_polls: Arc<Semaphore>,
+    /// See [`watches::MAX_LISTINGS`].
+    listings: Arc<Semaphore>,
 }
 
 impl std::fmt::Debug for NodeService {
@@ -92,6 +99,8 @@ impl NodeService {
             page_readers: Arc::new(PageReaders::start()?),
             part_reads: Arc::new(Semaphore::new(transactions::MAX_PART_READS)),
             waiters,
+            watch_polls: Arc::new(Semaphore::new(MAX_WATCH_POLLS)),
+            listings: Arc::new(Semaphore::new(watches::MAX_LISTINGS)),
         })
     }
 
@@ -135,6 +144,11 @@ impl NodeService {
             ClientBody::Leave { waiter: number } => {
                 self.inbox.push(Event::LongPoll(Box::new(LongPollJob::Cancel(number, waiter))))
             }
+            ClientBody::Watch { poll } => self.watch(&poll, waiter),
+            ClientBody::Subscribe { subscription } => {
+                self.inbox.push(Event::Watch(Box::new(WatchJob::Subscribe(*subscription, waiter))))
+            }
+            ClientBody::Sessions { list } => self.list_sessions(*list, waiter),
             ClientBody::Traced { request } => {
                 let Traced { trace, body } = *request;
                 let traced = TracedWaiter::new(trace, &body, waiter);
@@ -215,6 +229,10 @@ impl NodeService {
         self.serving.group(replica.group).filter(is_same).ok_or_else(|| self.not_owner_of(position))
     }
 
+    fn owner_at(&self, position: &Position) -> Result<Arc<ReplicaView>, ReplyBody> {
+        self.serving.groups.load().owner_at(position).cloned().ok_or_else(|| self.not_owner_of(position))
+    }
+
     fn not_owner(&self, key: Option<&Key>) -> ReplyBody {
         key.map_or(ReplyBody::refused(Refusal::NotOwner), |key| self.not_owner_of(&key.position()))
     }
@@ -282,6 +300,10 @@ impl NodeService {
 /// neighbouring group.
 fn is_sealed(replica: &ReplicaView, key: &Key) -> bool {
     replica.pending.as_ref().is_some_and(|held| !held.is_target && held.moving.contains(&key.position()))
+}
+
+fn malformed(text: &str) -> ReplyBody {
+    ReplyBody::refused(Refusal::Malformed { text: text.to_owned() })
 }
 
 /// Returns true if any key is outside the group's range.

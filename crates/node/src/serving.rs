@@ -28,7 +28,7 @@ use scatter_core::ops::{OperationId, Pending, RecoveryRecord};
 use scatter_core::ring::routing::{MAX_NODE_ROUTES, RoutingTable};
 use scatter_core::ring::{Key, KeyRange, Position};
 use scatter_core::store::StoreError;
-use scatter_core::types::{Ballot, ClusterId, GroupId, NodeId, RangeVersion, Version};
+use scatter_core::types::{Ballot, ClusterId, FeatureLevel, GroupId, NodeId, RangeVersion, Version};
 use scatter_gossip::Counters;
 use scatter_service::SecurityContext;
 use scatter_wire::{Epoch, NodeInfo, PendingInfo, ReadSource};
@@ -89,10 +89,8 @@ pub struct ReplicaView {
     /// The tablets (storage locations in the data store) that hold the part of the group's range that can currently be
     /// read.
     pub tablets: TabletMap,
-    /// True if the group's feature level allows transactions.
-    pub has_transactions: bool,
-    /// True if the group's feature level allows cuts.
-    pub has_cuts: bool,
+    /// The group's feature level.
+    pub level: FeatureLevel,
     /// The keys whose stored values may be outdated, because a transaction has locked them for writing.
     pub locked: Arc<LockedKeys>,
     /// The gate that decides whether the replica may serve a read.

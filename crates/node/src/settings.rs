@@ -7,6 +7,7 @@ use scatter_api::ApiSettings;
 use scatter_auth::AuthSettings;
 use scatter_core::group::MAX_MEMBERS;
 use scatter_core::policy::{self, Switches};
+use scatter_core::watch::{MIN_RETENTION, WatchLimits};
 use scatter_core::{Config, ReadMode};
 use scatter_service::http::HttpSettings;
 use scatter_service::{Address, InvalidSetting, LogSettings, SecuritySettings, Settings, TraceSettings};
@@ -27,6 +28,7 @@ pub struct NodeSettings {
     pub consensus: ConsensusSection,
     pub gossip: GossipSection,
     pub storage: StorageSection,
+    pub watch: WatchSection,
     pub policy: PolicySection,
     pub api: ApiSettings,
     pub tls: TlsSettings,
@@ -125,6 +127,15 @@ pub struct StorageSection {
     pub snapshot_chunk_bytes: usize,
 }
 
+/// The `[watch]` section.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+#[serde(deny_unknown_fields)]
+#[allow(missing_docs, reason = "the sample explains each key")]
+pub struct WatchSection {
+    pub history_bytes: usize,
+    pub retention_ms: u64,
+}
+
 /// The `[policy]` section.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
@@ -219,6 +230,8 @@ impl Settings for NodeSettings {
         // their next chunk before they time out.
         let min = (16 * self.storage.snapshot_chunk_bytes as u64).max(16 << 20);
         within("storage.snapshot_bytes_per_second", self.storage.snapshot_bytes_per_second, min..=1 << 40)?;
+        share_or_within("watch.history_bytes", self.watch.history_bytes as u64, 1 << 20..=1 << 40)?;
+        within("watch.retention_ms", self.watch.retention_ms, MIN_RETENTION.as_millis() as u64..=86_400_000)?;
         within("policy.node_operations_per_second", self.policy.node_operations_per_second, 1..=u64::MAX)?;
         within("policy.replace_dead_after_ms", self.policy.replace_dead_after_ms, 1000..=1 << 40)?;
         let policy = &self.policy;
@@ -294,6 +307,16 @@ impl NodeSettings {
     #[must_use]
     pub fn api(&self) -> ApiSettings {
         ApiSettings { maximum_buffered_bytes: MemoryBudget::of(self).bodies, ..self.api.clone() }
+    }
+
+    /// Returns the limits of the history that the node keeps for watches.
+    #[must_use]
+    pub fn watch_limits(&self) -> WatchLimits {
+        WatchLimits {
+            history_bytes: MemoryBudget::of(self).history,
+            retention: Duration::from_millis(self.watch.retention_ms),
+            ..WatchLimits::default()
+        }
     }
 
     /// Returns the policy settings.

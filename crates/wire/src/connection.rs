@@ -8,7 +8,7 @@
 mod waiters;
 
 use crate::dial::Dialler;
-use crate::frame::{DEFAULT_FRAME_LIMIT, FrameBatch, FrameBuffer, FrameError, decode_batch};
+use crate::frame::{DEFAULT_FRAME_LIMIT, FrameBatch, FrameBuffer, FrameError, Versions, decode_batch};
 use crate::handshake::{self, HandshakeError};
 use crate::hello::{Hello, Identity};
 use crate::reply::{ClientReply, ReplyBody};
@@ -300,6 +300,12 @@ impl Connection {
     #[must_use]
     pub fn supports_traces(&self) -> bool {
         self.supports_version(trace::SINCE)
+    }
+
+    /// Returns true if the node can decode `body`. The check costs nothing if the node has the latest wire version.
+    #[must_use]
+    pub fn supports(&self, body: &ClientBody) -> bool {
+        self.supports_version(Versions::OURS.highest) || self.supports_version(body.since())
     }
 
     /// Returns true if the node supports wire version `version`. See [`ClientBody::since`].

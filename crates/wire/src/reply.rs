@@ -7,11 +7,13 @@ use scatter_core::group::Descriptor;
 use scatter_core::ops::OperationId;
 use scatter_core::ring::KeyRange;
 use scatter_core::scan::Page;
+use scatter_core::session::SessionPage;
 use scatter_core::txn::TxnOutcome;
 use scatter_core::types::{
     Ballot, ClusterId, ConfigurationVersion, GroupId, Incarnation, NodeId, RangeVersion, RequestId, Slot, Version,
 };
 use scatter_core::wait::Wakeup;
+use scatter_core::watch::PollReply;
 use scatter_core::{codec_enum, codec_struct};
 use std::fmt;
 
@@ -201,7 +203,7 @@ pub enum ReplyBody {
         /// queue.
         woken: Wakeup,
     },
-    /// The reply to [`crate::request::ClientBody::Leave`].
+    /// The reply to [`crate::request::ClientBody::Leave`] and [`crate::request::ClientBody::Subscribe`].
     Left,
     /// The reply to [`crate::request::ClientBody::Txn`].
     Txn {
@@ -224,6 +226,16 @@ pub enum ReplyBody {
         /// The reason.
         missing: MissingView,
     },
+    /// The reply to [`crate::request::ClientBody::Watch`].
+    Watched {
+        /// The changes, and the position from which the watch continues.
+        reply: Box<PollReply>,
+    },
+    /// The reply to [`crate::request::ClientBody::Sessions`].
+    Sessions {
+        /// The sessions, and the start of the next page.
+        page: SessionPage,
+    },
 }
 
 codec_enum!(ReplyBody {
@@ -240,6 +252,8 @@ codec_enum!(ReplyBody {
     11 => Txn { outcome, group, epoch, stamp },
     12 => Cut { outcome },
     13 => NoView { missing },
+    14 => Watched { reply },
+    15 => Sessions { page },
 });
 
 /// The text prefix that marks a [`Refusal::Malformed`] as an authorization failure: the client's certificate does not
@@ -268,7 +282,9 @@ impl ReplyBody {
             | Self::Left
             | Self::Txn { .. }
             | Self::Cut { .. }
-            | Self::NoView { .. } => {}
+            | Self::NoView { .. }
+            | Self::Watched { .. }
+            | Self::Sessions { .. } => {}
         }
     }
 }

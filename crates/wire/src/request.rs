@@ -9,9 +9,11 @@ use scatter_core::ops::admin::Side;
 use scatter_core::ops::claims::RecoveryOrder;
 use scatter_core::ring::{Key, MAX_POSITION_BYTES, Position};
 use scatter_core::scan::{PageLimits, Scan};
-use scatter_core::txn::TxnRequest;
-use scatter_core::types::{ConfigurationVersion, GroupId, NodeId, RangeVersion, RequestId};
+use scatter_core::session::ListSessions;
+use scatter_core::txn::{TxnCommand, TxnRequest};
+use scatter_core::types::{ConfigurationVersion, FeatureLevel, GroupId, NodeId, RangeVersion, RequestId};
 use scatter_core::wait::Ask;
+use scatter_core::watch::{Poll, Subscription};
 use scatter_core::{codec_enum, codec_struct};
 
 /// A client request. One frame may carry several requests.
@@ -112,6 +114,21 @@ pub enum ClientBody {
         /// The size limits of the page.
         limits: PageLimits,
     },
+    /// Waits at the leader (a long poll) for the changes of a key range.
+    Watch {
+        /// The range and the position in the group's history.
+        poll: Box<Poll>,
+    },
+    /// Asks a member to record the changes of a key range, so that it can continue a watch as the next leader.
+    Subscribe {
+        /// The group and the range.
+        subscription: Box<Subscription>,
+    },
+    /// Reads a page of a group's sessions at the leader.
+    Sessions {
+        /// The start, the filter and the size of the page.
+        list: Box<ListSessions>,
+    },
 }
 
 codec_enum!(ClientBody {
@@ -129,6 +146,9 @@ codec_enum!(ClientBody {
     12 => Txn { request },
     13 => Cut { command },
     14 => CutPage { cursor, limits },
+    15 => Watch { poll },
+    16 => Subscribe { subscription },
+    17 => Sessions { list },
 });
 
 impl ClientBody {
@@ -154,12 +174,16 @@ impl ClientBody {
             | Self::MemberScan { .. }
             | Self::Txn { .. }
             | Self::Cut { .. }
-            | Self::CutPage { .. } => None,
+            | Self::CutPage { .. }
+            | Self::Watch { .. }
+            | Self::Subscribe { .. }
+            | Self::Sessions { .. } => None,
         }
     }
 
     /// Returns the first wire version that supports this request. A node with an older version closes the connection if
-    /// it receives the request.
+    /// it receives the request. This method decodes the command of a transaction; [`crate::Connection::supports`] avoids
+    /// that cost.
     #[must_use]
     pub fn since(&self) -> u16 {
         match self {
@@ -169,10 +193,16 @@ impl ClientBody {
             Self::Traced { request } => request.body.since().max(crate::trace::SINCE),
             Self::Scan { .. } | Self::Wait { .. } | Self::Leave { .. } => 3,
             Self::MemberRead { .. } | Self::MemberScan { .. } => crate::ReadSource::HINTS_SINCE,
+            Self::Txn { request: TxnRequest::Command { command, .. } } if uses_sessions(command) => 7,
             Self::Txn { .. } => 5,
             Self::Cut { .. } | Self::CutPage { .. } => 6,
+            Self::Watch { .. } | Self::Subscribe { .. } | Self::Sessions { .. } => 7,
         }
     }
+}
+
+fn uses_sessions(command: &Bytes) -> bool {
+    TxnCommand::from_all(command.clone()).is_ok_and(|command| command.level() >= FeatureLevel::SESSIONS)
 }
 
 /// The consistency level of a read.

@@ -11,12 +11,18 @@ use scatter_core::ops::OperationId;
 use scatter_core::ops::claims::{Claim, RecoveryOrder};
 use scatter_core::ring::{Key, KeyRange, Position};
 use scatter_core::scan::{Page, PageLimits, RowsBuilder, Scan};
+use scatter_core::session::{ListSessions, SessionCommand, SessionId, SessionPage};
 use scatter_core::time::LogTime;
-use scatter_core::txn::{Part, ReadPart, ReadPurpose, Step, StepKind, Test, TxnOutcome, TxnRequest};
+use scatter_core::txn::{
+    Action, Part, Prepare, ReadPart, ReadPurpose, Step, StepKind, Test, Transaction, TxnCommand, TxnId, TxnOutcome,
+    TxnRequest,
+};
 use scatter_core::types::{
-    Ballot, ClusterId, ConfigurationVersion, GroupId, Incarnation, NodeId, RangeVersion, RequestId, Slot, Version,
+    Ballot, ClientId, ClusterId, ConfigurationVersion, GroupId, Incarnation, NodeId, RangeVersion, RequestId, Slot,
+    Version,
 };
 use scatter_core::wait::{Ask, Until, Wakeup};
+use scatter_core::watch::{Batch, Poll, PollReply, Query, Subscription};
 use scatter_wire::frame::decode_batch;
 use scatter_wire::{
     AdminRequest, Boundary, Channel, ClientBody, ClientReply, ClientRequest, Consistency, Description, Epoch, Hello,
@@ -540,6 +546,45 @@ fn version_6_has_fixed_tags() {
     }
     assert_eq!(ReplyBody::Cut { outcome: Box::new(CutOutcome::Changed) }.to_bytes()[..], [12, 66]);
     assert_eq!(ReplyBody::NoView { missing: MissingView::Gone }.to_bytes()[..], [13, 2]);
+}
+
+#[test]
+fn version_7_has_fixed_tags() {
+    let (group, head) = (GroupId(1), Version(2));
+    let poll = Box::new(Poll { scan: Scan::all(), keys_only: true, query: Query::List, confirm: false, wait_ms: 3 });
+    let subscription = Box::new(Subscription { group, scan: Scan::all() });
+    let list = Box::new(ListSessions { from: Position::first(), owner: Some("ada".into()), limit: 4 });
+    for (request, tag) in [
+        (ClientBody::Watch { poll }, 15),
+        (ClientBody::Subscribe { subscription }, 16),
+        (ClientBody::Sessions { list }, 17),
+    ] {
+        assert_eq!((request.to_bytes()[0], request.since()), (tag, 7));
+        (0..request.to_bytes().len()).try_for_each(|cut| check(&request, cut)).expect("a round trip");
+    }
+    let batch = Some(Batch { to: None, through: head, changes: Vec::new() });
+    let reply = Box::new(PollReply { group, group_end: None, head, oldest_intent: Some(head), batch });
+    let page = SessionPage { sessions: Vec::new(), next: Some(Position::first()) };
+    for (reply, tag) in [(ReplyBody::Watched { reply }, 14), (ReplyBody::Sessions { page }, 15)] {
+        assert_eq!(reply.to_bytes()[0], tag);
+        (0..reply.to_bytes().len()).try_for_each(|cut| check(&reply, cut)).expect("a round trip");
+    }
+}
+
+#[test]
+fn only_commands_that_use_sessions_need_version_7() {
+    let prepare = |action| {
+        let anchor = Key::new("k").expect("a key");
+        let id = TxnId { client_id: ClientId(1), lane: 0, sequence: 1, revision: Version(0) };
+        let part = Part::whole(Transaction { then: vec![(anchor.clone(), action)], ..Transaction::default() });
+        TxnCommand::Prepare { prepare: Prepare { id, anchor, timeout_ms: 0, part } }
+    };
+    let bound = Action::bound_put(Bytes::new(), SessionId { nonce: 1, created: Version(1) });
+    let create = TxnCommand::Session { command: SessionCommand::Create { nonce: 1, owner: Bytes::new(), ttl_ms: 1 } };
+    for (command, since) in [(prepare(Action::Delete), 5), (prepare(bound), 7), (create, 7)] {
+        let request = TxnRequest::Command { command: command.to_bytes(), wait_ms: 0 };
+        assert_eq!(ClientBody::Txn { request }.since(), since, "{command:?}");
+    }
 }
 
 #[test]

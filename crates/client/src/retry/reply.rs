@@ -138,6 +138,8 @@ impl<W: Work> RetryLoop<'_, W> {
             | ReplyBody::Woken { .. }
             | ReplyBody::Left
             | ReplyBody::NoView { .. }
+            | ReplyBody::Watched { .. }
+            | ReplyBody::Sessions { .. }
             | ReplyBody::Description { .. }
             | ReplyBody::Administered { .. }
             | ReplyBody::Located { .. }

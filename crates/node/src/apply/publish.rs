@@ -16,7 +16,7 @@ impl Worker {
     /// Updates the replica table, then replies to clients, and then collects the inputs for the driver.
     ///
     /// This order ensures that a read on another thread cannot contradict a result that was already reported.
-    pub(super) fn publish_results(&mut self, done: ApplyOutput, results: &mut JobResults) {
+    pub(super) fn publish_results(&mut self, mut done: ApplyOutput, results: &mut JobResults) {
         let changed =
             done.inputs.iter().filter_map(machine_report).any(|(group, report)| self.is_view_outdated(group, report));
         self.track_operations(&done.inputs);
@@ -31,10 +31,11 @@ impl Worker {
             self.wake_long_polls();
         }
         self.track_transactions(&done);
-        for answered in done.outcomes {
+        for answered in std::mem::take(&mut done.outcomes) {
             self.answer(answered);
         }
         self.dispatch_transactions();
+        self.track_watches(&done);
         for group in done.inputs.iter().filter_map(machine_report).map(|(group, _)| group) {
             self.refresh_stats(group);
         }
@@ -68,8 +69,7 @@ impl Worker {
                 range_version: state.range_version,
                 configuration: state.configuration.clone(),
                 tablets,
-                has_transactions: state.has_transactions(),
-                has_cuts: state.has_cuts(),
+                level: state.feature_level,
                 locked: machine.transactions().locked_keys().clone(),
                 links: state.links.clone(),
                 pending: held,
@@ -91,8 +91,7 @@ impl Worker {
         let state = &report.state;
         published.configuration.version != report.state.configuration.version
             || published.links.version != state.links.version
-            || published.has_transactions != state.has_transactions()
-            || published.has_cuts != state.has_cuts()
+            || published.level != state.feature_level
             || published.range_version != state.range_version
             || published.pending.as_ref().map(|held| held.operation) != state.pending.as_ref().map(Pending::operation)
     }

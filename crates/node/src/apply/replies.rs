@@ -64,8 +64,7 @@ impl Worker {
         last: &mut LastRead,
     ) {
         let position = key.position();
-        // A replica that was removed and re-added since the read was confirmed may hold older data.
-        let is_same_replica = self.gates.get(&group).is_some_and(|current| Arc::ptr_eq(current, gate));
+        let is_same_replica = self.is_same_replica(group, gate);
         let owned = self.applier.state(group).filter(|state| is_same_replica && state.range.contains(&position));
         let Some(state) = owned else { return waiter.answer(self.not_owner(self.serving.hints(&position))) };
         if state.pending.as_ref().and_then(|pending| pending.sealed()).is_some_and(|sealed| sealed.contains(&position))

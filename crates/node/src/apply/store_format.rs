@@ -1,4 +1,4 @@
-//! Raises the store's format version before the first group on this node gets the feature level of transactions.
+//! Raises the store's format version before a group on this node gets a feature level that stores new kinds of record.
 //!
 //! Release 53e02bc loads a group's deduplication records before it checks the group's feature level. After a downgrade,
 //! it would mistake a transaction's outcome in those records for corruption, and set the data aside. The higher format
@@ -13,18 +13,15 @@ use scatter_core::ops::Decide;
 use scatter_core::store::StoreError;
 use scatter_core::types::FeatureLevel;
 
-/// Raises the format version if an entry enables transactions. This call must succeed before the entries are applied.
+/// Raises the format version for the levels in the entries. This call must succeed before the entries are applied.
 pub(super) fn prepare_for_entries(store: &RocksStore, apply: &Apply) -> Result<(), StoreError> {
-    store.raise_format_if(|| apply.entries.iter().any(|(_, entry)| level_in(entry) >= Some(FeatureLevel::TRANSACTIONS)))
+    store.raise_format_for(|| apply.entries.iter().filter_map(|(_, entry)| level_in(entry)).max())
 }
 
-/// Raises the format version if `task` stores a snapshot of a group that supports transactions. This call must succeed
-/// before the task runs.
+/// Raises the format version for the snapshot that `task` stores. This call must succeed before the task runs.
 pub(super) fn prepare_for_task(store: &RocksStore, task: &ApplierTask) -> Result<(), StoreError> {
     let ApplierTask::StoreSnapshot { chunk, .. } = task else { return Ok(()) };
-    store.raise_format_if(|| {
-        Chunk::from_bytes(chunk).ok().and_then(|chunk| chunk.header).is_some_and(|it| it.state.has_transactions())
-    })
+    store.raise_format_for(|| Some(Chunk::from_bytes(chunk).ok()?.header?.state.feature_level))
 }
 
 /// Returns the feature level to which `entry` can raise its group.

@@ -59,7 +59,9 @@ impl Fixture {
             Applier::open(store.clone(), Limits::default(), &Default::default(), 1, STORE_RETRY_DELAY).unwrap();
         store.faults().plan(calls);
         let serving = Arc::new(ServingState::new(store.clone(), NodeCounts::new().unwrap(), 3, Default::default()));
-        let mut worker = Worker::new(applier, store, serving, Inbox::new(), unbounded_channel().0, 1 << 40).unwrap();
+        let mut worker =
+            Worker::new(applier, store, serving, Inbox::new(), unbounded_channel().0, 1 << 40, WatchLimits::default())
+                .unwrap();
         let member = Member { node: NodeId(1), incarnation: Incarnation(1), role: Role::Voter, address: String::new() };
         let configuration = Configuration { version: ConfigurationVersion(1), members: vec![member] };
         let state = GroupState::genesis(ClusterId(1), TARGET, configuration, LogTime(1));

@@ -2,11 +2,13 @@
 
 use super::{Worker, refused};
 use crate::events::{Event, Waiter};
+use crate::serving::ReplicaView;
 use crate::transport::Responder;
 use bytes::Bytes;
 use scatter_core::applier::ApplyOutput;
 use scatter_core::group::read_gate::ReadGate;
 use scatter_core::ring::Key;
+use scatter_core::session::{ListSessions, SessionPage};
 use scatter_core::txn::{TxnCommand, TxnOutcome, Wake};
 use scatter_core::types::GroupId;
 use scatter_wire::Refusal;
@@ -14,7 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
 
-/// A job for the lock queues or the resolver.
+/// A job for the lock queues, the resolver or the records of sessions.
 #[derive(Debug)]
 pub enum TxnJob {
     /// Queues a new `Prepare` behind the requests that wait for its keys.
@@ -23,6 +25,8 @@ pub enum TxnJob {
     AwaitKey(GroupId, Key, Duration, oneshot::Sender<()>),
     /// Reports the results of the resolver's calls by token.
     Delivered(Vec<(u64, Option<TxnOutcome>)>),
+    /// Reads a page of sessions at a confirmed leader. The result is `None` if the replica does not serve the page.
+    ListSessions(Arc<ReplicaView>, ListSessions, oneshot::Sender<Option<SessionPage>>),
 }
 
 /// A request in the lock queues.
@@ -51,6 +55,14 @@ impl Worker {
             }
             TxnJob::AwaitKey(group, key, wait, resolved) => {
                 self.locks.park_read(&self.applier, group, key, Parked::Page(resolved), wait, now);
+            }
+            TxnJob::ListSessions(replica, list, reply) => {
+                let machine =
+                    self.applier.machine(replica.group).filter(|_| self.is_same_replica(replica.group, &replica.gate));
+                drop(reply.send(machine.and_then(|machine| {
+                    let elapsed = replica.stats.log_time().0.saturating_sub(machine.state().log_time.0);
+                    list.read(machine, Duration::from_micros(elapsed))
+                })));
             }
             TxnJob::Delivered(results) => {
                 results.into_iter().for_each(|(token, outcome)| self.resolver.on_delivery(token, outcome, now));

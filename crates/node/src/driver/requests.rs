@@ -30,6 +30,7 @@ impl Driver {
             Event::Read { group, at, reader } => self.queue_read(group, at, reader),
             Event::LongPoll(job) => self.push_job(Job::LongPoll(job)),
             Event::Txn(job) => self.apply.push(Job::Txn(job)),
+            Event::Watch(job) => self.apply.push(Job::Watch(job)),
             Event::CutView(request) => self.push_job(Job::CutView(request)),
             Event::ChangeMembers { group, add, remove, version, waiter } => {
                 let request = self.register_request(PendingRequest::Admin(waiter, group));

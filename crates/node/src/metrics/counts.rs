@@ -1,6 +1,6 @@
 //! The counters and histograms that the node's threads update on their hot paths. Counters avoid shared cache lines.
 
-use super::{CutCounts, TxnCounts};
+use super::{CutCounts, TxnCounts, WatchCounts};
 use prometheus::core::Collector;
 use prometheus::{Gauge, Registry};
 use scatter_core::applier::ApplyOutput;
@@ -76,6 +76,8 @@ const SNAPSHOT_COUNTS: usize = 4;
 pub struct NodeCounts {
     /// The metrics of transactions.
     pub transactions: TxnCounts,
+    /// The metrics of watches.
+    pub watches: WatchCounts,
     /// The metrics of cuts and backups.
     pub cuts: CutCounts,
     decided: Counters,
@@ -112,6 +114,7 @@ impl NodeCounts {
         let duration = |name, help| Durations::new(name, help, &[], &[vec![]]);
         Ok(Self {
             transactions: TxnCounts::new()?,
+            watches: WatchCounts::new()?,
             cuts: CutCounts::new()?,
             decided: plain("scatter_proposals_decided_total", "Commands proposed by this node that were decided.")?,
             failed: labelled(
@@ -211,6 +214,7 @@ impl NodeCounts {
             [&self.apply_wait, &self.apply, &self.operation_seconds].map(|durations| boxed(durations.clone()));
         self.transactions.register(registry)?;
         self.cuts.register(registry)?;
+        self.watches.register(registry)?;
         registry.register(Box::new(self.longest_iteration.clone()))?;
         counters.chain(sizes).chain(durations).try_for_each(|collector| registry.register(collector))
     }

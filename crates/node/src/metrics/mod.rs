@@ -5,11 +5,13 @@ mod counts;
 mod cuts;
 mod transactions;
 mod transport;
+mod watches;
 
 pub use counts::{NodeCounts, ServedRead};
 pub use cuts::CutCounts;
 pub use transactions::TxnCounts;
 pub use transport::register as register_transport;
+pub use watches::WatchCounts;
 
 use crate::resources::NodeLoad;
 use crate::serving::{NodeView, ReplicaStats, ReplicaTable, ServingState};

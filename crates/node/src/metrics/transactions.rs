@@ -1,11 +1,11 @@
-//! The metrics of the transaction protocol.
+//! The metrics of the transaction protocol, and of the sessions that share it.
 
 use prometheus::{Gauge, IntGauge, Registry};
 use scatter_core::txn::{Backlog, TxnOutcome};
 use scatter_service::metrics::Counters;
 
 /// The values of the label `outcome`, in the order of [`TxnCounts::on_outcome`].
-const OUTCOMES: [&str; 13] = [
+const OUTCOMES: [&str; 14] = [
     "prepared",
     "read",
     "decided",
@@ -19,6 +19,7 @@ const OUTCOMES: [&str; 13] = [
     "unsupported",
     "resolved",
     "settled",
+    "session",
 ];
 
 /// The node's transaction metrics.
@@ -28,6 +29,9 @@ pub struct TxnCounts {
     commit_records: IntGauge,
     oldest_intent: Gauge,
     lock_waiters: IntGauge,
+    sessions: IntGauge,
+    bindings: IntGauge,
+    oldest_cleanup: Gauge,
 }
 
 impl TxnCounts {
@@ -55,13 +59,23 @@ impl TxnCounts {
                 "scatter_txn_lock_waiters",
                 "Requests waiting for keys that transactions have locked.",
             )?,
+            sessions: IntGauge::new("scatter_sessions", "Sessions in the groups that this node leads.")?,
+            bindings: IntGauge::new(
+                "scatter_session_bindings",
+                "Keys bound to the sessions in the groups that this node leads.",
+            )?,
+            oldest_cleanup: Gauge::new(
+                "scatter_session_cleanup_oldest_seconds",
+                "Longest time for which this node has been deleting the keys of an ended session.",
+            )?,
         })
     }
 
     pub(super) fn register(&self, registry: &Registry) -> prometheus::Result<()> {
         registry.register(Box::new(self.outcomes.clone()))?;
         registry.register(Box::new(self.oldest_intent.clone()))?;
-        let gauges = [&self.intents, &self.commit_records, &self.lock_waiters];
+        registry.register(Box::new(self.oldest_cleanup.clone()))?;
+        let gauges = [&self.intents, &self.commit_records, &self.lock_waiters, &self.sessions, &self.bindings];
         gauges.into_iter().try_for_each(|gauge| registry.register(Box::new(gauge.clone())))
     }
 
@@ -81,7 +95,7 @@ impl TxnCounts {
             TxnOutcome::Unsupported => 10,
             TxnOutcome::Resolved { .. } => 11,
             TxnOutcome::Settled { .. } => 12,
-            TxnOutcome::Session { .. } => return,
+            TxnOutcome::Session { .. } => 13,
         });
     }
 
@@ -90,6 +104,9 @@ impl TxnCounts {
         self.intents.set(backlog.intents as i64);
         self.commit_records.set(backlog.commit_records as i64);
         self.oldest_intent.set(backlog.oldest_intent.as_secs_f64());
+        self.sessions.set(backlog.sessions.sessions as i64);
+        self.bindings.set(backlog.sessions.bindings as i64);
+        self.oldest_cleanup.set(backlog.sessions.oldest_cleanup.as_secs_f64());
     }
 
     /// Publishes the number of requests in the lock queues.

@@ -1,11 +1,12 @@
 //! Serves the requests of the cut protocol: proposes commands, and reads pages from pinned views.
 
-use super::NodeService;
+use super::{NodeService, malformed};
 use crate::apply::ViewRequest;
 use crate::events::{Event, Waiter, store_error_reply};
 use scatter_core::codec::Encode as _;
 use scatter_core::cut::{CutCommand, CutCursor, CutOutcome};
 use scatter_core::scan::PageLimits;
+use scatter_core::types::FeatureLevel;
 use scatter_wire::{Epoch, ReadSource, Refusal, ReplyBody};
 use tokio::sync::oneshot;
 
@@ -19,7 +20,9 @@ impl NodeService {
         };
         // Only a leader reports `Unsupported`, because a follower's feature level may be outdated. If no upgrade is in
         // progress, the level is about to rise, so the core asks the client to retry.
-        if !replica.has_cuts && self.serving.leads(self.node(), replica.group) && self.serving.view.load().is_upgrading
+        if replica.level < FeatureLevel::CUTS
+            && self.serving.leads(self.node(), replica.group)
+            && self.serving.view.load().is_upgrading
         {
             return waiter.answer(ReplyBody::Cut { outcome: Box::new(CutOutcome::Unsupported) });
         }
@@ -65,8 +68,4 @@ impl NodeService {
             Err(error) => store_error_reply(&error),
         })
     }
-}
-
-fn malformed(text: &str) -> ReplyBody {
-    ReplyBody::refused(Refusal::Malformed { text: text.to_owned() })
 }

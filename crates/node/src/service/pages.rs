@@ -134,8 +134,7 @@ impl NodeService {
         at: ReadAt,
         waiter: &mut Waiter,
     ) -> Result<LocalPage, ReplyBody> {
-        let edge = scan.edge();
-        let replica = self.serving.groups.load().owner_at(&edge).cloned().ok_or_else(|| self.not_owner_of(&edge))?;
+        let replica = self.owner_at(&scan.edge())?;
         let lease = replica.gate.admit(crate::clock::instant).map(ReadBasis::Lease);
         let stale = match consistency {
             Consistency::Linearizable => None,

@@ -8,8 +8,9 @@ use crate::serving::{ReadError, ReplicaView, ServingState};
 use bytes::Bytes;
 use scatter_core::codec::Decode as _;
 use scatter_core::group::txn::PinnedPart;
-use scatter_core::ring::Key;
+use scatter_core::ring::{Key, Position};
 use scatter_core::txn::{MAX_LOCK_WAIT, ReadPart, ReadPurpose, TxnCommand, TxnOutcome, TxnRequest};
+use scatter_core::types::FeatureLevel;
 use scatter_wire::{Refusal, ReplyBody};
 use std::sync::Arc;
 use std::time::Duration;
@@ -48,11 +49,12 @@ impl NodeService {
             return waiter.answer(malformed());
         };
         let Some(replica) = self.serving.find(key) else { return waiter.answer(self.not_owner(Some(key))) };
-        if !replica.has_transactions {
+        let level = command.level();
+        if replica.level < level {
             // The replica may only be lagging, so it must not answer before it is confirmed as the leader.
             let (service, key) = (self.clone(), key.clone());
             tokio::spawn(async move {
-                match service.supporting_leader(&key).await {
+                match service.supporting_leader(&key, level).await {
                     Ok(leader) => service.inbox.push(Event::Propose { group: leader.group, command: bytes, waiter }),
                     Err(reply) => waiter.answer(reply),
                 }
@@ -71,15 +73,20 @@ impl NodeService {
         if is_local { self.batcher.send(event) } else { self.inbox.push(event) }
     }
 
-    /// Returns the local replica that owns `key`, once a lease or a ReadIndex round has shown that it is the leader and
-    /// has applied all acknowledged writes. Fails if the group does not support transactions.
-    async fn supporting_leader(&self, key: &Key) -> Result<Arc<ReplicaView>, ReplyBody> {
-        let replica = self.serving.find(key).ok_or_else(|| self.not_owner(Some(key)))?;
+    /// Returns the local replica that owns `position`, once a lease or a ReadIndex round has shown that it is the
+    /// leader and has applied all acknowledged writes.
+    pub(super) async fn confirmed_leader(&self, position: &Position) -> Result<Arc<ReplicaView>, ReplyBody> {
+        let replica = self.owner_at(position)?;
         if replica.gate.admit(crate::clock::instant).is_none() {
             self.confirm(replica.group, ReadAt::Leader).await?;
         }
-        let replica = self.refreshed(&replica, &key.position())?;
-        if replica.has_transactions {
+        self.refreshed(&replica, position)
+    }
+
+    /// Like [`Self::confirmed_leader`], but fails if the group has not reached `level`.
+    async fn supporting_leader(&self, key: &Key, level: FeatureLevel) -> Result<Arc<ReplicaView>, ReplyBody> {
+        let replica = self.confirmed_leader(&key.position()).await?;
+        if replica.level >= level {
             Ok(replica)
         } else if self.serving.view.load().is_upgrading {
             Err(self.txn_reply(&replica, TxnOutcome::Unsupported))
@@ -91,7 +98,7 @@ impl NodeService {
 
     async fn txn_read(&self, read: Arc<ReadPart>, waiter: &mut Waiter) -> Result<ReplyBody, ReplyBody> {
         waiter.record_step(Step::Submitted);
-        let replica = self.supporting_leader(&read.key).await?;
+        let replica = self.supporting_leader(&read.key, FeatureLevel::TRANSACTIONS).await?;
         waiter.record_step(Step::Decided);
         loop {
             let outcome = self.read_part(&replica, read.clone(), waiter).await?;
@@ -102,11 +109,7 @@ impl NodeService {
             }
             // Free the values while the connection's flow control window is full, and read them again afterwards.
             drop(outcome);
-            if let Some(responder) = waiter.responder()
-                && !responder.reserve(bytes).await
-            {
-                return Err(ReplyBody::refused(Refusal::Overloaded));
-            }
+            waiter.reserve(bytes).await?;
         }
     }
 

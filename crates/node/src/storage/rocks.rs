@@ -50,7 +50,7 @@ use scatter_core::store::{Batch, BulkLoad, Read, Store, StoreError, Summary, Vis
 use sizing::{Shape, Sizing};
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 use trash::Trash;
 use write_throttle::{UNFLUSHED, WriteThrottle};
@@ -128,8 +128,8 @@ struct Inner {
     /// True if the last SST ingestion failed, but RocksDB's manifest on disk might list the SST file anyway. Changed
     /// only while the `loading` lock is held.
     is_load_in_doubt: AtomicBool,
-    /// True once [`RocksStore::raise_format_if`] has nothing left to do.
-    has_latest_format: AtomicBool,
+    /// The store's format version.
+    format: AtomicU32,
     /// Called whenever a background ingestion finishes or fails.
     on_ingested: Mutex<Option<Box<dyn Fn() + Send>>>,
     /// Microseconds for which writes were held back.
@@ -173,7 +173,7 @@ impl RocksStore {
             trash,
             loading: Mutex::new(()),
             is_load_in_doubt: AtomicBool::new(false),
-            has_latest_format: AtomicBool::new(check_format(path)? == Some(format::FORMAT)),
+            format: AtomicU32::new(check_format(path)?.unwrap_or(format::INITIAL_FORMAT)),
             on_ingested: Mutex::new(None),
             held_micros: AtomicU64::new(0),
             sizing: Mutex::new(Sizing::new(settings.memtables, shape)),
@@ -523,6 +523,12 @@ pub struct RocksView {
     /// Borrows from the database in `inner`. This field is declared first, so that it is dropped first.
     snapshot: SnapshotWithThreadMode<'static, DB>,
     inner: Arc<Inner>,
+}
+
+impl std::fmt::Debug for RocksView {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("RocksView").finish_non_exhaustive()
+    }
 }
 
 impl RocksView {

@@ -6,8 +6,11 @@ use scatter_core::codec::Decode as _;
 use scatter_core::command::Command;
 use scatter_core::cut::CutAction;
 use scatter_core::ring::Key;
+use scatter_core::scan::Scan;
+use scatter_core::session::SessionCommand;
 use scatter_core::txn::{Commit, Prepare, ReadPart, Step, TxnCommand, TxnRequest};
 use scatter_core::wait::{Ask, Until};
+use scatter_core::watch::{Poll, Subscription};
 use scatter_wire::{AdminRequest, ClientBody, ClientRequest, Traced};
 
 /// How far ahead of this node's wall clock a revision may be if the client cannot write: one day.
@@ -71,10 +74,41 @@ fn needs<E>(body: &ClientBody, need: &mut impl FnMut(Permission<'_>) -> Result<(
         ClientBody::Scan { scan, limits: _, consistency: _ } | ClientBody::MemberScan { scan, limits: _ } => {
             need(Permission::List(scan.bounds().into()))
         }
+        ClientBody::Watch { poll } => {
+            let Poll { scan, keys_only: _, query: _, confirm: _, wait_ms: _ } = &**poll;
+            watch_needs(scan, need)
+        }
+        ClientBody::Subscribe { subscription } => {
+            let Subscription { group: _, scan } = &**subscription;
+            watch_needs(scan, need)
+        }
+        // A listing reveals session IDs, and an ID suffices to end its session and so to delete that session's keys.
+        ClientBody::Sessions { list: _ } => need(Permission::WriteRange(Keys::All)),
         ClientBody::Wait { ask: Ask { waiter: _, key, until, ticket: _, patience_ms: _ } } => match until {
             Until::Differs { seen: _ } => need(Permission::Read(key.bytes())),
             Until::Holds { condition: _, idempotency: _ } => need(Permission::Write(key.bytes())),
         },
+    }
+}
+
+fn watch_needs<E>(scan: &Scan, need: &mut impl FnMut(Permission<'_>) -> Result<(), E>) -> Result<(), E> {
+    match scan.single_key() {
+        Some(key) => need(Permission::Read(key.bytes())),
+        None => need(Permission::List(scan.bounds().into())),
+    }
+}
+
+fn session_needs<E>(command: &SessionCommand, need: &mut impl FnMut(Permission<'_>) -> Result<(), E>) -> Result<(), E> {
+    match command {
+        // A session's ID contains a random number, so a client cannot name the session of another client.
+        SessionCommand::Create { nonce: _, owner: _, ttl_ms: _ }
+        | SessionCommand::KeepAlive { sessions: _ }
+        | SessionCommand::End { session: _ }
+        | SessionCommand::Inspect { session: _ } => need(Permission::AnyWrite),
+        SessionCommand::Bind { session: _, keys, above: _ } => {
+            keys.iter().try_for_each(|key| need(Permission::Write(key.bytes())))
+        }
+        SessionCommand::Revoke { .. } | SessionCommand::Unbind { .. } => need(Permission::Node),
     }
 }
 
@@ -95,11 +129,11 @@ fn txn_command_needs<E>(command: &TxnCommand, need: &mut impl FnMut(Permission<'
             }
             txn_needs(&part.steps, prepared.iter().flatten().chain([anchor]), need)
         }
+        TxnCommand::Session { command } => session_needs(command, need),
         TxnCommand::Resolve { id: _, decision: None, keys } => txn_needs(&[], keys, need),
-        TxnCommand::Resolve { decision: Some(_), .. }
-        | TxnCommand::Abort { .. }
-        | TxnCommand::Forget { .. }
-        | TxnCommand::Session { .. } => need(Permission::Node),
+        TxnCommand::Resolve { decision: Some(_), .. } | TxnCommand::Abort { .. } | TxnCommand::Forget { .. } => {
+            need(Permission::Node)
+        }
     }
 }
 

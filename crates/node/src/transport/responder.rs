@@ -6,7 +6,7 @@
 
 use super::{PeerPortRequest, TransportConfig, TransportMetrics};
 use crate::events::plain_lock_wait;
-use crate::service::read_bytes;
+use crate::service::{poll_weight, read_bytes};
 use parking_lot::Mutex;
 use scatter_auth::{Authorized, Caller};
 use scatter_core::codec::Encode as _;
@@ -56,6 +56,8 @@ pub struct Responder {
     /// The capacity that this request holds until its reply is written: either bytes in a flow control window, or one
     /// unit of the connection's quota for scans or long polls.
     reserved: Option<OwnedSemaphorePermit>,
+    /// A poll's share of the connection's quota for watches. The poll keeps it while it waits for window space.
+    watch_permit: Option<OwnedSemaphorePermit>,
 }
 
 impl Responder {
@@ -81,6 +83,8 @@ impl Responder {
     /// waiting or the request expires.
     pub async fn reserve(&mut self, bytes: usize) -> bool {
         let Some(client) = &self.client else { return false };
+        let turn = client.watch_turns[window_index(bytes)].acquire_many(self.watch_permit.is_some().into());
+        let Ok(_turn) = tokio::time::timeout_at(self.deadline.into(), turn).await else { return false };
         let Ok(_waiting) = client.large_waiters.try_acquire_many(u32::from(bytes > MEDIUM_VALUE_BYTES)) else {
             client.metrics.client_values_withheld.add(1);
             return false;
@@ -141,6 +145,11 @@ pub(super) struct Client {
     /// flight. Each limit is half of the corresponding limit for the whole node.
     pages: Arc<Semaphore>,
     waits: Arc<Semaphore>,
+    /// The same limit for the polls of watches.
+    watches: Arc<Semaphore>,
+    /// Lets only one poll at a time queue for each window. One change can wake thousands of polls, and reads must not
+    /// wait behind all of them.
+    watch_turns: [Semaphore; 2],
     /// The wire version of the connection.
     version: u16,
     max_reply_bytes: usize,
@@ -185,6 +194,8 @@ impl Client {
             large_waiters: Semaphore::new(config.max_client_requests / 2),
             pages: Arc::new(Semaphore::new(crate::service::MAX_PAGES / 2)),
             waits: Arc::new(Semaphore::new(scatter_core::wait::MAX_WAITERS / 2)),
+            watches: Arc::new(Semaphore::new(crate::service::MAX_WATCH_POLLS / 2)),
+            watch_turns: [1; 2].map(Semaphore::new),
             version,
             max_reply_bytes: config.max_client_reply_bytes,
             metrics,
@@ -227,6 +238,8 @@ impl Client {
             | ReplyBody::Txn { .. }
             | ReplyBody::Cut { .. }
             | ReplyBody::Page { .. }
+            | ReplyBody::Watched { .. }
+            | ReplyBody::Sessions { .. }
             | ReplyBody::Description { .. }
             | ReplyBody::Located { .. } => {
                 self.metrics.client_values_withheld.add(1);
@@ -287,12 +300,19 @@ impl Client {
             let timeout = Duration::from_millis(u64::from(request.budget_ms) + 1);
             let (deadline, lock_deadline) = (arrived + timeout, arrived + plain_lock_wait(timeout));
             let (client, weight) = (Some(Arc::clone(self)), weight(&request));
-            let mut responder = Responder { client, id: request.id, weight, deadline, lock_deadline, reserved: None };
-            let Ok(permit) = self.acquire_quota(&request.body) else {
+            let mut responder = Responder {
+                client,
+                id: request.id,
+                weight,
+                deadline,
+                lock_deadline,
+                reserved: None,
+                watch_permit: None,
+            };
+            if self.acquire_quota(&request.body, &mut responder).is_err() {
                 responder.send(ReplyBody::refused(Refusal::Overloaded));
                 continue;
-            };
-            responder.reserved = permit;
+            }
             match caller.authorize(PeerPortRequest(request)) {
                 Ok(request) => batch.push(IncomingRequest { request, responder }),
                 Err(refusal) => {
@@ -312,20 +332,28 @@ impl Client {
     }
 
     fn window(&self, value_bytes: usize) -> Arc<Semaphore> {
-        self.windows[usize::from(value_bytes > MEDIUM_VALUE_BYTES)].clone()
+        self.windows[window_index(value_bytes)].clone()
     }
 
     /// Acquires a permit from the connection's quota if the request is a scan or a long poll.
-    fn acquire_quota(&self, body: &ClientBody) -> Result<Option<OwnedSemaphorePermit>, TryAcquireError> {
-        match body {
-            ClientBody::Traced { request } => self.acquire_quota(&request.body),
-            ClientBody::Scan { .. } | ClientBody::MemberScan { .. } | ClientBody::CutPage { .. } => {
-                self.pages.clone().try_acquire_owned().map(Some)
-            }
-            ClientBody::Wait { .. } => self.waits.clone().try_acquire_owned().map(Some),
-            _ => Ok(None),
-        }
+    fn acquire_quota(&self, body: &ClientBody, responder: &mut Responder) -> Result<(), TryAcquireError> {
+        let (quota, count, permit) = match body {
+            ClientBody::Traced { request } => return self.acquire_quota(&request.body, responder),
+            ClientBody::Scan { .. }
+            | ClientBody::MemberScan { .. }
+            | ClientBody::CutPage { .. }
+            | ClientBody::Sessions { .. } => (&self.pages, 1, &mut responder.reserved),
+            ClientBody::Wait { .. } => (&self.waits, 1, &mut responder.reserved),
+            ClientBody::Watch { poll } => (&self.watches, poll_weight(poll), &mut responder.watch_permit),
+            _ => return Ok(()),
+        };
+        *permit = Some(quota.clone().try_acquire_many_owned(count)?);
+        Ok(())
     }
+}
+
+fn window_index(value_bytes: usize) -> usize {
+    usize::from(value_bytes > MEDIUM_VALUE_BYTES)
 }
 
 /// Returns the bytes that a request counts towards the connection's limit. Long polls count as zero, so that they
@@ -347,13 +375,15 @@ fn weight(request: &ClientRequest) -> usize {
             }
             ClientBody::Locate { position } => position.position().0.len(),
             ClientBody::Cut { command } => command.to_bytes().len(),
-            ClientBody::Wait { .. } => return 0,
+            ClientBody::Wait { .. } | ClientBody::Watch { .. } => return 0,
             ClientBody::Describe
             | ClientBody::Administer { .. }
             | ClientBody::Traced { .. }
             | ClientBody::Scan { .. }
             | ClientBody::MemberScan { .. }
             | ClientBody::CutPage { .. }
+            | ClientBody::Subscribe { .. }
+            | ClientBody::Sessions { .. }
             | ClientBody::Leave { .. } => 0,
         }
 }

@@ -140,9 +140,11 @@ fn resolver_runs_on_a_thread_that_is_never_idle() {
 }
 
 #[test]
-fn store_format_rises_with_the_level_of_transactions() {
+fn store_format_rises_with_the_feature_level() {
     let mut fixture = Fixture::new();
-    for (level, format) in [(FeatureLevel::MEMBER_READS, 1), (FeatureLevel::TRANSACTIONS, 2)] {
+    for (level, format) in
+        [(FeatureLevel::MEMBER_READS, 1), (FeatureLevel::TRANSACTIONS, 2), (FeatureLevel::SESSIONS, 3)]
+    {
         fixture.apply(TARGET, entry(EntryKind::FeatureLevel, level.to_bytes()));
         assert_eq!(check_format(fixture._directory.path()), Ok(Some(format)));
     }

@@ -6,15 +6,18 @@
 use super::RocksStore;
 use crate::storage::directories;
 use scatter_core::store::StoreError;
+use scatter_core::types::FeatureLevel;
 use std::io::{ErrorKind, Write as _};
 use std::path::Path;
 use std::sync::atomic::Ordering;
 
 /// The format version of RocksDB's files and the records in them. **Increment it** whenever a release writes data that
 /// the previous release cannot read, especially after a RocksDB upgrade.
-pub(super) const FORMAT: u32 = 2;
+const FORMAT: u32 = 3;
+/// The format version of a store whose groups support transactions, but not sessions.
+const TRANSACTIONS_FORMAT: u32 = 2;
 /// The format version of a store whose groups do not support transactions yet. The previous release can read it.
-const INITIAL_FORMAT: u32 = 1;
+pub(super) const INITIAL_FORMAT: u32 = 1;
 /// The name of the file that stores the format version.
 const NAME: &str = "FORMAT";
 const VERSION: &str = env!("CARGO_PKG_VERSION");
@@ -41,28 +44,43 @@ pub(super) fn record_format(path: &Path) -> Result<(), StoreError> {
     if is_new { write_format(path, INITIAL_FORMAT) } else { Ok(()) }
 }
 
+/// Returns the format version that a store needs for a group of this feature level.
+fn format_for(level: FeatureLevel) -> u32 {
+    if level >= FeatureLevel::SESSIONS {
+        FORMAT
+    } else if level >= FeatureLevel::TRANSACTIONS {
+        TRANSACTIONS_FORMAT
+    } else {
+        INITIAL_FORMAT
+    }
+}
+
 impl RocksStore {
-    /// Checks the format version of a store that has a group with transactions, and restores a missing format file.
+    /// Checks the format version of a store that has a group of this feature level, and restores a missing format file.
     ///
-    /// This release raises the format before it stores such a group. The initial format therefore proves that an older
-    /// release has applied the feature level, and that release skips the commands of transactions.
-    pub(crate) fn check_format_for_transactions(&self) -> Result<(), StoreError> {
-        if check_format(self.inner.db.path())? == Some(INITIAL_FORMAT) {
-            let why = "an older release has applied feature level 4, and may have skipped transactions";
-            return Err(StoreError::Corrupt(why.to_owned()));
+    /// This release raises the format before it stores such a group. A lower format therefore proves that an older
+    /// release has applied the feature level, and that release skips the level's commands.
+    pub(crate) fn check_format_for(&self, level: FeatureLevel) -> Result<(), StoreError> {
+        if check_format(self.inner.db.path())?.is_some_and(|format| format < format_for(level)) {
+            let why = format!("an older release has applied feature level {}, and may have skipped commands", level.0);
+            return Err(StoreError::Corrupt(why));
         }
-        self.raise_format_if(|| true)
+        self.raise_format_for(|| Some(level))
     }
 
-    /// Durably records the latest format version if `is_needed` returns true. Older releases then reject the store.
-    pub(crate) fn raise_format_if(&self, is_needed: impl FnOnce() -> bool) -> Result<(), StoreError> {
-        if !self.inner.has_latest_format.load(Ordering::Relaxed) && is_needed() {
+    /// Durably records the format version that a feature level needs. Older releases then reject the store. `level` is
+    /// not called if the store has the latest format.
+    pub(crate) fn raise_format_for(&self, level: impl FnOnce() -> Option<FeatureLevel>) -> Result<(), StoreError> {
+        let current = self.inner.format.load(Ordering::Relaxed);
+        if current < FORMAT
+            && let Some(format) = level().map(format_for).filter(|format| *format > current)
+        {
             let path = self.inner.db.path();
-            match write_format(path, FORMAT) {
-                Err(StoreError::NoSpace) if raise_in_place(path).is_ok() => {}
+            match write_format(path, format) {
+                Err(StoreError::NoSpace) if raise_in_place(path, format).is_ok() => {}
                 result => result?,
             }
-            self.inner.has_latest_format.store(true, Ordering::Relaxed);
+            self.inner.format.store(format, Ordering::Relaxed);
         }
         Ok(())
     }
@@ -75,10 +93,10 @@ fn write_format(path: &Path, format: u32) -> Result<(), StoreError> {
 
 /// Overwrites the version's digit in the format file. This is atomic and needs no disk space. Waiting for space instead
 /// would block the apply thread, and with it all reads.
-fn raise_in_place(path: &Path) -> std::io::Result<()> {
+fn raise_in_place(path: &Path, format: u32) -> std::io::Result<()> {
     const { assert!(FORMAT < 10, "the version must have one digit") };
     let mut file = std::fs::File::options().write(true).open(path.join(NAME))?;
-    file.write_all(FORMAT.to_string().as_bytes())?;
+    file.write_all(format.to_string().as_bytes())?;
     file.sync_data()
 }
 
@@ -141,7 +159,7 @@ mod tests {
         std::fs::remove_file(&note).unwrap();
         assert_eq!(open(directory.path()).unwrap().get(b"key").unwrap().unwrap(), "value");
 
-        for newer in ["3 of scatter-node 7.8.9\n", "an unparsable future format"] {
+        for newer in ["4 of scatter-node 7.8.9\n", "an unparsable future format"] {
             std::fs::write(&note, newer).unwrap();
             let before = names(directory.path());
             let Err(StoreError::Failed(why)) = open(directory.path()) else { panic!("{newer} was opened") };
@@ -155,8 +173,8 @@ mod tests {
     #[test]
     fn raised_format_survives_reopening() {
         let directory = tempfile::tempdir().unwrap();
-        for (is_needed, format) in [(false, 1), (true, 2), (false, 2)] {
-            open(directory.path()).unwrap().raise_format_if(|| is_needed).unwrap();
+        for (level, format) in [(3, 1), (4, 2), (5, 2), (3, 2), (6, 3), (4, 3)] {
+            open(directory.path()).unwrap().raise_format_for(|| Some(FeatureLevel(level))).unwrap();
             assert_eq!(check_format(directory.path()), Ok(Some(format)));
         }
     }
@@ -167,8 +185,10 @@ mod tests {
         let store = open(directory.path()).unwrap();
         std::os::unix::fs::symlink("/dev/full", directory.path().join("FORMAT.unfinished")).unwrap();
         assert_eq!(write_format(directory.path(), FORMAT), Err(StoreError::NoSpace));
-        store.raise_format_if(|| true).unwrap();
-        assert_eq!(check_format(directory.path()), Ok(Some(FORMAT)));
+        for (level, format) in [(FeatureLevel::CUTS, 2), (FeatureLevel::SESSIONS, 3)] {
+            store.raise_format_for(|| Some(level)).unwrap();
+            assert_eq!(check_format(directory.path()), Ok(Some(format)));
+        }
     }
 
     #[test]

@@ -1,0 +1,73 @@
+//! Runs the watch server on the apply thread.
+
+use super::{Worker, refused};
+use crate::events::Waiter;
+use crate::serving::ReplicaView;
+use crate::storage::rocks::RocksView;
+use scatter_core::applier::ApplyOutput;
+use scatter_core::watch::{Poll, PollError, Served, Subscription, WatchError};
+use scatter_wire::{Refusal, ReplyBody};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::oneshot;
+
+/// The channel for the answer to a poll, or for its rejection.
+pub(super) type PollSender = oneshot::Sender<Result<Served<RocksView>, ReplyBody>>;
+
+/// A job for the watch server.
+#[derive(Debug)]
+pub enum WatchJob {
+    /// Answers a poll as soon as its keys have changed.
+    Poll(Arc<ReplicaView>, Poll, PollSender),
+    /// Makes a replica record the changes of some keys.
+    Subscribe(Subscription, Waiter),
+}
+
+impl Worker {
+    pub(super) fn handle_watch_job(&mut self, job: WatchJob) {
+        let now = crate::clock::instant();
+        match job {
+            WatchJob::Poll(replica, _, reply) if !self.is_same_replica(replica.group, &replica.gate) => {
+                drop(reply.send(Err(refused(Refusal::Sealed))))
+            }
+            // If the node loses its leadership after this check, a later `Deposed` job ends the poll.
+            WatchJob::Poll(replica, poll, reply) if self.leads(replica.group) => {
+                self.watches.poll(&mut self.applier, replica.group, poll, reply, now)
+            }
+            WatchJob::Poll(replica, _, reply) => drop(reply.send(Err(self.serving.not_leader(replica.group)))),
+            WatchJob::Subscribe(subscription, waiter) => {
+                self.watches.subscribe(&mut self.applier, &subscription, now);
+                waiter.answer(ReplyBody::Left);
+            }
+        }
+        self.answer_polls();
+    }
+
+    /// Passes an output of the applier to the watch server.
+    pub(super) fn track_watches(&mut self, done: &ApplyOutput) {
+        self.watches.on_applied(&mut self.applier, done, crate::clock::instant());
+        self.answer_polls();
+    }
+
+    /// Runs the timers that are due, and returns the time until the next one.
+    pub(super) fn run_watch_timers(&mut self) -> Option<Duration> {
+        let (due, now) = (self.watches.deadline()?, crate::clock::instant());
+        if due <= now {
+            self.watches.tick(&mut self.applier, now);
+            self.answer_polls();
+        }
+        self.watches.deadline().map(|due| due.since(now))
+    }
+
+    pub(super) fn answer_polls(&mut self) {
+        for (reply, served) in self.watches.take_replies() {
+            drop(reply.send(served.map_err(|error| match error {
+                // If the keys have moved to another group, the client's retry is redirected there.
+                PollError::NotServed => refused(Refusal::Sealed),
+                PollError::Full => refused(Refusal::Overloaded),
+                PollError::Malformed => refused(Refusal::Malformed { text: WatchError::Range.to_string() }),
+            })));
+        }
+        self.serving.counts.watches.set(self.watches.polls(), self.watches.history_bytes());
+    }
+}
