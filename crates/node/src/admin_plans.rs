@@ -210,7 +210,7 @@ mod tests {
     use super::*;
     use bytes::Bytes;
     use scatter_core::group::{Configuration, Links, Member, TabletMap};
-    use scatter_core::types::{ConfigurationVersion, Incarnation, LinksVersion, TabletId};
+    use scatter_core::types::{ConfigurationVersion, FeatureLevel, Incarnation, LinksVersion, TabletId};
 
     fn position(byte: u8) -> Position {
         if byte == 0 { Position::first() } else { Position(Bytes::copy_from_slice(&[byte])) }
@@ -243,8 +243,7 @@ mod tests {
             pending: None,
             absorbed: Vec::new(),
             recovered: Vec::new(),
-            has_transactions: true,
-            has_cuts: true,
+            level: FeatureLevel::SESSIONS,
             locked: Arc::default(),
             gate: Arc::default(),
             stats: Arc::default(),

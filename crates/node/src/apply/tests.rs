@@ -1,6 +1,7 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod transactions;
+mod watches;
 
 use super::*;
 use crate::metrics::NodeCounts;

@@ -3,15 +3,18 @@
 use super::nodes::{Node, bytes, client_options, config, echo, local, raw_peer, until};
 use super::{ALICE, BOB, closed};
 use bytes::Bytes;
+use futures::FutureExt as _;
 use futures::future::join_all;
 use scatter_core::ring::Key;
+use scatter_core::scan::Scan;
 use scatter_core::wait::{Ask, Until};
+use scatter_core::watch::{Poll, Query};
 use scatter_node::transport::{Pressure, TransportConfig};
 use scatter_wire::frame::{PREAMBLE_BYTES, Versions, decode_batch};
 use scatter_wire::handshake::{self, HandshakeError};
 use scatter_wire::{
-    CallError, Channel, ClientBody, ClientReply, ConnectError, Connection, Frame, FrameBatch, Hello, ReadSource,
-    Refusal, RefusedReason, ReplyBody,
+    CallError, Channel, ClientBody, ClientReply, ConnectError, Connection, ConnectionOptions, Frame, FrameBatch, Hello,
+    ReadSource, Refusal, RefusedReason, ReplyBody,
 };
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -180,6 +183,48 @@ fn long_polls_do_not_block_other_requests() {
         }
         node.service.answer_at_once();
         assert_eq!(connection.request(write("other"), 1000, 0).await, answered("other"));
+    });
+}
+
+fn poll() -> ClientBody {
+    let poll = Poll { scan: Scan::all(), keys_only: false, query: Query::Start, confirm: false, wait_ms: 0 };
+    ClientBody::Watch { poll: Box::new(poll) }
+}
+
+#[test]
+fn polls_of_watches_have_their_own_quota() {
+    const QUOTA: usize = 32_768;
+    local(async {
+        let node = Node::start(ALICE, TransportConfig { max_client_requests: 10, ..config() });
+        node.service.hold();
+        let options = ConnectionOptions { max_in_flight: 2 * QUOTA, ..client_options() };
+        let connection = Connection::connect(&node.address(), options).await.expect("connected");
+        let _calls = Vec::from_iter((0..QUOTA).map(|_| connection.call(poll(), 1000, 0).expect("sent")));
+        until(|| node.service.held() == QUOTA).await;
+        node.service.answer_at_once();
+        assert_eq!(connection.request(poll(), 1000, 0).await, Ok(ReplyBody::refused(Refusal::Overloaded)));
+        assert_eq!(connection.request(write("other"), 1000, 0).await, answered("other"));
+    });
+}
+
+#[test]
+fn large_read_waits_behind_only_one_poll() {
+    const WINDOW: usize = 2 << 20;
+    local(async {
+        let node = Node::start(ALICE, config());
+        node.service.hold();
+        let connection = Connection::connect(&node.address(), client_options()).await.expect("connected");
+        let _calls =
+            [poll(), poll(), poll(), bytes(1, 1).body].map(|body| connection.call(body, 600_000, 0).expect("sent"));
+        until(|| node.service.held() == 4).await;
+        let mut requests = node.service.release();
+        let (first, others) = requests.split_first_mut().expect("four requests");
+        assert!(first.responder.try_reserve(WINDOW));
+        let mut waiting = Vec::from_iter(others.iter_mut().map(|it| Box::pin(it.responder.reserve(WINDOW / 2))));
+        let mut advance = || Vec::from_iter(waiting.iter_mut().map(|reservation| reservation.now_or_never()));
+        assert_eq!(advance(), [None; 3]);
+        first.responder.release();
+        assert_eq!(advance(), [Some(true), None, Some(true)]);
     });
 }
 

@@ -37,6 +37,7 @@ const SECTIONS: &[&str] = &[
     "peer",
     "policy",
     "storage",
+    "watch",
     "tls",
     "trace",
 ];

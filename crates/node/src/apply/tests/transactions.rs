@@ -49,7 +49,7 @@ impl Fixture {
         fixture
     }
 
-    fn set_leader(&self, leader: NodeId) {
+    pub(super) fn set_leader(&self, leader: NodeId) {
         let leadership = Leadership { leader: Some(leader), ballot: Ballot::ZERO };
         self.worker.serving.leadership.store(Arc::new([(TARGET, leadership)].into()));
     }
