@@ -93,6 +93,11 @@ impl Client {
         Self { shared: Arc::clone(&self.shared), trace: Some(trace.clone()), member_reads: self.member_reads }
     }
 
+    /// Returns a clone for background work that outlives the traced request.
+    pub(crate) fn untraced(&self) -> Self {
+        Self { trace: None, ..self.clone() }
+    }
+
     /// Makes this client and all its clones send linearizable reads to a voter whose `node.zone` setting equals `zone`.
     /// The preference does not apply to groups without such a voter, or whose leader serves lease reads. The empty
     /// string clears the preference.

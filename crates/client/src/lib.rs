@@ -16,7 +16,8 @@
 //! ```
 //!
 //! [`Client::scan`] lists keys. [`Client::get_when`] and [`Client::put_when`] long-poll for a condition on a key.
-//! The [`txn`] module has transactions, counters and batches over any keys.
+//! The [`txn`] module has transactions, counters and batches over any keys. The [`watch`] module has streams of changes
+//! and local mirrors, and the [`session`] module has sessions, locks and leader elections.
 //!
 //! Any voter of a group can serve a linearizable read. The client reads from the leader by default, spreads the reads
 //! of a hot group over all voters, and prefers its own zone after [`Client::set_zone`].
@@ -51,6 +52,7 @@ pub mod reshape;
 mod retry;
 mod scan;
 mod search;
+pub mod session;
 mod shared;
 mod shared_reads;
 mod survey;
@@ -58,6 +60,7 @@ mod trace;
 pub mod txn;
 mod wait;
 mod walk;
+pub mod watch;
 mod work;
 mod write_windows;
 
@@ -77,7 +80,7 @@ pub use scatter_core::command::{Condition, Found, Idempotency, Operation, Outcom
 pub use scatter_core::ops::claims::{Claim, RecoveryOrder};
 pub use scatter_core::ring::{Key, Position};
 pub use scatter_core::scan::{MAX_PAGE_ROWS, Row, Rows, Scan, ScanError};
-pub use scatter_core::types::{GroupId, NodeId, RangeVersion, Version};
+pub use scatter_core::types::{ClusterId, GroupId, NodeId, RangeVersion, Version};
 pub use scatter_tls::{Mode as TlsMode, Tls, TlsSettings};
 pub use scatter_wire::{
     Boundary, ConnectionMetrics, Consistency, Description, Epoch, NewMember, NodeInfo, ReadPath, Side, SpanContext,

@@ -310,7 +310,7 @@ impl<'a, W: Work> RetryLoop<'a, W> {
             self.last_target = Some((target.group, target.node, target.ballot));
             self.work.body()
         };
-        if !connection.supports_version(body.since()) {
+        if !connection.supports(&body) {
             if target.is_member {
                 return self.fall_back_to_leader(None);
             }

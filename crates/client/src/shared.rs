@@ -9,8 +9,10 @@ use crate::metrics::ClientMetrics;
 use crate::nodes::{NodeError, Nodes};
 use crate::read_routing::ReadRouting;
 use crate::search::Searches;
+use crate::session::KeepAliveQueues;
 use crate::shared_reads::SharedReads;
 use crate::txn::{Admission, ReadBudget, SupportingGroups};
+use crate::watch::{Hub, MAX_POLLS};
 use crate::write_windows::WriteWindows;
 use scatter_core::group::Descriptor;
 use scatter_core::types::{ClientId, GroupId, NodeId, Version};
@@ -50,6 +52,8 @@ pub(crate) struct Shared {
     pub(crate) txn_reads: ReadBudget,
     pub(crate) supporting_groups: SupportingGroups,
     pub(crate) cuts: CutState,
+    pub(crate) watches: Hub,
+    pub(crate) keep_alives: KeepAliveQueues,
 }
 
 impl Shared {
@@ -60,7 +64,8 @@ impl Shared {
             agent: config.agent.clone(),
             frame_limit: config.frame_limit,
             connect_timeout: config.connect_timeout,
-            max_in_flight: config.max_in_flight.saturating_add(MAX_WAITING),
+            // A long poll for a lock can have a second request in flight, which binds its key.
+            max_in_flight: config.max_in_flight.saturating_add(2 * MAX_WAITING + MAX_POLLS),
             metrics: Arc::clone(&connections),
             dialler: scatter_wire::Dialler::default().with_tls(tls),
             ..ConnectionOptions::default()
@@ -84,6 +89,8 @@ impl Shared {
             txn_reads: ReadBudget::default(),
             supporting_groups: SupportingGroups::default(),
             cuts: CutState::default(),
+            watches: Hub::default(),
+            keep_alives: KeepAliveQueues::default(),
             config,
         }
     }

@@ -96,7 +96,7 @@ impl Client {
         loop {
             tokio::select! {
                 turn = poll.until(&until) => turn.map_err(refused)?,
-                () = &mut stop => return Err(refused(Reason::Unavailable("the server is shutting down".into()))),
+                () = &mut stop => return Err(refused(stopped())),
             }
             let is_last = poll.is_expired() || idempotency.is_some();
             match self.execute(operation.clone(), idempotency.clone(), Some(poll.left())).await {
@@ -108,8 +108,13 @@ impl Client {
     }
 }
 
+/// Returns the reason why a write fails if its wait is stopped.
+pub(crate) fn stopped() -> Reason {
+    Reason::Unavailable("the server is shutting down".into())
+}
+
 /// The state of one long poll.
-struct PollLoop<'a> {
+pub(crate) struct PollLoop<'a> {
     client: &'a Client,
     key: &'a Key,
     waiting: LongPoll,
@@ -127,7 +132,12 @@ struct PollLoop<'a> {
 }
 
 impl<'a> PollLoop<'a> {
-    fn new(client: &'a Client, key: &'a Key, wait: Duration, timeout: Option<Duration>) -> Result<Self, Reason> {
+    pub(crate) fn new(
+        client: &'a Client,
+        key: &'a Key,
+        wait: Duration,
+        timeout: Option<Duration>,
+    ) -> Result<Self, Reason> {
         let Some(_permit) = client.shared.waiting.admit() else {
             client.shared.metrics.shed.add();
             return Err(Reason::Overloaded { retry_after: SHED_RETRY_AFTER });
@@ -154,17 +164,17 @@ impl<'a> PollLoop<'a> {
         time::Instant(nanos(self.begun.elapsed()))
     }
 
-    fn is_expired(&self) -> bool {
+    pub(crate) fn is_expired(&self) -> bool {
         self.waiting.remaining(self.now()).is_zero()
     }
 
     /// Returns the timeout for a read or write that starts now.
-    fn left(&self) -> Duration {
+    pub(crate) fn left(&self) -> Duration {
         self.deadline.saturating_duration_since(Instant::now())
     }
 
     /// Returns true if the long poll should continue despite this failure. In that case, sleeps for a backoff first.
-    async fn retry_after_failure(&mut self, reason: &Reason) -> bool {
+    pub(crate) async fn retry_after_failure(&mut self, reason: &Reason) -> bool {
         // A rejection for overload does not end the long poll. Brief overload is expected, because one change to a key
         // wakes many long polls, which all read at once.
         let is_final = matches!(reason, Reason::DiskFull | Reason::Unavailable(_));
@@ -181,7 +191,7 @@ impl<'a> PollLoop<'a> {
     }
 
     /// Waits until the leader reports that the condition may now hold, or until the long poll expires.
-    async fn until(&mut self, until: &Until) -> Result<(), Reason> {
+    pub(crate) async fn until(&mut self, until: &Until) -> Result<(), Reason> {
         while let Some(ask) = self.waiting.next_poll(until, self.now()) {
             let (sent, max_wait) = (Instant::now(), Duration::from_millis(ask.patience_ms.into()));
             // Stop waiting for the leader's notification when the long poll expires, so that an unresponsive leader

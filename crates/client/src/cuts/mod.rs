@@ -104,7 +104,6 @@ impl Client {
     }
 
     /// Returns the cluster's ID, if a node has reported it.
-    #[doc(hidden)]
     #[must_use]
     pub fn cluster_id(&self) -> Option<ClusterId> {
         self.shared.nodes.cluster()

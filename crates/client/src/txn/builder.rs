@@ -7,6 +7,7 @@ use crate::requests::ttl_ms;
 use crate::work::unexpected_reply;
 use bytes::Bytes;
 use scatter_core::ring::Key;
+use scatter_core::session::SessionId;
 use scatter_core::txn::{Action, Test, Transaction};
 use scatter_core::types::Version;
 use std::time::Duration;
@@ -67,6 +68,12 @@ impl Op {
     /// Sets the key to a value that expires after `ttl`.
     pub fn put_with_ttl(key: &Key, value: impl Into<Bytes>, ttl: Duration) -> Self {
         Self(key.clone(), Action::Put { value: value.into(), ttl_ms: Some(ttl_ms(ttl)) })
+    }
+
+    /// Sets the key to a value that is deleted when a [session](crate::session) ends. A transaction may name only one
+    /// session.
+    pub fn put_bound(key: &Key, value: impl Into<Bytes>, session: SessionId) -> Self {
+        Self(key.clone(), Action::bound_put(value.into(), session))
     }
 
     /// Deletes the key. An absent key is not an error.

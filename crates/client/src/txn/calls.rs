@@ -3,6 +3,7 @@
 use crate::attempts::{Answer, Attempts, Certainty};
 use crate::client::{Client, SHED_RETRY_AFTER};
 use crate::error::Reason;
+use crate::requests::Served;
 use crate::retry::{ReplicaChoice, RetryLoop, RoutingKey};
 use crate::work::{AttemptResult, Failure, NextStep, Work};
 use crate::write_windows::SMALL_WRITE_BYTES;
@@ -38,6 +39,9 @@ impl SupportingGroups {
     }
 }
 
+/// The result of a call, and the group that produced it.
+type Delivered = (Delivery, Option<Served>);
+
 struct CallWork {
     request: TxnRequest,
     begun: Instant,
@@ -51,7 +55,7 @@ impl CallWork {
 }
 
 impl Work for CallWork {
-    type Output = Delivery;
+    type Output = Delivered;
 
     fn body(&self) -> ClientBody {
         let mut request = self.request.clone();
@@ -65,7 +69,7 @@ impl Work for CallWork {
         self.attempts.sent();
     }
 
-    fn ended(&mut self, ended: AttemptResult) -> NextStep<Delivery> {
+    fn ended(&mut self, ended: AttemptResult) -> NextStep<Delivered> {
         // `attempts` tracks only the sends whose effect is unknown. The coordinator interprets outcomes.
         self.attempts.ended(match &ended {
             AttemptResult::NotSent | AttemptResult::Reply(ReplyBody::Txn { .. }) => Answer::Refused,
@@ -73,13 +77,15 @@ impl Work for CallWork {
             AttemptResult::Lost | AttemptResult::Refused(_) | AttemptResult::Reply(_) => Answer::Lost,
         });
         match ended {
-            AttemptResult::Reply(ReplyBody::Txn { outcome, .. }) => NextStep::Done(self.delivery(outcome)),
+            AttemptResult::Reply(ReplyBody::Txn { outcome, group, epoch, .. }) => {
+                NextStep::Done((self.delivery(outcome), Some(Served { group, epoch })))
+            }
             _ => NextStep::Retry,
         }
     }
 
-    fn unsupported(&self) -> Option<Delivery> {
-        Some(self.delivery(TxnOutcome::Unsupported))
+    fn unsupported(&self) -> Option<Delivered> {
+        Some((self.delivery(TxnOutcome::Unsupported), None))
     }
 
     fn give_up(&self) -> Certainty {
@@ -97,11 +103,11 @@ impl Client {
     #[doc(hidden)]
     pub async fn send_txn_call(&self, call: Call, timeout: Duration) -> Option<TxnOutcome> {
         let begun = Instant::now();
-        self.deliver(call, begun, begun + timeout).await.ok()?.outcome
+        self.deliver(call, begun, begun + timeout).await.ok()?.0.outcome
     }
 
     /// Like [`Self::deliver`], but a large command first waits for space in its group's write window.
-    pub(super) async fn deliver_in_window(&self, call: Call, deadline: Instant) -> Result<Delivery, Failure> {
+    pub(super) async fn deliver_in_window(&self, call: Call, deadline: Instant) -> Result<Delivered, Failure> {
         let begun = Instant::now();
         match &call.request {
             TxnRequest::Command { command, wait_ms } if command.len() > SMALL_WRITE_BYTES => {
@@ -120,7 +126,7 @@ impl Client {
         command: Bytes,
         wait: Duration,
         deadline: Instant,
-    ) -> Result<Delivery, Failure> {
+    ) -> Result<Delivered, Failure> {
         let (begun, bytes) = (Instant::now(), command.len());
         let first = {
             let permit = self.reserve_window(&self.shared.write_windows, &call.key, bytes, deadline).await;
@@ -129,7 +135,7 @@ impl Client {
             self.deliver(Call { request, ..call.clone() }, begun, deadline).await?
         };
         // The coordinator must learn of a send whose effect is unknown. It then repeats the call itself.
-        if first.outcome != Some(TxnOutcome::Blocked) || first.in_doubt || wait.is_zero() {
+        if first.0.outcome != Some(TxnOutcome::Blocked) || first.0.in_doubt || wait.is_zero() {
             return Ok(first);
         }
         let group = self.shared.cache.view().owner(&call.key.position()).map(|route| route.group);
@@ -140,7 +146,7 @@ impl Client {
     }
 
     /// Repeats a call until it has an outcome. The time that it may wait for locks counts from `begun`.
-    async fn deliver(&self, call: Call, begun: Instant, deadline: Instant) -> Result<Delivery, Failure> {
+    pub(crate) async fn deliver(&self, call: Call, begun: Instant, deadline: Instant) -> Result<Delivered, Failure> {
         let work = CallWork { request: call.request, begun, attempts: Attempts::default() };
         if !call.delay.is_zero() {
             tokio::time::sleep(call.delay).await;

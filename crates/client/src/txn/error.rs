@@ -1,6 +1,7 @@
 //! The errors of transactions.
 
 use crate::error::Reason;
+use scatter_core::session::SessionLimit;
 use scatter_core::txn::{Branch, InvalidTransaction, OpErrorKind};
 
 /// A transaction failed. Nothing was or will be written, except after [`TxnError::Unknown`].
@@ -26,7 +27,14 @@ pub enum TxnError {
     /// The transaction conflicted with other transactions until its timeout. A retry may succeed.
     #[error("the transaction conflicted with other transactions until its timeout")]
     Conflict,
-    /// The cluster has nodes of a release without transactions, or has only just finished its upgrade.
+    /// The session of a bound put has ended, never existed, or has a different owner.
+    #[error("the session has ended or does not exist")]
+    SessionNotFound,
+    /// Binding the keys to the session would exceed a limit.
+    #[error("{0}")]
+    SessionLimit(SessionLimit),
+    /// The cluster has nodes of a release without transactions (or without sessions, for a bound put), or has only just
+    /// finished its upgrade.
     #[error("transactions are unavailable until all nodes run a release that supports them")]
     Unsupported,
     /// A group could not be reached, or rejected a request.

@@ -7,17 +7,29 @@ use crate::cache::RingView;
 use crate::client::{Client, SHED_RETRY_AFTER};
 use crate::error::Reason;
 use crate::lanes::OpenLane;
+use crate::requests::Served;
 use bytes::Bytes;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use scatter_core::ring::Key;
+use scatter_core::session::{Binding, Permit};
 use scatter_core::txn::{Coordinator, Delivery, INTENT_TIMEOUT, OpError, Routes, Transaction, TxnFailure, TxnResult};
-use scatter_core::types::GroupId;
+use scatter_core::types::{GroupId, Version};
 use std::time::Duration;
 use tokio::time::Instant;
 
 /// The coordinator's clock reading at the start of a transaction.
 const START: scatter_core::time::Instant = scatter_core::time::Instant(0);
+
+/// The owner of a transaction's session, and a permit for its bound keys with the end of the permit's validity.
+#[derive(Default)]
+pub(crate) struct BindAs {
+    pub(crate) owner: Bytes,
+    pub(crate) permit: Option<(Version, Instant)>,
+}
+
+/// The result of a transaction, and the group that answered its last call.
+type Ending = Result<(TxnResult, Option<Served>), TxnError>;
 
 struct CachedRoutes<'a>(&'a RingView, &'a SupportingGroups);
 
@@ -40,6 +52,16 @@ impl Client {
         idempotency_key: Option<Bytes>,
         timeout: Option<Duration>,
     ) -> Result<TxnResult, TxnError> {
+        Ok(self.run_bound(transaction, idempotency_key, BindAs::default(), timeout).await?.0)
+    }
+
+    pub(crate) async fn run_bound(
+        &self,
+        transaction: Transaction,
+        idempotency_key: Option<Bytes>,
+        bind_as: BindAs,
+        timeout: Option<Duration>,
+    ) -> Ending {
         let (shared, deadline) = (&self.shared, self.deadline(timeout));
         if transaction.is_read_only() { &shared.metrics.reads } else { &shared.metrics.writes }.add();
         let permit = shared.in_flight.admit().ok_or_else(|| self.shed())?;
@@ -50,7 +72,18 @@ impl Client {
         let begun = Instant::now();
         let mut coordinator = {
             let routes = CachedRoutes(&shared.cache.view(), &shared.supporting_groups);
-            Coordinator::new(transaction, idempotency_key, lane.lane_use(), &routes, START, deadline - begun)?
+            let permit =
+                bind_as.permit.map(|(revision, end)| Permit { revision, valid_until: START.after(end - begun) });
+            let binding = Binding { owner: bind_as.owner, permit };
+            Coordinator::bound(
+                transaction,
+                idempotency_key,
+                binding,
+                lane.lane_use(),
+                &routes,
+                START,
+                deadline - begun,
+            )?
         };
         if coordinator.parts() == 1
             && let Some(result) = self.coordinate(&mut coordinator, &mut lane, begun, deadline).await
@@ -74,7 +107,7 @@ impl Client {
         lane: &mut OpenLane,
         begun: Instant,
         deadline: Instant,
-    ) -> Option<Result<TxnResult, TxnError>> {
+    ) -> Option<Ending> {
         let (has_one_part, mut held) = (coordinator.parts() == 1, HeldReads::default());
         let mut in_flight = FuturesUnordered::new();
         let (mut ending, mut reason) = (None, Reason::Forgotten);
@@ -93,16 +126,17 @@ impl Client {
                 return Some(Result::map_err(ending, |failure| self.txn_error(failure, reason)));
             }
             let (token, result) = in_flight.next().await.expect("an unfinished transaction has a call in flight");
-            let mut delivery = result.unwrap_or_else(|failure| {
+            let (mut delivery, served) = result.unwrap_or_else(|failure| {
                 reason = failure.reason;
-                Delivery { outcome: None, in_doubt: failure.certainty == Certainty::Unknown }
+                (Delivery { outcome: None, in_doubt: failure.certainty == Certainty::Unknown }, None)
             });
             // A transaction with one part ends as soon as it has its values.
             if !has_one_part && delivery.outcome.take_if(|it| !held.charge(&self.shared.txn_reads, it)).is_some() {
                 self.shared.metrics.shed.add();
                 reason = Reason::Overloaded { retry_after: SHED_RETRY_AFTER };
             }
-            ending = coordinator.on_delivery(token, delivery, START.after(begun.elapsed()));
+            let result = coordinator.on_delivery(token, delivery, START.after(begun.elapsed()));
+            ending = result.map(|result| Ok((result?, served)));
             if has_one_part && coordinator.parts() > 1 && ending.is_none() {
                 return None;
             }
@@ -122,9 +156,9 @@ impl Client {
             TxnFailure::Conflict => TxnError::Conflict,
             TxnFailure::Full => self.shed(),
             TxnFailure::Unsupported => TxnError::Unsupported,
-            TxnFailure::SessionNotFound | TxnFailure::SessionLimit(_) | TxnFailure::Undelivered => {
-                TxnError::NotApplied { reason }
-            }
+            TxnFailure::SessionNotFound => TxnError::SessionNotFound,
+            TxnFailure::SessionLimit(limit) => TxnError::SessionLimit(limit),
+            TxnFailure::Undelivered => TxnError::NotApplied { reason },
             TxnFailure::Unknown => {
                 self.shared.metrics.unknown_outcomes.add();
                 TxnError::Unknown { reason }
@@ -132,7 +166,7 @@ impl Client {
         }
     }
 
-    fn shed(&self) -> TxnError {
+    pub(crate) fn shed(&self) -> TxnError {
         self.shared.metrics.shed.add();
         TxnError::NotApplied { reason: Reason::Overloaded { retry_after: SHED_RETRY_AFTER } }
     }

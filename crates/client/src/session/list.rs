@@ -1,0 +1,93 @@
+//! Lists sessions across groups.
+
+use super::{SessionError, SessionPage, Sessions};
+use crate::attempts::Certainty;
+use crate::retry::{ReplicaChoice, RetryLoop, RoutingKey};
+use crate::work::{AttemptResult, NextStep, Work, unexpected_reply};
+use bytes::Bytes;
+use scatter_core::ring::Position;
+use scatter_core::session::{ListSessions, MAX_BATCH};
+use scatter_wire::{ClientBody, ReplyBody};
+use std::time::Duration;
+use tokio::time::Instant;
+
+impl Sessions {
+    /// Returns up to `limit` (1 to 1,000) of the owner's live sessions. `from` is [`SessionPage::next`] of the previous
+    /// page. A page ends early once it has taken half of the timeout.
+    pub async fn list(
+        &self,
+        from: Option<Position>,
+        limit: u32,
+        timeout: Option<Duration>,
+    ) -> Result<SessionPage, SessionError> {
+        self.list_of(Some(self.owner.clone()), from, limit, timeout).await
+    }
+
+    /// Like [`Self::list`], for the sessions of all owners.
+    pub async fn list_all(
+        &self,
+        from: Option<Position>,
+        limit: u32,
+        timeout: Option<Duration>,
+    ) -> Result<SessionPage, SessionError> {
+        self.list_of(None, from, limit, timeout).await
+    }
+
+    async fn list_of(
+        &self,
+        owner: Option<Bytes>,
+        from: Option<Position>,
+        limit: u32,
+        timeout: Option<Duration>,
+    ) -> Result<SessionPage, SessionError> {
+        let client = &self.client;
+        let _permit = client.admit_read().map_err(|error| SessionError::refused(error.reason))?;
+        let (begun, deadline, limit) = (Instant::now(), client.deadline(timeout), (limit as usize).clamp(1, MAX_BATCH));
+        let (mut sessions, mut from) = (Vec::new(), from.unwrap_or_else(Position::first));
+        loop {
+            // One session beyond the limit shows that there is a further page.
+            let wanted = (limit + 1 - sessions.len()) as u32;
+            let work = ListWork(ListSessions { from: from.clone(), owner: owner.clone(), limit: wanted });
+            let retry =
+                RetryLoop::new(&client.shared, RoutingKey::Position(&from), ReplicaChoice::Leader, deadline, work);
+            let page = retry.traced(client.trace.as_ref()).run().await??;
+            sessions.extend(page.sessions);
+            if let Some(next) = sessions.get(limit).map(|session| session.id.key().position()) {
+                sessions.truncate(limit);
+                return Ok(SessionPage { sessions, next: Some(next) });
+            }
+            match page.next {
+                Some(next) if begun.elapsed() < (deadline - begun) / 2 => from = next,
+                next => return Ok(SessionPage { sessions, next }),
+            }
+        }
+    }
+}
+
+struct ListWork(ListSessions);
+
+impl Work for ListWork {
+    type Output = Result<SessionPage, SessionError>;
+
+    fn body(&self) -> ClientBody {
+        ClientBody::Sessions { list: Box::new(self.0.clone()) }
+    }
+
+    fn sent(&mut self) {}
+
+    fn ended(&mut self, ended: AttemptResult) -> NextStep<Self::Output> {
+        match ended {
+            AttemptResult::NotSent | AttemptResult::Lost | AttemptResult::Refused(_) => NextStep::Retry,
+            AttemptResult::Reply(ReplyBody::Sessions { page }) => NextStep::Done(Ok(page)),
+            AttemptResult::Reply(_) => NextStep::Failed(unexpected_reply(Certainty::NotApplied)),
+        }
+    }
+
+    fn unsupported(&self) -> Option<Self::Output> {
+        Some(Err(SessionError::Unsupported))
+    }
+
+    fn give_up(&self) -> Certainty {
+        Certainty::NotApplied
+    }
+}

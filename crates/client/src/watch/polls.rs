@@ -1,0 +1,127 @@
+//! Sends the requests of the watch protocol.
+
+use super::WatchFailure;
+use crate::attempts::Certainty;
+use crate::retry::{ReplicaChoice, RetryLoop, RoutingKey};
+use crate::shared::{DESCRIBE_TIMEOUT, NO_FORWARDING, Shared};
+use crate::work::{AttemptResult, Failure, NextStep, Work, unexpected_reply};
+use scatter_core::codec::{Decode as _, Encode as _};
+use scatter_core::watch::{Poll, PollReply, Query, Subscription, WatchLimits};
+use scatter_wire::{ClientBody, ReplyBody};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// The maximum number of polls that one client has in flight. They count towards no other limit.
+pub(crate) const MAX_POLLS: usize = 32_768;
+
+/// The timeout of a poll, beyond the time that the leader may hold it, and the timeout of a subscription.
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The share of a window that a poll takes if its reply has no keys.
+const EMPTY_REPLY_BYTES: usize = 16 << 10;
+
+/// The reply to a poll, or `None` after a transient failure.
+pub(super) type PollResult = Result<Option<PollReply>, WatchFailure>;
+
+impl Shared {
+    /// Sends a poll to the leader of its position.
+    pub(super) async fn poll(self: &Arc<Self>, poll: &Poll) -> PollResult {
+        let Some(_permit) = self.watches.polls.admit() else { return Ok(None) };
+        let (position, work) = (poll.position(), PollWork { poll, begun: Instant::now() });
+        let deadline = work.begun + work.long_poll_duration() + TIMEOUT;
+        match RetryLoop::new(self, RoutingKey::Position(&position), ReplicaChoice::Leader, deadline, work).run().await {
+            Ok(result) => result,
+            Err(Failure { reason, .. }) if reason.is_retryable() => Ok(None),
+            Err(Failure { reason, .. }) => Err(WatchFailure::Rejected { reason }),
+        }
+    }
+
+    /// Like [`Self::poll`], but limits the bytes of listings and of missed changes that are in flight from one group.
+    /// A poll waits for new changes only after it has found none, and outside the window.
+    pub(super) async fn poll_in_window(self: &Arc<Self>, poll: &Poll) -> PollResult {
+        let group = self.cache.view().owner(&poll.position()).map(|route| route.group);
+        let bytes =
+            if poll.query == Query::Start { EMPTY_REPLY_BYTES } else { WatchLimits::default().reply_bytes as usize };
+        let window = self.watches.windows.reserve(group, bytes).await;
+        let reply = self.poll(&Poll { wait_ms: 0, ..poll.clone() }).await?;
+        drop(window);
+        let batch = reply.as_ref().and_then(|reply| reply.batch.as_ref());
+        if poll.wait_ms > 0 && batch.is_some_and(|batch| batch.changes.is_empty()) {
+            return self.poll(poll).await;
+        }
+        Ok(reply)
+    }
+
+    /// Sends a subscription to all members of its group in the background. The watcher repeats it periodically.
+    pub(super) fn subscribe(self: &Arc<Self>, subscription: Subscription) {
+        let shared = Arc::clone(self);
+        tokio::spawn(tokio::time::timeout(TIMEOUT, async move {
+            let mut route_changes = shared.cache.changes();
+            let route = loop {
+                if let Some(route) = shared.cache.view().group(subscription.group) {
+                    break Arc::clone(route);
+                }
+                // The group is the result of a split that the cache has not seen yet.
+                shared.search_owner(&subscription.scan.edge());
+                drop(tokio::time::timeout(DESCRIBE_TIMEOUT, route_changes.changed()).await);
+            };
+            let (nodes, body) = (&shared.nodes, &ClientBody::Subscribe { subscription: Box::new(subscription) });
+            let sends = route.configuration.members.iter().map(|member| async move {
+                if let Some(connection) = nodes.connect(member.node).await.ok().filter(|it| it.supports(body)) {
+                    drop(connection.call(body.clone(), TIMEOUT.as_millis() as u32, NO_FORWARDING));
+                }
+            });
+            futures::future::join_all(sends).await;
+        }));
+    }
+}
+
+struct PollWork<'a> {
+    poll: &'a Poll,
+    begun: Instant,
+}
+
+impl PollWork<'_> {
+    /// Returns the rest of the poll's wait, so that a retry is answered before the deadline.
+    fn wait_ms(&self) -> u32 {
+        self.poll.wait_ms.saturating_sub(u32::try_from(self.begun.elapsed().as_millis()).unwrap_or(u32::MAX))
+    }
+}
+
+impl Work for PollWork<'_> {
+    type Output = PollResult;
+
+    fn body(&self) -> ClientBody {
+        ClientBody::Watch { poll: Box::new(Poll { wait_ms: self.wait_ms(), ..self.poll.clone() }) }
+    }
+
+    fn sent(&mut self) {}
+
+    fn long_poll_duration(&self) -> Duration {
+        Duration::from_millis(self.wait_ms().into())
+    }
+
+    fn outlasts_overload(&self) -> bool {
+        true
+    }
+
+    fn ended(&mut self, ended: AttemptResult) -> NextStep<PollResult> {
+        match ended {
+            // The copy keeps events from pinning the connection's receive buffer.
+            AttemptResult::Reply(ReplyBody::Watched { reply }) => {
+                NextStep::Done(Ok(Some(PollReply::from_all(reply.to_bytes()).unwrap_or(*reply))))
+            }
+            AttemptResult::Reply(_) => NextStep::Failed(unexpected_reply(Certainty::NotApplied)),
+            AttemptResult::NotSent | AttemptResult::Lost | AttemptResult::Refused(_) => NextStep::Retry,
+        }
+    }
+
+    fn unsupported(&self) -> Option<PollResult> {
+        Some(Err(WatchFailure::Unsupported))
+    }
+
+    fn give_up(&self) -> Certainty {
+        Certainty::NotApplied
+    }
+}

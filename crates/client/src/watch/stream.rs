@@ -1,0 +1,119 @@
+//! One watch. It runs a driver of its own until it is live, and then follows the shared feed of its range.
+
+use super::driver::{Driver, Role};
+use super::{Event, EventKind, Start, WatchFailure, WatchSpec};
+use crate::client::Client;
+use crate::shared::Shared;
+use futures::stream::{BoxStream, try_unfold};
+use futures::{Stream, StreamExt as _};
+use scatter_core::types::ClusterId;
+use scatter_core::watch::{Follower, Next, SharedFeed};
+use std::fmt;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use tokio::sync::watch;
+
+/// The events of [`Client::watch`]. The stream ends only after an error.
+#[must_use = "a watch starts when it is first polled"]
+pub struct Watch(BoxStream<'static, Result<Arc<Event>, WatchFailure>>);
+
+impl Client {
+    /// Watches a range. The watch starts when it is first polled, so wait for [`EventKind::Live`] before a write that
+    /// it must see.
+    ///
+    /// Watches with equal `spec` share their requests and events. A slow reader delays no other, and uses bounded
+    /// memory. An outage shows as the absence of [`EventKind::Progress`], which otherwise arrives every 10 seconds.
+    pub fn watch(&self, spec: WatchSpec, start: Start) -> Watch {
+        let shared = Arc::clone(&self.shared);
+        let reader = Box::new(Reader { shared, spec, cluster: None, is_live: false, source: Source::New(start) });
+        Watch(try_unfold(reader, |mut reader| async move { Ok(Some((reader.next().await?, reader))) }).boxed())
+    }
+}
+
+impl Stream for Watch {
+    type Item = Result<Arc<Event>, WatchFailure>;
+
+    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        self.0.poll_next_unpin(context)
+    }
+}
+
+impl fmt::Debug for Watch {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Watch").finish_non_exhaustive()
+    }
+}
+
+struct Reader {
+    shared: Arc<Shared>,
+    spec: WatchSpec,
+    /// The cluster that has produced the events so far.
+    cluster: Option<ClusterId>,
+    /// True if `Live` was delivered, and no `Reset` since.
+    is_live: bool,
+    source: Source,
+}
+
+enum Source {
+    New(Start),
+    Private(Box<Driver>),
+    Shared(watch::Receiver<SharedFeed>, Follower),
+}
+
+impl Reader {
+    async fn next(&mut self) -> Result<Arc<Event>, WatchFailure> {
+        loop {
+            let start = match &mut self.source {
+                Source::New(start) => {
+                    self.shared.watches.admit(&self.spec)?;
+                    start.clone()
+                }
+                Source::Private(driver) => {
+                    let event = driver.next(&mut self.cluster).await?;
+                    let has_caught_up = driver.is_live();
+                    return Ok(self.on_private_event(event, has_caught_up));
+                }
+                Source::Shared(feed, follower) => {
+                    let next = feed.borrow_and_update().next(follower);
+                    match next {
+                        Next::Event(event) => return Ok(event),
+                        Next::Pending if feed.changed().await.is_ok() => continue,
+                        Next::Pending | Next::Behind => Start::After(follower.cursor().as_ref().clone()),
+                    }
+                }
+            };
+            self.source = Source::Private(Box::new(Driver::new(&self.shared, &self.spec, start, Role::Private)));
+        }
+    }
+
+    fn on_private_event(&mut self, mut event: Event, has_caught_up: bool) -> Arc<Event> {
+        match event.kind {
+            EventKind::Reset => self.is_live = false,
+            // The caller need not know that it had fallen behind the feed.
+            EventKind::Live if self.is_live => event.kind = EventKind::Progress,
+            EventKind::Live => self.is_live = true,
+            EventKind::Changes | EventKind::Progress => {}
+        }
+        if has_caught_up && let Some((feed, follower)) = self.shared.join_feed(&self.spec, &event.cursor, self.cluster)
+        {
+            self.source = Source::Shared(feed, follower);
+        }
+        Arc::new(event)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{ClientConfig, Scan, Tls};
+
+    #[test]
+    fn follower_needs_less_than_a_kibibyte() {
+        let shared = Arc::new(Shared::new(ClientConfig::default(), Tls::default()));
+        let client = Client { shared, trace: None, member_reads: true };
+        let watch = client.watch(WatchSpec::new(Scan::all(), false).unwrap(), Start::Now);
+        let bytes = size_of_val(&*watch.0) + size_of::<Reader>();
+        assert!(bytes < 1024, "{bytes} bytes");
+    }
+}
