@@ -5,8 +5,8 @@ use crate::limits::{Account, BandwidthMeter, RequestPermit};
 use crate::permission::{AdminOperation, Permission, RequiresPermissions};
 use crate::rejection::{Rejection, RejectionKind};
 use crate::settings::Mode;
-use crate::time;
 use crate::user::{ANYONE, User};
+use crate::{time, token};
 use serde_json::{Value, json};
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -14,6 +14,9 @@ use std::time::Duration;
 
 /// The maximum interval between expiry checks for a stream or long poll, in case the wall clock is adjusted.
 const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The longest owner that a session can store.
+const MAX_OWNER_BYTES: usize = 256;
 
 /// An authorized request. Only [`Caller::authorize`] creates this type, and the request inside is immutable.
 #[derive(Clone, Debug)]
@@ -106,6 +109,27 @@ impl Caller {
         account.admit().and_then(|()| permit()).or_else(|rejection| self.reject(rejection).map(|()| None))
     }
 
+    /// Counts a session's keep-alive against `requests_per_second` only, so that a large transfer ends no session.
+    pub fn admit_keep_alive(&self) -> Result<(), Rejection> {
+        let Some(account) = &self.0.account else { return Ok(()) };
+        account.count_request().or_else(|rejection| self.reject(rejection))
+    }
+
+    /// Returns the name of an authenticated user, or `None` for an anonymous client and if authentication is off.
+    #[must_use]
+    pub fn user(&self) -> Option<&str> {
+        Some(self.name()).filter(|name| self.0.user.is_authenticated && *name != ANYONE)
+    }
+
+    /// Returns the owner of this client's sessions: the [user](Self::user), or no bytes without one. A long name is
+    /// replaced by its hash.
+    #[must_use]
+    pub fn session_owner(&self) -> Vec<u8> {
+        let name = self.user().unwrap_or_default().as_bytes();
+        // No name equals a hashed one, because UTF-8 never contains the byte 0xff.
+        if name.len() > MAX_OWNER_BYTES { [&[0xff], &token::hash(name)[..]].concat() } else { name.to_vec() }
+    }
+
     /// Counts further operations of an admitted request against `requests_per_second`. Only later requests can be
     /// rejected as a result, so a transaction may have more operations than the limit allows in one second.
     pub fn charge_requests(&self, count: usize) {
@@ -133,11 +157,15 @@ impl Caller {
 
     /// Waits until the user is back within the bandwidth limit. Streams call this between pages.
     pub async fn throttle(&self) {
-        if let Some(throttle_delay) =
-            self.0.account.as_ref().filter(|_| self.0.is_enforced).and_then(|account| account.throttle_delay())
-        {
+        if let Some(throttle_delay) = self.throttle_delay() {
             tokio::time::sleep(throttle_delay).await;
         }
+    }
+
+    /// Returns the time until the user is back within the bandwidth limit, or `None` if the user is within it.
+    #[must_use]
+    pub fn throttle_delay(&self) -> Option<Duration> {
+        self.0.account.as_ref().filter(|_| self.0.is_enforced)?.throttle_delay()
     }
 
     /// Returns the user's bandwidth meter, if the user has a bandwidth limit.
@@ -147,7 +175,8 @@ impl Caller {
     }
 
     /// Returns true if the auth file and issuer keys are unchanged and the credential has not expired.
-    pub(crate) fn is_current(&self) -> bool {
+    #[must_use]
+    pub fn is_current(&self) -> bool {
         self.0.generation == self.0.auth.generation()
             && self.0.user.expires_at.is_none_or(|expires_at| time::now() < expires_at)
     }
@@ -158,18 +187,21 @@ impl Caller {
         if self.is_current() { self.clone() } else { self.0.auth.caller(self.0.credential.clone(), self.0.address) }
     }
 
+    /// Like [`Self::refreshed`], but waits while JWT verification is rate-limited: the token may still be valid.
+    pub async fn renewed(&self) -> Self {
+        loop {
+            let renewed = self.refreshed();
+            let throttled = renewed.0.user.error.as_ref().filter(|error| error.kind == RejectionKind::Quota);
+            let Some(wait) = throttled.and_then(|error| error.retry_after) else { return renewed };
+            tokio::time::sleep(wait).await;
+        }
+    }
+
     /// Waits until the user loses the permission, and returns the error. Streams and long polls use this to end early.
     pub async fn permission_lost(&self, permission: Permission<'_>) -> Rejection {
         let (mut caller, mut changes) = (self.clone(), self.0.auth.changes());
         loop {
-            let renewed = caller.refreshed();
-            // JWT verification was rate-limited. The token may still be valid, so try again later.
-            let throttled = renewed.0.user.error.as_ref().filter(|error| error.kind == RejectionKind::Quota);
-            if let Some(wait) = throttled.and_then(|error| error.retry_after) {
-                tokio::time::sleep(wait).await;
-                continue;
-            }
-            caller = renewed;
+            caller = caller.renewed().await;
             if let Err(rejection) = caller.precheck(permission) {
                 return rejection;
             }

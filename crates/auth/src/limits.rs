@@ -101,17 +101,23 @@ impl Account {
 
     /// Checks the bandwidth limit and counts one request against the request rate limit.
     pub(crate) fn admit(&self) -> Result<(), Rejection> {
-        let over = |limit: &str, max: u64, wait| {
-            Rejection::quota(format!("{} is over its `{limit}` of {max}", self.name), wait)
-        };
         if let Some((throttle_delay, max)) = self.throttle_delay().zip(self.limits.bytes_per_second) {
-            return Err(over("bytes_per_second", max.get(), throttle_delay));
+            return Err(self.over("bytes_per_second", max.get(), throttle_delay));
         }
+        self.count_request()
+    }
+
+    fn over(&self, limit: &str, max: u64, wait: Duration) -> Rejection {
+        Rejection::quota(format!("{} is over its `{limit}` of {max}", self.name), wait)
+    }
+
+    /// Counts one request against the request rate limit.
+    pub(crate) fn count_request(&self) -> Result<(), Rejection> {
         let Some(rate) = self.limits.requests_per_second.map(NonZeroU64::from) else { return Ok(()) };
         let (now, cost) = (self.age_nanos(), cost_nanos(1, rate));
         let latest = now + BURST.as_nanos() as u64 - cost;
         let counted = self.requests_until.try_update(Relaxed, Relaxed, |at| (at <= latest).then(|| at.max(now) + cost));
-        counted.map(drop).map_err(|at| over("requests_per_second", rate.get(), Duration::from_nanos(at - latest)))
+        counted.map(drop).map_err(|at| self.over("requests_per_second", rate.get(), Duration::from_nanos(at - latest)))
     }
 
     /// Counts requests against the request rate limit, even if they exceed it.

@@ -65,6 +65,8 @@ kinds! {
     UnknownPath = "unknown-path", NOT_FOUND, "There is nothing at this path", false;
     /// The key does not exist.
     KeyNotFound = "key-not-found", NOT_FOUND, "The key does not exist", false;
+    /// The session has ended, never existed, or belongs to another user.
+    SessionNotFound = "session-not-found", NOT_FOUND, "The session does not exist", false;
     /// The group or node named in the path does not exist.
     NotFound = "not-found", NOT_FOUND, "The resource does not exist", false;
     /// The route does not support the method. The `Allow` header lists the supported methods.

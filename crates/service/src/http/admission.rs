@@ -1,7 +1,7 @@
 //! Request admission: TLS enforcement, header checks, authentication and rate limits, before any handler runs.
 
 use super::cors::Cors;
-use super::{Body, head};
+use super::{Body, events, head};
 use crate::problem::{Kind, Problem, WriteOutcome};
 use crate::security::SecurityContext;
 use http::header::{AUTHORIZATION, CONNECTION, HeaderMap, HeaderValue};
@@ -11,6 +11,12 @@ use scatter_tls::{Mode, Port, Stream};
 
 /// The health check paths. They need no credentials, count against no limit, and also work without TLS.
 const PROBES: [&str; 2] = ["/livez", "/readyz"];
+
+/// The path of watches. They have their own limits, and do not count as requests in flight.
+pub const WATCH_PATH: &str = "/v1/watch";
+
+/// The path of sessions. A PUT below it is a keep-alive, to which the user's bandwidth limit does not apply.
+pub const SESSIONS_PATH: &str = "/v1/sessions";
 
 /// Query parameters that other servers use for tokens. Scatter rejects tokens in URLs.
 const TOKEN_PARAMETERS: [&str; 2] = ["token", "access_token"];
@@ -53,6 +59,9 @@ impl Admission {
         let admitted = self.check(security, hosts, cors, request);
         request.headers_mut().remove(AUTHORIZATION);
         admitted.map_err(|problem| {
+            if request.uri().path() == WATCH_PATH {
+                return Box::new(events::refusal(problem, request.uri(), request.headers()));
+            }
             let is_safe = request.method().is_safe();
             Box::new(if is_safe { problem } else { problem.with_outcome(WriteOutcome::NotApplied) }.response())
         })
@@ -112,7 +121,14 @@ impl Admission {
         }
         let caller = self.auth.caller(credentials);
         self.auth.count_connection(&caller).map_err(|rejection| closing(rejection.into()))?;
-        Ok(Admitted { _permit: caller.admit(is_long_poll || is_upload(request.method()))?, caller })
+        if request.method() == Method::PUT && path.starts_with(SESSIONS_PATH) {
+            caller.admit_keep_alive()?;
+            return Ok(Admitted { caller, _permit: None });
+        }
+        Ok(Admitted {
+            _permit: caller.admit(is_long_poll || path == WATCH_PATH || is_upload(request.method()))?,
+            caller,
+        })
     }
 }
 

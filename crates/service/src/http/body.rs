@@ -1,5 +1,6 @@
 //! The response body type.
 
+use super::events::EventSource;
 use bytes::Bytes;
 use http_body::{Body as HttpBody, Frame, SizeHint};
 use std::pin::Pin;
@@ -15,6 +16,8 @@ enum Inner {
     Whole(Option<Bytes>),
     /// A stream, with an optional callback for when it ends.
     Stream(axum::body::Body, Option<OnEnd>),
+    /// Server-sent events, or `None` once the connection's task has taken them.
+    Events(Option<Box<dyn EventSource>>),
 }
 
 /// A callback that runs when a streaming body is dropped.
@@ -45,6 +48,15 @@ impl Body {
         Self(Inner::Stream(stream, None))
     }
 
+    pub(super) fn events(source: Box<dyn EventSource>) -> Self {
+        Self(Inner::Events(Some(source)))
+    }
+
+    /// Takes the source of an event stream. The body then stays pending forever.
+    pub(super) fn take_events(&mut self) -> Option<Box<dyn EventSource>> {
+        if let Inner::Events(source) = &mut self.0 { source.take() } else { None }
+    }
+
     pub(super) const fn is_stream(&self) -> bool {
         matches!(self.0, Inner::Stream(..))
     }
@@ -52,7 +64,7 @@ impl Body {
     /// Runs `callback` when the stream ends, or immediately if the body is not a stream.
     pub(super) fn on_end(&mut self, callback: OnEnd) {
         match &mut self.0 {
-            Inner::Whole(_) => {}
+            Inner::Whole(_) | Inner::Events(_) => {}
             Inner::Stream(_, end) => *end = Some(callback),
         }
     }
@@ -90,6 +102,8 @@ impl HttpBody for Body {
         match &mut self.get_mut().0 {
             Inner::Whole(bytes) => Poll::Ready(bytes.take().map(|bytes| Ok(Frame::data(bytes)))),
             Inner::Stream(stream, _) => Pin::new(stream).poll_frame(cx),
+            Inner::Events(Some(source)) => source.poll_event(cx).map(|event| event.map(Frame::data).map(Ok)),
+            Inner::Events(None) => Poll::Pending,
         }
     }
 
@@ -97,6 +111,7 @@ impl HttpBody for Body {
         match &self.0 {
             Inner::Whole(bytes) => bytes.as_ref().is_none_or(Bytes::is_empty),
             Inner::Stream(stream, _) => stream.is_end_stream(),
+            Inner::Events(_) => false,
         }
     }
 
@@ -104,6 +119,7 @@ impl HttpBody for Body {
         match &self.0 {
             Inner::Whole(bytes) => SizeHint::with_exact(bytes.as_ref().map_or(0, |bytes| bytes.len() as u64)),
             Inner::Stream(stream, _) => stream.size_hint(),
+            Inner::Events(_) => SizeHint::default(),
         }
     }
 }

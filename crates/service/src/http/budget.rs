@@ -152,11 +152,16 @@ impl Lease {
     /// stalled only if all its replies stall.
     #[must_use]
     pub fn join(&self, caller: &Caller) -> bool {
-        let mut ledger = self.ledger();
+        self.start_transfer();
+        self.share(caller)
+    }
+
+    /// Like [`Self::join`], but leaves stall detection as it is.
+    #[must_use]
+    pub fn share(&self, caller: &Caller) -> bool {
         if self.budget.0.hasher.hash_one(caller.identity()) != self.client {
-            ledger.protect(self.id);
+            self.ledger().protect(self.id);
         }
-        ledger.start_transfer(self.id);
         !self.is_revoked()
     }
 

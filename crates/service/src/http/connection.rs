@@ -1,9 +1,10 @@
 //! The task that serves one HTTP connection. It performs the TLS handshake, dispatches requests, parks the connection
 //! (frees its buffers) when idle, and closes it.
 
-use super::admission::Admission;
+use super::admission::{Admission, WATCH_PATH};
 use super::body::OnEnd;
 use super::cors::Cors;
+use super::events::{self, ConnectionLimit};
 use super::socket::TrackedStream;
 use super::state::{ConnectionState, Phase, RequestBody};
 use super::table::ServerState;
@@ -36,6 +37,8 @@ enum DriveOutcome {
     Parked,
     /// The connection has finished or failed.
     Closed,
+    /// The head of an event stream has been sent.
+    Events,
 }
 
 /// A drop guard that counts a connection in the gauge of parked connections: idle connections whose buffers were freed.
@@ -89,6 +92,14 @@ pub(super) async fn run<H: Handler>(
         match outcome {
             DriveOutcome::Parked => parked = Some(Parked::new(&io.shared)),
             DriveOutcome::Closed => break,
+            DriveOutcome::Events => {
+                let Some(source) = io.state.events.lock().take() else { return };
+                if Box::pin(events::send(&mut io, source)).await.is_ok() {
+                    break;
+                }
+                // A reset frees the unsent data in the kernel. The socket is closed even if this call fails.
+                return drop(io.reset_on_close(true));
+            }
         }
     }
     if !io.is_eof && !io.resets_on_close {
@@ -135,6 +146,7 @@ async fn drive<H: Handler>(io: TrackedStream, handler: Arc<H>) -> (DriveOutcome,
         match Pin::new(&mut connection).poll(cx) {
             // Ignore connection errors: they affect only this client, which sees them itself.
             Poll::Ready(_) => Poll::Ready(DriveOutcome::Closed),
+            Poll::Pending if state.phase().0 == Phase::Events => Poll::Ready(DriveOutcome::Events),
             Poll::Pending if state.park.load(Ordering::Relaxed) => {
                 state.park.store(false, Ordering::Relaxed);
                 if state.is_idle() { Poll::Ready(DriveOutcome::Parked) } else { Poll::Pending }
@@ -168,6 +180,9 @@ async fn handle_request<H: Handler>(
     *state.meter.lock() = admitted.as_ref().ok().and_then(|admitted| admitted.caller.meter());
     let mut response = match admitted {
         Ok(admitted) => {
+            if request.uri().path() == WATCH_PATH {
+                request.extensions_mut().insert(ConnectionLimit(shared.max_connections));
+            }
             let request = request.map(|body| RequestBody { body: Some(body), state: Arc::clone(state) });
             let response = handler.handle(request, admitted.caller).await;
             if state.has_unread_body.load(Ordering::Relaxed) {
@@ -183,11 +198,15 @@ async fn handle_request<H: Handler>(
     cors.add_headers(response.headers_mut());
     *state.reply_lease.lock() = response.extensions_mut().remove();
     state.is_unframed.store(!has_chunks && response.body().size_hint().exact().is_none(), Ordering::Relaxed);
+    let events = response.body_mut().take_events();
     // A connection with an unread body cannot be reused, because the next request starts after that body.
-    if shared.is_shutting_down() || state.has_unread_body.load(Ordering::Relaxed) {
+    if events.is_some() || shared.is_shutting_down() || state.has_unread_body.load(Ordering::Relaxed) {
         response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
     }
-    if response.body().is_stream() {
+    if events.is_some() {
+        *state.events.lock() = events;
+        state.enter(Phase::EventsHead, shared.tick());
+    } else if response.body().is_stream() {
         let (state, shared) = (Arc::clone(state), Arc::clone(shared));
         response.body_mut().on_end(OnEnd(Box::new(move || state.enter(Phase::Sending, shared.tick()))));
     } else {

@@ -10,7 +10,7 @@ const METHODS: &str = "GET, HEAD, PUT, DELETE, POST";
 
 /// The reply headers that browsers hide from scripts by default.
 const EXPOSED: &str = "ETag, Retry-After, Allow, Accept-Encoding, WWW-Authenticate, X-Request-Id, Server-Timing, \
-    Scatter-Consistency, Scatter-Staleness, Scatter-Group, Scatter-Epoch";
+    Scatter-Consistency, Scatter-Staleness, Scatter-Group, Scatter-Epoch, Location";
 
 /// How long a browser may cache the result of a preflight.
 const MAX_AGE_SECONDS: u32 = 600;

@@ -10,6 +10,7 @@ mod budget;
 mod common;
 mod connection;
 mod cors;
+pub mod events;
 mod handler;
 mod head;
 mod large_writes;
@@ -25,6 +26,7 @@ mod table;
 mod upload;
 mod value;
 
+pub use admission::{SESSIONS_PATH, WATCH_PATH};
 pub use body::Body;
 pub use budget::{Budget, Lease, SMALL_REPLY_BYTES};
 pub use common::{CommonHandler, Readiness};

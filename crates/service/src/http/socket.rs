@@ -71,7 +71,7 @@ impl TrackedStream {
         self.reset_on_close(self.state.is_unframed.load(Ordering::Relaxed))
     }
 
-    fn reset_on_close(&mut self, resets_on_close: bool) -> io::Result<()> {
+    pub(super) fn reset_on_close(&mut self, resets_on_close: bool) -> io::Result<()> {
         if self.resets_on_close != resets_on_close {
             SockRef::from(self.stream.socket()).set_linger(resets_on_close.then_some(Duration::ZERO))?;
             self.resets_on_close = resets_on_close;
@@ -222,7 +222,10 @@ impl AsyncWrite for TrackedStream {
             self.is_eof = true;
             return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
         }
-        if self.state.phase().0 == Phase::Sending {
+        let phase = self.state.phase().0;
+        if phase == Phase::EventsHead {
+            self.state.enter(Phase::Events, self.shared.tick());
+        } else if phase == Phase::Sending {
             *self.state.reply_lease.lock() = None;
             let ends = self.state.has_unread_body.load(Ordering::Relaxed);
             self.state.enter(if ends { Phase::Lingering } else { Phase::Idle }, self.shared.tick());

@@ -1,6 +1,7 @@
 //! Per-connection state, shared by the connection's task, its request body and the timeout sweep.
 
 use super::Lease;
+use super::events::EventSource;
 use bytes::Bytes;
 use http_body::{Body as HttpBody, Frame, SizeHint};
 use hyper::body::Incoming;
@@ -25,6 +26,10 @@ pub(super) enum Phase {
     Sending = 3,
     /// Discarding input before closing, so that a TCP reset does not destroy the response.
     Lingering = 4,
+    /// Sending the head of an event stream.
+    EventsHead = 5,
+    /// Sending events without hyper.
+    Events = 6,
 }
 
 /// Connection state that the connection's task shares with the server's periodic timeout sweep.
@@ -52,6 +57,8 @@ pub(super) struct ConnectionState {
     /// True if the reply uses neither `Content-Length` nor chunked encoding. The server can then mark the end of the
     /// reply only by closing the connection (HTTP/1.0).
     pub(super) is_unframed: AtomicBool,
+    /// The source of the event stream whose head is being sent.
+    pub(super) events: Mutex<Option<Box<dyn EventSource>>>,
 }
 
 impl ConnectionState {
@@ -62,7 +69,9 @@ impl ConnectionState {
             1 => Phase::Head,
             2 => Phase::Busy,
             3 => Phase::Sending,
-            _ => Phase::Lingering,
+            4 => Phase::Lingering,
+            5 => Phase::EventsHead,
+            _ => Phase::Events,
         };
         (phase, word >> 8)
     }

@@ -161,14 +161,15 @@ impl ServerState {
     fn close_reason(&self, state: &ConnectionState, tick: u64) -> Option<CloseReason> {
         let ticks = |ms: u64| ms.div_ceil(TICK.as_millis() as u64);
         let settings = &self.settings;
-        let blocked = state.blocked_since();
+        let (phase, since) = state.phase();
+        // The source of an event stream decides how long its client may stall.
+        let blocked = state.blocked_since().filter(|_| phase != Phase::Events);
         if blocked.is_some_and(|since| tick.saturating_sub(since) > ticks(settings.write_idle_ms)) {
             return Some(CloseReason::WriteTimeout);
         }
         if blocked.is_some() && state.is_lease_revoked() {
             return Some(CloseReason::LeaseRevoked);
         }
-        let (phase, since) = state.phase();
         let spent = tick.saturating_sub(since);
         match phase {
             Phase::Idle if blocked.is_some() => None,
@@ -181,7 +182,7 @@ impl ServerState {
                 }
                 None
             }
-            Phase::Head | Phase::Busy | Phase::Sending | Phase::Lingering => None,
+            Phase::Head | Phase::Busy | Phase::Sending | Phase::Lingering | Phase::EventsHead | Phase::Events => None,
         }
     }
 
@@ -205,7 +206,7 @@ impl ServerState {
         let is_flooded = unused > self.max_connections / 2;
         let idle = candidates().filter_map(|(id, open)| match open.state.phase() {
             (Phase::Idle, since) => (!is_flooded || open.state.is_unused()).then_some((since, *id)),
-            (Phase::Head | Phase::Busy | Phase::Sending | Phase::Lingering, _) => None,
+            _ => None,
         });
         let idle = idle.min();
         let limit = (self.settings.body_idle_ms / FULL_IDLE_DIVISOR).div_ceil(TICK.as_millis() as u64);
