@@ -1,11 +1,16 @@
 //! The interface between the HTTP data API and the store.
 
+mod coordination;
+
+pub use coordination::{SessionAction, SessionReply, SessionRequest, WatchEvents, WatchRequest};
+
 use bytes::Bytes;
 use scatter_auth::Authorized;
 use scatter_core::command::{Found, Idempotency, Operation, Outcome};
 use scatter_core::cut::{Cut, CutAction, CutCursor};
 use scatter_core::ring::Key;
 use scatter_core::scan::{Page, Rows, Scan};
+use scatter_core::session::SessionRef;
 use scatter_core::txn::{Transaction, TxnResult};
 use scatter_core::types::{ClusterId, ConfigurationVersion, GroupId, RangeVersion, Version};
 use scatter_service::WriteOutcome;
@@ -45,6 +50,18 @@ pub trait Backend: Clone + Send + Sync + 'static {
 
     /// Applies an idempotent action in every group. After a failure, some groups may have applied it.
     fn sweep(&self, request: Authorized<SweepRequest>) -> impl Future<Output = Result<(), Failure>> + Send;
+
+    /// Returns the ID of the cluster, as soon as it is known.
+    fn cluster(&self, deadline: Instant) -> impl Future<Output = Result<ClusterId, Failure>> + Send;
+
+    /// Starts a watch. The stream must use bounded memory while it is not polled.
+    fn watch(&self, request: Authorized<WatchRequest>) -> WatchEvents;
+
+    /// Runs an operation on sessions.
+    fn session(
+        &self,
+        request: Authorized<SessionRequest>,
+    ) -> impl Future<Output = Result<SessionReply, Failure>> + Send;
 
     /// Long poll: waits until `is_wanted` accepts the key's version or `until` passes, and returns a linearizable read.
     fn read_when(
@@ -193,6 +210,8 @@ pub struct ScanReply {
 pub struct WriteRequest {
     /// A put or a delete.
     pub operation: Operation,
+    /// The session to which a put binds its key. It is boxed to keep the futures of other writes small.
+    pub session: Option<Box<SessionRef>>,
     /// The client's `Idempotency-Key`.
     pub idempotency: Option<Idempotency>,
     /// The deadline for the reply.
@@ -215,6 +234,8 @@ pub struct WriteReply {
 pub struct TxnRequest {
     /// A valid transaction.
     pub transaction: Transaction,
+    /// The user who must own the session that the transaction names, if it names one.
+    pub owner: Bytes,
     /// The client's `Idempotency-Key`.
     pub idempotency_key: Option<Bytes>,
     /// The deadline for the reply.
@@ -268,6 +289,8 @@ pub enum Reason {
     Malformed,
     /// A node denied the request because this program's certificate lacks the permission (403).
     Forbidden,
+    /// The session has ended, never existed, or belongs to another user (404).
+    SessionNotFound,
     /// The request conflicts with another operation (409).
     Conflict,
     /// An add found a value that is not an integer, or its sum is out of range (409).

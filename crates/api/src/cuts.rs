@@ -12,9 +12,8 @@ use crate::request::{self, Headers, malformed};
 use crate::scan::Scans;
 use crate::settings::ApiSettings;
 use audit::AuditGuard;
-use http::header::{self, HeaderValue};
 use http::request::Parts;
-use http::{Method, Response, StatusCode};
+use http::{Method, Response};
 use scatter_auth::{Caller, Permission};
 use scatter_core::cut::{CutAction, CutPart};
 use scatter_service::Problem;
@@ -123,11 +122,7 @@ impl<B: Backend> Cuts<'_, B> {
         let audit = AuditGuard::for_sweep(self.caller, &request.action);
         // A sweep is idempotent, so it is as safe to retry as a read.
         let result = self.backend.sweep(request).await.map_err(|failure| reply::failure(failure, Access::Read));
-        let answer = result.map(|()| {
-            let mut response = Response::new(Body::empty());
-            *response.status_mut() = StatusCode::NO_CONTENT;
-            response
-        });
+        let answer = result.map(|()| reply::no_content());
         if let Some(audit) = audit {
             audit.end(&answer);
         }
@@ -148,10 +143,5 @@ fn created(CutReply { cut, cluster }: &CutReply, ttl: Duration) -> Response<Body
         "cluster": cluster.to_string(),
         "parts": cut.parts.iter().map(part).collect::<Value>(),
     });
-    let mut response = reply::json(format!("{document}\n").into_bytes());
-    *response.status_mut() = StatusCode::CREATED;
-    if let Ok(location) = HeaderValue::try_from(format!("/v1/cuts/{}", cut.id)) {
-        response.headers_mut().insert(header::LOCATION, location);
-    }
-    response
+    reply::created(&document, format!("/v1/cuts/{}", cut.id))
 }

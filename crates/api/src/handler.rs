@@ -5,11 +5,13 @@ use crate::cuts::{CutOperation, Cuts};
 use crate::metrics::{ApiMetrics, RequestKind};
 use crate::outgoing::{Outgoing, reread_budget};
 use crate::reply::{self, Access, not_applied};
-use crate::request::{self, Headers, Precondition, WriteKind};
+use crate::request::{self, Headers, Precondition, PutQuery, WriteKind};
 use crate::scan::Scans;
+use crate::sessions::SessionOperation;
 use crate::settings::ApiSettings;
 use crate::txn::Transactions;
 use crate::wait::{LongPoll, LongPollLimits};
+use crate::watch::Watches;
 use bytes::Bytes;
 use http::request::Parts;
 use http::{Method, Request, Response};
@@ -17,10 +19,11 @@ use http_body::Body as HttpBody;
 use scatter_auth::{Caller, Permission};
 use scatter_core::command::{Condition, Found, Operation, Outcome};
 use scatter_core::ring::Key;
+use scatter_core::session::SessionRef;
 use scatter_core::types::Version;
 use scatter_service::http::{
-    Body, BodyLimits, Budget, CommonHandler, Handler, HttpSettings, Lease, RequestBody, SMALL_REPLY_BYTES, read_body,
-    reject_content_encoding,
+    Body, BodyLimits, Budget, CommonHandler, Handler, HttpSettings, Lease, RequestBody, SMALL_REPLY_BYTES, WATCH_PATH,
+    read_body, reject_content_encoding,
 };
 use scatter_service::{Problem, WriteOutcome};
 use std::future::Future;
@@ -48,6 +51,7 @@ pub struct Api<B> {
     rereads: Budget,
     outgoing: Outgoing,
     scans: Scans<B>,
+    watches: Watches<B>,
     transactions: Transactions<B>,
     long_polls: LongPollLimits,
     metrics: ApiMetrics,
@@ -76,6 +80,13 @@ impl<B: Backend> Api<B> {
         Self {
             scans: Scans::new(backend.clone(), settings, http, replies.clone(), common.shutdown().clone()),
             transactions: Transactions::new(backend.clone(), settings, http, bodies.clone(), replies.clone()),
+            watches: Watches::with_metrics(
+                backend.clone(),
+                settings,
+                http,
+                common.shutdown().clone(),
+                Some(metrics.clone()),
+            ),
             long_polls: LongPollLimits::new(settings, http, common.shutdown().clone()),
             backend,
             settings: settings.clone(),
@@ -103,7 +114,10 @@ impl<B: Backend> Api<B> {
             if request.uri().path() == TXN_PATH {
                 return Box::pin(self.transact(request, caller)).await;
             }
-            return Box::pin(self.cuts_or_common(request, caller)).await;
+            if request.uri().path() == WATCH_PATH {
+                return Box::pin(self.watch(request.into_parts().0, caller)).await;
+            }
+            return Box::pin(self.other_route(request, caller)).await;
         }
         let started = Instant::now();
         let (head, body) = request.into_parts();
@@ -146,19 +160,38 @@ impl<B: Backend> Api<B> {
         self.finish(RequestKind::Txn, answer.map_err(not_applied), started)
     }
 
-    async fn cuts_or_common<T>(&self, request: Request<T>, caller: Caller) -> Response<Body>
+    async fn watch(&self, head: Parts, caller: Caller) -> Response<Body> {
+        let started = Instant::now();
+        let answer = match head.method {
+            Method::GET => Ok(self.watches.respond(&head, caller).await),
+            _ => Err(wrong_method(&head, &caller, "GET")),
+        };
+        self.finish(RequestKind::Watch, answer, started)
+    }
+
+    async fn other_route<T>(&self, request: Request<T>, caller: Caller) -> Response<Body>
     where
         T: HttpBody<Data = Bytes, Error: Into<axum::BoxError>> + Send + Unpin + 'static,
     {
         let started = Instant::now();
         let (head, body) = request.into_parts();
+        let has_body = body.size_hint().lower() > 0;
+        let not_allowed =
+            |allowed| self.finish(RequestKind::Other, Err(wrong_method(&head, &caller, allowed)), started);
+        match SessionOperation::of(&head.method, head.uri.path()) {
+            None => {}
+            Some(Err(allowed)) => return not_allowed(allowed),
+            Some(Ok(operation)) => {
+                let answer = operation.respond(&self.backend, &self.settings, &head, &caller, has_body).await;
+                return self.finish(operation.kind(), answer, started);
+            }
+        }
         match CutOperation::of(&head.method, head.uri.path()) {
             None => self.common.respond(Request::from_parts(head, body), caller).await,
-            Some(Err(allowed)) => self.finish(RequestKind::Other, Err(wrong_method(&head, &caller, allowed)), started),
+            Some(Err(allowed)) => not_allowed(allowed),
             Some(Ok(operation)) => {
                 let cuts =
                     Cuts { backend: &self.backend, scans: &self.scans, settings: &self.settings, caller: &caller };
-                let has_body = body.size_hint().lower() > 0;
                 self.finish(operation.kind(), cuts.respond(operation, &head, has_body).await, started)
             }
         }
@@ -282,7 +315,8 @@ impl<B: Backend> Api<B> {
         let (key, query) = key_and_query(head);
         let key = request::key(key)?;
         caller.precheck(Permission::Write(key.bytes()))?;
-        let (ttl_ms, wait) = request::put_query(query)?;
+        let PutQuery { ttl_ms, wait, session } = request::put_query(query)?;
+        let session = session.map(|id| Box::new(SessionRef { id, owner: caller.session_owner().into() }));
         let headers = Headers::parse(&head.headers)?;
         let deadline = started + headers.timeout(&self.settings)?;
         let Precondition { condition, others } = headers.condition(WriteKind::Put)?;
@@ -302,8 +336,12 @@ impl<B: Backend> Api<B> {
         let idempotency =
             idempotency.map(|id| request::idempotency(id, WriteKind::Put, &key, &condition, ttl_ms, &value));
         let (bytes, awaited) = (value.len(), wait.map(|wait| (wait, key.clone())));
-        let request =
-            WriteRequest { operation: Operation::Put { key, value, ttl_ms, condition }, idempotency, deadline };
+        let request = WriteRequest {
+            operation: Operation::Put { key, value, ttl_ms, condition },
+            session,
+            idempotency,
+            deadline,
+        };
         let response = match awaited {
             None => self.write(caller, request, others).await,
             Some(_) if !others.is_empty() => {
@@ -353,7 +391,7 @@ impl<B: Backend> Api<B> {
             .idempotency_key
             .map(|id| request::idempotency(id, WriteKind::Delete, &key, &condition, None, &Bytes::new()));
         let operation = Operation::Delete { key, condition };
-        self.write(caller, WriteRequest { operation, idempotency, deadline }, others).await
+        self.write(caller, WriteRequest { operation, session: None, idempotency, deadline }, others).await
     }
 
     /// Applies a write. If `If-Match` lists several versions, the request's condition has one of them and `others` has

@@ -1,5 +1,5 @@
 //! The HTTP data API: single keys on `/v1/kv/{key}`, scans and prefix deletes on `/v1/kv`, transactions on `/v1/txn`,
-//! and snapshots for backups on `/v1/cuts`.
+//! watches on `/v1/watch`, sessions on `/v1/sessions`, and snapshots for backups on `/v1/cuts`.
 //!
 //! [`Api`] handles a request in four steps:
 //!
@@ -20,18 +20,22 @@ mod permissions;
 mod reply;
 mod request;
 mod scan;
+mod sessions;
 mod settings;
 pub mod testing;
 mod txn;
 mod wait;
+mod watch;
 
 pub use backend::{
     Backend, Consistency, CutPageRequest, CutReply, CutRequest, Epoch, Failure, ReadPath, ReadReply, ReadRequest,
-    Reason, ScanReply, ScanRequest, SweepRequest, TxnRequest, WriteReply, WriteRequest,
+    Reason, ScanReply, ScanRequest, SessionAction, SessionReply, SessionRequest, SweepRequest, TxnRequest, WatchEvents,
+    WatchRequest, WriteReply, WriteRequest,
 };
 pub use handler::Api;
 pub use metrics::ApiMetrics;
-pub use openapi::{openapi, openapi_of_service, scan_path};
+pub use openapi::{openapi, openapi_of_service, scan_path, watch_path};
 pub use permissions::{check_step_permissions, check_write_permissions};
 pub use scan::Scans;
 pub use settings::{API_SAMPLE, ApiSettings};
+pub use watch::Watches;

@@ -25,11 +25,31 @@ pub(crate) enum RequestKind {
     CutPage,
     /// Any other request for backup and restore.
     Backup,
+    /// The start of a watch, up to its first event.
+    Watch,
+    KeepAlive,
+    /// Any other request about sessions.
+    Session,
 }
 
 impl RequestKind {
-    const NAMES: [&str; 12] =
-        ["get", "head", "put", "delete", "other", "scan", "wait", "txn", "add", "delete_prefix", "cut_page", "backup"];
+    const NAMES: [&str; 15] = [
+        "get",
+        "head",
+        "put",
+        "delete",
+        "other",
+        "scan",
+        "wait",
+        "txn",
+        "add",
+        "delete_prefix",
+        "cut_page",
+        "backup",
+        "watch",
+        "keep_alive",
+        "session",
+    ];
 }
 
 impl From<&Method> for RequestKind {
@@ -82,6 +102,9 @@ pub struct ApiMetrics {
     pub(crate) body_bytes: Arc<AtomicUsize>,
     /// Bytes of the reply budget in use.
     pub(crate) reply_bytes: Arc<AtomicUsize>,
+    pub(crate) watchers: Arc<AtomicUsize>,
+    pub(crate) watch_events: Counters,
+    pub(crate) watch_resets: Counters,
 }
 
 /// A guard that subtracts a number of bytes from a gauge when the guard is dropped.
@@ -129,18 +152,29 @@ impl ApiMetrics {
             )?,
             body_bytes: Arc::default(),
             reply_bytes: Arc::default(),
+            watchers: Arc::default(),
+            watch_events: Counters::new("scatter_watch_events_total", "Events sent to watchers.", &[], &[Vec::new()])?,
+            watch_resets: Counters::new(
+                "scatter_watch_resets_total",
+                "Watches that could not continue from their cursor and were reset.",
+                &[],
+                &[Vec::new()],
+            )?,
         };
         registry.register(Box::new(metrics.requests.clone()))?;
         registry.register(Box::new(metrics.seconds.clone()))?;
         registry.register(Box::new(metrics.reads.clone()))?;
         registry.register(Box::new(metrics.shed.clone()))?;
-        for (name, help, bytes) in [
+        registry.register(Box::new(metrics.watch_events.clone()))?;
+        registry.register(Box::new(metrics.watch_resets.clone()))?;
+        for (name, help, value) in [
+            ("scatter_watchers", "Open watches on the HTTP port.", metrics.watchers.clone()),
             ("scatter_request_body_bytes", "Bytes of request bodies in memory.", metrics.body_bytes.clone()),
             ("scatter_reply_body_bytes", "Bytes of large values and pages being sent.", metrics.reply_bytes.clone()),
         ] {
             let gauge =
-                SampledMetric::gauge(name, help, |bytes: &Arc<AtomicUsize>| bytes.load(Ordering::Relaxed) as f64);
-            SamplingCollector::register(registry, vec![gauge], move || bytes.clone())?;
+                SampledMetric::gauge(name, help, |value: &Arc<AtomicUsize>| value.load(Ordering::Relaxed) as f64);
+            SamplingCollector::register(registry, vec![gauge], move || value.clone())?;
         }
         Ok(metrics)
     }

@@ -4,9 +4,12 @@ mod cuts;
 mod key;
 mod parts;
 mod scan;
+mod sessions;
 mod txn;
+mod watch;
 
 pub use scan::scan_path;
+pub use watch::watch_path;
 
 use bytes::Bytes;
 use parts::{Reply, problem, replies, retryable_problem};
@@ -23,7 +26,9 @@ pub fn openapi(program: &Program, more: &Value) -> Bytes {
     paths["/v1/kv"]["delete"] = txn::delete_prefix_operation();
     paths["/v1/kv/{key}"]["post"] = txn::add_operation();
     paths.extend(cuts::paths());
-    document(program, paths, more, &[&txn::schemas()[..], &cuts::schemas()].concat())
+    paths.insert("/v1/watch".into(), watch_path());
+    paths.extend(sessions::paths());
+    document(program, paths, more, &[&txn::schemas()[..], &cuts::schemas(), &sessions::schemas()].concat())
 }
 
 /// Returns the JSON document for a program without the data API. `more` maps additional paths to their path items.

@@ -1,12 +1,17 @@
 //! The permissions that data API requests require. Permissions are derived from the parsed request that the backend
 //! later executes, so the check and the execution cannot interpret a request differently.
 
-use crate::backend::{CutPageRequest, CutRequest, ReadRequest, ScanRequest, SweepRequest, TxnRequest, WriteRequest};
+use crate::backend::{
+    CutPageRequest, CutRequest, ReadRequest, ScanRequest, SessionRequest, SweepRequest, TxnRequest, WatchRequest,
+    WriteRequest,
+};
 use scatter_auth::{Keys, Permission, RequiresPermissions};
 use scatter_core::command::{Condition, Operation, Write};
 use scatter_core::cut::CutAction;
 use scatter_core::ring::Key;
+use scatter_core::scan::Scan;
 use scatter_core::txn::{Action, Step, StepKind, Test, Transaction};
+use scatter_core::watch::WatchSpec;
 
 impl RequiresPermissions for ReadRequest {
     fn check_permissions<E>(&self, mut check: impl FnMut(Permission<'_>) -> Result<(), E>) -> Result<(), E> {
@@ -17,7 +22,7 @@ impl RequiresPermissions for ReadRequest {
 
 impl RequiresPermissions for WriteRequest {
     fn check_permissions<E>(&self, mut check: impl FnMut(Permission<'_>) -> Result<(), E>) -> Result<(), E> {
-        let Self { operation, idempotency: _, deadline: _ } = self;
+        let Self { operation, session: _, idempotency: _, deadline: _ } = self;
         check_write_permissions(operation, &mut check)
     }
 }
@@ -31,9 +36,47 @@ impl RequiresPermissions for ScanRequest {
 
 impl RequiresPermissions for TxnRequest {
     fn check_permissions<E>(&self, mut check: impl FnMut(Permission<'_>) -> Result<(), E>) -> Result<(), E> {
-        let Self { transaction: Transaction { conditions, then, otherwise }, idempotency_key: _, deadline: _ } = self;
+        let Self {
+            transaction: Transaction { conditions, then, otherwise },
+            owner: _,
+            idempotency_key: _,
+            deadline: _,
+        } = self;
         conditions.iter().try_for_each(|(key, test)| check(test_permission(key, test)))?;
         then.iter().chain(otherwise).try_for_each(|(key, action)| check_action_permissions(key, action, &mut check))
+    }
+}
+
+impl RequiresPermissions for WatchRequest {
+    fn check_permissions<E>(&self, mut check: impl FnMut(Permission<'_>) -> Result<(), E>) -> Result<(), E> {
+        let Self { spec, start: _ } = self;
+        check(WatchedKeys::of(spec).permission())
+    }
+}
+
+/// The keys that a watcher must be allowed to read.
+pub(crate) enum WatchedKeys {
+    One(Key),
+    Range(Scan),
+}
+
+impl WatchedKeys {
+    pub(crate) fn of(spec: &WatchSpec) -> Self {
+        spec.scan().single_key().map_or_else(|| Self::Range(spec.scan().clone()), Self::One)
+    }
+
+    pub(crate) fn permission(&self) -> Permission<'_> {
+        match self {
+            Self::One(key) => Permission::Read(key.bytes()),
+            Self::Range(scan) => Permission::List(scan.bounds().into()),
+        }
+    }
+}
+
+impl RequiresPermissions for SessionRequest {
+    fn check_permissions<E>(&self, mut check: impl FnMut(Permission<'_>) -> Result<(), E>) -> Result<(), E> {
+        let Self { action: _, owner: _, deadline: _ } = self;
+        check(Permission::AnyWrite)
     }
 }
 
@@ -129,7 +172,7 @@ fn check_action_permissions<E>(
 ) -> Result<(), E> {
     match action {
         Action::Get => check(Permission::Read(key.bytes())),
-        Action::Put { value: _, ttl_ms: _ } | Action::BoundPut { .. } | Action::Delete => {
+        Action::Put { value: _, ttl_ms: _ } | Action::BoundPut { value: _, session: _, permit: _ } | Action::Delete => {
             check(Permission::Write(key.bytes()))
         }
         // The sum reveals the value.

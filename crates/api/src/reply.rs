@@ -23,7 +23,7 @@ pub(crate) const STALENESS: HeaderName = HeaderName::from_static("scatter-stalen
 const HEADERS: usize = 12;
 
 /// The `Retry-After` delay if the backend suggests none.
-const DEFAULT_RETRY_AFTER: Duration = Duration::from_secs(1);
+pub(crate) const DEFAULT_RETRY_AFTER: Duration = Duration::from_secs(1);
 
 /// The resolution of HTTP dates.
 const SECOND: Duration = Duration::from_secs(1);
@@ -96,11 +96,7 @@ pub(crate) fn write(reply: WriteReply, is_idempotent: bool) -> Response<Body> {
             response.headers_mut().insert(header::ETAG, entity_tag(version));
             response
         }
-        Outcome::Deleted { version: _ } => {
-            let mut response = Response::new(Body::empty());
-            *response.status_mut() = StatusCode::NO_CONTENT;
-            response
-        }
+        Outcome::Deleted { version: _ } => no_content(),
         Outcome::NotFound => rejected(Kind::KeyNotFound, "the key does not exist"),
         Outcome::ConditionFailed { index: _, current } => {
             condition_failed(current).with_outcome(WriteOutcome::NotApplied).response()
@@ -155,6 +151,7 @@ pub(crate) fn failure(failure: Failure, access: Access) -> Problem {
     let kind = match failure.reason {
         Reason::Malformed => Kind::Malformed,
         Reason::Forbidden => Kind::Forbidden,
+        Reason::SessionNotFound => Kind::SessionNotFound,
         Reason::Conflict => Kind::Conflict,
         Reason::AddFailed => Kind::AddFailed,
         Reason::IdempotencyMismatch => Kind::IdempotencyMismatch,
@@ -201,6 +198,22 @@ pub(crate) fn json(body: Vec<u8>) -> Response<Body> {
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
     headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+    response
+}
+
+/// Builds the 201 response for a new resource at `path`.
+pub(crate) fn created(document: &serde_json::Value, path: String) -> Response<Body> {
+    let mut response = json(format!("{document}\n").into_bytes());
+    *response.status_mut() = StatusCode::CREATED;
+    if let Ok(location) = HeaderValue::try_from(path) {
+        response.headers_mut().insert(header::LOCATION, location);
+    }
+    response
+}
+
+pub(crate) fn no_content() -> Response<Body> {
+    let mut response = Response::new(Body::empty());
+    *response.status_mut() = StatusCode::NO_CONTENT;
     response
 }
 

@@ -10,6 +10,7 @@ use scatter_core::codec::Encode as _;
 use scatter_core::command::{Condition, Idempotency, MAX_IDEMPOTENCY_KEY_BYTES};
 use scatter_core::ring::Key;
 use scatter_core::scan::MAX_PAGE_ROWS;
+use scatter_core::session::SessionId;
 use scatter_core::types::Version;
 use scatter_service::{Kind, Problem};
 use smallvec::SmallVec;
@@ -141,10 +142,25 @@ pub(crate) fn parse_consistency(
     }
 }
 
-/// Parses the query of a PUT. Returns the time to live in milliseconds and the long poll duration.
-pub(crate) fn put_query(query: Option<&str>) -> Result<(Option<u64>, Option<Duration>), Problem> {
-    let [ttl, wait] = parameters(query, ["ttl", "wait"])?;
-    Ok((parse_ttl_ms(ttl)?, parse_wait(wait)?))
+/// The query parameters of a PUT.
+#[derive(Debug)]
+pub(crate) struct PutQuery {
+    pub(crate) ttl_ms: Option<u64>,
+    pub(crate) wait: Option<Duration>,
+    pub(crate) session: Option<SessionId>,
+}
+
+pub(crate) fn put_query(query: Option<&str>) -> Result<PutQuery, Problem> {
+    let [ttl, wait, session] = parameters(query, ["ttl", "wait", "session"])?;
+    if ttl.is_some() && session.is_some() {
+        return Err(malformed("a PUT takes `ttl` or `session`, not both"));
+    }
+    let session = session.as_deref().map(session_id).transpose()?;
+    Ok(PutQuery { ttl_ms: parse_ttl_ms(ttl)?, wait: parse_wait(wait)?, session })
+}
+
+pub(crate) fn session_id(text: &str) -> Result<SessionId, Problem> {
+    text.parse().map_err(|_| malformed(format!("the session ID `{}` is not 32 hexadecimal digits", truncate(text))))
 }
 
 /// Parses the query of a POST to a key. Returns the amount to add and the time to live in milliseconds.
@@ -389,7 +405,7 @@ mod tests {
     }
 
     fn ttl_ms(query: Option<&str>) -> Result<Option<u64>, Problem> {
-        put_query(query).map(|(ttl_ms, _)| ttl_ms)
+        put_query(query).map(|query| query.ttl_ms)
     }
 
     fn detail<T: std::fmt::Debug>(result: Result<T, Problem>) -> String {

@@ -22,6 +22,9 @@ pub struct ApiSettings {
     pub maximum_wait_ms: u64,
     pub maximum_waiting_requests: usize,
     pub maximum_scans: usize,
+    pub maximum_watchers: usize,
+    pub maximum_watchers_per_user: usize,
+    pub maximum_watched_ranges: usize,
 }
 
 impl Default for ApiSettings {
@@ -35,6 +38,9 @@ impl Default for ApiSettings {
             maximum_wait_ms: 600_000,
             maximum_waiting_requests: 10_000,
             maximum_scans: 128,
+            maximum_watchers: 12_000,
+            maximum_watchers_per_user: 10_000,
+            maximum_watched_ranges: 10_000,
         }
     }
 }
@@ -53,6 +59,9 @@ impl ApiSettings {
         within("api.maximum_wait_ms", self.maximum_wait_ms, 1..=3_600_000)?;
         within("api.maximum_waiting_requests", self.maximum_waiting_requests as u64, 1..=16_384)?;
         within("api.maximum_scans", self.maximum_scans as u64, 1..=4096)?;
+        within("api.maximum_watchers", self.maximum_watchers as u64, 1..=1_000_000)?;
+        within("api.maximum_watchers_per_user", self.maximum_watchers_per_user as u64, 1..=1_000_000)?;
+        within("api.maximum_watched_ranges", self.maximum_watched_ranges as u64, 1..=16_384)?;
         within("api.default_timeout_ms", self.default_timeout_ms, 1..=self.maximum_timeout_ms)
     }
 }

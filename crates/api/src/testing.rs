@@ -1,8 +1,11 @@
 //! An in-memory backend for tests.
 
+mod coordination;
+
 use crate::backend::{
     Backend, Consistency, CutPageRequest, CutReply, CutRequest, Epoch, Failure, ReadPath, ReadReply, ReadRequest,
-    Reason, ScanReply, ScanRequest, SweepRequest, TxnRequest, WriteReply, WriteRequest,
+    Reason, ScanReply, ScanRequest, SessionReply, SessionRequest, SweepRequest, TxnRequest, WatchEvents, WatchRequest,
+    WriteReply, WriteRequest,
 };
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -11,9 +14,11 @@ use scatter_core::command::{Condition, Found, Idempotency, Operation, Outcome};
 use scatter_core::cut::{Cut, CutAction, CutCursor, CutId, CutPart};
 use scatter_core::ring::{Key, Position};
 use scatter_core::scan::{Page, RowsBuilder, Scan};
+use scatter_core::session::SessionInfo;
 use scatter_core::time::LogTime;
 use scatter_core::txn::{Action, Branch, KeyRow, OpResult, Test, Transaction, TxnResult};
 use scatter_core::types::{ClusterId, ConfigurationVersion, GroupId, NodeId, RangeVersion, Slot, Version};
+use scatter_core::watch::Event;
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -32,6 +37,7 @@ const FIRST: LogTime = LogTime(1_704_067_199_000_000);
 pub struct MemoryBackend {
     state: Arc<Mutex<State>>,
     written: Arc<tokio::sync::Notify>,
+    history: tokio::sync::watch::Sender<Vec<Result<Arc<Event>, Failure>>>,
 }
 
 #[derive(Default, Debug)]
@@ -45,6 +51,7 @@ struct State {
     records_writes: bool,
     cuts: HashMap<CutId, View>,
     last_sweep: Option<CutAction>,
+    sessions: BTreeMap<Position, SessionInfo>,
 }
 
 /// The keys of a cut, in ring order.
@@ -125,6 +132,9 @@ impl Backend for MemoryBackend {
         if state.records_writes {
             state.writes.push(WriteRequest::clone(&request));
         }
+        if let Some(session) = &request.session {
+            state.find_session(session.id, &session.owner)?.bindings += 1;
+        }
         let outcome = match state.injected.pop_front() {
             Some(InjectedResult::Failure(failure)) => return Err(failure),
             Some(InjectedResult::Outcome(outcome)) => outcome,
@@ -135,12 +145,17 @@ impl Backend for MemoryBackend {
     }
 
     async fn transact(&self, request: Authorized<TxnRequest>) -> Result<TxnResult, Failure> {
-        let TxnRequest { transaction, idempotency_key, .. } = request.into_inner();
+        let TxnRequest { transaction, owner, idempotency_key, .. } = request.into_inner();
         let mut state = self.state.lock();
         state.injected_failure()?;
         if let Some((first, replay)) = idempotency_key.as_ref().and_then(|id| state.transactions.get(id)) {
             let mismatch = Failure::rejected(Reason::IdempotencyMismatch, "another transaction");
             return if *first == transaction { Ok(replay.clone()) } else { Err(mismatch) };
+        }
+        for (_, action) in transaction.then.iter().chain(&transaction.otherwise) {
+            if let Action::BoundPut { session, .. } = action {
+                state.find_session(*session, &owner)?.bindings += 1;
+            }
         }
         let result = state.transact(&transaction)?;
         if let Some(id) = idempotency_key {
@@ -211,6 +226,18 @@ impl Backend for MemoryBackend {
         }
         state.last_sweep = Some(request.into_inner().action);
         Ok(())
+    }
+
+    async fn cluster(&self, _deadline: Instant) -> Result<ClusterId, Failure> {
+        self.state.lock().injected_failure().map(|()| ClusterId(1))
+    }
+
+    fn watch(&self, request: Authorized<WatchRequest>) -> WatchEvents {
+        self.replay(&request.start)
+    }
+
+    async fn session(&self, request: Authorized<SessionRequest>) -> Result<SessionReply, Failure> {
+        self.state.lock().session(request.into_inner())
     }
 
     async fn read_when(
@@ -338,6 +365,7 @@ impl State {
             if self.records_writes {
                 self.writes.push(WriteRequest {
                     operation: operation.clone(),
+                    session: None,
                     idempotency: None,
                     deadline: Instant::now(),
                 });

@@ -74,8 +74,12 @@ impl<B: Backend> Transactions<B> {
         let caller = &caller.refreshed();
         let _permit = caller.acquire_permit()?;
         let (transaction, has_else) = parse::transaction(text, self.settings.maximum_value_bytes)?;
-        let request =
-            caller.authorize(TxnRequest { transaction, idempotency_key: headers.idempotency_key, deadline })?;
+        let request = caller.authorize(TxnRequest {
+            transaction,
+            owner: caller.session_owner().into(),
+            idempotency_key: headers.idempotency_key,
+            deadline,
+        })?;
         // Each step counts as one request. Admission has already counted the first.
         caller.charge_requests(request.transaction.steps() - 1);
         let shape = ReplyShape::new(&request.transaction, has_else);
@@ -112,8 +116,12 @@ impl<B: Backend> Transactions<B> {
         let caller = caller.refreshed();
         let _permit = caller.acquire_permit()?;
         let transaction = Transaction { then: vec![(key, Action::Add { by, ttl_ms })], ..Transaction::default() };
-        let request =
-            caller.authorize(TxnRequest { transaction, idempotency_key: headers.idempotency_key, deadline })?;
+        let request = caller.authorize(TxnRequest {
+            transaction,
+            owner: Bytes::new(),
+            idempotency_key: headers.idempotency_key,
+            deadline,
+        })?;
         let result = self.run(request).await.map_err(|problem| {
             // The client sent no list of operations that an index could refer to.
             Problem { detail: problem.detail.trim_start_matches("then[0]: ").to_owned().into(), ..problem }

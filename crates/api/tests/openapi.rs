@@ -8,6 +8,7 @@ use scatter_api::testing::{InjectedResult, MemoryBackend};
 use scatter_api::{Api, ApiMetrics, ApiSettings, Failure, Reason, openapi};
 use scatter_core::command::Outcome;
 use scatter_core::types::Version;
+use scatter_core::watch::{Event, EventKind};
 use scatter_service::http::{Body, CommonHandler, HttpSettings};
 use scatter_service::{Program, Shutdown, metrics};
 use serde_json::Value;
@@ -60,10 +61,19 @@ impl Checker {
         Response::from_parts(head, body.collect().await.expect("a body").to_bytes())
     }
 
+    /// Sends a request once for each failure of the backend, and checks the status.
+    async fn fail(&mut self, line: &str, failures: &[(Reason, u16)]) {
+        for (reason, status) in failures {
+            self.memory.inject(InjectedResult::Failure(Failure::rejected(*reason, "a test")));
+            assert_eq!(self.send(line, &[], "").await.status(), *status, "{line}");
+        }
+    }
+
     fn check(&mut self, method: &str, target: &str, response: &Response<Body>) {
         let path = target.split('?').next().unwrap_or_default();
         let path = if path.starts_with("/v1/kv/") { "/v1/kv/{key}" } else { path };
         let path = if path.starts_with("/v1/cuts/") { "/v1/cuts/{id}" } else { path };
+        let path = if path.starts_with("/v1/sessions/") { "/v1/sessions/{id}" } else { path };
         let status = response.status();
         let status = status.as_str();
         let what = format!("{method} {target}: {status}");
@@ -129,6 +139,8 @@ async fn server_conforms_to_the_openapi_document() {
     scans(&mut checker).await;
     transactions(&mut checker).await;
     cuts(&mut checker).await;
+    watches(&mut checker).await;
+    sessions(&mut checker).await;
     for path in ["/livez", "/readyz", "/metrics", "/version", "/openapi.json", "/v1/auth"] {
         assert_eq!(checker.send(&format!("GET {path}"), &[], "").await.status(), 200);
     }
@@ -233,7 +245,7 @@ async fn transactions(checker: &mut Checker) {
         (Reason::UpgradeIncomplete, 503),
         (Reason::Deadline, 504),
     ];
-    let more = [(Reason::IdempotencyMismatch, 422), (Reason::TooLarge, 413)];
+    let more = [(Reason::IdempotencyMismatch, 422), (Reason::TooLarge, 413), (Reason::SessionNotFound, 404)];
     for (line, body, more) in
         [(TXN, BODY, &more[..]), ("POST /v1/kv/n?add=1", "", &more[..1]), ("DELETE /v1/kv?prefix=a/", "", &[])]
     {
@@ -284,6 +296,35 @@ async fn cuts(checker: &mut Checker) {
             assert_eq!(checker.send(line, &[], "").await.status(), status, "{line}");
         }
     }
+}
+
+async fn watches(checker: &mut Checker) {
+    assert_eq!(checker.send("GET /v1/watch", &[("request-timeout", "1ms")], "").await.status(), 503);
+    checker.fail("GET /v1/watch", &[(Reason::Malformed, 400), (Reason::TooLarge, 413), (Reason::Internal, 500)]).await;
+    checker.memory.publish(Ok(Event::new(EventKind::Live, Vec::new(), Arc::default())));
+    checker.memory.publish(Err(Failure::rejected(Reason::TooLarge, "a test")));
+    assert_eq!(checker.send("GET /v1/watch", &[], "").await.status(), 200);
+}
+
+async fn sessions(checker: &mut Checker) {
+    let created = checker.send("POST /v1/sessions", &[], "").await;
+    let path = created.headers()["location"].to_str().expect("text");
+    let failures =
+        [(Reason::Malformed, 400), (Reason::Internal, 500), (Reason::Overloaded, 503), (Reason::Deadline, 504)];
+    for line in [
+        "POST /v1/sessions",
+        "GET /v1/sessions",
+        &format!("GET {path}"),
+        &format!("PUT {path}"),
+        &format!("DELETE {path}"),
+    ] {
+        assert!(checker.send(line, &[], "").await.status().is_success(), "{line}");
+        checker.fail(line, &failures).await;
+    }
+    for method in ["GET", "PUT", "DELETE"] {
+        assert_eq!(checker.send(&format!("{method} {path}"), &[], "").await.status(), 404);
+    }
+    checker.fail("PUT /v1/kv/a", &[(Reason::SessionNotFound, 404)]).await;
 }
 
 async fn scans(checker: &mut Checker) {

@@ -1,18 +1,24 @@
 //! Implements the data API's [`Backend`] with the client library.
 
+mod sessions;
+
 use crate::request_client::RequestClient;
+use futures::TryStreamExt as _;
 use scatter_api::{
     Backend, Consistency, CutPageRequest, CutReply, CutRequest, Epoch, Failure, ReadPath, ReadReply, ReadRequest,
-    Reason, ScanReply, ScanRequest, SweepRequest, TxnRequest, WriteReply, WriteRequest,
+    Reason, ScanReply, ScanRequest, SessionReply, SessionRequest, SweepRequest, TxnRequest, WatchEvents, WatchRequest,
+    WriteReply, WriteRequest,
 };
 use scatter_auth::Authorized;
 use scatter_client::txn::TxnError;
+use scatter_client::watch::WatchFailure;
 use scatter_client::{
     Client, CutError, GroupId, Outcome, PageReply, ReadError, ReadOptions, Reason as ClientReason, ScanOptions,
     Version, WriteError,
 };
 use scatter_core::scan::Page;
 use scatter_core::txn::{OpErrorKind, TxnResult};
+use scatter_core::types::ClusterId;
 use std::time::{Duration, Instant};
 
 /// A backend that forwards data API requests to the cluster through a [`Client`].
@@ -46,7 +52,11 @@ impl Backend for ClientBackend {
     }
 
     async fn write(&self, request: Authorized<WriteRequest>) -> Result<WriteReply, Failure> {
-        let WriteRequest { operation, idempotency, deadline } = request.into_inner();
+        if request.session.is_some() {
+            return Box::pin(sessions::put(&self.client, request.into_inner(), Instant::now(), std::future::pending()))
+                .await;
+        }
+        let WriteRequest { operation, session: _, idempotency, deadline } = request.into_inner();
         let request_client = RequestClient::new(&self.client);
         let reply = request_client.client().execute(operation, idempotency, time_left(deadline)).await;
         request_client.end();
@@ -54,9 +64,10 @@ impl Backend for ClientBackend {
     }
 
     async fn transact(&self, request: Authorized<TxnRequest>) -> Result<TxnResult, Failure> {
-        let TxnRequest { transaction, idempotency_key, deadline } = request.into_inner();
+        let TxnRequest { transaction, owner, idempotency_key, deadline } = request.into_inner();
         let request_client = RequestClient::new(&self.client);
-        let result = request_client.client().run_transaction(transaction, idempotency_key, time_left(deadline)).await;
+        let result =
+            request_client.client().sessions(owner).transact(transaction, idempotency_key, time_left(deadline)).await;
         request_client.end();
         result.map_err(txn_failure)
     }
@@ -87,6 +98,26 @@ impl Backend for ClientBackend {
         self.client.sweep(action, time_left(deadline)).await.map_err(cut_failure)
     }
 
+    async fn cluster(&self, deadline: Instant) -> Result<ClusterId, Failure> {
+        if self.client.cluster_id().is_none() {
+            // A timeout leaves the ID unknown, which is reported below.
+            let _ = self.client.ready(deadline.saturating_duration_since(Instant::now())).await;
+        }
+        self.client.cluster_id().ok_or_else(|| Failure::rejected(Reason::Unavailable, "no node has replied yet"))
+    }
+
+    fn watch(&self, request: Authorized<WatchRequest>) -> WatchEvents {
+        let WatchRequest { spec, start } = request.into_inner();
+        Box::pin(self.client.watch(spec, start).map_err(watch_failure))
+    }
+
+    async fn session(&self, request: Authorized<SessionRequest>) -> Result<SessionReply, Failure> {
+        let request_client = RequestClient::new(&self.client);
+        let reply = sessions::run(request_client.client(), request.into_inner()).await;
+        request_client.end();
+        reply.map_err(sessions::failure)
+    }
+
     async fn read_when(
         &self,
         request: Authorized<ReadRequest>,
@@ -106,7 +137,10 @@ impl Backend for ClientBackend {
         until: Instant,
         stop: impl Future<Output = ()> + Send,
     ) -> Result<WriteReply, Failure> {
-        let WriteRequest { operation, idempotency, deadline } = request.into_inner();
+        if request.session.is_some() {
+            return Box::pin(sessions::put(&self.client, request.into_inner(), until, stop)).await;
+        }
+        let WriteRequest { operation, session: _, idempotency, deadline } = request.into_inner();
         let (wait, timeout) = wait_and_timeout(until, deadline);
         let request_client = RequestClient::new(&self.client);
         let reply = request_client.client().execute_when(operation, idempotency, wait, timeout, stop).await;
@@ -154,6 +188,8 @@ fn txn_failure(error: TxnError) -> Failure {
         TxnError::Operation { kind: OpErrorKind::NotANumber | OpErrorKind::Overflow, .. } => Reason::AddFailed,
         TxnError::Operation { kind: OpErrorKind::ReadsTooLarge, .. } => Reason::TooLarge,
         TxnError::IdempotencyMismatch => Reason::IdempotencyMismatch,
+        TxnError::SessionNotFound => Reason::SessionNotFound,
+        TxnError::SessionLimit(limit) => sessions::limit_reason(limit),
         TxnError::Conflict => Reason::Conflict,
         TxnError::Unsupported => Reason::UpgradeIncomplete,
         // A group that does not respond in time is treated like a group that reports that it has lost its quorum.
@@ -163,6 +199,17 @@ fn txn_failure(error: TxnError) -> Failure {
         _ => return Failure::unknown(Reason::Internal, detail),
     };
     Failure::rejected(reason, detail)
+}
+
+fn watch_failure(error: WatchFailure) -> Failure {
+    let reason = match error {
+        WatchFailure::Rejected { reason } => return refused(reason),
+        WatchFailure::Invalid(_) => Reason::TooLarge,
+        WatchFailure::Unsupported => Reason::UpgradeIncomplete,
+        WatchFailure::TooMany { .. } => Reason::Overloaded,
+        _ => Reason::Internal,
+    };
+    Failure::rejected(reason, error.to_string())
 }
 
 fn cut_failure(error: CutError) -> Failure {

@@ -1,18 +1,19 @@
 //! The node's backend for the HTTP data API.
 //!
 //! Reads are served from a local replica when possible. All other requests go through the gateway backend, whose
-//! embedded client handles routing, retries and the sessions (lanes) that deduplicate writes. That client calls the
+//! embedded client handles routing, retries and the lanes that deduplicate writes. That client calls the
 //! local node without a socket.
 
 use crate::service::NodeService;
 use scatter_api::{
     Backend, Consistency, CutPageRequest, CutReply, CutRequest, Failure, ReadReply, ReadRequest, ScanReply,
-    ScanRequest, SweepRequest, TxnRequest, WriteReply, WriteRequest,
+    ScanRequest, SessionReply, SessionRequest, SweepRequest, TxnRequest, WatchEvents, WatchRequest, WriteReply,
+    WriteRequest,
 };
 use scatter_auth::Authorized;
 use scatter_core::scan::{Page, PageLimits};
 use scatter_core::txn::TxnResult;
-use scatter_core::types::{GroupId, Version};
+use scatter_core::types::{ClusterId, GroupId, Version};
 use scatter_gateway::{ClientBackend, consistency, epoch, read_path};
 use scatter_service::trace::{self, Annotation};
 use scatter_wire::ReplyBody;
@@ -139,6 +140,18 @@ impl Backend for NodeBackend {
 
     async fn sweep(&self, request: Authorized<SweepRequest>) -> Result<(), Failure> {
         self.routed.sweep(request).await
+    }
+
+    async fn cluster(&self, deadline: Instant) -> Result<ClusterId, Failure> {
+        self.routed.cluster(deadline).await
+    }
+
+    fn watch(&self, request: Authorized<WatchRequest>) -> WatchEvents {
+        self.routed.watch(request)
+    }
+
+    async fn session(&self, request: Authorized<SessionRequest>) -> Result<SessionReply, Failure> {
+        self.routed.session(request).await
     }
 
     async fn read_when(

@@ -91,7 +91,7 @@ fn operation(id: &str, summary: &str, mut parameters: Vec<Value>, success: Reply
     json!({ "operationId": id, "summary": summary, "parameters": parameters, "responses": responses })
 }
 
-fn optional(name: &str, description: &str, schema: Value) -> Value {
+pub(super) fn optional(name: &str, description: &str, schema: Value) -> Value {
     json!({ "name": name, "in": "query", "description": description, "schema": schema })
 }
 

@@ -4,6 +4,7 @@ use super::parts::{
     PROBLEM, Reply, consistency_parameters, duration_schema, problem, replies, request_timeout, retryable_problem,
     schema,
 };
+use super::sessions::NO_SESSION;
 use scatter_core::command::MAX_IDEMPOTENCY_KEY_BYTES;
 use scatter_core::ring::MAX_KEY_BYTES;
 use serde_json::{Value, json};
@@ -163,6 +164,10 @@ fn put_operation() -> Value {
                 "description": "The key's time to live, such as 30s, 500ms, 2m, 1h or 1d.",
                 "schema": duration_schema(),
             },
+            {
+                "name": "session", "in": "query", "schema": { "type": "string" },
+                "description": "Instead of ttl: the ID of a session, whose end deletes the key.",
+            },
             wait("Long poll: the maximum time to wait until If-None-Match or If-Match holds. Waiting writes are \
                 served in order of arrival."),
             if_match(WRITE_IF_MATCH),
@@ -179,6 +184,7 @@ fn put_operation() -> Value {
         "responses": write_replies(vec![
             reply(200, "The existing value was replaced."),
             reply(201, "The key was created."),
+            NO_SESSION,
             problem(408, "Reading the request body timed out."),
             problem(413, "The value is too large; the detail names the setting."),
             Reply {

@@ -3,6 +3,7 @@
 use super::key::idempotency_key;
 use super::parts::{Reply, duration_schema, problem, replies, request_timeout, retryable_problem};
 use super::scan::row_schema;
+use super::sessions::NO_SESSION;
 use crate::duration::MAX_MILLIS;
 use crate::txn::MAX_BODY_BYTES;
 use scatter_core::txn::{MAX_ADDS, MAX_STEPS, MAX_TRANSACTION_BYTES};
@@ -10,7 +11,7 @@ use serde_json::{Value, json};
 
 const MISMATCH: Reply = problem(422, "The Idempotency-Key was used for another request.");
 
-const fn success(description: &'static str) -> Reply {
+pub(super) const fn success(description: &'static str) -> Reply {
     let required_headers = &["Cache-Control", "X-Content-Type-Options"];
     Reply { status: 200, description, media_type: None, required_headers, optional_headers: &[] }
 }
@@ -30,7 +31,7 @@ fn responses(schema: Value, own: impl IntoIterator<Item = Reply>) -> Value {
     responses
 }
 
-fn reference(name: &str) -> Value {
+pub(super) fn reference(name: &str) -> Value {
     json!({ "$ref": format!("#/components/schemas/{name}") })
 }
 
@@ -42,6 +43,7 @@ pub(super) fn txn_path() -> Value {
     );
     let own = [
         success("One branch ran."),
+        NO_SESSION,
         problem(408, "Reading the request body timed out."),
         problem(412, "The condition with the index `failed` does not hold, and there is no `else`."),
         problem(413, "The transaction exceeds a limit; the detail names the operation and the limit."),
@@ -163,6 +165,7 @@ fn operation() -> Value {
             "key_base64": base64("key"),
             "value": text("For put: the new value."),
             "value_base64": base64("value"),
+            "session": text("For put, instead of ttl_ms: binds the key. A transaction names at most one session."),
             "by": integer("For add: the amount, which may be negative."),
             "ttl_ms": {
                 "type": "integer", "format": "int64", "minimum": 1, "maximum": MAX_MILLIS,
@@ -200,7 +203,7 @@ fn operation_result() -> Value {
     json!({ "type": "object", "description": description, "properties": properties })
 }
 
-fn text(description: &str) -> Value {
+pub(super) fn text(description: &str) -> Value {
     json!({ "type": "string", "description": description })
 }
 
@@ -208,7 +211,7 @@ fn base64(name: &str) -> Value {
     json!({ "type": "string", "contentEncoding": "base64", "description": format!("Any bytes, instead of `{name}`.") })
 }
 
-fn integer(description: &str) -> Value {
+pub(super) fn integer(description: &str) -> Value {
     json!({ "type": "integer", "format": "int64", "description": description })
 }
 

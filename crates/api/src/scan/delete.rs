@@ -100,8 +100,12 @@ impl<B: Backend> Scans<B> {
         let transaction =
             Transaction { then: keys.map(|key| (key, Action::Delete)).collect(), ..Transaction::default() };
         if transaction.steps() > 0 {
-            let request =
-                caller.authorize(TxnRequest { transaction, idempotency_key: None, deadline: deadline.into() })?;
+            let request = caller.authorize(TxnRequest {
+                transaction,
+                owner: bytes::Bytes::new(),
+                idempotency_key: None,
+                deadline: deadline.into(),
+            })?;
             caller.charge_requests(request.transaction.steps() - 1);
             let result = self.backend.transact(request).await;
             let results =

@@ -3,6 +3,7 @@
 use crate::reply::whole_seconds;
 use base64::Engine as _;
 use scatter_core::scan::{Row, Rows};
+use scatter_core::types::Version;
 use std::fmt::Write as _;
 use std::sync::LazyLock;
 
@@ -98,11 +99,17 @@ impl Writer {
         self.put(itoa::Buffer::new().format(number));
     }
 
-    pub(crate) fn row(&mut self, row: &Row<'_>) {
+    /// Opens an object, and writes its key and version.
+    #[inline]
+    pub(crate) fn begin_row(&mut self, key: &[u8], version: Version) {
         self.put(r#"{"key"#);
-        self.bytes(row.key);
+        self.bytes(key);
         self.put(r#","version":"#);
-        self.number(row.version.0);
+        self.number(version.0);
+    }
+
+    pub(crate) fn row(&mut self, row: &Row<'_>) {
+        self.begin_row(row.key, row.version);
         let second = Some(row.modified.0 / 1_000_000);
         if self.modified.0 != second {
             self.modified.0 = second;

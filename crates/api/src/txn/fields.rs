@@ -1,7 +1,7 @@
 //! Converts the fields of one JSON object into a condition or an operation.
 
 use crate::duration::MAX_MILLIS;
-use crate::request::{malformed, truncate};
+use crate::request::{malformed, session_id, truncate};
 use crate::scan::BASE64;
 use base64::Engine as _;
 use bytes::Bytes;
@@ -17,7 +17,8 @@ use std::ops::RangeInclusive;
 pub(super) const CONDITION_FIELDS: [&str; 8] =
     ["key", "version", "exists", "value", "at_least", "at_most", "key_base64", "value_base64"];
 
-pub(super) const OPERATION_FIELDS: [&str; 7] = ["op", "key", "value", "by", "ttl_ms", "key_base64", "value_base64"];
+pub(super) const OPERATION_FIELDS: [&str; 8] =
+    ["op", "key", "value", "by", "ttl_ms", "session", "key_base64", "value_base64"];
 
 /// The value of a field, or `None` if the field is missing or `null`.
 pub(super) type Field<'a> = Option<Scalar<'a>>;
@@ -61,8 +62,8 @@ impl StepBuilder<'_> {
     }
 
     /// Builds an operation from the values of [`OPERATION_FIELDS`].
-    pub(super) fn operation(&self, fields: [Field<'_>; 7]) -> Result<(Key, Action), Problem> {
-        let [op, key, value, by, ttl_ms, key_base64, value_base64] = fields;
+    pub(super) fn operation(&self, fields: [Field<'_>; 8]) -> Result<(Key, Action), Problem> {
+        let [op, key, value, by, ttl_ms, session, key_base64, value_base64] = fields;
         let op = op.ok_or_else(|| malformed("`op` is missing; expected get, put, delete or add"))?.text("op")?;
         let key = self.key(key, key_base64)?;
         let ttl_ms = ttl_ms.map(|ttl_ms| ttl_ms.integer("ttl_ms", 1..=MAX_MILLIS)).transpose()?;
@@ -81,7 +82,13 @@ impl StepBuilder<'_> {
             ("get" | "delete", ..) => Err(malformed(format!("a {op} takes only a key"))),
             _ => Err(malformed(format!("`op` = `{}` is not get, put, delete or add", truncate(&op)))),
         };
-        Ok((key, action?))
+        match (action?, session) {
+            (action, None) => Ok((key, action)),
+            (Action::Put { value, ttl_ms: None }, Some(session)) => {
+                Ok((key, Action::bound_put(value, session_id(&session.text("session")?)?)))
+            }
+            _ => Err(malformed("`session` is valid only in a put without `ttl_ms`")),
+        }
     }
 
     fn key(&self, text: Field<'_>, base64: Field<'_>) -> Result<Key, Problem> {

@@ -84,9 +84,10 @@ impl Parser<'_> {
         self.check_limits()
     }
 
-    fn push_operation(&mut self, list: List, fields: [Field<'_>; 7]) -> Result<(), Problem> {
+    fn push_operation(&mut self, list: List, fields: [Field<'_>; 8]) -> Result<(), Problem> {
         let (key, action) = self.builder.operation(fields)?;
-        self.bytes += key.bytes().len() + if let Action::Put { value, .. } = &action { value.len() } else { 0 };
+        self.bytes += key.bytes().len()
+            + if let Action::Put { value, .. } | Action::BoundPut { value, .. } = &action { value.len() } else { 0 };
         self.adds += usize::from(matches!(action, Action::Add { .. }));
         let branch = if list == List::Then { &mut self.transaction.then } else { &mut self.transaction.otherwise };
         branch.push((key, action));

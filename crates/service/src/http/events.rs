@@ -28,7 +28,7 @@ const BATCH_EVENTS: usize = 256;
 const IDLE_BATCH_EVENTS: usize = 8;
 
 /// A client is stalled if one write takes longer than this.
-const STALL_TIME: Duration = Duration::from_secs(1);
+pub const STALL_TIME: Duration = Duration::from_secs(1);
 
 /// The limit on the input that is discarded during a stream. A client that sends more is disconnected.
 const MAX_INPUT_BYTES: usize = 16 << 10;

@@ -1,0 +1,74 @@
+//! The backend's requests and replies for watches and sessions.
+
+use super::Failure;
+use bytes::Bytes;
+use futures::stream::BoxStream;
+use scatter_core::ring::Position;
+use scatter_core::session::{SessionId, SessionInfo, SessionPage};
+use scatter_core::watch::{Event, Start, WatchSpec};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// A request to follow the changes of a range.
+#[derive(Clone, Debug)]
+pub struct WatchRequest {
+    /// The range.
+    pub spec: WatchSpec,
+    /// The point after which changes are wanted.
+    pub start: Start,
+}
+
+/// The events of a watch. The stream is silent during an outage, and ends only after an error.
+pub type WatchEvents = BoxStream<'static, Result<Arc<Event>, Failure>>;
+
+/// A request about the sessions of one owner.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct SessionRequest {
+    /// The operation.
+    pub action: SessionAction,
+    /// The user. The sessions of other users count as absent.
+    pub owner: Bytes,
+    /// The deadline for the reply.
+    pub deadline: Instant,
+}
+
+/// An operation on sessions.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum SessionAction {
+    /// Creates a session.
+    Create {
+        /// The time to live.
+        ttl: Duration,
+    },
+    /// Restarts the time to live.
+    KeepAlive(SessionId),
+    /// Ends a session, and waits until its keys are deleted or the deadline passes.
+    End(SessionId),
+    /// Describes a session.
+    Inspect(SessionId),
+    /// Reads one page of sessions.
+    List {
+        /// The start of the page, or `None` for the first page.
+        from: Option<Position>,
+        /// The maximum number of sessions.
+        limit: u32,
+    },
+}
+
+/// The result of a [`SessionAction`].
+#[derive(Clone, Debug)]
+pub enum SessionReply {
+    /// The session was created or kept alive.
+    Alive {
+        /// The session.
+        id: SessionId,
+        /// The time to live.
+        ttl: Duration,
+    },
+    /// The session has ended.
+    Ended,
+    /// The description of a session.
+    Found(SessionInfo),
+    /// One page of sessions.
+    Page(SessionPage),
+}

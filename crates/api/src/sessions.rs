@@ -1,0 +1,140 @@
+//! The routes of sessions: `/v1/sessions` and `/v1/sessions/{id}`.
+
+use crate::backend::{Backend, SessionAction, SessionReply, SessionRequest};
+use crate::metrics::RequestKind;
+use crate::reply::{self, Access};
+use crate::request::{self, Headers, malformed};
+use crate::settings::ApiSettings;
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use http::request::Parts;
+use http::{Method, Response};
+use scatter_auth::{Caller, Permission};
+use scatter_core::ring::Position;
+use scatter_core::scan::Scan;
+use scatter_core::session::{MAX_TTL, MIN_TTL, SessionInfo, SessionPage};
+use scatter_service::Problem;
+use scatter_service::http::{Body, SESSIONS_PATH};
+use serde_json::{Value, json};
+use std::time::{Duration, Instant};
+
+/// The time to live if the request names none.
+const DEFAULT_TTL: Duration = Duration::from_secs(15);
+
+/// The maximum number of sessions in a page. Such a page is too small to count against the budget for replies.
+pub(crate) const MAX_PAGE_SESSIONS: u32 = 500;
+
+/// An operation of these routes. The text is the ID of a session, not yet validated.
+#[derive(Clone, Copy)]
+pub(crate) enum SessionOperation<'a> {
+    Create,
+    List,
+    Inspect(&'a str),
+    KeepAlive(&'a str),
+    End(&'a str),
+}
+
+impl<'a> SessionOperation<'a> {
+    /// Returns `None` for the path of another route. The error lists the methods that the path allows.
+    pub(crate) fn of(method: &Method, path: &'a str) -> Option<Result<Self, &'static str>> {
+        let rest = path.strip_prefix(SESSIONS_PATH)?;
+        let id = if rest.is_empty() { None } else { Some(rest.strip_prefix('/')?) };
+        Some(match (method, id) {
+            (&Method::POST, None) => Ok(Self::Create),
+            (&Method::GET, None) => Ok(Self::List),
+            (_, None) => Err("GET, POST"),
+            (&Method::GET, Some(id)) => Ok(Self::Inspect(id)),
+            (&Method::PUT, Some(id)) => Ok(Self::KeepAlive(id)),
+            (&Method::DELETE, Some(id)) => Ok(Self::End(id)),
+            (_, Some(_)) => Err("GET, PUT, DELETE"),
+        })
+    }
+
+    pub(crate) const fn kind(self) -> RequestKind {
+        if matches!(self, Self::KeepAlive(_)) { RequestKind::KeepAlive } else { RequestKind::Session }
+    }
+
+    pub(crate) async fn respond(
+        self,
+        backend: &impl Backend,
+        settings: &ApiSettings,
+        head: &Parts,
+        caller: &Caller,
+        has_body: bool,
+    ) -> Result<Response<Body>, Problem> {
+        caller.precheck(Permission::AnyWrite)?;
+        if has_body {
+            return Err(malformed("this request takes no body; its parameters belong in the query"));
+        }
+        let deadline = Instant::now() + Headers::parse_unconditional(&head.headers)?.timeout(settings)?;
+        let (action, owner) = (self.action(head.uri.query())?, caller.session_owner().into());
+        // The server acquires no in-flight permit for POST and PUT. A keep-alive needs none, so that the user's other
+        // requests cannot end a session.
+        let _permit = if matches!(self, Self::Create) { caller.acquire_permit()? } else { None };
+        // A repeated creation is harmless too, because an unused session expires.
+        let access = if head.method.is_safe() { Access::Read } else { Access::Write { is_idempotent: true } };
+        let reply = backend.session(caller.authorize(SessionRequest { action, owner, deadline })?).await;
+        let document = match reply.map_err(|failure| reply::failure(failure, access))? {
+            SessionReply::Ended => return Ok(reply::no_content()),
+            SessionReply::Alive { id, ttl } => {
+                let document = json!({ "id": id.to_string(), "ttl_ms": ttl.as_millis() as u64 });
+                if matches!(self, Self::Create) {
+                    return Ok(reply::created(&document, format!("{SESSIONS_PATH}/{id}")));
+                }
+                document
+            }
+            SessionReply::Found(session) => describe(&session),
+            SessionReply::Page(page) => describe_page(page),
+        };
+        Ok(reply::json(format!("{document}\n").into_bytes()))
+    }
+
+    fn action(self, query: Option<&str>) -> Result<SessionAction, Problem> {
+        let id = |text| request::no_parameters(query).and_then(|()| request::session_id(text));
+        Ok(match self {
+            Self::Create => {
+                let [ttl] = request::parameters(query, ["ttl"])?;
+                SessionAction::Create { ttl: ttl.as_deref().map_or(Ok(DEFAULT_TTL), parse_ttl)? }
+            }
+            Self::List => {
+                let [limit, cursor] = request::parameters(query, ["limit", "cursor"])?;
+                let limit = limit.as_deref().map_or(Ok(MAX_PAGE_SESSIONS), request::parse_limit)?;
+                let from = cursor.as_deref().filter(|cursor| !cursor.is_empty()).map(parse_cursor).transpose()?;
+                SessionAction::List { from, limit: limit.min(MAX_PAGE_SESSIONS) }
+            }
+            Self::Inspect(text) => SessionAction::Inspect(id(text)?),
+            Self::KeepAlive(text) => SessionAction::KeepAlive(id(text)?),
+            Self::End(text) => SessionAction::End(id(text)?),
+        })
+    }
+}
+
+fn parse_ttl(text: &str) -> Result<Duration, Problem> {
+    let ttl = request::parse_duration("query parameter", "ttl", text)?;
+    if (MIN_TTL..=MAX_TTL).contains(&ttl) {
+        return Ok(ttl);
+    }
+    Err(malformed(format!(
+        "the `ttl` of a session must be from {}s to {}h",
+        MIN_TTL.as_secs(),
+        MAX_TTL.as_secs() / 3600
+    )))
+}
+
+/// Parses a cursor, which has the format of a scan's cursor.
+fn parse_cursor(text: &str) -> Result<Position, Problem> {
+    let rest = Scan::all().resume(&URL_SAFE_NO_PAD.decode(text).unwrap_or_default());
+    rest.map(|rest| rest.edge()).map_err(|_| malformed("the `cursor` is corrupt"))
+}
+
+fn describe(SessionInfo { id, owner: _, ttl_ms, remaining_ms, bindings }: &SessionInfo) -> Value {
+    json!({ "id": id.to_string(), "ttl_ms": ttl_ms, "remaining_ms": remaining_ms, "bindings": bindings })
+}
+
+fn describe_page(SessionPage { sessions, next }: SessionPage) -> Value {
+    let mut document = json!({ "sessions": sessions.iter().map(describe).collect::<Value>() });
+    if let Some(next) = next {
+        document["cursor"] = URL_SAFE_NO_PAD.encode(Scan::all().cursor(&Scan::all().cut_at(next))).into();
+    }
+    document
+}

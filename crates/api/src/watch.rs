@@ -1,0 +1,126 @@
+//! Watches (`GET /v1/watch?…`): the changes of a range of keys as server-sent events.
+
+mod limits;
+mod query;
+mod render;
+mod stream;
+
+use crate::backend::{Backend, WatchRequest};
+use crate::metrics::{ApiMetrics, RequestKind};
+use crate::permissions::WatchedKeys;
+use crate::reply::{self, Access};
+use crate::request::Headers;
+use crate::settings::ApiSettings;
+use futures::StreamExt as _;
+use http::Response;
+use http::request::Parts;
+use limits::{WatchLimits, WatchPermit};
+use query::WatchQuery;
+use scatter_auth::Caller;
+use scatter_core::types::ClusterId;
+use scatter_core::watch::{Event, EventKind, Start, WatchSpec};
+use scatter_service::http::{Body, HttpSettings, events};
+use scatter_service::{Kind, Problem, Shutdown};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use stream::WatchStream;
+
+/// Answers watches through a backend.
+pub struct Watches<B>(Arc<Shared<B>>);
+
+struct Shared<B> {
+    backend: B,
+    settings: ApiSettings,
+    limits: WatchLimits,
+    metrics: Option<ApiMetrics>,
+    shutdown: Shutdown,
+    linger: Duration,
+}
+
+/// The constant properties of one admitted watch.
+struct Watch<B> {
+    shared: Arc<Shared<B>>,
+    cluster: ClusterId,
+    spec: WatchSpec,
+    keys: WatchedKeys,
+    permit: WatchPermit,
+}
+
+impl<B: Backend> Watches<B> {
+    /// Creates a handler that exports no metrics.
+    pub fn new(backend: B, settings: &ApiSettings, http: &HttpSettings, shutdown: Shutdown) -> Self {
+        Self::with_metrics(backend, settings, http, shutdown, None)
+    }
+
+    pub(crate) fn with_metrics(
+        backend: B,
+        settings: &ApiSettings,
+        http: &HttpSettings,
+        shutdown: Shutdown,
+        metrics: Option<ApiMetrics>,
+    ) -> Self {
+        let (limits, linger) = (WatchLimits::new(settings, metrics.as_ref()), Duration::from_millis(http.linger_ms));
+        Self(Arc::new(Shared { backend, settings: settings.clone(), limits, metrics, shutdown, linger }))
+    }
+
+    /// Handles one watch request. The response is returned when the first event is ready.
+    pub async fn respond(&self, head: &Parts, caller: Caller) -> Response<Body> {
+        self.start(head, caller).await.map(events::response).unwrap_or_else(|problem| {
+            if let Some(metrics) = &self.0.metrics {
+                metrics.record_error(RequestKind::Watch, problem.kind);
+            }
+            events::refusal(problem, &head.uri, &head.headers)
+        })
+    }
+
+    async fn start(&self, head: &Parts, caller: Caller) -> Result<WatchStream<B>, Problem> {
+        let Shared { backend, settings, limits, .. } = &*self.0;
+        let query = WatchQuery::parse(head.uri.query(), &head.headers)?;
+        let deadline = Instant::now() + Headers::parse(&head.headers)?.timeout(settings)?;
+        let (spec, keys) = (query.spec.clone(), WatchedKeys::of(&query.spec));
+        caller.precheck(keys.permission())?;
+        let permit = limits.admit(&caller, &spec, head.extensions.get().copied())?;
+        let failed = |failure| reply::failure(failure, Access::Read);
+        let cluster = backend.cluster(deadline).await.map_err(failed)?;
+        let start = query.start(cluster)?;
+        let resumes = matches!(start, Start::After(_));
+        let mut events = backend.watch(caller.authorize(WatchRequest { spec: spec.clone(), start })?);
+        let watch = Arc::new(Watch { shared: Arc::clone(&self.0), cluster, spec, keys, permit });
+        let first = tokio::select! {
+            biased;
+            problem = watch.ended(&caller) => return Err(problem),
+            first = tokio::time::timeout_at(deadline.into(), events.next()) => first.ok().flatten(),
+        };
+        let first =
+            first.ok_or_else(|| transient(Kind::Unavailable, "a group of the range has not replied in time"))?;
+        let first = first.map_err(failed)?;
+        if resumes {
+            watch.count_reset(&first);
+        }
+        Ok(WatchStream::new(watch, caller, first, events))
+    }
+}
+
+impl<B> Watch<B> {
+    fn count_reset(&self, event: &Event) {
+        if let (EventKind::Reset, Some(metrics)) = (&event.kind, &self.shared.metrics) {
+            metrics.watch_resets.increment(0);
+        }
+    }
+
+    /// Waits until the server must end the watch, and returns the reason.
+    async fn ended(&self, caller: &Caller) -> Problem {
+        tokio::select! {
+            biased;
+            rejection = caller.permission_lost(self.keys.permission()) => rejection.into(),
+            problem = self.permit.revoked() => problem,
+            () = self.shared.shutdown.after(self.shared.linger) => {
+                transient(Kind::NotReady, "the server is shutting down; resume the watch at another server")
+            }
+        }
+    }
+}
+
+fn transient(kind: Kind, detail: impl Into<std::borrow::Cow<'static, str>>) -> Problem {
+    Problem::new(kind, detail).with_retry_after(Some(reply::DEFAULT_RETRY_AFTER))
+}

@@ -1,0 +1,61 @@
+//! Runs the data API's session requests and bound puts with the client library.
+
+use super::{refused, time_left, wait_and_timeout, write_result};
+use crate::request_client::RequestClient;
+use scatter_api::{Failure, Reason, SessionAction, SessionReply, SessionRequest, WriteReply, WriteRequest};
+use scatter_client::Client;
+use scatter_client::session::{BoundPut, SessionError, SessionLimit};
+use scatter_core::command::Operation;
+use std::time::Instant;
+
+pub(super) async fn run(client: &Client, request: SessionRequest) -> Result<SessionReply, SessionError> {
+    let (sessions, timeout) = (client.sessions(request.owner), time_left(request.deadline));
+    match request.action {
+        SessionAction::Create { ttl } => sessions.create(ttl, timeout).await.map(|id| SessionReply::Alive { id, ttl }),
+        SessionAction::KeepAlive(id) => {
+            sessions.keep_alive(id, timeout).await.map(|ttl| SessionReply::Alive { id, ttl })
+        }
+        SessionAction::End(id) => sessions.end(id, timeout).await.map(|_| SessionReply::Ended),
+        SessionAction::Inspect(id) => sessions.inspect(id, timeout).await.map(SessionReply::Found),
+        SessionAction::List { from, limit } => sessions.list(from, limit, timeout).await.map(SessionReply::Page),
+    }
+}
+
+/// Applies a put that names a session. The put waits for its condition until the time `until`.
+pub(super) async fn put(
+    client: &Client,
+    request: WriteRequest,
+    until: Instant,
+    stop: impl Future<Output = ()> + Send,
+) -> Result<WriteReply, Failure> {
+    let WriteRequest { operation, session, idempotency, deadline } = request;
+    let (Operation::Put { key, value, ttl_ms: None, condition }, Some(session)) = (operation, session) else {
+        return Err(Failure::rejected(Reason::Malformed, "only a put without a ttl can name a session"));
+    };
+    let put = BoundPut { key, value, session: session.id, condition, idempotency_key: idempotency.map(|it| it.key) };
+    let (wait, timeout) = wait_and_timeout(until, deadline);
+    let request_client = RequestClient::new(client);
+    let reply = request_client.client().sessions(session.owner).put_when(put, wait, timeout, stop).await;
+    request_client.end();
+    write_result(Ok(reply.map_err(failure)?))
+}
+
+pub(super) fn failure(error: SessionError) -> Failure {
+    let detail = error.to_string();
+    match error {
+        SessionError::NotFound => Failure::rejected(Reason::SessionNotFound, detail),
+        SessionError::Limit(limit) => Failure::rejected(limit_reason(limit), detail),
+        SessionError::Unsupported => Failure::rejected(Reason::UpgradeIncomplete, detail),
+        SessionError::NotApplied { reason } => refused(reason),
+        SessionError::Unknown { .. } => Failure::unknown(Reason::Deadline, detail),
+        _ => Failure::unknown(Reason::Internal, detail),
+    }
+}
+
+/// A limit of one user or session is a quota. A limit of the whole group is an overload.
+pub(super) const fn limit_reason(limit: SessionLimit) -> Reason {
+    match limit {
+        SessionLimit::OwnerSessions | SessionLimit::Bindings | SessionLimit::OwnerBindingBytes => Reason::Quota,
+        SessionLimit::Sessions | SessionLimit::BindingBytes => Reason::Overloaded,
+    }
+}
