@@ -3,7 +3,7 @@
 #
 # Builds the release binaries, gets etcd through scripts/etcd.sh, and runs `scatter-bench compare`.
 # Arguments are passed on and override the defaults below: `scripts/bench.sh --rounds 1 --connections 64,256`.
-# The first argument may be a subcommand: scans, transactions, coordination, backup, security, neighbours, full or scale.
+# A subcommand may come first: scans, transactions, coordination, backup, security, neighbours, full or scale.
 #   ETCD   path of the etcd binary (default: Debian 13's)
 set -euo pipefail
 top=$(cd "$(dirname "$0")/.." && pwd)

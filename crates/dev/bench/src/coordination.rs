@@ -44,7 +44,7 @@ pub fn run(options: &CoordinationOptions, programs: &Programs, dir: &Path) -> Re
     if options.only.contains(&Part::Puts) && options.baseline.is_none() {
         return Err("--only puts needs --baseline".into());
     }
-    let etcd = options.systems.contains(&System::Etcd).then_some(options.etcd.as_path());
+    let etcd = options.systems.contains(&System::Etcd).then_some(programs.etcd.as_path());
     let facts = Provenance::gather(options.tables.command(), options.describe(), etcd, dir)?;
     let mut results = Results::default();
     for &part in Part::value_variants().iter().filter(|part| options.selects(**part)) {

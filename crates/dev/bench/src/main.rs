@@ -144,13 +144,18 @@ fn work_dir(programs: &Programs, wanted: Option<&Path>) -> Result<tempfile::Temp
     Ok(tempfile::Builder::new().prefix("bench-data-").tempdir_in(parent)?)
 }
 
+fn prepare(paths: &options::PathOptions) -> Result<(Programs, tempfile::TempDir), BoxError> {
+    let programs = programs(&paths.etcd, paths.binaries.as_deref())?;
+    let dir = work_dir(&programs, paths.work.as_deref())?;
+    Ok((programs, dir))
+}
+
 fn run_compare(options: &CompareOptions) -> Result<(), BoxError> {
     interrupt::listen()?;
     let settings = options.settings()?;
-    let programs = programs(&options.etcd, options.binaries.as_deref())?;
-    let dir = work_dir(&programs, options.work.as_deref())?;
+    let (programs, dir) = prepare(&options.paths)?;
     let command = options.tables.command();
-    let facts = host::Provenance::gather(command, options::describe(&settings), Some(&options.etcd), dir.path())?;
+    let facts = host::Provenance::gather(command, options::describe(&settings), Some(&programs.etcd), dir.path())?;
     let findings = compare::compare(&settings, &programs, dir.path())?;
     let report = Report { facts, runs: findings.runs, memory: findings.memory, gaps: findings.gaps };
     if let Some(path) = &options.json {
@@ -161,8 +166,7 @@ fn run_compare(options: &CompareOptions) -> Result<(), BoxError> {
 
 fn run_gap(options: &GapOptions) -> Result<(), BoxError> {
     interrupt::listen()?;
-    let programs = programs(&options.etcd, options.binaries.as_deref())?;
-    let dir = work_dir(&programs, options.work.as_deref())?;
+    let (programs, dir) = prepare(&options.paths)?;
     let mut found = Vec::new();
     for &system in options.systems.iter().filter(|system| **system != System::Floor) {
         let mut cluster = Cluster::start(system, &programs, &dir.path().join(system.to_string()))?;
@@ -222,8 +226,7 @@ fn run_neighbours(options: &neighbours::NeighbourOptions) -> Result<(), BoxError
 
 fn run_transactions(options: &transactions::TransactionOptions) -> Result<(), BoxError> {
     interrupt::listen()?;
-    let programs = programs(&options.etcd, options.binaries.as_deref())?;
-    let dir = work_dir(&programs, options.work.as_deref())?;
+    let (programs, dir) = prepare(&options.paths)?;
     let facts = host::Provenance::gather(options.tables.command(), options.describe(), options.peer(), dir.path())?;
     let tables = transactions::measure(options, &programs, dir.path())?;
     options.tables.publish(transactions::SECTION, &(facts.markdown() + &tables))
@@ -240,15 +243,13 @@ fn run_backup(options: &backup::BackupOptions) -> Result<(), BoxError> {
 
 fn run_coordination(options: &coordination::CoordinationOptions) -> Result<(), BoxError> {
     interrupt::listen()?;
-    let programs = programs(&options.etcd, options.binaries.as_deref())?;
-    let dir = work_dir(&programs, options.work.as_deref())?;
+    let (programs, dir) = prepare(&options.paths)?;
     coordination::run(options, &programs, dir.path())
 }
 
 fn run_scale(options: &scale::ScaleOptions) -> Result<(), BoxError> {
     interrupt::listen()?;
-    let programs = programs(&options.etcd, options.binaries.as_deref())?;
-    let dir = work_dir(&programs, options.work.as_deref())?;
+    let (programs, dir) = prepare(&options.paths)?;
     scale::run(options, &programs, dir.path())
 }
 

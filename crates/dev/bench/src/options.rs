@@ -15,6 +15,20 @@ use crate::groups::{self, Part};
 use crate::load::{Length, Plan, Target};
 use crate::workload::{MAX_KEYS, Op, Workload};
 
+/// Paths of the binaries and the data.
+#[derive(Args, Debug)]
+pub struct PathOptions {
+    /// Path of the etcd binary.
+    #[arg(long, default_value = "etcd")]
+    pub etcd: PathBuf,
+    /// Directory with Scatter's binaries [default: the directory of this program].
+    #[arg(long)]
+    pub binaries: Option<PathBuf>,
+    /// Parent directory for temporary data and logs [default: the directory of this program].
+    #[arg(long)]
+    pub work: Option<PathBuf>,
+}
+
 /// Output options for the result tables.
 #[derive(Args, Debug)]
 pub struct TableOptions {
@@ -207,15 +221,9 @@ pub struct CompareOptions {
     /// Output options.
     #[command(flatten)]
     pub tables: TableOptions,
-    /// Path of the etcd binary.
-    #[arg(long, default_value = "etcd")]
-    pub etcd: PathBuf,
-    /// Directory with Scatter's binaries [default: the directory of this program].
-    #[arg(long)]
-    pub binaries: Option<PathBuf>,
-    /// Parent directory for temporary data and logs [default: the directory of this program].
-    #[arg(long)]
-    pub work: Option<PathBuf>,
+    /// Paths of the binaries and the data.
+    #[command(flatten)]
+    pub paths: PathOptions,
 }
 
 /// The options of `groups`.
@@ -281,15 +289,9 @@ pub struct GapOptions {
     /// Print JSON.
     #[arg(long)]
     pub json: bool,
-    /// Path of the etcd binary.
-    #[arg(long, default_value = "etcd")]
-    pub etcd: PathBuf,
-    /// Directory with Scatter's binaries [default: the directory of this program].
-    #[arg(long)]
-    pub binaries: Option<PathBuf>,
-    /// Parent directory for temporary data and logs [default: the directory of this program].
-    #[arg(long)]
-    pub work: Option<PathBuf>,
+    /// Paths of the binaries and the data.
+    #[command(flatten)]
+    pub paths: PathOptions,
 }
 
 /// An invalid option.

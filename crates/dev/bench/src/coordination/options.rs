@@ -9,7 +9,7 @@ use clap::{Args, ValueEnum};
 
 use super::changes::VALUE_BYTES;
 use crate::cluster::System;
-use crate::options::{TableOptions, parse_duration};
+use crate::options::{PathOptions, TableOptions, parse_duration};
 
 /// The options of `coordination`.
 #[derive(Args, Debug)]
@@ -58,15 +58,9 @@ pub struct CoordinationOptions {
     /// Number of rounds against the baseline, each of about half a second.
     #[arg(long, default_value = "60", requires = "baseline")]
     pub(super) baseline_rounds: NonZeroU16,
-    /// Path of the etcd binary.
-    #[arg(long, default_value = "etcd")]
-    pub etcd: PathBuf,
-    /// Directory with Scatter's binaries [default: the directory of this program].
-    #[arg(long)]
-    pub binaries: Option<PathBuf>,
-    /// Parent directory for temporary data and logs [default: the directory of this program].
-    #[arg(long)]
-    pub work: Option<PathBuf>,
+    /// Paths of the binaries and the data.
+    #[command(flatten)]
+    pub paths: PathOptions,
     #[command(flatten)]
     pub(super) tables: TableOptions,
 }
@@ -79,9 +73,7 @@ impl CoordinationOptions {
     /// Describes the load in one sentence.
     pub(super) fn describe(&self) -> String {
         let Self { changes, rounds, duration, .. } = self;
-        format!(
-            "{VALUE_BYTES}-byte values, {changes} changes for each latency, {rounds} rounds of {duration:?} for each rate."
-        )
+        format!("{VALUE_BYTES}-byte values, {changes} changes per latency, {rounds} rounds of {duration:?} per rate.")
     }
 }
 

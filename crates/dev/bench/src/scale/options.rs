@@ -7,7 +7,7 @@ use clap::{Args, value_parser};
 
 use super::results::{Generator, Part, Work};
 use crate::cluster::NODES;
-use crate::options::{TableOptions, parse_duration};
+use crate::options::{PathOptions, TableOptions, parse_duration};
 use crate::workload::MAX_KEYS;
 
 /// Maximum number of nodes in one run.
@@ -80,15 +80,9 @@ pub struct ScaleOptions {
     /// Output options. Plots are written to `../figures`, relative to the document.
     #[command(flatten)]
     pub tables: TableOptions,
-    /// Path of the etcd binary.
-    #[arg(long, default_value = "etcd")]
-    pub etcd: PathBuf,
-    /// Directory with Scatter's binaries [default: the directory of this program].
-    #[arg(long)]
-    pub binaries: Option<PathBuf>,
-    /// Parent directory for temporary data and logs [default: the directory of this program].
-    #[arg(long)]
-    pub work: Option<PathBuf>,
+    /// Paths of the binaries and the data.
+    #[command(flatten)]
+    pub paths: PathOptions,
 }
 
 impl ScaleOptions {

@@ -9,7 +9,7 @@ use clap::{Args, ValueEnum};
 
 use crate::baseline::Comparison;
 use crate::cluster::System;
-use crate::options::{TableOptions, parse_duration};
+use crate::options::{PathOptions, TableOptions, parse_duration};
 use crate::report::Route;
 use crate::workload::Op;
 
@@ -50,15 +50,9 @@ pub struct TransactionOptions {
     /// Number of rounds against the baseline. Their runs and warm-ups are a fifth as long as the others.
     #[arg(long, default_value_t = 50, requires = "baseline", value_parser = clap::value_parser!(u16).range(1..))]
     pub(super) baseline_rounds: u16,
-    /// Path of the etcd binary.
-    #[arg(long, default_value = "etcd")]
-    pub etcd: PathBuf,
-    /// Directory with Scatter's binaries [default: the directory of this program].
-    #[arg(long)]
-    pub binaries: Option<PathBuf>,
-    /// Parent directory for temporary data and logs [default: the directory of this program].
-    #[arg(long)]
-    pub work: Option<PathBuf>,
+    /// Paths of the binaries and the data.
+    #[command(flatten)]
+    pub paths: PathOptions,
     /// Output options.
     #[command(flatten)]
     pub tables: TableOptions,
@@ -67,7 +61,7 @@ pub struct TransactionOptions {
 impl TransactionOptions {
     /// Returns the path of etcd if it is measured.
     pub fn peer(&self) -> Option<&Path> {
-        (self.rounds > 0 && self.systems.contains(&System::Etcd)).then_some(&self.etcd)
+        (self.rounds > 0 && self.systems.contains(&System::Etcd)).then_some(&self.paths.etcd)
     }
 
     pub(super) fn comparison(&self) -> Comparison<'_> {
