@@ -63,6 +63,7 @@ pub(crate) fn paths() -> Value {
         "/v1/health": query("Each node's version, disk space and clock offset, and the last backup.", json!([]), &[]),
         "/v1/lookup": query("The position and owner of a key.", json!([key]), &[]),
         "/v1/keys": scatter_api::scan_path(),
+        "/v1/watch": scatter_api::watch_path(),
         "/v1/groups/{id}": query("One group with its replicas.", json!([id]), &["404"]),
         "/v1/operations": query("Recent admin operations and policy decisions, newest first.", json!([]), &[]),
         "/v1/events": { "get": {

@@ -24,14 +24,17 @@ static PAGE: LazyLock<String> = LazyLock::new(|| {
         "operations.js",
         "panel.js",
         "keys.js",
+        "watch.js",
         "login.js",
         "events.js",
         "main.js"
     ];
     let document = include_str!("page/index.html").to_owned();
     let document = parts.into_iter().fold(document, |document, (line, text)| document.replace(line, text));
-    // Strip indentation and comment lines to reduce the page size.
-    document.lines().map(str::trim_start).filter(|line| !line.starts_with("// ")).collect::<Vec<_>>().join("\n")
+    // Strip comment lines and needless whitespace to reduce the page size.
+    let is_comment = |line: &str| line.starts_with("// ") || (line.starts_with("/*") && line.ends_with("*/"));
+    let lines = document.lines().map(str::trim_start).filter(|line| !line.is_empty() && !is_comment(line));
+    lines.collect::<Vec<_>>().join("\n").replace("{\n", "{")
 });
 
 /// The security headers of every response.

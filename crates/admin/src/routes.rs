@@ -27,9 +27,9 @@ pub fn routes(admin: Arc<Admin>) -> Routes {
         .route("/v1/nodes", Permission::Status, get(nodes))
         .route("/v1/health", Permission::Status, get(health))
         .route("/v1/lookup", Permission::Status, get(lookup))
-        // This route is `Public` because the handler itself checks that the user may scan the requested keys, as for
-        // any other scan.
+        // These two routes are `Public` because their handlers check that the user may read the requested keys.
         .route("/v1/keys", Permission::Public, get(keys))
+        .route("/v1/watch", Permission::Public, get(watch))
         .route("/v1/groups/{id}", Permission::Status, get(group))
         .route("/v1/operations", Permission::Status, get(operations))
         .route("/v1/events", Permission::Status, get(events::events))
@@ -65,6 +65,15 @@ async fn keys(
     headers: http::HeaderMap,
 ) -> Result<Response, Problem> {
     Ok(admin.scans.respond(query.as_deref(), &headers, caller).await?.map(axum::body::Body::new))
+}
+
+/// Streams the changes of keys, in the same format as a gateway.
+async fn watch(
+    State(admin): State<Arc<Admin>>,
+    Extension(caller): Extension<Caller>,
+    request: http::request::Parts,
+) -> Response {
+    admin.watches.respond(&request, caller).await.map(axum::body::Body::new)
 }
 
 async fn ring(State(admin): State<Arc<Admin>>, RawQuery(query): RawQuery) -> Result<Response, Problem> {

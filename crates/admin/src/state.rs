@@ -9,7 +9,7 @@ use crate::response::retryable_conflict;
 use crate::settings::AdminProgramSettings;
 use crate::status_poll::{Statuses, to_cluster_problem};
 use futures::StreamExt as _;
-use scatter_api::{ApiSettings, Scans};
+use scatter_api::{ApiSettings, Scans, Watches};
 use scatter_client::Client;
 use scatter_core::types::NodeId;
 use scatter_gateway::ClientBackend;
@@ -29,6 +29,9 @@ const STATUS_TTL_FACTOR: u32 = 10;
 /// The maximum number of concurrent key scans.
 const MAX_SCANS: usize = 8;
 
+/// The maximum number of open watches. Each visible key browser has one.
+const MAX_WATCHERS: usize = 64;
+
 /// The memory budget for scan pages that have not been sent yet.
 const UNSENT_PAGE_BYTES: usize = 16 << 20;
 
@@ -43,6 +46,7 @@ pub struct Admin {
     cluster: String,
     pub(crate) client: Client,
     pub(crate) scans: Scans<ClientBackend>,
+    pub(crate) watches: Watches<ClientBackend>,
     pub(crate) poll_timeout: Duration,
     pub(crate) cache_ttl: Duration,
     /// The cached health report and the time when it was built.
@@ -88,6 +92,12 @@ impl Admin {
                 &ApiSettings { maximum_scans: MAX_SCANS, ..ApiSettings::default() },
                 &settings.http,
                 Budget::new(UNSENT_PAGE_BYTES, "too many bytes of unsent pages are in memory"),
+                shutdown.clone(),
+            ),
+            watches: Watches::new(
+                ClientBackend::new(client.clone()),
+                &ApiSettings { maximum_watchers: MAX_WATCHERS, ..ApiSettings::default() },
+                &settings.http,
                 shutdown.clone(),
             ),
             client,

@@ -4,7 +4,9 @@ const KEYS_SHOWN = 50,
   MAX_REQUESTS = 20;
 const inKeys = (css) => by("keys").querySelector(css);
 // The current listing. Each visited page is stored as its cursor and the number of preceding keys.
-let listing = { prefix: "", pages: [] };
+let listing = { prefix: "", pages: [], rows: [] };
+// The keys whose values are shown, and fetched again when they change.
+const openValues = new Set();
 
 const escaped = (base64, mark, plain) =>
   atob(base64).replace(plain, (byte) => mark + byte.charCodeAt(0).toString(16).padStart(2, "0"));
@@ -24,13 +26,17 @@ async function showValue(row, cell) {
     shown = linkify(error.message);
   }
   cell.replaceChildren(make("div", { tabindex: "-1" }, shown));
-  cell.firstChild.focus({ preventScroll: true });
 }
 function keyRow(row) {
   const key = textOf(row, "key"),
-    button = make("button", { class: "quiet", "aria-label": "Show the value of " + key }, "Show"),
-    cell = make("td", null, button);
-  button.addEventListener("click", () => showValue(row, cell));
+    button = make("button", { class: "quiet", name: "key " + key, "aria-label": "Show the value of " + key }, "Show"),
+    cell = make("td", null, openValues.has(key) ? "…" : button);
+  if (openValues.has(key)) showValue(row, cell);
+  button.addEventListener("click", async () => {
+    openValues.add(key);
+    await showValue(row, cell);
+    cell.firstChild.focus({ preventScroll: true });
+  });
   return make(
     "tr",
     null,
@@ -42,12 +48,23 @@ function keyRow(row) {
   );
 }
 
-// Fetches and shows the last page in `pages`.
-async function listKeys(prefix, pages) {
-  const current = (listing = { prefix, pages }),
+function showKeys() {
+  const item = (row) => ({
+    key: JSON.stringify([row.key, row.key_base64]),
+    signature: row.version + span(row.ttl_ms),
+    build: () => keyRow(row),
+  });
+  show(inKeys("tbody"), listing.rows.map(item));
+}
+
+// Fetches and shows the last page of the listing. Returns the error if the page is incomplete.
+async function loadKeys() {
+  const current = (listing = { ...listing }),
+    { prefix, pages } = current,
     rows = [];
   let { cursor, before } = pages.at(-1),
-    summary = "";
+    summary = "",
+    failure;
   try {
     // A response stops at a group boundary, so one page may need several requests.
     for (let requests = 0; cursor !== undefined && rows.length < KEYS_SHOWN && requests < MAX_REQUESTS; requests += 1) {
@@ -58,6 +75,7 @@ async function listKeys(prefix, pages) {
       cursor = page.cursor;
     }
   } catch (error) {
+    failure = error;
     summary = "Listing failed: " + error.message + ". ";
   }
   if (listing !== current) return;
@@ -67,13 +85,27 @@ async function listKeys(prefix, pages) {
   if (rows.length) summary += `Keys ${count(before + 1)} to ${count(before + rows.length)} of ${prefix}${suffix}`;
   else if (isLast) summary = `No ${before ? "further " : ""}key begins with ${prefix}`;
   put(inKeys(".rest"), summary);
-  inKeys("tbody").replaceChildren(...rows.map(keyRow));
+  listing.rows = rows;
+  showKeys();
   inKeys(".scroll").hidden = !rows.length;
-  inKeys(".scroll").scrollTop = 0;
   const pressed = document.activeElement;
   inKeys("[name=back]").hidden = pages.length === 1;
   inKeys("[name=on]").hidden = isLast;
   if (pressed.hidden) inKeys(rows.length ? ".scroll" : "input").focus();
+  return failure;
+}
+// Shows the last page in `pages`, and keeps it current.
+function listKeys(prefix, pages) {
+  listing = { prefix, pages, rows: listing.rows };
+  openValues.clear();
+  // A text selection pauses live updates, but must not block navigation.
+  selected = null;
+  shown.delete(inKeys("tbody"));
+  inKeys(".scroll").scrollTop = 0;
+  // The keys are listed even if the watch is refused.
+  loadKeys();
+  showWatch("Connecting");
+  watchKeys();
 }
 inKeys("form").addEventListener("submit", (event) => {
   event.preventDefault();

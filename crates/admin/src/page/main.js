@@ -21,6 +21,10 @@ async function api(path, payload) {
     date = Date.parse(reply.headers.get("date"));
   // The Date header has a resolution of one second, so small clock offsets are ignored.
   if (date) clockOffset = Math.abs(date + 500 - Date.now()) > 1500 ? date + 500 - Date.now() : 0;
+  return bodyOf(reply);
+}
+// Returns the JSON body of a successful response, and throws the problem of any other.
+async function bodyOf(reply) {
   const body = await reply.json().catch(() => ({}));
   if (!reply.ok) {
     const error = new Error(body.detail || "HTTP " + reply.status + " " + reply.statusText);
@@ -50,6 +54,7 @@ function showAll() {
   showTimeline();
   showTable("nodes");
   showTable("groups");
+  showKeys();
   showPanel();
   showStatus();
   put(by("cluster"), "cluster " + model.ring.cluster);
@@ -128,18 +133,21 @@ function handleEvent(kind, data) {
       }
     });
 }
-async function listen() {
-  if (isLocked()) return;
-  const onOpen = () => {
+const clusterEvents = {
+  retry: 2000,
+  onOpen() {
     isLive = true;
     if (downSince) refreshSoon(0);
     else showStatus();
-  };
+  },
+};
+async function listen() {
+  if (isLocked()) return;
   // The stream first replays recent or missed events. Errors are ignored here because the next refresh reports them.
-  await readEvents("/v1/events?recent=200", onOpen, handleEvent).catch(() => null);
+  await readEvents("/v1/events?recent=200", clusterEvents, handleEvent).catch(() => null);
   isLive = false;
   refreshSoon(PAUSE_MS);
-  setTimeout(listen, retryMs);
+  setTimeout(listen, clusterEvents.retry);
 }
 
 setInterval(() => {

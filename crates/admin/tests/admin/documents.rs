@@ -46,6 +46,7 @@ async fn openapi_lists_the_served_paths() {
         "/v1/nodes",
         "/v1/health",
         "/v1/lookup",
+        "/v1/watch",
         "/v1/groups/{id}",
         "/v1/groups/{id}/members",
         "/v1/groups/{id}/transfer-leader",
