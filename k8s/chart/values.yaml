@@ -78,10 +78,10 @@ gateway:
     digest: ""
   # Settings of scatter-gateway, as in its sample file.
   config: {}
-  # CPU and memory.
+  # CPU and memory. The limit leaves space for full buffers and the maximum number of watches at the same time.
   resources:
     requests: {cpu: 100m, memory: 256Mi}
-    limits: {memory: 512Mi}
+    limits: {memory: 1Gi}
   service:
     # ClusterIP, NodePort or LoadBalancer. Add external names and addresses to `security.certificates.hosts`.
     type: ClusterIP
