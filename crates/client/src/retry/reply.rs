@@ -133,12 +133,11 @@ impl<W: Work> RetryLoop<'_, W> {
                 self.record_read(target.node, *group, *path);
                 self.shared.learn_epoch(target.node, *group, *epoch, Version(0));
             }
-            ReplyBody::Cut { .. } => self.record_leader_reply(target.group),
+            ReplyBody::Cut { .. } | ReplyBody::Watched { .. } => self.record_leader_reply(target.group),
             ReplyBody::Refused { .. }
             | ReplyBody::Woken { .. }
             | ReplyBody::Left
             | ReplyBody::NoView { .. }
-            | ReplyBody::Watched { .. }
             | ReplyBody::Sessions { .. }
             | ReplyBody::Description { .. }
             | ReplyBody::Administered { .. }

@@ -117,7 +117,9 @@ impl Sessions {
                 }
             }
             let is_last = poll.is_expired() || put.idempotency_key.is_some();
-            match Box::pin(self.put_now(&put, permit, Some(poll.left()))).await {
+            // The write must not outlast its permit by much, so its timeout excludes the rest of the wait.
+            let timeout = timeout.unwrap_or(self.client.shared.config.timeout).min(poll.left());
+            match Box::pin(self.put_now(&put, permit, Some(timeout))).await {
                 Ok(WriteReply { outcome: Outcome::ConditionFailed { .. }, .. }) if !is_last => {}
                 Err(SessionError::NotApplied { reason }) if poll.retry_after_failure(&reason).await => {}
                 result => return result,

@@ -1,29 +1,44 @@
 //! The clock by which a session decides that it is lost.
 
 use std::time::Duration;
+use tokio::time::Instant;
 
 /// Timers stop while the host is suspended, so a sleep reads the clock at least this often.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
+/// Measures the time since its start by the runtime's clock and by the host's uptime, and reports the longer one.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Clock {
+    started: Instant,
+    uptime: Duration,
+}
+
+impl Clock {
+    pub(super) fn start() -> Self {
+        Self { started: Instant::now(), uptime: uptime() }
+    }
+
+    pub(super) fn now(self) -> Duration {
+        self.started.elapsed().max(uptime().saturating_sub(self.uptime))
+    }
+
+    pub(super) async fn sleep_until(self, moment: Duration) {
+        while let Some(left) = moment.checked_sub(self.now()).filter(|left| !left.is_zero()) {
+            tokio::time::sleep(left.min(CHECK_INTERVAL)).await;
+        }
+    }
+}
+
 /// Reads a monotonic clock that keeps counting while the host is suspended.
 #[cfg(target_os = "linux")]
-pub(super) fn now() -> Duration {
+fn uptime() -> Duration {
     let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
     // SAFETY: `time` is a valid timespec for the call to fill.
     assert_eq!(unsafe { libc::clock_gettime(libc::CLOCK_BOOTTIME, &raw mut time) }, 0, "clock_gettime failed");
     Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
 }
 
-/// Reads the standard monotonic clock, which may stop while the host is suspended.
 #[cfg(not(target_os = "linux"))]
-pub(super) fn now() -> Duration {
-    static START: std::sync::LazyLock<std::time::Instant> = std::sync::LazyLock::new(std::time::Instant::now);
-    START.elapsed()
-}
-
-/// Waits until [`now`] has passed `moment`.
-pub(super) async fn sleep_until(moment: Duration) {
-    while let Some(left) = moment.checked_sub(now()) {
-        tokio::time::sleep(left.min(CHECK_INTERVAL)).await;
-    }
+fn uptime() -> Duration {
+    Duration::ZERO
 }

@@ -83,7 +83,8 @@ impl Election {
 }
 
 impl Leadership {
-    /// Returns the term's [fencing token](Lock::token). [`Self::proclaim`] changes the key's version, but not the token.
+    /// Returns the term's [fencing token](Lock::token). [`Self::proclaim`] changes the key's version, but not the
+    /// token.
     #[must_use]
     pub const fn token(&self) -> Version {
         self.0.token()

@@ -1,6 +1,7 @@
 //! A session that keeps itself alive.
 
-use super::{BoundPut, RETRY_PAUSE, SessionError, SessionId, Sessions, clock};
+use super::clock::Clock;
+use super::{BoundPut, RETRY_PAUSE, SessionError, SessionId, Sessions};
 use crate::attempts::Certainty;
 use crate::client::Client;
 use crate::requests::Written;
@@ -31,7 +32,8 @@ pub(super) struct Lease {
     pub(super) sessions: Sessions,
     id: SessionId,
     ttl: Duration,
-    /// The reading of [`clock::now`] up to which the session cannot have expired, or zero after its loss.
+    clock: Clock,
+    /// The reading of `clock` up to which the session cannot have expired, or zero after its loss.
     trusted_until: watch::Sender<Duration>,
 }
 
@@ -39,15 +41,15 @@ impl Client {
     /// Creates a session with a `ttl` between 2 seconds and 24 hours, and keeps it alive.
     pub async fn session(&self, ttl: Duration) -> Result<Session, SessionError> {
         let sessions = self.untraced().sessions(Bytes::new());
-        let mut sent = clock::now();
+        let (clock, mut sent) = (Clock::start(), Duration::ZERO);
         let id = sessions.create(ttl, None).await?;
         // A request that has waited for an election leaves little or nothing of the trusted time.
-        if clock::now() > sent + ttl / 3 {
-            sent = clock::now();
+        if clock.now() > ttl / 3 {
+            sent = clock.now();
             sessions.keep_alive(id, None).await?;
         }
         let (trusted_until, handle) = watch::channel(sent + trusted_for(ttl));
-        let lease = Lease { sessions, id, ttl, trusted_until };
+        let lease = Lease { sessions, id, ttl, clock, trusted_until };
         tokio::spawn(lease.clone().run(sent));
         Ok(Session { lease, handle })
     }
@@ -70,13 +72,13 @@ impl Session {
     /// keep-alive was sent. A lost session stays lost. On Linux, time in suspend counts.
     #[must_use]
     pub fn is_lost(&self) -> bool {
-        *self.handle.borrow() <= clock::now()
+        *self.handle.borrow() <= self.lease.clock.now()
     }
 
     /// Waits until the session [is lost](Self::is_lost). This happens before the session expires in the cluster. If
     /// another client ends the session, the next keep-alive finds out.
     pub async fn lost(&self) {
-        drop(self.handle.clone().wait_for(|until| *until <= clock::now()).await);
+        drop(self.handle.clone().wait_for(|until| *until <= self.lease.clock.now()).await);
     }
 
     /// Sets a key and binds it to the session. A later write without the session unbinds the key.
@@ -137,18 +139,18 @@ impl Lease {
     /// Sends keep-alives until the session is lost.
     async fn keep_alive(&self, mut sent: Duration) {
         loop {
-            clock::sleep_until(sent + self.ttl / 3).await;
+            self.clock.sleep_until(sent + self.ttl / 3).await;
             let until = *self.trusted_until.borrow();
             let renewed = tokio::select! {
                 biased;
-                () = clock::sleep_until(until) => None,
+                () = self.clock.sleep_until(until) => None,
                 renewed = self.renew() => renewed,
             };
             let Some(renewed) = renewed else { return };
             sent = renewed;
             // The clock is read under the channel's lock, so that no handle sees a lost session come back.
             self.trusted_until.send_modify(|until| {
-                *until = if *until > clock::now() { sent + trusted_for(self.ttl) } else { Duration::ZERO };
+                *until = if *until > self.clock.now() { sent + trusted_for(self.ttl) } else { Duration::ZERO };
             });
         }
     }
@@ -156,7 +158,7 @@ impl Lease {
     /// Repeats a keep-alive until it succeeds, and returns its send time. Returns `None` if the session has ended.
     async fn renew(&self) -> Option<Duration> {
         while !self.trusted_until.borrow().is_zero() {
-            let sent = clock::now();
+            let sent = self.clock.now();
             match self.sessions.keep_alive(self.id, Some(self.ttl)).await {
                 Ok(_) => return Some(sent),
                 Err(SessionError::NotFound) => break,

@@ -4,6 +4,7 @@
 #![allow(dead_code, reason = "each of the tests that share this uses a part of it")]
 
 mod cuts;
+mod watches;
 
 use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
@@ -80,6 +81,8 @@ pub(crate) struct Group {
     /// If set, then after the first admin operation arrives, nodes report that the fake group has been merged into the
     /// group with this ID.
     pub(crate) merge_target: Option<GroupId>,
+    /// The nodes that have received a subscription.
+    pub(crate) subscribed: BTreeSet<NodeId>,
     pub(crate) reads_by: Vec<NodeId>,
     /// True if followers also serve bounded-staleness reads.
     pub(crate) followers_serve_bounded: bool,
@@ -381,6 +384,13 @@ impl Cluster {
             ClientBody::Describe => Some(ReplyBody::Description { description: self.describe(id, address) }),
             ClientBody::MemberRead { .. } | ClientBody::MemberScan { .. } => self.member_read(id, &request.body),
             ClientBody::Scan { .. } | ClientBody::Wait { .. } | ClientBody::Leave { .. } => None,
+            ClientBody::Sessions { .. } => None,
+            ClientBody::Watch { poll } if self.leads(id) => Some(self.poll(poll)),
+            ClientBody::Watch { .. } => Some(self.reject(Refusal::NotLeader)),
+            ClientBody::Subscribe { .. } => {
+                self.group.lock().subscribed.insert(id);
+                Some(ReplyBody::Left)
+            }
             ClientBody::Locate { .. } => Some(ReplyBody::Located { descriptors: vec![self.descriptor()] }),
             ClientBody::Traced { request: traced } => {
                 if self.wire_version.load(Ordering::Relaxed) < trace::SINCE {
@@ -644,7 +654,7 @@ impl Group {
     }
 }
 
-fn identity(cluster_name: String, node: NodeId, peer_address: String) -> Identity {
+pub(crate) fn identity(cluster_name: String, node: NodeId, peer_address: String) -> Identity {
     Identity {
         cluster_name,
         cluster: Some(CLUSTER),

@@ -1,0 +1,21 @@
+//! The fake cluster's answers to the polls of watches.
+
+use super::{Cluster, GROUP};
+use scatter_core::ring::Key;
+use scatter_core::time::LogTime;
+use scatter_core::types::Version;
+use scatter_core::watch::{Batch, Change, ChangeKind, Poll, PollReply, Query};
+use scatter_wire::ReplyBody;
+
+impl Cluster {
+    /// Answers at once. A rise of the group's version appears as a put of the key `version`.
+    pub(super) fn poll(&self, poll: &Poll) -> ReplyBody {
+        let head = Version(self.group.lock().version);
+        let is_behind = matches!(&poll.query, Query::Changes { after } if after.at(&poll.position()) < Some(head));
+        let kind = ChangeKind::Put { value: None, bytes: 0, modified: LogTime(0), ttl_ms: None };
+        let change = Change { key: Key::new("version").expect("a key"), version: head, revision: head, kind };
+        let batch = Some(Batch { to: None, through: head, changes: Vec::from_iter(is_behind.then_some(change)) });
+        let reply = PollReply { group: GROUP, group_end: None, head, oldest_intent: None, batch };
+        ReplyBody::Watched { reply: Box::new(reply) }
+    }
+}
