@@ -11,6 +11,8 @@ use scatter_core::codec::Encode;
 use scatter_core::command::{Command, Condition, Operation};
 use scatter_core::ops::admin::{AdminOperation, Side};
 use scatter_core::ring::{Key, Position};
+use scatter_core::session::SessionCommand;
+use scatter_core::txn::TxnCommand;
 use scatter_core::types::{FeatureLevel, GroupId, Incarnation, ReplicaName, RequestId};
 use scatter_core::{Config, Input, ReadMode};
 
@@ -19,10 +21,14 @@ fn at(byte: u8) -> Position {
 }
 
 fn bootstrap(read_mode: ReadMode) -> (Cluster, char, GroupId) {
+    bootstrap_at(FeatureLevel::APPLY_FIXES, read_mode)
+}
+
+fn bootstrap_at(feature_level: FeatureLevel, read_mode: ReadMode) -> (Cluster, char, GroupId) {
     let mut cluster = Cluster::empty();
     cluster.quiet = true;
     for letter in "ABC".chars() {
-        let config = Config { read_mode, feature_level: FeatureLevel::APPLY_FIXES, ..harness::config(letter) };
+        let config = Config { read_mode, feature_level, ..harness::config(letter) };
         cluster.add(letter, harness::address(letter), "ABC", "ABC", config);
     }
     "ABC".chars().for_each(|letter| cluster.start(letter));
@@ -285,6 +291,47 @@ fn keys_expire_across_repeated_leader_changes() {
     cluster.run(1_000);
     let leader = cluster.leader_of(group).unwrap();
     assert!(!exists(&mut cluster, leader, group, "k"), "the key has outlived its TTL of 60 s");
+}
+
+#[test]
+fn rolling_restart_does_not_extend_ttl() {
+    let (mut cluster, first, group) = bootstrap(ReadMode::Quorum);
+    put_for(&mut cluster, first, group, "k", 40_000);
+    for node in "ABC".chars().filter(|node| *node != first).chain([first]) {
+        cluster.run(7_000);
+        cluster.crash(node);
+        cluster.run(3_000);
+        cluster.start(node);
+    }
+    cluster.run(9_900);
+    let leader = cluster.leader_of(group).unwrap();
+    assert!(exists(&mut cluster, leader, group, "k"));
+    cluster.run(700);
+    assert!(!exists(&mut cluster, leader, group, "k"), "the key has outlived its TTL of 40 s");
+}
+
+/// The time in the entries that follow an undecided one can count twice after a leader change.
+#[test]
+fn group_with_sessions_pipelines_little_time() {
+    for has_session in [false, true] {
+        let (mut cluster, leader, group) = bootstrap_at(FeatureLevel::SESSIONS, ReadMode::Quorum);
+        if has_session {
+            let command = SessionCommand::Create { nonce: 1, owner: Bytes::new(), ttl_ms: 9_000 };
+            let (request, command) = (cluster.request("create"), TxnCommand::Session { command }.to_bytes());
+            cluster.input(leader, Input::Propose { request, group, command });
+        }
+        cluster.run(100);
+        let before = cluster.status(leader).unwrap().decided;
+        cluster.network.rules.push(lost('*', leader, Some("Accepted")));
+        for pause in [120, 100, 20, 20] {
+            cluster.put(leader, "k", "x");
+            cluster.run(pause);
+        }
+        cluster.network.rules.clear();
+        cluster.run(500);
+        // With a session, the last two writes wait for a decision, and then share an entry.
+        assert_eq!(cluster.status(leader).unwrap().decided.0 - before.0, if has_session { 3 } else { 4 });
+    }
 }
 
 #[test]

@@ -1,9 +1,10 @@
-//! Tests of the transaction and cut protocols on real state machines, without consensus or a network.
+//! Tests of the transaction, cut, watch and session protocols on real state machines, without consensus or a network.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod commands;
 mod contention;
+mod coordination;
 mod coordinator;
 mod cuts;
 mod encodings;

@@ -11,8 +11,8 @@ use scatter_core::group::txn::{PinnedPart, TxnTable};
 use scatter_core::group::{Configuration, GroupState, Limits, Member, Role, StateMachine};
 use scatter_core::ops::{Begin, Decide, OperationId, Pending, Prepare, RangeTransfer, Resolve, Split};
 use scatter_core::ring::{Key, KeyRange};
-use scatter_core::store::StoreError;
 use scatter_core::store::map::MapStore;
+use scatter_core::store::{Store, StoreError};
 use scatter_core::time::{Instant, LogTime};
 use scatter_core::txn::{
     Call, Coordinator, Delivery, LockQueues, Resolver, Routes, Transaction, TxnCommand, TxnFailure, TxnOutcome,
@@ -21,6 +21,7 @@ use scatter_core::txn::{
 use scatter_core::types::{
     ClusterId, ConfigurationVersion, FeatureLevel, GroupId, Incarnation, NodeId, ReplicaName, Version,
 };
+use scatter_core::watch::{WatchLimits, WatchServer};
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
@@ -35,6 +36,7 @@ pub(crate) struct Ring {
     pub(crate) applier: Applier<MapStore>,
     pub(crate) queues: LockQueues<u64>,
     pub(crate) resolver: Resolver,
+    pub(crate) watches: WatchServer<u64, <MapStore as Store>::View>,
     pub(crate) leads: bool,
     pub(crate) now: Instant,
     limits: Limits,
@@ -55,7 +57,7 @@ impl Routes for Ring {
 impl Ring {
     /// Creates a ring in which a new group begins at each of the given keys.
     pub(crate) fn new(boundaries: &[usize]) -> Self {
-        Self::with(boundaries, Limits::default(), FeatureLevel::CUTS)
+        Self::with(boundaries, Limits::default(), FeatureLevel::SESSIONS)
     }
 
     pub(crate) fn with(boundaries: &[usize], limits: Limits, feature_level: FeatureLevel) -> Self {
@@ -68,8 +70,19 @@ impl Ring {
         let replica = ReplicaName { group: FIRST, node, incarnation };
         applier.execute(&ApplierTask::Create { replica, state }, now).unwrap();
         let (queues, resolver) = (LockQueues::default(), Resolver::new(&applier, now));
-        let mut ring =
-            Self { store, applier, queues, resolver, leads: true, now, limits, last_group: 1, last_client: 1 << 32 };
+        let watches = WatchServer::new(&mut applier, WatchLimits::default(), now);
+        let mut ring = Self {
+            store,
+            applier,
+            queues,
+            resolver,
+            watches,
+            leads: true,
+            now,
+            limits,
+            last_group: 1,
+            last_client: 1 << 32,
+        };
         boundaries.iter().for_each(|index| ring.split(&key(*index)));
         ring
     }
@@ -77,6 +90,7 @@ impl Ring {
     pub(crate) fn restart(&mut self) {
         self.applier = Applier::open(self.store.clone(), self.limits.clone(), &BTreeSet::new(), 2, TIMEOUT).unwrap();
         (self.queues, self.resolver) = (LockQueues::default(), Resolver::new(&self.applier, self.now));
+        self.watches = WatchServer::new(&mut self.applier, WatchLimits::default(), self.now);
     }
 
     pub(crate) fn groups(&self) -> Vec<GroupId> {
@@ -118,6 +132,7 @@ impl Ring {
         let entry = Entry { kind, clock: EntryClock { revision: Version(0), advance_micros }, body };
         let entries = vec![(self.state(group).applied.next(), entry)];
         let mut output = self.applier.apply(&Apply { group, entries, waiting: Vec::new() })?;
+        self.watches.on_applied(&mut self.applier, &output, self.now);
         self.queues.on_applied(&self.applier, &output, self.now);
         self.resolver.on_applied(&self.applier, &output, |_| self.leads, self.now);
         Ok(output.entries.remove(0).outcomes)
@@ -201,6 +216,7 @@ impl Ring {
 
     pub(crate) fn tick(&mut self, millis: u64) {
         self.now = self.now.after(Duration::from_millis(millis));
+        self.watches.tick(&mut self.applier, self.now);
         self.queues.tick(&self.applier, self.now);
         self.resolver.tick(&self.applier, |_| self.leads, self.now);
     }

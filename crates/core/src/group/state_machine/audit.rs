@@ -41,11 +41,13 @@ impl<S: Store> StateMachine<S> {
         let stored = TxnTable::load(&self.store, &self.state, &self.tablets)?;
         if stored.intents().ne(self.transactions.intents())
             || stored.commit_records().ne(self.transactions.commit_records())
+            || sessions(&stored).ne(sessions(&self.transactions))
         {
             return Err(corrupt("the transaction records in memory do not match the store"));
         }
         stored.intents().for_each(|intent| hash.update(&intent.to_bytes()));
         stored.commit_records().for_each(|record| hash.update(&record.to_bytes()));
+        sessions(&stored).for_each(|session| hash.update(&session));
         for location in tablets.locations() {
             for space in [Keyspace::Deadlines, Keyspace::IdempotencyDeadlines] {
                 let (start, end) =
@@ -137,4 +139,9 @@ impl Audit {
 fn audit_hash(space: Keyspace, age: (LogTime, Version), due: &[u8]) -> u64 {
     let key = layout::deadline_key(TabletId(0), space, age, due);
     xxh3_64_with_seed(&key, 0)
+}
+
+/// Encodes the replicated part of each session.
+fn sessions(table: &TxnTable) -> impl Iterator<Item = Bytes> {
+    table.sessions().iter().map(|it| (it.record.clone(), Vec::from_iter(it.bindings.clone())).to_bytes())
 }

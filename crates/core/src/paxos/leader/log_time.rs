@@ -7,7 +7,7 @@ use crate::entry::{DiskSpace, EntryClock, EntryKind};
 use crate::group::{EXPIRY_GRACE_MICROS, GroupState};
 use crate::paxos::leader::Leading;
 use crate::planted::{Bug, OrBug};
-use crate::replica::Context;
+use crate::replica::{Context, ReplicaState};
 use crate::time::LogTime;
 use crate::types::{Slot, Version};
 use bytes::Bytes;
@@ -27,6 +27,10 @@ const SLEW_WITH_DEADLINES: u64 = 2_000;
 /// an entry can follow another leader's entry that accounts for the same period of time. That period then counts twice,
 /// and this limit bounds the error.
 const MAX_PIPELINED_ADVANCE: Duration = Duration::from_secs(2);
+
+/// In a group with sessions, the maximum amount that all entries after the first undecided one add together. It is
+/// within the margin of [`crate::session::trusted_for`], so counting it twice does not end a trusted session.
+const MAX_PIPELINED_ADVANCE_WITH_SESSIONS: Duration = Duration::from_millis(200);
 
 /// The interval at which an idle group logs a no-op to advance log time. A restart loses the elapsed time that no entry
 /// has recorded.
@@ -49,16 +53,26 @@ impl Leader {
         (advance, Some(LogTime(base.saturating_add(self.advanced_micros).saturating_add(advance))))
     }
 
-    /// Returns true if the next entry would add more than [`MAX_PIPELINED_ADVANCE`].
-    pub(super) fn has_large_advance(&self, cx: &Context<'_>) -> bool {
-        self.clocked_at
-            .is_some_and(|at| cx.now.instant.since(at) > MAX_PIPELINED_ADVANCE)
-            .or_bug(Bug::TimeAdvancePipelined, || false)
+    /// Returns true if the next entry would add too much time to follow an undecided entry.
+    pub(super) fn has_large_advance(&self, state: &ReplicaState, cx: &Context<'_>) -> bool {
+        let elapsed = self.unrecorded_time(cx);
+        let is_large = if state.report.as_ref().is_some_and(|report| report.has_live_sessions) {
+            let settled = self.advances.iter().rfind(|(slot, _)| *slot <= state.decided.next());
+            let pipelined = self.advanced_micros - settled.map_or(0, |(_, total)| *total);
+            elapsed + Duration::from_micros(pipelined) > MAX_PIPELINED_ADVANCE_WITH_SESSIONS
+        } else {
+            elapsed > MAX_PIPELINED_ADVANCE
+        };
+        is_large.or_bug(Bug::TimeAdvancePipelined, || false)
     }
 
-    pub(super) fn clock(&mut self, slot: Slot, behind_undecided: bool, cx: &Context<'_>) -> EntryClock {
+    fn unrecorded_time(&self, cx: &Context<'_>) -> Duration {
+        self.clocked_at.map_or(Duration::ZERO, |at| cx.now.instant.since(at))
+    }
+
+    pub(super) fn clock(&mut self, slot: Slot, state: &ReplicaState, cx: &Context<'_>) -> EntryClock {
         let mut advance_micros = 0;
-        if behind_undecided && self.has_large_advance(cx) {
+        if slot > state.decided.next() && self.has_large_advance(state, cx) {
             // An entry must not add a large amount to log time while earlier entries are undecided. A new leader's
             // first entry (the barrier) cannot wait until they are decided. The barrier therefore adds no time, and a
             // later no-op adds the elapsed time instead.
@@ -83,7 +97,7 @@ impl Leading<'_> {
     pub(super) fn propose_clock_entry(&mut self, cx: &Context<'_>) {
         let expires = self.state.report.as_ref().is_some_and(|report| report.next_expiry.is_some());
         let every = if expires { CLOCK_ENTRY_INTERVAL } else { IDLE_CLOCK_ENTRY_INTERVAL };
-        let late = self.leader.clocked_at.is_some_and(|at| cx.now.instant.since(at) >= every);
+        let late = self.leader.unrecorded_time(cx) >= every;
         // If no key in the group has a TTL, skip the no-op as long as any member's disk is full. The no-ops of many
         // idle groups would use up the disk reserve.
         let fits = || {
@@ -91,6 +105,15 @@ impl Leading<'_> {
                 > DiskSpace::Reserve
         };
         if late && (expires || fits()) && self.leader.queue.is_empty() && self.leader.internal_queue.is_empty() {
+            self.leader.queue_internal(EntryKind::Noop, Bytes::new());
+        }
+    }
+
+    /// Records the elapsed time for a member that has restarted. That member does not know when the last entry was
+    /// proposed, so its election would otherwise extend every TTL by the time since then.
+    pub(super) fn on_member_restarted(&mut self, cx: &Context<'_>) {
+        let expires = self.state.report.as_ref().is_some_and(|report| report.next_expiry.is_some());
+        if expires && self.leader.unrecorded_time(cx) > cx.config.heartbeat && self.leader.internal_queue.is_empty() {
             self.leader.queue_internal(EntryKind::Noop, Bytes::new());
         }
     }

@@ -74,7 +74,7 @@ impl Leading<'_> {
             let changes = self.leader.change.as_ref().is_some_and(MembershipChange::waits_for_decisions);
             let closed = (self.is_busy_with(&[Activity::StructuralEntry]) || changes)
                 .or_bug(Bug::ProposesPastConfiguration, || false);
-            let window = if self.leader.has_large_advance(cx) { 1 } else { cx.config.pipeline_entries };
+            let window = if self.leader.has_large_advance(self.state, cx) { 1 } else { cx.config.pipeline_entries };
             if closed || self.is_busy_with(&[Activity::LeaderTransfer]) || in_flight >= window {
                 return;
             }
@@ -155,7 +155,7 @@ impl Leading<'_> {
         cx: &mut Context<'_>,
     ) -> Slot {
         let slot = self.state.cursor.through.next();
-        let clock = self.leader.clock(slot, self.state.decided < self.state.cursor.through, cx);
+        let clock = self.leader.clock(slot, self.state, cx);
         let ballot = self.leader.ballot;
         if !waiting.is_empty() {
             if planted::on(Bug::ReplyBeforeDecided) {

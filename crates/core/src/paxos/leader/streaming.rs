@@ -178,7 +178,10 @@ impl Leading<'_> {
         {
             peer.applied_at = Some(cx.now.instant);
         }
-        (peer.boot, peer.applied) = (process, since.max(accepted.applied));
+        peer.applied = since.max(accepted.applied);
+        if std::mem::replace(&mut peer.boot, process) != process {
+            self.on_member_restarted(cx);
+        }
         self.leader.record_reply(from.node, accepted.sent_at, accepted.lease_nanos, cx);
         let last_stamp = self.leader.last_sent_at;
         let Some(peer) = self.leader.peers.get_mut(&from.node) else { return false };

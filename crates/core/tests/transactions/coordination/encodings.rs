@@ -1,0 +1,52 @@
+//! The byte layouts of sessions in logs and stores, and of the cursors that users keep.
+
+use crate::encodings::{layout, pin};
+use scatter_core::group::Expiry;
+use scatter_core::group::session::{BindingRecord, SessionRecord};
+use scatter_core::ring::Key;
+use scatter_core::scan::Scan;
+use scatter_core::session::{SessionCommand, SessionId, SessionRef};
+use scatter_core::time::LogTime;
+use scatter_core::txn::{Action, OpErrorKind, OpResult, TxnCommand};
+use scatter_core::types::{ClusterId, Version};
+use scatter_core::watch::{Cursor, WatchSpec};
+use xxhash_rust::xxh3::xxh3_64;
+
+const ID: SessionId = SessionId { nonce: 1, created: Version(2) };
+
+#[test]
+fn commands_keep_their_layout() {
+    let (session, keys, through) =
+        (|| SessionRef { id: ID, owner: "u".into() }, || vec![Key::new("k").unwrap()], Version(3));
+    for (command, expected) in [
+        (SessionCommand::Create { nonce: 1, owner: "u".into(), ttl_ms: 9 }, "21 1 1:8 'u 9:4"),
+        (SessionCommand::KeepAlive { sessions: vec![session()] }, "21 2 1:4 1:8 2:8 'u"),
+        (SessionCommand::End { session: session() }, "21 3 1:8 2:8 'u"),
+        (SessionCommand::Inspect { session: session() }, "21 4 1:8 2:8 'u"),
+        (SessionCommand::bind(session(), keys()), "21 5 1:8 2:8 'u 1:4 'k 0:8"),
+        (SessionCommand::Revoke { id: ID, through, has_ended: true, keys: keys() }, "21 6 1:8 2:8 3:8 1 1:4 'k"),
+        (SessionCommand::Unbind { id: ID, through, keys: keys() }, "21 7 1:8 2:8 3:8 1:4 'k"),
+    ] {
+        pin(TxnCommand::Session { command }, expected);
+    }
+    pin(Action::bound_put("v".into(), ID), "5 'v 1:8 2:8 0:8");
+    pin((OpResult::Bound { created: true }, OpErrorKind::PermitRevoked), "6 1 4");
+    pin(Expiry::Session { id: ID }, "3 1:8 2:8");
+}
+
+#[test]
+fn records_keep_their_layout_and_position() {
+    let session = SessionRecord { id: ID, owner: "u".into(), ttl_ms: 9, deadline: LogTime(7), has_ended: true };
+    pin(session, "1:8 2:8 'u 9:4 7:8 1");
+    pin(BindingRecord { id: ID, key: Key::new("k").unwrap(), permit: Version(3) }, "1:8 2:8 'k 3:8");
+    pin(ID.key(), "'0000000000000001");
+    assert_eq!("00000000000000010000000000000002".parse(), Ok(ID));
+    assert!(["+0000000000000010000000000000002", "12"].iter().all(|text| text.parse::<SessionId>().is_err()));
+}
+
+#[test]
+fn cursor_keeps_its_layout() {
+    let (spec, marks) = (WatchSpec::new(Scan::all(), false).unwrap(), "1 1:4 0:4 1 7:8");
+    let checksum = xxh3_64(&layout(&format!("5:16 0:4 0 0:4 0 {marks}"))).to_be_bytes();
+    assert_eq!(Cursor::uniform(Version(7)).encode(ClusterId(5), &spec), [&layout(marks)[..], &checksum].concat());
+}

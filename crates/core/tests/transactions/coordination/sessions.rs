@@ -1,0 +1,222 @@
+//! The life of sessions, and the races between bound writes and their cleanup.
+
+use super::reader::Reader;
+use crate::fixtures::{each, id, key, keys, prepare, put, release};
+use crate::ring::{Ending, FIRST, Ring, SECOND, TIMEOUT};
+use bytes::Bytes;
+use scatter_core::codec::Encode;
+use scatter_core::command::Outcome;
+use scatter_core::entry::EntryKind;
+use scatter_core::group::{Expiry, Limits};
+use scatter_core::ring::Key;
+use scatter_core::ring::Position;
+use scatter_core::scan::Scan;
+use scatter_core::session::{
+    Binding, KeptAlive, ListSessions, MAX_BINDINGS, Permit, SessionCommand, SessionId, SessionLimit, SessionOutcome,
+    SessionRef,
+};
+use scatter_core::txn::{Action, Coordinator, OpResult, Routes, Transaction, TxnCommand, TxnFailure, TxnOutcome};
+use scatter_core::types::FeatureLevel;
+use std::time::Duration;
+
+fn send(ring: &mut Ring, command: SessionCommand) -> SessionOutcome {
+    let TxnOutcome::Session { outcome } = ring.call(&command.call(None)) else { panic!("not a session's outcome") };
+    outcome
+}
+
+fn try_create(ring: &mut Ring, nonce: u64, owner: &'static str) -> Result<SessionId, SessionOutcome> {
+    match send(ring, SessionCommand::Create { nonce, owner: owner.into(), ttl_ms: 2_000 }) {
+        SessionOutcome::Alive { info } => Ok(info.id),
+        other => Err(other),
+    }
+}
+
+/// Returns a ring of two groups with one session.
+fn setup(limits: Limits) -> (Ring, SessionId) {
+    let mut ring = Ring::with(&[5], limits, FeatureLevel::SESSIONS);
+    let session = try_create(&mut ring, 1, "").unwrap();
+    assert_eq!(ring.owner(&session.key()), Some(SECOND));
+    (ring, session)
+}
+
+fn named(id: SessionId) -> SessionRef {
+    SessionRef { id, owner: Bytes::new() }
+}
+
+fn is_kept_alive(ring: &mut Ring, id: SessionId) -> bool {
+    let alive = SessionOutcome::KeptAlive { results: vec![KeptAlive::Alive { ttl_ms: 2_000 }] };
+    send(ring, SessionCommand::KeepAlive { sessions: vec![named(id)] }) == alive
+}
+
+fn end(ring: &mut Ring, id: SessionId) {
+    send(ring, SessionCommand::End { session: named(id) });
+    ring.resolve();
+}
+
+fn bound(indexes: &[usize], session: SessionId) -> Transaction {
+    each(indexes, Action::bound_put("s".into(), session))
+}
+
+fn permit(ring: &mut Ring, session: SessionId, indexes: &[usize]) -> Permit {
+    Permit::from_outcome(&ring.call(&SessionCommand::bind(named(session), keys(indexes)).call(None)), ring.now).unwrap()
+}
+
+fn run(ring: &mut Ring, transaction: Transaction, idempotency_key: Option<Bytes>, permit: Option<Permit>) -> Ending {
+    let (binding, id) = (Binding { owner: Bytes::new(), permit }, id(ring.now.0));
+    let coordinator = Coordinator::bound(transaction, idempotency_key, binding, id, ring, ring.now, TIMEOUT).unwrap();
+    ring.drive(coordinator, Ring::deliver)
+}
+
+/// Advances the log time of the session's group, and tries to expire the session.
+fn pass(ring: &mut Ring, id: SessionId, millis: u64) {
+    let body = vec![Expiry::Session { id }].to_bytes();
+    ring.try_append(ring.owner(&id.key()).unwrap(), EntryKind::Expire, millis * 1_000, body).unwrap();
+}
+
+fn prune(ring: &mut Ring) {
+    ring.tick(100);
+    ring.tick(1_000);
+    ring.resolve();
+}
+
+#[test]
+fn expiry_deletes_the_keys_that_are_still_bound() {
+    let (mut ring, session) = setup(Limits::default());
+    assert_eq!(ring.run(bound(&[1, 2, 9], session)).unwrap().results, vec![OpResult::Bound { created: true }; 3]);
+    ring.run(each(&[2], put("kept"))).unwrap();
+    pass(&mut ring, session, 2_000);
+    assert!(is_kept_alive(&mut ring, session));
+    pass(&mut ring, session, 2_000);
+    ring.restart();
+    let mut reader = Reader::live(&mut ring, Scan::all());
+    pass(&mut ring, session, 250);
+    assert!(!is_kept_alive(&mut ring, session));
+    ring.settle();
+    assert_eq!(ring.values(&[1, 2, 9]), ["-", "kept", "-"]);
+    assert_eq!(reader.read(&mut ring), ["session", "session"]);
+}
+
+#[test]
+fn session_keeps_its_remaining_time_in_a_group_with_another_clock() {
+    let (mut ring, session) = setup(Limits::default());
+    ring.run(bound(&[1], session)).unwrap();
+    ring.try_append(FIRST, EntryKind::Noop, 60_000_000, Bytes::new()).unwrap();
+    ring.merge(SECOND);
+    pass(&mut ring, session, 2_000);
+    assert!(is_kept_alive(&mut ring, session));
+    ring.audit();
+    pass(&mut ring, session, 2_250);
+    ring.settle();
+    assert_eq!(ring.values(&[1]), ["-"]);
+}
+
+#[test]
+fn late_create_does_not_revive_a_session() {
+    let (mut ring, session) = setup(Limits::default());
+    assert_eq!(try_create(&mut ring, 1, ""), Ok(session));
+    end(&mut ring, session);
+    assert_ne!(try_create(&mut ring, 1, "").unwrap(), session);
+    assert!(!is_kept_alive(&mut ring, session));
+}
+
+#[test]
+fn late_write_is_rejected_even_after_its_revocation_is_evicted() {
+    for (max_lanes, indexes) in [(99, &[1][..]), (1, &[1]), (99, &[1, 9])] {
+        let (mut ring, session) = setup(Limits { max_lanes, ..Limits::default() });
+        let permit = permit(&mut ring, session, indexes);
+        end(&mut ring, session);
+        ring.run(each(&[2], put("evicts"))).unwrap();
+        ring.split(&key(1));
+        assert_eq!(run(&mut ring, bound(indexes, session), None, Some(permit)), Err(TxnFailure::SessionNotFound));
+        ring.settle();
+        assert_eq!(ring.values(&[1, 9]), ["-", "-"]);
+    }
+}
+
+#[test]
+fn cleanup_waits_for_an_intent_that_binds_the_key() {
+    let (mut ring, session) = setup(Limits::default());
+    run(&mut ring, bound(&[1, 9], session), None, None).unwrap();
+    let resolution = ring.resolver.take_calls().remove(0);
+    end(&mut ring, session);
+    assert_eq!(ring.table(SECOND).sessions().bindings(), 1);
+    let outcome = ring.call(&resolution);
+    ring.resolver.on_delivery(resolution.token.unwrap(), Some(outcome), ring.now);
+    assert_eq!(ring.values(&[1]), ["s"]);
+    ring.settle();
+    assert_eq!(ring.values(&[1]), ["-"]);
+}
+
+#[test]
+fn overlapping_readers_cannot_keep_a_key_of_an_ended_session() {
+    let (mut ring, session) = setup(Limits::default());
+    ring.run(bound(&[1], session)).unwrap();
+    ring.send(&prepare(1, each(&[1], Action::Get)));
+    end(&mut ring, session);
+    assert_eq!(ring.send(&prepare(2, each(&[1], Action::Get))), TxnOutcome::Blocked);
+    ring.send(&release(1, &[1]));
+    assert_eq!(ring.values(&[1]), ["s"]);
+    ring.send(&prepare(2, each(&[1], Action::Get)));
+    assert_eq!(ring.values(&[1]), ["-"]);
+}
+
+#[test]
+fn pruned_permit_is_replaced_under_the_same_idempotency_key() {
+    let (mut ring, session) = setup(Limits { min_pruned_bindings: 2, ..Limits::default() });
+    let unused = permit(&mut ring, session, &[1, 2]);
+    ring.run(bound(&[3], session)).unwrap();
+    prune(&mut ring);
+    assert_eq!(ring.table(SECOND).sessions().bindings(), 1);
+    let first = run(&mut ring, bound(&[1], session), Some("once".into()), Some(unused)).unwrap();
+    end(&mut ring, session);
+    let repeat = run(&mut ring, bound(&[1], session), Some("once".into()), None).unwrap();
+    assert_eq!((first.replayed, repeat.replayed, repeat.version), (false, true, first.version));
+    assert_eq!(run(&mut ring, bound(&[1], session), Some("new".into()), None), Err(TxnFailure::SessionNotFound));
+    assert_eq!(ring.values(&[1, 3]), ["-", "-"]);
+}
+
+#[test]
+fn full_session_accepts_keys_again_after_deletes() {
+    let (mut ring, session) = setup(Limits::default());
+    let many: Vec<Key> = (1..MAX_BINDINGS).map(|index| Key::new(format!("many{index}")).unwrap()).collect();
+    for keys in many.chunks(1_000) {
+        let then = keys.iter().map(|key| (key.clone(), Action::bound_put("s".into(), session))).collect();
+        ring.run(Transaction { then, ..Transaction::default() }).unwrap();
+    }
+    ring.run(bound(&[1], session)).unwrap();
+    prune(&mut ring);
+    assert_eq!(ring.run(bound(&[2], session)), Err(TxnFailure::SessionLimit(SessionLimit::Bindings)));
+    ring.run(each(&[1], Action::Delete)).unwrap();
+    prune(&mut ring);
+    ring.run(bound(&[2], session)).unwrap();
+    end(&mut ring, session);
+    assert_eq!(ring.state(FIRST).keys + ring.state(SECOND).keys, 0);
+    ring.settle();
+}
+
+#[test]
+fn user_has_a_share_of_the_sessions_and_sees_no_others() {
+    let mut ring = Ring::with(&[], Limits { max_sessions: 4, ..Limits::default() }, FeatureLevel::SESSIONS);
+    let created: Vec<_> =
+        (1..).zip(["a", "a", "a", "b", "c", "d"]).map(|it| try_create(&mut ring, it.0, it.1)).collect();
+    assert_eq!(created[2], Err(SessionOutcome::Limited { limit: SessionLimit::OwnerSessions }));
+    assert_eq!(created[5], Err(SessionOutcome::Limited { limit: SessionLimit::Sessions }));
+    let foreign = created[0].clone().unwrap();
+    assert!(!is_kept_alive(&mut ring, foreign));
+    assert_eq!(ring.run(bound(&[1], foreign)), Err(TxnFailure::SessionNotFound));
+    end(&mut ring, foreign);
+    let page =
+        |from| ListSessions { from, owner: Some("a".into()), limit: 1 }.read(ring.machine(FIRST), Duration::ZERO);
+    let pages = std::iter::successors(page(Position::first()), |last| page(last.next.clone()?));
+    let mut nonces: Vec<u64> = pages.flat_map(|page| page.sessions).map(|info| info.id.nonce).collect();
+    nonces.sort_unstable();
+    assert_eq!(nonces, [1, 2]);
+}
+
+#[test]
+fn commands_are_malformed_below_their_feature_level() {
+    let ((_, session), mut ring) = (setup(Limits::default()), Ring::with(&[], Limits::default(), FeatureLevel::CUTS));
+    let end = TxnCommand::Session { command: SessionCommand::End { session: named(session) } };
+    assert_eq!(ring.apply(FIRST, &end), Outcome::Malformed);
+    assert_eq!(ring.apply(FIRST, &prepare(1, bound(&[1], session))), Outcome::Malformed);
+}
