@@ -212,6 +212,11 @@ impl Scan {
         self.to.as_ref().is_some_and(|to| *to <= self.from)
     }
 
+    /// Returns the prefix without which a key is skipped.
+    pub(crate) const fn filter(&self) -> &Bytes {
+        &self.prefix
+    }
+
     pub(crate) fn admits(&self, key: &[u8]) -> bool {
         self.prefix.is_empty() || key.starts_with(&self.prefix)
     }

@@ -161,7 +161,8 @@ impl<S: Store> ApplyContext<'_, S> {
         if TxnCommand::is_encoded_in(&bytes) {
             return self.txn_command(bytes);
         }
-        let Some(command) = Command::from_all(bytes.clone()).ok().filter(is_well_formed) else {
+        let is_allowed = |command: &Command| command.lane.is_none_or(|lane| !self.is_reserved(&lane));
+        let Some(command) = Command::from_all(bytes.clone()).ok().filter(is_well_formed).filter(is_allowed) else {
             return Ok(Outcome::Malformed.into());
         };
         if !self.owns(&command.operation)? {

@@ -226,7 +226,7 @@ pub enum SessionOutcome {
     Revoked {
         /// The keys that are not bound to the session, and that no revoked permit can bind.
         released: Vec<Key>,
-        /// The keys that the group does not serve.
+        /// The keys that the group does not serve, or has not examined.
         remaining: Vec<Key>,
     },
     /// An `Unbind` was applied.

@@ -1,6 +1,6 @@
 //! Evaluates a part of a transaction without changing anything, and combines the results of several parts.
 
-use super::{Action, Branch, MAX_TRANSACTION_BYTES, Part, StepKind, Test};
+use super::{Action, Branch, MAX_TRANSACTION_BYTES, Part, Step, StepKind, Test};
 use crate::ring::Key;
 use crate::session::SessionId;
 use crate::store::StoreError;
@@ -109,6 +109,13 @@ pub struct OpError {
 
 codec_struct!(OpError { index, kind });
 
+impl OpError {
+    /// Orders errors by index. A revoked permit comes first, because it makes the coordinator repeat the transaction.
+    fn rank(&self) -> (bool, Self) {
+        (self.kind != OpErrorKind::PermitRevoked, *self)
+    }
+}
+
 /// The results that a branch would have.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct BranchVote {
@@ -130,11 +137,11 @@ impl BranchVote {
     }
 
     fn fail(&mut self, index: u16, kind: OpErrorKind) {
-        self.error = self.error.into_iter().chain([OpError { index, kind }]).min();
+        self.error = self.error.into_iter().chain([OpError { index, kind }]).min_by_key(OpError::rank);
     }
 
     fn merge(&mut self, other: Self) {
-        self.error = self.error.into_iter().chain(other.error).min();
+        self.error = self.error.into_iter().chain(other.error).min_by_key(OpError::rank);
         self.read_bytes = self.read_bytes.saturating_add(other.read_bytes);
         self.results.extend(other.results);
         self.enforce_read_limit();
@@ -223,6 +230,13 @@ pub(crate) trait KeySource {
 
 /// Evaluates the conditions and both branches of a part. A branch's rows beyond `max_row_bytes` are omitted.
 pub(crate) fn evaluate(source: &mut impl KeySource, part: &Part, max_row_bytes: usize) -> Result<Vote, StoreError> {
+    // Permit 0 means that the session is gone. Neither branch may run then.
+    let is_unbound = |step: &&Step| matches!(step.action(), Some(Action::BoundPut { permit: Version(0), .. }));
+    if let Some(step) = part.steps.iter().find(is_unbound) {
+        let mut vote = BranchVote::default();
+        vote.fail(step.index, OpErrorKind::PermitRevoked);
+        return Ok(Vote { failed: None, then: vote.clone(), otherwise: vote });
+    }
     let mut failed = None;
     for step in &part.steps {
         if let StepKind::If { test } = &step.kind

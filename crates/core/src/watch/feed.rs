@@ -90,7 +90,7 @@ impl Feed {
     }
 
     /// Iterates over the changes above `revision`.
-    pub(super) fn after(&self, revision: Version) -> impl Iterator<Item = &Record> {
+    pub(super) fn after(&self, revision: Version) -> impl ExactSizeIterator<Item = &Record> {
         self.records.range(self.records.partition_point(|record| record.change.revision <= revision)..)
     }
 

@@ -10,6 +10,10 @@ use std::time::Duration;
 /// The maximum time that a leader holds a [`Poll`].
 pub const MAX_POLL_WAIT: Duration = crate::wait::MAX_POLL_TIMEOUT;
 
+/// The timeout of a poll that waits for something other than a change: the end of an intent, or a revision above the
+/// floors of the members that have just subscribed.
+pub(super) const SHORT_WAIT: Duration = Duration::from_millis(200);
+
 /// The reason why a watch cannot start or continue.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum WatchError {
@@ -114,6 +118,7 @@ pub struct PollReply {
     /// The group's revision.
     pub head: Version,
     /// The lowest revision of an exclusive intent on the keys. Its transaction may already have been acknowledged.
+    /// Only polls with a short wait pay for the search. The others get the lower bound 0.
     pub oldest_intent: Option<Version>,
     /// The result, or `None` if this replica cannot continue from the cursor.
     pub batch: Option<Batch>,

@@ -1,6 +1,6 @@
 //! An index of the polls that wait in one group. It finds the polls of a changed key without visiting the others.
 
-use crate::ring::Position;
+use crate::ring::{HASH_BYTES, Position};
 use crate::scan::Scan;
 use crate::types::Version;
 use bytes::Bytes;
@@ -11,8 +11,8 @@ use std::collections::BTreeMap;
 pub(super) struct ParkedPolls {
     /// The revision through which no change concerned any of the polls.
     pub(super) quiet_through: Version,
-    /// Each poll's keys by the length of their [`common_prefix`], that prefix, and the poll's number.
-    by_prefix: BTreeMap<usize, BTreeMap<Bytes, BTreeMap<u64, Scan>>>,
+    /// Each poll's keys by the offset and length of their [`common_prefix`], that prefix, and the poll's number.
+    by_prefix: BTreeMap<(usize, usize), BTreeMap<Bytes, BTreeMap<u64, Scan>>>,
 }
 
 impl ParkedPolls {
@@ -21,20 +21,20 @@ impl ParkedPolls {
     }
 
     pub(super) fn insert(&mut self, number: u64, scan: Scan) {
-        let prefix = common_prefix(&scan);
-        self.by_prefix.entry(prefix.len()).or_default().entry(prefix).or_default().insert(number, scan);
+        let (offset, prefix) = common_prefix(&scan);
+        self.by_prefix.entry((offset, prefix.len())).or_default().entry(prefix).or_default().insert(number, scan);
     }
 
     pub(super) fn remove(&mut self, number: u64, scan: &Scan) {
-        let prefix = common_prefix(scan);
-        let Some(prefixes) = self.by_prefix.get_mut(&prefix.len()) else { return };
+        let (offset, prefix) = common_prefix(scan);
+        let Some(prefixes) = self.by_prefix.get_mut(&(offset, prefix.len())) else { return };
         let Some(polls) = prefixes.get_mut(&prefix) else { return };
         polls.remove(&number);
         if polls.is_empty() {
             prefixes.remove(&prefix);
         }
         if prefixes.is_empty() {
-            self.by_prefix.remove(&prefix.len());
+            self.by_prefix.remove(&(offset, prefix.len()));
         }
     }
 
@@ -45,16 +45,19 @@ impl ParkedPolls {
 
     /// Removes the polls that cover `position`, and adds their numbers to `woken`.
     pub(super) fn take_covering(&mut self, position: &Position, woken: &mut Vec<u64>) {
-        for (length, prefixes) in self.by_prefix.range_mut(..=position.0.len()) {
-            if let Some(polls) = prefixes.get_mut(&position.0[..*length]) {
+        for (&(offset, length), prefixes) in &mut self.by_prefix {
+            if let Some(polls) = position.0.get(offset..offset + length).and_then(|prefix| prefixes.get_mut(prefix)) {
                 woken.extend(polls.extract_if(.., |_, scan| scan.covers(position)).map(|(number, _)| number));
             }
         }
     }
 }
 
-/// Returns bytes with which all positions of a scan begin.
-fn common_prefix(scan: &Scan) -> Bytes {
+/// Returns bytes that all positions of a scan have, and their offset: a prefix of the key, or else of the position.
+fn common_prefix(scan: &Scan) -> (usize, Bytes) {
+    if !scan.filter().is_empty() {
+        return (HASH_BYTES, scan.filter().clone());
+    }
     let (from, to) = scan.span();
-    from.0.slice(..to.map_or(0, |to| from.0.iter().zip(&to.0).take_while(|(a, b)| a == b).count()))
+    (0, from.0.slice(..to.map_or(0, |to| from.0.iter().zip(&to.0).take_while(|(a, b)| a == b).count())))
 }

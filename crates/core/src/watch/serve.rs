@@ -1,5 +1,6 @@
 //! Answers one poll from a replica's current state.
 
+use super::messages::SHORT_WAIT;
 use super::{Batch, Change, ChangeKind, Cursor, Feed, Poll, PollReply, Query, WatchLimits};
 use crate::group::{StateMachine, TabletMap, read_page};
 use crate::planted::{Bug, OrBug};
@@ -77,7 +78,8 @@ pub(super) fn serve<S: Store>(
     let group_end = state.served_until(&from).ok_or(PollError::NotServed)?;
     let scan = poll.scan.clipped((from, group_end.clone().or_bug(Bug::PollPassesGroupEnd, || None)));
     machine.feed.subscribe(&scan.span(), head, now.after(limits.retention));
-    let oldest_intent = machine.transactions().oldest_exclusive_intent(&scan);
+    let is_short = u128::from(poll.wait_ms) <= SHORT_WAIT.as_millis();
+    let oldest_intent = if is_short { machine.transactions().oldest_exclusive_intent(&scan) } else { Some(Version(0)) };
     let reply = PollReply { group, group_end, head, oldest_intent, batch: None };
     let batch = match &poll.query {
         Query::Start => Some(Batch { to: scan.span().1, through: head, changes: Vec::new() }),
@@ -108,7 +110,7 @@ fn read_changes(
     let (mut changes, mut bytes, to) = (Vec::new(), 0, scan.span().1);
     for (examined, record) in feed.after(through).enumerate() {
         let starts_command = (record.change.revision > through).or_bug(Bug::ReplyCutsCommand, || true);
-        if starts_command && (bytes > max_bytes as usize || examined >= MAX_EXAMINED) {
+        if starts_command && (bytes >= max_bytes as usize || examined >= MAX_EXAMINED) {
             return Some(Batch { to, through, changes });
         }
         through = record.change.revision;

@@ -25,6 +25,13 @@ pub const MIN_RETENTION: Duration = Duration::from_secs(30);
 /// The approximate memory size of a parked poll, excluding its positions.
 const POLL_BYTES: usize = 2 << 10;
 
+/// The limit on the replies that one batch triggers in a group, in bytes. Further polls get an empty reply and come
+/// again, which lets the applier continue in between.
+const MAX_WOKEN_BYTES: usize = 16 << 20;
+
+/// The cost of examining one change, as a share of [`MAX_WOKEN_BYTES`].
+const EXAMINED_BYTES: usize = 32;
+
 /// The interval at which expired subscriptions are removed.
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -121,7 +128,7 @@ impl<W, V> WatchServer<W, V> {
         reply_to: W,
         now: Instant,
     ) {
-        let served = self.serve(applier, group, &poll, now);
+        let served = self.serve(applier, group, &poll, self.limits, now);
         let head = match &served {
             Ok(Served::Reply(reply)) if should_wait(&poll, reply) => reply.head,
             _ => return self.replies.push((reply_to, served)),
@@ -212,13 +219,20 @@ impl<W, V> WatchServer<W, V> {
         now: Instant,
     ) {
         let mut parked = self.parked.remove(&group).unwrap_or_default();
+        let examined = applier.machine(group).map_or(0, |machine| machine.feed.after(parked.quiet_through).len());
+        let mut spent = 0;
         for number in numbers {
             let Some(Waiter { poll, weight, deadline, reply_to, .. }) = self.waiters.remove(&number) else { continue };
             self.deadlines.remove(&(deadline, number));
             self.parked_bytes -= weight;
             parked.remove(number, &poll.scan);
             let poll = Poll { query: Query::Changes { after: Cursor::uniform(parked.quiet_through) }, ..poll };
-            let served = self.serve(applier, group, &poll, now);
+            let limits =
+                if spent < MAX_WOKEN_BYTES { self.limits } else { WatchLimits { reply_bytes: 0, ..self.limits } };
+            let served = self.serve(applier, group, &poll, limits, now);
+            if let Ok(Served::Reply(reply)) = &served {
+                spent += reply.weight() + examined * EXAMINED_BYTES;
+            }
             self.replies.push((reply_to, served));
         }
         if !parked.is_empty() {
@@ -231,9 +245,10 @@ impl<W, V> WatchServer<W, V> {
         applier: &mut Applier<S>,
         group: GroupId,
         poll: &Poll,
+        limits: WatchLimits,
         now: Instant,
     ) -> Result<Served<V>, PollError> {
-        let served = serve(applier.machine_mut(group).ok_or(PollError::NotServed)?, poll, &self.limits, now);
+        let served = serve(applier.machine_mut(group).ok_or(PollError::NotServed)?, poll, &limits, now);
         self.track(applier, group, now);
         served
     }

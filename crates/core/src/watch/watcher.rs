@@ -4,6 +4,7 @@
 //! stripes follow those boundaries. A listing proceeds in ring order within the last stripe. Before each page, it
 //! brings the keys that the stripe has listed to one revision, which keeps the cursor small.
 
+use super::messages::SHORT_WAIT;
 use super::{
     Batch, Change, Cursor, Event, EventKind, MAX_POLL_WAIT, Poll, PollReply, Query, Span, Subscription, WatchError,
     WatchSpec, is_before,
@@ -23,10 +24,6 @@ pub const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The delay after a failed poll.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
-
-/// The timeout of a poll that waits for something other than a change: the end of an intent, or a revision above the
-/// floors of the members that have just subscribed.
-const SHORT_WAIT: Duration = Duration::from_millis(200);
 
 /// The point at which a watch begins.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -18,10 +18,18 @@ use crate::watch::DeleteCause;
 /// The lane number of revocations. The lane's client ID is the session's ID.
 const REVOCATION_LANE: u32 = u32::MAX;
 
+/// The size of the values after which a `Revoke` leaves its other keys to the next one. It reads each value.
+const MAX_REVOKE_BYTES: u32 = 4 << 20;
+
 /// The highest revoked permit of a session that has ended.
 const ALL_PERMITS: Version = Version(u64::MAX);
 
 impl<S: Store> ApplyContext<'_, S> {
+    /// Returns true if a client must not use the lane, because it could forge or erase a revocation.
+    pub(in crate::group) fn is_reserved(&self, lane: &LaneUse) -> bool {
+        lane.lane == REVOCATION_LANE && self.state.has_sessions()
+    }
+
     /// Returns true if no `Revoke` for any of this group's keys can have covered the permit.
     pub(in crate::group) fn is_permit_valid(&self, id: SessionId, permit: Version) -> bool {
         let evicted = self.state.evicted_revision.or_bug(Bug::EvictedRevocationIgnored, || Version(0));
@@ -47,11 +55,15 @@ impl<S: Store> ApplyContext<'_, S> {
         if !planted::on(Bug::PermitsNotRevoked) {
             self.record_in_lane(&lane, &CommandOutcome::Txn(TxnOutcome::Aborted));
         }
-        let (mut released, mut remaining) = (Vec::new(), Vec::new());
+        let (mut released, mut remaining, mut bytes) = (Vec::new(), Vec::new(), 0);
         for key in keys {
-            if !self.locate(&key)? {
+            if bytes >= MAX_REVOKE_BYTES || !self.locate(&key)? {
                 remaining.push(key);
-            } else if self.release(id, &key, has_ended)? {
+                continue;
+            }
+            let current = self.current(&key)?;
+            bytes += current.map_or(0, |current| current.bytes);
+            if self.release(id, &key, current, has_ended)? {
                 released.push(key);
             }
         }
@@ -59,11 +71,17 @@ impl<S: Store> ApplyContext<'_, S> {
     }
 
     /// Deletes the located key if its session has ended. Returns true if the key no longer needs a binding.
-    fn release(&mut self, id: SessionId, key: &Key, has_ended: bool) -> Result<bool, StoreError> {
+    fn release(
+        &mut self,
+        id: SessionId,
+        key: &Key,
+        current: Option<KeyMeta>,
+        has_ended: bool,
+    ) -> Result<bool, StoreError> {
         if self.transactions.may_bind(key, id).or_bug(Bug::CleanupOverlooksIntent, || false) {
             return Ok(false);
         }
-        let Some(current) = self.current(key)? else { return Ok(true) };
+        let Some(current) = current else { return Ok(true) };
         if (self.session_of(key, current)? != Some(id)).or_bug(Bug::CleanupDeletesRewrittenKey, || false) {
             return Ok(true);
         }

@@ -14,6 +14,12 @@ use std::ops::Bound;
 /// The approximate memory size of a binding, excluding its key.
 const BINDING_BYTES: usize = 128;
 
+/// The number of sessions that are pruned in turn when a `Bind` meets a limit that they share.
+const PRUNED_PER_REJECTION: usize = 256;
+
+/// How long a request to prune stays visible to the leader.
+const PRUNE_PERIOD_MICROS: u64 = 30_000_000;
+
 /// The stored state of a session.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SessionRecord {
@@ -55,6 +61,8 @@ pub struct Session {
     pub(crate) prune_requests: u64,
     /// The number of bindings that were added since the last request to prune.
     added: usize,
+    /// A request to prune lapses once keep-alives have moved the deadline past this time.
+    prune_until: LogTime,
 }
 
 impl Session {
@@ -77,8 +85,10 @@ pub struct SessionTable {
     sessions: BTreeMap<Position, Session>,
     /// The live sessions by deadline.
     deadlines: BTreeSet<(LogTime, SessionId)>,
-    /// The sessions that have ended, or have been due for pruning.
+    /// The sessions that have ended, or are due for pruning.
     to_clean: BTreeSet<Position>,
+    /// The position at which the pruning of other sessions continues.
+    next_pruned: Position,
     /// The sessions that the latest batch ended.
     latest_ended: Vec<SessionId>,
     owners: BTreeMap<Bytes, Usage>,
@@ -165,12 +175,24 @@ impl SessionTable {
             (self.binding_bytes >= limits.max_binding_bytes, SessionLimit::BindingBytes),
         ];
         let limit = exceeded.into_iter().find_map(|(is_exceeded, limit)| (is_exceeded && new > 0).then_some(limit));
-        let session = self.sessions.get_mut(&position)?;
         if limit.is_some() || session.added >= limits.min_pruned_bindings.max(total / 2) {
-            (session.prune_requests, session.added) = (session.prune_requests + 1, 0);
-            self.to_clean.insert(position);
+            self.request_pruning(position);
+        }
+        if limit.is_some_and(|limit| limit != SessionLimit::Bindings) {
+            let next = self.sessions.range(&self.next_pruned..).map(|(position, _)| position.clone());
+            let mut next = next.take(PRUNED_PER_REJECTION + 1).collect::<Vec<_>>().into_iter();
+            next.by_ref().take(PRUNED_PER_REJECTION).for_each(|position| self.request_pruning(position));
+            self.next_pruned = next.next().unwrap_or_default();
         }
         limit
+    }
+
+    fn request_pruning(&mut self, position: Position) {
+        if let Some(session) = self.sessions.get_mut(&position).filter(|session| !session.bindings.is_empty()) {
+            (session.prune_requests, session.added) = (session.prune_requests + 1, 0);
+            session.prune_until = session.record.deadline.after_micros(PRUNE_PERIOD_MICROS);
+            self.to_clean.insert(position);
+        }
     }
 
     /// Adds a session, or updates its deadline and whether it has ended.
@@ -180,16 +202,19 @@ impl SessionTable {
             self.to_clean.insert(position.clone());
             self.latest_ended.push(record.id);
         }
-        let session = self.sessions.entry(position).or_insert_with(|| {
+        let session = self.sessions.entry(position.clone()).or_insert_with(|| {
             // The copy keeps the session from pinning a log entry in memory.
             let record = SessionRecord { owner: Bytes::copy_from_slice(&record.owner), ..*record };
             self.owners.entry(record.owner.clone()).or_default().sessions += 1;
-            Session { record, bindings: BTreeMap::new(), prune_requests: 0, added: 0 }
+            Session { record, bindings: BTreeMap::new(), prune_requests: 0, added: 0, prune_until: LogTime(0) }
         });
         self.deadlines.remove(&(session.record.deadline, record.id));
         (session.record.deadline, session.record.has_ended) = (record.deadline, record.has_ended);
         if !record.has_ended {
             self.deadlines.insert((record.deadline, record.id));
+            if record.deadline > session.prune_until {
+                self.to_clean.remove(&position);
+            }
         }
     }
 

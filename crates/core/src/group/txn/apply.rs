@@ -31,6 +31,11 @@ impl<S: Store> ApplyContext<'_, S> {
             return Ok(Outcome::NotOwner.into());
         }
         let outcome = match command {
+            TxnCommand::Prepare { prepare: Prepare { id, .. } } | TxnCommand::Commit { commit: Commit { id, .. } }
+                if self.is_reserved(&id) =>
+            {
+                return Ok(Outcome::Malformed.into());
+            }
             TxnCommand::Prepare { prepare } => self.prepare(&prepare)?,
             TxnCommand::Commit { commit } => self.commit(commit)?,
             TxnCommand::Resolve { id, decision, keys } => self.resolve(id, decision, keys)?,

@@ -1,11 +1,11 @@
 //! The life of sessions, and the races between bound writes and their cleanup.
 
 use super::reader::Reader;
-use crate::fixtures::{each, id, key, keys, prepare, put, release};
+use crate::fixtures::{commit, each, id, key, keys, plain_put, prepare, put, release};
 use crate::ring::{Ending, FIRST, Ring, SECOND, TIMEOUT};
 use bytes::Bytes;
 use scatter_core::codec::Encode;
-use scatter_core::command::Outcome;
+use scatter_core::command::{Command, Outcome};
 use scatter_core::entry::EntryKind;
 use scatter_core::group::{Expiry, Limits};
 use scatter_core::ring::Key;
@@ -15,7 +15,9 @@ use scatter_core::session::{
     Binding, KeptAlive, ListSessions, MAX_BINDINGS, Permit, SessionCommand, SessionId, SessionLimit, SessionOutcome,
     SessionRef,
 };
-use scatter_core::txn::{Action, Coordinator, OpResult, Routes, Transaction, TxnCommand, TxnFailure, TxnOutcome};
+use scatter_core::txn::{
+    Action, Coordinator, OpResult, Routes, Test, Transaction, TxnCommand, TxnFailure, TxnId, TxnOutcome,
+};
 use scatter_core::types::FeatureLevel;
 use std::time::Duration;
 
@@ -192,6 +194,43 @@ fn full_session_accepts_keys_again_after_deletes() {
     end(&mut ring, session);
     assert_eq!(ring.state(FIRST).keys + ring.state(SECOND).keys, 0);
     ring.settle();
+}
+
+#[test]
+fn unused_bindings_of_an_idle_session_make_way() {
+    let (mut ring, idle) = setup(Limits { max_binding_bytes: 1, ..Limits::default() });
+    let other = try_create(&mut ring, 2, "").unwrap();
+    permit(&mut ring, idle, &[1]);
+    assert_eq!(ring.run(bound(&[2], other)), Err(TxnFailure::SessionLimit(SessionLimit::BindingBytes)));
+    prune(&mut ring);
+    ring.run(bound(&[2], other)).unwrap();
+}
+
+#[test]
+fn large_values_are_deleted_in_several_commands() {
+    let (mut ring, session) = setup(Limits::default());
+    (10..16)
+        .for_each(|index| _ = ring.run(each(&[index], Action::bound_put(vec![0; 1 << 20].into(), session))).unwrap());
+    let (through, all) = (ring.state(SECOND).revision, keys(&[10, 11, 12, 13, 14, 15]));
+    let outcome = send(&mut ring, SessionCommand::Revoke { id: session, through, has_ended: true, keys: all.clone() });
+    assert_eq!(outcome, SessionOutcome::Revoked { released: all[..4].to_vec(), remaining: all[4..].to_vec() });
+}
+
+#[test]
+fn ended_session_runs_neither_branch() {
+    let (mut ring, session) = setup(Limits::default());
+    end(&mut ring, session);
+    let (conditions, otherwise) = (vec![(key(1), Test::Exists { exists: true })], vec![(key(9), put("else"))]);
+    let transaction = Transaction { conditions, otherwise, ..bound(&[1], session) };
+    assert_eq!(run(&mut ring, transaction, Some("new".into()), None), Err(TxnFailure::SessionNotFound));
+    assert_eq!(ring.values(&[9]), ["-"]);
+}
+
+#[test]
+fn client_cannot_use_the_lane_of_revocations() {
+    let (mut ring, lane) = (Ring::new(&[]), TxnId { lane: u32::MAX, ..id(1) });
+    assert_eq!(ring.apply(FIRST, &Command { lane: Some(lane), ..plain_put(1, "a") }), Outcome::Malformed);
+    assert_eq!(ring.apply(FIRST, &commit(lane, &[], &[1])), Outcome::Malformed);
 }
 
 #[test]

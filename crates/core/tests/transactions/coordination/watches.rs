@@ -11,7 +11,8 @@ use scatter_core::scan::Scan;
 use scatter_core::txn::{Action, Routes};
 use scatter_core::types::{ClusterId, Version};
 use scatter_core::watch::{
-    Cursor, EventKind, MAX_GROUPS, Next, SharedFeed, Start, WatchError, WatchLimits, WatchServer, WatchSpec,
+    Cursor, EventKind, MAX_GROUPS, Next, Poll, PollReply, Query, Served, SharedFeed, Start, WatchError, WatchLimits,
+    WatchServer, WatchSpec,
 };
 use std::collections::BTreeMap;
 
@@ -48,6 +49,8 @@ proptest! {
                 _ => _ = reader.step(&mut ring).unwrap(),
             }
         }
+        reader.read(&mut ring);
+        ring.tick(200);
         reader.read(&mut ring);
         prop_assert!(reader.events[1..].iter().all(|event| event.kind != EventKind::Reset));
         prop_assert!(reader.events.iter().any(|event| event.kind == EventKind::Live));
@@ -139,9 +142,34 @@ fn polls_follow_the_number_of_groups() {
     ring.merge(FIRST);
     ring.merge(SECOND);
     reader.read(&mut ring);
-    ring.tick(5_000);
-    reader.read(&mut ring);
+    for _ in 0..2 {
+        ring.tick(5_000);
+        reader.read(&mut ring);
+    }
     assert_eq!(ring.watches.polls(), 1);
+}
+
+#[test]
+fn large_change_for_many_polls_is_answered_in_turns() {
+    let mut ring = Ring::new(&[]);
+    let query = Query::Changes { after: Cursor::uniform(Version(0)) };
+    for (token, prefix) in (0..200).zip(["k", "other"].into_iter().cycle()) {
+        let poll = Poll {
+            scan: Scan::prefix(prefix).unwrap(),
+            keys_only: false,
+            query: query.clone(),
+            confirm: false,
+            wait_ms: 999,
+        };
+        ring.watches.poll(&mut ring.applier, FIRST, poll, token, ring.now);
+    }
+    ring.run(each(&[1], put(vec![0; 1 << 20]))).unwrap();
+    let mut replies = BTreeMap::new();
+    for (_, served) in ring.watches.take_replies() {
+        let Ok(Served::Reply(PollReply { batch: Some(batch), .. })) = served else { panic!("the poll has failed") };
+        *replies.entry((batch.changes.len(), batch.through > Version(0))).or_insert(0) += 1;
+    }
+    assert_eq!(replies, BTreeMap::from([((0, false), 84), ((1, true), 16)]));
 }
 
 #[test]
