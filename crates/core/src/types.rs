@@ -130,7 +130,8 @@ impl FeatureLevel {
     pub const TRANSACTIONS: Self = Self(4);
     /// Adds the commands of cuts and version floors ([`crate::cut`]).
     pub const CUTS: Self = Self(5);
-    /// Adds the commands and records of sessions ([`crate::session`]).
+    /// Adds the commands and records of sessions ([`crate::session`]). An unsafe recovery skips a minute of revisions,
+    /// which watches rely on.
     pub const SESSIONS: Self = Self(6);
 }
 

@@ -49,7 +49,7 @@ pub enum WatchFailure {
     /// The range is invalid, or spans too many groups.
     #[error(transparent)]
     Invalid(#[from] WatchError),
-    /// A leader runs a release without watches.
+    /// The cluster has nodes of a release without watches, or has only just finished its upgrade.
     #[error("watches are unavailable until all nodes run a release that supports them")]
     Unsupported,
     /// The client cannot start a watch of a further range.

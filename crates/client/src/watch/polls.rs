@@ -6,6 +6,7 @@ use crate::retry::{ReplicaChoice, RetryLoop, RoutingKey};
 use crate::shared::{DESCRIBE_TIMEOUT, NO_FORWARDING, Shared};
 use crate::work::{AttemptResult, Failure, NextStep, Work, unexpected_reply};
 use scatter_core::codec::{Decode as _, Encode as _};
+use scatter_core::txn::TxnOutcome;
 use scatter_core::watch::{Poll, PollReply, Query, Subscription, WatchLimits};
 use scatter_wire::{ClientBody, ReplyBody};
 use std::sync::Arc;
@@ -111,6 +112,9 @@ impl Work for PollWork<'_> {
             // The copy keeps events from pinning the connection's receive buffer.
             AttemptResult::Reply(ReplyBody::Watched { reply }) => {
                 NextStep::Done(Ok(Some(PollReply::from_all(reply.to_bytes()).unwrap_or(*reply))))
+            }
+            AttemptResult::Reply(ReplyBody::Txn { outcome: TxnOutcome::Unsupported, .. }) => {
+                NextStep::Done(Err(WatchFailure::Unsupported))
             }
             AttemptResult::Reply(_) => NextStep::Failed(unexpected_reply(Certainty::NotApplied)),
             AttemptResult::NotSent | AttemptResult::Lost | AttemptResult::Refused(_) => NextStep::Retry,

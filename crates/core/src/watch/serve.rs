@@ -17,7 +17,7 @@ const MAX_EXAMINED: usize = 20_000;
 /// The reason why a node does not answer a poll.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum PollError {
-    /// The poll's first position is sealed for a range transfer, or belongs to another group.
+    /// The poll's first position is sealed or belongs to another group, or the group's feature level is too low.
     NotServed,
     /// The node holds [`super::MAX_PARKED_BYTES`] of polls.
     Full,
@@ -75,7 +75,7 @@ pub(super) fn serve<S: Store>(
     }
     let (state, from) = (machine.state(), poll.position());
     let (group, head, log_time) = (state.group, state.revision, state.log_time);
-    let group_end = state.served_until(&from).ok_or(PollError::NotServed)?;
+    let group_end = state.served_until(&from).filter(|_| state.has_sessions()).ok_or(PollError::NotServed)?;
     let scan = poll.scan.clipped((from, group_end.clone().or_bug(Bug::PollPassesGroupEnd, || None)));
     machine.feed.subscribe(&scan.span(), head, now.after(limits.retention));
     let is_short = u128::from(poll.wait_ms) <= SHORT_WAIT.as_millis();

@@ -116,6 +116,9 @@ impl Watcher {
                 }
             }
             Start::After(cursor) if cursor != Cursor::default() && cursor.fits(&watcher.spec) => {
+                // The cursor's boundaries are probably those of groups. An unreachable group then hides no later ones.
+                let listed = cursor.spans().filter(|(_, revision)| revision.is_some()).take(MAX_GROUPS / 2);
+                watcher.stripes = listed.map(|((from, _), _)| Stripe { from, ..Stripe::default() }).collect();
                 (watcher.cursor, watcher.phase) = (Arc::new(cursor), Phase::CatchingUp);
             }
             Start::After(_) | Start::State => watcher.reset(now),

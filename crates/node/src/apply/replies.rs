@@ -90,7 +90,7 @@ impl Worker {
     /// Replies `Unknown` to the requests waiting on a group whose state machine is gone, for example after a merge.
     ///
     /// This node will never apply the commands of these requests. A client gets the outcome from the key range's new
-    /// owner by retrying on the same lane (the client session that deduplicates writes).
+    /// owner by retrying on the same lane (the client's deduplication slot).
     pub(super) fn fail_orphaned_waiters(&mut self, group: GroupId) {
         if self.waiters.is_empty() || self.applier.machine(group).is_some() {
             return;

@@ -8,7 +8,7 @@ use crate::serving::{ReadError, ReplicaView, ServingState};
 use bytes::Bytes;
 use scatter_core::codec::Decode as _;
 use scatter_core::group::txn::PinnedPart;
-use scatter_core::ring::{Key, Position};
+use scatter_core::ring::Position;
 use scatter_core::txn::{MAX_LOCK_WAIT, ReadPart, ReadPurpose, TxnCommand, TxnOutcome, TxnRequest};
 use scatter_core::types::FeatureLevel;
 use scatter_wire::{Refusal, ReplyBody};
@@ -54,7 +54,7 @@ impl NodeService {
             // The replica may only be lagging, so it must not answer before it is confirmed as the leader.
             let (service, key) = (self.clone(), key.clone());
             tokio::spawn(async move {
-                match service.supporting_leader(&key, level).await {
+                match service.supporting_leader(&key.position(), level).await {
                     Ok(leader) => service.inbox.push(Event::Propose { group: leader.group, command: bytes, waiter }),
                     Err(reply) => waiter.answer(reply),
                 }
@@ -84,8 +84,12 @@ impl NodeService {
     }
 
     /// Like [`Self::confirmed_leader`], but fails if the group has not reached `level`.
-    async fn supporting_leader(&self, key: &Key, level: FeatureLevel) -> Result<Arc<ReplicaView>, ReplyBody> {
-        let replica = self.confirmed_leader(&key.position()).await?;
+    pub(super) async fn supporting_leader(
+        &self,
+        position: &Position,
+        level: FeatureLevel,
+    ) -> Result<Arc<ReplicaView>, ReplyBody> {
+        let replica = self.confirmed_leader(position).await?;
         if replica.level >= level {
             Ok(replica)
         } else if self.serving.view.load().is_upgrading {
@@ -98,7 +102,7 @@ impl NodeService {
 
     async fn txn_read(&self, read: Arc<ReadPart>, waiter: &mut Waiter) -> Result<ReplyBody, ReplyBody> {
         waiter.record_step(Step::Submitted);
-        let replica = self.supporting_leader(&read.key, FeatureLevel::TRANSACTIONS).await?;
+        let replica = self.supporting_leader(&read.key.position(), FeatureLevel::TRANSACTIONS).await?;
         waiter.record_step(Step::Decided);
         loop {
             let outcome = self.read_part(&replica, read.clone(), waiter).await?;

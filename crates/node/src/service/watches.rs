@@ -6,6 +6,7 @@ use crate::events::{Event, Waiter, store_error_reply};
 use crate::request_trace::Step;
 use crate::storage::rocks::RocksView;
 use scatter_core::codec::{Decode as _, Encode as _};
+use scatter_core::types::FeatureLevel;
 use scatter_core::watch::{Listing, Poll, PollReply, Served};
 use scatter_wire::{Refusal, ReplyBody};
 use tokio::sync::oneshot;
@@ -40,7 +41,11 @@ impl NodeService {
     async fn serve_poll(&self, mut poll: Poll, waiter: &mut Waiter) -> Result<ReplyBody, ReplyBody> {
         waiter.record_step(Step::Submitted);
         let position = poll.position();
-        let replica = if poll.confirm { self.confirmed_leader(&position).await } else { self.owner_at(&position) }?;
+        let replica = if poll.confirm {
+            self.supporting_leader(&position, FeatureLevel::SESSIONS).await
+        } else {
+            self.owner_at(&position)
+        }?;
         waiter.record_step(Step::Decided);
         loop {
             let (sender, served) = oneshot::channel();

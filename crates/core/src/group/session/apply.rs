@@ -11,7 +11,7 @@ use crate::store::{Batch, Store, StoreError};
 use crate::types::Version;
 
 impl<S: Store> ApplyContext<'_, S> {
-    /// Applies a well-formed command whose routing key has just been located.
+    /// Applies a well-formed command. Except for a `KeepAlive`, its routing key has just been located.
     pub(in crate::group) fn session_command(&mut self, command: SessionCommand) -> Result<SessionOutcome, StoreError> {
         let highest = command.highest_revision().or_bug(Bug::RevokeKeepsRevision, || Version(0));
         self.state.revision = self.state.revision.max(highest);

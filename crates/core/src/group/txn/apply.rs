@@ -7,6 +7,7 @@ use crate::group::apply::ApplyContext;
 use crate::group::expiry::EXPIRY_GRACE_MICROS;
 use crate::planted::{self, Bug, OrBug};
 use crate::ring::Key;
+use crate::session::SessionCommand;
 use crate::store::{Batch, Store, StoreError};
 use crate::txn::{
     Action, Branch, Commit, Decision, KeySteps, MAX_INLINE_BYTES, Part, Prepare, TxnCommand, TxnId, TxnOutcome,
@@ -27,7 +28,9 @@ impl<S: Store> ApplyContext<'_, S> {
         // The cap prevents overflow. It rises with the clock, so a group that has reached it is soon below it again.
         let command = command.filter(|it| it.highest_revision().0 <= MAX_CLOCK.0 + self.clock.0);
         let Some(command) = command else { return Ok(Outcome::Malformed.into()) };
-        if !command.routing_key().map_or(Ok(false), |key| self.locate(&key))? {
+        // A keep-alive reports each session that is not served, so that a sealed one does not hold up the others.
+        let is_keep_alive = matches!(command, TxnCommand::Session { command: SessionCommand::KeepAlive { .. } });
+        if !is_keep_alive && !command.routing_key().map_or(Ok(false), |key| self.locate(&key))? {
             return Ok(Outcome::NotOwner.into());
         }
         let outcome = match command {

@@ -2,14 +2,13 @@
 
 use super::reader::Reader;
 use crate::fixtures::{commit, each, id, key, keys, plain_put, prepare, put, release};
-use crate::ring::{Ending, FIRST, Ring, SECOND, TIMEOUT};
+use crate::ring::{Ending, FIRST, Ring, SECOND, TIMEOUT, txn_outcome};
 use bytes::Bytes;
 use scatter_core::codec::Encode;
 use scatter_core::command::{Command, Outcome};
 use scatter_core::entry::EntryKind;
 use scatter_core::group::{Expiry, Limits};
-use scatter_core::ring::Key;
-use scatter_core::ring::Position;
+use scatter_core::ring::{Key, KeyRange, Position};
 use scatter_core::scan::Scan;
 use scatter_core::session::{
     Binding, KeptAlive, ListSessions, MAX_BINDINGS, Permit, SessionCommand, SessionId, SessionLimit, SessionOutcome,
@@ -110,6 +109,17 @@ fn session_keeps_its_remaining_time_in_a_group_with_another_clock() {
     pass(&mut ring, session, 2_250);
     ring.settle();
     assert_eq!(ring.values(&[1]), ["-"]);
+}
+
+#[test]
+fn sealed_session_does_not_hold_up_other_keep_alives() {
+    let (mut ring, first) = setup(Limits::default());
+    let mut ids = [first, try_create(&mut ring, 2, "").unwrap()];
+    ids.sort_by_key(|id| id.key().position());
+    ring.seal(SECOND, FIRST, KeyRange { start: key(5).position(), end: ids[1].key().position() });
+    let command = SessionCommand::KeepAlive { sessions: ids.map(named).to_vec() };
+    let outcome = SessionOutcome::KeptAlive { results: vec![KeptAlive::NotServed, KeptAlive::Alive { ttl_ms: 2_000 }] };
+    assert_eq!(txn_outcome(ring.apply(SECOND, &TxnCommand::Session { command })), TxnOutcome::Session { outcome });
 }
 
 #[test]

@@ -6,10 +6,12 @@ use crate::ring::{FIRST, Ring, SECOND};
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::test_runner::FileFailurePersistence::WithSource;
+use scatter_core::entry::EntryKind;
+use scatter_core::group::Limits;
 use scatter_core::ring::KeyRange;
 use scatter_core::scan::Scan;
 use scatter_core::txn::{Action, Routes};
-use scatter_core::types::{ClusterId, Version};
+use scatter_core::types::{ClusterId, FeatureLevel, Version};
 use scatter_core::watch::{
     Cursor, EventKind, MAX_GROUPS, Next, Poll, PollReply, Query, Served, SharedFeed, Start, WatchError, WatchLimits,
     WatchServer, WatchSpec,
@@ -112,6 +114,16 @@ fn restart_resets_only_cursors_that_missed_a_change() {
     ring.restart();
     reader.resume(&mut ring);
     assert_eq!(reader.read(&mut ring), ["reset", "b", "live"]);
+}
+
+#[test]
+fn group_below_the_feature_level_serves_no_polls() {
+    let mut ring = Ring::with(&[], Limits::default(), FeatureLevel::CUTS);
+    let mut reader = Reader::new(&mut ring, Scan::all(), Start::Now);
+    reader.step(&mut ring).unwrap();
+    assert!(reader.events.is_empty());
+    ring.append(FIRST, EntryKind::FeatureLevel, &FeatureLevel::SESSIONS);
+    assert_eq!(reader.read(&mut ring), ["live"]);
 }
 
 #[test]

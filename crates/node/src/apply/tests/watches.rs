@@ -2,10 +2,12 @@
 
 use super::*;
 use scatter_core::scan::Scan;
+use scatter_core::types::FeatureLevel;
 use scatter_core::watch::{Cursor, Poll, Query, Served};
 
 fn leader() -> Fixture {
     let mut fixture = Fixture::new();
+    fixture.apply(TARGET, entry(EntryKind::FeatureLevel, FeatureLevel::SESSIONS.to_bytes()));
     fixture.worker.gates.insert(TARGET, Arc::default());
     fixture.worker.publish();
     fixture.set_leader(NodeId(1));
