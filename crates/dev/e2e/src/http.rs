@@ -218,6 +218,12 @@ impl<'a> Request<'a> {
     }
 }
 
+impl Read for PendingReply {
+    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+        self.stream.read(into)
+    }
+}
+
 impl PendingReply {
     /// Reads a streaming response until it contains `expected`, and returns the text read.
     ///

@@ -13,8 +13,10 @@ pub mod ports;
 pub mod process;
 pub mod programs;
 pub mod secure;
+pub mod sessions;
 pub mod small_disk;
 pub mod wait;
+pub mod watches;
 pub mod workload;
 
 /// Reports that a test is skipped because it cannot run on this host.

@@ -5,6 +5,8 @@ use scatter_e2e::cluster::{Cluster, Member, NO_POLICIES, get_with_retries, put_w
 use scatter_e2e::cuts::Cut;
 use scatter_e2e::http::{Reply, Request};
 use scatter_e2e::operator::Operator;
+use scatter_e2e::sessions::Session;
+use scatter_e2e::watches::Watch;
 use scatter_e2e::workload::Workload;
 use scatter_e2e::{http, programs, wait};
 use serde_json::{Value, json};
@@ -151,10 +153,10 @@ impl Upgrade {
         });
     }
 
-    /// Checks that the upgraded gateway and the first node reject cuts and version floors with the reason.
-    fn check_cuts_are_rejected(&self) {
+    /// Checks that the upgraded gateway and the first node reject cuts, version floors and sessions with the reason.
+    fn check_cuts_and_sessions_are_rejected(&self) {
         for server in self.cluster.gateway.iter().chain(&self.cluster.nodes[..1]) {
-            for path in ["/v1/cuts", "/v1/version-floor?above=1"] {
+            for path in ["/v1/cuts", "/v1/version-floor?above=1", "/v1/sessions?ttl=10m"] {
                 wait::until_true(&format!("{} rejects {path} with the reason", server.name), || {
                     let reply = Request::new("POST", path).call(server.http).expect("a reply");
                     assert_eq!(reply.status, 503, "{}", reply.text());
@@ -162,6 +164,17 @@ impl Upgrade {
                 });
             }
         }
+    }
+
+    /// Checks that a watch and the last release's gateway both see the key of a session appear and disappear.
+    fn check_watches_and_sessions_work(&self) {
+        let gateway = self.cluster.gateway.as_ref().expect("the server was started").http;
+        let (session, mut watch) = (Session::create(gateway, "10m"), Watch::live(gateway, "key=bound"));
+        session.put("bound");
+        assert_eq!(scan(&[self.released_gateway.http], 0, "bound").len(), 1);
+        session.expect_status(204, "DELETE");
+        watch.read_change("bound", "session");
+        assert_eq!(get_with_retries(self.released_gateway.http, "bound"), None);
     }
 
     /// Checks that a cut contains the keys from before the upgrade.
@@ -214,7 +227,7 @@ impl Upgrade {
         node.set_executable(RELEASED("scatter-node"));
         node.start();
         assert!(!node.wait().success());
-        node.wait_for_log("it has format 2");
+        node.wait_for_log("it has format 3");
         start_node(node, CURRENT, &id);
     }
 }
@@ -262,7 +275,7 @@ fn a_rolling_upgrade_with_kills_is_linearizable() {
     for (node, version) in [(0, CURRENT), (1, RELEASED)] {
         upgrade.lead_from(node);
         upgrade.check_transactions_are_rejected();
-        upgrade.check_cuts_are_rejected();
+        upgrade.check_cuts_and_sessions_are_rejected();
         upgrade.split_and_merge();
         upgrade.kill_and_start(node, version);
     }
@@ -284,6 +297,7 @@ fn a_rolling_upgrade_with_kills_is_linearizable() {
     upgrade.wait_for_new_formats();
     upgrade.check_released_gateway_sees_transactions();
     upgrade.check_cut_has_fixed_keys();
+    upgrade.check_watches_and_sessions_work();
     upgrade.check_late_rollback_is_rejected();
     upgrade.cluster.nodes.iter_mut().for_each(Member::kill);
     upgrade.cluster.start_nodes();

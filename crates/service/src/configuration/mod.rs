@@ -37,9 +37,9 @@ const SECTIONS: &[&str] = &[
     "peer",
     "policy",
     "storage",
-    "watch",
     "tls",
     "trace",
+    "watch",
 ];
 
 /// A program's settings.

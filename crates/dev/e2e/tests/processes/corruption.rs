@@ -334,10 +334,10 @@ fn expect_rejected_and_kept(message: &str, change: impl FnOnce(&Path), undo: imp
 
 #[test]
 fn newer_store_format_is_rejected_and_kept() {
-    let newer = "3 of scatter-node 7.8.9\n";
+    let newer = "4 of scatter-node 7.8.9\n";
     let format_file = |store: &Path| store.join("FORMAT");
     expect_rejected_and_kept(
-        "written by a newer release: it has format 3 of scatter-node 7.8.9",
+        "written by a newer release: it has format 4 of scatter-node 7.8.9",
         |store| std::fs::write(format_file(store), newer).expect("FORMAT is written"),
         // A store without a FORMAT file is valid, because the first release did not write one.
         |store| std::fs::remove_file(format_file(store)).expect("FORMAT is removed"),

@@ -2,6 +2,7 @@
 
 use scatter_e2e::cluster::{Cluster, get_with_retries, put_with_retries};
 use scatter_e2e::http::{self, Credentials, Request};
+use scatter_e2e::sessions::Session;
 use scatter_e2e::small_disk;
 use scatter_e2e::wait;
 use std::net::SocketAddr;
@@ -160,6 +161,8 @@ fn deleting_keys_frees_space() {
     node.start();
     node.wait_ready();
     let http = node.http;
+    let session = Session::create(http, "10m");
+    session.put("bound");
 
     // Fill the disk repeatedly, because flushes keep freeing log segments for a while.
     let (mut acknowledged, mut tries) = (Vec::new(), 0);
@@ -169,6 +172,10 @@ fn deleting_keys_frees_space() {
         acknowledged.extend(more);
         tries == 30
     });
+    // Keep-alives and the cleanup of a session are accepted like deletes.
+    session.expect_status(200, "PUT");
+    session.expect_status(204, "DELETE");
+    assert_eq!(get_with_retries(http, "bound"), None);
     let (removed, kept) = acknowledged.split_at(acknowledged.len() * 3 / 4);
     assert!(removed.len() > 100, "only {} writes fitted", acknowledged.len());
     for number in removed {

@@ -11,7 +11,7 @@ use std::path::Path;
 use std::process::{Command, Output};
 
 /// Writes `count` keys in one partition and returns them in order.
-fn fill(to: SocketAddr, partition: &str, count: usize, value: &[u8]) -> Vec<String> {
+pub(crate) fn fill(to: SocketAddr, partition: &str, count: usize, value: &[u8]) -> Vec<String> {
     let keys: Vec<String> = (0..count).map(|nth| format!("{partition}/{nth:04}")).collect();
     put_with_retries(to, &keys[0], value);
     std::thread::scope(|scope| {

@@ -3,6 +3,7 @@
 mod authorization;
 mod backups;
 mod command_line;
+mod coordination;
 mod files;
 mod kubernetes;
 mod logging;

@@ -15,11 +15,11 @@ use tokio::task::JoinSet;
 const HOUR: Duration = Duration::from_secs(3600);
 
 /// Returns one key of each group.
-fn keys() -> [Key; 3] {
+pub(crate) fn keys() -> [Key; 3] {
     ["k/0", "k/1", "k/2"].map(|key| Key::new(key).expect("a key"))
 }
 
-fn three_groups() -> Cluster {
+pub(crate) fn three_groups() -> Cluster {
     let mut cluster = Cluster::start_with(3, &NO_POLICIES);
     let operator = Operator { admin: cluster.start_admin() };
     wait::until_true("transactions are enabled", || {
@@ -31,7 +31,7 @@ fn three_groups() -> Cluster {
     cluster
 }
 
-async fn connect(cluster: &Cluster) -> Client {
+pub(crate) async fn connect(cluster: &Cluster) -> Client {
     let seeds = vec![cluster.nodes[0].peer.to_string()];
     // With few lanes, concurrent transactions also queue in the client. A closure can lose every conflict until its
     // competitors have finished, so the timeout must exceed the duration of a whole test.

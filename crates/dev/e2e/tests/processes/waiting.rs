@@ -16,11 +16,11 @@ fn send_waiting(to: SocketAddr, method: &str, key: &str, headers: &[&str], body:
     request.with_headers(headers).with_body(body).send(to).expect("sent")
 }
 
-fn reply(sent: PendingReply) -> Reply {
+pub(crate) fn reply(sent: PendingReply) -> Reply {
     sent.reply().expect("a reply")
 }
 
-fn wait_for_waiters(cluster: &Cluster, count: u64) {
+pub(crate) fn wait_for_waiters(cluster: &Cluster, count: u64) {
     let nodes = cluster.nodes.iter().filter(|node| node.is_running());
     let waiting = || nodes.clone().filter_map(|node| http::metric(node.http, "scatter_key_waiters")).sum::<u64>();
     wait::until_true(&format!("{count} requests are waiting"), || waiting() == count);

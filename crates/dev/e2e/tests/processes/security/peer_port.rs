@@ -6,12 +6,14 @@ use scatter_core::command::{Command, Condition, Operation, Write};
 use scatter_core::cut::{CutAction, CutCommand, CutCursor, CutId};
 use scatter_core::ring::{Key, Position};
 use scatter_core::scan::{PageLimits, Scan};
+use scatter_core::session::{ListSessions, SessionCommand, SessionId, SessionRef};
 use scatter_core::txn::{
     Action, Branch, Commit, Decision, Part, Prepare, ReadPart, ReadPurpose, Step, StepKind, TxnCommand, TxnId,
     TxnRequest, Vote,
 };
 use scatter_core::types::{ClientId, GroupId, NodeId, Slot, Version};
 use scatter_core::wait::{Ask, Until};
+use scatter_core::watch::{Poll, Query, Subscription};
 use scatter_e2e::cluster::{Cluster, get_with_retries, put_with_retries};
 use scatter_e2e::http::{self, Credentials, Request};
 use scatter_e2e::secure::{CLUSTER, Security};
@@ -25,6 +27,7 @@ use std::io::{Read as _, Write as _};
 use std::time::{Duration, SystemTime};
 
 const ATTEMPT: TxnId = TxnId { client_id: ClientId(1), lane: 0, sequence: 1, revision: Version(0) };
+const SESSION: SessionId = SessionId { nonce: 1, created: Version(1) };
 
 fn dialler(security: &Security, stem: &str) -> Dialler {
     let [certificate, key] = ["pem", "key"].map(|end| security.path(&format!("{stem}.{end}")));
@@ -61,7 +64,9 @@ fn requests_for_key(name: &str) -> Vec<ClientBody> {
     let read = ClientBody::Read { key: key.clone(), consistency: Consistency::Any };
     let trace = Trace { id: TraceId::new("a".into()).expect("an id"), span: None, times: false };
     let transactional = txn_requests_for_key(&key, &open);
+    let watches = [Scan::key(&key), Scan::prefix(name.to_owned()).expect("a scan")].map(watch_requests).concat();
     let plain = vec![
+        session_body(SessionCommand::bind(session(), vec![open.clone(), key.clone()])),
         ClientBody::Traced { request: Box::new(Traced { trace, body: read.clone() }) },
         read,
         ClientBody::Scan {
@@ -82,7 +87,30 @@ fn requests_for_key(name: &str) -> Vec<ClientBody> {
         write(Operation::Put { key: key.clone(), value: "x".into(), ttl_ms: None, condition: Condition::Always }),
         write(Operation::Delete { key, condition: Condition::Always }),
     ];
-    [plain, transactional].concat()
+    [plain, transactional, watches].concat()
+}
+
+fn watch_requests(scan: Scan) -> Vec<ClientBody> {
+    let subscription = Box::new(Subscription { group: GroupId(1), scan: scan.clone() });
+    let poll = Box::new(Poll { scan, keys_only: false, query: Query::List, confirm: true, wait_ms: 0 });
+    vec![ClientBody::Subscribe { subscription }, ClientBody::Watch { poll }]
+}
+
+fn session() -> SessionRef {
+    SessionRef { id: SESSION, owner: Default::default() }
+}
+
+fn session_body(command: SessionCommand) -> ClientBody {
+    txn_body(&TxnCommand::Session { command })
+}
+
+fn requests_for_writers() -> Vec<ClientBody> {
+    vec![
+        session_body(SessionCommand::Create { nonce: 2, owner: Default::default(), ttl_ms: 60_000 }),
+        session_body(SessionCommand::KeepAlive { sessions: vec![session()] }),
+        session_body(SessionCommand::Inspect { session: session() }),
+        session_body(SessionCommand::End { session: session() }),
+    ]
 }
 
 /// Returns one request for each place in which a transaction can name `key`. All other places name `open`.
@@ -127,6 +155,13 @@ fn requests_for_nodes_only() -> Vec<ClientBody> {
     let key = Key::new("public/1").expect("a key");
     let decision = Some(Decision { version: Version(1), branch: Branch::Then });
     vec![
+        session_body(SessionCommand::Revoke {
+            id: SESSION,
+            through: Version(1),
+            has_ended: true,
+            keys: vec![key.clone()],
+        }),
+        session_body(SessionCommand::Unbind { id: SESSION, through: Version(1), keys: vec![key.clone()] }),
         txn_body(&TxnCommand::Abort { id: ATTEMPT, anchor: key.clone() }),
         txn_body(&TxnCommand::Resolve { id: ATTEMPT, decision, keys: vec![key.clone()] }),
         txn_body(&TxnCommand::Forget { records: vec![(key, ATTEMPT)] }),
@@ -206,9 +241,16 @@ fn node_authorizes_requests_by_certificate() {
         assert!(replies.iter().all(|reply| is_forbidden(reply) == (stem != "node")), "{stem}: {replies:?}");
     }
     let floor = cut_body(CutAction::RaiseFloor { above: Version(1) });
-    for (requests, user) in [(requests_for_backups(), "archiver"), (vec![floor], "restorer")] {
+    let list = Box::new(ListSessions { from: Position::first(), owner: None, limit: 1 });
+    for (requests, users) in [
+        (requests_for_backups(), &["archiver"][..]),
+        (vec![floor], &["restorer"]),
+        (watch_requests(Scan::all()), &["archiver", "powerful"]),
+        (requests_for_writers(), &["edge", "powerful"]),
+        (vec![ClientBody::Sessions { list }], &["powerful"]),
+    ] {
         for stem in ["archiver", "restorer", "powerful", "edge", "admin", "gateway"] {
-            let (replies, allowed) = (send(stem, requests.clone()), [user, "gateway"].contains(&stem));
+            let (replies, allowed) = (send(stem, requests.clone()), stem == "gateway" || users.contains(&stem));
             assert!(replies.iter().all(|reply| is_forbidden(reply) != allowed), "{stem}: {replies:?}");
         }
     }
