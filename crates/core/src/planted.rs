@@ -770,6 +770,10 @@ bugs! {
     CutIncludesSessionKeys => "cut-includes-session-keys",
     /// A group applies session commands below their feature level.
     SessionBelowLevel => "session-below-level",
+    /// Each write of a batch has its own revision, so an event can end within the batch.
+    BatchSpansEvents => "batch-spans-events",
+    /// A repeated lock request waits for the lock that it already holds.
+    RepeatedLockWaits => "repeated-lock-waits",
 }
 
 /// Plants a bug in a value or a condition.

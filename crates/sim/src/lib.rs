@@ -3,7 +3,7 @@
 //! A seed determines a [`plan::Plan`], and [`run::run`] executes the plan in a [`world::World`]. The [`nemesis`]
 //! injects faults while the [`workload`] reads and writes. After the faults end, a run may play one of the scripted
 //! [`scenarios`]. The [`invariants`] are checked throughout, and [`linearizability`] is checked at the end.
-//! Some runs add the clients and checks of [`txn`], which also cover cuts.
+//! Some runs add the clients and checks of [`txn`], which also cover cuts, watches and sessions.
 
 pub mod churn;
 pub mod clock;

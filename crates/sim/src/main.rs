@@ -8,7 +8,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 use scatter_sim::nemesis::steps::{FailureMode, Step, StepFault};
 use scatter_sim::plan::Profile;
 use scatter_sim::run::{Report, catch_panics, run};
-use scatter_sim::txn::CutCounts;
+use scatter_sim::txn::{CoordinationCounts, CutCounts};
 use std::io::Write;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -126,7 +126,7 @@ fn run_seeds(arguments: &Run) -> bool {
     let next = AtomicU64::new(from);
     let stop = AtomicBool::new(false);
     let failed: Mutex<Vec<Report>> = Mutex::new(Vec::new());
-    let totals: Mutex<(u64, u64, u64, CutCounts)> = Mutex::default();
+    let totals: Mutex<(u64, u64, u64, CutCounts, CoordinationCounts)> = Mutex::default();
     let step_faults: Mutex<Vec<StepFault>> = Mutex::new(Vec::new());
     std::thread::scope(|scope| {
         for _ in 0..threads(arguments.threads) {
@@ -143,6 +143,7 @@ fn run_seeds(arguments: &Run) -> bool {
                         totals.1 += report.answered as u64;
                         totals.2 += report.time / 1_000_000_000;
                         totals.3 += report.cuts;
+                        totals.4 += &report.coordination;
                     }
                     if let Ok(mut step_faults) = step_faults.lock() {
                         let new: Vec<StepFault> =
@@ -161,10 +162,13 @@ fn run_seeds(arguments: &Run) -> bool {
         }
     });
     bar.finish_and_clear();
-    let (events, answered, seconds, cuts) = totals.into_inner().unwrap_or_default();
+    let (events, answered, seconds, cuts, coordination) = totals.into_inner().unwrap_or_default();
     print_line(&format!("{events} events, {answered} answered operations, {seconds} virtual seconds"));
     if cuts.requested > 0 {
         print_line(&cuts.to_string());
+    }
+    if !coordination.0.is_empty() {
+        print_line(&coordination.to_string());
     }
     print_line(&coverage(&step_faults.into_inner().unwrap_or_default()));
     let failed = failed.into_inner().unwrap_or_default();

@@ -4,10 +4,12 @@
 //! other draws of existing seeds unchanged.
 
 mod adverse;
+mod coordination;
 mod cuts;
 mod faults;
 mod transactions;
 
+pub use coordination::CoordinationPlan;
 pub use transactions::TxnPlan;
 
 use crate::churn::Lifetimes;
@@ -103,6 +105,8 @@ profiles! {
     Transactions => "transactions",
     /// The transactions profile, with additional clients that take cuts and raise the version floor.
     Cuts => "cuts",
+    /// The transactions profile, with additional clients that watch, and that hold sessions and locks.
+    Coordination => "coordination",
     /// A mix of nearly all fault kinds.
     Everything => "everything",
 }
@@ -115,7 +119,10 @@ impl Profile {
             .iter()
             .copied()
             .filter(|profile| {
-                !matches!(profile, Self::Churn | Self::Disaster | Self::Listing | Self::Transactions | Self::Cuts)
+                !matches!(
+                    profile,
+                    Self::Churn | Self::Disaster | Self::Listing | Self::Transactions | Self::Cuts | Self::Coordination
+                )
             })
             .collect()
     }
@@ -316,6 +323,8 @@ pub struct Plan {
     pub counts_absences: bool,
     /// The transaction workload.
     pub txn: TxnPlan,
+    /// The watches and sessions, if the run has any.
+    pub coordination: Option<CoordinationPlan>,
 }
 
 impl Plan {
@@ -323,6 +332,7 @@ impl Plan {
     /// current release. A named profile keeps the releases under which its regression seeds were recorded.
     #[must_use]
     pub fn draw(seed: u64, profile: Option<Profile>) -> Self {
+        let profile = profile.or(coordination::is_drawn(seed).then_some(Profile::Coordination));
         let profile = profile.or(cuts::is_drawn(seed).then_some(Profile::Cuts));
         let profile = profile.or(transactions::is_drawn(seed).then_some(Profile::Transactions));
         let mut plan = Self::draw_with(seed, profile, Reads::AtVoters);
@@ -344,6 +354,9 @@ impl Plan {
         let drawn = if crate::churn::is_drawn(seed) { Profile::Churn } else { drawn };
         let drawn = if Random::new(seed ^ LISTING_SALT).permille(60) { Profile::Listing } else { drawn };
         let profile = profile.unwrap_or(drawn);
+        if profile == Profile::Coordination {
+            return coordination::draw(seed);
+        }
         if profile == Profile::Cuts {
             return cuts::draw(seed);
         }
@@ -419,6 +432,7 @@ impl Plan {
             probe_slot_interval: None,
             counts_absences: false,
             txn: TxnPlan::default(),
+            coordination: None,
         };
         // Derive the limit directly from the seed, because an extra random draw would change all later draws.
         plan.config.max_incoming = 1 + usize::try_from(seed % 4).unwrap_or_default();
@@ -441,7 +455,7 @@ impl Plan {
     /// Returns true if the run has clients that take cuts.
     #[must_use]
     pub fn has_cuts(&self) -> bool {
-        self.profile == Profile::Cuts
+        self.profile == Profile::Cuts || self.coordination.is_some_and(|plan| plan.takes_cuts)
     }
 
     /// Draws the neighbour probe interval and whether leaders keep far links (routing shortcuts to distant groups).

@@ -34,7 +34,7 @@ impl Releases {
 
     /// Replaces the release that introduced follower reads with the current release.
     pub(crate) fn with_current(self) -> Self {
-        let raise = |level| if level == FeatureLevel::MEMBER_READS { FeatureLevel::CUTS } else { level };
+        let raise = |level| if level == FeatureLevel::MEMBER_READS { FeatureLevel::SESSIONS } else { level };
         Self { oldest: raise(self.oldest), newest: raise(self.newest), ..self }
     }
 
@@ -68,6 +68,7 @@ pub(crate) fn draw(plan: &mut Plan) {
         | Profile::Listing
         | Profile::Transactions
         | Profile::Cuts
+        | Profile::Coordination
         | Profile::Birth => 0,
     };
     if !random.permille(permille) {

@@ -5,7 +5,7 @@ use crate::invariants::{CheckResult, InvariantViolation, require};
 use crate::linearizability;
 use crate::nemesis::steps::StepFault;
 use crate::plan::{MILLISECOND, Plan, Profile, SECOND};
-use crate::txn::CutCounts;
+use crate::txn::{CoordinationCounts, CutCounts};
 use crate::world::{Event, World};
 use scatter_core::group::{Configuration, Role, kv};
 use scatter_core::store::Store;
@@ -37,6 +37,8 @@ pub struct Report {
     pub answered: usize,
     /// The results of the cut clients.
     pub cuts: CutCounts,
+    /// The results of the watch and session clients.
+    pub coordination: CoordinationCounts,
     /// The faults that were injected at a step of a group operation.
     pub step_faults: Vec<StepFault>,
     /// A hash of the traced events, for comparing runs.
@@ -87,6 +89,7 @@ pub fn run_plan(plan: Plan, text: bool) -> Report {
         operations: history.len() + world.txn.started,
         answered: history.iter().filter(|operation| operation.response().is_some()).count() + world.txn.answered,
         cuts: world.txn.cuts.counts,
+        coordination: world.txn.counts.clone(),
         step_faults: world.nemesis.step_faults.clone(),
         digest: world.trace.digest(),
         failure: result.as_ref().err().map(ToString::to_string),
@@ -112,6 +115,7 @@ fn run_phases(world: &mut World) -> CheckResult {
     world.progress_with_one_down()?;
     progress(world)?;
     resize(world)?;
+    world.check_coordination_progress()?;
     world.check_txn_progress()?;
     world.check_cut_progress()?;
     world.run_scenario()?;
@@ -146,7 +150,7 @@ fn begin(world: &mut World) -> CheckResult {
     world.start_scan_clients();
     world.start_txn_clients();
     world.start_cut_clients();
-    Ok(())
+    world.tick_coordination()
 }
 
 /// I20: after healing, every client completes a write in every group, and lost members are replaced.

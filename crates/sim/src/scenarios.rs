@@ -220,6 +220,18 @@ pub enum Scenario {
     ChangesUnderCut,
     /// A member is down while a cut is taken and expires, and then replays the `Pin`.
     ReplayedPin,
+    /// A leader change, a split, a repartition and a merge occur under a connected and a disconnected watch.
+    SteadyWatch,
+    /// A busy key overflows the history while the watch of a quiet key is disconnected.
+    QuietRange,
+    /// An unsafe recovery loses changes that watches have delivered.
+    WatchedRecovery,
+    /// A session is renewed and ended while all disks are low on space.
+    SessionOnFullDisks,
+    /// A session ends while transactions keep overlapping shared locks on its key.
+    LockedSessionKey,
+    /// Permits are used after their session has ended, before and after its cleanup.
+    LatePermit,
 }
 
 impl World {
@@ -303,6 +315,12 @@ impl World {
             Some(Scenario::CutsOverIntents) => self.with_cut_keys(Self::cut_over_intents),
             Some(Scenario::ChangesUnderCut) => self.with_cut_keys(Self::change_under_cut),
             Some(Scenario::ReplayedPin) => self.with_cut_keys(Self::replay_expired_pin),
+            Some(Scenario::SteadyWatch) => self.watch_steadily(),
+            Some(Scenario::QuietRange) => self.watch_quiet_range(),
+            Some(Scenario::WatchedRecovery) => self.watch_recovery(),
+            Some(Scenario::SessionOnFullDisks) => self.with_session_keys(Self::renew_on_full_disks),
+            Some(Scenario::LockedSessionKey) => self.with_session_keys(Self::lock_session_key),
+            Some(Scenario::LatePermit) => self.with_session_keys(Self::use_permits_late),
             Some(Scenario::Leftovers) => self.with_trio(Self::miss_both_outcomes),
             Some(Scenario::TwoUnflushedTransfers) => self.with_trio(Self::crash_after_two_transfers),
         }

@@ -6,6 +6,7 @@
 
 mod calls;
 mod clients;
+mod coordination;
 mod cuts;
 mod delayed_calls;
 mod generator;
@@ -13,9 +14,12 @@ mod oracle;
 mod phases;
 mod reads;
 mod service;
+mod sessions;
 mod specification;
+mod watches;
 
 pub use calls::{Request, Response};
+pub use coordination::CoordinationCounts;
 pub use cuts::CutCounts;
 pub(crate) use service::POLLING_CLIENT;
 pub use service::{TxnService, TxnWork};
@@ -42,6 +46,8 @@ pub enum TxnEvent {
     LateCopy(Position, Box<Request>),
     /// A new client takes a cut or raises the version floor.
     CutClient,
+    /// The watch and session clients act.
+    Coordination,
 }
 
 /// The transaction clients of a run, with their calls and their oracle.
@@ -60,6 +66,9 @@ pub struct Transactions {
     last_attempt: u64,
     oracle: oracle::Oracle,
     pub(crate) cuts: cuts::Cuts,
+    watches: watches::Watches,
+    sessions: sessions::Sessions,
+    pub(crate) counts: CoordinationCounts,
     /// The number of operations that clients have started.
     pub started: usize,
     /// The number of operations that have received a result.
@@ -83,6 +92,9 @@ impl Transactions {
             last_attempt: 0,
             oracle: oracle::Oracle::default(),
             cuts: cuts::Cuts::default(),
+            watches: watches::Watches::default(),
+            sessions: sessions::Sessions::default(),
+            counts: CoordinationCounts::default(),
             started: 0,
             answered: 0,
         }
@@ -100,6 +112,7 @@ impl World {
                 self.start_cut_clients();
                 Ok(())
             }
+            TxnEvent::Coordination => self.tick_coordination(),
             TxnEvent::Call(attempt) => self.on_call_timer(attempt),
             TxnEvent::LateCopy(position, request) => {
                 self.send_late_copy(position, *request);

@@ -15,7 +15,7 @@ use crate::linearizability::Applied;
 use crate::member_reads::ReadMessages;
 use crate::nemesis::{Action, Nemesis};
 use crate::network::Network;
-use crate::plan::{Plan, SECOND};
+use crate::plan::{CoordinationPlan, Plan, SECOND};
 use crate::random::Random;
 use crate::scan_clients::ScanClients;
 use crate::trace::Trace;
@@ -223,7 +223,7 @@ impl World {
             snapshot_buffer,
             recent_keys,
             max_transaction_bytes,
-            ..Limits::default()
+            ..plan.coordination.map_or_else(Limits::default, CoordinationPlan::limits)
         };
         let mut world = Self {
             now: 0,

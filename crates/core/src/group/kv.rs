@@ -324,6 +324,7 @@ impl<S: Store> ApplyContext<'_, S> {
             }
             versions.push(version);
         }
+        let first_change = first_change.or_bug(Bug::BatchSpansEvents, || self.changes.len());
         // A shared revision keeps the changes together in one event.
         self.changes[first_change..].iter_mut().for_each(|record| record.change.revision = self.state.revision);
         Ok(Outcome::BatchWritten { versions })

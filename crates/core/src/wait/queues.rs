@@ -124,7 +124,7 @@ impl<W> WaitQueues<W> {
         // microseconds, so a later leader issues higher tickets even if no write has advanced the group's revision.
         let ticket = kept.unwrap_or(Version(self.last_ticket.0.saturating_add(1).max(stamp.0).max(now.wall.0)));
         self.last_ticket = self.last_ticket.max(ticket);
-        if is_recorded || !until.writes() && until.is_met(current) {
+        if is_recorded.or_bug(Bug::RepeatedLockWaits, || false) || !until.writes() && until.is_met(current) {
             self.replies.push((reply_to, Ok(Wakeup { may_hold: true, ticket })));
         } else {
             let queue = self.queues.entry(group).or_default().entry(key.clone()).or_default();

@@ -36,7 +36,7 @@ impl World {
         let store = self.hosts[host].disk.store.clone();
         let timeout = self.plan.config.snapshot_timeout;
         let replicas = self.hosts[host].disk.log.replicas.keys().copied().collect();
-        let applier = match Applier::open(store, self.limits.clone(), &replicas, nonce >> 16, timeout) {
+        let mut applier = match Applier::open(store, self.limits.clone(), &replicas, nonce >> 16, timeout) {
             Ok(applier) => applier,
             Err(error) => return require(21, false, || format!("host {host}: {error}")),
         };
@@ -75,7 +75,7 @@ impl World {
         self.observer.on_start(host, id);
         target.process = Some(Process {
             catching_up: CatchUpTracker::new(node.groups()),
-            txn: TxnService::new(&applier, clocks.instant),
+            txn: TxnService::new(&mut applier, &self.plan, clocks.instant),
             node,
             applier,
             served: BTreeMap::new(),
@@ -119,7 +119,7 @@ impl World {
         }
         let disk_space = self.hosts[host].disk_space;
         self.execute(host, effects)?;
-        self.flush_txn_service(host)?;
+        self.start_txn_service(host)?;
         if disk_space < DiskSpace::Enough { self.report_disk_space(host, disk_space) } else { Ok(()) }
     }
 

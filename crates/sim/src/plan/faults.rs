@@ -151,7 +151,7 @@ pub(super) fn faults_of(profile: Profile) -> Vec<Fault> {
                 FailCalls, FailCalls,
             ]
         }
-        Profile::Ring | Profile::Listing | Profile::Transactions | Profile::Cuts => vec![
+        Profile::Ring | Profile::Listing | Profile::Transactions | Profile::Cuts | Profile::Coordination => vec![
             Triggered,
             Triggered,
             Triggered,

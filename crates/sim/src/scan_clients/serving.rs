@@ -106,7 +106,8 @@ impl World {
 
     pub(crate) fn reply_to_scan_client(&mut self, host: usize, (client, attempt): ReplyTo, reply: ScanReply) {
         if client == POLLING_CLIENT {
-            return self.respond(host, attempt, Response::Woken);
+            let wakeup = if let ScanReply::Woken(wakeup) = reply { Some(wakeup) } else { None };
+            return self.respond(host, attempt, Response::Woken(wakeup));
         }
         self.send(host, self.hosts.len(), Packet::ScanReply { client, attempt, reply }, false);
     }

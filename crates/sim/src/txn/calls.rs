@@ -14,7 +14,8 @@ use scatter_core::ring::{Key, Position};
 use scatter_core::scan::{Page, PageLimits, Scan};
 use scatter_core::txn::{Call, ReadPart, TxnOutcome, TxnRequest};
 use scatter_core::types::{GroupId, NodeId};
-use scatter_core::wait::Ask;
+use scatter_core::wait::{Ask, Wakeup};
+use scatter_core::watch::{Poll, PollReply};
 
 /// The time after which an unanswered request is sent again. The earlier attempt may still be waiting for a lock.
 const ATTEMPT_TIMEOUT: Time = 1_500 * MILLISECOND;
@@ -39,6 +40,8 @@ pub enum Request {
     Poll(Ask),
     /// Read a page of a cut at this node.
     CutPage(NodeId, CutCursor, PageLimits),
+    /// Poll for a watch.
+    Watch(Box<Poll>),
 }
 
 /// A node's reply.
@@ -56,8 +59,10 @@ pub enum Response {
     Cut(Box<CutOutcome>),
     /// The node has no view for a page of a cut.
     Missing(MissingView),
-    /// A long poll has ended.
-    Woken,
+    /// A long poll has ended. It has no wakeup if it was rejected.
+    Woken(Option<Wakeup>),
+    /// The reply to the poll of a watch.
+    Watched(Box<PollReply>),
     /// The request was rejected and will never be applied.
     Refused,
     /// The node does not know whether the command will be applied.
@@ -69,6 +74,12 @@ pub enum Response {
 pub(super) enum Sender {
     Client(usize),
     CutClient(usize),
+    /// The reader of a watch.
+    Reader(usize),
+    /// The holder of a session.
+    Holder,
+    /// A lock request, with the client that runs its transactions.
+    Waiter(usize),
     /// A resolver, with its host and the epoch of its process.
     Resolver(usize, u64),
 }
@@ -81,7 +92,7 @@ pub(super) struct OpenCall {
     pub(super) token: Option<u64>,
     pub(super) position: Position,
     pub(super) request: Request,
-    deadline: Time,
+    pub(super) deadline: Time,
     is_sent: bool,
     /// True if some attempt of this call has received neither a result nor a definite rejection.
     pub(super) in_doubt: bool,
@@ -90,6 +101,15 @@ pub(super) struct OpenCall {
 impl OpenCall {
     pub(super) fn new(sender: Sender, position: Position, request: Request, deadline: Time) -> Self {
         Self { sender, token: Some(0), position, request, deadline, is_sent: false, in_doubt: false }
+    }
+
+    /// Returns the time for which a node may hold the call, beyond the usual timeout.
+    pub(super) fn wait(&self) -> Time {
+        match (&self.request, self.sender) {
+            (Request::Watch(poll), _) => Time::from(poll.wait_ms) * MILLISECOND,
+            (Request::Poll(ask), Sender::Waiter(_)) => Time::from(ask.patience_ms) * MILLISECOND,
+            _ => 0,
+        }
     }
 
     pub(super) fn from_core(sender: Sender, call: Call, deadline: Time) -> Self {
@@ -119,7 +139,10 @@ impl World {
     pub(super) fn on_call_timer(&mut self, attempt: u64) -> CheckResult {
         let Some(mut call) = self.txn.calls.remove(&attempt) else { return Ok(()) };
         let from = match call.sender {
-            Sender::Client(client) | Sender::CutClient(client) => self.hosts.len() + client % self.workload.clients(),
+            Sender::Holder => self.hosts.len(),
+            Sender::Client(client) | Sender::CutClient(client) | Sender::Reader(client) | Sender::Waiter(client) => {
+                self.hosts.len() + client % self.workload.clients()
+            }
             Sender::Resolver(host, epoch) if self.hosts[host].epoch == epoch => host,
             Sender::Resolver(..) => return Ok(()),
         };
@@ -144,7 +167,8 @@ impl World {
             _ => self.pick_host(&position, if suits_follower { 500 } else { 50 }),
         };
         if self.hosts[host].is_online() {
-            let attempt = self.schedule_call(OpenCall { is_sent: true, ..call }, ATTEMPT_TIMEOUT);
+            let timeout = ATTEMPT_TIMEOUT + call.wait();
+            let attempt = self.schedule_call(OpenCall { is_sent: true, ..call }, timeout);
             self.send(from, host, Packet::TxnRequest { attempt, position, request }, false);
         } else {
             self.retry_call(call, 200 * MILLISECOND);
@@ -199,6 +223,13 @@ impl World {
         match (call.sender, call.token) {
             (Sender::Client(client), Some(token)) => return self.on_call_ended(client, token, response, call.in_doubt),
             (Sender::CutClient(client), Some(_)) => return self.on_cut_call_ended(client, call.request, response),
+            (Sender::Reader(reader), Some(token)) if let Request::Watch(poll) = &call.request => {
+                return self.on_poll_ended(reader, token, poll, response);
+            }
+            (Sender::Holder, Some(sent)) if let Request::Command(command, _) = &call.request => {
+                return self.on_session_call_ended(sent, command.clone(), response);
+            }
+            (Sender::Waiter(client), Some(sent)) => self.on_waiter_call_ended(client, sent, response),
             (Sender::Resolver(host, epoch), Some(token)) if self.hosts[host].epoch == epoch => {
                 self.report_to_resolver(host, token, response);
             }

@@ -12,8 +12,9 @@ use scatter_core::codec::Encode;
 use scatter_core::command::{Command, Outcome};
 use scatter_core::ring::Key;
 use scatter_core::scan::{Page, Scan};
+use scatter_core::session::{Binding, Permit};
 use scatter_core::time::{Instant, nanos};
-use scatter_core::txn::{Coordinator, Delivery, INTENT_TIMEOUT, Routes, TxnId, TxnOutcome};
+use scatter_core::txn::{Coordinator, Delivery, INTENT_TIMEOUT, Routes, TxnFailure, TxnId, TxnOutcome};
 use scatter_core::types::{ClientId, GroupId, Version};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -75,6 +76,8 @@ pub(super) struct Client {
     /// The client's lane, with its last sequence number and the highest revision that the client has seen.
     lane: TxnId,
     routes: RoutingCache,
+    /// The permit that a lock request has obtained while it waited.
+    pub(super) permit: Option<Permit>,
     task: Option<Task>,
     deadline: Time,
 }
@@ -89,7 +92,7 @@ impl World {
     /// Starts a new client, and returns its index.
     pub(super) fn add_txn_client(&mut self, script: Script) -> usize {
         let (client, lane, routes) = (self.txn.clients.len(), self.new_lane(), RoutingCache::default());
-        self.txn.clients.push(Client { script, successes: 0, lane, routes, task: None, deadline: 0 });
+        self.txn.clients.push(Client { script, successes: 0, lane, routes, permit: None, task: None, deadline: 0 });
         self.refresh_routes(client);
         self.at(self.now, Event::Txn(TxnEvent::Client(client)));
         client
@@ -130,7 +133,7 @@ impl World {
         self.start_job(client, job);
     }
 
-    fn start_job(&mut self, client: usize, job: Job) {
+    pub(super) fn start_job(&mut self, client: usize, job: Job) {
         self.note([53, client as u64, 0], || format!("Client({client}) starts {job:?}"));
         let timeout = if self.txn_fault(1_000) { self.txn.random.spread(SECOND, MAX_TIMEOUT) } else { MAX_TIMEOUT };
         let is_rival = matches!(self.txn.clients[client].script, Script::Repeat(_, 0));
@@ -145,8 +148,10 @@ impl World {
             Job::Txn(transaction, original) => {
                 let invocation = self.txn.oracle.invoke(transaction.clone(), original, self.now);
                 let (key, timeout) = (original.map(|it| it.to_string().into()), Duration::from_nanos(timeout));
-                let mut coordinator = Coordinator::new(transaction, key, id, &state.routes, Instant(self.now), timeout)
-                    .expect("generated transactions are valid");
+                let binding = Binding { owner: self.txn.sessions.owner_for(&transaction), permit: state.permit };
+                let mut coordinator =
+                    Coordinator::bound(transaction, key, binding, id, &state.routes, Instant(self.now), timeout)
+                        .expect("generated transactions are valid");
                 self.send_calls(client, &mut coordinator, invocation, 0);
                 self.txn.clients[client].task = Some(Task::Txn(coordinator, invocation));
                 return;
@@ -222,7 +227,7 @@ impl World {
                 }
                 true
             }
-            (Task::Read(Request::Poll(ask), _), Some(Response::Woken)) => {
+            (Task::Read(Request::Poll(ask), _), Some(Response::Woken(_))) => {
                 self.continue_with(client, Job::Read(ask.key.position(), Request::Get(ask.key)));
                 return Ok(());
             }
@@ -250,6 +255,7 @@ impl World {
             self.txn.clients[client].lane = self.new_lane();
             self.txn.clients[client].routes = RoutingCache::default();
             self.end_operation(client, abandons);
+            self.on_lock_attempt_ended(client, &Err(TxnFailure::Unknown));
             return Ok(());
         }
         let ending = coordinator.on_delivery(token, delivery, Instant(self.now));
@@ -260,6 +266,7 @@ impl World {
         };
         self.note([54, client as u64, 1], || format!("Client({client}) ends with {ending:?}"));
         self.end_operation(client, ending.is_ok());
+        self.on_lock_attempt_ended(client, &ending);
         self.txn.oracle.check_ending(invocation, ending)
     }
 

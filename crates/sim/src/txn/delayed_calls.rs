@@ -9,6 +9,7 @@ use crate::world::World;
 use scatter_core::codec::{Decode, Encode};
 use scatter_core::ops::admin::Side;
 use scatter_core::ring::Key;
+use scatter_core::session::SessionCommand;
 use scatter_core::txn::{Action, Branch, Decision, TxnCommand};
 
 pub(super) fn put(key: &Key) -> (Key, Action) {
@@ -114,18 +115,20 @@ impl World {
         self.finish_transactions(None)
     }
 
-    /// Returns true if the scenario makes this request fail: every delivery of a decision, and some `Abort`s.
+    /// Returns true if this request must fail because decisions or the cleanups of sessions are withheld.
     pub(super) fn is_withheld(&mut self, request: &Request) -> bool {
-        let (true, Request::Command(command, _)) = (self.txn.withholds_decisions, request) else { return false };
+        let (decisions, cleanups) = (self.txn.withholds_decisions, self.now < self.txn.sessions.cleanup_resumes_at);
+        let (true, Request::Command(command, _)) = (decisions || cleanups, request) else { return false };
         match TxnCommand::from_all(command.clone()) {
-            Ok(TxnCommand::Resolve { decision, .. }) => decision.is_some(),
-            Ok(TxnCommand::Abort { .. }) => self.txn.random.permille(500),
+            Ok(TxnCommand::Resolve { decision, .. }) => decisions && decision.is_some(),
+            Ok(TxnCommand::Abort { .. }) => decisions && self.txn.random.permille(500),
+            Ok(TxnCommand::Session { command: SessionCommand::Revoke { .. } }) => cleanups,
             _ => false,
         }
     }
 
     /// Replaces all lanes of a key's group, if the run has a small limit on lanes.
-    fn evict_lanes(&mut self, key: &Key) -> CheckResult {
+    pub(super) fn evict_lanes(&mut self, key: &Key) -> CheckResult {
         let writers = if self.has_few_lanes() { self.plan.max_lanes } else { 0 };
         (0..writers).try_for_each(|_| self.run_job(Job::unconditional([put(key)])))
     }
@@ -145,7 +148,7 @@ impl World {
         self.idle_until(SECOND, |world| world.txn.calls.is_empty()).map(drop)
     }
 
-    fn release_all_calls(&mut self) -> CheckResult {
+    pub(super) fn release_all_calls(&mut self) -> CheckResult {
         for call in std::mem::take(&mut self.txn.held) {
             self.schedule_call(call, 0);
         }

@@ -107,6 +107,7 @@ impl World {
                 }
             }
         }
+        self.bind_puts(&mut transaction);
         transaction
     }
 

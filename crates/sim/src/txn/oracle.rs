@@ -9,13 +9,16 @@
 //! can look the key up in the replica's store.
 
 mod entries;
+mod journal;
+mod sessions;
 
 use super::specification::{Change, Ending, Rows, changes_of, replayed, run_transaction, run_write, without_times};
 use crate::history::Time;
 use crate::invariants::{CheckResult, require};
 use scatter_core::command::{Operation, Outcome};
 use scatter_core::ring::Key;
-use scatter_core::txn::{Transaction, TxnFailure, TxnId, TxnResult, Verdict};
+use scatter_core::session::SessionId;
+use scatter_core::txn::{Commit, OpErrorKind, Transaction, TxnFailure, TxnId, TxnResult, Verdict};
 use scatter_core::types::{GroupId, Slot, Version};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -83,6 +86,8 @@ pub(super) struct Oracle {
     futile_expiries: BTreeMap<Key, u32>,
     /// The last slot of each group that the oracle has processed.
     seen: BTreeMap<GroupId, Slot>,
+    pub(super) journal: journal::Journal,
+    sessions: BTreeMap<SessionId, sessions::Life>,
     /// The highest version floor that was acknowledged.
     pub(super) floor: Version,
     /// True once unsafe recovery may lose decided entries. The oracle then checks nothing.
@@ -124,10 +129,13 @@ impl Oracle {
         self.current.version
     }
 
-    /// I86: a cut equals the reference at one of `moments`. I87: no earlier write has a version above the cut's.
+    /// I86: a cut equals the reference at one of `moments`, without the keys of sessions.
+    /// I87: no earlier write has a version above the cut's.
     pub(super) fn check_cut(&self, moments: RangeInclusive<usize>, rows: &Rows, version: Version) -> CheckResult {
         let state = |moment: usize| self.past.get(moment).map_or(&self.current, |(_, state)| state);
-        let Some(matching) = moments.clone().map(state).find(|it| it.possibilities().any(|it| it == *rows)) else {
+        let is_equal =
+            |all: Rows| all.iter().filter(|(key, row)| self.journal.session_of(key, row.version).is_none()).eq(rows);
+        let Some(matching) = moments.clone().map(state).find(|it| it.possibilities().any(is_equal)) else {
             let first = state(*moments.start());
             return require(86, false, || format!("no state in {moments:?} equals {rows:?}; the first is {first:?}"));
         };
@@ -149,6 +157,9 @@ impl Oracle {
         if ending == Err(TxnFailure::IdempotencyMismatch) {
             return require(80, execution.is_some_and(|it| !is_same(it)), text);
         }
+        if ending == Err(TxnFailure::SessionNotFound) {
+            require(97, transaction.session().is_some_and(|id| self.has_ended(id)), text)?;
+        }
         if !has_result {
             return require(80, execution.is_none_or(|it| it.invocation != index), text);
         }
@@ -169,10 +180,11 @@ impl Oracle {
     }
 
     /// Executes a transaction at its commit point.
-    fn commit(&mut self, attempt: TxnId, verdict: &Verdict, now: Time) -> CheckResult {
-        let invocation = self.attempts[&attempt];
-        let Invocation { transaction, original, is_rejected, .. } = &self.invocations[invocation];
-        if verdict.replayed || transaction.is_read_only() {
+    fn commit(&mut self, commit: &Commit, verdict: &Verdict, now: Time) -> CheckResult {
+        let (attempt, invocation) = (commit.id, self.attempts[&commit.id]);
+        let Invocation { transaction, original, is_rejected, since } = &self.invocations[invocation];
+        let binds_again = verdict.error.is_some_and(|error| error.kind == OpErrorKind::PermitRevoked);
+        if verdict.replayed || binds_again || transaction.is_read_only() {
             return Ok(());
         }
         let original = original.unwrap_or(invocation);
@@ -188,7 +200,11 @@ impl Oracle {
             format!("{attempt:?} decides {transaction:?} as {verdict:?} in the state {:?}", self.current)
         })?;
         self.executions.insert(original, Execution { invocation, attempt, verdict: verdict.clone(), endings });
-        self.change(attempt, changes.swap_remove(0), now)
+        let branch = if verdict.failed.is_none() { &transaction.then } else { &transaction.otherwise };
+        let bound = branch.iter().filter_map(|(key, action)| Some((key.clone(), action.session()?)));
+        let bound: BTreeMap<Key, SessionId> = bound.filter(|_| verdict.error.is_none()).collect();
+        bound.iter().try_for_each(|(key, id)| self.check_bound_put(key, *id, *since))?;
+        self.change(attempt, changes.swap_remove(0), &bound, &commit.prepared.concat(), now)
     }
 
     /// Executes a plain write at its commit point.
@@ -198,7 +214,7 @@ impl Oracle {
         }
         let changes = self.current.possibilities().find_map(|rows| run_write(&rows, operation, outcome));
         require(79, changes.is_some(), || format!("{operation:?} is {outcome:?} in the state {:?}", self.current))?;
-        self.change(id, changes.unwrap_or_default(), now)
+        self.change(id, changes.unwrap_or_default(), &BTreeMap::new(), &[], now)
     }
 
     /// Copies a write of the [workload](crate::workload) to the reference, because a cut contains those keys too. The
@@ -206,23 +222,37 @@ impl Oracle {
     fn copy_write(&mut self, id: TxnId, operation: &Operation, outcome: &Outcome, now: Time) -> CheckResult {
         let mut changes = changes_of(operation, outcome);
         changes.retain(|(key, version, _)| self.last_writes.get(key).is_none_or(|(last, _)| last < version));
-        self.change(id, changes, now)
+        self.change(id, changes, &BTreeMap::new(), &[], now)
     }
 
-    /// Applies writes to the reference. I8: the versions of a key rise. I87: they are above the floor.
-    fn change(&mut self, id: TxnId, changes: Vec<Change>, now: Time) -> CheckResult {
+    /// Applies writes to the reference. Later commands store the writes of the `prepared` keys.
+    /// I8: the versions of a key rise. I87: they are above the floor.
+    fn change(
+        &mut self,
+        id: TxnId,
+        changes: Vec<Change>,
+        bound: &BTreeMap<Key, SessionId>,
+        prepared: &[Key],
+        now: Time,
+    ) -> CheckResult {
         self.end_state(now);
+        let direct = changes.iter().filter(|(key, ..)| !prepared.contains(key));
+        let direct = direct.map(|(key, version, _)| (key.clone(), *version)).collect();
         for (key, version, row) in changes {
             let last = self.last_writes.insert(key.clone(), (version, id)).map(|(last, _)| last);
             require(8, last < Some(version), || format!("{key:?} gets version {version} after {last:?}"))?;
             require(87, self.floor < version, || format!("{key:?} gets version {version}, below {}", self.floor))?;
             self.current.version = self.current.version.max(version);
             self.current.maybe_expired.remove(&key);
-            match row {
-                Some(row) => self.current.rows.insert(key, row),
-                None => self.current.rows.remove(&key),
-            };
+            if let Some(row) = row {
+                self.journal.put(&key, row.clone(), bound.get(&key).copied(), now);
+                self.current.rows.insert(key, row);
+            } else {
+                self.journal.delete(&key, version, now);
+                self.current.rows.remove(&key);
+            }
         }
+        self.journal.tie(direct);
         Ok(())
     }
 

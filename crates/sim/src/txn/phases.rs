@@ -1,6 +1,6 @@
 //! The start of the transaction clients, and the liveness checks and scenarios that follow the fault phase.
 
-use super::calls::MAX_LATENESS;
+use super::calls::{MAX_LATENESS, Sender};
 use super::clients::{Client, RIVAL_TIMEOUT, Script};
 use super::generator::Job;
 use crate::history::Time;
@@ -22,7 +22,7 @@ pub(super) const TIMEOUT: Time = 45 * SECOND;
 pub(super) const OVERTIME: Time = 3 * SECOND;
 
 /// The number of clients that compete in a liveness check.
-const RIVALS: usize = 6;
+pub(super) const RIVALS: usize = 6;
 
 impl World {
     pub(crate) fn start_txn_clients(&mut self) {
@@ -103,7 +103,8 @@ impl World {
     pub(crate) fn finish_transactions(&mut self, lagging: Option<usize>) -> CheckResult {
         self.stop_txn_clients();
         self.expect_soon(82, "transactions stay unfinished", |world| {
-            let is_idle = world.txn.calls.is_empty() && world.txn.clients.iter().all(Client::is_idle);
+            let is_idle = world.txn.calls.values().all(|call| matches!(call.sender, Sender::Reader(_)))
+                && world.txn.clients.iter().all(Client::is_idle);
             is_idle
                 && world
                     .members()

@@ -13,8 +13,10 @@ use scatter_core::group::read_served;
 use scatter_core::group::txn::{PinnedPage, PinnedPart};
 use scatter_core::planted::{Bug, OrBug};
 use scatter_core::ring::Key;
+use scatter_core::store::map::MapView;
 use scatter_core::store::{Store, StoreError};
 use scatter_core::time::LogTime;
+use scatter_core::watch::{Listing, Poll};
 
 /// The progress of a read.
 #[derive(Default, Debug)]
@@ -24,12 +26,16 @@ pub(super) struct ReadState {
     cleared: Option<Key>,
     /// For a bounded read, a time at which the replica was up to date.
     fresh: Option<Time>,
+    /// The pinned page of a watch.
+    listing: Option<Listing<MapView>>,
 }
 
 enum Step {
     /// The key is not locked, and the next step reads it.
     Unlocked(Key),
     Locked(Key),
+    /// The leader is confirmed, and the applier answers the poll.
+    Confirmed(Box<Poll>),
     /// The read has ended. `None` if this replica cannot serve it.
     Done(Option<Response>),
 }
@@ -61,6 +67,13 @@ impl World {
         self.schedule_read_step(host, attempt);
     }
 
+    pub(super) fn read_listing_later(&mut self, host: usize, attempt: u64, listing: Listing<MapView>) {
+        if let Some(open) = self.hosts[host].process.as_mut().and_then(|process| process.txn.open.get_mut(&attempt)) {
+            open.read.listing = Some(listing);
+            self.schedule_read_step(host, attempt);
+        }
+    }
+
     fn schedule_read_step(&mut self, host: usize, attempt: u64) {
         let pauses = self.txn_fault(self.plan.reader_pause_permille);
         let pause = if pauses { self.txn.random.spread(100 * MICROSECOND, SECOND) } else { 0 };
@@ -75,7 +88,12 @@ impl World {
         let tablets = process.served.get(&open.group).map(|current| &current.tablets);
         let allowed = open.read.allowed.as_ref();
         let allowed = allowed.filter(|(it, permit)| Some(&it.tablets) == tablets && it.gate.confirms(*permit));
-        match allowed.map_or(Ok(Step::Done(None)), |(served, _)| read_step(&target.disk.store, served, open)) {
+        let step = match open.read.listing.take() {
+            Some(listing) => listing.read().map(|reply| Step::Done(Some(Response::Watched(Box::new(reply))))),
+            None => allowed.map_or(Ok(Step::Done(None)), |(served, _)| read_step(&target.disk.store, served, open)),
+        };
+        match step {
+            Ok(Step::Confirmed(poll)) => self.queue_work(host, Work::Txn(TxnWork::Watch(attempt, poll))),
             Ok(Step::Unlocked(key)) => {
                 open.read.cleared = Some(key);
                 self.schedule_read_step(host, attempt);
@@ -112,6 +130,7 @@ fn read_step(store: &HostStore, served: &ReplicaView, open: &OpenRequest) -> Res
                 page => Step::Done(page.map(|(page, _)| Response::Page(page))),
             }
         }
+        Request::Watch(poll) => Step::Confirmed(poll.clone()),
         Request::Command(..) | Request::Poll(_) | Request::CutPage(..) => unreachable!("only reads take read steps"),
     })
 }

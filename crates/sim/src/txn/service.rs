@@ -7,7 +7,7 @@ use super::reads::ReadState;
 use crate::history::Time;
 use crate::host::{PendingRequest, Work};
 use crate::invariants::CheckResult;
-use crate::plan::{MILLISECOND, SECOND};
+use crate::plan::{MILLISECOND, Plan, SECOND};
 use crate::scan_clients::serving::WaitWork;
 use crate::store::HostStore;
 use crate::transport::Packet;
@@ -21,9 +21,11 @@ use scatter_core::group::GroupState;
 use scatter_core::input::Input;
 use scatter_core::node::Node;
 use scatter_core::ring::{Key, Position};
+use scatter_core::store::map::MapView;
 use scatter_core::time::{Instant, nanos};
 use scatter_core::txn::{LockQueues, MAX_LOCK_WAIT, Resolver, TxnCommand, TxnOutcome, Wake};
 use scatter_core::types::GroupId;
+use scatter_core::watch::{Poll, Subscription, WatchServer};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -42,6 +44,10 @@ pub enum TxnWork {
     ParkRead(u64, Key),
     /// Report the result of the resolver's call with this token.
     Delivery(u64, Option<TxnOutcome>),
+    /// Answer or park the poll of a watch.
+    Watch(u64, Box<Poll>),
+    /// Keep the changes of some keys.
+    Subscribe(Subscription),
     /// Handle timeouts and lost leadership.
     Tick,
 }
@@ -63,6 +69,8 @@ pub(super) struct OpenRequest {
 pub struct TxnService {
     pub(super) locks: LockQueues<u64>,
     resolver: Resolver,
+    /// `None` in runs without watches, whose schedules its timer would change.
+    pub(super) watches: Option<WatchServer<u64, MapView>>,
     pub(super) pinned: PinnedViews,
     pub(super) open: BTreeMap<u64, OpenRequest>,
     /// The time of the next tick, if one is scheduled.
@@ -70,10 +78,11 @@ pub struct TxnService {
 }
 
 impl TxnService {
-    pub(crate) fn new(applier: &Applier<HostStore>, now: Instant) -> Self {
+    pub(crate) fn new(applier: &mut Applier<HostStore>, plan: &Plan, now: Instant) -> Self {
         Self {
             locks: LockQueues::default(),
             resolver: Resolver::new(applier, now),
+            watches: plan.coordination.map(|plan| WatchServer::new(applier, plan.watch_limits, now)),
             pinned: PinnedViews::default(),
             open: BTreeMap::new(),
             timer: None,
@@ -86,6 +95,11 @@ fn leads(node: &Node, group: GroupId) -> bool {
 }
 
 impl World {
+    pub(crate) fn start_txn_service(&mut self, host: usize) -> CheckResult {
+        self.txn.watches.history_lost_at = self.now;
+        self.flush_txn_service(host)
+    }
+
     pub(crate) fn on_txn_request(
         &mut self,
         from: usize,
@@ -102,7 +116,7 @@ impl World {
             self.send(host, from, Packet::TxnResponse { attempt, response }, false);
             return Ok(());
         }
-        let needs_leader = matches!(request, Request::Command(..) | Request::Part(_));
+        let needs_leader = matches!(request, Request::Command(..) | Request::Part(_) | Request::Watch(_));
         let Some(group) = process.find_at(position).filter(|it| !needs_leader || leads(&process.node, *it)) else {
             self.send(host, from, Packet::TxnResponse { attempt, response: Response::Refused }, false);
             return Ok(());
@@ -123,6 +137,7 @@ impl World {
             Request::Part(_) if !process.applier.state(group).is_some_and(GroupState::has_transactions) => {
                 self.respond(host, attempt, Response::Txn(group, TxnOutcome::Unsupported));
             }
+            Request::Watch(poll) if !poll.confirm => self.queue_work(host, Work::Txn(TxnWork::Watch(attempt, poll))),
             _ => return self.begin_txn_read(host, attempt),
         }
         Ok(())
@@ -177,6 +192,7 @@ impl World {
         }
         self.observe_entries(host, output)?;
         self.observe_cut_commands(host, output)?;
+        self.feed_watches(host, output)?;
         let clock = self.hosts[host].clock.instant(self.now);
         let Some(process) = &mut self.hosts[host].process else { return Ok(()) };
         process.txn.locks.on_applied(&process.applier, output, clock);
@@ -199,7 +215,7 @@ impl World {
     pub(crate) fn run_txn_work(&mut self, host: usize, work: TxnWork) -> CheckResult {
         let clock = self.hosts[host].clock.instant(self.now);
         let Some(process) = &mut self.hosts[host].process else { return Ok(()) };
-        let (TxnService { locks, resolver, open, .. }, applier) = (&mut process.txn, &process.applier);
+        let (TxnService { locks, resolver, watches, open, .. }, applier) = (&mut process.txn, &mut process.applier);
         match work {
             TxnWork::Admit(attempt, command) => {
                 let OpenRequest { group, wait_until, .. } = open[&attempt];
@@ -210,9 +226,19 @@ impl World {
                 locks.park_read(applier, group, key, attempt, wait_until.since(clock), clock);
             }
             TxnWork::Delivery(token, outcome) => resolver.on_delivery(token, outcome, clock),
+            TxnWork::Watch(attempt, poll) => {
+                if let Some(server) = watches {
+                    server.poll(applier, open[&attempt].group, *poll, attempt, clock);
+                }
+            }
+            TxnWork::Subscribe(request) => watches.iter_mut().for_each(|it| it.subscribe(applier, &request, clock)),
             TxnWork::Tick => {
                 let groups = open.values().map(|request| request.group);
-                groups.filter(|group| !leads(&process.node, *group)).for_each(|group| locks.on_deposed(group));
+                for group in groups.filter(|group| !leads(&process.node, *group)) {
+                    locks.on_deposed(group);
+                    watches.iter_mut().for_each(|server| server.on_deposed(applier, group, clock));
+                }
+                watches.iter_mut().for_each(|server| server.tick(applier, clock));
                 locks.tick(applier, clock);
                 resolver.tick(applier, |group| leads(&process.node, group), clock);
             }
@@ -222,11 +248,14 @@ impl World {
 
     /// Sends the resolver's calls, continues the requests whose wait has ended, expires cuts, and sets the timer.
     pub(crate) fn flush_txn_service(&mut self, host: usize) -> CheckResult {
+        self.answer_watches(host);
         let target = &mut self.hosts[host];
         let Some(process) = &mut target.process else { return Ok(()) };
         let (service, next_expiry) = (&mut process.txn, process.applier.expire_cuts(target.clock.instant(self.now)));
         let (epoch, calls, woken) = (target.epoch, service.resolver.take_calls(), service.locks.take_woken());
-        let deadline = service.locks.deadline().into_iter().chain(service.resolver.deadline()).chain(next_expiry).min();
+        let next_poll = service.watches.as_ref().and_then(WatchServer::deadline);
+        let deadline =
+            [service.locks.deadline(), service.resolver.deadline(), next_expiry, next_poll].into_iter().flatten().min();
         let due = deadline.map(|deadline| target.clock.when(deadline, self.now).max(self.now + MILLISECOND));
         if let Some(due) = due.filter(|due| service.timer.is_none_or(|timer| *due < timer)) {
             service.timer = Some(due);

@@ -329,6 +329,11 @@ impl World {
         Ok(true)
     }
 
+    /// Returns true if a group has lost its majority and is not recovered yet.
+    pub(crate) fn awaits_recovery(&self) -> bool {
+        !self.nemesis.lost.groups.is_empty()
+    }
+
     fn await_recovery(&mut self, group: GroupId) -> CheckResult {
         let is_recovered = |world: &Self| world.nemesis.lost.groups.is_empty();
         if !self.idle_until(RECOVERED_WITHIN, is_recovered)? {

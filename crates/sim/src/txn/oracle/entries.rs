@@ -12,7 +12,7 @@ use scatter_core::entry::EntryKind;
 use scatter_core::group::{Expiry, GroupState};
 use scatter_core::ring::Key;
 use scatter_core::txn::{MAX_INLINE_BYTES, TxnCommand, TxnOutcome};
-use scatter_core::types::GroupId;
+use scatter_core::types::{FeatureLevel, GroupId};
 use std::collections::BTreeSet;
 
 /// The maximum size of a verdict's results: the inline rows, and the few other results of a generated transaction.
@@ -58,19 +58,25 @@ impl World {
                 self.note([50, group.0, 1], || format!("group {group} applies {operation:?}: {outcome:?}"));
                 return self.txn.oracle.write(id, &operation, outcome, self.now);
             }
-            if self.plan.has_cuts() {
+            if self.plan.has_cuts() || self.plan.coordination.is_some() {
                 return self.txn.oracle.copy_write(id, &operation, outcome, self.now);
             }
         }
         Ok(())
     }
 
-    /// I84: a group below the feature level treats the command as an old release does, and is nobody's anchor.
+    /// I84, I100: a group below the feature level treats the command as an old release does, and is nobody's anchor.
     fn check_feature_level(&self, group: GroupId, command: &TxnCommand, outcome: &CommandOutcome) -> CheckResult {
         let supports = |group| self.observer.newest(group).is_none_or(GroupState::has_transactions);
         require(84, supports(group) || *outcome == Outcome::Malformed, || {
             format!("group {group} applies {command:?} below the feature level")
         })?;
+        let has_sessions = self.observer.newest(group).is_none_or(|it| it.feature_level >= FeatureLevel::SESSIONS);
+        require(
+            100,
+            has_sessions || command.level() < FeatureLevel::SESSIONS || *outcome == Outcome::Malformed,
+            || format!("group {group} applies {command:?} below the feature level of sessions"),
+        )?;
         let (TxnCommand::Prepare { prepare }, CommandOutcome::Txn(TxnOutcome::Prepared { .. })) = (command, outcome)
         else {
             return Ok(());
@@ -96,6 +102,9 @@ impl World {
                 if stored == Ok(None) {
                     oracle.end_state(self.now);
                     oracle.current.rows.remove(key);
+                    oracle.journal.update(key, |put| put.gone_at = Some(self.now));
+                } else {
+                    oracle.journal.update(key, |put| put.may_have_vanished = false);
                 }
                 oracle.current.maybe_expired.remove(key);
             }
@@ -104,7 +113,7 @@ impl World {
                 format!("host {host} stores {key:?} in group {group} as {stored:?}, not {expected:?}")
             })?;
         }
-        Ok(())
+        oracle.compare_sessions(machine, self.now)
     }
 }
 
@@ -129,7 +138,10 @@ impl Oracle {
             (TxnCommand::Commit { commit }, CommandOutcome::Txn(TxnOutcome::Decided { verdict })) => {
                 let bytes = verdict.results.len();
                 require(85, bytes <= MAX_VERDICT_BYTES, || format!("a lane stores {bytes} bytes of results"))?;
-                self.commit(commit.id, verdict, now)?;
+                self.commit(&commit, verdict, now)?;
+            }
+            (TxnCommand::Session { command }, CommandOutcome::Txn(TxnOutcome::Session { outcome })) => {
+                self.on_session_command(command, outcome, now)?;
             }
             _ => {}
         }
@@ -150,9 +162,11 @@ impl Oracle {
         Ok(())
     }
 
-    /// Lets a key disappear from now on, if it has a time-to-live and is not locked.
-    fn allow_expiry(&mut self, key: &Key, now: Time) {
-        if !self.is_locked(key) && self.rows().get(key).is_some_and(|row| row.ttl_ms.is_some()) {
+    /// Lets a key disappear from now on, if it is not locked, and has a time-to-live or a session that has ended.
+    pub(super) fn allow_expiry(&mut self, key: &Key, now: Time) {
+        let is_orphan = self.session_of(key).is_some_and(|id| self.has_ended(id));
+        if !self.is_locked(key) && (is_orphan || self.rows().get(key).is_some_and(|row| row.ttl_ms.is_some())) {
+            self.journal.update(key, |put| put.may_have_vanished = true);
             self.end_state(now);
             self.current.maybe_expired.insert(key.clone());
         }

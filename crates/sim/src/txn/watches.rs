@@ -1,0 +1,11 @@
+//! Watches.
+//!
+//! The clients drive the shipped `Watcher` and `SharedFeed`, and each node runs the shipped `WatchServer`. Every event
+//! is checked against the oracle's journal, which comes from the outcomes of commands and not from the feeds.
+
+mod clients;
+mod mirror;
+mod scenarios;
+mod serving;
+
+pub(super) use clients::Watches;
