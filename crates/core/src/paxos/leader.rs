@@ -39,7 +39,7 @@ use crate::paxos::round::{Due, Rounds};
 use crate::planted::{Bug, OrBug};
 use crate::replica::{Context, Replica, ReplicaState};
 use crate::time::Instant;
-use crate::types::{Ballot, NodeId, ReplicaName, RequestId, Slot};
+use crate::types::{Ballot, FeatureLevel, NodeId, ReplicaName, RequestId, Slot};
 use bytes::Bytes;
 use holds::Holds;
 use reads::PendingRead;
@@ -128,7 +128,8 @@ pub(crate) struct Leader {
     pub(crate) stalled_since: Option<Instant>,
     /// The first undecided slot, and the time since which it has made no progress towards a quorum.
     pub(super) unaccepted: Option<(Slot, Instant)>,
-    level_proposed: bool,
+    /// The feature level that this leader has proposed, until the group is at the highest level that it can use.
+    proposed_level: Option<FeatureLevel>,
     /// The leader's volatile state for group operations.
     pub(crate) operations: Operations,
 }
@@ -177,7 +178,7 @@ impl Leader {
             applied_at: None,
             stalled_since: None,
             unaccepted: None,
-            level_proposed: false,
+            proposed_level: None,
             operations: Operations::default(),
         }
     }

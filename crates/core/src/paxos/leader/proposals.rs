@@ -177,14 +177,14 @@ impl Leading<'_> {
         let least = self.leader.peers.values().map(|peer| peer.level).min().unwrap_or(cx.config.feature_level);
         let least = least.min(cx.config.feature_level).min(cx.cluster_level);
         if least <= level {
-            self.leader.level_proposed = false;
-        } else if !self.leader.level_proposed
+            self.leader.proposed_level = None;
+        } else if self.leader.proposed_level < Some(least)
             && !self.is_busy_with(&[Activity::StructuralEntry, Activity::MembershipChange])
         {
             // The `FeatureLevel` entry need not wait for a leadership transfer, an unsafe recovery or other work that
             // is not checked above. Only adding a member could lower the level that all members support. A recovery may
             // even need the higher level.
-            self.leader.level_proposed = true;
+            self.leader.proposed_level = Some(least);
             self.leader.queue_internal(EntryKind::FeatureLevel, crate::codec::Encode::to_bytes(&least));
         }
     }
