@@ -222,7 +222,7 @@ pub enum Scenario {
     ReplayedPin,
     /// A leader change, a split, a repartition and a merge occur under a connected and a disconnected watch.
     SteadyWatch,
-    /// A busy key overflows the history while the watch of a quiet key is disconnected.
+    /// A busy key overflows the history while a watch is disconnected: first of a quiet key, then across a merge.
     QuietRange,
     /// An unsafe recovery loses changes that watches have delivered.
     WatchedRecovery,
@@ -230,8 +230,8 @@ pub enum Scenario {
     SessionOnFullDisks,
     /// A session ends while transactions keep overlapping shared locks on its key.
     LockedSessionKey,
-    /// Permits are used after their session has ended, before and after its cleanup.
-    LatePermit,
+    /// A keep-alive is decided after the deadline, and permits are used before, during and after the cleanup.
+    LateSessionCalls,
 }
 
 impl World {
@@ -320,7 +320,7 @@ impl World {
             Some(Scenario::WatchedRecovery) => self.watch_recovery(),
             Some(Scenario::SessionOnFullDisks) => self.with_session_keys(Self::renew_on_full_disks),
             Some(Scenario::LockedSessionKey) => self.with_session_keys(Self::lock_session_key),
-            Some(Scenario::LatePermit) => self.with_session_keys(Self::use_permits_late),
+            Some(Scenario::LateSessionCalls) => self.with_session_keys(Self::delay_session_calls),
             Some(Scenario::Leftovers) => self.with_trio(Self::miss_both_outcomes),
             Some(Scenario::TwoUnflushedTransfers) => self.with_trio(Self::crash_after_two_transfers),
         }

@@ -5,7 +5,7 @@ use scatter_sim::nemesis::steps::{FailureMode, Step};
 use scatter_sim::plan::{Plan, Profile};
 use scatter_sim::run::{catch_panics, run};
 use scatter_sim::scenarios::Scenario;
-use scatter_sim::txn::CutCounts;
+use scatter_sim::txn::{CoordinationCounts, CutCounts};
 
 /// Seeds that once failed, each with its profile and the bug it exposed.
 const REGRESSIONS: &str = include_str!("regressions.txt");
@@ -111,9 +111,32 @@ fn cuts_succeed_under_faults_and_meet_committed_intents() {
 }
 
 #[test]
+fn watches_and_sessions_are_exercised() {
+    catch_panics();
+    let wanted = ["joins of shared feeds", "locks", "progress events", "resets", "resumptions", "watched cleanups"];
+    let mut counts = CoordinationCounts::default();
+    for seed in 13..=60 {
+        let report = run(seed, Some(Profile::Coordination), false);
+        assert_eq!(report.failure, None, "replay: scatter-sim run --seed {seed} --profile coordination --trace");
+        counts += &report.coordination;
+        if wanted.iter().all(|name| counts.0.get(name) >= Some(&10)) {
+            return;
+        }
+    }
+    panic!("{counts}");
+}
+
+#[test]
 fn runs_are_deterministic() {
     catch_panics();
-    for profile in [Profile::Everything, Profile::Birth, Profile::Snapshots, Profile::Transactions, Profile::Cuts] {
+    for profile in [
+        Profile::Everything,
+        Profile::Birth,
+        Profile::Snapshots,
+        Profile::Transactions,
+        Profile::Cuts,
+        Profile::Coordination,
+    ] {
         let first = run(77, Some(profile), true);
         let second = run(77, Some(profile), true);
         assert!(first.text == second.text, "two runs of one seed differ");

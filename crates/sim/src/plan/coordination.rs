@@ -73,13 +73,14 @@ pub(super) fn draw(seed: u64) -> Plan {
     } else {
         plan.faults.extend([Fault::StallLoop, Fault::StallLoop, Fault::ClockRate, Fault::LongOutage, Fault::OneWay]);
         let watch = if has_short_history { Scenario::QuietRange } else { Scenario::SteadyWatch };
-        let scenarios = [watch, watch, Scenario::SessionOnFullDisks, Scenario::LockedSessionKey, Scenario::LatePermit];
+        let scenarios =
+            [watch, watch, Scenario::SessionOnFullDisks, Scenario::LockedSessionKey, Scenario::LateSessionCalls];
         plan.scenario = random.permille(600).then(|| *random.pick(&scenarios));
     }
     plan.coordination = Some(CoordinationPlan {
         readers: random.between(2, 6) as usize,
         watch_limits,
-        shared_bytes: random.spread(300, 30_000) as usize,
+        shared_bytes: random.spread(30, 30_000) as usize,
         watch_speed: *random.pick(&[1, 4, 16]),
         max_bindings: random.permille(500).then(|| random.between(2, 8) as usize),
         delays_cleanups: random.permille(400),

@@ -38,7 +38,8 @@ impl World {
         }
         self.run_until(self.plan.duration + MAX_LATENESS.max(OVERTIME))?;
         self.finish_transactions(None)?;
-        if !self.is_upgraded() {
+        // The other profiles check fairness, which takes much of a run's time.
+        if !self.is_upgraded() || self.plan.coordination.is_some() {
             return Ok(());
         }
         // Simulated nodes have no backpressure, so clients without think time would swamp a slow applier.

@@ -6,6 +6,7 @@ use crate::invariants::{CheckResult, InvariantViolation, require};
 use crate::plan::{MILLISECOND, SECOND};
 use crate::txn::calls::Sender;
 use crate::txn::clients::Script;
+use crate::txn::delayed_calls::put;
 use crate::txn::generator::Job;
 use crate::txn::phases::{RIVALS, TIMEOUT};
 use crate::world::World;
@@ -87,10 +88,17 @@ impl World {
         self.close_session(key, &session)
     }
 
-    /// I99: a waiter is woken between the expiry of its session and the cleanup. Then a bound put arrives after the
-    /// cleanup of its session, and after the revocation was evicted.
-    pub(crate) fn use_permits_late(&mut self, key: &Key, _: &Key) -> CheckResult {
-        self.run_job(Job::unconditional([crate::txn::delayed_calls::put(key)]))?;
+    /// Plays interleavings that random delays rarely produce. The oracle checks the results.
+    pub(crate) fn delay_session_calls(&mut self, key: &Key, anchor: &Key) -> CheckResult {
+        self.wake_expired_waiter(key)?;
+        self.write_after_cleanup(key)?;
+        self.commit_during_cleanup(key, anchor)?;
+        self.renew_at_deadline()
+    }
+
+    /// A waiter is woken between the expiry of its session and the cleanup.
+    fn wake_expired_waiter(&mut self, key: &Key) -> CheckResult {
+        self.run_job(Job::unconditional([put(key)]))?;
         let session = self.open_session(SHORT_TTL)?;
         let waiter = self.request_lock(key, &session, 2 * TIMEOUT);
         self.txn.sessions.cleanup_resumes_at = Time::MAX;
@@ -98,8 +106,11 @@ impl World {
         self.expect_soon(98, "a session never expires", |world| world.txn.oracle.has_ended(session.id))?;
         self.run_job(Job::unconditional([(key.clone(), Action::Delete)]))?;
         self.await_lock(waiter, key, &session)?;
-        self.finish_sessions()?;
+        self.finish_sessions()
+    }
 
+    /// A bound put arrives after the cleanup of its session, and after the revocation was evicted.
+    fn write_after_cleanup(&mut self, key: &Key) -> CheckResult {
         let session = self.open_session(SHORT_TTL)?;
         self.add_held_client(Job::unconditional([(key.clone(), Action::bound_put("1".into(), session.id))]));
         self.release_call(&session.id.key())?;
@@ -107,6 +118,30 @@ impl World {
         self.idle_for(SECOND)?;
         self.evict_lanes(key)?;
         self.release_all_calls()
+    }
+
+    /// A session ends while its bound put is an intent.
+    fn commit_during_cleanup(&mut self, key: &Key, anchor: &Key) -> CheckResult {
+        let session = self.open_session(SHORT_TTL)?;
+        self.add_held_client(Job::unconditional([
+            (key.clone(), Action::bound_put("1".into(), session.id)),
+            put(anchor),
+        ]));
+        self.release_call(&session.id.key())?;
+        self.release_call(key)?;
+        self.close_session(key, &session)?;
+        self.idle_for(SECOND / 4)?;
+        self.release_all_calls()
+    }
+
+    /// A keep-alive is proposed in time, but is still undecided when the leader lists the session as expired.
+    fn renew_at_deadline(&mut self) -> CheckResult {
+        let session = self.open_session(SHORT_TTL)?;
+        self.txn.sessions.abandon(session.id);
+        self.idle_for(SHORT_TTL - 100 * MILLISECOND)?;
+        self.hosts.iter_mut().for_each(|host| host.disk_hangs_until = self.now + SECOND / 2);
+        self.keep_alive(vec![session]);
+        Ok(())
     }
 
     fn open_session(&mut self, ttl: Time) -> Result<SessionRef, InvariantViolation> {

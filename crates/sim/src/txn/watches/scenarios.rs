@@ -48,14 +48,21 @@ impl World {
     }
 
     /// I95: the reader of a quiet key resumes after a busy key of the same group has overflowed the history.
+    /// I92: the reader of a busy key misses nothing, although another group has merged the shortened history.
     pub(crate) fn watch_quiet_range(&mut self) -> CheckResult {
-        let (Some([quiet, busy]), Some(plan)) = (self.neighbouring_keys(true)?, self.plan.coordination) else {
-            return Ok(());
-        };
-        let value = vec![b'x'; plan.watch_limits.history_bytes / 4].into();
-        let write = Job::unconditional([(busy.clone(), Action::Put { value, ttl_ms: None })]);
-        self.watch(Scan::key(&busy))?;
-        self.expect_no_reset(&Scan::key(&quiet), |world| (0..6).try_for_each(|_| world.run_job(write.clone())))
+        if let Some([quiet, busy]) = self.neighbouring_keys(true)? {
+            self.watch(Scan::key(&busy))?;
+            self.expect_no_reset(&Scan::key(&quiet), |world| world.overflow_history(&busy))?;
+        }
+        let Some([other, busy]) = self.neighbouring_keys(false)? else { return Ok(()) };
+        let Some(target) = self.server_of(&other.position()) else { return Ok(()) };
+        let reader = self.watch(Scan::key(&busy))?;
+        self.await_mirrors()?;
+        self.disconnect(reader);
+        self.overflow_history(&busy)?;
+        self.request_transfer_from(target, Side::Successor, true)?;
+        self.await_settled()?;
+        self.finish_watches()
     }
 
     /// I96: mirrors equal the stored data after an unsafe recovery has lost changes that they had received.
@@ -72,6 +79,12 @@ impl World {
         if self.txn.oracle.is_suspended && self.awaits_recovery() {
             self.txn.watches.users.clone().into_iter().step_by(2).for_each(|user| self.disconnect(user));
         }
+    }
+
+    fn overflow_history(&mut self, key: &Key) -> CheckResult {
+        let value = vec![b'x'; self.plan.coordination.map_or(0, |plan| plan.watch_limits.history_bytes / 4)].into();
+        let write = Job::unconditional([(key.clone(), Action::Put { value, ttl_ms: None })]);
+        (0..6).try_for_each(|_| self.run_job(write.clone()))
     }
 
     /// Runs `action` while one reader of `scan` is connected and another is not.
