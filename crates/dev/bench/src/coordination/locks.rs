@@ -3,6 +3,7 @@
 use std::cell::{Cell, RefCell};
 use std::time::{Duration, Instant};
 
+use tokio::sync::Mutex;
 use tokio::time::sleep;
 
 use super::CoordinationOptions;
@@ -15,8 +16,8 @@ use crate::error::BoxError;
 const LOCK: &str = "locks/contended";
 /// The sessions outlast the trial without keep-alives.
 const TTL: Duration = Duration::from_secs(24 * 3600);
-/// The time between the first requests of two waiters.
-const ARRIVAL_INTERVAL: Duration = Duration::from_millis(5);
+/// The least time between the first requests of two waiters, so that their order is unambiguous.
+const ARRIVAL_INTERVAL: Duration = Duration::from_millis(15);
 const WARM_UP: Duration = Duration::from_millis(300);
 
 pub(super) fn measure(options: &CoordinationOptions, cluster: &Cluster) -> Outcome {
@@ -26,8 +27,14 @@ pub(super) fn measure(options: &CoordinationOptions, cluster: &Cluster) -> Outco
         let mut client = target.connect().await?;
         step("creating a session", client.create_session(TTL)).await.map(|session| (client, session))
     };
-    let compete = async |((mut client, session), number): ((Client, String), u32)| -> Result<(), BoxError> {
-        sleep(ARRIVAL_INTERVAL * number).await;
+    let (entrance, arrived) = (Mutex::new(()), Cell::new(0));
+    let arrive = async || {
+        let _turn = entrance.lock().await;
+        sleep(ARRIVAL_INTERVAL).await;
+        arrived.set(arrived.get() + 1);
+    };
+    let compete = async |(mut client, session): (Client, String)| -> Result<(), BoxError> {
+        arrive().await;
         while !stop.get() {
             let sent = Instant::now();
             let held = step("waiting for the lock", client.lock(LOCK, &session)).await?;
@@ -42,7 +49,10 @@ pub(super) fn measure(options: &CoordinationOptions, cluster: &Cluster) -> Outco
         let (mut first, session) = connect().await?;
         let held = step("taking the free lock", first.lock(LOCK, &session)).await?;
         let observe = async {
-            sleep(ARRIVAL_INTERVAL * count).await;
+            while arrived.get() < count {
+                sleep(ARRIVAL_INTERVAL).await;
+            }
+            arrive().await;
             if grants.replace(Grants { token: held.token, ..Grants::default() }).count > 0 {
                 return Err("the lock was granted while it was held".into());
             }
@@ -57,7 +67,7 @@ pub(super) fn measure(options: &CoordinationOptions, cluster: &Cluster) -> Outco
             }
         };
         // The queue is drained, so that a starved request counts too.
-        let competition = tasks::all(waiters.into_iter().zip(0..).map(&compete));
+        let competition = tasks::all(waiters.into_iter().map(&compete));
         let (_, (hand_overs, elapsed, cpu)) = futures::future::try_join(competition, observe).await?;
         let grants = grants.take();
         Ok(vec![
