@@ -24,6 +24,9 @@ use tokio::time::Instant;
 /// The maximum interval between the binds of a waiting request. A bind also finds out if the session has ended.
 const BIND_INTERVAL: Duration = Duration::from_secs(4);
 
+/// A request that has waited this long for a permit asks for its turn again, because the leader passes unused turns on.
+const MAX_TURN_AGE: Duration = Duration::from_millis(250);
+
 /// A put whose key is deleted when a session ends.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct BoundPut {
@@ -97,24 +100,35 @@ impl Sessions {
             Until::Holds { condition: put.condition, idempotency: idempotency.map_err(SessionError::malformed)? };
         let mut poll = PollLoop::new(&self.client, &put.key, wait, timeout).map_err(SessionError::refused)?;
         let permits = self.permits(SessionCommand::bind(session, vec![put.key.clone()]), timeout);
-        let (mut permits, mut stop, mut permit, mut has_tried_bind) = (pin!(permits), pin!(stop), None, false);
+        let (mut permits, mut stop, mut permit, mut is_limited) = (pin!(permits), pin!(stop), None, false);
+        let (mut wait_end, mut has_ended) = (pin!(tokio::time::sleep(wait)), false);
+        let is_valid = |permit: Option<_>| permit.is_some_and(|(_, end)| Instant::now() < end);
         loop {
+            let mut woken = None;
             {
-                let (mut turn, mut has_turn) = (pin!(poll.until(&until)), false);
-                while !(has_turn && has_tried_bind) {
+                let mut turn = pin!(poll.until(&until));
+                while woken.is_none() || !(is_valid(permit) || is_limited || has_ended) {
                     tokio::select! {
                         biased;
                         () = &mut stop => return Err(SessionError::refused(stopped())),
-                        result = &mut turn, if !has_turn => {
+                        result = &mut turn, if woken.is_none() => {
                             result.map_err(SessionError::refused)?;
-                            has_turn = true;
+                            woken = Some(Instant::now());
                         }
                         Some(bound) = permits.next() => match bound {
+                            Ok(fresh) => (permit, is_limited) = (Some(fresh), false),
                             Err(SessionError::NotFound) => return Box::pin(self.replay(&put, timeout)).await,
-                            bound => (permit, has_tried_bind) = (bound?.or(permit), true),
+                            // The leader prunes unused bindings. The write reports a limit that still applies.
+                            Err(SessionError::Limit(_)) => is_limited = true,
+                            Err(error) if error.is_transient() => is_limited = false,
+                            Err(error) => return Err(error),
                         },
+                        () = &mut wait_end, if woken.is_some() => has_ended = true,
                     }
                 }
+            }
+            if woken.is_some_and(|woken| woken.elapsed() > MAX_TURN_AGE) {
+                continue;
             }
             let is_last = poll.is_expired() || put.idempotency_key.is_some();
             // The write must not outlast its permit by much, so its timeout excludes the rest of the wait.
@@ -127,12 +141,12 @@ impl Sessions {
         }
     }
 
-    /// Binds repeatedly. Yields each permit with the end of its validity, or `None` after a transient failure.
+    /// Binds repeatedly. Yields each permit with the end of its validity.
     fn permits(
         &self,
         bind: SessionCommand,
         timeout: Option<Duration>,
-    ) -> impl Stream<Item = Result<Option<(Version, Instant)>, SessionError>> {
+    ) -> impl Stream<Item = Result<(Version, Instant), SessionError>> {
         stream::unfold((bind, None), move |(bind, pause)| async move {
             if let Some(pause) = pause {
                 tokio::time::sleep(pause).await;
@@ -143,15 +157,12 @@ impl Sessions {
                 Ok((SessionOutcome::Bound { permit, remaining_ms }, _)) => {
                     let valid_for = trusted_for(Duration::from_millis(remaining_ms.into()));
                     pause = (valid_for / 4 * 3).clamp(RETRY_PAUSE, BIND_INTERVAL);
-                    Ok(Some((permit, sent + valid_for)))
+                    Ok((permit, sent + valid_for))
                 }
-                // The leader prunes unused bindings meanwhile. The write reports a limit that still applies.
-                Ok((SessionOutcome::Limited { .. }, _)) => {
+                Ok((other, _)) => {
                     pause = BIND_INTERVAL;
-                    Ok(None)
+                    Err(SessionError::of_outcome(&other))
                 }
-                Ok((other, _)) => Err(SessionError::of_outcome(&other)),
-                Err(error) if error.is_transient() => Ok(None),
                 Err(error) => Err(error),
             };
             Some((result, (bind, Some(pause))))

@@ -25,8 +25,6 @@ const MAX_QUEUED: usize = MAX_SESSIONS;
 #[derive(Debug)]
 struct Queued {
     session: SessionRef,
-    /// False if the session's position was found sealed or moved. The first session routes a batch, and can stall it.
-    may_route: bool,
     reply_to: oneshot::Sender<Result<KeptAlive, SessionError>>,
 }
 
@@ -39,19 +37,16 @@ impl Sessions {
     /// are under way. It then waits up to 50 ms for a batch.
     pub async fn keep_alive(&self, id: SessionId, timeout: Option<Duration>) -> Result<Duration, SessionError> {
         let (shared, deadline, position) = (&self.client.shared, self.client.deadline(timeout), id.key().position());
-        let (mut attempt, mut may_route, mut reason) = (0, true, Reason::Deadline);
+        let (mut attempt, mut reason) = (0, Reason::Deadline);
         while Instant::now() < deadline {
             let (reply_to, reply) = oneshot::channel();
             let group = shared.cache.view().owner(&position).map(|route| route.group);
-            self.enqueue(group, Queued { session: self.reference(id)?, may_route, reply_to })?;
+            self.enqueue(group, Queued { session: self.reference(id)?, reply_to })?;
             let Ok(Ok(result)) = tokio::time::timeout_at(deadline, reply).await else { break };
             match result {
                 Ok(KeptAlive::Alive { ttl_ms }) => return Ok(Duration::from_millis(ttl_ms.into())),
                 Ok(KeptAlive::NotFound) => return Err(SessionError::NotFound),
-                Ok(KeptAlive::NotServed) => {
-                    may_route = false;
-                    shared.search_owner(&position);
-                }
+                Ok(KeptAlive::NotServed) => shared.search_owner(&position),
                 Err(SessionError::NotApplied { reason: last } | SessionError::Unknown { reason: last })
                     if last.is_retryable() =>
                 {
@@ -100,8 +95,7 @@ impl KeepAliveQueues {
 
 async fn send_batches(client: Client, group: Option<GroupId>) {
     let queues = &client.shared.keep_alives;
-    while let Some(mut batch) = queues.take(group) {
-        batch.sort_by_key(|queued| !queued.may_route);
+    while let Some(batch) = queues.take(group) {
         let (sent, count) = (Instant::now(), batch.len());
         let sessions = batch.iter().map(|queued| queued.session.clone()).collect();
         client.shared.metrics.writes.add();
@@ -111,9 +105,6 @@ async fn send_batches(client: Client, group: Option<GroupId>) {
             drop(queued.reply_to.send(match &result {
                 Ok((SessionOutcome::KeptAlive { results }, _)) if results.len() == count => Ok(results[index]),
                 Ok((other, _)) => Err(SessionError::of_outcome(other)),
-                Err(SessionError::NotApplied { reason: Reason::Sealed { .. } }) if index == 0 => {
-                    Ok(KeptAlive::NotServed)
-                }
                 Err(error) => Err(error.clone()),
             }));
         }

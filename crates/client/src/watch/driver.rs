@@ -39,6 +39,8 @@ pub(super) struct Driver {
     watcher: Watcher,
     role: Role,
     begun: Instant,
+    /// True if the watch has had an event, from this driver or from an earlier source.
+    has_started: bool,
     is_live: bool,
     events: std::vec::IntoIter<Event>,
     polls: JoinSet<(u64, (PollResult, Option<OwnedSemaphorePermit>))>,
@@ -46,12 +48,13 @@ pub(super) struct Driver {
 }
 
 impl Driver {
-    pub(super) fn new(shared: &Arc<Shared>, spec: &WatchSpec, start: Start, role: Role) -> Self {
+    pub(super) fn new(shared: &Arc<Shared>, spec: &WatchSpec, start: Start, role: Role, has_started: bool) -> Self {
         Self {
             shared: Arc::clone(shared),
             watcher: Watcher::new(spec.clone(), start, time::Instant(0)),
             role,
             begun: Instant::now(),
+            has_started,
             is_live: false,
             events: Vec::new().into_iter(),
             polls: JoinSet::new(),
@@ -71,13 +74,18 @@ impl Driver {
         loop {
             if let Some(event) = self.events.next() {
                 self.is_live = event.kind == EventKind::Live || self.is_live && event.kind != EventKind::Reset;
+                self.has_started = true;
                 return Ok(event);
             }
             self.watcher.take_calls(self.now()).into_iter().for_each(|call| self.send(call));
             let Some(Ok((token, (reply, _space)))) = self.polls.join_next().await else {
                 return Err(unavailable("the runtime has shut down"));
             };
-            let reply = reply?;
+            let reply = match reply {
+                // A running watch can meet a group that has not finished its upgrade yet.
+                Err(WatchFailure::Unsupported) if self.has_started => None,
+                reply => reply?,
+            };
             if self.shared.nodes.cluster().is_some_and(|current| *cluster.get_or_insert(current) != current) {
                 return Err(unavailable("the seeds now belong to a different cluster"));
             }

@@ -103,7 +103,7 @@ impl Publisher {
     /// Runs until the last follower has left, or until a reset or an error. Each follower then continues alone, and
     /// gets the reset or the error from its own driver.
     async fn run(mut self, start: Start, mut cluster: Option<ClusterId>) {
-        let mut driver = Driver::new(&self.shared, &self.spec, start, Role::Feed);
+        let mut driver = Driver::new(&self.shared, &self.spec, start, Role::Feed, true);
         loop {
             let event = tokio::select! {
                 event = driver.next(&mut cluster) => event,

@@ -83,7 +83,8 @@ impl Reader {
                     }
                 }
             };
-            self.source = Source::Private(Box::new(Driver::new(&self.shared, &self.spec, start, Role::Private)));
+            let driver = Driver::new(&self.shared, &self.spec, start, Role::Private, self.is_live);
+            self.source = Source::Private(Box::new(driver));
         }
     }
 

@@ -15,7 +15,7 @@ use scatter_core::ring::Position;
 use scatter_core::store::Store;
 use scatter_core::store::map::MapStore;
 use scatter_core::time::{Instant, LogTime, Now, Wall, nanos};
-use scatter_core::txn::{Resolver, TxnCommand, TxnRequest};
+use scatter_core::txn::{Resolver, TxnCommand, TxnOutcome, TxnRequest};
 use scatter_core::types::{
     Ballot, ClusterId, ConfigurationVersion, FeatureLevel, GroupId, Incarnation, NodeId, ReplicaName, Version,
 };
@@ -39,6 +39,7 @@ pub(crate) enum Fault {
     /// The request is executed, but not answered.
     LoseReply,
     Reject(Refusal),
+    Answer(TxnOutcome),
 }
 
 type Faults = Box<dyn Fn(GroupId, &ClientBody) -> Option<Fault> + Send>;
@@ -152,6 +153,9 @@ impl LocalNode for Node {
             Some(Fault::LoseReply) => {
                 state.unanswered.push(reply);
                 state.serve(group, body, tokio::sync::oneshot::channel().0);
+            }
+            Some(Fault::Answer(outcome)) => {
+                drop(reply.send(Ok(ReplyBody::Txn { outcome, group, epoch: Epoch::default(), stamp: Version(0) })));
             }
             Some(Fault::Reject(refusal)) => drop(reply.send(Ok(refused(refusal)))),
         }

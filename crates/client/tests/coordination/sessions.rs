@@ -7,8 +7,8 @@ use futures::future::{join_all, try_join_all};
 use scatter_client::session::{BoundPut, SessionError, SessionId, Sessions};
 use scatter_client::txn::{Op, Txn, TxnError};
 use scatter_client::{Condition, Outcome, Reason};
-use scatter_core::session::{MIN_TTL, SessionCommand};
-use scatter_core::txn::TxnCommand;
+use scatter_core::session::{KeptAlive, MIN_TTL, SessionCommand, SessionOutcome};
+use scatter_core::txn::{TxnCommand, TxnOutcome};
 use scatter_wire::ClientBody;
 use std::future::pending;
 use std::time::Duration;
@@ -169,4 +169,44 @@ async fn session_survives_a_short_outage_and_notices_its_end() {
     assert_eq!(within(90, session.lost()).await, None);
     client.sessions("").end(session.id(), None).await.unwrap();
     assert_eq!(within(31, session.lost()).await, Some(()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn sealed_session_delays_no_other_keep_alive() {
+    let (node, client) = start().await;
+    let sessions = client.sessions("");
+    let [sealed, other] = create(&sessions, 2).await[..] else { panic!("expected two sessions") };
+    node.inject(move |_, body| {
+        let TxnCommand::Session { command: SessionCommand::KeepAlive { sessions } } = txn_command(body)? else {
+            return None;
+        };
+        let result = |id| if id == sealed { KeptAlive::NotServed } else { KeptAlive::Alive { ttl_ms: 2_000 } };
+        let results = sessions.iter().map(|session| result(session.id)).collect();
+        Some(Fault::Answer(TxnOutcome::Session { outcome: SessionOutcome::KeptAlive { results } }))
+    });
+    let mut retried = Box::pin(sessions.keep_alive(sealed, None));
+    let both = tokio::join!(within(3, &mut retried), within(1, sessions.keep_alive(other, None)));
+    assert_eq!(both, (None, Some(Ok(MIN_TTL))));
+    node.heal();
+    assert_eq!(within(1, retried).await, Some(Ok(HOUR)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn put_without_a_permit_keeps_waiting_and_can_be_stopped() {
+    let (node, client) = start().await;
+    let sessions = client.sessions("");
+    let request = lock_request(sessions.create(HOUR, None).await.unwrap());
+    node.inject(|_, body| txn_command(body).map(|_| Fault::Hang));
+    let stopped = within(7, sessions.put_when(request.clone(), HOUR, None, pass(6))).await;
+    let expired = within(8, sessions.put_when(request.clone(), MIN_TTL, None, pending())).await;
+    for result in [stopped, expired] {
+        assert!(matches!(result, Some(Err(SessionError::NotApplied { .. }))), "{result:?}");
+    }
+    let mut waiting = Box::pin(sessions.put_when(request, HOUR, None, pending()));
+    assert_eq!((within(12, &mut waiting).await, client.lanes_in_use()), (None, 0));
+    put(&client, "lock", "taken meanwhile").await;
+    node.heal();
+    assert_eq!(within(12, &mut waiting).await, None);
+    client.delete(key("lock"), scatter_client::WriteOptions::default()).await.unwrap();
+    assert!(matches!(waiting.await.unwrap().outcome, Outcome::Written { .. }));
 }

@@ -6,6 +6,7 @@ use futures::future::join_all;
 use futures::{FutureExt as _, StreamExt as _};
 use scatter_client::watch::{Event, EventKind, Start, Watch, WatchError, WatchFailure, WatchSpec};
 use scatter_client::{Client, Scan, Version, WriteOptions};
+use scatter_core::txn::TxnOutcome;
 use scatter_core::watch::{MAX_GROUPS, WatchLimits};
 use scatter_wire::{ClientBody, FORBIDDEN, Refusal};
 use std::sync::Arc;
@@ -137,6 +138,9 @@ async fn only_permanent_errors_end_a_watch() {
     let mut events = live(&client).await;
     node.inject(|_, _| Some(Fault::Reject(Refusal::Overloaded)));
     assert!(within(30, events.next()).await.is_none());
+    node.inject(|_, _| Some(Fault::Answer(TxnOutcome::Unsupported)));
+    assert!(within(30, events.next()).await.is_none());
+    assert_eq!(watch(&client, Start::State).next().await.unwrap().err(), Some(WatchFailure::Unsupported));
     node.inject(|_, _| Some(Fault::Reject(Refusal::Malformed { text: format!("{FORBIDDEN}no") })));
     let Some(Err(WatchFailure::Rejected { reason })) = events.next().await else { panic!("expected a rejection") };
     assert_eq!(reason.forbidden(), Some("no"));
@@ -168,4 +172,15 @@ async fn mirror_keeps_its_copy_until_a_new_listing_is_complete() {
     drop(mirror);
     pass(6).await;
     assert_eq!(node.state().watches.polls(), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn feed_that_starts_during_an_outage_delivers_the_changes_of_other_groups() {
+    let (node, client) = start().await;
+    let healthy = node.split(key("p/m").position());
+    put(&client, "p/z", "0").await;
+    let mut watch = live(&client).await;
+    node.inject(move |group, _| (group != healthy).then_some(Fault::Hang));
+    let version = put(&client, "p/z", "1").await;
+    assert_eq!(next(&mut watch).await.changes[0].version, version);
 }
