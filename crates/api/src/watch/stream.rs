@@ -80,9 +80,14 @@ impl<B: Backend> WatchStream<B> {
         let events = match &mut self.events {
             Some(events) => events,
             stalled @ None => {
+                let backend = &self.watch.shared.backend;
+                // The cursor is meaningless in a cluster that has replaced the watched one during the stall.
+                if backend.cluster(Instant::now().into()).now_or_never() != Some(Ok(self.watch.cluster)) {
+                    return Poll::Ready(Err(transient(Kind::Unavailable, "the server has lost the watched cluster")));
+                }
                 let request =
                     WatchRequest { spec: self.watch.spec.clone(), start: Start::After((*self.cursor).clone()) };
-                stalled.insert(self.watch.shared.backend.watch(self.caller.authorize(request)?))
+                stalled.insert(backend.watch(self.caller.authorize(request)?))
             }
         };
         let event = ready!(events.poll_next_unpin(cx)).ok_or_else(|| transient(Kind::Unavailable, "the feed ended"))?;
