@@ -3,6 +3,7 @@
 mod descendants;
 mod supervised;
 mod supervisor;
+mod terminal;
 
 pub(crate) use supervisor::run_if_supervisor;
 
@@ -26,6 +27,7 @@ use std::pin::pin;
 use std::time::Duration;
 use supervised::Supervised;
 use supervisor::Message;
+use terminal::TerminalSettings;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 pub(crate) const LOCK_HELP: &str = "\
@@ -236,6 +238,7 @@ impl Holder<'_> {
         ];
         let grace = (session.ttl * GRACE_PERCENT / 100).min(MAX_GRACE);
         let mut renewed = session.renewed.subscribe();
+        let terminal = TerminalSettings::save();
         let mut command = Supervised::start(&self.lock.command, &variables, session.trusted_until(), grace)?;
         let (mut lost, mut reason, mut is_interrupted) = (pin!(lost), None, false);
         let code = loop {
@@ -261,6 +264,9 @@ impl Holder<'_> {
             }
             Some(code) => Ok(Outcome::Exited(code)),
             None => {
+                if let Some(terminal) = terminal {
+                    terminal.restore();
+                }
                 let reason = reason.as_deref().unwrap_or("no keep-alive was confirmed in time");
                 Err(Failure::new(
                     Exit::LockLost,

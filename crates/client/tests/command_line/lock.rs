@@ -153,11 +153,11 @@ async fn command_does_not_outlive_a_killed_scatterctl() {
     assert_eq!(run.line().await, "");
 }
 
-#[tokio::test]
-async fn command_reads_the_terminal_and_gets_ctrl_c() {
+/// Runs a command under the lock on a new terminal, and returns the other side of that terminal.
+async fn on_terminal(command: &[&str]) -> (Run, File) {
     let (mut keyboard, mut terminal) = (0, 0);
     // SAFETY: the pointers are valid or null, and nothing else owns the new descriptors.
-    let (mut keyboard, terminal) = unsafe {
+    let (keyboard, terminal) = unsafe {
         assert_eq!(libc::openpty(&raw mut keyboard, &raw mut terminal, null_mut(), null(), null()), 0);
         (File::from_raw_fd(keyboard), File::from_raw_fd(terminal))
     };
@@ -170,8 +170,24 @@ async fn command_reads_the_terminal_and_gets_ctrl_c() {
             Ok(())
         });
     };
-    let mut run = Run::start_with(&["lock", "k", "--", "cat"], attach).await;
+    let mut run = Run::start_with(&[&["lock", "k", "--"], command].concat(), attach).await;
     run.grant_lock(HOUR_MS).await;
+    (run, keyboard)
+}
+
+#[tokio::test]
+async fn lost_lock_restores_the_terminal() {
+    let (mut run, keyboard) = on_terminal(&["sh", "-c", "stty -echo && echo started && exec cat"]).await;
+    assert_eq!(run.line().await, "started\n");
+    run.call("GET").await.fail(404, "key-not-found");
+    run.call("DELETE").await;
+    let settings = std::process::Command::new("stty").arg("-a").stdin(keyboard).output().expect("stty runs");
+    assert!(super::text(&settings.stdout).contains(" echo "), "{settings:?}");
+}
+
+#[tokio::test]
+async fn command_reads_the_terminal_and_gets_ctrl_c() {
+    let (mut run, mut keyboard) = on_terminal(&["cat"]).await;
     keyboard.write_all(b"typed\n").expect("written");
     assert_eq!(run.line().await, "typed\n");
     keyboard.write_all(b"\x03").expect("written");
