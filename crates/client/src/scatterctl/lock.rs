@@ -13,13 +13,13 @@ use crate::error::{Exit, Failure};
 use crate::keys::printable;
 use crate::output::print_stderr;
 use crate::remote::{Remote, key_path};
-use crate::response::version;
+use crate::response::{HttpResponse, version};
 use crate::server::Effect;
 use crate::sessions::{self, Session, session_ttl, uptime};
 use crate::signals::{self, SignalStream};
 use clap::Args;
 use reqwest::header::IF_NONE_MATCH;
-use reqwest::{Method, StatusCode};
+use reqwest::{Method, RequestBuilder, StatusCode};
 use std::ffi::{OsStr, OsString};
 use std::io::IsTerminal as _;
 use std::os::unix::ffi::OsStrExt as _;
@@ -38,6 +38,8 @@ lock is lost while the command runs.";
 
 /// The maximum wait of one request for the lock. The next request joins the end of the queue.
 const MAX_QUEUE_WAIT: Duration = Duration::from_secs(600);
+/// The time between two reads of the key while a request waits for the lock.
+const STALL_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// The duration of a long poll that checks the key of a held lock.
 const KEY_POLL: Duration = Duration::from_secs(10);
 const MIN_POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -172,10 +174,17 @@ impl Holder<'_> {
         let value = self.lock.value.clone().unwrap_or_else(host_and_pid);
         let (mut backoff, mut attempt, mut max_wait) = (Backoff::default(), 0_u64, MAX_QUEUE_WAIT);
         let response = loop {
-            let request = self.remote.long_poll(Method::PUT, &self.path, self.remaining_wait().min(max_wait));
-            let request = request.query(&[("session", &session.id)]).header(IF_NONE_MATCH, "*");
-            let request = request.header("Idempotency-Key", format!("\"{}-{attempt}\"", session.id));
-            match self.remote.send(request.body(value.as_bytes().to_vec()), Effect::Write).await {
+            let request = || {
+                let request = self.remote.long_poll(Method::PUT, &self.path, self.remaining_wait().min(max_wait));
+                let request = request.query(&[("session", &session.id)]).header(IF_NONE_MATCH, "*");
+                let request = request.header("Idempotency-Key", format!("\"{}-{attempt}\"", session.id));
+                request.body(value.as_bytes().to_vec())
+            };
+            let result = tokio::select! {
+                result = self.remote.send(request(), Effect::Write) => result,
+                result = self.resend_if_stalled(request, value.as_bytes()) => result,
+            };
+            match result {
                 Err(failure) if failure.exit == Exit::ConditionFailed => {
                     if self.remaining_wait().is_zero() {
                         return Err(Failure::new(failure.exit, format!("another client holds the lock {}", self.name)));
@@ -191,6 +200,26 @@ impl Holder<'_> {
         };
         self.wait_for_recent_keep_alive(session).await?;
         version(&response.headers).ok_or_else(|| self.remote.foreign(response.status, &response.headers, Effect::Write))
+    }
+
+    /// Returns the outcome of a waiting request whose gateway has stalled, possibly after acquiring the lock. A copy of
+    /// the request is sent unless the key shows another holder. The original keeps its place in the queue.
+    async fn resend_if_stalled(
+        &self,
+        request: impl Fn() -> RequestBuilder,
+        value: &[u8],
+    ) -> Result<HttpResponse, Failure> {
+        loop {
+            sleep(STALL_CHECK_INTERVAL).await;
+            let key = self.remote.send(self.remote.data_request(Method::GET, &self.path), Effect::Read).await;
+            if key.is_ok_and(|key| key.body != value) {
+                continue;
+            }
+            match self.remote.send(request().timeout(self.remote.timeout()), Effect::Write).await {
+                Err(failure) if failure.exit != Exit::ConditionFailed => {}
+                result => return result,
+            }
+        }
     }
 
     /// After a pause or an outage, the reply that grants the lock can be older than the end of the session.

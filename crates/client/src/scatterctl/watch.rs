@@ -103,7 +103,9 @@ impl Watcher<'_> {
     async fn run(&mut self) -> Result<(), Failure> {
         // The first connection is not retried, so that a wrong URL is reported.
         let mut result = self.follow(self.connect().await?).await;
-        while let Some(failure) = result.as_ref().err().filter(|failure| failure.is_temporary()) {
+        // During an upgrade, a load balancer can pick a gateway that has no route for watches.
+        let is_temporary = |failure: &&Failure| failure.is_temporary() || failure.status == Some(StatusCode::NOT_FOUND);
+        while let Some(failure) = result.as_ref().err().filter(is_temporary) {
             self.backoff.pause(failure).await;
             result = async { self.follow(self.connect().await?).await }.await;
         }

@@ -141,6 +141,7 @@ async fn watch_resumes_after_the_last_complete_event() {
         call
     };
     resumed("b").await.reply(502, &[], "a proxy's page");
+    resumed("b").await.fail(404, "unknown-path");
     resumed("b").await.stream(delete + &closed(503, "not-ready"));
     let silent = futures::stream::iter([std::io::Result::Ok(event("progress", "d"))]).chain(futures::stream::pending());
     resumed("c").await.stream(Body::from_stream(silent));

@@ -79,6 +79,26 @@ async fn idempotency_key_changes_only_after_a_false_condition() {
 }
 
 #[tokio::test]
+async fn stalled_request_is_repeated_but_stays_in_the_queue() {
+    let test = async |status: u16, answered: usize| {
+        let mut run = Run::start(&["lock", "k", "--value", "", "--timeout", "1m", "--", "echo", "ran"]).await;
+        run.call("POST").await.grant_session(HOUR_MS);
+        let original = run.call("PUT").await;
+        let read = run.call("GET").await;
+        if status == 404 {
+            read.fail(status, "key-not-found")
+        } else {
+            read.version(status, "\"7\"")
+        }
+        let mut requests = vec![original, run.call("PUT").await];
+        assert_eq!(requests[0].headers["idempotency-key"], requests[1].headers["idempotency-key"]);
+        requests.remove(answered).version(201, "\"7\"");
+        run.expect(0, "ran\n", "").await;
+    };
+    tokio::join!(test(200, 0), test(200, 1), test(404, 1));
+}
+
+#[tokio::test]
 async fn command_does_not_start_without_the_lock() {
     for (status, kind, code) in [(412, "condition-failed", 4), (504, "outcome-unknown", 6), (403, "forbidden", 8)] {
         let mut run = Run::start(&["lock", "k", "--no-wait", "--", "echo", "ran"]).await;
