@@ -182,8 +182,8 @@ impl ClientBody {
     }
 
     /// Returns the first wire version that supports this request. A node with an older version closes the connection if
-    /// it receives the request. This method decodes the command of a transaction; [`crate::Connection::supports`] avoids
-    /// that cost.
+    /// it receives the request. This method decodes the command of a transaction; [`crate::Connection::supports`]
+    /// avoids that cost.
     #[must_use]
     pub fn since(&self) -> u16 {
         match self {

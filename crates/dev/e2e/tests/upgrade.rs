@@ -153,12 +153,17 @@ impl Upgrade {
         });
     }
 
-    /// Checks that the upgraded gateway and the first node reject cuts, version floors and sessions with the reason.
-    fn check_cuts_and_sessions_are_rejected(&self) {
+    /// Checks that the upgraded gateway and the first node reject the routes of later feature levels with the reason.
+    fn check_new_routes_are_rejected(&self) {
         for server in self.cluster.gateway.iter().chain(&self.cluster.nodes[..1]) {
-            for path in ["/v1/cuts", "/v1/version-floor?above=1", "/v1/sessions?ttl=10m"] {
+            for (method, path) in [
+                ("POST", "/v1/cuts"),
+                ("POST", "/v1/version-floor?above=1"),
+                ("POST", "/v1/sessions?ttl=10m"),
+                ("GET", "/v1/watch?key=bound"),
+            ] {
                 wait::until_true(&format!("{} rejects {path} with the reason", server.name), || {
-                    let reply = Request::new("POST", path).call(server.http).expect("a reply");
+                    let reply = Request::new(method, path).call(server.http).expect("a reply");
                     assert_eq!(reply.status, 503, "{}", reply.text());
                     reply.json()["type"].as_str().is_some_and(|it| it.ends_with("upgrade-incomplete"))
                 });
@@ -275,7 +280,7 @@ fn a_rolling_upgrade_with_kills_is_linearizable() {
     for (node, version) in [(0, CURRENT), (1, RELEASED)] {
         upgrade.lead_from(node);
         upgrade.check_transactions_are_rejected();
-        upgrade.check_cuts_and_sessions_are_rejected();
+        upgrade.check_new_routes_are_rejected();
         upgrade.split_and_merge();
         upgrade.kill_and_start(node, version);
     }

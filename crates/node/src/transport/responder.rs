@@ -56,8 +56,16 @@ pub struct Responder {
     /// The capacity that this request holds until its reply is written: either bytes in a flow control window, or one
     /// unit of the connection's quota for scans or long polls.
     reserved: Option<OwnedSemaphorePermit>,
-    /// A poll's share of the connection's quota for watches. The poll keeps it while it waits for window space.
-    watch_permit: Option<OwnedSemaphorePermit>,
+    poll: Option<Box<AdmittedPoll>>,
+}
+
+/// The state that the poll of a watch keeps until it is answered.
+#[derive(Debug)]
+struct AdmittedPoll {
+    /// The poll's share of the connection's quota.
+    _permit: OwnedSemaphorePermit,
+    /// The client's permissions when the poll arrived.
+    caller: Caller,
 }
 
 impl Responder {
@@ -83,7 +91,7 @@ impl Responder {
     /// waiting or the request expires.
     pub async fn reserve(&mut self, bytes: usize) -> bool {
         let Some(client) = &self.client else { return false };
-        let turn = client.watch_turns[window_index(bytes)].acquire_many(self.watch_permit.is_some().into());
+        let turn = client.watch_turns[window_index(bytes)].acquire_many(self.poll.is_some().into());
         let Ok(_turn) = tokio::time::timeout_at(self.deadline.into(), turn).await else { return false };
         let Ok(_waiting) = client.large_waiters.try_acquire_many(u32::from(bytes > MEDIUM_VALUE_BYTES)) else {
             client.metrics.client_values_withheld.add(1);
@@ -114,7 +122,10 @@ impl Responder {
 
     /// Queues the reply and wakes the connection's task if necessary. Does not wait for I/O.
     pub fn send(mut self, body: ReplyBody) {
-        self.respond(body);
+        // A poll must not return changes that were made after its permission was withdrawn. `Sealed` makes the client
+        // retry, and the retry is authorized again.
+        let is_outdated = self.poll.as_ref().is_some_and(|poll| !poll.caller.is_current());
+        self.respond(if is_outdated { ReplyBody::refused(Refusal::Sealed) } else { body });
     }
 
     fn respond(&mut self, body: ReplyBody) {
@@ -300,16 +311,9 @@ impl Client {
             let timeout = Duration::from_millis(u64::from(request.budget_ms) + 1);
             let (deadline, lock_deadline) = (arrived + timeout, arrived + plain_lock_wait(timeout));
             let (client, weight) = (Some(Arc::clone(self)), weight(&request));
-            let mut responder = Responder {
-                client,
-                id: request.id,
-                weight,
-                deadline,
-                lock_deadline,
-                reserved: None,
-                watch_permit: None,
-            };
-            if self.acquire_quota(&request.body, &mut responder).is_err() {
+            let mut responder =
+                Responder { client, id: request.id, weight, deadline, lock_deadline, reserved: None, poll: None };
+            if self.acquire_quota(&request.body, caller, &mut responder).is_err() {
                 responder.send(ReplyBody::refused(Refusal::Overloaded));
                 continue;
             }
@@ -336,18 +340,25 @@ impl Client {
     }
 
     /// Acquires a permit from the connection's quota if the request is a scan or a long poll.
-    fn acquire_quota(&self, body: &ClientBody, responder: &mut Responder) -> Result<(), TryAcquireError> {
-        let (quota, count, permit) = match body {
-            ClientBody::Traced { request } => return self.acquire_quota(&request.body, responder),
+    fn acquire_quota(
+        &self,
+        body: &ClientBody,
+        caller: &Caller,
+        responder: &mut Responder,
+    ) -> Result<(), TryAcquireError> {
+        match body {
+            ClientBody::Traced { request } => self.acquire_quota(&request.body, caller, responder)?,
             ClientBody::Scan { .. }
             | ClientBody::MemberScan { .. }
             | ClientBody::CutPage { .. }
-            | ClientBody::Sessions { .. } => (&self.pages, 1, &mut responder.reserved),
-            ClientBody::Wait { .. } => (&self.waits, 1, &mut responder.reserved),
-            ClientBody::Watch { poll } => (&self.watches, poll_weight(poll), &mut responder.watch_permit),
-            _ => return Ok(()),
-        };
-        *permit = Some(quota.clone().try_acquire_many_owned(count)?);
+            | ClientBody::Sessions { .. } => responder.reserved = Some(self.pages.clone().try_acquire_owned()?),
+            ClientBody::Wait { .. } => responder.reserved = Some(self.waits.clone().try_acquire_owned()?),
+            ClientBody::Watch { poll } => {
+                let permit = self.watches.clone().try_acquire_many_owned(poll_weight(poll))?;
+                responder.poll = Some(Box::new(AdmittedPoll { _permit: permit, caller: caller.clone() }));
+            }
+            _ => {}
+        }
         Ok(())
     }
 }

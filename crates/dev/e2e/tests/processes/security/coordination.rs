@@ -1,9 +1,11 @@
 //! The permissions of watches and sessions, over TLS.
 
+use super::peer_port::add_edge;
 use super::{add_user, gateway, reload, send};
 use scatter_e2e::cluster::{Cluster, put_with_retries};
-use scatter_e2e::http::Request;
+use scatter_e2e::http::{self, Request};
 use scatter_e2e::sessions::Session;
+use scatter_e2e::wait;
 use scatter_e2e::watches::Watch;
 use serde_json::json;
 
@@ -39,6 +41,19 @@ fn watches_of_a_user_are_limited_and_end_with_their_permission() {
         assert!(withdrawn.history.is_empty());
         kept.read_change("kept/1", &value);
     }
+}
+
+#[test]
+fn waiting_poll_returns_no_change_after_its_certificate_loses_the_permission() {
+    let (mut cluster, security) = Cluster::prepare_secure(1);
+    add_edge(&security, "gateway");
+    cluster.start_all();
+    let (node, mut watch) = (cluster.nodes[0].http, Watch::live(gateway(&mut cluster).http, "prefix=public/"));
+    wait::until_true("the poll waits", || http::metric(node, "scatter_watch_polls") > Some(0));
+    reload(&mut cluster, || security.write("auth.toml", &security.read("auth.toml").replace("public/", "other/")));
+    put_with_retries(node, "public/1", b"secret");
+    assert_eq!(watch.read_to_end().expect("a reason")["status"], 403);
+    assert!(watch.history.is_empty());
 }
 
 #[test]

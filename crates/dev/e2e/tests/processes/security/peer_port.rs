@@ -47,7 +47,7 @@ fn sign(security: &Security, stem: &str, name: &str) {
 }
 
 /// Issues a certificate for `edge.example` and grants it access to the keys under `public/`.
-fn add_edge(security: &Security, stem: &str) {
+pub(super) fn add_edge(security: &Security, stem: &str) {
     sign(security, stem, "edge.example");
     let entry = "[role.public]\nread = [\"public/\"]\nwrite = [\"public/\"]\n\
                  [who.edge]\nroles = [\"public\"]\ncertificate = \"edge.example\"\n";
