@@ -13,6 +13,7 @@ use scatter_core::scan::{Page, Rows, Scan};
 use scatter_core::session::SessionRef;
 use scatter_core::txn::{Transaction, TxnResult};
 use scatter_core::types::{ClusterId, ConfigurationVersion, GroupId, RangeVersion, Version};
+use scatter_core::watch::WatchSpec;
 use scatter_service::WriteOutcome;
 use std::borrow::Cow;
 use std::future::Future;
@@ -53,6 +54,9 @@ pub trait Backend: Clone + Send + Sync + 'static {
 
     /// Returns the ID of the cluster, as soon as it is known.
     fn cluster(&self, deadline: Instant) -> impl Future<Output = Result<ClusterId, Failure>> + Send;
+
+    /// Estimates the number of groups that a watch of `spec` polls. The result is at least 1.
+    fn watched_groups(&self, spec: &WatchSpec) -> usize;
 
     /// Starts a watch. The stream must use bounded memory while it is not polled.
     fn watch(&self, request: Authorized<WatchRequest>) -> WatchEvents;

@@ -18,7 +18,7 @@ use scatter_core::session::SessionInfo;
 use scatter_core::time::LogTime;
 use scatter_core::txn::{Action, Branch, KeyRow, OpResult, Test, Transaction, TxnResult};
 use scatter_core::types::{ClusterId, ConfigurationVersion, GroupId, NodeId, RangeVersion, Slot, Version};
-use scatter_core::watch::Event;
+use scatter_core::watch::{Event, WatchSpec};
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -230,6 +230,11 @@ impl Backend for MemoryBackend {
 
     async fn cluster(&self, _deadline: Instant) -> Result<ClusterId, Failure> {
         self.state.lock().injected_failure().map(|()| ClusterId(1))
+    }
+
+    /// Pretends that the ring has five groups, and that no partition is split.
+    fn watched_groups(&self, spec: &WatchSpec) -> usize {
+        if spec.scan().bounds().is_some() { 1 } else { 5 }
     }
 
     fn watch(&self, request: Authorized<WatchRequest>) -> WatchEvents {

@@ -79,9 +79,9 @@ impl<B: Backend> Watches<B> {
         let deadline = Instant::now() + Headers::parse(&head.headers)?.timeout(settings)?;
         let (spec, keys) = (query.spec.clone(), WatchedKeys::of(&query.spec));
         caller.precheck(keys.permission())?;
-        let permit = limits.admit(&caller, &spec, head.extensions.get().copied())?;
         let failed = |failure| reply::failure(failure, Access::Read);
         let cluster = backend.cluster(deadline).await.map_err(failed)?;
+        let permit = limits.admit(&caller, &spec, backend.watched_groups(&spec), head.extensions.get().copied())?;
         let start = query.start(cluster)?;
         let resumes = matches!(start, Start::After(_));
         let mut events = backend.watch(caller.authorize(WatchRequest { spec: spec.clone(), start })?);

@@ -109,10 +109,10 @@ impl Caller {
         account.admit().and_then(|()| permit()).or_else(|rejection| self.reject(rejection).map(|()| None))
     }
 
-    /// Counts a session's keep-alive against `requests_per_second` only, so that a large transfer ends no session.
+    /// Counts a session's keep-alive against a separate `requests_per_second`, so that other requests end no session.
     pub fn admit_keep_alive(&self) -> Result<(), Rejection> {
         let Some(account) = &self.0.account else { return Ok(()) };
-        account.count_request().or_else(|rejection| self.reject(rejection))
+        account.admit_keep_alive().or_else(|rejection| self.reject(rejection))
     }
 
     /// Returns the name of an authenticated user, or `None` for an anonymous client and if authentication is off.

@@ -63,6 +63,8 @@ pub(crate) struct Account {
     covered_until: AtomicU64,
     /// Like `covered_until`, for the request rate limit.
     requests_until: AtomicU64,
+    /// Like `requests_until`, for keep-alives. The excess of a large transaction would otherwise end sessions.
+    keep_alives_until: AtomicU64,
     connections: AtomicUsize,
     in_flight: AtomicUsize,
     load: Arc<Load>,
@@ -82,6 +84,7 @@ impl Accounts {
                 opened: Instant::now(),
                 covered_until: 0.into(),
                 requests_until: 0.into(),
+                keep_alives_until: 0.into(),
                 connections: 0.into(),
                 in_flight: 0.into(),
                 load: self.load.clone(),
@@ -104,7 +107,12 @@ impl Account {
         if let Some((throttle_delay, max)) = self.throttle_delay().zip(self.limits.bytes_per_second) {
             return Err(self.over("bytes_per_second", max.get(), throttle_delay));
         }
-        self.count_request()
+        self.count_request(&self.requests_until)
+    }
+
+    /// Counts a keep-alive against its own allowance of the request rate.
+    pub(crate) fn admit_keep_alive(&self) -> Result<(), Rejection> {
+        self.count_request(&self.keep_alives_until)
     }
 
     fn over(&self, limit: &str, max: u64, wait: Duration) -> Rejection {
@@ -112,11 +120,11 @@ impl Account {
     }
 
     /// Counts one request against the request rate limit.
-    pub(crate) fn count_request(&self) -> Result<(), Rejection> {
+    fn count_request(&self, until: &AtomicU64) -> Result<(), Rejection> {
         let Some(rate) = self.limits.requests_per_second.map(NonZeroU64::from) else { return Ok(()) };
         let (now, cost) = (self.age_nanos(), cost_nanos(1, rate));
         let latest = now + BURST.as_nanos() as u64 - cost;
-        let counted = self.requests_until.try_update(Relaxed, Relaxed, |at| (at <= latest).then(|| at.max(now) + cost));
+        let counted = until.try_update(Relaxed, Relaxed, |at| (at <= latest).then(|| at.max(now) + cost));
         counted.map(drop).map_err(|at| self.over("requests_per_second", rate.get(), Duration::from_nanos(at - latest)))
     }
 
@@ -214,6 +222,15 @@ impl BandwidthMeter {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn keep_alives_have_their_own_request_rate() {
+        let limits = Limits { requests_per_second: NonZeroU32::new(1), ..Limits::default() };
+        let account = Accounts::new(100).account("a", limits);
+        account.charge_requests(1000);
+        assert!(account.admit().is_err() && account.admit_keep_alive().is_ok());
+        assert!((0..1000).any(|_| account.admit_keep_alive().is_err()));
+    }
 
     #[test]
     fn greedy_user_leaves_capacity_for_others() {

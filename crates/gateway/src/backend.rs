@@ -16,9 +16,11 @@ use scatter_client::{
     Client, CutError, GroupId, Outcome, PageReply, ReadError, ReadOptions, Reason as ClientReason, ScanOptions,
     Version, WriteError,
 };
+use scatter_core::ring::Position;
 use scatter_core::scan::Page;
 use scatter_core::txn::{OpErrorKind, TxnResult};
 use scatter_core::types::ClusterId;
+use scatter_core::watch::{MAX_GROUPS, WatchSpec};
 use std::time::{Duration, Instant};
 
 /// A backend that forwards data API requests to the cluster through a [`Client`].
@@ -104,6 +106,10 @@ impl Backend for ClientBackend {
             let _ = self.client.ready(deadline.saturating_duration_since(Instant::now())).await;
         }
         self.client.cluster_id().ok_or_else(|| Failure::rejected(Reason::Unavailable, "no node has replied yet"))
+    }
+
+    fn watched_groups(&self, spec: &WatchSpec) -> usize {
+        count_parts(spec, self.client.ring().routes().iter().map(|route| &route.range.start))
     }
 
     fn watch(&self, request: Authorized<WatchRequest>) -> WatchEvents {
@@ -201,6 +207,13 @@ fn txn_failure(error: TxnError) -> Failure {
     Failure::rejected(reason, detail)
 }
 
+/// Returns the number of parts into which the groups' boundaries cut a watched range.
+fn count_parts<'a>(spec: &WatchSpec, boundaries: impl Iterator<Item = &'a Position>) -> usize {
+    let from = spec.scan().edge();
+    let leaves_a_range = |at: &Position| WatchSpec::new(spec.scan().cut_at(at.clone()), false).is_ok();
+    1 + boundaries.filter(|at| **at > from && leaves_a_range(at)).take(MAX_GROUPS).count()
+}
+
 fn watch_failure(error: WatchFailure) -> Failure {
     let reason = match error {
         WatchFailure::Rejected { reason } => return refused(reason),
@@ -294,5 +307,18 @@ fn refused(reason: ClientReason) -> Failure {
     match retry_after {
         Some(wait) => failure.with_retry_after(wait),
         None => failure,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use scatter_core::scan::Scan;
+
+    #[test]
+    fn only_boundaries_inside_a_range_add_parts() {
+        let boundaries = [0, 1, 2, 3].map(|index| Scan::segment(index, 4).unwrap().edge());
+        let scans = [Scan::prefix("a").unwrap(), Scan::segment(0, 2).unwrap(), Scan::prefix("a/").unwrap()];
+        assert_eq!(scans.map(|scan| count_parts(&WatchSpec::new(scan, false).unwrap(), boundaries.iter())), [4, 2, 1]);
     }
 }

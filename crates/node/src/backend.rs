@@ -14,6 +14,7 @@ use scatter_auth::Authorized;
 use scatter_core::scan::{Page, PageLimits};
 use scatter_core::txn::TxnResult;
 use scatter_core::types::{ClusterId, GroupId, Version};
+use scatter_core::watch::WatchSpec;
 use scatter_gateway::{ClientBackend, consistency, epoch, read_path};
 use scatter_service::trace::{self, Annotation};
 use scatter_wire::ReplyBody;
@@ -144,6 +145,10 @@ impl Backend for NodeBackend {
 
     async fn cluster(&self, deadline: Instant) -> Result<ClusterId, Failure> {
         self.routed.cluster(deadline).await
+    }
+
+    fn watched_groups(&self, spec: &WatchSpec) -> usize {
+        self.routed.watched_groups(spec)
     }
 
     fn watch(&self, request: Authorized<WatchRequest>) -> WatchEvents {

@@ -6,6 +6,7 @@ use crate::settings::ApiSettings;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use scatter_auth::Caller;
+use scatter_core::codec::Encode as _;
 use scatter_core::watch::WatchSpec;
 use scatter_service::http::events::ConnectionLimit;
 use scatter_service::http::{Budget, Lease};
@@ -14,6 +15,9 @@ use std::collections::HashMap;
 use std::hash::Hash;
 use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, OnceLock};
+
+/// The usual size of a poll without its range. A node counts a poll once for each started KiB.
+const POLL_OVERHEAD_BYTES: usize = 64;
 
 /// Identifies a batch of unsent events by the address of its last event and by its size.
 type BatchId = (usize, usize);
@@ -67,14 +71,18 @@ impl WatchLimits {
         }
     }
 
+    /// Admits a watch that polls `groups` groups. A range is charged as nodes charge its polls, so that this fair
+    /// budget runs out before the limits of the client library and of the nodes, which do not distinguish users.
     pub(super) fn admit(
         &self,
         caller: &Caller,
         spec: &WatchSpec,
+        groups: usize,
         connections: Option<ConnectionLimit>,
     ) -> Result<WatchPermit, Problem> {
         let user = caller.user().map(|user| self.count_user(user)).transpose()?;
-        let range = self.ranges.acquire(spec.clone(), caller, 1)?;
+        let weight = groups * (spec.scan().to_bytes().len() + POLL_OVERHEAD_BYTES).div_ceil(1 << 10);
+        let range = self.ranges.acquire(spec.clone(), caller, weight)?;
         let watcher = self.watchers.get_or_init(|| self.watcher_budget(connections)).acquire_now(caller, 1)?;
         Ok(WatchPermit { watcher, range, _user: user })
     }

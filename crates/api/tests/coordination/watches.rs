@@ -172,3 +172,15 @@ async fn limits_are_named_and_cost_other_users_nothing() {
     let server = Server::new(ApiSettings { maximum_watched_ranges: 1, ..defaults() });
     let _sharing = [Stream::live(&server, Ada, "key=1").await, Stream::live(&server, Bob, "key=1").await];
 }
+
+#[tokio::test(start_paused = true)]
+async fn range_counts_for_each_group_and_each_kibibyte() {
+    for heavy in ["prefix=everywhere".to_owned(), format!("key={}", "k".repeat(2200))] {
+        let server = Server::new(ApiSettings { maximum_watched_ranges: 10, ..ApiSettings::default() });
+        let _first = Stream::live(&server, Ada, &format!("{heavy}1")).await;
+        let second = Stream::live(&server, Ada, &format!("{heavy}2")).await;
+        assert_problem(server.send(Ada, "GET /v1/watch?key=a").await, 503, "maximum_watched_ranges").await;
+        let _other = Stream::live(&server, Bob, "key=a").await;
+        second.assert_closed("maximum_watched_ranges").await;
+    }
+}
