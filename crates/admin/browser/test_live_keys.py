@@ -15,10 +15,27 @@ from conftest import Page, RealCluster, eventually
 from test_login import log_in
 from test_real import put
 
+# By default, the admin server itself may not read keys.
+READING_SERVER = """
+[role.page]
+read = ["*"]
+status = true
+[who.page]
+roles = ["page"]
+certificate = "admin.scatter.scatter.internal"
+"""
+
 
 def browse(page: Page, prefix: str) -> None:
-    page.find("#keys input").send_keys(prefix, Keys.ENTER)
-    page.expect("#watch", "Live")
+    """Lists the prefix, again if a server has not yet reloaded the auth file."""
+
+    def is_live() -> bool:
+        page.find("#keys input").send_keys(Keys.ENTER)
+        eventually(lambda: page.text("#watch").startswith(("Live", "Not live")), "the watch is answered")
+        return page.text("#watch") == "Live"
+
+    page.find("#keys input").send_keys(prefix)
+    eventually(is_live, lambda: page.text("#watch"))
 
 
 def scatterctl(cluster: RealCluster, *words: str) -> None:
@@ -57,15 +74,16 @@ def test_keys_follow_changes_and_an_outage(page: Page, three: RealCluster) -> No
 
 def test_watch_uses_the_token_and_ends_with_the_right(page: Page, secure: RealCluster) -> None:
     security = secure.directory / "security"
-    usual, token = (security / "auth.toml").read_text(), secrets.token_urlsafe(32)
+    usual, token = (security / "auth.toml").read_text() + READING_SERVER, secrets.token_urlsafe(32)
 
     def allow(pattern: str) -> None:
         line = f"2999-01-01 sha256:{hashlib.sha256(token.encode()).hexdigest()}"
         role = f"[role.reader]\nstatus = true\nread = ['{pattern}']\n"
         (security / "auth.toml").write_text(f"{usual}{role}[who.reader]\nroles = ['reader']\ntokens = ['{line}']\n")
-        os.kill(int((secure.directory / "admin.pid").read_text()), signal.SIGHUP)
+        for file in (secure.directory / "admin.pid", *secure.directory.glob("node-*.pid")):
+            os.kill(int(file.read_text()), signal.SIGHUP)
 
-    allow("config/*")
+    allow("config/")
     page.open(f"https://{secure.admin}/", width=420, height=700)
     log_in(page, token)
     browse(page, "config")
@@ -74,7 +92,7 @@ def test_watch_uses_the_token_and_ends_with_the_right(page: Page, secure: RealCl
     context = ssl.create_default_context(cafile=security / "authority.pem")
     urllib.request.urlopen(urllib.request.Request(url, b"fast", headers, method="PUT"), context=context).close()
     page.expect("#keys tbody", "config/mode")
-    allow("other/*")
+    allow("other/")
     page.expect("#watch", "Not live", "may not")
     page.run("by('keys').scrollIntoView()")
     page.screenshot("keys-forbidden")
