@@ -26,8 +26,6 @@ pub struct ApplyReport {
     pub log_time: LogTime,
     /// The earliest TTL deadline.
     pub next_expiry: Option<LogTime>,
-    /// True if the group stores a session that has not ended.
-    pub has_live_sessions: bool,
     /// The group's feature level.
     pub feature_level: FeatureLevel,
     /// The group state as of the last change to its configuration, range, neighbour links, pending operation or outbox.

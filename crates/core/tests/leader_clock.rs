@@ -11,8 +11,6 @@ use scatter_core::codec::Encode;
 use scatter_core::command::{Command, Condition, Operation};
 use scatter_core::ops::admin::{AdminOperation, Side};
 use scatter_core::ring::{Key, Position};
-use scatter_core::session::SessionCommand;
-use scatter_core::txn::TxnCommand;
 use scatter_core::types::{FeatureLevel, GroupId, Incarnation, ReplicaName, RequestId};
 use scatter_core::{Config, Input, ReadMode};
 
@@ -312,14 +310,9 @@ fn rolling_restart_does_not_extend_ttl() {
 
 /// The time in the entries that follow an undecided one can count twice after a leader change.
 #[test]
-fn group_with_sessions_pipelines_little_time() {
-    for has_session in [false, true] {
-        let (mut cluster, leader, group) = bootstrap_at(FeatureLevel::SESSIONS, ReadMode::Quorum);
-        if has_session {
-            let command = SessionCommand::Create { nonce: 1, owner: Bytes::new(), ttl_ms: 9_000 };
-            let (request, command) = (cluster.request("create"), TxnCommand::Session { command }.to_bytes());
-            cluster.input(leader, Input::Propose { request, group, command });
-        }
+fn group_that_can_have_sessions_pipelines_little_time() {
+    for (level, entries) in [(FeatureLevel::CUTS, 4), (FeatureLevel::SESSIONS, 3)] {
+        let (mut cluster, leader, _) = bootstrap_at(level, ReadMode::Quorum);
         cluster.run(100);
         let before = cluster.status(leader).unwrap().decided;
         cluster.network.rules.push(lost('*', leader, Some("Accepted")));
@@ -329,8 +322,8 @@ fn group_with_sessions_pipelines_little_time() {
         }
         cluster.network.rules.clear();
         cluster.run(500);
-        // With a session, the last two writes wait for a decision, and then share an entry.
-        assert_eq!(cluster.status(leader).unwrap().decided.0 - before.0, if has_session { 3 } else { 4 });
+        // Under the lower limit, the last two writes wait for a decision, and then share an entry.
+        assert_eq!(cluster.status(leader).unwrap().decided.0 - before.0, entries);
     }
 }
 

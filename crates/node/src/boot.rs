@@ -378,7 +378,6 @@ mod tests {
             Member { node: name.node, incarnation: name.incarnation, role: Role::Voter, address: "a:1".into() };
         let configuration = Configuration { version: ConfigurationVersion(1), members: vec![member] };
         let report = ApplyReport {
-            has_live_sessions: false,
             incarnation: name.incarnation,
             applied: Slot(applied),
             revision: Version(0),

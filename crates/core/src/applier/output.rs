@@ -70,7 +70,6 @@ pub(super) fn report<S: Store>(machine: &StateMachine<S>) -> ApplyReport {
         revision: state.revision,
         log_time: state.log_time,
         next_expiry: machine.next_expiry(),
-        has_live_sessions: machine.transactions().sessions().deadlines().next().is_some(),
         feature_level: state.feature_level,
         state: machine.shared_state().clone(),
         has_exact_counts: state.has_exact_counts,

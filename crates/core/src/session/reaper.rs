@@ -1,4 +1,4 @@
-//! Deletes the keys of ended sessions, and prunes the unused bindings of live sessions, in the groups that a node leads.
+//! Deletes the keys of ended sessions, and prunes the unused bindings of live ones, in the groups that a node leads.
 //!
 //! One *round* sends `Revoke` for the bindings of a session, and then `Unbind` for the keys that were released. The
 //! reaper keeps no durable state, and every command is safe, whoever sends it and however late it arrives.

@@ -197,7 +197,6 @@ impl Cluster {
                     self.outcomes.insert(answered.request, outcome);
                 }
                 CommandOutcome::Cut(outcome) => _ = self.cut_outcomes.insert(answered.request, *outcome),
-                CommandOutcome::Txn(scatter_core::txn::TxnOutcome::Session { .. }) => {}
                 CommandOutcome::Txn(_) | CommandOutcome::Blocked(_) => panic!("this harness runs no transactions"),
             }
         }

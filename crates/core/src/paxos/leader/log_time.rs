@@ -9,7 +9,7 @@ use crate::paxos::leader::Leading;
 use crate::planted::{Bug, OrBug};
 use crate::replica::{Context, ReplicaState};
 use crate::time::LogTime;
-use crate::types::{Slot, Version};
+use crate::types::{FeatureLevel, Slot, Version};
 use bytes::Bytes;
 use std::time::Duration;
 
@@ -28,8 +28,8 @@ const SLEW_WITH_DEADLINES: u64 = 2_000;
 /// and this limit bounds the error.
 const MAX_PIPELINED_ADVANCE: Duration = Duration::from_secs(2);
 
-/// In a group with sessions, the maximum amount that all entries after the first undecided one add together. It is
-/// within the margin of [`crate::session::trusted_for`], so counting it twice does not end a trusted session.
+/// The maximum amount that all entries after the first undecided one add together, once a group can have sessions. It
+/// is within the margin of [`crate::session::trusted_for`], so counting it twice does not end a trusted session.
 const MAX_PIPELINED_ADVANCE_WITH_SESSIONS: Duration = Duration::from_millis(200);
 
 /// The interval at which an idle group logs a no-op to advance log time. A restart loses the elapsed time that no entry
@@ -56,7 +56,7 @@ impl Leader {
     /// Returns true if the next entry would add too much time to follow an undecided entry.
     pub(super) fn has_large_advance(&self, state: &ReplicaState, cx: &Context<'_>) -> bool {
         let elapsed = self.unrecorded_time(cx);
-        let is_large = if state.report.as_ref().is_some_and(|report| report.has_live_sessions) {
+        let is_large = if state.report.as_ref().is_some_and(|report| report.feature_level >= FeatureLevel::SESSIONS) {
             let settled = self.advances.iter().rfind(|(slot, _)| *slot <= state.decided.next());
             let pipelined = self.advanced_micros - settled.map_or(0, |(_, total)| *total);
             elapsed + Duration::from_micros(pipelined) > MAX_PIPELINED_ADVANCE_WITH_SESSIONS
