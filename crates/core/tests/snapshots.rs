@@ -114,6 +114,7 @@ fn keys_expire_in_deadline_order() {
             .iter()
             .map(|expiry| match expiry {
                 Expiry::Key { key, .. } | Expiry::Idempotency { key, .. } => key.bytes().clone(),
+                Expiry::Session { id } => id.key().bytes().clone(),
             })
             .collect()
     };

@@ -100,6 +100,9 @@ fn text(body: &ClientBody) -> String {
         | ClientBody::Txn { .. }
         | ClientBody::Cut { .. }
         | ClientBody::CutPage { .. }
+        | ClientBody::Watch { .. }
+        | ClientBody::Subscribe { .. }
+        | ClientBody::Sessions { .. }
         | ClientBody::Traced { .. } => panic!("not a write"),
     }
 }

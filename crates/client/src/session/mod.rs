@@ -36,6 +36,7 @@ mod handle;
 mod keep_alive;
 mod list;
 mod lock;
+mod recent_permits;
 mod requests;
 
 pub use bound_put::BoundPut;
@@ -44,6 +45,7 @@ pub use error::SessionError;
 pub use handle::Session;
 pub(crate) use keep_alive::KeepAliveQueues;
 pub use lock::Lock;
+pub(crate) use recent_permits::RecentPermits;
 pub use requests::Sessions;
 pub use scatter_core::session::{SessionId, SessionInfo, SessionLimit, SessionPage};
 

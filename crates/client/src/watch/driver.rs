@@ -45,6 +45,8 @@ pub(super) struct Driver {
     events: std::vec::IntoIter<Event>,
     polls: JoinSet<(u64, (PollResult, Option<OwnedSemaphorePermit>))>,
     unread: Arc<Semaphore>,
+    /// The delay before the next polls.
+    pause: Duration,
 }
 
 impl Driver {
@@ -56,6 +58,7 @@ impl Driver {
             begun: Instant::now(),
             has_started,
             is_live: false,
+            pause: Duration::ZERO,
             events: Vec::new().into_iter(),
             polls: JoinSet::new(),
             unread: Arc::new(Semaphore::new(MAX_UNREAD_REPLIES)),
@@ -65,6 +68,11 @@ impl Driver {
     /// Returns true if this driver has returned `Live`, and no `Reset` since.
     pub(super) const fn is_live(&self) -> bool {
         self.is_live
+    }
+
+    /// Delays the next poll of the group that has answered last.
+    pub(super) const fn pause(&mut self, pause: Duration) {
+        self.pause = pause;
     }
 
     /// Returns the next event. Even the first one follows a reply, so a watch that is rejected yields only its error.
@@ -77,7 +85,10 @@ impl Driver {
                 self.has_started = true;
                 return Ok(event);
             }
-            self.watcher.take_calls(self.now()).into_iter().for_each(|call| self.send(call));
+            let pause = std::mem::take(&mut self.pause);
+            for call in self.watcher.take_calls(self.now()) {
+                self.send(WatchCall { delay: call.delay.max(pause), ..call });
+            }
             let Some(Ok((token, (reply, _space)))) = self.polls.join_next().await else {
                 return Err(unavailable("the runtime has shut down"));
             };

@@ -11,6 +11,7 @@ use scatter_core::watch::{Follower, SharedFeed};
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 use tokio::sync::watch;
 
 /// The maximum size of one feed's events, apart from the newest.
@@ -21,6 +22,15 @@ const MAX_TOTAL_BYTES: usize = 64 << 20;
 
 /// A watch of a new range is rejected at this number of polls. The rest is for running watches that fall behind.
 const MAX_RANGES: usize = MAX_POLLS / 4 * 3;
+
+/// The number of followers for which a feed pauses one millisecond after a small event. See [`batching_pause`].
+const FOLLOWERS_PER_MILLISECOND: usize = 10;
+
+/// The limit for that pause.
+const MAX_BATCHING_PAUSE: Duration = Duration::from_millis(20);
+
+/// The size from which an event gains nothing from further batching.
+const LARGE_EVENT_BYTES: usize = 64 << 10;
 
 /// The state that all watches of a client share.
 #[derive(Debug)]
@@ -112,7 +122,10 @@ impl Publisher {
             match event {
                 Err(_) | Ok(Event { kind: EventKind::Reset, .. }) => return,
                 Ok(Event { kind: EventKind::Live, .. }) => {}
-                Ok(event) => self.publish(event),
+                Ok(event) => {
+                    driver.pause(batching_pause(&event, self.feed.receiver_count()));
+                    self.publish(event);
+                }
             }
         }
     }
@@ -139,6 +152,15 @@ impl Publisher {
             self.shared.watches.bytes.fetch_add(feed.bytes().wrapping_sub(before), Ordering::Relaxed);
         });
     }
+}
+
+/// Returns how long a feed lets further changes accumulate after `event`. Each event costs one socket write per
+/// follower, so fewer and larger events raise the throughput of a busy range. An isolated change is not delayed.
+fn batching_pause(event: &Event, followers: usize) -> Duration {
+    if event.changes.is_empty() || event.weight() >= LARGE_EVENT_BYTES {
+        return Duration::ZERO;
+    }
+    Duration::from_millis((followers / FOLLOWERS_PER_MILLISECOND) as u64).min(MAX_BATCHING_PAUSE)
 }
 
 impl Drop for Publisher {

@@ -324,11 +324,12 @@ impl Model {
 
     fn expire(&mut self, expiry: Expiry) {
         let log_time = self.log_time;
-        let (Expiry::Key { key: owned, .. } | Expiry::Idempotency { key: owned, .. }) = &expiry;
+        let (Expiry::Key { key: owned, .. } | Expiry::Idempotency { key: owned, .. }) = &expiry else { return };
         if !self.owns(owned) {
             return;
         }
         match expiry {
+            Expiry::Session { .. } => {}
             Expiry::Key { key, version } => {
                 let due = self.keys.get(&key.bytes()[..]).is_some_and(|stored| {
                     stored.version == version && stored.deadline.is_some_and(|deadline| deadline.0 <= log_time)
