@@ -105,7 +105,8 @@ impl World {
         require(95, is_excused || resets(self) == before, || format!("one of the readers {readers:?} is reset"))
     }
 
-    /// Resumes all readers, if all hosts support watches. I96: each becomes live, and its mirror reaches the stored data.
+    /// Resumes all readers, if all hosts support watches. I96: each becomes live, and its mirror reaches the stored
+    /// data.
     fn await_mirrors(&mut self) -> CheckResult {
         if self.hosts.iter().any(|host| host.config.feature_level < FeatureLevel::SESSIONS) {
             return Ok(());
