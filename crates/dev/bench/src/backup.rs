@@ -6,7 +6,7 @@ mod steady;
 mod steps;
 
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use clap::{Args, value_parser};
 use crate::cluster::{Cluster, Programs, Setup, System};
 use crate::error::BoxError;
 use crate::groups::setup::{node_ids, operator, policies_off};
-use crate::options::{TableOptions, parse_duration};
+use crate::options::{PathOptions, TableOptions, parse_duration};
 use crate::workload::MAX_KEYS;
 use crate::{batches, etcd, process, scans};
 use steps::Steps;
@@ -30,7 +30,7 @@ pub struct BackupOptions {
     /// Number of keys in Scatter. Speed and memory are also measured with a tenth of them.
     #[arg(long, default_value_t = 10_000_000, value_parser = value_parser!(u64).range(10..=MAX_KEYS))]
     keys: u64,
-    /// Number of keys in etcd; 0 skips etcd.
+    /// Number of keys in etcd; 0 skips etcd. etcdctl and etcdutl must be in the same directory as --etcd.
     #[arg(long, default_value_t = 1_000_000, value_parser = value_parser!(u64).range(..=MAX_KEYS))]
     etcd_keys: u64,
     /// Number of groups in the cluster that is backed up.
@@ -51,15 +51,9 @@ pub struct BackupOptions {
     /// The longest wait for compactions after the keys are written.
     #[arg(long, default_value = "20s", value_parser = parse_duration)]
     settle: Duration,
-    /// Path of the etcd binary. etcdctl and etcdutl must be in the same directory.
-    #[arg(long, default_value = "etcd")]
-    pub etcd: PathBuf,
-    /// Directory with Scatter's binaries [default: the directory of this program].
-    #[arg(long)]
-    pub binaries: Option<PathBuf>,
-    /// Parent directory for temporary data and logs [default: the directory of this program].
-    #[arg(long)]
-    pub work: Option<PathBuf>,
+    /// Paths of the binaries and the data.
+    #[command(flatten)]
+    pub paths: PathOptions,
     /// Output options.
     #[command(flatten)]
     pub tables: TableOptions,
@@ -68,7 +62,7 @@ pub struct BackupOptions {
 impl BackupOptions {
     /// Returns the path of etcd if it is measured.
     pub fn peer(&self) -> Option<&Path> {
-        (self.etcd_keys > 0).then_some(&self.etcd)
+        (self.etcd_keys > 0).then_some(&self.paths.etcd)
     }
 
     /// Describes the load in one sentence.

@@ -234,8 +234,7 @@ fn run_transactions(options: &transactions::TransactionOptions) -> Result<(), Bo
 
 fn run_backup(options: &backup::BackupOptions) -> Result<(), BoxError> {
     interrupt::listen()?;
-    let programs = programs(&options.etcd, options.binaries.as_deref())?;
-    let dir = work_dir(&programs, options.work.as_deref())?;
+    let (programs, dir) = prepare(&options.paths)?;
     let facts = host::Provenance::gather(options.tables.command(), options.describe(), options.peer(), dir.path())?;
     let tables = backup::measure(options, &programs, dir.path())?;
     options.tables.publish(backup::SECTION, &(facts.markdown() + &tables))
