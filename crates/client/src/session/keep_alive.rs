@@ -14,7 +14,7 @@ use tokio::time::Instant;
 
 /// The interval between a group's batches while keep-alives overlap. A log entry costs the nodes far more than one
 /// keep-alive within it.
-const LINGER: Duration = Duration::from_millis(50);
+const LINGER: Duration = Duration::from_millis(100);
 
 /// The timeout of one batch. The keep-alives of a batch that fails are queued again.
 const BATCH_TIMEOUT: Duration = Duration::from_secs(2);
@@ -34,7 +34,7 @@ pub(crate) struct KeepAliveQueues(Mutex<HashMap<Option<GroupId>, VecDeque<Queued
 
 impl Sessions {
     /// Renews a session, and returns its ttl. The request is sent at once unless other keep-alives for the same group
-    /// are under way. It then waits up to 50 ms for a batch.
+    /// are under way. It then waits up to 100 ms for a batch.
     pub async fn keep_alive(&self, id: SessionId, timeout: Option<Duration>) -> Result<Duration, SessionError> {
         let (shared, deadline, position) = (&self.client.shared, self.client.deadline(timeout), id.key().position());
         let (mut attempt, mut reason) = (0, Reason::Deadline);

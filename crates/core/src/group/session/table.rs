@@ -82,11 +82,14 @@ struct Usage {
 /// The sessions of the range that a group serves.
 #[derive(Default, Debug)]
 pub struct SessionTable {
-    sessions: BTreeMap<Position, Session>,
+    /// The sessions by nonce, which is far cheaper to look up than the position that it determines.
+    sessions: BTreeMap<u64, Session>,
+    /// The nonces in ring order.
+    positions: BTreeMap<Position, u64>,
     /// The live sessions by deadline.
     deadlines: BTreeSet<(LogTime, SessionId)>,
     /// The sessions that have ended, or are due for pruning.
-    to_clean: BTreeSet<Position>,
+    to_clean: BTreeMap<Position, u64>,
     /// The position at which the pruning of other sessions continues.
     next_pruned: Position,
     /// The sessions that the latest batch ended.
@@ -117,7 +120,7 @@ impl SessionTable {
 
     /// Iterates over all sessions in ring order.
     pub fn iter(&self) -> impl Iterator<Item = &Session> {
-        self.sessions.values()
+        self.positions.values().filter_map(|nonce| self.sessions.get(nonce))
     }
 
     /// Returns a session, even if it has ended.
@@ -128,15 +131,16 @@ impl SessionTable {
 
     /// Returns the session that has the same nonce as `id`.
     pub(super) fn at_position_of(&self, id: SessionId) -> Option<&Session> {
-        self.sessions.get(&id.key().position())
+        self.sessions.get(&id.nonce)
     }
 
     pub(crate) fn within(&self, from: &Position, to: Option<&Position>) -> impl Iterator<Item = (&Position, &Session)> {
-        self.sessions.range((Bound::Included(from), to.map_or(Bound::Unbounded, Bound::Excluded)))
+        let nonces = self.positions.range((Bound::Included(from), to.map_or(Bound::Unbounded, Bound::Excluded)));
+        nonces.filter_map(|(position, nonce)| Some((position, self.sessions.get(nonce)?)))
     }
 
     pub(crate) fn to_clean(&self) -> impl Iterator<Item = &Session> {
-        self.to_clean.iter().filter_map(|position| self.sessions.get(position))
+        self.to_clean.values().filter_map(|nonce| self.sessions.get(nonce))
     }
 
     pub(crate) fn latest_ended(&self) -> impl Iterator<Item = &Session> {
@@ -164,8 +168,7 @@ impl SessionTable {
     /// Returns the limit that binding `keys` would exceed. Requests pruning if there is one, or if half of the
     /// session's bindings are new.
     pub(super) fn admit_bindings(&mut self, id: SessionId, keys: &[Key], limits: &Limits) -> Option<SessionLimit> {
-        let position = id.key().position();
-        let session = self.sessions.get(&position)?;
+        let session = self.sessions.get(&id.nonce)?;
         let new = keys.iter().filter(|key| !session.bindings.contains_key(key)).count();
         let total = session.bindings.len() + new;
         let owner_bytes = self.named_usage(&session.record.owner).binding_bytes;
@@ -176,33 +179,34 @@ impl SessionTable {
         ];
         let limit = exceeded.into_iter().find_map(|(is_exceeded, limit)| (is_exceeded && new > 0).then_some(limit));
         if limit.is_some() || session.added >= limits.min_pruned_bindings.max(total / 2) {
-            self.request_pruning(position);
+            self.request_pruning(id.key().position(), id.nonce);
         }
         if limit.is_some_and(|limit| limit != SessionLimit::Bindings) {
-            let next = self.sessions.range(&self.next_pruned..).map(|(position, _)| position.clone());
+            let next = self.positions.range(&self.next_pruned..).map(|(position, nonce)| (position.clone(), *nonce));
             let mut next = next.take(PRUNED_PER_REJECTION + 1).collect::<Vec<_>>().into_iter();
-            next.by_ref().take(PRUNED_PER_REJECTION).for_each(|position| self.request_pruning(position));
-            self.next_pruned = next.next().unwrap_or_default();
+            next.by_ref().take(PRUNED_PER_REJECTION).for_each(|(at, nonce)| self.request_pruning(at, nonce));
+            self.next_pruned = next.next().unwrap_or_default().0;
         }
         limit
     }
 
-    fn request_pruning(&mut self, position: Position) {
-        if let Some(session) = self.sessions.get_mut(&position).filter(|session| !session.bindings.is_empty()) {
+    fn request_pruning(&mut self, position: Position, nonce: u64) {
+        if let Some(session) = self.sessions.get_mut(&nonce).filter(|session| !session.bindings.is_empty()) {
             (session.prune_requests, session.added) = (session.prune_requests + 1, 0);
             session.prune_until = session.record.deadline.after_micros(PRUNE_PERIOD_MICROS);
-            self.to_clean.insert(position);
+            self.to_clean.insert(position, nonce);
         }
     }
 
     /// Adds a session, or updates its deadline and whether it has ended.
     pub(in crate::group) fn put(&mut self, record: &SessionRecord) {
-        let position = record.id.key().position();
+        let (nonce, position) = (record.id.nonce, || record.id.key().position());
         if record.has_ended {
-            self.to_clean.insert(position.clone());
+            self.to_clean.insert(position(), nonce);
             self.latest_ended.push(record.id);
         }
-        let session = self.sessions.entry(position.clone()).or_insert_with(|| {
+        let session = self.sessions.entry(nonce).or_insert_with(|| {
+            self.positions.insert(position(), nonce);
             // The copy keeps the session from pinning a log entry in memory.
             let record = SessionRecord { owner: Bytes::copy_from_slice(&record.owner), ..*record };
             self.owners.entry(record.owner.clone()).or_default().sessions += 1;
@@ -212,8 +216,8 @@ impl SessionTable {
         (session.record.deadline, session.record.has_ended) = (record.deadline, record.has_ended);
         if !record.has_ended {
             self.deadlines.insert((record.deadline, record.id));
-            if record.deadline > session.prune_until {
-                self.to_clean.remove(&position);
+            if record.deadline > session.prune_until && !self.to_clean.is_empty() {
+                self.to_clean.remove(&position());
             }
         }
     }
@@ -221,7 +225,8 @@ impl SessionTable {
     /// Removes a session that has no bindings.
     pub(super) fn remove(&mut self, id: SessionId) {
         let position = id.key().position();
-        let Some(Session { record, .. }) = self.sessions.remove(&position) else { return };
+        let Some(Session { record, .. }) = self.sessions.remove(&id.nonce) else { return };
+        self.positions.remove(&position);
         self.deadlines.remove(&(record.deadline, id));
         self.to_clean.remove(&position);
         match self.owners.get_mut(&record.owner) {
@@ -232,7 +237,7 @@ impl SessionTable {
 
     /// Adds or updates a binding of a session that is in the table.
     pub(in crate::group) fn bind(&mut self, BindingRecord { id, key, permit }: &BindingRecord) {
-        let Some(session) = self.sessions.get_mut(&id.key().position()) else { return };
+        let Some(session) = self.sessions.get_mut(&id.nonce) else { return };
         if session.bindings.insert(key.detached(), *permit).is_none() {
             session.added += 1;
             self.bindings += 1;
@@ -243,7 +248,7 @@ impl SessionTable {
 
     /// Removes a binding unless its permit is above `through`. Returns true if it was removed.
     pub(super) fn unbind(&mut self, id: SessionId, key: &Key, through: Version) -> bool {
-        let Some(session) = self.sessions.get_mut(&id.key().position()) else { return false };
+        let Some(session) = self.sessions.get_mut(&id.nonce) else { return false };
         let is_revoked = session.bindings.get(key).is_some_and(|permit| *permit <= through);
         if is_revoked {
             session.bindings.remove(key);
@@ -257,14 +262,15 @@ impl SessionTable {
     /// Returns a copy of the sessions at the positions that `is_kept` accepts.
     pub(in crate::group) fn filtered(&self, is_kept: impl Fn(&Position) -> bool) -> Self {
         let mut table = Self::default();
-        for (position, session) in self.sessions.iter().filter(|(position, _)| is_kept(position)) {
+        for (position, &nonce) in self.positions.iter().filter(|(position, _)| is_kept(position)) {
+            let session = &self.sessions[&nonce];
             table.put(&session.record);
             let bytes: usize = session.bindings.keys().map(weight).sum();
             table.bindings += session.bindings.len();
             table.binding_bytes += bytes;
             table.owners.entry(session.record.owner.clone()).or_default().binding_bytes += bytes;
-            table.to_clean.extend(self.to_clean.get(position).cloned());
-            table.sessions.insert(position.clone(), session.clone());
+            table.to_clean.extend(self.to_clean.contains_key(position).then(|| (position.clone(), nonce)));
+            table.sessions.insert(nonce, session.clone());
         }
         table
     }
