@@ -1,13 +1,14 @@
 //! Deterministic SVG plots: panels with axes, curves and marks.
 //!
-//! [`document`] writes plots and generated text into the documentation.
+//! [`chart`] lays out whole charts, and [`document`] writes plots and generated text into the documentation.
 
+pub mod chart;
 pub mod document;
 
 use std::fmt::Write;
 
 /// Colours that are distinguishable in print and by most readers.
-pub const COLOURS: [&str; 4] = ["#1b6ca8", "#d1495b", "#2e8b57", "#8a6d3b"];
+pub const COLOURS: [&str; 6] = ["#1b6ca8", "#d1495b", "#2e8b57", "#8a6d3b", "#7b4fa3", "#e08a00"];
 
 /// Builder of an SVG image.
 #[derive(Clone, Debug)]
