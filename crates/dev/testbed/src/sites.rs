@@ -1,0 +1,130 @@
+//! Three distant sites as network namespaces. Needs root, iproute2 and `/dev/net/tun`.
+//!
+//! Packets between sites pass through a delay line, so the kernel needs no netem. The harness runs in a fourth
+//! namespace, the *hub*, which reaches every site without delay. No namespace has a route to anywhere else. The
+//! namespaces have no names, so the kernel removes them even if the harness is killed.
+
+mod delay_line;
+mod namespace;
+
+use delay_line::DelayLine;
+use namespace::{Namespace, ip};
+use std::io;
+use std::net::{Ipv4Addr, UdpSocket};
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+/// The paper's round trips in milliseconds: a to b, a to c, and b to c.
+pub const PAPER_ROUND_TRIPS: [u64; 3] = [38, 79, 82];
+const NAMES: [&str; 3] = ["a", "b", "c"];
+const HUB: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 254);
+/// The sites' outgoing connections avoid the default range, so a port that is free at the hub is free at every site.
+const EPHEMERAL_PORTS: &str = "61000 65535";
+const MAX_PROBES: usize = 100;
+const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
+const ROUND_TRIP_TOLERANCE: Duration = Duration::from_millis(3);
+
+/// One site.
+#[derive(Clone, Debug)]
+pub struct Site {
+    /// `a`, `b` or `c`.
+    pub name: &'static str,
+    /// The address on which the site's servers listen.
+    pub address: Ipv4Addr,
+    namespace: Namespace,
+}
+
+impl Site {
+    /// Runs `action` at the site. The sockets, threads and processes that it creates stay there.
+    pub fn run<T>(&self, action: impl FnOnce() -> T) -> io::Result<T> {
+        self.namespace.run(action)
+    }
+
+    /// Makes the process of `command` start at the site.
+    pub fn confine(&self, command: &mut Command) {
+        self.namespace.confine(command);
+    }
+
+    /// Creates a site, and links it to the namespace of the calling thread.
+    fn new(name: &'static str, number: u8) -> io::Result<Self> {
+        let (address, namespace) = (Ipv4Addr::new(192, 0, 2, number), Namespace::new()?);
+        ip(&format!("link add to-{name} up type veth peer name hub netns {}", namespace.path()))?;
+        ip(&format!("address add {HUB} peer {address} dev to-{name}"))?;
+        namespace.run(|| {
+            std::fs::write("/proc/sys/net/ipv4/ip_local_port_range", EPHEMERAL_PORTS)?;
+            ip(&format!("address add {address} peer {HUB} dev hub"))?;
+            ip("link set hub up")
+        })??;
+        Ok(Self { name, address, namespace })
+    }
+}
+
+/// The sites and the links between them. Several testbeds can exist at once, each in its own thread.
+#[derive(Debug)]
+pub struct Sites {
+    sites: Vec<Site>,
+    round_trips: [u64; 3],
+    line: DelayLine,
+}
+
+impl Sites {
+    /// Creates the sites, checks their round trips, and runs `experiment` at the hub. `round_trips` has the order and
+    /// unit of [`PAPER_ROUND_TRIPS`].
+    pub fn with<T>(round_trips: [u64; 3], experiment: impl FnOnce(&Self) -> T) -> io::Result<T> {
+        let run = || Namespace::new()?.run(|| Self::new(round_trips).map(|sites| experiment(&sites)))?;
+        run().map_err(|error| {
+            io::Error::new(error.kind(), format!("creating the sites (needs root, iproute2 and /dev/net/tun): {error}"))
+        })
+    }
+
+    /// Returns the three sites.
+    #[must_use]
+    pub fn all(&self) -> &[Site] {
+        &self.sites
+    }
+
+    /// Returns the round trip between the sites with these indices.
+    #[must_use]
+    pub const fn round_trip(&self, one: usize, other: usize) -> Duration {
+        round_trip(self.round_trips, one, other)
+    }
+
+    /// Returns the bytes that have passed between sites, including IP headers.
+    #[must_use]
+    pub fn bytes_between_sites(&self) -> u64 {
+        self.line.bytes()
+    }
+
+    fn new(round_trips: [u64; 3]) -> io::Result<Self> {
+        let sites = NAMES.into_iter().zip(1..).map(|(name, number)| Site::new(name, number));
+        let sites = sites.collect::<io::Result<Vec<_>>>()?;
+        let line = DelayLine::start(&sites, move |from, to| round_trip(round_trips, from, to) / 2)?;
+        let sites = Self { sites, round_trips, line };
+        [(0, 1), (0, 2), (1, 2)].into_iter().try_for_each(|(one, other)| sites.check_link(one, other))?;
+        Ok(sites)
+    }
+
+    /// Sends datagrams back and forth until one round trip is as long as configured.
+    fn check_link(&self, one: usize, other: usize) -> io::Result<()> {
+        let bind = |index: usize| self.sites[index].run(|| UdpSocket::bind((self.sites[index].address, 0)))?;
+        let (near, far, expected) = (bind(one)?, bind(other)?, self.round_trip(one, other));
+        let mut shortest = Duration::MAX;
+        for _ in 0..MAX_PROBES {
+            let sent = Instant::now();
+            for (sender, receiver) in [(&near, &far), (&far, &near)] {
+                sender.send_to(&[0], receiver.local_addr()?)?;
+                receiver.set_read_timeout(Some(PROBE_TIMEOUT))?;
+                receiver.recv(&mut [0])?;
+            }
+            shortest = shortest.min(sent.elapsed());
+            if (expected..expected + ROUND_TRIP_TOLERANCE).contains(&shortest) {
+                return Ok(());
+            }
+        }
+        Err(io::Error::other(format!("a round trip takes {shortest:?} instead of {expected:?}")))
+    }
+}
+
+const fn round_trip(round_trips: [u64; 3], one: usize, other: usize) -> Duration {
+    Duration::from_millis(if one == other { 0 } else { round_trips[one + other - 1] })
+}
