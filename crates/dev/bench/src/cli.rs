@@ -44,6 +44,10 @@ pub enum Command {
     Backup(crate::backup::BackupOptions),
     /// Compare watches, sessions and locks with etcd.
     Coordination(crate::coordination::CoordinationOptions),
+    /// Send a fixed rate of posts and fetches to a running Chirp or Scatter.
+    Chirp(crate::chirp::ChirpOptions),
+    /// Reproduce an experiment of the Scatter paper. Needs root.
+    Paper(crate::paper::PaperOptions),
     /// Serve an in-memory map over HTTP, as a baseline for the cost of HTTP alone.
     Floor {
         /// Address to listen on.

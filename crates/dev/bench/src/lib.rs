@@ -4,12 +4,13 @@
 //!   operations from a [`workload::OpSource`] and record results in a [`measure::Tally`].
 //! - [`cluster`] and [`process`] run the servers, optionally under a CPU [`quota`].
 //! - [`compare`], [`gap`], [`groups`], [`scans`], [`full`], [`security`], [`neighbours`], [`scale`], [`backup`],
-//!   [`transactions`] and [`coordination`] implement the subcommands of the same names.
+//!   [`transactions`], [`coordination`], [`chirp`] and [`paper`] implement the subcommands of the same names.
 
 pub mod affinity;
 pub mod backup;
 mod baseline;
 pub mod batches;
+pub mod chirp;
 pub mod cli;
 pub mod client_load;
 pub mod cluster;
@@ -30,6 +31,7 @@ pub mod measure;
 pub mod neighbours;
 pub mod operator;
 pub mod options;
+pub mod paper;
 pub mod probe;
 pub mod process;
 pub mod quota;

@@ -18,8 +18,8 @@ use scatter_bench::options::{
 use scatter_bench::report::Report;
 use scatter_bench::workload::{Values, key_text};
 use scatter_bench::{
-    backup, batches, compare, coordination, floor, full, gap, groups, host, interrupt, load, neighbours, options,
-    process, report, scale, scans, security, transactions,
+    backup, batches, chirp, compare, coordination, floor, full, gap, groups, host, interrupt, load, neighbours,
+    options, paper, process, report, scale, scans, security, transactions,
 };
 
 fn main() -> ExitCode {
@@ -36,6 +36,8 @@ fn main() -> ExitCode {
         Command::Transactions(options) => run_transactions(&options),
         Command::Backup(options) => run_backup(&options),
         Command::Coordination(options) => run_coordination(&options),
+        Command::Chirp(options) => chirp::run(&options),
+        Command::Paper(options) => run_paper(&options),
         Command::Floor { listen } => floor::serve(listen).map_err(Into::into),
     };
     match outcome {
@@ -244,6 +246,12 @@ fn run_coordination(options: &coordination::CoordinationOptions) -> Result<(), B
     interrupt::listen()?;
     let (programs, dir) = prepare(&options.paths)?;
     coordination::run(options, &programs, dir.path())
+}
+
+fn run_paper(options: &paper::PaperOptions) -> Result<(), BoxError> {
+    interrupt::listen()?;
+    let (programs, dir) = prepare(&options.paths)?;
+    paper::run(options, &programs, dir.path())
 }
 
 fn run_scale(options: &scale::ScaleOptions) -> Result<(), BoxError> {
