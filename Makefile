@@ -22,9 +22,9 @@ MODEL ?=
 
 .PHONY: help deps deps-lint run test unified verify fmt-check fmt shellcheck clippy doc deny fix chart manifests
 .PHONY: monitor dashboards settings sim compare processes planted model loom openapi scale churn clean browser
-.PHONY: bench bench-full bench-scans bench-security bench-neighbours bench-groups bench-scale bench-sites
+.PHONY: bench bench-full bench-scans bench-security bench-neighbours bench-groups bench-scale paper
 .PHONY: bench-transactions bench-coordination bench-backup recipes external-test deps-test
-.PHONY: images containers package package-test
+.PHONY: images containers package package-test chirp chirp-test
 .PHONY: build-tests verify-all lint script-test released upgrade-test interface-test interface-list pods
 
 # The steps of `verify` run in sequence, because each of them uses every core.
@@ -50,6 +50,10 @@ PROGRAMS := -p scatter-node -p scatter-gateway -p scatter-admin -p scatter-clien
 run: deps ## Builds and runs three nodes, a gateway and the admin page locally; SECURE=1 adds TLS and tokens
 	@$(CARGO) build $(PROGRAMS)
 	@exec scripts/run.sh
+
+chirp: deps ## Runs Chirp, the example application, on the `make run` cluster or a new one
+	@$(CARGO) build -p chirp $(PROGRAMS)
+	@exec scripts/chirp.sh $(ARGS)
 
 # The scatter-e2e tests start the real programs, so those must be built first.
 BUILD_TESTS := $(CARGO) build --workspace --bins --tests --example transfer
@@ -154,6 +158,11 @@ recipes: deps ## Tests docs/how-to/coordination.md with curl, Python, and Chromi
 	@tools=$$(scripts/tools.sh nginx curl jq); NGINX=$$(head -n 1 <<<"$$tools") $(WITH_PROGRAMS) \
 	    exec scripts/browser.sh recipes/tests $(ARGS)
 
+chirp-test: deps ## Tests Chirp in Chromium while nodes are killed and groups split; ARGS goes to pytest
+	@$(BUILD) -p chirp -p scatter-bench $(PROGRAMS)
+	@scripts/tools.sh curl jq >/dev/null
+	@$(WITH_PROGRAMS) exec scripts/browser.sh examples/chirp/tests $(ARGS)
+
 openapi: deps ## Tests a Python client generated from /openapi.json, and the examples of docs/how-to/clients.md
 	@$(BUILD) $(PROGRAMS) --bins --example transfer
 	@python=$$(scripts/python.sh crates/api/clients/requirements.txt); \
@@ -196,7 +205,7 @@ loom: deps ## Checks the read gate under every interleaving of threads
 	CARGO_PROFILE_RELEASE_LTO=off CARGO_PROFILE_RELEASE_CODEGEN_UNITS=16 RUSTFLAGS="--cfg loom" \
 	    cargo test --release --target-dir "$(TARGET)/loom" -p scatter-core --test loom_read_gate $(ARGS)
 
-# The benchmark targets, except bench-sites, rewrite their own sections of docs/reference/benchmarks.md.
+# The benchmark targets rewrite their own sections of docs/reference/benchmarks.md.
 bench: deps ## Measures Scatter against etcd and updates docs/reference/benchmarks.md
 	@exec scripts/bench.sh $(ARGS)
 
@@ -230,9 +239,8 @@ bench-groups: deps ## Measures the cost of groups, splits, merges and replica re
 bench-scale: deps ## Measures throughput as nodes are added under CPU quotas (as root); updates benchmarks.md
 	@exec scripts/bench.sh scale $(ARGS)
 
-bench-sites: deps ## Measures linearizable reads in three distant zones (as root); see docs/reference/benchmarks.md
-	@$(CARGO) build --release -p scatter-node -p scatter-gateway
-	@exec python3 -B crates/dev/bench/sites/sites.py --binaries "$(TARGET)/release" $(ARGS)
+paper: deps ## Reproduces the experiments of the Scatter paper (as root); updates docs/reference/evaluation.md
+	@exec scripts/paper.sh $(ARGS)
 
 scale: deps ## Models a ring of 100,000 groups; updates benchmarks.md
 	@exec cargo run --release -p scatter-scale -- --write $(ARGS)

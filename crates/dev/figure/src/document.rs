@@ -40,6 +40,9 @@ impl Section<'_> {
 
     /// Atomically replaces the section's text in `document`.
     pub fn write_text(self, document: &Path, text: &str) -> Result<(), WriteError> {
+        // Concurrent writers lock the directory, because the rename replaces the file.
+        let directory = std::fs::File::open(document.with_file_name("."))?;
+        directory.lock()?;
         let updated = self.replaced(&std::fs::read_to_string(document)?, text)?;
         let temporary = document.with_extension("md.new");
         std::fs::write(&temporary, updated)?;

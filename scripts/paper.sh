@@ -1,0 +1,91 @@
+#!/usr/bin/env bash
+# Reproduces the experiments of the Scatter paper on this host, and updates docs/reference/evaluation.md. Needs root.
+#
+#   --parts A,B   only these parts (default: all; the page names them)
+#   --stretch N   multiplies the durations and sample sizes
+#   --smoke       runs tiny versions with the debug build, and writes a copy of the page into the target directory
+#
+# A part that fails does not stop the others. The logs are in the target directory, under paper/.
+set -euo pipefail
+cd "$(dirname "$0")/.."
+say() { echo "paper.sh: $*" >&2; }
+fail() { say "$*"; exit 2; }
+
+# `elections` is almost idle and runs beside `churn`. `loss` uses the repair times that `churn` has measured.
+all=(elections churn loss rounds zone-reads placement operations scaling balance primaries)
+command="make paper${*:+ ARGS=\"$*\"}"
+parts=("${all[@]}") options=() profile=release
+while (($#)); do
+    case $1 in
+        --parts) IFS=, read -ra parts <<<"${2:?--parts needs a list}"; shift ;;
+        --stretch) options+=(--stretch "${2:?--stretch needs a number}"); shift ;;
+        --smoke) options+=(--smoke); profile=debug ;;
+        *) fail "unknown argument $1; usage: scripts/paper.sh [--parts A,B] [--stretch N] [--smoke]" ;;
+    esac
+    shift
+done
+for part in "${parts[@]}"; do
+    [[ " ${all[*]} " = *" $part "* ]] || fail "unknown part $part; the parts are: ${all[*]}"
+done
+selected() { [[ " ${parts[*]} " = *" $1 "* ]]; }
+[ "$(id -u)" = 0 ] || fail "network namespaces and CPU quotas need root"
+
+scripts/tools.sh ip >/dev/null
+if selected scaling; then scripts/tools.sh zookeeper >/dev/null; fi
+etcd=$(scripts/etcd.sh)
+packages=(-p scatter-node -p scatter-gateway -p scatter-admin -p scatter-bench)
+if [ -z "${PREBUILT:-}" ]; then
+    scripts/cargo.sh build -p scatter-churn -p scatter-scale -p scatter-unify
+    if [ $profile = release ]; then packages+=(--release); else packages+=(-p scatter-unify); fi
+    scripts/cargo.sh build "${packages[@]}"
+fi
+
+target=$(realpath "${CARGO_TARGET_DIR:-target}")
+programs=$target/$profile
+out=$target/paper/$profile
+page=docs/reference/evaluation.md
+commit=$(git rev-parse --short HEAD)$(git diff --quiet HEAD -- crates Cargo.* || echo -dirty)
+mkdir -p "$out/reference"
+if [ $profile = debug ]; then
+    cp $page "$out/reference"
+    page=$out/reference/evaluation.md
+fi
+
+# Runs one part in its own network namespace, and records the run in the page's last table.
+run() {
+    local part=$1 started=$SECONDS program
+    case $part in
+        churn) program=("$target/debug/scatter-churn" paper --programs "$programs" --out "$out") ;;
+        loss) program=("$target/debug/scatter-scale" loss --repair-times "$out/repair-times.txt") ;;
+        *) program=("$programs/scatter-bench" paper "$part" --etcd "$etcd") ;;
+    esac
+    say "running $part"
+    # shellcheck disable=SC2016  # the inner shell expands "$@"
+    if ! unshare --net sh -c 'ip link set lo up && exec "$@"' sh "${program[@]}" "${options[@]}" --write "$page" \
+        2>"$out/$part.log"; then
+        say "$part has failed; $out/$part.log ends with:"
+        tail -n 20 "$out/$part.log" >&2
+        return 1
+    fi
+    local build=$commit${CARGO_PROFILE_RELEASE_LTO:+, LTO $CARGO_PROFILE_RELEASE_LTO} cpu row
+    cpu=$(lscpu | sed -n 's/^Model name: *//p' | head -n 1)
+    row="| \`$part\` | \`$command\` | $(date -u +%F) | $build | $(nproc) × $cpu | $((SECONDS - started)) s |"
+    flock "$(dirname "$page")" sed -i "/^## Runs/,\$ { /^| \`$part\` |/c\\$row
+    }" "$page"
+}
+
+if selected loss && ! selected churn && [ ! -s "$out/repair-times.txt" ]; then
+    fail "loss needs measured repair times; use --parts churn,loss"
+fi
+failed=()
+if selected elections; then run elections & fi
+if selected churn; then run churn || failed+=(churn); fi
+if selected elections; then wait $! || failed+=(elections); fi
+for part in "${all[@]:2}"; do
+    if selected "$part"; then run "$part" || failed+=("$part"); fi
+done
+if ((${#failed[@]})); then
+    say "failed parts: ${failed[*]}"
+    exit 1
+fi
+say "the results are in $page"
