@@ -9,6 +9,7 @@ use std::process::Command;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use scatter_testbed::sites::Site;
 use serde::{Deserialize, Serialize};
 
 use crate::interrupt::{self, Interrupted};
@@ -56,7 +57,8 @@ impl std::fmt::Display for System {
 /// The argument that raises etcd's storage quota to 64 GiB.
 pub const LARGE_ETCD_QUOTA: &str = "--quota-backend-bytes=68719476736";
 
-const LEASE_READS: &str = "consensus.read_mode=lease";
+/// The node setting that enables lease reads.
+pub const LEASE_READS: &str = "consensus.read_mode=lease";
 
 /// A failure to start or run a cluster.
 #[derive(Debug, thiserror::Error)]
@@ -108,6 +110,7 @@ struct Launch {
     arguments: Vec<OsString>,
     log: PathBuf,
     quota: Option<Arc<Quota>>,
+    site: Option<Site>,
 }
 
 impl Launch {
@@ -116,6 +119,9 @@ impl Launch {
         command.args(&self.arguments);
         if let Some(quota) = &self.quota {
             quota.confine(&mut command).map_err(io_error("opening a cgroup"))?;
+        }
+        if let Some(site) = &self.site {
+            site.confine(&mut command);
         }
         Server::start(&self.name, command, &self.log).map_err(io_error(format!("starting {}", self.program.display())))
     }
@@ -147,6 +153,19 @@ impl Member {
     /// Returns the server's CPU quota, if any.
     pub fn quota(&self) -> Option<&Quota> {
         self.launch.quota.as_deref()
+    }
+
+    fn wait_ready(&mut self, system: System, deadline: Instant) -> Result<(), ClusterError> {
+        while !is_ready(system, self.endpoint) {
+            if self.server.exit_status().is_some() {
+                return Err(ClusterError::Exited { name: self.launch.name.clone(), log_tail: self.server.log_tail() });
+            }
+            if Instant::now() >= deadline {
+                return Err(self.not_ready("the readiness check fails"));
+            }
+            interrupt::sleep(POLL_INTERVAL)?;
+        }
+        Ok(())
     }
 
     fn not_ready(&self, reason: &'static str) -> ClusterError {
@@ -202,6 +221,26 @@ pub struct Setup {
     pub quota: Option<u32>,
     /// Directory with the binaries of another release, used for the first node and the gateway.
     pub older: Option<PathBuf>,
+    /// Number of initial nodes, if it is not [`NODES`].
+    pub founders: Option<usize>,
+    /// The sites, which the nodes take in turn. Without sites, the nodes run on loopback.
+    pub sites: Vec<Site>,
+    /// The zones, which the nodes take in turn. Without zones, all nodes share one.
+    pub zones: Vec<String>,
+}
+
+impl Setup {
+    fn site(&self, node: usize) -> Option<Site> {
+        self.sites.iter().cycle().nth(node).cloned()
+    }
+
+    /// Moves one loopback address for each node to that node's site.
+    fn at_sites(&self, ports: &[SocketAddr]) -> Vec<SocketAddr> {
+        let place = |(node, port): (usize, &SocketAddr)| {
+            self.site(node).map_or(*port, |site| (site.address, port.port()).into())
+        };
+        ports.iter().enumerate().map(place).collect()
+    }
 }
 
 /// Paths of the binaries.
@@ -220,7 +259,7 @@ impl Cluster {
     pub fn start(system: System, programs: &Programs, dir: &Path) -> Result<Self, ClusterError> {
         std::fs::create_dir_all(dir).map_err(io_error(format!("creating {}", dir.display())))?;
         let mut cluster = match system {
-            System::Etcd => Self::start_etcd(programs, dir, NODES, None, &[])?,
+            System::Etcd => Self::start_etcd(programs, dir, &Setup::default(), &[])?,
             System::Scatter => Self::start_scatter(programs, dir, &Setup::default())?.0,
             System::ScatterLease => {
                 let setup = Setup { settings: vec![LEASE_READS.to_owned()], ..Setup::default() };
@@ -249,7 +288,7 @@ impl Cluster {
     /// Starts etcd with the additional arguments `more`.
     pub fn start_etcd_with(more: &[&str], programs: &Programs, dir: &Path) -> Result<Self, ClusterError> {
         std::fs::create_dir_all(dir).map_err(io_error(format!("creating {}", dir.display())))?;
-        let mut cluster = Self::start_etcd(programs, dir, NODES, None, more)?;
+        let mut cluster = Self::start_etcd(programs, dir, &Setup::default(), more)?;
         cluster.wait_ready()?;
         Ok(cluster)
     }
@@ -261,38 +300,40 @@ impl Cluster {
         members: usize,
         percent: u32,
     ) -> Result<Self, ClusterError> {
+        Self::start_etcd_as(&Setup { founders: Some(members), quota: Some(percent), ..Setup::default() }, programs, dir)
+    }
+
+    /// Starts etcd with the number of initial nodes, the sites and the quota of `setup`.
+    pub fn start_etcd_as(setup: &Setup, programs: &Programs, dir: &Path) -> Result<Self, ClusterError> {
         std::fs::create_dir_all(dir).map_err(io_error(format!("creating {}", dir.display())))?;
-        let mut cluster = Self::start_etcd(programs, dir, members, Some(percent), &[])?;
+        let mut cluster = Self::start_etcd(programs, dir, setup, &[])?;
         cluster.wait_ready()?;
         Ok(cluster)
     }
 
-    fn start_etcd(
-        programs: &Programs,
-        dir: &Path,
-        members: usize,
-        percent: Option<u32>,
-        more: &[&str],
-    ) -> Result<Self, ClusterError> {
+    fn start_etcd(programs: &Programs, dir: &Path, setup: &Setup, more: &[&str]) -> Result<Self, ClusterError> {
+        let members = setup.founders.unwrap_or(NODES);
         let ports = free_ports(members * 2)?;
-        let (peers, clients) = ports.split_at(members);
+        let (peers, clients) = (setup.at_sites(&ports[..members]), setup.at_sites(&ports[members..]));
         let mut nodes = Vec::new();
         for (index, &client) in clients.iter().enumerate() {
             let name = format!("etcd-{}", index + 1);
-            let mut arguments = etcd_arguments(index, peers, client, &dir.join(&name));
+            let mut arguments = etcd_arguments(index, &peers, client, &dir.join(&name));
             arguments.extend(more.iter().map(OsString::from));
             let log = dir.join(format!("{name}.log"));
-            let launch = Launch { arguments, program: programs.etcd.clone(), log, name, quota: quota(percent)? };
+            let (quota, site) = (quota(setup.quota)?, setup.site(index));
+            let launch = Launch { arguments, program: programs.etcd.clone(), log, name, quota, site };
             nodes.push(Member::start(launch, client)?);
         }
         Ok(Self { system: System::Etcd, nodes, gateway: None, admin: None, seeds: Vec::new() })
     }
 
     fn start_scatter(programs: &Programs, dir: &Path, setup: &Setup) -> Result<(Self, Vec<Spare>), ClusterError> {
-        let count = NODES + setup.spare;
+        let initial = setup.founders.unwrap_or(NODES);
+        let count = initial + setup.spare;
         let ports = free_ports(count * 2 + 2)?;
-        let (peers, https) = (&ports[..count], &ports[count..count * 2]);
-        let founders = &peers[..NODES];
+        let (peers, https) = (setup.at_sites(&ports[..count]), setup.at_sites(&ports[count..count * 2]));
+        let founders = &peers[..initial];
         let set = |program: &str, own: &[String]| -> Vec<OsString> {
             let all = own.iter().chain(&setup.common_settings);
             all.flat_map(|setting| ["--set".into(), setting.replace(PROGRAM, program).into()]).collect()
@@ -303,11 +344,15 @@ impl Cluster {
         let mut spare = Vec::new();
         for (index, &http) in https.iter().enumerate() {
             let name = format!("node-{}", index + 1);
-            let file = NodeFile::new(dir.join(&name), peers[index], founders, http, index < NODES);
+            let file = NodeFile::new(dir.join(&name), peers[index], founders, http, index < initial);
             let mut launch = configured(older_if(index == 0), "scatter-node", &name, &toml::to_string(&file)?, dir)?;
             launch.arguments.extend(set("node", &setup.settings));
+            if let Some(zone) = setup.zones.iter().cycle().nth(index) {
+                launch.arguments.extend(["--set".into(), format!("node.zone={zone}").into()]);
+            }
             launch.quota = quota(setup.quota)?;
-            if index < NODES {
+            launch.site = setup.site(index);
+            if index < initial {
                 nodes.push(Member::start(launch, http)?);
             } else {
                 spare.push(Spare { launch, endpoint: http });
@@ -324,6 +369,25 @@ impl Cluster {
         Ok((Self { system: System::Scatter, nodes, gateway, admin, seeds: founders.to_vec() }, spare))
     }
 
+    /// Starts another gateway at `site`, and waits until it is ready. `zone` is its setting `client.zone`.
+    pub fn start_gateway(
+        &self,
+        site: &Site,
+        zone: Option<&str>,
+        programs: &Programs,
+        dir: &Path,
+    ) -> Result<Member, ClusterError> {
+        let endpoint = site.run(|| TcpListener::bind((site.address, 0))?.local_addr());
+        let endpoint = endpoint.and_then(|bound| bound).map_err(io_error("looking for a free port"))?;
+        let text = toml::to_string(&GatewayFile::new(endpoint, &self.seeds))?;
+        let mut launch = configured(programs, "scatter-gateway", &format!("gateway-{}", site.name), &text, dir)?;
+        launch.arguments.extend(zone.iter().flat_map(|zone| ["--set".into(), format!("client.zone={zone}").into()]));
+        launch.site = Some(site.clone());
+        let mut gateway = Member::start(launch, endpoint)?;
+        gateway.wait_ready(self.system, Instant::now() + READY_TIMEOUT)?;
+        Ok(gateway)
+    }
+
     fn start_floor(programs: &Programs, dir: &Path) -> Result<Self, ClusterError> {
         let port = free_ports(1)?[0];
         let launch = Launch {
@@ -332,6 +396,7 @@ impl Cluster {
             arguments: vec!["floor".into(), "--listen".into(), port.to_string().into()],
             log: dir.join("floor.log"),
             quota: None,
+            site: None,
         };
         let nodes = vec![Member::start(launch, port)?];
         Ok(Self { system: System::Floor, nodes, gateway: None, admin: None, seeds: Vec::new() })
@@ -342,16 +407,7 @@ impl Cluster {
         let deadline = Instant::now() + READY_TIMEOUT;
         let system = self.system;
         for member in self.nodes.iter_mut().chain(&mut self.gateway).chain(&mut self.admin) {
-            while !is_ready(system, member.endpoint) {
-                if member.server.exit_status().is_some() {
-                    let (name, log_tail) = (member.launch.name.clone(), member.server.log_tail());
-                    return Err(ClusterError::Exited { name, log_tail });
-                }
-                if Instant::now() >= deadline {
-                    return Err(member.not_ready("the readiness check fails"));
-                }
-                interrupt::sleep(POLL_INTERVAL)?;
-            }
+            member.wait_ready(system, deadline)?;
         }
         self.leader().map(|_| ())
     }
@@ -394,6 +450,7 @@ fn configured(programs: &Programs, program: &str, name: &str, text: &str, dir: &
         arguments: vec!["--config".into(), file.into()],
         log: dir.join(format!("{name}.log")),
         quota: None,
+        site: None,
     })
 }
 

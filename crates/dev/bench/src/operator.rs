@@ -103,7 +103,7 @@ impl AdminClient {
     }
 
     /// Runs an admin operation, and retries after temporary errors.
-    fn run_with_retries(&self, group: &Group, what: &str, body: &Value) -> Result<Value, AdminError> {
+    pub fn run_with_retries(&self, group: &Group, what: &str, body: &Value) -> Result<Value, AdminError> {
         let deadline = Instant::now() + RETRY_TIMEOUT;
         loop {
             match self.run_operation(group, what, body) {
@@ -138,7 +138,7 @@ impl AdminClient {
     /// Splits groups repeatedly until each ring position in `starts` is the start of a group's range.
     fn split_at(&self, starts: &[u128]) -> Result<(), AdminError> {
         let mut last_progress = Instant::now();
-        let mut groups = self.wait_stable(self.count()?)?;
+        let mut groups = self.wait_stable(self.groups()?.len())?;
         while groups.len() < starts.len() {
             for group in &groups {
                 let inside: Vec<u128> =
@@ -151,13 +151,14 @@ impl AdminClient {
                     last_progress = Instant::now();
                 }
             }
-            groups = self.wait_stable(self.count()?)?;
+            groups = self.wait_stable(self.groups()?.len())?;
         }
         Ok(())
     }
 
-    fn count(&self) -> Result<usize, AdminError> {
-        Ok(self.ring()?["groups"].as_array().map_or(0, Vec::len))
+    /// Returns the groups in ring order, even if they are changing.
+    pub fn groups(&self) -> Result<Vec<Group>, AdminError> {
+        Ok(self.ring()?["groups"].as_array().into_iter().flatten().map(Group::parse).collect())
     }
 }
 

@@ -1,18 +1,17 @@
-//! SCAFFOLD
-use super::{Context, Findings};
-use crate::error::BoxError;
-pub(super) fn rounds(_: Context<'_>) -> Result<Findings, BoxError> {
-    todo!()
-}
-pub(super) fn placement(_: Context<'_>) -> Result<Findings, BoxError> {
-    todo!()
-}
-pub(super) fn operations(_: Context<'_>) -> Result<Findings, BoxError> {
-    todo!()
-}
-pub(super) fn elections(_: Context<'_>) -> Result<Findings, BoxError> {
-    todo!()
-}
-pub(super) fn zone_reads(_: Context<'_>) -> Result<Findings, BoxError> {
-    todo!()
-}
+//! The experiments across distant sites. The harness reaches every server without delay, so a request to a server
+//! takes as long as for a client at that server's site.
+
+mod cases;
+mod deployment;
+mod elections;
+mod operations;
+mod placement;
+mod requests;
+mod rounds;
+mod zone_reads;
+
+pub(super) use elections::run as elections;
+pub(super) use operations::run as operations;
+pub(super) use placement::run as placement;
+pub(super) use rounds::run as rounds;
+pub(super) use zone_reads::run as zone_reads;
