@@ -150,6 +150,7 @@ pub struct PolicySection {
     pub leaders: bool,
     pub share: bool,
     pub latency: bool,
+    pub proximity: bool,
     pub target_size: usize,
     pub min_size: usize,
     pub max_size: usize,
@@ -333,6 +334,7 @@ impl NodeSettings {
             leaders: policy.leaders,
             share: policy.share,
             latency: policy.latency,
+            proximity: policy.proximity,
         };
         let defaults = policy::Settings::default();
         let retry = Duration::from_millis(policy.retry_ms);

@@ -43,6 +43,9 @@ const EXTRA_FAULTS_SALT: u64 = 0xfa17_5e7d;
 /// The salt of the random stream for the neighbour probe settings.
 const PROBES_SALT: u64 = 0x100c_a400;
 
+/// The salt of the random stream that turns on the proximity policy.
+const PROXIMITY_SALT: u64 = 0xc105_e5e7;
+
 macro_rules! profiles {
     ($($(#[$doc:meta])* $profile:ident => $name:literal,)*) => {
         /// A fault profile: the kinds of faults and settings that a run uses.
@@ -329,7 +332,7 @@ pub struct Plan {
 
 impl Plan {
     /// Returns the plan for `seed`. If `profile` is `None`, the seed also selects the profile, and the hosts run the
-    /// current release. A named profile keeps the releases under which its regression seeds were recorded.
+    /// current release. A named profile keeps the releases and policies of its recorded regression seeds.
     #[must_use]
     pub fn draw(seed: u64, profile: Option<Profile>) -> Self {
         let profile = profile.or(coordination::is_drawn(seed).then_some(Profile::Coordination));
@@ -338,6 +341,9 @@ impl Plan {
         let mut plan = Self::draw_with(seed, profile, Reads::AtVoters);
         if profile.is_none() {
             plan.releases = plan.releases.with_current();
+            if let Some(policies) = &mut plan.policies {
+                policies.settings.switches.proximity = Random::new(seed ^ PROXIMITY_SALT).permille(500);
+            }
         }
         let fits = plan.profile == Profile::Membership && plan.policies.is_none();
         Self { counts_absences: true, scenario: plan.scenario.or(fits.then_some(Scenario::OnlyLeftover)), ..plan }

@@ -59,7 +59,7 @@ impl PolicyPlan {
         let split_bytes = bytes / random.between(1, 8) + 2;
         let split_operations_per_second = operations / random.between(1, 8) + 2;
         let settings = Settings {
-            switches: Switches { latency: random.permille(500), ..Switches::ON },
+            switches: Switches { latency: random.permille(500), proximity: false, ..Switches::ON },
             target_size,
             min_size: target_size - random.index(2),
             max_size: 7,

@@ -33,6 +33,8 @@ pub enum Condition {
     TopHeavy,
     /// Another member has a shorter round trip to a majority than the leader has.
     DistantLeader,
+    /// Moving a replica would shorten the round trip to a majority.
+    DistantMajority,
 }
 
 /// The result of an operation that a policy started.

@@ -8,7 +8,7 @@
 
 use super::damping::{Condition, Damping};
 use super::roster::{Roster, Voter};
-use super::{Action, Proposal, Reason, Situation};
+use super::{Action, Proposal, Reason, Settings, Situation};
 use crate::rng::Rng;
 use crate::types::NodeId;
 use std::time::Duration;
@@ -30,8 +30,7 @@ fn cost(situation: &Situation<'_>, roster: &Roster<'_>, leader: NodeId) -> Optio
 }
 
 /// Returns true if the improvement from `from` to `to` reaches both the absolute and the relative threshold.
-fn is_gain(situation: &Situation<'_>, from: Duration, to: Duration) -> bool {
-    let settings = situation.settings;
+pub(super) fn is_gain(settings: &Settings, from: Duration, to: Duration) -> bool {
     let part = from.saturating_mul(settings.latency_gain_permille) / 1000;
     let gain = from.saturating_sub(to);
     !gain.is_zero() && gain >= settings.latency_gain.max(part)
@@ -41,7 +40,7 @@ fn is_gain(situation: &Situation<'_>, from: Duration, to: Duration) -> bool {
 pub(super) fn is_near(situation: &Situation<'_>, roster: &Roster<'_>, node: NodeId) -> bool {
     let able = roster.voters.iter().filter(|voter| voter.may_lead()).map(Voter::node).chain([situation.own.node]);
     let least = able.filter_map(|node| cost(situation, roster, node)).min();
-    least.zip(cost(situation, roster, node)).is_none_or(|(least, there)| !is_gain(situation, there, least))
+    least.zip(cost(situation, roster, node)).is_none_or(|(least, there)| !is_gain(situation.settings, there, least))
 }
 
 pub(super) fn propose(
@@ -54,7 +53,7 @@ pub(super) fn propose(
     let here = cost(situation, roster, own.node);
     let able = roster.voters.iter().filter(|voter| voter.may_lead()).map(Voter::node);
     let costs = able.filter_map(|node| Some((cost(situation, roster, node)?, node)));
-    let best = here.zip(costs.min()).filter(|(here, (there, _))| is_gain(situation, *here, *there));
+    let best = here.zip(costs.min()).filter(|(here, (there, _))| is_gain(situation.settings, *here, *there));
     if !memory.has_held(Condition::DistantLeader, best.is_some(), settings.damping, now, rng) {
         return None;
     }

@@ -13,11 +13,12 @@
 //! not depend on the policies: a proposal runs as an ordinary admin operation, which is validated again and may fail. A
 //! stale or wrong hint costs at most a needless move.
 //!
-//! Three policies make proposals, in this order:
+//! Four policies make proposals, in this order:
 //!
 //! 1. [`resilience`] keeps enough live members, in distinct zones and off draining nodes.
 //! 2. [`load`] splits large and hot groups, merges cold groups, and spreads replicas, bytes and leaders evenly.
-//! 3. [`latency`] moves leadership to a member with short round trips.
+//! 3. [`proximity`] moves replicas so that a majority is close together. It is off by default.
+//! 4. [`latency`] moves leadership to a member with short round trips.
 //!
 //! Measured load is balanced per node, not per group: `plan.rs` divides the node's groups among less busy nodes, and
 //! `balancer.rs` decides when to do so. [`Runner`] drives both the per-group policies and this per-node balancing, in
@@ -34,6 +35,7 @@ mod absence;
 mod balancer;
 mod capacity;
 mod damping;
+mod distances;
 mod facts;
 mod host;
 pub mod latency;
@@ -43,6 +45,7 @@ mod nodes;
 mod placement;
 mod plan;
 mod proposal;
+pub mod proximity;
 mod reason;
 pub mod resilience;
 mod roster;
@@ -119,6 +122,9 @@ pub fn decide(situation: &Situation<'_>, memory: &mut Damping, rng: &mut Rng) ->
         proposals.extend(resilience::improve(situation, &roster, memory, rng));
     }
     proposals.extend(load::propose(situation, &roster, memory, rng));
+    if settings.switches.proximity {
+        proposals.extend(proximity::propose(situation, &roster, memory, rng));
+    }
     if settings.switches.latency {
         proposals.extend(latency::propose(situation, &roster, memory, rng));
     }

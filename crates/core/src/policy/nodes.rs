@@ -1,10 +1,12 @@
 //! Policy inputs: the gossip hints about the cluster's nodes.
 
+use super::distances::Distances;
 use super::{Absence, AbsenceRecords, Action};
 use crate::codec_struct;
 use crate::rng::Rng;
 use crate::time::Instant;
 use crate::types::NodeId;
+use std::cell::OnceCell;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -130,6 +132,7 @@ pub struct Nodes {
     least_disk_space_permille: Option<u32>,
     load_spread_permille: u32,
     median_lifetime: Option<Duration>,
+    distances: OnceCell<Distances>,
 }
 
 impl Nodes {
@@ -197,6 +200,11 @@ impl Nodes {
     /// Returns the difference in load between the busiest and the least busy usable node.
     pub(super) fn load_spread_permille(&self) -> u32 {
         self.load_spread_permille
+    }
+
+    /// Returns the round trips between zones. They are computed on first use, because only one policy needs them.
+    pub(super) fn distances(&self) -> &Distances {
+        self.distances.get_or_init(|| Distances::new(&self.hints))
     }
 
     /// Estimates the median node lifetime, or returns `None` if no node is dead. For exponentially distributed

@@ -7,7 +7,7 @@
 
 use super::nodes::{NodeHint, random_below};
 use super::roster::Roster;
-use super::{Settings, Side, Situation};
+use super::{Settings, Side, Situation, proximity};
 use crate::rng::Rng;
 
 /// If the loads of two candidate nodes differ by more than this, in thousandths, the less loaded node is chosen
@@ -76,10 +76,13 @@ pub(super) fn pick<'a>(
     if settings.switches.zones {
         let least = found.iter().map(|hint| place.zone_peers(hint)).min()?;
         found.retain(|hint| place.zone_peers(hint) == least);
-        // Prefer the replaced member's zone, which keeps the zones evenly filled.
-        if let Some(zone) = place.zone.filter(|zone| found.iter().any(|hint| hint.zone == *zone)) {
-            found.retain(|hint| hint.zone == zone);
-        }
+    }
+    if settings.switches.proximity {
+        proximity::keep_nearest(situation, &place.others, &mut found);
+    }
+    // Prefer the replaced member's zone, which keeps the zones evenly filled.
+    if let Some(zone) = place.zone.filter(|zone| settings.switches.zones && found.iter().any(|to| to.zone == *zone)) {
+        found.retain(|hint| hint.zone == zone);
     }
     if found.is_empty() {
         return None;

@@ -61,6 +61,8 @@ pub enum Reason {
     Indivisible,
     /// Another member has a shorter round trip to a majority than the leader has.
     Nearer { here: Duration, there: Duration },
+    /// Moving a replica shortens the round trip to a majority.
+    DistantMajority { before: Duration, after: Duration },
     /// Blocked: no node is eligible.
     NoCandidate { wanted: usize },
     /// Blocked: too few members would remain.
@@ -98,6 +100,7 @@ impl Reason {
             Self::Share { .. } => "share",
             Self::Indivisible => "indivisible",
             Self::Nearer { .. } => "nearer",
+            Self::DistantMajority { .. } => "distant_majority",
             Self::NoCandidate { .. } => "no_candidate",
             Self::TooSmall { .. } => "too_small",
             Self::NoMajorityLeft => "no_majority_left",
@@ -176,6 +179,9 @@ impl fmt::Display for Reason {
             Self::Indivisible => f.write_str("no boundary divides the operations, because one key takes most of them"),
             Self::Nearer { here, there } => {
                 write!(f, "round trips of {} µs instead of {} µs", there.as_micros(), here.as_micros())
+            }
+            Self::DistantMajority { before, after } => {
+                write!(f, "the round trip to a majority falls from {} to {} µs", before.as_micros(), after.as_micros())
             }
             Self::NoCandidate { wanted: 1 } => write!(f, "a node is needed, but none is eligible"),
             Self::NoCandidate { wanted } => write!(f, "{wanted} nodes are needed, but none is eligible"),

@@ -24,6 +24,8 @@ pub struct Switches {
     pub share: bool,
     /// Move leadership to members with short round trips.
     pub latency: bool,
+    /// Place replicas so that a majority of each group is close together.
+    pub proximity: bool,
 }
 
 impl Switches {
@@ -38,6 +40,7 @@ impl Switches {
         leaders: true,
         share: true,
         latency: true,
+        proximity: true,
     };
     /// All policies disabled, so that only operators start admin operations.
     pub const OFF: Self = Self {
@@ -50,6 +53,7 @@ impl Switches {
         leaders: false,
         share: false,
         latency: false,
+        proximity: false,
     };
 }
 
@@ -104,16 +108,16 @@ pub struct Settings {
     pub operations_per_node: usize,
     /// The sliding window for [`Settings::operations_per_node`].
     pub budget_window: Duration,
-    /// The minimum absolute reduction in round-trip time for moving a leader.
+    /// The minimum absolute reduction in round-trip time for moving a leader or a replica.
     pub latency_gain: Duration,
-    /// The minimum relative reduction in round-trip time for moving a leader, in thousandths.
+    /// The minimum relative reduction in round-trip time for moving a leader or a replica, in thousandths.
     pub latency_gain_permille: u32,
 }
 
 impl Default for Settings {
     fn default() -> Self {
         Self {
-            switches: Switches::ON,
+            switches: Switches { proximity: false, ..Switches::ON },
             target_size: 3,
             min_size: 3,
             max_size: 7,

@@ -8,13 +8,14 @@
 //! | 2 more leaders than another member's node | transfer leadership | the difference falls by 2 |
 //!
 //! The rules are listed by priority. The policy that balances the nodes' measured load ranks above all of them. No move
-//! may create an imbalance that a higher rule would undo.
+//! may create an imbalance that a higher rule would undo. [`super::proximity`] ranks between the first two rules.
 
 use super::damping::{Condition, Damping};
 use super::facts::GroupLoad;
 use super::latency;
 use super::nodes::{BUSY_PERMILLE, NodeHint, random_below};
 use super::placement::{Placement, pick};
+use super::proximity::would_undo;
 use super::roster::{Roster, Voter};
 use super::{Action, Proposal, Reason, Settings, Situation};
 use crate::rng::Rng;
@@ -77,8 +78,17 @@ pub(super) fn would_fill(settings: &Settings, from: &NodeHint, to: &NodeHint, by
     Data::of(to, bytes).is_filling(Data::of(from, -bytes), settings)
 }
 
+/// Returns true if `to` can take a replica of the group without becoming busy or short of disk space.
+pub(super) fn has_headroom(situation: &Situation<'_>, to: &NodeHint) -> bool {
+    let Situation { group, own, .. } = *situation;
+    let share = u64::from(own.load_permille).saturating_mul(group.work_permille) / 1000;
+    let data = Data::of(to, i64::try_from(group.load.bytes).unwrap_or(i64::MAX));
+    u64::from(to.load_permille) + share <= u64::from(WARM_PERMILLE)
+        && data.disk_permille.is_none_or(|used| used < FILLING_PERMILLE)
+}
+
 /// Returns the reason to move the group's replica between two nodes, if any rule applies.
-fn reason_to_move(situation: &Situation<'_>, from: &NodeHint, to: &NodeHint) -> Option<Reason> {
+fn reason_to_move(situation: &Situation<'_>, others: &[&NodeHint], from: &NodeHint, to: &NodeHint) -> Option<Reason> {
     let settings = situation.settings;
     let bytes = i64::try_from(situation.group.load.bytes).unwrap_or(i64::MAX);
     let (source, target) = (Data::of(from, 0), Data::of(to, 0));
@@ -95,7 +105,10 @@ fn reason_to_move(situation: &Situation<'_>, from: &NodeHint, to: &NodeHint) -> 
         let (from_permille, to_permille) = (source.disk_permille?, target.disk_permille?);
         let reason = Reason::DiskFilling { from: from.node, from_permille, to: to.node, to_permille };
         (to.load_permille < BUSY_PERMILLE).then_some(reason)
-    } else if !keeps_load_even(situation, from, to) || would_fill(settings, from, to, situation.group.load.bytes) {
+    } else if !keeps_load_even(situation, from, to)
+        || would_fill(settings, from, to, situation.group.load.bytes)
+        || would_undo(settings, situation.nodes, others, from, to)
+    {
         None
     } else if fuller(from.replicas, to.replicas) && !target_after.is_heavier(source_after, settings) {
         Some(by_count)
@@ -117,27 +130,47 @@ pub(super) fn migrate<'a>(
 ) -> Option<Proposal> {
     let Situation { own, nodes, settings, now, .. } = *situation;
     // Only a leader can move a replica, so a node that leads no group relies on the leaders of its groups to move its
-    // replicas away. Each of these leaders acts with probability `1 / replicas`, so about one acts at a time.
-    let others = roster.voters.iter().filter(|voter| voter.node() != own.node && voter.is_alive());
-    let non_leading = others.filter_map(|voter| voter.hint).filter(|hint| hint.leaders == 0);
-    let fullest = non_leading.max_by_key(|hint| (hint.replicas, hint.node));
-    let helped = fullest.filter(|hint| random_below(rng, usize::try_from(hint.replicas).unwrap_or(1)) == 0);
+    // replicas away. With the proximity policy all nodes do, because often only a distant follower may move. Each of
+    // these leaders acts with probability `1 / replicas`, so about one acts at a time.
+    let followers = roster.voters.iter().filter(|voter| voter.node() != own.node && voter.is_alive());
+    let followers = || followers.clone().filter_map(|voter| voter.hint);
+    let is_drawn = |hint: &&NodeHint| random_below(rng, usize::try_from(hint.replicas).unwrap_or(1)) == 0;
+    let helped = if settings.switches.proximity {
+        followers().filter(is_drawn).max_by_key(|hint| hint.replicas)
+    } else {
+        followers().filter(|hint| hint.leaders == 0).max_by_key(|hint| (hint.replicas, hint.node)).filter(is_drawn)
+    };
     let from = helped.unwrap_or(own);
     let emptiest = Data { bytes: nodes.fewest_bytes()?, disk_permille: nodes.least_disk_space_permille() };
-    let data = Data::of(from, 0);
-    let is_uneven = fuller(from.replicas, nodes.fewest_replicas()?)
-        || data.is_heavier(emptiest, settings)
-        || data.is_filling(emptiest, settings);
-    // If each node should host only one group, there is nothing to even out. A replica then moves only if its node
-    // hosts a second group. That happens when a group with too few members has added the node for lack of idle nodes.
-    let holds = from.replicas > settings.max_replicas_per_node || is_uneven && !settings.one_group_per_node();
+    let has_surplus = |hint: &NodeHint| {
+        let data = Data::of(hint, 0);
+        let is_uneven = nodes.fewest_replicas().is_some_and(|fewest| fuller(hint.replicas, fewest))
+            || data.is_heavier(emptiest, settings)
+            || data.is_filling(emptiest, settings);
+        // If each node should host only one group, there is nothing to even out. A replica then moves only if its node
+        // hosts a second group. That happens when a group with too few members added the node for lack of idle nodes.
+        hint.replicas > settings.max_replicas_per_node || is_uneven && !settings.one_group_per_node()
+    };
+    let holds = has_surplus(from) || settings.switches.proximity && followers().any(has_surplus);
     if !memory.has_held(Condition::Uneven, holds, settings.damping, now, rng) {
         return None;
     }
-    let to = target(situation, roster, from, rng, |to| reason_to_move(situation, from, to).is_some())?;
+    let proposal = move_off(situation, roster, from, rng);
+    if proposal.is_none() && helped.is_some() && settings.switches.proximity {
+        return move_off(situation, roster, own, rng).filter(|_| has_surplus(own));
+    }
+    proposal
+}
+
+fn move_off<'a>(situation: &Situation<'a>, roster: &Roster<'a>, from: &NodeHint, rng: &mut Rng) -> Option<Proposal> {
+    let others = roster.staying(&[from.node]);
+    let to = target(situation, roster, from, rng, |to| reason_to_move(situation, &others, from, to).is_some())?;
     let action = roster.change(situation, &[to], vec![from.node]).ok()?;
-    let reason =
-        if to.replicas == 0 { Reason::JoiningNode { node: to.node } } else { reason_to_move(situation, from, to)? };
+    let reason = if to.replicas == 0 {
+        Reason::JoiningNode { node: to.node }
+    } else {
+        reason_to_move(situation, &others, from, to)?
+    };
     Some(Proposal { action, reason })
 }
 
@@ -148,7 +181,7 @@ fn fuller(from: u32, to: u32) -> bool {
 }
 
 /// Picks a node for a replica that leaves `from`, without reducing zone diversity.
-fn target<'a>(
+pub(super) fn target<'a>(
     situation: &Situation<'a>,
     roster: &Roster<'a>,
     from: &NodeHint,

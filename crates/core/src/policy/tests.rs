@@ -6,3 +6,4 @@ mod cases;
 mod fixture;
 mod model;
 mod properties;
+mod proximity;

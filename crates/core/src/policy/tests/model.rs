@@ -53,6 +53,8 @@ pub(super) struct Model {
     pub(super) settings: Settings,
     pub(super) now: Instant,
     pub(super) history: Vec<(Instant, u64, Action, &'static str)>,
+    /// The round trip between two zones, if the nodes measure it.
+    pub(super) round_trip: Option<fn(&str, &str) -> Duration>,
     rng: Rng,
     next_group: u64,
 }
@@ -66,6 +68,7 @@ impl Model {
             settings,
             now: Instant(0).after(Duration::from_secs(10_000)),
             history: Vec::new(),
+            round_trip: None,
             rng: Rng::new(seed),
             next_group: 1,
         };
@@ -128,7 +131,9 @@ impl Model {
             let bytes = |counts: &dyn Fn(&Group) -> bool| -> u64 {
                 self.ring.iter().filter(|group| counts(group)).map(|group| group.load.bytes).sum()
             };
+            let measure = |to: &Node| Some((to.zone.clone(), self.round_trip?(&node.zone, &to.zone)));
             NodeHint {
+                round_trips: self.nodes.values().filter_map(measure).collect(),
                 zone: node.zone.clone(),
                 health: node.dead_since.map_or(Health::Alive, |since| Health::Dead { since }),
                 age: self.now.since(node.since),

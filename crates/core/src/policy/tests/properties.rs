@@ -9,12 +9,12 @@ use proptest::prelude::*;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-const HOUR: Duration = Duration::from_secs(3600);
+pub(super) const HOUR: Duration = Duration::from_secs(3600);
 /// An idle period long enough for any randomized policy to have acted.
-const QUIET: Duration = Duration::from_secs(1500);
+pub(super) const QUIET: Duration = Duration::from_secs(1500);
 
 /// Returns settings with shorter waits than the defaults, so that a test covers many rounds.
-fn settings() -> Settings {
+pub(super) fn settings() -> Settings {
     Settings {
         min_size: 2,
         replace_dead_after: Duration::from_secs(60),
@@ -24,7 +24,7 @@ fn settings() -> Settings {
     }
 }
 
-fn some_nodes(rng: &mut Rng, of: u64, count: usize) -> BTreeSet<NodeId> {
+pub(super) fn some_nodes(rng: &mut Rng, of: u64, count: usize) -> BTreeSet<NodeId> {
     let mut chosen = BTreeSet::new();
     while chosen.len() < count.min(usize::try_from(of).unwrap()) {
         chosen.insert(NodeId(rng.next() % of + 1));
@@ -32,7 +32,7 @@ fn some_nodes(rng: &mut Rng, of: u64, count: usize) -> BTreeSet<NodeId> {
     chosen
 }
 
-fn warm() -> GroupLoad {
+pub(super) fn warm() -> GroupLoad {
     GroupLoad { keys: 100_000, bytes: 1 << 30, operations_per_second: 1000 }
 }
 
@@ -58,7 +58,7 @@ fn served(model: &Model) -> impl Iterator<Item = &Group> {
 }
 
 /// Checks that every group with a majority has its target size, on usable nodes, in as many zones as possible.
-fn check_placed(model: &Model) -> Result<(), TestCaseError> {
+pub(super) fn check_placed(model: &Model) -> Result<(), TestCaseError> {
     let (usable, target) = (usable(model), model.settings.target_size);
     let zone = |node: &NodeId| model.nodes[node].zone.clone();
     let zones: BTreeSet<_> = usable.iter().map(zone).collect();

@@ -1,0 +1,93 @@
+//! The proximity policy: places replicas so that a group has a short round trip to a majority.
+//!
+//! The policy ranks below zone diversity and the relief of busy nodes and filling disks, so it moves no replica to a
+//! node that those rules would move it off again. It ranks above all other rules that move replicas, which consult
+//! `would_undo`.
+
+use super::damping::{Condition, Damping};
+use super::latency::is_gain;
+use super::nodes::{NodeHint, Nodes};
+use super::roster::{Roster, Voter};
+use super::spread::{has_headroom, target};
+use super::{Proposal, Reason, Settings, Situation};
+use crate::rng::Rng;
+use std::cmp::Reverse;
+use std::time::Duration;
+
+fn zones<'a>(others: &[&'a NodeHint], member: &'a NodeHint) -> Vec<&'a str> {
+    others.iter().copied().chain([member]).map(|hint| hint.zone.as_str()).collect()
+}
+
+/// Returns the round trip to a majority in a group of `others` and `member`.
+fn cost(settings: &Settings, nodes: &Nodes, others: &[&NodeHint], member: &NodeHint) -> Option<Duration> {
+    nodes.distances().to_majority(&zones(others, member), settings.target_size)
+}
+
+/// Returns true if moving one member to another zone would clearly shorten the round trip `current`, without reducing
+/// zone diversity. `members` holds each member's zone.
+fn can_improve(settings: &Settings, nodes: &Nodes, members: &[&str], current: Duration) -> bool {
+    let distances = nodes.distances();
+    let count = |zone: &str| members.iter().filter(|member| **member == zone).count();
+    let improves = |leaving: usize| {
+        let mut moved = members.to_vec();
+        distances.zones().filter(|zone| !settings.switches.zones || count(zone) < count(members[leaving])).any(|zone| {
+            moved[leaving] = zone;
+            distances.to_majority(&moved, settings.target_size).is_some_and(|after| is_gain(settings, current, after))
+        })
+    };
+    is_gain(settings, current, Duration::ZERO) && (0..members.len()).any(improves)
+}
+
+/// Returns true if moving a replica would lengthen the round trip to a majority so that this policy acts again.
+/// `others` are the members that stay. A margin for each move would not do, because small steps add up.
+pub(super) fn would_undo(
+    settings: &Settings,
+    nodes: &Nodes,
+    others: &[&NodeHint],
+    from: &NodeHint,
+    to: &NodeHint,
+) -> bool {
+    let with = |member: &NodeHint| cost(settings, nodes, others, member);
+    let undoes = |(before, after)| after > before && can_improve(settings, nodes, &zones(others, to), after);
+    settings.switches.proximity && with(from).zip(with(to)).is_some_and(undoes)
+}
+
+/// Keeps the candidates for a new replica that no other candidate clearly beats.
+pub(super) fn keep_nearest(situation: &Situation<'_>, others: &[&NodeHint], candidates: &mut Vec<&NodeHint>) {
+    let Situation { settings, nodes, .. } = *situation;
+    let with = |candidate: &&NodeHint| cost(settings, nodes, others, candidate);
+    if let Some(least) = candidates.iter().filter_map(with).min() {
+        candidates.retain(|candidate| with(candidate).is_some_and(|cost| !is_gain(settings, cost, least)));
+    }
+}
+
+/// Proposes to move one replica, if that clearly shortens the round trip to a majority.
+pub(super) fn propose<'a>(
+    situation: &Situation<'a>,
+    roster: &Roster<'a>,
+    memory: &mut Damping,
+    rng: &mut Rng,
+) -> Option<Proposal> {
+    let Situation { own, nodes, settings, now, .. } = *situation;
+    let followers = roster.staying(&[own.node]);
+    let before = cost(settings, nodes, &followers, own)
+        .filter(|_| roster.voters.iter().all(Voter::is_alive))
+        .filter(|before| can_improve(settings, nodes, &zones(&followers, own), *before));
+    if !memory.has_held(Condition::DistantMajority, before.is_some(), settings.damping, now, rng) {
+        return None;
+    }
+    let before = before?;
+    let best_move = |from: &'a NodeHint| {
+        let others = roster.staying(&[from.node]);
+        let after = |to: &NodeHint| cost(settings, nodes, &others, to).filter(|cost| is_gain(settings, before, *cost));
+        let to = target(situation, roster, from, rng, |to| has_headroom(situation, to) && after(to).is_some())?;
+        Some((from, to, after(to)?))
+    };
+    let moves: Vec<_> = roster.staying(&[]).into_iter().filter_map(best_move).collect();
+    let least = moves.iter().map(|(.., after)| *after).min()?;
+    let nearest = moves.into_iter().filter(|(.., after)| !is_gain(settings, *after, least));
+    let (from, to, after) =
+        nearest.min_by_key(|(from, to, _)| (from.node == own.node, Reverse(from.replicas), to.replicas))?;
+    let action = roster.change(situation, &[to], vec![from.node]).ok()?;
+    Some(Proposal { action, reason: Reason::DistantMajority { before, after } })
+}
