@@ -5,14 +5,21 @@
 //! `would_undo`.
 
 use super::damping::{Condition, Damping};
-use super::latency::is_gain;
 use super::nodes::{NodeHint, Nodes};
 use super::roster::{Roster, Voter};
 use super::spread::{has_headroom, target};
-use super::{Proposal, Reason, Settings, Situation};
+use super::{Proposal, Reason, Settings, Situation, latency};
 use crate::rng::Rng;
 use std::cmp::Reverse;
 use std::time::Duration;
+
+/// The least gain for which a replica is placed or moved. TCP's round-trip times include delayed acknowledgements,
+/// which add a few milliseconds between busy hosts.
+const MIN_GAIN: Duration = Duration::from_millis(5);
+
+fn is_gain(settings: &Settings, from: Duration, to: Duration) -> bool {
+    from.saturating_sub(to) >= MIN_GAIN && latency::is_gain(settings, from, to)
+}
 
 fn zones<'a>(others: &[&'a NodeHint], member: &'a NodeHint) -> Vec<&'a str> {
     others.iter().copied().chain([member]).map(|hint| hint.zone.as_str()).collect()

@@ -108,7 +108,7 @@ pub struct Settings {
     pub operations_per_node: usize,
     /// The sliding window for [`Settings::operations_per_node`].
     pub budget_window: Duration,
-    /// The minimum absolute reduction in round-trip time for moving a leader or a replica.
+    /// The minimum absolute reduction in round-trip time for moving a leader.
     pub latency_gain: Duration,
     /// The minimum relative reduction in round-trip time for moving a leader or a replica, in thousandths.
     pub latency_gain_permille: u32,

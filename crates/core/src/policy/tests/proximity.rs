@@ -60,6 +60,10 @@ fn the_fullest_follower_moves_to_a_near_node_after_damping() {
 fn small_or_unknown_gains_move_nothing() {
     assert_eq!(moves(&mut sites(&["a1", "d1", "c1", "b1"])), []);
     let mut fixture = sites(&["a1", "b1", "c1", "a2"]);
+    // At a tenth of the distances, the gain is under 4 ms.
+    fixture.nodes.iter_mut().flat_map(|hint| &mut hint.round_trips).for_each(|(_, time)| *time /= 10);
+    assert_eq!(moves(&mut fixture), []);
+    let mut fixture = sites(&["a1", "b1", "c1", "a2"]);
     fixture.node(3).zone.clear();
     assert_eq!(moves(&mut fixture), []);
 }
@@ -131,7 +135,8 @@ fn small_steps_do_not_add_up_to_a_distant_majority() {
 fn cluster(zones: &[&str], groups: usize, seed: u64) -> Model {
     let zones: Vec<String> = zones.repeat(2).into_iter().map(str::to_owned).collect();
     let (mut model, mut rng) = (Model::new(&zones, settings(), seed), Rng::new(seed));
-    (model.settings.switches.proximity, model.round_trip) = (true, Some(round_trip));
+    model.settings.switches.proximity = true;
+    model.round_trip = Some(round_trip);
     for _ in 0..groups {
         model.add_group(some_nodes(&mut rng, zones.len() as u64, 3), warm());
     }
