@@ -1,6 +1,7 @@
 //! A test client that sends one request at a time through a gateway, and records each outcome.
 
 use crate::histories::{Histories, Turn};
+use crate::options::Options;
 use crate::timeline::{Kind, Outcome, Timeline};
 use scatter_e2e::http::{Connection, Reply, Request, RequestError};
 use scatter_sim::history::{
@@ -45,11 +46,25 @@ pub(crate) struct Shared {
 }
 
 impl Shared {
-    fn stopped(&self) -> bool {
+    pub(crate) fn new(options: &Options, gateways: Vec<SocketAddr>) -> Self {
+        Self {
+            histories: Histories::new(options.keys, options.turns_per_key, options.kept_keys),
+            timeline: Timeline::new(options.duration),
+            stop: AtomicBool::new(false),
+            gateways,
+            prefix: "churn".to_owned(),
+            timeout: None,
+            value_bytes: options.value_bytes,
+            pace: options.pace,
+            unexpected: Mutex::default(),
+        }
+    }
+
+    pub(crate) fn stopped(&self) -> bool {
         self.stop.load(Ordering::Relaxed)
     }
 
-    fn record_unexpected(&self, text: String) {
+    pub(crate) fn record_unexpected(&self, text: String) {
         let mut unexpected = self.unexpected.lock().unwrap_or_else(PoisonError::into_inner);
         if unexpected.len() < MAX_UNEXPECTED {
             unexpected.push(text);

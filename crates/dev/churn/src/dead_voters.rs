@@ -29,8 +29,7 @@ impl DeadVoters {
         self.deaths.insert(node.to_owned(), Instant::now());
     }
 
-    /// Updates the dead voters from `ring`. Call this about once a second, because the measured replacement times are
-    /// only as precise as the interval between calls.
+    /// Updates the dead voters from `ring`. The replacement times are as precise as the interval between calls.
     pub(crate) fn observe(&mut self, ring: &Ring) {
         // Ignore an incomplete view of the ring, because a group that is missing from it might still exist.
         if !ring.is_complete() {

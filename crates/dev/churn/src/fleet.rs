@@ -14,6 +14,7 @@ use scatter_e2e::cluster::{Cluster, Member};
 use scatter_e2e::http::Request;
 use scatter_e2e::operator::Operator;
 use scatter_sim::random::Random;
+use scatter_testbed::sites::Site;
 use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -32,6 +33,8 @@ const LOG_TAIL_BYTES: usize = 3_000;
 /// The running cluster, and the schedule for killing and starting its nodes.
 pub(crate) struct Fleet<'a> {
     pub cluster: Cluster,
+    /// One gateway for each site. A cluster without sites has its own gateway instead.
+    pub site_gateways: Vec<Member>,
     options: &'a Options,
     events: &'a Events,
     /// State of each node, in the order of `cluster.nodes`.
@@ -83,14 +86,14 @@ pub(crate) struct Counts {
 }
 
 impl<'a> Fleet<'a> {
-    /// Starts the nodes, the gateway and the admin server, and waits until all are ready.
+    /// Starts the nodes, the gateways and the admin server, and waits until all are ready. `sites` may be empty.
     ///
     /// # Panics
     /// If a process is not ready in time.
-    pub(crate) fn start(options: &'a Options, events: &'a Events, random: Random) -> Self {
+    pub(crate) fn start(options: &'a Options, events: &'a Events, sites: &[Site], random: Random) -> Self {
         let settings = settings(options);
         let settings: Vec<(&str, &str)> = settings.iter().map(|(key, value)| (key.as_str(), value.as_str())).collect();
-        let mut cluster = Cluster::prepare(options.group_size, &settings);
+        let mut cluster = Cluster::prepare_at(sites, options.group_size, &settings);
         // Keep data and logs until the run is known to have passed.
         cluster.keep_dir(true);
         for _ in options.group_size..options.nodes {
@@ -103,12 +106,15 @@ impl<'a> Fleet<'a> {
         }
         cluster.start_nodes();
         cluster.wait_ready();
-        let gateway = cluster.prepare_gateway();
-        if options.member_reads {
-            gateway.set("client.zone", &member_reads::zone(0));
+        let site_gateways = sites.iter().map(|site| cluster.start_gateway_at(site)).collect();
+        if sites.is_empty() {
+            let gateway = cluster.prepare_gateway();
+            if options.member_reads {
+                gateway.set("client.zone", &member_reads::zone(0));
+            }
+            gateway.start();
+            gateway.wait_ready();
         }
-        gateway.start();
-        gateway.wait_ready();
         // Use a short timeout for admin operations, because the nodes involved can be killed at any time.
         cluster.start_admin_with(&[("admin.order_ms", "10000"), ("admin.survey_ms", "1000")]);
         let began = Instant::now();
@@ -119,7 +125,7 @@ impl<'a> Fleet<'a> {
             events.log(&format!("{} is node {}", node.name, state.id.as_deref().unwrap_or_default()));
         }
         let (arrivals, dead, counts) = (Vec::new(), VecDeque::new(), Counts::default());
-        Self { cluster, options, events, states, arrivals, dead, random, counts }
+        Self { cluster, site_gateways, options, events, states, arrivals, dead, random, counts }
     }
 
     /// Returns the gateway's HTTP address.
@@ -137,8 +143,7 @@ impl<'a> Fleet<'a> {
         self.operator().try_ring(RING_TIMEOUT).map(|document| Ring::parse(&document))
     }
 
-    /// Fetches the ring. Records which voters were replaced, and whether any group lacks a live majority. Call this
-    /// once a second.
+    /// Fetches the ring. Records which voters were replaced, and whether any group lacks a live majority.
     pub(crate) fn observe(&mut self) -> Option<Ring> {
         let ring = self.ring()?;
         self.counts.dead_voters.observe(&ring);
@@ -156,7 +161,7 @@ impl<'a> Fleet<'a> {
         let now = Instant::now();
         for state in &mut self.states {
             state.began = now;
-            state.ends = Some(now + lifetime::draw(self.options.median_lifetime, &mut self.random));
+            state.ends = Some(now + self.options.lifetimes.draw(self.options.median_lifetime, &mut self.random));
         }
     }
 
@@ -193,7 +198,7 @@ impl<'a> Fleet<'a> {
             self.remove_node(index);
         }
         let mut ended = Vec::new();
-        for member in self.cluster.gateway.iter_mut().chain(&mut self.cluster.admin) {
+        for member in self.cluster.gateway.iter_mut().chain(&mut self.cluster.admin).chain(&mut self.site_gateways) {
             if let Some(exit_report) = exit_report(member) {
                 ended.push(exit_report);
                 member.restart();
@@ -241,7 +246,7 @@ impl<'a> Fleet<'a> {
             }
             node.start();
             self.events.log(&format!("{} starts", node.name));
-            let ends = now + lifetime::draw(self.options.median_lifetime, &mut self.random);
+            let ends = now + self.options.lifetimes.draw(self.options.median_lifetime, &mut self.random);
             self.states.push(NodeState { id: None, ready: false, began: now, ends: Some(ends), postponed: None });
             self.counts.arrivals += 1;
             timeline.mark(Mark::Start);

@@ -17,6 +17,7 @@
 //! timeline      records availability, latency and cluster size over time
 //! report, plot  decide whether the run passed, and render the results
 //! external      runs only the clients and the checker, against an external cluster
+//! paper         runs the paper's churn experiment across three sites
 //! ```
 
 mod admin_ops;
@@ -31,6 +32,7 @@ mod interrupt;
 mod lifetime;
 mod member_reads;
 mod options;
+mod paper;
 mod plot;
 mod report;
 mod ring;
@@ -43,7 +45,6 @@ use client::{Client, Shared};
 use coordination::Coordination;
 use events::Events;
 use fleet::Fleet;
-use histories::Histories;
 use options::{Command, Mode, Options, Replace};
 use report::Results;
 use scatter_figure::document::WriteError;
@@ -51,8 +52,8 @@ use scatter_sim::random::Random;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, PoisonError};
+use std::sync::PoisonError;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 use timeline::Timeline;
 use txn::Transactions;
@@ -76,10 +77,16 @@ enum Error {
     Documentation(#[from] WriteError),
 }
 
+/// Returns a function that adds `path` to an I/O error.
+fn at(path: &Path) -> impl FnOnce(io::Error) -> Error {
+    move |error| Error::Io { path: path.to_owned(), error }
+}
+
 fn main() -> ExitCode {
     let command = Command::parse();
-    let outcome = match &command.judge {
+    let outcome = match &command.mode {
         Some(Mode::Judge(options)) => Ok(external::run(options)),
+        Some(Mode::Paper(options)) => paper::run(options),
         None => {
             interrupt::listen();
             run(&command.options)
@@ -101,16 +108,12 @@ fn run(options: &Options) -> Result<bool, Error> {
     if let Some(problem) = options.problem() {
         return Err(Error::Options(problem));
     }
-    scatter_e2e::programs::set_dir(programs(options)?);
-    let at = |path: &Path| {
-        let path = path.to_owned();
-        move |error| Error::Io { path, error }
-    };
+    scatter_e2e::programs::set_dir(programs(options.programs.clone())?);
     std::fs::create_dir_all(&options.out).map_err(at(&options.out))?;
     let path = options.out.join("events.log");
     let events = Events::create(&path).map_err(at(&path))?;
     let mut random = Random::new(options.seed);
-    let mut fleet = Fleet::start(options, &events, random.fork());
+    let mut fleet = Fleet::start(options, &events, &[], random.fork());
     events.show(&format!("{} nodes are ready; their data and logs: {}", options.nodes, fleet.cluster.dir().display()));
     if options.member_reads && options.group_size > 1 {
         events.show("waiting until followers serve reads");
@@ -148,9 +151,9 @@ fn run(options: &Options) -> Result<bool, Error> {
 }
 
 /// Returns the directory with Scatter's binaries.
-fn programs(options: &Options) -> Result<PathBuf, Error> {
+fn programs(chosen: Option<PathBuf>) -> Result<PathBuf, Error> {
     let own = || std::env::current_exe().ok()?.parent().map(Path::to_owned);
-    let folder = options.programs.clone().or_else(own).unwrap_or_default();
+    let folder = chosen.or_else(own).unwrap_or_default();
     match PROGRAMS.iter().map(|name| folder.join(name)).find(|path| !path.is_file()) {
         Some(missing) => Err(Error::Program(missing)),
         None => Ok(folder),
@@ -167,23 +170,13 @@ fn churn(options: &Options, events: &Events, fleet: &mut Fleet<'_>, random: &mut
     let coordination = Coordination::prepare(options, fleet.gateway(), fleet.cluster.dir());
     let admin_ops = AdminOps::new(fleet.operator(), options, events);
     admin_ops.prepare();
-    let shared = Shared {
-        histories: Histories::new(options.keys, options.turns_per_key, options.kept_keys),
-        timeline: Timeline::new(options.duration),
-        stop: AtomicBool::new(false),
-        gateways: vec![fleet.gateway()],
-        prefix: "churn".to_owned(),
-        timeout: None,
-        value_bytes: options.value_bytes,
-        pace: options.pace,
-        unexpected: Mutex::default(),
-    };
+    let shared = Shared::new(options, vec![fleet.gateway()]);
     // The replacement of dead members uses a separate `AdminOps`, because it continues after the random operations
     // stop.
     let repairs = AdminOps::new(fleet.operator(), options, events);
     let (seconds, stable_after) = std::thread::scope(|scope| {
         // Stop the scoped threads even if this thread panics. Otherwise the scope would never end.
-        let _stop = Stop { shared: &shared, admin_ops: [&admin_ops, &repairs] };
+        let _stop = Stop { shared: &shared, admin_ops: &[&admin_ops, &repairs] };
         for number in 0..options.clients {
             let (shared, random) = (&shared, random.fork());
             scope.spawn(move || Client::new(number, shared, random).run());
@@ -238,7 +231,7 @@ fn churn(options: &Options, events: &Events, fleet: &mut Fleet<'_>, random: &mut
 /// A guard that stops the clients and the admin operations on drop.
 struct Stop<'a> {
     shared: &'a Shared,
-    admin_ops: [&'a AdminOps<'a>; 2],
+    admin_ops: &'a [&'a AdminOps<'a>],
 }
 
 impl Drop for Stop<'_> {

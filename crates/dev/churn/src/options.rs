@@ -1,5 +1,7 @@
 //! Command-line options.
 
+use crate::lifetime::Lifetimes;
+use crate::paper::PaperOptions;
 use clap::{ArgAction, Args, Parser, Subcommand, ValueEnum};
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -14,7 +16,7 @@ const MAX_PACE: Duration = Duration::from_secs(1);
 #[command(version, args_conflicts_with_subcommands = true)]
 pub(crate) struct Command {
     #[command(subcommand)]
-    pub judge: Option<Mode>,
+    pub mode: Option<Mode>,
     #[command(flatten)]
     pub options: Options,
 }
@@ -29,6 +31,8 @@ pub(crate) enum Mode {
     /// (not applied) and `unheard` (unknown outcome). At the end of the input, the clients stop and every key is read
     /// once more.
     Judge(JudgeOptions),
+    /// Reproduce figures 13 and 14 of the Scatter paper: Chirp under churn across three sites. Needs root.
+    Paper(PaperOptions),
 }
 
 /// The options of `judge`.
@@ -57,9 +61,12 @@ pub(crate) struct Options {
     /// Duration of the churn.
     #[arg(long, default_value = "2m", value_parser = parse_duration)]
     pub duration: Duration,
-    /// Median lifetime of a node. Lifetimes follow a heavy-tailed Weibull distribution with shape 0.6.
+    /// Median lifetime of a node.
     #[arg(long, default_value = "60s", value_parser = parse_duration)]
     pub median_lifetime: Duration,
+    /// Distribution of the lifetimes.
+    #[arg(long, value_enum, default_value_t = Lifetimes::Weibull)]
+    pub lifetimes: Lifetimes,
     /// Mean delay until a new node with an empty disk replaces a killed node.
     #[arg(long, default_value = "3s", value_parser = parse_duration)]
     pub absence: Duration,

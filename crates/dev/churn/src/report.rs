@@ -125,12 +125,13 @@ fn rows(options: &Options, results: &Results) -> Vec<(String, String)> {
     row(
         "run",
         format!(
-            "{:.0} s, {} nodes, groups of {}, median lifetime {:.0} s (Weibull, shape 0.6), \
+            "{:.0} s, {} nodes, groups of {}, median lifetime {:.0} s ({}), \
              dead members replaced by {} after {:.1} s",
             results.seconds,
             options.nodes,
             options.group_size,
             options.median_lifetime.as_secs_f64(),
+            options.lifetimes.name(),
             replaced_by(options.replace),
             options.replace_dead_after.as_secs_f64()
         ),
@@ -291,7 +292,7 @@ pub(crate) fn json(options: &Options, results: &Results) -> Value {
         "failures": results.failures(),
         "options": {
             "seconds": results.seconds, "median_lifetime_seconds": options.median_lifetime.as_secs_f64(),
-            "lifetimes": "Weibull, shape 0.6", "absence_seconds": options.absence.as_secs_f64(), "nodes": options.nodes,
+            "lifetimes": options.lifetimes.name(), "absence_seconds": options.absence.as_secs_f64(), "nodes": options.nodes,
             "group_size": options.group_size, "groups": options.groups, "clients": options.clients,
             "txn_clients": options.txn_clients, "keys": options.keys,
             "watchers": options.watchers, "lock_holders": options.lock_holders,

@@ -4,6 +4,7 @@ use crate::http::{self, Reply, Request, RequestError};
 use crate::ports::{self, Port};
 use crate::process::Process;
 use crate::{programs, wait};
+use scatter_testbed::sites::Site;
 use serde_json::Value;
 use std::fmt::Write;
 use std::net::SocketAddr;
@@ -60,6 +61,7 @@ pub struct Member {
     environment: Vec<(String, String)>,
     log: PathBuf,
     process: Option<Process>,
+    site: Option<Site>,
     _ports: [Port; 2],
 }
 
@@ -76,12 +78,20 @@ impl Member {
             environment: Vec::new(),
             log: dir.join(format!("{name}.log")),
             process: None,
+            site: None,
             _ports: ports,
         };
         // Reset the credentials, because an earlier cluster in this process may have used the same address.
         http::set_default_credentials(member.http, http::Credentials::default());
         member.set("http.listen", &member.http.to_string());
         member
+    }
+
+    fn move_to(&mut self, site: &Site) {
+        self.http.set_ip(site.address.into());
+        self.peer.set_ip(site.address.into());
+        self.set("http.listen", &self.http.to_string());
+        self.site = Some(site.clone());
     }
 
     /// Changes a setting. Takes effect at the next start.
@@ -114,6 +124,9 @@ impl Member {
             command.arg("--set").arg(format!("{key}={value}"));
         }
         command.envs(self.environment.iter().map(|(name, value)| (name, value)));
+        if let Some(site) = &self.site {
+            site.confine(&mut command);
+        }
         command
     }
 
@@ -246,6 +259,7 @@ pub struct Cluster {
     /// The admin server, if there is one.
     pub admin: Option<Member>,
     dir: TempDir,
+    sites: Vec<Site>,
     /// Number of nodes ever created, used to give each a unique name.
     nodes_created: usize,
 }
@@ -267,13 +281,20 @@ impl Cluster {
     }
 
     /// Configures the initial members of a cluster without starting them.
+    #[must_use]
+    pub fn prepare(node_count: usize, settings: &[(&str, &str)]) -> Self {
+        Self::prepare_at(&[], node_count, settings)
+    }
+
+    /// Like [`Self::prepare`], but every new node runs at the site with the fewest nodes, which is also its zone.
     ///
     /// # Panics
     /// If the temporary directory cannot be created.
     #[must_use]
-    pub fn prepare(node_count: usize, settings: &[(&str, &str)]) -> Self {
+    pub fn prepare_at(sites: &[Site], node_count: usize, settings: &[(&str, &str)]) -> Self {
         let dir = tempfile::tempdir().expect("a temporary directory");
-        let mut cluster = Self { nodes: Vec::new(), gateway: None, admin: None, dir, nodes_created: 0 };
+        let mut cluster =
+            Self { nodes: Vec::new(), gateway: None, admin: None, dir, sites: sites.to_vec(), nodes_created: 0 };
         for _ in 0..node_count {
             cluster.push_node(settings);
         }
@@ -288,6 +309,11 @@ impl Cluster {
     pub fn push_node(&mut self, settings: &[(&str, &str)]) -> usize {
         self.nodes_created += 1;
         let mut node = Member::new("scatter-node", &format!("node-{}", self.nodes_created), self.dir.path());
+        let population = |site: &&Site| self.nodes.iter().filter(|node| node.peer.ip() == site.address).count();
+        if let Some(site) = self.sites.iter().min_by_key(population) {
+            node.move_to(site);
+            node.set("node.zone", site.name);
+        }
         for (key, value) in NODE_SETTINGS.iter().chain(settings) {
             node.set(key, value);
         }
@@ -334,6 +360,18 @@ impl Cluster {
         let seeds = self.peers();
         let gateway = self.gateway.insert(Member::new("scatter-gateway", "gateway", self.dir.path()));
         gateway.set("cluster.seeds", &seeds);
+        gateway
+    }
+
+    /// Starts a gateway that runs at `site` and prefers its zone. The caller owns the process.
+    #[must_use]
+    pub fn start_gateway_at(&self, site: &Site) -> Member {
+        let mut gateway = Member::new("scatter-gateway", &format!("gateway-{}", site.name), self.dir.path());
+        gateway.move_to(site);
+        gateway.set("cluster.seeds", &self.peers());
+        gateway.set("client.zone", site.name);
+        gateway.start();
+        gateway.wait_ready();
         gateway
     }
 
