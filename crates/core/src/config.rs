@@ -71,6 +71,8 @@ pub struct Config {
     pub membership_timeout: Duration,
     /// A membership change is abandoned if its new learners make no progress for this long.
     pub change_timeout: Duration,
+    /// The time after which the policies replace a silent voter. A change waits no longer for a silent learner.
+    pub replace_after: Duration,
     /// The longest duration of a membership change. A slow learner must not block other operations indefinitely.
     pub change_limit: Duration,
     /// The retransmission interval for messages to other groups.
@@ -120,6 +122,7 @@ impl Default for Config {
             snapshot_timeout: Duration::from_secs(10),
             membership_timeout: Duration::from_secs(3),
             change_timeout: Duration::from_secs(30),
+            replace_after: Duration::from_secs(300),
             change_limit: Duration::from_secs(3600),
             group_resend: Duration::from_millis(100),
             probe_interval: Duration::from_secs(10),

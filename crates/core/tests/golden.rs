@@ -101,6 +101,7 @@ fn set(config: &mut Config, name: &str, value: u64) {
         "heartbeat_ms" => config.heartbeat = millis,
         "election_ms" => (config.election_min, config.election_max) = (millis, millis),
         "change_timeout_ms" => config.change_timeout = millis,
+        "replace_after_ms" => config.replace_after = millis,
         "membership_timeout_ms" => config.membership_timeout = millis,
         "snapshot_timeout_ms" => config.snapshot_timeout = millis,
         "group_resend_ms" => config.group_resend = millis,

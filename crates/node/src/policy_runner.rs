@@ -162,6 +162,8 @@ pub struct GroupCommand {
 pub struct PolicyRunner {
     /// The policy state.
     pub runner: Runner,
+    /// The time between two calls of [`Self::poll`].
+    pub poll_interval: Duration,
     capacity: u64,
     absence_file: AbsenceFile,
 }
@@ -170,11 +172,13 @@ impl PolicyRunner {
     /// Creates a runner, and loads from disk how long each absent group member has been down.
     #[must_use]
     pub fn new(settings: PolicySettings, seed: u64) -> Self {
-        let interval = (settings.policy.replace_dead_after / 4).clamp(POLL_INTERVAL, MAX_DECISION_INTERVAL);
+        let interval = (settings.policy.replace_dead_after / 4).min(MAX_DECISION_INTERVAL);
+        // A decision that is due waits for the next poll, so polls must be more frequent than decisions.
+        let poll_interval = (interval / 4).min(POLL_INTERVAL);
         let absence_file = AbsenceFile::open(&settings.data_dir);
         let mut runner = Runner::new(settings.policy, interval, seed);
         runner.absences = Absences::restore(absence_file.stored());
-        Self { runner, capacity: settings.capacity, absence_file }
+        Self { runner, poll_interval, capacity: settings.capacity, absence_file }
     }
 
     /// See [`PolicySettings::capacity`].

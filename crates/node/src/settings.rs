@@ -403,6 +403,7 @@ impl NodeSettings {
             log_retain_slots: consensus.log_retain_slots,
             probe_interval: Duration::from_millis(consensus.look_around_ms),
             snapshot_chunk_bytes: self.storage.snapshot_chunk_bytes,
+            replace_after: Duration::from_millis(self.gossip.suspect_for_ms + self.policy.replace_dead_after_ms),
             max_incoming: usize::try_from(self.policy.max_incoming_per_node).unwrap_or(usize::MAX),
             ..Config::default()
         }

@@ -158,7 +158,7 @@ impl MembershipChange {
     /// node receives only a limited number of new replicas at once. During the wait, the other new learners would count
     /// towards their nodes' limits and block other groups' changes.
     fn silent_learner(&self, peers: &BTreeMap<NodeId, Peer>, cx: &Context<'_>) -> Option<NodeId> {
-        let timeout = (cx.config.change_timeout / 4).max(cx.config.election_max * 2);
+        let timeout = (cx.config.change_timeout / 4).min(cx.config.replace_after).max(cx.config.election_max * 2);
         let is_silent = |peer: &Peer| cx.now.instant.since(peer.replied_at) > timeout;
         let learning = self.stage == ChangeStage::Learning;
         let mut learners = self.add.iter().map(|(node, _)| *node).filter(|_| learning);

@@ -132,10 +132,11 @@ impl Damping {
             }
         };
         self.retry_at = now.after(rng.duration_between(wait / 2, wait));
-        self.repair_at = self.retry_at.min(now.after(settings.retry));
+        self.repair_at = self.retry_at.min(now.after(settings.retry.min(settings.replace_dead_after / 4)));
     }
 
-    /// Returns true if a repair may start. Repairs wait at most [`Settings::retry`], however many operations failed.
+    /// Returns true if a repair may start. However many operations failed, a repair waits at most [`Settings::retry`]
+    /// and at most a quarter of [`Settings::replace_dead_after`].
     #[must_use]
     pub fn may_repair(&self, now: Instant) -> bool {
         now >= self.repair_at

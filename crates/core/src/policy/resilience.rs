@@ -87,13 +87,16 @@ pub(super) fn replace_lost(situation: &Situation<'_>, roster: &Roster<'_>, rng: 
     let zone = first.hint.map(|hint| hint.zone.as_str()).filter(|zone| !zone.is_empty());
     let added =
         pick_many(situation, roster, Placement { others: roster.staying(&nodes), zone, needed: true }, wanted, rng);
+    // Also remove leftover learners. Under steady churn, the cool-down never ends and `improve` never runs.
+    let leftover: Vec<NodeId> =
+        roster.learners.iter().copied().filter(|node| added.iter().all(|hint| hint.node != *node)).collect();
     // Remove as many dead members as possible. If replacements are needed but none is available, remove members only if
     // the removal improves fault tolerance.
     let now = roster.tolerance(0, &[]);
     let action = (1..=nodes.len())
         .rev()
         .filter(|count| !added.is_empty() || wanted == 0 || roster.tolerance(0, &nodes[..*count]) > now)
-        .find_map(|count| roster.change(situation, &added, nodes[..count].to_vec()).ok());
+        .find_map(|count| roster.change(situation, &added, [&nodes[..count], &leftover].concat()).ok());
     let reason = match situation.nodes.lost(first.node()).and_then(|absence| absence.successor) {
         Some(successor) => Reason::MemberSuperseded { node: first.node(), successor },
         None => Reason::MemberLost { node: first.node(), silent_for, loss: loss(situation, roster.size()) },

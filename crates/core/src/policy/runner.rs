@@ -1,6 +1,6 @@
 //! Runs the policies for all groups that one node leads. The node and the simulator both drive the [`Runner`].
 //!
-//! The caller feeds [`Runner::meter`] and calls [`Runner::poll`] about every [`POLL_INTERVAL`]. It executes the
+//! The caller feeds [`Runner::meter`] and calls [`Runner::poll`] at least every [`POLL_INTERVAL`]. It executes the
 //! returned commands as admin operations, and reports each result to [`Runner::ended`].
 
 use super::balancer::{Balancer, Blocked, Round, Step};
@@ -22,7 +22,7 @@ use crate::types::{ConfigurationVersion, GroupId, NodeId, RangeVersion};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// How often a node polls its runner.
+/// The longest time between two polls of a runner.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The maximum number of groups that load balancing considers. It takes the groups with the most work.

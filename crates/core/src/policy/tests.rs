@@ -3,6 +3,7 @@
 mod absence;
 mod balancing;
 mod cases;
+mod churn;
 mod fixture;
 mod model;
 mod properties;

@@ -9,7 +9,7 @@ use crate::serving::NodeView;
 use scatter_core::Input;
 use scatter_core::entry::DiskSpace;
 use scatter_core::message::PeerMessage;
-use scatter_core::policy::{Health, POLL_INTERVAL};
+use scatter_core::policy::Health;
 use scatter_core::time::Instant;
 use scatter_wire::{Channel, Frame};
 use std::time::Duration;
@@ -92,7 +92,7 @@ impl Driver {
         if now < self.next_policy_run || self.phase > Phase::Running {
             return;
         }
-        self.next_policy_run = now.after(POLL_INTERVAL);
+        self.next_policy_run = now.after(self.policy_runner.poll_interval);
         self.suggest_neighbours();
         let round_trips = self.round_trips();
         let Some(gossip) = &mut self.gossip else { return };

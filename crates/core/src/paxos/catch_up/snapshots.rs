@@ -216,6 +216,11 @@ impl ReplicaState {
         if self.awaits_replay(cx).or_bug(Bug::FetchesBeforeReplay, || false) || cx.now.instant < self.fetch_at {
             return;
         }
+        if (!self.on_disk).or_bug(Bug::SnapshotBeforeCreated, || false) {
+            // This replica's creation is not fsynced yet, so a crash could bring back an earlier local replica of the
+            // group. The snapshot would replace that replica's data. The next `Truncated` message starts the transfer.
+            return;
+        }
         self.fetch = Some(Fetch {
             from,
             snapshot: 0,
@@ -357,11 +362,6 @@ impl ReplicaState {
     pub(crate) fn on_snapshot_chunk(&mut self, from: ReplicaName, piece: SnapshotPiece, cx: &mut Context<'_>) {
         // A stalled state machine needs a snapshot even though its log is complete.
         let held = self.stalled.map_or(self.decided, |(slot, _)| Slot(slot.0.saturating_sub(1)));
-        if (!self.on_disk).or_bug(Bug::SnapshotBeforeCreated, || false) {
-            // This replica's creation is not fsynced yet, so a crash could bring back an earlier local replica of the
-            // group. The snapshot would replace that replica's data. Drop the chunk; the request is retried.
-            return;
-        }
         let Some(fetch) = &mut self.fetch else { return };
         let another = fetch.snapshot != 0 && piece.snapshot != 0 && piece.snapshot != fetch.snapshot;
         if fetch.from != from || another || fetch.is_complete || piece.cursor != fetch.cursor {

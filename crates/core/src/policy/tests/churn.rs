@@ -1,0 +1,28 @@
+//! Tests of repairs that follow a failed repair.
+
+use super::fixture::{Fixture, member};
+use crate::group::{Member, Role};
+use crate::policy::{Damping, Outcome, Settings};
+use crate::rng::Rng;
+use crate::time::Instant;
+use std::time::Duration;
+
+#[test]
+fn a_repair_removes_the_learners_that_it_does_not_promote() {
+    let mut fixture = Fixture::new(5);
+    fixture.members.extend([4, 5].map(|node| Member { role: Role::Learner, ..member(node) }));
+    fixture.kill(3);
+    fixture.kill(4);
+    assert_eq!(fixture.change(1), Some((vec![5], vec![3, 4], "member_lost")));
+}
+
+#[test]
+fn a_short_replacement_delay_shortens_the_backoff_of_repairs_only() {
+    let settings = Settings { replace_dead_after: Duration::from_secs(1), ..Settings::default() };
+    let at = |millis| Instant(0).after(Duration::from_millis(millis));
+    for outcome in [Outcome::Rejected, Outcome::Failed] {
+        let mut memory = Damping::default();
+        memory.ended(outcome, &settings, at(0), &mut Rng::new(1));
+        assert!(!memory.may_repair(at(249)) && memory.may_repair(at(250)) && !memory.may_try(at(2000)));
+    }
+}
