@@ -140,7 +140,7 @@ impl<'a> AdminOps<'a> {
         let nodes: Vec<String> = self.events.alive().into_iter().collect();
         let size = self.options.group_size;
         let wanted: Vec<&String> = (0..size).map(|step| &nodes[(number * size + step) % nodes.len()]).collect();
-        let add: Vec<&&String> = wanted.iter().filter(|node| !group.has(node)).collect();
+        let add: Vec<&&String> = wanted.iter().filter(|node| !group.voters.contains(node)).collect();
         let remove: Vec<&String> = group.members().filter(|member| !wanted.contains(member)).collect();
         let leader = wanted[number % size];
         if !add.is_empty() {
