@@ -82,7 +82,10 @@ impl AdminClient {
             let ring = self.ring()?;
             let groups = ring["groups"].as_array().cloned().unwrap_or_default();
             let is_stable = groups.iter().all(|group| group["pending"].is_null() && group["leader"].is_string());
-            let problems = ring["problems"].to_string();
+            // Nodes that listen on a site's address report that they run without TLS.
+            let problems = ring["problems"].as_array().into_iter().flatten();
+            let problems = problems.filter(|problem| problem["kind"] != "unprotected").cloned();
+            let problems = Value::from_iter(problems).to_string();
             if groups.len() == count && is_stable && problems == "[]" {
                 return Ok(groups.iter().map(Group::parse).collect());
             }
