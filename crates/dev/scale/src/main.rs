@@ -10,11 +10,13 @@
 //! memory     memory per node for routing and policies
 //! repair     time to restore all groups after a tenth of the nodes fail
 //! report     Markdown tables for the documentation
+//! loss       a subcommand: the chance of losing a majority, by group size
 //! ```
 
 mod allocator;
 mod distribution;
 mod lookups;
+mod loss;
 mod memory;
 mod plot;
 mod repair;
@@ -24,7 +26,7 @@ mod tests;
 mod traffic;
 mod world;
 
-use clap::Parser;
+use clap::{Parser, Subcommand};
 use std::io::Write;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -32,8 +34,10 @@ use world::Shape;
 
 /// Models routing and policies on a large ring. Equal seeds give equal results.
 #[derive(Parser)]
-#[command(version)]
+#[command(version, args_conflicts_with_subcommands = true)]
 struct Arguments {
+    #[command(subcommand)]
+    command: Option<Command>,
     /// Number of groups.
     #[arg(long, default_value_t = 100_000)]
     groups: usize,
@@ -60,8 +64,17 @@ struct Arguments {
     docs: PathBuf,
 }
 
+#[derive(Subcommand)]
+enum Command {
+    /// Figure 7 of the paper: the chance that a group loses its majority within one repair.
+    Loss(loss::Options),
+}
+
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
+    if let Some(Command::Loss(options)) = &arguments.command {
+        return loss::run(options).map_or_else(|error| failed(&*error), |()| ExitCode::SUCCESS);
+    }
     let shape = Shape {
         groups: arguments.groups,
         nodes: arguments.nodes,
