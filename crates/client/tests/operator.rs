@@ -293,6 +293,23 @@ async fn doctor_reports_problems_with_commands() {
 }
 
 #[tokio::test]
+async fn doctor_names_timeouts_that_suit_all_nodes() {
+    let admin = Admin::start(&FOUR).await;
+    admin.cluster.lock().health = Some(json!([
+        { "id": "1", "short_timeouts": { "peer": "3", "round_trip_ms": 300,
+          "settings": { "consensus.election_min_ms": 900 } } },
+        { "id": "2", "short_timeouts": { "peer": "3", "round_trip_ms": 200,
+          "settings": { "consensus.election_min_ms": 600, "consensus.lease_ms": 500 } } },
+        { "id": "3", "short_timeouts": null },
+    ]));
+    let run = admin.run(&["doctor"]).await;
+    assert_eq!(run.status.code(), Some(1), "{run:?}");
+    let expected = "A round trip from node 1 to node 3 takes 300 ms: raise `consensus.election_min_ms` to 900, \
+                    `consensus.lease_ms` to 500.\n  The timeouts are too short";
+    assert!(text(&run.stdout).contains(expected), "{run:?}");
+}
+
+#[tokio::test]
 async fn doctor_reports_skipped_checks() {
     let admin = Admin::start(&FOUR).await;
     admin.cluster.lock().health = None;

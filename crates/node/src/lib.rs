@@ -38,7 +38,7 @@
 //!
 //! - Startup: [`settings`], [`memory`] (the memory budget), [`boot`] (recovery) and [`advertise`] (address detection).
 //! - Cluster management: [`peer_admission`], [`gossip`], [`policy_runner`] and [`admin_plans`] (checks and dry runs).
-//! - Observability: [`status`], [`metrics`], [`request_trace`] and [`resources`] (load measurement).
+//! - Observability: [`status`], [`metrics`], [`request_trace`], [`timeouts`] and [`resources`] (load measurement).
 
 mod absence_file;
 pub mod admin_plans;
@@ -67,4 +67,5 @@ pub mod serving;
 pub mod settings;
 pub mod status;
 pub mod storage;
+pub mod timeouts;
 pub mod transport;

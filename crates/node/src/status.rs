@@ -63,6 +63,10 @@ pub fn paths() -> Value {
                 "items": { "type": "object" },
                 "description": "Security problems, each with a kind and a text.",
             },
+            "short_timeouts": {
+                "type": ["object", "null"],
+                "description": "A `peer` too distant for the timeouts, its `round_trip_ms`, and `settings` that suit.",
+            },
             "unready": { "type": ["string", "null"], "description": "The reason why the node is not ready." },
             "departed": {
                 "type": "array",
@@ -140,6 +144,7 @@ pub fn status(serving: &ServingState, identity: &Identity) -> Value {
         "at_ms": milliseconds(std::time::SystemTime::now()),
         "up_ms": u64::try_from(serving.since.elapsed().as_millis()).unwrap_or(u64::MAX),
         "problem": view.problem,
+        "short_timeouts": view.short_timeouts,
         "unready": ready(serving).err(),
         "departed": names(&view.departed),
         "security": serving.guard.problems(),

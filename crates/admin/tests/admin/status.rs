@@ -80,7 +80,8 @@ async fn metrics_update_without_api_requests() {
 #[tokio::test]
 async fn health_reports_version_disk_and_clock() {
     let admin = Admin::start().await;
-    let fields = r#","version":"9.1.0","at_ms":5,"disk":{"bytes":100,"available_bytes":7},"disk_full":true"#;
+    let fields = r#","version":"9.1.0","at_ms":5,"disk":{"bytes":100,"available_bytes":7},"disk_full":true,
+        "short_timeouts":{"round_trip_ms":200}"#;
     admin.cluster.extra_status.lock().insert(NodeId(2), fields.to_owned());
     let (status, health) = admin.get("/v1/health").await;
     assert_eq!((status, &health["version"]), (StatusCode::OK, &json!(env!("CARGO_PKG_VERSION"))), "{health}");
@@ -89,11 +90,12 @@ async fn health_reports_version_disk_and_clock() {
     // Node 1 simulates an older release that omits most fields.
     let silent = json!({
         "id": id(1), "version": null, "disk": null, "disk_full": null, "clock": null, "min_size": 3, "problem": null,
-        "unready": null,
+        "unready": null, "short_timeouts": null,
     });
     assert_eq!(nodes[0], silent);
     let node = &nodes[1];
     assert_eq!((&node["id"], &node["version"], &node["disk_full"]), (&json!(id(2)), &json!("9.1.0"), &json!(true)));
+    assert_eq!(node["short_timeouts"]["round_trip_ms"], 200);
     assert_eq!(node["disk"], json!({ "bytes": 100, "available_bytes": 7 }));
     assert!(node["clock"]["ahead_ms"].as_i64().is_some_and(|ahead| ahead < -1_000_000_000), "{node}");
 }

@@ -2,6 +2,7 @@
 
 mod advice;
 mod load;
+mod timeouts;
 
 use crate::admin_api::{list, query};
 use crate::connections::Connections;
@@ -112,6 +113,7 @@ async fn examine(remote: &Remote, findings: &mut Findings, notes: &mut Findings)
     check_disks(statuses, findings);
     check_releases(statuses, findings);
     check_clocks(statuses, findings);
+    timeouts::check(statuses, findings);
     check_group_sizes(groups, statuses, findings);
     *notes = load::notes(nodes, statuses);
     let counted = |count: usize, what: &str| format!("{count} {what}{}", if count == 1 { "" } else { "s" });

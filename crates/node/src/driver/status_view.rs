@@ -3,6 +3,7 @@
 use super::{Driver, PendingRequest};
 use crate::gossip::GossipState;
 use crate::serving::{NodeView, Queues};
+use crate::timeouts::ShortTimeouts;
 use crate::transport::Transport;
 use scatter_core::entry::DiskSpace;
 use scatter_core::node::ReplicaStatus;
@@ -63,6 +64,9 @@ impl Driver {
         let replicas = self.node.status(crate::clock::now());
         let problem = self.problem(&replicas);
         let nodes = self.gossip.as_ref().map(GossipState::nodes).unwrap_or_default();
+        let round_trips = self.round_trips();
+        let groups = replicas.iter().filter_map(|replica| replica.configuration.as_ref());
+        let short_timeouts = ShortTimeouts::find(self.node.config(), groups, &round_trips);
         let view = NodeView {
             cluster: self.node.cluster(),
             unready: readiness::unready(&mut self.catching_up, &replicas, crate::clock::instant()),
@@ -77,7 +81,8 @@ impl Driver {
             waiting: self.pending.len(),
             proposals: self.pending.values().filter(|pending| matches!(pending, PendingRequest::Write(..))).count(),
             queues: self.queues(),
-            round_trips: self.round_trips(),
+            round_trips,
+            short_timeouts,
             disk_full: self.disk_space() < DiskSpace::Enough,
             leader_changes: self.leader_changes,
             log_held: self.backpressure.total(),

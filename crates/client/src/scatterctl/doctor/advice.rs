@@ -12,7 +12,7 @@ pub(super) struct Advice {
 }
 
 /// The kind, impact, next step and command of each problem, the most severe first.
-const ALL: [(&str, &str, &str, &str); 31] = [
+const ALL: [(&str, &str, &str, &str); 32] = [
     (
         "no_admin",
         "Diagnostics and admin operations need the admin server. Reads and writes are not affected.",
@@ -108,6 +108,12 @@ const ALL: [(&str, &str, &str, &str); 31] = [
         "The replica cannot replace a failed member until it has caught up, and may need a full snapshot.",
         "Check whether the lag shrinks. If not, the node's disk or network is too slow:",
         "scatterctl groups {group}",
+    ),
+    (
+        "short_timeouts",
+        "The timeouts are too short for this distance. Elections may repeat, and reads may need extra round trips.",
+        "If the distance is normal, change the settings on all nodes and restart them one at a time. Check again:",
+        "scatterctl doctor",
     ),
     (
         "clocks",
