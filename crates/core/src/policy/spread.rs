@@ -78,13 +78,13 @@ pub(super) fn would_fill(settings: &Settings, from: &NodeHint, to: &NodeHint, by
     Data::of(to, bytes).is_filling(Data::of(from, -bytes), settings)
 }
 
-/// Returns true if `to` can take a replica of the group without becoming busy or short of disk space.
+/// Returns true if `to` can take a replica of the group without having to shed load or data afterwards.
 pub(super) fn has_headroom(situation: &Situation<'_>, to: &NodeHint) -> bool {
-    let Situation { group, own, .. } = *situation;
+    let Situation { group, own, nodes, settings, .. } = *situation;
     let share = u64::from(own.load_permille).saturating_mul(group.work_permille) / 1000;
     let data = Data::of(to, i64::try_from(group.load.bytes).unwrap_or(i64::MAX));
-    u64::from(to.load_permille) + share <= u64::from(WARM_PERMILLE)
-        && data.disk_permille.is_none_or(|used| used < FILLING_PERMILLE)
+    let emptiest = Data { bytes: 0, disk_permille: nodes.least_disk_space_permille() };
+    u64::from(to.load_permille) + share <= u64::from(WARM_PERMILLE) && !data.is_filling(emptiest, settings)
 }
 
 /// Returns the reason to move the group's replica between two nodes, if any rule applies.

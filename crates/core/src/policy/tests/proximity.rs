@@ -13,7 +13,7 @@ use std::time::Duration;
 const SIX_ZONES: [&str; 6] = ["a1", "b1", "c1", "a2", "b2", "c2"];
 
 /// Sites `a` to `c` are those of the paper. `d` and `e` are each a little further from `a` than the last.
-fn round_trip(one: &str, other: &str) -> Duration {
+pub(super) fn round_trip(one: &str, other: &str) -> Duration {
     Duration::from_micros(match (&one.min(other)[..1], &one.max(other)[..1]) {
         (first, second) if first == second => 200,
         ("a", "b") => 38_000,
@@ -99,10 +99,18 @@ fn no_replica_moves_to_a_node_that_would_shed_it() {
     for strain in strains {
         let mut fixture = sites(&["a1", "b1", "c1", "a2"]);
         fixture.work_permille = 1000;
+        fixture.node(1).usage = disk(100);
         assert_ne!(moves(&mut fixture), []);
         strain(fixture.node(4));
         assert_eq!(moves(&mut fixture), []);
     }
+}
+
+#[test]
+fn equally_full_disks_do_not_block_a_move() {
+    let mut fixture = sites(&["a1", "b1", "c1", "a2"]);
+    fixture.nodes.iter_mut().for_each(|hint| hint.usage = disk(800));
+    assert_eq!(moves(&mut fixture), [(2, 4)]);
 }
 
 #[test]
