@@ -11,7 +11,7 @@ use std::io::Write;
 use std::path::PathBuf;
 
 const SECTION: Section<'_> = Section { name: "paper-loss" };
-const TRIALS: u32 = 5_000_000;
+const TRIALS: u32 = 3_000_000;
 const SMOKE_TRIALS: u32 = 100_000;
 const MAX_REPAIR_SECONDS: f64 = 86_400.0;
 

@@ -51,27 +51,25 @@ pub(super) fn run(repairs: &[f64], trials: u32) -> Results {
     Results {
         trials,
         exponential: count_losses(repairs, trials, |survival| -survival.log2()),
-        pareto: count_losses(repairs, trials, pareto_remaining),
+        pareto: count_losses(repairs, trials, pareto),
         formula: MEDIAN_SECONDS.map(|median| SIZES.map(|size| formula(median, size))),
     }
 }
 
-/// Returns the remaining lifetime, in medians, that the share `survival` of the nodes in an old cluster exceeds. Its
-/// density at `t` is the share of Pareto lifetimes above `t`, divided by their mean.
-fn pareto_remaining(survival: f64) -> f64 {
-    let scale = 1.0 / ((1.0 / PARETO_SHAPE).exp2() - 1.0);
-    scale * (survival.powf(-1.0 / (PARETO_SHAPE - 1.0)) - 1.0)
+/// Returns the lifetime, in medians, that the share `survival` of new nodes exceeds.
+fn pareto(survival: f64) -> f64 {
+    (survival.powf(-1.0 / PARETO_SHAPE) - 1.0) / ((1.0 / PARETO_SHAPE).exp2() - 1.0)
 }
 
-/// `remaining` turns a uniform random number into a remaining lifetime in medians. One trial serves all cases: each
+/// `draw` turns a uniform random number into a lifetime in medians. One trial serves all cases: each
 /// group consists of the first members of the next larger one.
-fn count_losses(repairs: &[f64], trials: u32, remaining: fn(f64) -> f64) -> Grid<u32> {
+fn count_losses(repairs: &[f64], trials: u32, draw: fn(f64) -> f64) -> Grid<u32> {
     let (mut rng, mut losses) = (Rng::new(SEED), Grid::<u32>::default());
     for repair in repairs.iter().cycle().take(trials as usize) {
         let (mut members, mut dead) = (0, [0; MEDIAN_SECONDS.len()]);
         for (column, size) in SIZES.into_iter().enumerate() {
             while members < size {
-                let lifetime = remaining(rng.next() as f64 / u64::MAX as f64);
+                let lifetime = draw(rng.next() as f64 / u64::MAX as f64);
                 for (dead, median) in dead.iter_mut().zip(MEDIAN_SECONDS) {
                     *dead += usize::from(lifetime * median < *repair);
                 }
@@ -99,11 +97,8 @@ mod tests {
     }
 
     #[test]
-    fn remaining_pareto_lifetimes_follow_from_whole_lifetimes() {
-        // The slope at 0 is the mean lifetime, and half of all lifetimes exceed one median.
-        let slope = |survival: f64| (pareto_remaining(survival - 1e-7) - pareto_remaining(survival)) / 1e-7;
-        let at_median = (1..10_000).map(|step| f64::from(step) / 1e4).find(|at| pareto_remaining(*at) <= 1.0).unwrap();
-        assert!((slope(1.0) - 11.39).abs() < 0.01);
-        assert!((slope(1.0) / slope(at_median) - 0.5).abs() < 0.01);
+    fn pareto_lifetimes_have_the_median_and_a_heavy_tail() {
+        assert!((pareto(0.5) - 1.0).abs() < 1e-9);
+        assert!((pareto(0.1) - 8.1).abs() < 0.01);
     }
 }
