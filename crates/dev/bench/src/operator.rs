@@ -115,6 +115,9 @@ impl AdminClient {
                 Err(AdminError::Rejected { status: 404 | 409 | 503, .. }) if Instant::now() < deadline => {
                     interrupt::sleep(POLL_INTERVAL)?;
                 }
+                // A leadership transfer is safe to repeat if its outcome is unknown.
+                Err(AdminError::Rejected { status: 504, .. })
+                    if what == "transfer-leader" && Instant::now() < deadline => {}
                 result => return result,
             }
         }

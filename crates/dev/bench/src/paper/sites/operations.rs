@@ -25,6 +25,8 @@ const CYCLES: u32 = 18;
 const PAUSE: Duration = Duration::from_millis(300);
 /// The time limit of an operation, including retries.
 const TIMEOUT: Duration = Duration::from_secs(60);
+/// An election leaves an operation's outcome unknown, so a smoke test must outlast long stalls of a busy host.
+const SMOKE_ELECTIONS: [&str; 2] = ["consensus.election_min_ms=5000", "consensus.election_max_ms=7000"];
 /// The percentage that near leaders should save.
 const TARGET_GAIN: f64 = 25.0;
 
@@ -50,6 +52,9 @@ pub(in crate::paper) fn run(context: Context<'_>) -> Result<Findings, BoxError> 
         let mut blueprint = Blueprint { is_local, spare: SITES.len(), ..Blueprint::default() };
         let own = [format!("policy.latency={latency_policy}"), format!("policy.max_incoming_per_node={GROUPS}")];
         blueprint.settings.extend(FAST_POLICIES.map(String::from).into_iter().chain(own));
+        if context.options.smoke {
+            blueprint.settings.extend(SMOKE_ELECTIONS.map(String::from));
+        }
         blueprint.run(context, name, |deployment| measure(context, deployment))
     });
     let (outcomes, failures) = salvage(context, cases)?;
