@@ -107,6 +107,12 @@ find_chromium() { debian chromium chromium; }
 
 find_chromedriver() { debian chromedriver chromium-driver; }
 
+# Prints the server's jar. Unlike `zookeeperd`, the package `zookeeper` starts no service.
+find_zookeeper() {
+    debian /usr/share/zookeeper/bin/zkServer.sh zookeeper >/dev/null
+    echo /usr/share/java/zookeeper.jar
+}
+
 # unpacked PACKAGE PATH: a file or directory of a Debian package that is unpacked into the cache. Installing the package
 # would start a service, or replace parts of a running container engine.
 unpacked() {
