@@ -28,20 +28,28 @@ pub fn run(shared: &Shared, seeds: &[SocketAddr], clients: usize, workers: Range
     tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
         let connecting = (0..clients.max(1)).map(|_| connect(seeds, shared.plan.deadline));
         let clients = futures::future::try_join_all(connecting).await?;
-        let workers = workers.map(|number| work(shared, &clients[number % clients.len()], &tally));
+        let workers = workers.map(|number| {
+            let (client, value_bytes) = (&clients[number % clients.len()], shared.plan.workload.value_bytes);
+            work(shared, &tally, async move |op, key, source| attempt(client, op, key, source, value_bytes).await)
+        });
         workers.collect::<FuturesUnordered<_>>().count().await;
         Ok::<_, LoadError>(())
     })?;
     Ok(tally.into_inner())
 }
 
-async fn work(shared: &Shared, client: &Client, tally: &RefCell<Tally>) {
+/// Runs one worker, which sends one request at a time through `attempt`.
+pub(crate) async fn work(
+    shared: &Shared,
+    tally: &RefCell<Tally>,
+    attempt: impl AsyncFn(Op, u64, &mut OpSource) -> Result<(), Failure>,
+) {
     let mut source = OpSource::new(shared.plan.workload);
     let mut retry = None;
     let mut sent_at = Instant::now();
     while shared.is_open(sent_at) {
         let Some((op, key)) = retry.take().or_else(|| source.next(&shared.order)) else { return };
-        let outcome = attempt(client, op, key, &mut source, shared.plan.workload.value_bytes).await;
+        let outcome = attempt(op, key, &mut source).await;
         let now = Instant::now();
         match outcome {
             Ok(()) => {

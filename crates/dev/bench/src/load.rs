@@ -1,5 +1,8 @@
 //! Describes, starts and finishes a load run, independently of the protocol.
 
+pub mod partitioned;
+mod zookeeper;
+
 use std::net::SocketAddr;
 use std::ops::Range;
 use std::sync::Arc;
@@ -10,7 +13,7 @@ use std::time::{Duration, Instant};
 use crate::interrupt;
 use crate::measure::{Tally, Window};
 use crate::socket::Credentials;
-use crate::workload::{KeyOrder, Workload};
+use crate::workload::{KeyOrder, Trace, Workload};
 use crate::{client_load, etcd, http_load};
 
 /// Pause after a failed request, so that a failing server is not flooded.
@@ -39,6 +42,8 @@ pub enum Target {
         /// HTTP/2 connections per node, shared by the workers.
         channels: usize,
     },
+    /// Independent ensembles of etcd or ZooKeeper, each with a fixed range of keys.
+    Partitioned(partitioned::Ensembles),
 }
 
 /// The length of a run.
@@ -130,9 +135,20 @@ pub struct LoadHandle {
 
 /// Starts a run; the warm-up begins at once.
 pub fn start(plan: Plan) -> Result<LoadHandle, LoadError> {
+    let order = plan.key_set.clone().map_or(KeyOrder::Random, KeyOrder::FromSet);
+    start_in_order(plan, order)
+}
+
+/// Starts a timed run that draws its requests from `trace`, instead of using the plan's keys and operation mix.
+pub fn start_trace(plan: Plan, trace: Trace) -> Result<LoadHandle, LoadError> {
+    start_in_order(plan, KeyOrder::FromTrace(trace))
+}
+
+fn start_in_order(plan: Plan, order: KeyOrder) -> Result<LoadHandle, LoadError> {
     let endpoints = match &plan.target {
         Target::Http(endpoints) | Target::SecureHttp(endpoints, _) | Target::Etcd { endpoints, .. } => endpoints.len(),
         Target::Client { seeds, .. } => seeds.len(),
+        Target::Partitioned(ensembles) => ensembles.endpoints.iter().map(Vec::len).min().unwrap_or(0),
     };
     if endpoints == 0
         || plan.connections == 0
@@ -145,10 +161,7 @@ pub fn start(plan: Plan) -> Result<LoadHandle, LoadError> {
     let now = Instant::now();
     let (order, window) = match plan.length {
         Length::EachOnce => (KeyOrder::EachOnce(AtomicU64::new(0)), Window { from: now, until: now + FILL_TIMEOUT }),
-        Length::Timed { warm_up, duration } => {
-            let order = plan.key_set.clone().map_or(KeyOrder::Random, KeyOrder::FromSet);
-            (order, Window { from: now + warm_up, until: now + warm_up + duration })
-        }
+        Length::Timed { warm_up, duration } => (order, Window { from: now + warm_up, until: now + warm_up + duration }),
     };
     let shared = Arc::new(Shared {
         plan,
@@ -166,6 +179,7 @@ pub fn start(plan: Plan) -> Result<LoadHandle, LoadError> {
             Target::SecureHttp(endpoints, credentials) => http_load::run(&shared, endpoints, credentials, workers),
             Target::Client { seeds, clients } => client_load::run(&shared, seeds, *clients, workers),
             Target::Etcd { endpoints, channels } => etcd::run(&shared, endpoints, *channels, workers),
+            Target::Partitioned(ensembles) => ensembles.run(&shared, workers),
         })?);
     }
     Ok(LoadHandle { shared, threads })

@@ -4,7 +4,7 @@
 //! [`results`] keeps the samples of all invocations in one file. Tables and plots are computed from that file alone.
 
 pub mod analysis;
-mod fleet;
+pub(crate) mod fleet;
 mod layout;
 mod options;
 mod parts;

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use bytes::Bytes;
 use rand::distr::Alphanumeric;
 use rand::rngs::SmallRng;
+use rand::seq::IndexedRandom as _;
 use rand::{Rng, RngCore, SeedableRng};
 
 /// Digits in a key number. The fixed width gives all requests of one kind the same length.
@@ -47,6 +48,9 @@ pub struct Workload {
     pub put_percent: u8,
 }
 
+/// A list of requests, each an operation and a key number.
+pub type Trace = Arc<[(Op, u64)]>;
+
 /// The rule for choosing the next key.
 #[derive(Debug)]
 pub enum KeyOrder {
@@ -54,6 +58,8 @@ pub enum KeyOrder {
     Random,
     /// Chooses uniformly from the listed keys.
     FromSet(Arc<[u64]>),
+    /// Chooses uniformly from the listed requests, which also determine the operation.
+    FromTrace(Trace),
     /// Writes every key once. The counter holds the number of the next key that no worker has taken yet.
     EachOnce(AtomicU64),
 }
@@ -76,6 +82,7 @@ impl OpSource {
         match order {
             KeyOrder::Random => Some((self.op(), self.rng.random_range(0..self.workload.keys))),
             KeyOrder::FromSet(keys) => Some((self.op(), keys[self.rng.random_range(0..keys.len())])),
+            KeyOrder::FromTrace(trace) => trace.choose(&mut self.rng).copied(),
             KeyOrder::EachOnce(next) => {
                 let key = next.fetch_add(1, Ordering::Relaxed);
                 (key < self.workload.keys).then_some((Op::Put, key))

@@ -140,6 +140,12 @@ impl Stage {
         shares.iter().copied().fold(0.0, f64::max) * shares.len() as f64 / shares.iter().sum::<f64>()
     }
 
+    /// Returns the cluster's operations per CPU second of its busiest node, at the end of the stage.
+    pub fn rate_per_busiest_core(&self) -> f64 {
+        let cores = |node: usize| per_second(self.end(), |sample| sample.node_cpu[node]);
+        rate(self.end()) / (0..self.nodes()).map(cores).fold(0.0, f64::max)
+    }
+
     /// Returns the nodes' CPU time per operation at the end of the stage, in microseconds.
     pub fn cpu_per_operation(&self) -> f64 {
         1e6 * per_second(self.end(), |sample| sample.node_cpu.iter().sum()) / rate(self.end())
@@ -192,6 +198,7 @@ pub(super) mod tests {
         assert_eq!(step.time_to_90_percent(), Some(45.0), "a spike of one second does not count");
         assert_eq!(step.rate(), Some(300.0));
         assert!((step.cpu_per_operation() - 500.0).abs() < 1e-6);
+        assert!((step.rate_per_busiest_core() - 6_000.0).abs() < 1e-6);
     }
 
     #[test]

@@ -16,7 +16,7 @@ pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// The nodes share one host, so each needs an explicit memory budget.
 const MEMORY: &str = "node.memory_bytes=1073741824";
 /// The quota outside measurements: one full core.
-const UNTHROTTLED: u32 = 100;
+pub(crate) const UNTHROTTLED: u32 = 100;
 /// The load generator's time limit. No run reaches it, because the `Recorder` stops the load first.
 const LOAD_LIMIT: Duration = Duration::from_secs(7 * 86_400);
 const ZIPF_DRAWS: usize = 200_000;
@@ -24,8 +24,8 @@ const FILL_CONNECTIONS: usize = 256;
 const VOTERS_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Running clusters. Dropping them kills their servers, and removes their cgroups and data.
-pub(super) struct Fleet {
-    pub(super) clusters: Vec<Cluster>,
+pub(crate) struct Fleet {
+    pub(crate) clusters: Vec<Cluster>,
     /// The configured but not yet started nodes of the most recently added cluster.
     pub(super) spare: Vec<Spare>,
     /// The time at which the latest cluster became ready.
@@ -35,7 +35,7 @@ pub(super) struct Fleet {
 }
 
 impl Fleet {
-    pub(super) fn new(name: &str, dir: &Path, keep_logs: Option<&Path>) -> Self {
+    pub(crate) fn new(name: &str, dir: &Path, keep_logs: Option<&Path>) -> Self {
         eprintln!("{name}: starting");
         let keep_logs = keep_logs.map(|logs| logs.join(name));
         Self { clusters: Vec::new(), spare: Vec::new(), ready: Instant::now(), dir: dir.join(name), keep_logs }
@@ -46,28 +46,17 @@ impl Fleet {
     }
 
     /// Starts three nodes and a gateway, and writes `keys` keys.
-    pub(super) fn add_scatter(&mut self, programs: &Programs, mut setup: Setup, keys: u64) -> Result<(), BoxError> {
+    pub(crate) fn add_scatter(&mut self, programs: &Programs, mut setup: Setup, keys: u64) -> Result<(), BoxError> {
         setup.settings.insert(0, MEMORY.to_owned());
         let (cluster, spare) = Cluster::start_with(&setup, programs, &self.next_dir())?;
-        let plan = Plan {
-            target: gateway(&cluster),
-            connections: FILL_CONNECTIONS,
-            threads: 1,
-            workload: Workload { keys, value_bytes: VALUE_BYTES, put_percent: 100 },
-            length: Length::EachOnce,
-            deadline: REQUEST_TIMEOUT,
-            keep_timings: false,
-            key_set: None,
-        };
+        let target = gateway(&cluster);
         self.clusters.push(cluster);
         (self.spare, self.ready) = (spare, Instant::now());
-        let written = load::start(plan)?.finish()?.operations();
-        interrupt::check()?;
-        if written == keys { Ok(()) } else { Err(format!("only {written} of {keys} keys could be written").into()) }
+        fill(target, keys)
     }
 
     /// Starts an etcd cluster and writes `keys` keys. Each member has a full core's quota during both steps.
-    pub(super) fn add_etcd(&mut self, programs: &Programs, members: usize, keys: u64) -> Result<(), BoxError> {
+    pub(crate) fn add_etcd(&mut self, programs: &Programs, members: usize, keys: u64) -> Result<(), BoxError> {
         let cluster = Cluster::start_etcd_under_quota(programs, &self.next_dir(), members, UNTHROTTLED)?;
         let leader = cluster.nodes[cluster.leader()?].endpoint;
         self.clusters.push(cluster);
@@ -76,7 +65,7 @@ impl Fleet {
 
     /// Starts spare nodes until the latest cluster has `nodes` nodes. They join through the seeds, without an admin
     /// operation.
-    pub(super) fn grow(&mut self, nodes: usize) -> Result<(), BoxError> {
+    pub(crate) fn grow(&mut self, nodes: usize) -> Result<(), BoxError> {
         let cluster = self.clusters.last_mut().ok_or("there is no cluster to grow")?;
         for spare in self.spare.drain(..nodes - cluster.nodes.len()) {
             cluster.nodes.push(spare.start()?);
@@ -85,7 +74,7 @@ impl Fleet {
     }
 
     /// Waits until every node of the cluster is a voter in each group that the first node hosts.
-    pub(super) fn wait_for_voters(&self, cluster: usize) -> Result<(), BoxError> {
+    pub(crate) fn wait_for_voters(&self, cluster: usize) -> Result<(), BoxError> {
         let nodes = &self.clusters[cluster].nodes;
         let all_vote = |replica: &serde_json::Value| {
             let members = replica["configuration"]["members"].as_array().into_iter().flatten();
@@ -102,7 +91,7 @@ impl Fleet {
         Err(format!("the cluster did not reach {} voters in {VOTERS_TIMEOUT:?}", nodes.len()).into())
     }
 
-    pub(super) fn set_quota(&self, percent: u32) -> std::io::Result<()> {
+    pub(crate) fn set_quota(&self, percent: u32) -> std::io::Result<()> {
         let nodes = self.clusters.iter().flat_map(|cluster| &cluster.nodes);
         nodes.filter_map(Member::quota).try_for_each(|quota| quota.set(percent))
     }
@@ -146,7 +135,7 @@ impl Drop for Fleet {
 }
 
 /// Returns the setup of a cluster that can grow to `nodes` nodes.
-pub(super) fn setup(nodes: usize, quota: u32, settings: &[String]) -> Setup {
+pub(crate) fn setup(nodes: usize, quota: u32, settings: &[String]) -> Setup {
     Setup { settings: settings.to_vec(), spare: nodes - NODES, quota: Some(quota), ..Setup::default() }
 }
 
@@ -154,27 +143,44 @@ fn gateway(cluster: &Cluster) -> Target {
     Target::Http(cluster.gateway.iter().map(|gateway| gateway.endpoint).collect())
 }
 
+/// Returns the plan of a load that runs until a `Recorder` stops it.
+pub(crate) fn endless(target: Target, connections: usize, keys: u64, put_percent: u8) -> Plan {
+    Plan {
+        target,
+        connections,
+        threads: 1,
+        workload: Workload { keys, value_bytes: VALUE_BYTES, put_percent },
+        length: Length::Timed { warm_up: Duration::ZERO, duration: LOAD_LIMIT },
+        deadline: REQUEST_TIMEOUT,
+        keep_timings: false,
+        key_set: None,
+    }
+}
+
+/// Writes each of `keys` keys once.
+pub(crate) fn fill(target: Target, keys: u64) -> Result<(), BoxError> {
+    let plan = Plan { length: Length::EachOnce, ..endless(target, FILL_CONNECTIONS, keys, 100) };
+    let written = load::start(plan)?.finish()?.operations();
+    interrupt::check()?;
+    if written == keys { Ok(()) } else { Err(format!("only {written} of {keys} keys could be written").into()) }
+}
+
 /// Returns one load plan per cluster. Connections and keys are divided among the clusters.
 pub(super) fn plans(clusters: &[Cluster], load: Load) -> Vec<Plan> {
     let (count, connections) = (clusters.len(), usize::from(load.connections));
     let keys = load.keys.div_ceil(count as u64);
-    let plan = |(index, cluster): (usize, &Cluster)| Plan {
-        target: match (cluster.system, load.generator) {
+    let plan = |(index, cluster): (usize, &Cluster)| {
+        let target = match (cluster.system, load.generator) {
             (System::Etcd, _) => Target::Etcd { endpoints: cluster.endpoints(), channels: 1 },
             (_, Generator::Gateway) => gateway(cluster),
             (_, Generator::Client) => Target::Client { seeds: cluster.seeds.clone(), clients: load.clients },
-        },
-        connections: (connections + index) / count,
-        threads: 1,
-        workload: Workload { keys, value_bytes: VALUE_BYTES, put_percent: load.work.put_percent() },
-        length: Length::Timed { warm_up: Duration::ZERO, duration: LOAD_LIMIT },
-        deadline: REQUEST_TIMEOUT,
-        keep_timings: false,
-        key_set: match load.work {
+        };
+        let key_set = match load.work {
             Work::Put | Work::Get => None,
             Work::Mix => Some(zipf(keys, ZIPF_DRAWS)),
             Work::HotGet | Work::HotMix => Some([0].into()),
-        },
+        };
+        Plan { key_set, ..endless(target, (connections + index) / count, keys, load.work.put_percent()) }
     };
     clusters.iter().enumerate().map(plan).collect()
 }

@@ -10,6 +10,8 @@ use super::results::{Phase, Sample, Stage};
 use crate::cluster::{Cluster, System};
 use crate::error::BoxError;
 use crate::load::{self, LoadHandle, Plan};
+use crate::process::Server;
+use crate::quota::Quota;
 use crate::{interrupt, process};
 
 /// Samples between two progress lines.
@@ -47,6 +49,43 @@ impl StageEnd {
     }
 }
 
+/// A cluster whose servers a [`Recorder`] samples.
+pub trait Recorded {
+    /// Returns the servers that store data.
+    fn nodes(&mut self) -> impl Iterator<Item = &mut Server>;
+
+    /// Returns the CPU quota of each node.
+    fn quotas(&self) -> impl Iterator<Item = Option<&Quota>>;
+
+    /// Returns the gateway, if any.
+    fn gateway(&mut self) -> Option<&mut Server> {
+        None
+    }
+
+    /// Returns the HTTP addresses of the nodes, if they report Scatter's groups.
+    fn status_endpoints(&self) -> Option<Vec<SocketAddr>> {
+        None
+    }
+}
+
+impl Recorded for Cluster {
+    fn nodes(&mut self) -> impl Iterator<Item = &mut Server> {
+        self.nodes.iter_mut().map(|node| &mut node.server)
+    }
+
+    fn quotas(&self) -> impl Iterator<Item = Option<&Quota>> {
+        self.nodes.iter().map(|node| node.quota())
+    }
+
+    fn gateway(&mut self) -> Option<&mut Server> {
+        self.gateway.as_mut().map(|gateway| &mut gateway.server)
+    }
+
+    fn status_endpoints(&self) -> Option<Vec<SocketAddr>> {
+        (self.system == System::Scatter).then(|| self.endpoints())
+    }
+}
+
 /// Counters that only grow; a sample is the difference of two readings.
 struct Reading {
     at: Instant,
@@ -71,22 +110,27 @@ pub struct Recorder {
 
 impl Recorder {
     /// Starts the load generators. Rates are averaged over `window` seconds.
-    pub fn start(label: String, window: usize, clusters: &[Cluster], plans: Vec<Plan>) -> Result<Self, BoxError> {
+    pub fn start(label: String, window: usize, clusters: &[impl Recorded], plans: Vec<Plan>) -> Result<Self, BoxError> {
         let watcher = Watcher::start(scatter_nodes(clusters));
         let mut recorder =
             Self { label, window, loads: Vec::new(), watcher, stages: Vec::new(), errors: BTreeMap::new() };
         for plan in plans {
-            recorder.loads.push(load::start(plan)?);
+            recorder.add(load::start(plan)?);
         }
         Ok(recorder)
     }
 
+    /// Includes a running load in the following stages.
+    pub fn add(&mut self, load: LoadHandle) {
+        self.loads.push(load);
+    }
+
     /// Records one stage of the run. `clusters` must be the clusters that the recorder was started with, although they
     /// may have gained nodes since then.
-    pub fn stage(&mut self, clusters: &mut [Cluster], phase: Phase, until: StageEnd) -> Result<(), BoxError> {
+    pub fn stage(&mut self, clusters: &mut [impl Recorded], phase: Phase, until: StageEnd) -> Result<(), BoxError> {
         self.watcher.follow(scatter_nodes(clusters));
-        let nodes = clusters.iter().flat_map(|cluster| &cluster.nodes);
-        let quotas = nodes.map(|node| node.quota().map_or(100, |quota| quota.percent())).collect();
+        let quotas =
+            clusters.iter().flat_map(Recorded::quotas).map(|quota| quota.map_or(100, Quota::percent)).collect();
         let mut stage = Stage { phase, quotas, window: self.window, settled: false, samples: Vec::new() };
         let mut last = self.read(clusters)?;
         while !until.is_reached(&stage.samples) {
@@ -134,24 +178,19 @@ impl Recorder {
         Ok((std::mem::take(&mut self.stages), std::mem::take(&mut self.errors)))
     }
 
-    fn read(&self, clusters: &mut [Cluster]) -> Result<Reading, BoxError> {
-        for member in clusters.iter_mut().flat_map(|cluster| cluster.nodes.iter_mut().chain(&mut cluster.gateway)) {
-            if let Some(status) = member.server.exit_status() {
-                return Err(format!("{} exited ({status}):\n{}", member.server.name(), member.server.log_tail()).into());
+    fn read(&self, clusters: &mut [impl Recorded]) -> Result<Reading, BoxError> {
+        let cpu_time = |server: &mut Server| -> Result<Duration, BoxError> {
+            match server.exit_status() {
+                Some(status) => Err(format!("{} exited ({status}):\n{}", server.name(), server.log_tail()).into()),
+                None => Ok(process::cpu_time(server.pid())?),
             }
-        }
-        let gateways: Vec<u32> =
-            clusters.iter().flat_map(|cluster| &cluster.gateway).map(|gateway| gateway.server.pid()).collect();
+        };
         Ok(Reading {
             at: Instant::now(),
             done: self.loads.iter().map(LoadHandle::progress).sum(),
             failed: self.loads.iter().map(LoadHandle::failed).sum(),
-            nodes: clusters
-                .iter()
-                .flat_map(|cluster| cluster.pids(false))
-                .map(process::cpu_time)
-                .collect::<Result<_, _>>()?,
-            gateways: process::cpu_time_of(&gateways)?,
+            nodes: clusters.iter_mut().flat_map(Recorded::nodes).map(cpu_time).collect::<Result<_, _>>()?,
+            gateways: clusters.iter_mut().filter_map(Recorded::gateway).map(cpu_time).sum::<Result<_, _>>()?,
             generator: process::cpu_time(std::process::id())?,
             ticks: ticks(&std::fs::read_to_string("/proc/stat")?).ok_or("/proc/stat has no CPU times")?,
         })
@@ -201,8 +240,8 @@ impl Drop for Recorder {
     }
 }
 
-fn scatter_nodes(clusters: &[Cluster]) -> Vec<Vec<SocketAddr>> {
-    clusters.iter().filter(|cluster| cluster.system == System::Scatter).map(Cluster::endpoints).collect()
+fn scatter_nodes(clusters: &[impl Recorded]) -> Vec<Vec<SocketAddr>> {
+    clusters.iter().filter_map(Recorded::status_endpoints).collect()
 }
 
 /// Returns the idle and the total ticks in `/proc/stat`. I/O wait counts as idle time, but time stolen by the

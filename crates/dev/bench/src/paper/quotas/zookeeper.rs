@@ -1,0 +1,103 @@
+//! Starts a ZooKeeper ensemble on loopback, with a cgroup for each server.
+
+use std::fs;
+use std::io::{self, Read as _, Write as _};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
+use std::path::Path;
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use tempfile::TempDir;
+
+use crate::error::BoxError;
+use crate::interrupt;
+use crate::process::Server;
+use crate::quota::Quota;
+use crate::scale::fleet::UNTHROTTLED;
+use crate::scale::recorder::Recorded;
+
+const READY_TIMEOUT: Duration = Duration::from_secs(120);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+const SETTINGS: &str = "tickTime=2000\ninitLimit=10\nsyncLimit=5\nadmin.enableServer=false\n";
+/// Options for a server with less than one core, where handing requests to thread pools only costs time.
+const JAVA_OPTIONS: &[&str] = &["-Xmx512m", "-Xmn64m", "-XX:+UseSerialGC", "-XX:-UsePerfData"];
+
+/// A running ensemble. Dropping it kills the servers, and removes their cgroups and data.
+pub(super) struct Ensemble {
+    servers: Vec<(Server, Quota)>,
+    /// The client addresses.
+    pub(super) endpoints: Vec<SocketAddr>,
+    dir: TempDir,
+}
+
+impl Ensemble {
+    /// Starts `size` unthrottled servers, and waits until they serve requests.
+    pub(super) fn start(jar: &Path, size: usize, dir: &Path) -> Result<Self, BoxError> {
+        if !jar.is_file() {
+            return Err(format!("{} is missing; run `scripts/tools.sh zookeeper`", jar.display()).into());
+        }
+        let listeners = (0..3 * size).map(|_| TcpListener::bind((Ipv4Addr::LOCALHOST, 0))).collect::<Vec<_>>();
+        let ports = listeners.into_iter().map(|listener| listener?.local_addr()).collect::<io::Result<Vec<_>>>()?;
+        let member =
+            |(id, own): (usize, &[SocketAddr])| format!("server.{id}={}:{};{}\n", own[1], own[2].port(), own[0]);
+        let members: String = (1..).zip(ports.chunks(3)).map(member).collect();
+        let endpoints = ports.into_iter().step_by(3).collect();
+        let mut ensemble = Self { servers: Vec::new(), endpoints, dir: tempfile::tempdir_in(dir)? };
+        for id in 1..=size {
+            let name = format!("zookeeper-{id}");
+            let data = ensemble.dir.path().join(&name);
+            fs::create_dir(&data)?;
+            fs::write(data.join("myid"), id.to_string())?;
+            fs::write(data.join("zoo.cfg"), format!("{SETTINGS}dataDir={}\n{members}", data.display()))?;
+            let (mut command, quota) = (Command::new("java"), Quota::new(UNTHROTTLED)?);
+            command.args(JAVA_OPTIONS).arg("-cp").arg(jar);
+            command.arg("org.apache.zookeeper.server.quorum.QuorumPeerMain").arg(data.join("zoo.cfg"));
+            quota.confine(&mut command)?;
+            let server = Server::start(&name, command, &data.with_extension("log"));
+            ensemble.servers.push((server.map_err(|error| format!("starting java: {error}"))?, quota));
+        }
+        ensemble.wait_ready()?;
+        Ok(ensemble)
+    }
+
+    fn wait_ready(&mut self) -> Result<(), BoxError> {
+        let deadline = Instant::now() + READY_TIMEOUT;
+        for ((server, _), endpoint) in self.servers.iter_mut().zip(&self.endpoints) {
+            while !status(*endpoint).is_ok_and(|status| status.contains("Mode: ")) {
+                if server.exit_status().is_some() || Instant::now() >= deadline {
+                    return Err(format!("{} did not become ready:\n{}", server.name(), server.log_tail()).into());
+                }
+                interrupt::sleep(POLL_INTERVAL)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+fn status(server: SocketAddr) -> io::Result<String> {
+    let (mut socket, mut text) = (TcpStream::connect_timeout(&server, PROBE_TIMEOUT)?, String::new());
+    socket.set_read_timeout(Some(PROBE_TIMEOUT))?;
+    socket.write_all(b"srvr")?;
+    socket.read_to_string(&mut text)?;
+    Ok(text)
+}
+
+impl Recorded for Ensemble {
+    fn nodes(&mut self) -> impl Iterator<Item = &mut Server> {
+        self.servers.iter_mut().map(|(server, _)| server)
+    }
+
+    fn quotas(&self) -> impl Iterator<Item = Option<&Quota>> {
+        self.servers.iter().map(|(_, quota)| Some(quota))
+    }
+}
+
+impl Drop for Ensemble {
+    fn drop(&mut self) {
+        // A throttled process exits slowly. Dropping a server terminates it anyway, and reports errors.
+        for (server, quota) in &mut self.servers {
+            let _ = quota.set(UNTHROTTLED).and_then(|()| server.kill());
+        }
+    }
+}
