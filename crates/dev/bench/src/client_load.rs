@@ -32,10 +32,18 @@ pub fn run(shared: &Shared, seeds: &[SocketAddr], clients: usize, workers: Range
             let (client, value_bytes) = (&clients[number % clients.len()], shared.plan.workload.value_bytes);
             work(shared, &tally, async move |op, key, source| attempt(client, op, key, source, value_bytes).await)
         });
-        workers.collect::<FuturesUnordered<_>>().count().await;
+        join(workers).await;
         Ok::<_, LoadError>(())
     })?;
     Ok(tally.into_inner())
+}
+
+/// Runs all workers in the calling task.
+///
+/// Tokio normally lets a task complete only 128 operations per poll. All other ready workers would be polled in vain,
+/// and requests would leave in batches of at most that size.
+pub(crate) async fn join(workers: impl Iterator<Item = impl Future<Output = ()>>) {
+    tokio::task::unconstrained(workers.collect::<FuturesUnordered<_>>().count()).await;
 }
 
 /// Runs one worker, which sends one request at a time through `attempt`.
@@ -76,4 +84,15 @@ async fn attempt(client: &Client, op: Op, key: u64, source: &mut OpSource, value
     }
     let reply = client.get(&key, ReadOptions::default()).await.map_err(|_| Failure::Client)?;
     if reply.found.is_some_and(|found| found.value.len() == value_bytes) { Ok(()) } else { Err(Failure::WrongValue) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use futures::FutureExt as _;
+
+    #[tokio::test]
+    async fn all_ready_workers_advance_in_one_poll() {
+        assert!(join((0..1_000).map(|_| tokio::task::coop::consume_budget())).now_or_never().is_some());
+    }
 }

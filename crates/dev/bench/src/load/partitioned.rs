@@ -6,9 +6,6 @@ use std::cell::{Cell, RefCell};
 use std::net::SocketAddr;
 use std::ops::Range;
 
-use futures::StreamExt as _;
-use futures::stream::FuturesUnordered;
-
 use super::zookeeper::{self, Request};
 use super::{LoadError, Shared};
 use crate::measure::{Failure, Tally};
@@ -64,9 +61,7 @@ impl Ensembles {
                 open.update(|open| open - 1);
                 outcome.unwrap_or(Err(Failure::Deadline))
             };
-            // Without `unconstrained`, every ready worker would be polled in vain once the task's budget is spent.
-            let workers = workers.map(|_| client_load::work(shared, &tally, &attempt));
-            tokio::task::unconstrained(workers.collect::<FuturesUnordered<_>>().count()).await;
+            client_load::join(workers.map(|_| client_load::work(shared, &tally, &attempt))).await;
             Ok::<_, LoadError>(())
         })?;
         Ok(tally.into_inner())

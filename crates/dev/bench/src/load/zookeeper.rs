@@ -1,7 +1,7 @@
 //! A pipelining client for the four ZooKeeper requests that a load needs: create, setData, sync and getData.
 //!
-//! A ZooKeeper server reads its local state, which may be stale. Every read therefore follows a sync that was sent after
-//! the read began. Reads that leave together share one sync, as Scatter's and etcd's reads share a ReadIndex round.
+//! A ZooKeeper server reads its local state, which may be stale. Every read therefore follows a sync that was sent
+//! after the read began. Reads that leave together share one sync, as reads in Scatter and etcd share a round.
 
 use std::io;
 use std::net::SocketAddr;

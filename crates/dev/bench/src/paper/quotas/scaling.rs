@@ -27,7 +27,7 @@ const SETTLE_FIXED: [u64; 2] = [3, 2];
 const SETTLE_ONE_GROUP: [u64; 2] = [10, 5];
 const SETTLE_GROWING: [u64; 2] = [35, 20];
 /// Seconds of unthrottled load in which the JVMs of an ensemble compile ZooKeeper's code.
-const WARM_UP: u64 = 25;
+const WARM_UP: u64 = 10;
 /// The target for the speed-up, as a share of a linear one.
 const TARGET_EFFICIENCY: f64 = 0.8;
 const TARGET_OVER_ZOOKEEPER: f64 = 2.0;

@@ -20,8 +20,17 @@ const READY_TIMEOUT: Duration = Duration::from_secs(120);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const SETTINGS: &str = "tickTime=2000\ninitLimit=10\nsyncLimit=5\nadmin.enableServer=false\n";
-/// Options for a server with less than one core, where handing requests to thread pools only costs time.
-const JAVA_OPTIONS: &[&str] = &["-Xmx512m", "-Xmn64m", "-XX:+UseSerialGC", "-XX:-UsePerfData"];
+/// Options for a server with less than one core. The JVM's optimising compiler would use up the quota long after the
+/// warm-up, and handing requests to thread pools only costs time.
+const JAVA_OPTIONS: &[&str] = &[
+    "-Xmx512m",
+    "-Xmn64m",
+    "-XX:+UseSerialGC",
+    "-XX:-UsePerfData",
+    "-XX:TieredStopAtLevel=1",
+    "-Dzookeeper.nio.numWorkerThreads=0",
+    "-Dzookeeper.commitProcessor.numWorkerThreads=0",
+];
 
 /// A running ensemble. Dropping it kills the servers, and removes their cgroups and data.
 pub(super) struct Ensemble {
