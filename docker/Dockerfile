@@ -23,6 +23,7 @@ WORKDIR /scatter
 COPY Cargo.toml Cargo.lock ./
 COPY scripts scripts
 COPY crates crates
+COPY examples examples
 RUN scripts/dist.sh
 
 FROM scratch AS prebuilt

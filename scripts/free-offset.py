@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Prints an offset for `scatterctl dev --ports` at which five nodes, gateway, admin and Prometheus can listen.
+"""Prints an offset for `scatterctl dev --ports` at which five nodes, gateway, admin, Chirp and Prometheus can listen.
 
 All ports are below 32768, where Linux's ephemeral range starts. An ephemeral port cannot be bound for a minute after
 an outgoing connection has used it, even though nothing listens there.
@@ -10,7 +10,7 @@ import random
 import socket
 import sys
 
-PORTS = [*range(7001, 7006), *range(7101, 7106), 8080, 8081, 9090]
+PORTS = [*range(7001, 7006), *range(7101, 7106), 8080, 8081, 8082, 9090]
 OFFSETS = range(5_000, 20_000, 10)
 
 

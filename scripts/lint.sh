@@ -28,11 +28,11 @@ lint_python() {
     mapfile -t all < <(files '*.py')
     check "$python/ruff" check "${all[@]}"
     check "$python/ruff" format --check "${all[@]}"
-    # One run per directory, because several have a module of the same name.
+    # One run per directory, because several have a module of the same name. Chirp uses the recipes' harness.
     while read -r folder; do
         mapfile -t new < <(new_files ":(glob)$folder/*.py")
-        [ ${#new[@]} = 0 ] \
-            || check "$python/mypy" --strict --config-file scripts/lint/mypy.ini --cache-dir "$scratch/mypy" "${new[@]}"
+        [ ${#new[@]} = 0 ] || MYPYPATH=$folder:recipes/tests \
+            check "$python/mypy" --strict --config-file scripts/lint/mypy.ini --cache-dir "$scratch/mypy" "${new[@]}"
     done < <(folders "${all[@]}")
 }
 
