@@ -343,6 +343,7 @@ impl Plan {
             plan.releases = plan.releases.with_current();
             if let Some(policies) = &mut plan.policies {
                 policies.settings.switches.proximity = Random::new(seed ^ PROXIMITY_SALT).permille(500);
+                plan.config.replace_after = policies.gossip.suspect_for + policies.settings.replace_dead_after;
             }
         }
         let fits = plan.profile == Profile::Membership && plan.policies.is_none();

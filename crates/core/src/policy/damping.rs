@@ -132,11 +132,13 @@ impl Damping {
             }
         };
         self.retry_at = now.after(rng.duration_between(wait / 2, wait));
-        self.repair_at = self.retry_at.min(now.after(settings.retry.min(settings.replace_dead_after / 4)));
+        // A rejection is immediate, so quick retries would use up the node's budget.
+        let limit = if matches!(outcome, Outcome::Rejected) { settings.retry } else { settings.replace_dead_after / 4 };
+        self.repair_at = self.retry_at.min(now.after(settings.retry.min(limit)));
     }
 
-    /// Returns true if a repair may start. However many operations failed, a repair waits at most [`Settings::retry`]
-    /// and at most a quarter of [`Settings::replace_dead_after`].
+    /// Returns true if a repair may start. However many operations failed, a repair waits at most [`Settings::retry`].
+    /// Unless it was rejected, it waits at most a quarter of [`Settings::replace_dead_after`].
     #[must_use]
     pub fn may_repair(&self, now: Instant) -> bool {
         now >= self.repair_at

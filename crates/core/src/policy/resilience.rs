@@ -19,7 +19,7 @@
 
 use super::damping::{Condition, Damping};
 use super::loss::Loss;
-use super::nodes::NodeHint;
+use super::nodes::{Health, NodeHint};
 use super::placement::{Placement, may_host, pick, pick_many};
 use super::roster::{Roster, Voter, VoterState};
 use super::{Action, Measure, Proposal, Reason, Side, Situation};
@@ -87,9 +87,10 @@ pub(super) fn replace_lost(situation: &Situation<'_>, roster: &Roster<'_>, rng: 
     let zone = first.hint.map(|hint| hint.zone.as_str()).filter(|zone| !zone.is_empty());
     let added =
         pick_many(situation, roster, Placement { others: roster.staying(&nodes), zone, needed: true }, wanted, rng);
-    // Also remove leftover learners. Under steady churn, the cool-down never ends and `improve` never runs.
-    let leftover: Vec<NodeId> =
-        roster.learners.iter().copied().filter(|node| added.iter().all(|hint| hint.node != *node)).collect();
+    // Also remove leftover learners. Under steady churn, the cool-down never ends and `improve` never runs. A live
+    // learner stays, because a pending range transfer can forbid its removal, which would block the repair.
+    let is_gone = |node: &NodeId| situation.hint(*node).is_none_or(|hint| hint.health != Health::Alive);
+    let leftover: Vec<NodeId> = roster.learners.iter().copied().filter(is_gone).collect();
     // Remove as many dead members as possible. If replacements are needed but none is available, remove members only if
     // the removal improves fault tolerance.
     let now = roster.tolerance(0, &[]);

@@ -11,6 +11,10 @@ use crate::replica::{Context, Replica, ReplicaState, Role};
 use crate::time::Instant;
 use crate::types::{FeatureLevel, GroupId, Incarnation, NodeId, ReplicaName, Slot};
 use bytes::Bytes;
+use std::time::Duration;
+
+/// The longest wait before a new replica again requests a chunk that arrived before its creation was fsynced.
+const EARLY_CHUNK_RETRY: Duration = Duration::from_millis(500);
 
 /// A snapshot being fetched.
 #[derive(Clone, Debug)]
@@ -216,11 +220,6 @@ impl ReplicaState {
         if self.awaits_replay(cx).or_bug(Bug::FetchesBeforeReplay, || false) || cx.now.instant < self.fetch_at {
             return;
         }
-        if (!self.on_disk).or_bug(Bug::SnapshotBeforeCreated, || false) {
-            // This replica's creation is not fsynced yet, so a crash could bring back an earlier local replica of the
-            // group. The snapshot would replace that replica's data. The next `Truncated` message starts the transfer.
-            return;
-        }
         self.fetch = Some(Fetch {
             from,
             snapshot: 0,
@@ -363,6 +362,12 @@ impl ReplicaState {
         // A stalled state machine needs a snapshot even though its log is complete.
         let held = self.stalled.map_or(self.decided, |(slot, _)| Slot(slot.0.saturating_sub(1)));
         let Some(fetch) = &mut self.fetch else { return };
+        if (!self.on_disk).or_bug(Bug::SnapshotBeforeCreated, || false) {
+            // This replica's creation is not fsynced yet, so a crash could bring back an earlier local replica of the
+            // group. The snapshot would replace that replica's data. Drop the chunk; the request is retried.
+            fetch.deadline = fetch.deadline.min(cx.now.instant.after(EARLY_CHUNK_RETRY));
+            return;
+        }
         let another = fetch.snapshot != 0 && piece.snapshot != 0 && piece.snapshot != fetch.snapshot;
         if fetch.from != from || another || fetch.is_complete || piece.cursor != fetch.cursor {
             return;

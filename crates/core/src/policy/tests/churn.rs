@@ -8,7 +8,7 @@ use crate::time::Instant;
 use std::time::Duration;
 
 #[test]
-fn a_repair_removes_the_learners_that_it_does_not_promote() {
+fn a_repair_removes_dead_learners() {
     let mut fixture = Fixture::new(5);
     fixture.members.extend([4, 5].map(|node| Member { role: Role::Learner, ..member(node) }));
     fixture.kill(3);
@@ -17,12 +17,21 @@ fn a_repair_removes_the_learners_that_it_does_not_promote() {
 }
 
 #[test]
+fn a_repair_removes_no_live_learner() {
+    let mut fixture = Fixture::new(5);
+    fixture.members.extend([4, 5].map(|node| Member { role: Role::Learner, ..member(node) }));
+    fixture.kill(3);
+    assert_eq!(fixture.change(1).map(|(_, removed, _)| removed), Some(vec![3]));
+}
+
+#[test]
 fn a_short_replacement_delay_shortens_the_backoff_of_repairs_only() {
     let settings = Settings { replace_dead_after: Duration::from_secs(1), ..Settings::default() };
     let at = |millis| Instant(0).after(Duration::from_millis(millis));
-    for outcome in [Outcome::Rejected, Outcome::Failed] {
+    for (outcome, is_shortened) in [(Outcome::Rejected, false), (Outcome::Failed, true)] {
         let mut memory = Damping::default();
         memory.ended(outcome, &settings, at(0), &mut Rng::new(1));
-        assert!(!memory.may_repair(at(249)) && memory.may_repair(at(250)) && !memory.may_try(at(2000)));
+        assert!(!memory.may_repair(at(249)) && !memory.may_try(at(2000)));
+        assert_eq!(memory.may_repair(at(250)), is_shortened);
     }
 }
