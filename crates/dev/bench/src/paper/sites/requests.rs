@@ -39,13 +39,17 @@ impl Pair {
         if body == self.value.as_bytes() { Ok(time) } else { Err(format!("{} has a wrong value", self.path).into()) }
     }
 
+    /// Sends a request, and repeats it after a temporary error. The time includes all attempts.
     fn send(&self, endpoint: SocketAddr, method: &str, body: &str) -> Result<(f64, Vec<u8>), BoxError> {
         interrupt::check()?;
         let sent = Instant::now();
-        match probe::send(endpoint, method, &self.path, body, TIMEOUT)? {
-            (200 | 201, body) => Ok((millis(sent.elapsed()), body)),
-            (status, body) => {
-                Err(format!("{method} {}: {status} {}", self.path, String::from_utf8_lossy(&body)).into())
+        loop {
+            match probe::send(endpoint, method, &self.path, body, TIMEOUT)? {
+                (200 | 201, body) => return Ok((millis(sent.elapsed()), body)),
+                (503 | 504, _) if sent.elapsed() < TIMEOUT => interrupt::sleep(jitter())?,
+                (status, body) => {
+                    return Err(format!("{method} {}: {status} {}", self.path, String::from_utf8_lossy(&body)).into());
+                }
             }
         }
     }
