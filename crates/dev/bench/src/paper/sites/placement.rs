@@ -22,7 +22,9 @@ use crate::workload::{MAX_KEYS, key_text};
 const SIZE: usize = 12;
 const SMOKE_SIZE: usize = 4;
 /// Writes to each group from each site.
-const WRITES: u32 = 20;
+const WRITES: u32 = 10;
+/// The least pause between the writes to a group. It keeps the host mostly idle.
+const PAUSE: Duration = Duration::from_millis(300);
 /// The name and the setting of each case.
 const CASES: [(&str, &str); 3] = [
     ("no latency policy", "policy.latency=false"),
@@ -92,7 +94,7 @@ fn write(context: Context<'_>, group: &Group, endpoints: &[SocketAddr]) -> Resul
         // The first write finds the leader and connects to it.
         pair.put(*endpoint)?;
         for _ in 0..context.samples(WRITES) {
-            interrupt::sleep(jitter())?;
+            interrupt::sleep(PAUSE + jitter())?;
             times.push(pair.put(*endpoint)?);
         }
         pair.get(*endpoint)?;
