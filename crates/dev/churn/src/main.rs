@@ -58,7 +58,7 @@ use std::time::{Duration, Instant};
 use timeline::Timeline;
 use txn::Transactions;
 
-const PROGRAMS: [&str; 4] = ["scatter-node", "scatter-gateway", "scatter-admin", "scatterctl"];
+const SERVERS: [&str; 3] = ["scatter-node", "scatter-gateway", "scatter-admin"];
 const TICK: Duration = Duration::from_millis(50);
 const SAMPLE: Duration = Duration::from_secs(1);
 /// Number of samples between two progress lines.
@@ -108,7 +108,7 @@ fn run(options: &Options) -> Result<bool, Error> {
     if let Some(problem) = options.problem() {
         return Err(Error::Options(problem));
     }
-    scatter_e2e::programs::set_dir(programs(options.programs.clone())?);
+    scatter_e2e::programs::set_dir(programs(options.programs.clone(), &["scatterctl"])?);
     std::fs::create_dir_all(&options.out).map_err(at(&options.out))?;
     let path = options.out.join("events.log");
     let events = Events::create(&path).map_err(at(&path))?;
@@ -150,11 +150,11 @@ fn run(options: &Options) -> Result<bool, Error> {
     Ok(failures.is_empty())
 }
 
-/// Returns the directory with Scatter's binaries.
-fn programs(chosen: Option<PathBuf>) -> Result<PathBuf, Error> {
+/// Returns the directory with Scatter's servers and with `tools`.
+fn programs(chosen: Option<PathBuf>, tools: &[&str]) -> Result<PathBuf, Error> {
     let own = || std::env::current_exe().ok()?.parent().map(Path::to_owned);
     let folder = chosen.or_else(own).unwrap_or_default();
-    match PROGRAMS.iter().map(|name| folder.join(name)).find(|path| !path.is_file()) {
+    match SERVERS.iter().chain(tools).map(|name| folder.join(name)).find(|path| !path.is_file()) {
         Some(missing) => Err(Error::Program(missing)),
         None => Ok(folder),
     }

@@ -88,7 +88,7 @@ impl PaperOptions {
 
 /// Runs all cases and publishes their results. Returns true if every case finished without a wrong answer.
 pub(crate) fn run(options: &PaperOptions) -> Result<bool, Error> {
-    scatter_e2e::programs::set_dir(crate::programs(options.programs.clone())?);
+    scatter_e2e::programs::set_dir(crate::programs(options.programs.clone(), &[])?);
     std::fs::create_dir_all(&options.out).map_err(at(&options.out))?;
     let mut random = scatter_sim::random::Random::new(options.seed);
     let (mut results, mut failures) = (Vec::new(), String::new());
