@@ -223,6 +223,7 @@ impl Balancer {
                 let planner = Planner {
                     own: own.node,
                     settings,
+                    hints: nodes,
                     nodes: &estimates,
                     groups: &groups,
                     sample: &sample,

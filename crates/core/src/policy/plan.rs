@@ -14,8 +14,9 @@
 //! matching share of the headroom. All leaders can therefore plan at once from the same hints without moving too much.
 
 use super::capacity::Estimate;
-use super::nodes::{BUSY_PERMILLE, NodeHint, random_below};
+use super::nodes::{BUSY_PERMILLE, NodeHint, Nodes, random_below};
 use super::placement::{Placement, has_capacity};
+use super::proximity::would_undo;
 use super::sampler::{Pieces, Sampler};
 use super::spread::would_fill;
 use super::traffic::GroupWork;
@@ -78,6 +79,7 @@ pub(super) struct Assignment {
 pub(super) struct Planner<'a> {
     pub(super) own: NodeId,
     pub(super) settings: &'a Settings,
+    pub(super) hints: &'a Nodes,
     pub(super) nodes: &'a BTreeMap<NodeId, Estimate<'a>>,
     /// The movable groups, with the most work first.
     pub(super) groups: &'a [Movable],
@@ -312,7 +314,7 @@ impl<'a> Planner<'a> {
     }
 
     /// Pairs each member that has excess work with a replacement node. A member is left out if no replacement would
-    /// preserve the group's zone diversity.
+    /// preserve the group's zone diversity. Only the relief of a busy node may override the proximity policy.
     fn replacements(&self, group: &Movable, quotas: &Quotas) -> Vec<(&'a Estimate<'a>, &'a Estimate<'a>)> {
         let mut members: Vec<&NodeHint> = group.voters.iter().map(|node| self.nodes[node].hint).collect();
         let mut leaving: Vec<(NodeId, f64)> =
@@ -332,12 +334,16 @@ impl<'a> Planner<'a> {
                 let has_capacity = has_capacity(self.settings, to.hint, group.bytes);
                 is_new && is_diverse && has_capacity && !would_fill(self.settings, from.hint, to.hint, group.bytes)
             };
+            let stays_near = |to: &&Estimate<'_>| {
+                from.hint.load_permille >= BUSY_PERMILLE
+                    || !would_undo(self.settings, self.hints, &place.others, from.hint, to.hint)
+            };
             let new_partners = |to: &Estimate<'_>| {
                 pairs.iter().filter(|(_, chosen)| to.partners.binary_search(&chosen.hint.node).is_err()).count()
             };
             let least = pairs.first().map_or(0.0, |(_, first)| MIN_PAIR_SHARE * quotas.headroom[&first.hint.node]);
             let with_headroom = quotas.headroom.iter().filter(|(_, headroom)| **headroom >= least);
-            let candidates = with_headroom.map(|(node, _)| &self.nodes[node]).filter(fits);
+            let candidates = with_headroom.map(|(node, _)| &self.nodes[node]).filter(fits).filter(stays_near);
             let Some(to) = candidates.min_by_key(|to| (new_partners(to), rank(to))) else { continue };
             members = place.others;
             members.push(to.hint);

@@ -4,6 +4,7 @@
 //! seconds old, moves take time, and a removed leader picks its successor at random.
 
 use super::fixture::{descriptor, hint, member};
+use super::proximity::round_trip;
 use crate::group::{Link, Links};
 use crate::policy::{
     Blocked, Boundary, Busy, Command, GroupLoad, Host, LedGroup, NodeHint, Outcome, POLL_INTERVAL, ReplicaCounters,
@@ -31,6 +32,7 @@ struct Node {
     /// A multiplier for the CPU cost of each request on this node.
     slowness: f64,
     zone: String,
+    round_trips: Vec<(String, Duration)>,
     is_old_release: bool,
     load: f64,
     totals: BTreeMap<GroupId, [f64; 3]>,
@@ -158,6 +160,7 @@ impl Cluster {
                 millicores: 100,
                 slowness: 1.0,
                 zone: String::new(),
+                round_trips: Vec::new(),
                 is_old_release: false,
                 load: 0.0,
                 totals: BTreeMap::new(),
@@ -236,6 +239,7 @@ impl Cluster {
             };
             node.hints.push_front(NodeHint {
                 zone: node.zone.clone(),
+                round_trips: node.round_trips.clone(),
                 load_permille: if node.is_old_release { 50 } else { load_permille },
                 usage: (!node.is_old_release).then(|| node.runner.usage(self.now, measured)),
                 operations_per_second: hosted.iter().map(|(group, _)| node.runner.meter.answered(group.id)).sum(),
@@ -494,6 +498,30 @@ fn every_member_set_keeps_three_zones() {
             }
         }
         cluster.assert_efficiency(0.75);
+    }
+}
+
+#[test]
+fn a_near_majority_is_given_up_only_to_relieve_busy_nodes() {
+    let zones = ["a1", "a2", "b1", "c1", "d1", "e1"];
+    let mut cluster = Cluster::new(1);
+    cluster.grow_to(6);
+    for (node, zone) in cluster.nodes.values_mut().zip(zones) {
+        (node.zone, node.runner.settings.switches.proximity) = (zone.to_owned(), true);
+        node.runner.settings.switches.merge = false;
+        node.round_trips = zones.map(|other| (other.to_owned(), round_trip(zone, other))).into();
+    }
+    let near = BTreeSet::from([NodeId(1), NodeId(2)]);
+    for (demand, all_near) in [(f64::MAX, false), (2500.0, true)] {
+        cluster.demand = demand;
+        cluster.run(600);
+        cluster.assert_calm();
+        assert_eq!(
+            cluster.groups.iter().all(|group| near.is_subset(&group.members)),
+            all_near,
+            "{}",
+            cluster.describe()
+        );
     }
 }
 
