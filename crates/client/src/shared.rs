@@ -9,7 +9,7 @@ use crate::metrics::ClientMetrics;
 use crate::nodes::{NodeError, Nodes};
 use crate::read_routing::ReadRouting;
 use crate::search::Searches;
-use crate::session::{KeepAliveQueues, RecentPermits};
+use crate::session::KeepAliveQueues;
 use crate::shared_reads::SharedReads;
 use crate::txn::{Admission, ReadBudget, SupportingGroups};
 use crate::watch::{Hub, MAX_POLLS};
@@ -54,7 +54,6 @@ pub(crate) struct Shared {
     pub(crate) cuts: CutState,
     pub(crate) watches: Hub,
     pub(crate) keep_alives: KeepAliveQueues,
-    pub(crate) recent_permits: RecentPermits,
 }
 
 impl Shared {
@@ -92,7 +91,6 @@ impl Shared {
             cuts: CutState::default(),
             watches: Hub::default(),
             keep_alives: KeepAliveQueues::default(),
-            recent_permits: RecentPermits::default(),
             config,
         }
     }

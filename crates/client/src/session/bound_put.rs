@@ -12,7 +12,7 @@ use bytes::Bytes;
 use futures::{Stream, StreamExt as _, stream};
 use scatter_core::command::{Condition, Outcome};
 use scatter_core::ring::Key;
-use scatter_core::session::{SessionCommand, SessionOutcome, SessionRef, trusted_for};
+use scatter_core::session::{SessionCommand, SessionOutcome, trusted_for};
 use scatter_core::txn::{Action, OpResult, Test, Transaction, TxnResult};
 use scatter_core::types::Version;
 use scatter_core::wait::Until;
@@ -99,7 +99,7 @@ impl Sessions {
         let until =
             Until::Holds { condition: put.condition, idempotency: idempotency.map_err(SessionError::malformed)? };
         let mut poll = PollLoop::new(&self.client, &put.key, wait, timeout).map_err(SessionError::refused)?;
-        let permits = self.permits(&session, &put.key, timeout);
+        let permits = self.permits(SessionCommand::bind(session, vec![put.key.clone()]), timeout);
         let (mut permits, mut stop, mut permit, mut is_limited) = (pin!(permits), pin!(stop), None, false);
         let (mut wait_end, mut has_ended) = (pin!(tokio::time::sleep(wait)), false);
         let is_valid = |permit: Option<_>| permit.is_some_and(|(_, end)| Instant::now() < end);
@@ -144,24 +144,19 @@ impl Sessions {
     /// Binds repeatedly. Yields each permit with the end of its validity.
     fn permits(
         &self,
-        session: &SessionRef,
-        key: &Key,
+        bind: SessionCommand,
         timeout: Option<Duration>,
     ) -> impl Stream<Item = Result<(Version, Instant), SessionError>> {
-        let recent = &self.client.shared.recent_permits;
-        stream::unfold(None, move |refresh_at| async move {
-            if let Some(refresh_at) = refresh_at {
-                tokio::time::sleep_until(refresh_at).await;
-            } else if let Some((permit, refresh_at)) = recent.get(session, key) {
-                return Some((Ok(permit), Some(refresh_at)));
+        stream::unfold((bind, None), move |(bind, pause)| async move {
+            if let Some(pause) = pause {
+                tokio::time::sleep(pause).await;
             }
-            let bind = SessionCommand::bind(session.clone(), vec![key.clone()]);
             let (sent, mut pause) = (Instant::now(), RETRY_PAUSE);
-            let result = match Box::pin(self.client.session_command(bind, self.client.deadline(timeout))).await {
+            let result = match Box::pin(self.client.session_command(bind.clone(), self.client.deadline(timeout))).await
+            {
                 Ok((SessionOutcome::Bound { permit, remaining_ms }, _)) => {
                     let valid_for = trusted_for(Duration::from_millis(remaining_ms.into()));
                     pause = (valid_for / 4 * 3).clamp(RETRY_PAUSE, BIND_INTERVAL);
-                    recent.insert(session, key, ((permit, sent + valid_for), sent + pause));
                     Ok((permit, sent + valid_for))
                 }
                 Ok((other, _)) => {
@@ -170,7 +165,7 @@ impl Sessions {
                 }
                 Err(error) => Err(error),
             };
-            Some((result, Some(Instant::now() + pause)))
+            Some((result, (bind, Some(pause))))
         })
     }
 

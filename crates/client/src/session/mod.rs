@@ -36,7 +36,6 @@ mod handle;
 mod keep_alive;
 mod list;
 mod lock;
-mod recent_permits;
 mod requests;
 
 pub use bound_put::BoundPut;
@@ -45,7 +44,6 @@ pub use error::SessionError;
 pub use handle::Session;
 pub(crate) use keep_alive::KeepAliveQueues;
 pub use lock::Lock;
-pub(crate) use recent_permits::RecentPermits;
 pub use requests::Sessions;
 pub use scatter_core::session::{SessionId, SessionInfo, SessionLimit, SessionPage};
 

@@ -69,7 +69,6 @@ impl Sessions {
     pub async fn end(&self, id: SessionId, timeout: Option<Duration>) -> Result<bool, SessionError> {
         let (_permit, deadline) = (self.admit()?, self.client.deadline(timeout));
         let wait_until = deadline - deadline.saturating_duration_since(Instant::now()) / 10;
-        self.client.shared.recent_permits.remove(id);
         let end = SessionCommand::End { session: self.reference(id)? };
         let mut outcome = match self.client.session_command(end.clone(), deadline).await? {
             (outcome @ SessionOutcome::Ended { .. }, _) | (outcome @ SessionOutcome::NotFound, true) => outcome,

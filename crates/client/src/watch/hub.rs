@@ -216,6 +216,21 @@ mod tests {
     }
 
     #[test]
+    fn only_small_changes_with_many_followers_pause_a_feed() {
+        let event = |bytes: usize| {
+            let value = Some(vec![0; bytes].into());
+            let kind = ChangeKind::Put { value, bytes: 0, modified: LogTime(0), ttl_ms: None };
+            let change = Change { key: Key::new("a").unwrap(), version: Version(1), revision: Version(1), kind };
+            Event::new(EventKind::Changes, vec![change], Arc::default())
+        };
+        let pauses = [9, 10, 199, usize::MAX].map(|followers| batching_pause(&event(1), followers).as_millis());
+        assert_eq!(pauses, [0, 1, 19, 20]);
+        for event in [event(LARGE_EVENT_BYTES), Event::new(EventKind::Progress, Vec::new(), Arc::default())] {
+            assert_eq!(batching_pause(&event, 1_000), Duration::ZERO);
+        }
+    }
+
+    #[test]
     fn full_client_admits_only_watched_ranges() {
         let (shared, _publishers) = start(1);
         let _polls: Vec<_> = (0..MAX_RANGES).map(|_| shared.watches.polls.admit()).collect();

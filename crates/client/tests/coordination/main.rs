@@ -6,6 +6,7 @@
 mod fake;
 mod locks;
 mod node;
+mod permits;
 mod sessions;
 mod watches;
 

@@ -46,6 +46,7 @@ type Faults = Box<dyn Fn(GroupId, &ClientBody) -> Option<Fault> + Send>;
 
 pub(crate) struct Node {
     identity: Identity,
+    seed: String,
     state: Mutex<State>,
 }
 
@@ -85,7 +86,7 @@ impl Node {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let seed = listener.local_addr().unwrap().to_string();
         let identity = Identity { cluster: Some(CLUSTER), ..super::fake::identity(String::new(), NODE, seed.clone()) };
-        let node = Arc::new(Self { identity, state: Mutex::new(state) });
+        let node = Arc::new(Self { identity, seed, state: Mutex::new(state) });
         let ticking = Arc::clone(&node);
         tokio::spawn(async move {
             let _listener = listener;
@@ -94,10 +95,15 @@ impl Node {
                 ticking.state().tick();
             }
         });
-        let client = Client::start(ClientConfig { seeds: vec![seed], ..ClientConfig::default() }).unwrap();
-        client.register_local(node.clone());
-        client.describe(NODE).await.unwrap();
+        let client = node.new_client().await;
         (node, client)
+    }
+
+    pub(crate) async fn new_client(self: &Arc<Self>) -> Client {
+        let client = Client::start(ClientConfig { seeds: vec![self.seed.clone()], ..ClientConfig::default() }).unwrap();
+        client.register_local(self.clone());
+        client.describe(NODE).await.unwrap();
+        client
     }
 
     pub(crate) fn state(&self) -> MutexGuard<'_, State> {

@@ -10,6 +10,7 @@ use scatter_core::txn::TxnOutcome;
 use scatter_core::watch::{MAX_GROUPS, WatchLimits};
 use scatter_wire::{ClientBody, FORBIDDEN, Refusal};
 use std::sync::Arc;
+use tokio::time::Instant;
 
 fn watch(client: &Client, start: Start) -> Watch {
     client.watch(WatchSpec::new(Scan::prefix("p/").unwrap(), false).unwrap(), start)
@@ -183,4 +184,24 @@ async fn feed_that_starts_during_an_outage_delivers_the_changes_of_other_groups(
     node.inject(move |group, _| (group != healthy).then_some(Fault::Hang));
     let version = put(&client, "p/z", "1").await;
     assert_eq!(next(&mut watch).await.changes[0].version, version);
+}
+
+#[tokio::test(start_paused = true)]
+async fn busy_feed_batches_a_burst_and_delays_no_other_group() {
+    let (node, client) = start().await;
+    node.split(key("p/m").position());
+    let mut watches = join_all((0..300).map(|_| live(&client))).await;
+    pass(1).await;
+    let begun = Instant::now();
+    let mut receive = async || {
+        let versions: Vec<_> = next(&mut watches[0]).await.changes.iter().map(|change| change.version).collect();
+        (versions, begun.elapsed().as_millis())
+    };
+    let first = put(&client, "p/a", "1").await;
+    assert_eq!(receive().await, (vec![first], 0));
+    let burst = vec![put(&client, "p/b", "2").await, put(&client, "p/a", "3").await];
+    let other = put(&client, "p/z", "4").await;
+    assert_eq!(receive().await, (vec![other], 0));
+    assert_eq!(receive().await, (burst, 20));
+    assert_eq!(changes_until(&mut watches[0], EventKind::Progress).await, []);
 }
