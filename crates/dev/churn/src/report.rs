@@ -5,6 +5,7 @@ use crate::client::TIMEOUT_MS;
 use crate::coordination::CoordinationResults;
 use crate::fleet::Counts;
 use crate::histories::CheckResults;
+use crate::lifetime::Lifetimes;
 use crate::options::{Options, Replace};
 use crate::timeline::{self, Mark, Statistics};
 use crate::txn::TxnResults;
@@ -229,6 +230,9 @@ fn command(options: &Options) -> String {
     ];
     if options.replace == Replace::ByHand {
         words.push("--replace by-hand".into());
+    }
+    if options.lifetimes != Lifetimes::Weibull {
+        words.push(format!("--lifetimes {}", options.lifetimes.name().to_lowercase()));
     }
     if !options.mercy {
         words.push("--mercy false".into());
