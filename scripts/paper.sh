@@ -51,7 +51,7 @@ if [ $profile = debug ]; then
     page=$out/reference/evaluation.md
 fi
 
-# Runs one part in its own network namespace, and records the run in the page's last table.
+# Runs one part in its own network namespace, links its plot, and records the run in the page's last table.
 run() {
     local part=$1 started=$SECONDS program
     case $part in
@@ -72,6 +72,9 @@ run() {
     row="| \`$part\` | \`$command\` | $(date -u +%F) | $build | $(nproc) × $cpu | $((SECONDS - started)) s |"
     flock "$(dirname "$page")" sed -i "/^## Runs/,\$ { /^| \`$part\` |/c\\$row
     }" "$page"
+    local plot=../figures/paper-$part.svg
+    [ ! -f "$(dirname "$page")/$plot" ] \
+        || flock "$(dirname "$page")" sed -i "s#^<!-- paper-$part:begin -->#&\n\n![Plot of $part]($plot)#" "$page"
 }
 
 if selected loss && ! selected churn && [ ! -s "$out/repair-times.txt" ]; then
