@@ -73,7 +73,7 @@ async fn keep_alives_linger_only_under_load() {
         sessions.keep_alive(id, None).await
     });
     try_join_all(renewals).await.unwrap();
-    assert!((20..25).contains(&node.take_count(is_keep_alive)));
+    assert!((10..13).contains(&node.take_count(is_keep_alive)));
 }
 
 #[tokio::test(start_paused = true)]
