@@ -122,7 +122,7 @@ impl Default for Config {
             snapshot_timeout: Duration::from_secs(10),
             membership_timeout: Duration::from_secs(3),
             change_timeout: Duration::from_secs(30),
-            replace_after: Duration::from_secs(300),
+            replace_after: Duration::from_secs(304),
             change_limit: Duration::from_secs(3600),
             group_resend: Duration::from_millis(100),
             probe_interval: Duration::from_secs(10),
