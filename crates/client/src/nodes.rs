@@ -17,6 +17,9 @@ use std::time::{Duration, Instant};
 /// The maximum number of addresses per node.
 const MAX_ADDRESSES: usize = 4;
 
+/// The maximum number of addresses that one caller tries, including those that are learned while it waits.
+const MAX_TRIED_ADDRESSES: usize = 2 * MAX_ADDRESSES;
+
 /// The maximum number of known nodes. Further nodes are ignored.
 const MAX_NODES: usize = 1 << 16;
 
@@ -78,26 +81,25 @@ impl Nodes {
         self.connections.load().get(&node).cloned()
     }
 
-    /// Returns the connection to a node, and connects first if necessary.
+    /// Returns the connection to a node, and connects first if necessary. A slow attempt does not keep the caller from
+    /// using an address or a connection that the client gains meanwhile.
     pub(crate) async fn connect(&self, node: NodeId) -> Result<Connection, NodeError> {
-        if let Some(connection) = self.existing(node).filter(|connection| !connection.is_closed()) {
-            return Ok(connection);
-        }
         let mut last = NodeError::NoAddress(node);
-        let mut addresses = self.addresses(node).into_iter();
-        let mut attempts = FuturesUnordered::new();
+        let (mut tried, mut attempts) = (Vec::new(), FuturesUnordered::new());
         loop {
-            if let Some(address) = addresses.next() {
+            if let Some(connection) = self.existing(node).filter(|connection| !connection.is_closed()) {
+                return Ok(connection);
+            }
+            let untried = self.addresses(node).into_iter().find(|address| !tried.contains(address));
+            if let Some(address) = untried.filter(|_| tried.len() < MAX_TRIED_ADDRESSES) {
+                tried.push(Arc::clone(&address));
                 // Move the address to the end of the list now, not after a failure, because this future may be
                 // cancelled while it waits. A successful connection moves the address back to the front.
                 self.book.lock().demote(node, &address);
                 attempts.push(async move { (self.connect_to(&address).await, address) });
             }
-            let (result, address) = tokio::select! {
-                Some(ended) = attempts.next() => ended,
-                () = tokio::time::sleep(HEAD_START), if addresses.len() > 0 => continue,
-                else => return Err(last),
-            };
+            let Ok(ended) = tokio::time::timeout(HEAD_START, attempts.next()).await else { continue };
+            let Some((result, address)) = ended else { return Err(last) };
             match result {
                 Ok(connection) if connection.identity().node == node => return Ok(connection),
                 Ok(connection) => {
@@ -170,6 +172,7 @@ impl Nodes {
 
     /// Removes the addresses of a node that is unreachable and unknown to all other nodes.
     pub(crate) fn forget(&self, node: NodeId) {
+        self.drop_closed(node);
         self.book.lock().addresses.remove(&node);
     }
 
@@ -436,6 +439,23 @@ mod tests {
         assert!(matches!(connection, Err(NodeError::WrongNode { .. })));
         assert!(nodes.pool.existing(&address).is_none());
         assert!(nodes.existing(NodeId(1)).is_some_and(|connection| !connection.is_closed()));
+    }
+
+    #[tokio::test]
+    async fn an_address_learned_during_a_slow_attempt_is_tried() {
+        let listeners = [TcpListener::bind("127.0.0.1:0").await, TcpListener::bind("127.0.0.1:0").await];
+        let [silent, answering] = listeners.map(|listener| listener.expect("a free port"));
+        let long_timeout = Duration::from_secs(600);
+        let nodes = Nodes::new(ConnectionOptions { connect_timeout: long_timeout, ..ConnectionOptions::default() });
+        nodes.learn_address(NodeId(1), &silent.local_addr().expect("bound").to_string());
+        let moves = async {
+            let stuck = silent.accept().await.expect("a connection");
+            nodes.learn_address(NodeId(1), &answering.local_addr().expect("bound").to_string());
+            (stuck, accept_handshake(&answering).await)
+        };
+        let both = async { tokio::join!(nodes.connect(NodeId(1)), moves) };
+        let (connection, _streams) = tokio::time::timeout(Duration::from_secs(60), both).await.expect("no timeout");
+        assert_eq!(connection.expect("connected").identity().node, NodeId(1));
     }
 
     #[tokio::test]

@@ -2,6 +2,7 @@
 //! requests that need the same information.
 
 use crate::shared::Shared;
+use crate::survey::mentioned_nodes;
 use crate::walk::walk;
 use futures::StreamExt as _;
 use futures::future::BoxFuture;
@@ -130,6 +131,17 @@ impl Shared {
         for route in view.routes().iter().filter(|route| route.leader == Some(node)) {
             self.cache.distrust_leader(route.group, node, route.ballot);
             self.search_leader(route.group, Some(Suspect { node, ballot: route.ballot }));
+        }
+    }
+
+    /// Forgets an unresponsive node if neither a cached route nor any of the other nodes' `descriptions` names it.
+    /// Under churn, dead nodes would otherwise crowd the live ones out of the samples that searches query.
+    fn forget_if_gone(&self, node: NodeId, descriptions: &[&Description]) {
+        let view = self.cache.view();
+        let members = view.routes().iter().flat_map(|route| &route.configuration.members).map(|member| member.node);
+        let mut named = descriptions.iter().copied().flat_map(mentioned_nodes).chain(members);
+        if !descriptions.is_empty() && named.all(|other| other != node) {
+            self.nodes.forget(node);
         }
     }
 
@@ -273,9 +285,11 @@ pub(crate) async fn refresh_periodically(client: Weak<Shared>, interval: Duratio
                 if answers.iter().all(|(_, answer)| answer.is_none()) {
                     shared.search_ring();
                 }
-                for (recipient, answer) in answers {
-                    if let (Recipient::Node(node), None) = (recipient, answer) {
+                let descriptions = Vec::from_iter(answers.iter().filter_map(|(_, answer)| answer.as_ref()));
+                for answer in &answers {
+                    if let (Recipient::Node(node), None) = *answer {
                         shared.distrust_node(node);
+                        shared.forget_if_gone(node, &descriptions);
                     }
                 }
             }

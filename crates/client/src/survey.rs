@@ -108,7 +108,7 @@ async fn query(shared: Arc<Shared>, recipient: Recipient) -> (Recipient, Result<
 }
 
 /// Returns every node that a description mentions.
-fn mentioned_nodes(description: &Description) -> impl Iterator<Item = NodeId> {
+pub(crate) fn mentioned_nodes(description: &Description) -> impl Iterator<Item = NodeId> {
     let members = description.descriptors.iter().flat_map(|descriptor| &descriptor.configuration.members);
     members.map(|member| member.node).chain(description.nodes.iter().map(|node| node.node))
 }

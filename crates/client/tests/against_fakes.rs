@@ -381,6 +381,19 @@ async fn detects_address_reused_by_another_node() {
 }
 
 #[tokio::test]
+async fn forgets_a_dead_node_once_the_cluster_has() {
+    let cluster = Cluster::start(3).await;
+    let dead = cluster.kill(3).await;
+    cluster.add_non_member(9, &dead);
+    let config = ClientConfig { refresh: Duration::from_millis(10), ..config(vec![cluster.address(2)]) };
+    let client = Client::connect(config).await.expect("a ring");
+    assert_eq!(client.address(NodeId(9)), Some(dead.clone()));
+    cluster.non_members.lock().clear();
+    stalled::until(|| client.address(NodeId(9)).is_none()).await;
+    assert_eq!(client.address(NodeId(3)), Some(dead), "a dead member stays known");
+}
+
+#[tokio::test]
 async fn discovers_ring_through_local_node() {
     let cluster = Cluster::start(1).await;
     let address = cluster.kill(1).await;

@@ -25,7 +25,7 @@ async fn start(lanes: u32, max_in_flight: usize) -> (Arc<Cluster>, Client) {
     (cluster, Client::connect(config).await.expect("a ring").with_leader_reads())
 }
 
-async fn until(condition: impl Fn() -> bool) {
+pub(super) async fn until(condition: impl Fn() -> bool) {
     let wait = async {
         while !condition() {
             sleep(Duration::from_millis(2)).await;

@@ -133,7 +133,7 @@ pub(crate) struct Cluster {
     nodes: Mutex<Vec<RunningNode>>,
     members: Mutex<Vec<Member>>,
     /// Nodes that appear in descriptions but are not members of the group.
-    non_members: Mutex<Vec<(NodeId, String)>>,
+    pub(crate) non_members: Mutex<Vec<(NodeId, String)>>,
     /// The reported state of each node. The default is `Alive`.
     states: Mutex<BTreeMap<NodeId, NodeState>>,
     /// The policy decisions in each node's status, as a JSON array.
