@@ -48,6 +48,15 @@ pub enum Outcome {
     Failed,
 }
 
+impl Outcome {
+    /// Returns the outcome of an operation that took `elapsed`. A late rejection is a timeout, for example because the
+    /// new member has died, and counts as a failure.
+    pub(super) fn after(self, elapsed: Duration, settings: &Settings) -> Self {
+        let is_late = elapsed >= settings.retry.min(settings.replace_dead_after);
+        if self == Self::Rejected && is_late { Self::Failed } else { self }
+    }
+}
+
 #[derive(Clone, Copy, Debug)]
 struct DampingTimer {
     since: Instant,

@@ -13,8 +13,7 @@ use crate::rng::Rng;
 use std::cmp::Reverse;
 use std::time::Duration;
 
-/// The least gain for which a replica is placed or moved. TCP's round-trip times include delayed acknowledgements,
-/// which add a few milliseconds between busy hosts.
+/// The least gain for which a replica is placed or moved. The zones of one region differ by less.
 const MIN_GAIN: Duration = Duration::from_millis(5);
 
 fn is_gain(settings: &Settings, from: Duration, to: Duration) -> bool {

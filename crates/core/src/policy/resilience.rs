@@ -29,7 +29,7 @@ use std::cmp::Reverse;
 use std::time::Duration;
 
 /// The assumed catch-up rate of a new member, used only for the loss probability.
-const CATCH_UP_BYTES_PER_SECOND: u64 = 64 << 20;
+pub(super) const CATCH_UP_BYTES_PER_SECOND: u64 = 64 << 20;
 
 /// Proposes an urgent repair: replacing dead members, growing to the target size, or draining a node.
 pub(super) fn repair(situation: &Situation<'_>, roster: &Roster<'_>, rng: &mut Rng) -> Option<Proposal> {
@@ -89,7 +89,7 @@ pub(super) fn replace_lost(situation: &Situation<'_>, roster: &Roster<'_>, rng: 
         pick_many(situation, roster, Placement { others: roster.staying(&nodes), zone, needed: true }, wanted, rng);
     // Also remove leftover learners. Under steady churn, the cool-down never ends and `improve` never runs. A live
     // learner stays, because a pending range transfer can forbid its removal, which would block the repair.
-    let is_gone = |node: &NodeId| situation.hint(*node).is_none_or(|hint| hint.health != Health::Alive);
+    let is_gone = |node: &NodeId| situation.hint(*node).is_none_or(|hint| matches!(hint.health, Health::Dead { .. }));
     let leftover: Vec<NodeId> = roster.learners.iter().copied().filter(is_gone).collect();
     // Remove as many dead members as possible. If replacements are needed but none is available, remove members only if
     // the removal improves fault tolerance.

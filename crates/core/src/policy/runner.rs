@@ -81,6 +81,8 @@ struct LedState {
     decide_at: Instant,
     /// True while a command is running.
     running: bool,
+    /// The start of the latest command.
+    started_at: Instant,
     /// The group's size in bytes, if the running command removes this node from the group.
     leaves: Option<u64>,
     /// True if clients should spread their reads over all voters.
@@ -168,6 +170,7 @@ impl Runner {
         self.balancer.ended(now, group, outcome, &self.settings, &mut self.rng);
         if let Some(led) = self.led.get_mut(&group) {
             (led.running, led.leaves) = (false, None);
+            let outcome = outcome.after(now.since(led.started_at), &self.settings);
             led.memory.ended(outcome, &self.settings, now, &mut self.rng);
         }
     }
@@ -181,6 +184,7 @@ impl Runner {
                 memory: Damping::default(),
                 decide_at: now.after(self.rng.duration_between(Duration::ZERO, self.interval)),
                 running: false,
+                started_at: now,
                 leaves: None,
                 read_hot: false,
             });
@@ -235,7 +239,7 @@ impl Runner {
             let own = poll.host.id();
             poll.nodes.anticipate(own, &decision.proposal.action, bytes);
             led.memory.started();
-            led.running = true;
+            (led.running, led.started_at) = (true, poll.now);
             let leaves = matches!(command, Command::ChangeMembers { remove, .. } if remove.contains(&own));
             led.leaves = leaves.then_some(bytes);
         }

@@ -16,6 +16,7 @@ use super::latency;
 use super::nodes::{BUSY_PERMILLE, NodeHint, random_below};
 use super::placement::{Placement, pick};
 use super::proximity::would_undo;
+use super::resilience::CATCH_UP_BYTES_PER_SECOND;
 use super::roster::{Roster, Voter};
 use super::{Action, Proposal, Reason, Settings, Situation};
 use crate::rng::Rng;
@@ -26,6 +27,9 @@ const WARM_PERMILLE: u32 = 600;
 
 /// The disk usage, in thousandths of the capacity, at which a node starts to move data to nodes with emptier disks.
 const FILLING_PERMILLE: u32 = 700;
+
+/// The time between two decisions about a group, with default settings.
+const DRAW_INTERVAL_SECONDS: u64 = 5;
 
 /// Returns true if a group's load can move between two nodes without causing the balancer to move it back.
 fn keeps_load_even(situation: &Situation<'_>, from: &NodeHint, to: &NodeHint) -> bool {
@@ -129,18 +133,6 @@ pub(super) fn migrate<'a>(
     rng: &mut Rng,
 ) -> Option<Proposal> {
     let Situation { own, nodes, settings, now, .. } = *situation;
-    // Only a leader can move a replica, so a node that leads no group relies on the leaders of its groups to move its
-    // replicas away. With the proximity policy all nodes do, because often only a distant follower may move. Each of
-    // these leaders acts with probability `1 / replicas`, so about one acts at a time.
-    let followers = roster.voters.iter().filter(|voter| voter.node() != own.node && voter.is_alive());
-    let followers = || followers.clone().filter_map(|voter| voter.hint);
-    let is_drawn = |hint: &&NodeHint| random_below(rng, usize::try_from(hint.replicas).unwrap_or(1)) == 0;
-    let helped = if settings.switches.proximity {
-        followers().filter(is_drawn).max_by_key(|hint| hint.replicas)
-    } else {
-        followers().filter(|hint| hint.leaders == 0).max_by_key(|hint| (hint.replicas, hint.node)).filter(is_drawn)
-    };
-    let from = helped.unwrap_or(own);
     let emptiest = Data { bytes: nodes.fewest_bytes()?, disk_permille: nodes.least_disk_space_permille() };
     let has_surplus = |hint: &NodeHint| {
         let data = Data::of(hint, 0);
@@ -151,15 +143,22 @@ pub(super) fn migrate<'a>(
         // hosts a second group. That happens when a group with too few members added the node for lack of idle nodes.
         hint.replicas > settings.max_replicas_per_node || is_uneven && !settings.one_group_per_node()
     };
-    let holds = has_surplus(from) || settings.switches.proximity && followers().any(has_surplus);
+    // Only a leader can move a replica, so a node that leads no group relies on the leaders of its groups to move its
+    // replicas away. With the proximity policy all nodes do, because often only a distant follower may move.
+    let followers = roster.voters.iter().filter(|voter| voter.node() != own.node && voter.is_alive());
+    let needs_help = |hint: &&NodeHint| (hint.leaders == 0 || settings.switches.proximity) && has_surplus(hint);
+    let dependent = followers.filter_map(|voter| voter.hint).filter(needs_help);
+    let holds = has_surplus(own) || dependent.clone().next().is_some();
     if !memory.has_held(Condition::Uneven, holds, settings.damping, now, rng) {
         return None;
     }
-    let proposal = move_off(situation, roster, from, rng);
-    if proposal.is_none() && helped.is_some() && settings.switches.proximity {
-        return move_off(situation, roster, own, rng).filter(|_| has_surplus(own));
-    }
-    proposal
+    // About one of a follower's leaders should act per copy, because its replica count falls only when the copy ends.
+    // The draw follows the damping, because a lost draw must not restart the timer.
+    let draws_per_copy = 1 + situation.group.load.bytes / (CATCH_UP_BYTES_PER_SECOND * DRAW_INTERVAL_SECONDS);
+    let odds = |hint: &NodeHint| usize::try_from(draws_per_copy.saturating_mul(hint.replicas.into())).unwrap_or(1);
+    let is_drawn = |hint: &&NodeHint| random_below(rng, odds(hint)) == 0;
+    let helped = dependent.filter(is_drawn).max_by_key(|hint| hint.replicas);
+    helped.into_iter().chain(has_surplus(own).then_some(own)).find_map(|from| move_off(situation, roster, from, rng))
 }
 
 fn move_off<'a>(situation: &Situation<'a>, roster: &Roster<'a>, from: &NodeHint, rng: &mut Rng) -> Option<Proposal> {

@@ -317,8 +317,29 @@ fn leaders_shed_replicas_for_non_leading_node() {
     fixture.node(4).replicas = 9;
     fixture.node(3).replicas = 20;
     fixture.node(3).leaders = 0;
-    let helped = (0..1000).filter(|seed| fixture.change(*seed) == Some((vec![4], vec![3], "fuller"))).count();
-    assert!((20..100).contains(&helped), "about one leader in twenty acts: {helped}");
+    // One leader in twenty acts, and fewer if the copy takes long.
+    for (bytes, expected) in [(0, 30..80), (1 << 30, 4..25)] {
+        fixture.load.bytes = bytes;
+        let helped = (0..1000).filter(|seed| fixture.change(*seed) == Some((vec![4], vec![3], "fuller"))).count();
+        assert!(expected.contains(&helped), "{helped}");
+    }
+}
+
+#[test]
+fn a_lost_draw_does_not_restart_the_damping() {
+    let mut fixture = Fixture::new(4).only(|on| on.migrate = true);
+    fixture.node(3).replicas = 20;
+    fixture.node(3).leaders = 0;
+    assert!((0..1000).any(|second| !fixture.decide_at(at(second), second).is_empty()));
+}
+
+#[test]
+fn a_nearly_empty_follower_does_not_stop_its_leader_from_shedding() {
+    let mut fixture = Fixture::new(4).only(|on| on.migrate = true);
+    fixture.node(3).replicas = 1;
+    fixture.node(3).leaders = 0;
+    fixture.node(4).replicas = 1;
+    assert_eq!(fixture.change(1), Some((vec![4], vec![1], "fuller")));
 }
 
 #[test]
