@@ -17,10 +17,19 @@ pub fn configure(stream: &TcpStream, dead_after: Duration) -> io::Result<()> {
     Ok(())
 }
 
-/// Returns the kernel's smoothed round-trip time for a connection, if available.
+/// The kernel's measurements of a connection's round-trip time.
+#[derive(Clone, Copy, Debug)]
+pub struct RoundTrip {
+    /// The moving average. It includes delayed acknowledgements, so it grows by milliseconds when the peer is busy.
+    pub smoothed: Duration,
+    /// The minimum of the last five minutes (`net.ipv4.tcp_min_rtt_wlen`), which measures the distance alone.
+    pub minimum: Duration,
+}
+
+/// Returns the round-trip time of a connection, if available.
 #[must_use]
 #[cfg(target_os = "linux")]
-pub fn round_trip(stream: &TcpStream) -> Option<Duration> {
+pub fn round_trip(stream: &TcpStream) -> Option<RoundTrip> {
     use std::os::fd::AsRawFd;
     // SAFETY: `tcp_info` contains only integers, so all zeroes is a valid value.
     let mut info: libc::tcp_info = unsafe { std::mem::zeroed() };
@@ -29,12 +38,39 @@ pub fn round_trip(stream: &TcpStream) -> Option<Duration> {
     let result = unsafe {
         libc::getsockopt(stream.as_raw_fd(), libc::IPPROTO_TCP, libc::TCP_INFO, (&raw mut info).cast(), &raw mut length)
     };
-    (result == 0 && info.tcpi_rtt > 0).then(|| Duration::from_micros(u64::from(info.tcpi_rtt)))
+    // A kernel without a minimum reports 0 or `u32::MAX`.
+    let minimum = if info.tcpi_min_rtt == 0 { info.tcpi_rtt } else { info.tcpi_min_rtt.min(info.tcpi_rtt) };
+    let [smoothed, minimum] = [info.tcpi_rtt, minimum].map(|micros| Duration::from_micros(micros.into()));
+    (result == 0 && info.tcpi_rtt > 0).then_some(RoundTrip { smoothed, minimum })
 }
 
 /// Returns `None`, because the round-trip time is only available on Linux.
 #[must_use]
 #[cfg(not(target_os = "linux"))]
-pub fn round_trip(_: &TcpStream) -> Option<Duration> {
+pub fn round_trip(_: &TcpStream) -> Option<RoundTrip> {
     None
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use super::*;
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+    #[tokio::test]
+    async fn a_slow_peer_raises_only_the_smoothed_round_trip() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let (mut server, _) = listener.accept().await.unwrap();
+        let at_start = round_trip(&client).unwrap().minimum;
+        for _ in 0..30 {
+            SockRef::from(&server).set_tcp_quickack(false).unwrap();
+            client.write_u8(1).await.unwrap();
+            tokio::time::sleep(Duration::from_millis(5)).await;
+            let byte = server.read_u8().await.unwrap();
+            server.write_u8(byte).await.unwrap();
+            client.read_u8().await.unwrap();
+        }
+        let RoundTrip { smoothed, minimum } = round_trip(&client).unwrap();
+        assert!(minimum <= at_start && minimum < smoothed, "{at_start:?}, then {minimum:?} and {smoothed:?}");
+    }
 }

@@ -67,6 +67,7 @@ impl Driver {
             (true, true) | (false, false) => {}
         }
         let usage = self.usage(crate::clock::instant());
+        let round_trips = self.round_trips(|time| time.minimum);
         let Some(gossip) = &mut self.gossip else { return };
         let count = |roles: &[&str]| {
             let found = view.replicas.iter().filter(|status| roles.contains(&status.role)).count();
@@ -83,7 +84,7 @@ impl Driver {
             level: self.node.config().feature_level,
             usage,
         };
-        gossip.exchange(crate::clock::instant(), &self.serving, own, &view.round_trips);
+        gossip.exchange(crate::clock::instant(), &self.serving, own, &round_trips);
     }
 
     /// Runs the policies for the groups that this node leads, if a run is due.
@@ -94,7 +95,7 @@ impl Driver {
         }
         self.next_policy_run = now.after(self.policy_runner.poll_interval);
         self.suggest_neighbours();
-        let round_trips = self.round_trips();
+        let round_trips = self.round_trips(|time| time.minimum);
         let Some(gossip) = &mut self.gossip else { return };
         self.node.note_cluster_level(gossip.common_level(now));
         let mut hints = gossip.node_hints(self.policy_runner.capacity());

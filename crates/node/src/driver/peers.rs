@@ -9,6 +9,7 @@ use scatter_core::Input;
 use scatter_core::codec::Decode;
 use scatter_core::message::{Hello, HelloError, PeerMessage};
 use scatter_core::types::NodeId;
+use scatter_wire::socket::RoundTrip;
 use scatter_wire::{Channel, Identity, NodeInfo, NodeState};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -86,9 +87,9 @@ impl Driver {
         self.node.is_fenced(node)
     }
 
-    pub(super) fn round_trips(&self) -> BTreeMap<NodeId, Duration> {
+    pub(super) fn round_trips(&self, measure: fn(RoundTrip) -> Duration) -> BTreeMap<NodeId, Duration> {
         let Some(transport) = &self.transport else { return BTreeMap::new() };
-        self.peers.keys().filter_map(|node| Some((*node, transport.round_trip(*node)?))).collect()
+        self.peers.keys().filter_map(|node| Some((*node, measure(transport.round_trip(*node)?)))).collect()
     }
 
     /// Reports that an unexpected node answered at `address`. The event is queued, to avoid re-entering the transport.

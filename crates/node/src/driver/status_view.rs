@@ -64,7 +64,7 @@ impl Driver {
         let replicas = self.node.status(crate::clock::now());
         let problem = self.problem(&replicas);
         let nodes = self.gossip.as_ref().map(GossipState::nodes).unwrap_or_default();
-        let round_trips = self.round_trips();
+        let round_trips = self.round_trips(|time| time.smoothed);
         let groups = replicas.iter().filter_map(|replica| replica.configuration.as_ref());
         let short_timeouts = ShortTimeouts::find(self.node.config(), groups, &round_trips);
         let view = NodeView {

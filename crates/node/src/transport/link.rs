@@ -127,7 +127,7 @@ impl Link {
         self.remote_address.get().filter(|_| self.is_connected())
     }
 
-    pub(super) fn round_trip(&self) -> Option<Duration> {
+    pub(super) fn round_trip(&self) -> Option<socket::RoundTrip> {
         match &**self.writer.borrow().as_ref()? {
             Writer::Socket(stream) => socket::round_trip(stream.socket()),
             Writer::Bulk(_) => None,

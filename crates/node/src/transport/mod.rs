@@ -46,6 +46,7 @@ use scatter_core::message::HelloError;
 use scatter_core::types::NodeId;
 use scatter_tls::Stream;
 use scatter_wire::handshake::{self, HandshakeError};
+use scatter_wire::socket::RoundTrip;
 use scatter_wire::{
     Channel, ConnectError, DEFAULT_FRAME_LIMIT, Dialler, Frame, Hello, Identity, PeerHello, Refused, RefusedReason,
     socket,
@@ -292,9 +293,9 @@ impl Transport {
         self.inner.links.borrow().get(&(node, Channel::Control))?.remote_address()
     }
 
-    /// Returns the kernel's smoothed round-trip time of the control connection, if it is open.
+    /// Returns the round-trip time of the control connection, if it is open.
     #[must_use]
-    pub fn round_trip(&self, node: NodeId) -> Option<Duration> {
+    pub fn round_trip(&self, node: NodeId) -> Option<RoundTrip> {
         self.inner.links.borrow().get(&(node, Channel::Control)).and_then(|link| link.round_trip())
     }
 
