@@ -5,6 +5,8 @@
 const MAX_POST_CHARS = 140;
 const MAX_SHOWN_POSTS = 1000;
 const RETRY_MS = 1000;
+/** The server recognises a repeated post for 24 hours. */
+const RETRY_LIMIT_MS = 12 * 60 * 60 * 1000;
 const TIMEOUT_MS = 10_000;
 const PEOPLE_REFRESH_MS = 5000;
 const DATES = new Intl.DateTimeFormat(undefined, { dateStyle: "medium", timeStyle: "short" });
@@ -39,7 +41,8 @@ async function request(path, options) {
  * @param {string} path @param {RequestInit} options
  */
 async function write(path, options) {
-  for (;;) {
+  const began = Date.now();
+  while (Date.now() - began < RETRY_LIMIT_MS) {
     const { status, text } = await request(path, options);
     if (![0, 502, 503, 504].includes(status)) {
       byId("notice").textContent = status === 200 ? "" : text;
@@ -48,6 +51,8 @@ async function write(path, options) {
     byId("notice").textContent = "It is not known yet whether this was saved. Retrying; it will not be saved twice.";
     await new Promise((resolve) => setTimeout(resolve, RETRY_MS));
   }
+  byId("notice").textContent = "It is not known whether this was saved. Check before you send it again.";
+  return false;
 }
 
 /** @param {string} name The empty string signs out. */
@@ -68,7 +73,16 @@ function article({ author, text, version }) {
   const date = new Date(version / 1000);
   const time = element("time", { dateTime: date.toISOString() }, DATES.format(date));
   const body = element("div", {}, element("b", {}, author), time, element("p", {}, text));
-  return element("article", { className: "row" }, avatar(author), body);
+  const node = element("article", { className: "row" }, avatar(author), body);
+  node.dataset.version = `${version}`;
+  return node;
+}
+
+/** Inserts a post by its version, because a resumed stream sends one author after another. @param {Post} post */
+function show(post) {
+  const shown = [...byId("timeline").querySelectorAll("article")];
+  const older = shown.find((node) => Number(node.dataset.version) < post.version);
+  byId("timeline").insertBefore(article(post), older ?? null);
 }
 
 /** Keeps the timeline current. After any failure, a new stream resumes after the last event. */
@@ -78,7 +92,7 @@ function listen(after = "") {
   /** @param {MessageEvent} event */
   const add = (event) => {
     after = event.lastEventId;
-    timeline.prepend(...JSON.parse(event.data).map(article));
+    JSON.parse(event.data).forEach(show);
     while (timeline.childElementCount > MAX_SHOWN_POSTS) timeline.lastChild?.remove();
   };
   source.addEventListener("posts", add);

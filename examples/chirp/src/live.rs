@@ -10,6 +10,7 @@ use axum::response::sse::Event;
 use futures::stream::{self, SelectAll};
 use futures::{Stream, StreamExt as _, TryStreamExt as _};
 use serde_json::json;
+use std::collections::BTreeSet;
 use tokio::sync::{Semaphore, mpsc};
 
 const MAX_STREAMS: usize = 500;
@@ -65,15 +66,25 @@ impl Feed {
     async fn update_authors(&mut self, user: &Name) -> Result<()> {
         let authors = self.store.authors(user).await?;
         if self.cursor.keys().ne(&authors) {
-            let (posts, cursor) = self.store.timeline(authors).await?;
-            self.cursor = cursor;
-            self.send("timeline", &posts).await;
+            self.start_over(authors).await?;
         }
+        Ok(())
+    }
+
+    async fn start_over(&mut self, authors: BTreeSet<Name>) -> Result<()> {
+        let (posts, cursor) = self.store.timeline(authors).await?;
+        self.cursor = cursor;
+        self.send("timeline", &posts).await;
         Ok(())
     }
 
     /// Sends the posts up to number `head` that the reader has not seen.
     async fn catch_up(&mut self, author: &Name, head: u64) -> Result<()> {
+        // A reader can be ahead of the watch. It is ahead of the store only after a restore from a backup.
+        let seen = self.cursor[author];
+        if head < seen && self.store.latest_posts(author).await?.iter().all(|post| post.number < seen) {
+            self.start_over(self.cursor.keys().cloned().collect()).await?;
+        }
         while self.cursor[author] < head {
             let mut posts = self.store.posts_between(author, self.cursor[author], head).await?;
             self.cursor.insert(author.clone(), posts.last().map_or(head, |post| post.number));

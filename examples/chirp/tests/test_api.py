@@ -58,15 +58,23 @@ def test_follows_and_replies_are_bounded(chirp: Chirp) -> None:
     chirp.call("DELETE", f"/users/fan/follows/{stars[0]}")
     chirp.follow("fan", extra)
     assert chirp.call("GET", "/users?prefix=star") == stars[:20]
-    for author in ("fan", *[extra] * 25):
+    for author in ("fan", *[extra] * 25, "fan"):
         chirp.post(author, "hello")
-    assert [post["number"] for post in chirp.call("GET", "/users/fan/timeline")] == list(range(25, 5, -1))
+    assert [post["number"] for post in chirp.call("GET", "/users/fan/timeline")] == [2, *range(25, 6, -1)]
 
 
 def open_reply(connections: ExitStack, chirp: Chirp, path: str) -> HTTPResponse:
     connection = connections.enter_context(closing(HTTPConnection("127.0.0.1", chirp.port, timeout=TIMEOUT)))
     connection.request("GET", path)
     return connection.getresponse()
+
+
+def test_a_reader_ahead_of_the_store_starts_over(chirp: Chirp) -> None:
+    chirp.sign_up("restored")
+    chirp.post("restored", "hello")
+    with ExitStack() as streams:
+        reply = open_reply(streams, chirp, "/users/restored/events?after=restored:50")
+        assert [reply.readline(), reply.readline()] == [b"event: timeline\n", b"id: restored:1\n"]
 
 
 def test_streams_are_bounded_and_released(terminal: Terminal) -> None:

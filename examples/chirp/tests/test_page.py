@@ -48,17 +48,32 @@ def test_sign_up_find_follow_post_and_unfollow(chirp: Chirp, terminal: Terminal,
     for name, width, height, scheme in (("chirp-phone", 360, 800, "dark"), ("chirp", 1000, 720, "light")):
         page.open(chirp.url, width, height, scheme)
         page.expect("#people", "Follows you")
-        assert sorted(shown(page)) == sorted(texts)
+        assert shown(page) == texts
         assert page.run("return document.documentElement.scrollWidth") <= width
         page.screenshot(name)
 
     page.find("#search").send_keys("Le")
     until(lambda: len(page.all("#people li")) == 1, "one search result")
     page.find("#follow-leslie").click()
-    until(lambda: sorted(shown(page)) == sorted(texts[1:]), "a timeline without leslie")
+    expect_timeline(page, texts[1:])
     page.find("#leave").click()
     page.find("#welcome:not([hidden])")
     page.screenshot("chirp-welcome")
+
+
+def test_a_late_post_is_shown_in_its_place(chirp: Chirp, terminal: Terminal, page: Page) -> None:
+    server = Chirp(terminal.spare_ports[1])
+    process = server.start(terminal)
+    chirp.sign_up("away", "ping", "pong")
+    chirp.follow("away", "ping", "pong")
+    chirp.post("ping", "0")
+    server.sign_in(page, "away")
+    expect_timeline(page, ["0"])
+    process.kill()
+    for number, author in enumerate(["pong", "ping"] * 2, 1):
+        chirp.post(author, str(number))
+    server.start(terminal)
+    expect_timeline(page, list("01234"))
 
 
 def test_text_stays_text(chirp: Chirp, page: Page) -> None:
