@@ -51,21 +51,26 @@ if [ $profile = debug ]; then
     page=$out/reference/evaluation.md
 fi
 
+section() { flock "$(dirname "$page")" sed -n "/^<!-- paper-$1:begin/,/^<!-- paper-$1:end/p" "$page"; }
+
 # Runs one part in its own network namespace, links its plot, and records the run in the page's last table.
 run() {
-    local part=$1 started=$SECONDS program
+    local part=$1 started=$SECONDS status=0 program before
     case $part in
         churn) program=("$target/debug/scatter-churn" paper --programs "$programs" --out "$out") ;;
         loss) program=("$target/debug/scatter-scale" loss --repair-times "$out/repair-times.txt") ;;
         *) program=("$programs/scatter-bench" paper "$part" --etcd "$etcd") ;;
     esac
     say "running $part"
+    before=$(section "$part")
     # shellcheck disable=SC2016  # the inner shell expands "$@"
     if ! unshare --net sh -c 'ip link set lo up && exec "$@"' sh "${program[@]}" "${options[@]}" --write "$page" \
         2>"$out/$part.log"; then
         say "$part has failed; $out/$part.log ends with:"
         tail -n 20 "$out/$part.log" >&2
-        return 1
+        # A part can publish the cases that have succeeded.
+        [ "$(section "$part")" != "$before" ] || return 1
+        status=1
     fi
     local build=$commit${CARGO_PROFILE_RELEASE_LTO:+, LTO $CARGO_PROFILE_RELEASE_LTO} cpu row
     cpu=$(lscpu | sed -n 's/^Model name: *//p' | head -n 1)
@@ -75,6 +80,7 @@ run() {
     local plot=../figures/paper-$part.svg
     [ ! -f "$(dirname "$page")/$plot" ] \
         || flock "$(dirname "$page")" sed -i "s#^<!-- paper-$part:begin -->#&\n\n![Plot of $part]($plot)#" "$page"
+    return $status
 }
 
 if selected loss && ! selected churn && [ ! -s "$out/repair-times.txt" ]; then

@@ -4,6 +4,7 @@ mod quotas;
 mod sites;
 
 use std::path::{Path, PathBuf};
+use std::sync::mpsc;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum, value_parser};
@@ -63,9 +64,17 @@ struct Context<'a> {
     programs: &'a Programs,
     /// The directory for data and logs.
     dir: &'a Path,
+    failures: &'a mpsc::Sender<String>,
 }
 
 impl Context<'_> {
+    /// Records that a case has failed. The experiment publishes the other cases, and then fails.
+    fn record_failure(&self, error: &str) {
+        eprintln!("{error}");
+        // The receiver outlives the context.
+        let _ = self.failures.send(format!("\nFAILED: {}\n", error.lines().next().unwrap_or_default()));
+    }
+
     /// Returns the length of a measurement that normally takes `seconds`.
     fn duration(&self, seconds: u64) -> Duration {
         if self.options.smoke { Duration::from_secs(1) } else { Duration::from_secs(seconds) * self.options.stretch }
@@ -86,7 +95,8 @@ struct Findings {
 
 /// Runs one experiment, and publishes its results.
 pub fn run(options: &PaperOptions, programs: &Programs, dir: &Path) -> Result<(), BoxError> {
-    let context = Context { options, programs, dir };
+    let (sender, failures) = mpsc::channel();
+    let context = Context { options, programs, dir, failures: &sender };
     let (name, Findings { text, charts }) = match options.part {
         Part::Rounds => ("paper-rounds", sites::rounds(context)?),
         Part::Placement => ("paper-placement", sites::placement(context)?),
@@ -97,6 +107,8 @@ pub fn run(options: &PaperOptions, programs: &Programs, dir: &Path) -> Result<()
         Part::Elections => ("paper-elections", sites::elections(context)?),
         Part::ZoneReads => ("paper-zone-reads", sites::zone_reads(context)?),
     };
+    let failures: String = failures.try_iter().collect();
+    let text = text + &failures;
     std::io::Write::write_all(&mut std::io::stdout(), text.as_bytes())?;
     if let Some(document) = &options.write {
         Section { name }.write_text(document, &text)?;
@@ -104,5 +116,5 @@ pub fn run(options: &PaperOptions, programs: &Programs, dir: &Path) -> Result<()
             Section { name }.write_figure(document, &chart::render(&charts))?;
         }
     }
-    Ok(())
+    if failures.is_empty() { Ok(()) } else { Err("some cases have failed".into()) }
 }

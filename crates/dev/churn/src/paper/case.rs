@@ -1,6 +1,6 @@
 //! Runs one cluster under churn, with the Chirp load and the clients whose histories are checked.
 
-use super::chirp::Chirp;
+use super::chirp::{Chirp, Freshness};
 use crate::Stop;
 use crate::admin_ops::AdminOps;
 use crate::client::{self, Client, Shared};
@@ -25,15 +25,19 @@ pub(super) struct CaseResult {
     pub lifetimes: Lifetimes,
     pub median_seconds: u64,
     pub kills: u64,
+    pub leader_kills: u64,
     /// Fetches count as reads, and posts as writes.
     pub chirp: Statistics,
-    pub missed: u64,
+    pub freshness: Freshness,
     /// The number of operations that the linearizability checker has seen.
     pub checked: u64,
     pub violations: u64,
-    pub lost_groups: usize,
+    /// `None` if the groups were neither repaired nor lost in time.
+    pub lost_groups: Option<usize>,
     /// The seconds from each voter's death to its replacement, sorted.
     pub repairs: Vec<f64>,
+    /// The number of dead voters that were never replaced.
+    pub unrepaired: usize,
 }
 
 /// Returns the measurements and the errors. A lost group is no error.
@@ -69,7 +73,7 @@ pub(super) fn run(options: &Options, events: &Events, sites: &Sites, mut random:
     fleet.detect_exits();
     events.log(&format!("the run is over after {} polls of the ring", fleet.counts.polls));
 
-    let ((chirp, missed), checks, counts) = (chirp.finish(), shared.histories.checks(), fleet.counts);
+    let ((chirp, freshness), checks, counts) = (chirp.finish(), shared.histories.checks(), fleet.counts);
     let unexpected = shared.unexpected.into_inner().unwrap_or_else(PoisonError::into_inner);
     let mut errors = [checks.violations, unexpected, counts.ended].concat();
     let problems = [
@@ -79,18 +83,21 @@ pub(super) fn run(options: &Options, events: &Events, sites: &Sites, mut random:
     ];
     errors.extend(problems.iter().filter(|(holds, _)| *holds).map(|(_, text)| (*text).to_owned()));
     fleet.cluster.keep_dir(options.keep || !errors.is_empty());
+    let unrepaired = counts.dead_voters.open().count();
     let mut repairs = counts.dead_voters.replaced;
     repairs.sort_by(f64::total_cmp);
     let result = CaseResult {
         lifetimes: options.lifetimes,
         median_seconds: options.median_lifetime.as_secs(),
         kills: counts.kills,
+        leader_kills: counts.leaders,
         chirp,
-        missed,
+        freshness,
         checked: checks.operations,
         violations: checks.violated,
-        lost_groups: lost_groups.unwrap_or(0),
+        lost_groups,
         repairs,
+        unrepaired,
     };
     (result, errors)
 }

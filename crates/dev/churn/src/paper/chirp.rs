@@ -7,7 +7,6 @@ use crate::client::Shared;
 use crate::timeline::{Kind, Outcome, Statistics, Timeline};
 use scatter_e2e::http::{Reply, Request};
 use scatter_testbed::social::{Graph, USERS};
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -44,13 +43,20 @@ pub(super) struct Chirp<'a> {
     /// The latest acknowledged post of each user.
     latest: Mutex<Vec<Option<Post>>>,
     timeline: Timeline,
-    missed: AtomicU64,
+    freshness: Mutex<Freshness>,
+}
+
+/// Counts the answered fetches of users who have an acknowledged post.
+#[derive(Default)]
+pub(super) struct Freshness {
+    pub checked: u64,
+    pub missed: u64,
 }
 
 impl<'a> Chirp<'a> {
     pub(super) fn new(shared: &'a Shared, duration: Duration, seed: u64) -> Self {
         let (graph, latest) = (Graph::new(USERS, seed), Mutex::new(vec![None; USERS]));
-        Self { shared, graph, seed, latest, timeline: Timeline::new(duration), missed: AtomicU64::new(0) }
+        Self { shared, graph, seed, latest, timeline: Timeline::new(duration), freshness: Mutex::default() }
     }
 
     /// Sends requests through the sites in turn, until the clients are stopped.
@@ -69,9 +75,8 @@ impl<'a> Chirp<'a> {
         });
     }
 
-    /// Returns the statistics, and the number of fetches that missed a post.
-    pub(super) fn finish(self) -> (Statistics, u64) {
-        (self.timeline.finish(), self.missed.into_inner())
+    pub(super) fn finish(self) -> (Statistics, Freshness) {
+        (self.timeline.finish(), self.freshness.into_inner().unwrap_or_else(PoisonError::into_inner))
     }
 
     fn latest(&self) -> MutexGuard<'_, Vec<Option<Post>>> {
@@ -88,10 +93,11 @@ impl<'a> Chirp<'a> {
 
     fn fetch(&self, number: usize, user: usize, due: Instant) {
         let expected = self.latest()[user];
-        if let (Some(reply), Some(post)) = (self.send(Kind::Read, number, user, due), expected)
-            && !post.is_covered_by(&reply)
-        {
-            self.missed.fetch_add(1, Ordering::Relaxed);
+        let (Some(reply), Some(post)) = (self.send(Kind::Read, number, user, due), expected) else { return };
+        let mut freshness = self.freshness.lock().unwrap_or_else(PoisonError::into_inner);
+        freshness.checked += 1;
+        if !post.is_covered_by(&reply) {
+            freshness.missed += 1;
             self.shared.record_unexpected(format!("a fetch of user {user} missed {post:?}: {reply:?}"));
         }
     }

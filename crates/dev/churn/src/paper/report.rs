@@ -14,12 +14,12 @@ const PAPER_FAILED: [[f64; 2]; 2] = [[1.0, 2.0], [9.0, 18.0]];
 const PAPER_MISSED: [[f64; 2]; 2] = [[0.0, 0.0], [13.0, 16.0]];
 const TARGET_REPAIR_SECONDS: f64 = 5.0;
 
-fn percent(count: u64, tally: &Tally) -> f64 {
-    100.0 * count as f64 / tally.requests().max(1) as f64
+fn percent(count: u64, total: u64) -> f64 {
+    100.0 * count as f64 / total.max(1) as f64
 }
 
 fn failed(tally: &Tally) -> f64 {
-    percent(tally.unknown, tally)
+    percent(tally.unknown, tally.requests())
 }
 
 fn milliseconds(tally: &Tally, quantile: f64) -> f64 {
@@ -40,8 +40,17 @@ pub(super) fn tables(results: &[CaseResult]) -> String {
         }
         text
     };
-    let counts =
-        ["kills", "fetches", "failed", "target", "paper", "missed", "failed posts", "violations", "lost groups"];
+    let counts = [
+        "kills (leaders)",
+        "fetches",
+        "failed",
+        "target",
+        "paper",
+        "missed",
+        "failed posts",
+        "violations",
+        "lost groups",
+    ];
     let in_time = format!("repairs under {TARGET_REPAIR_SECONDS} s (target)");
     let times = ["fetch p50 / p99 (ms)", "post p50 / p99 (ms)", "repair p50 / p90 / max (s)", &in_time];
     [table(&counts, availability), table(&times, durations)].join("\n")
@@ -52,19 +61,19 @@ fn availability(result: &CaseResult) -> Vec<String> {
     let target = if result.median_seconds < PAPER_MEDIAN { 1.0 } else { 0.1 };
     let paper = PAPER_FAILED[0][usize::from(result.lifetimes == Lifetimes::Pareto)];
     vec![
-        result.kills.to_string(),
+        format!("{} ({})", result.kills, result.leader_kills),
         with_commas(fetches.requests() as f64),
         format!("{:.2} %", failed(fetches)),
         format!("< {target} %{}", if failed(fetches) < target { "" } else { ", **not met**" }),
         if result.median_seconds == PAPER_MEDIAN { format!("about {paper} %") } else { String::new() },
-        result.missed.to_string(),
+        format!("{} of {}", result.freshness.missed, with_commas(result.freshness.checked as f64)),
         format!("{:.2} %", failed(&result.chirp.writes)),
         format!("{} in {} operations", result.violations, with_commas(result.checked as f64)),
-        result.lost_groups.to_string(),
+        result.lost_groups.map_or_else(|| "unknown".to_owned(), |count| count.to_string()),
     ]
 }
 
-fn durations(CaseResult { chirp, repairs, .. }: &CaseResult) -> Vec<String> {
+fn durations(CaseResult { chirp, repairs, unrepaired, .. }: &CaseResult) -> Vec<String> {
     let latency = |tally| format!("{:.0} / {:.0}", milliseconds(tally, 0.5), milliseconds(tally, 0.99));
     let repair = |percent: usize| {
         let rank = (repairs.len() * percent).div_ceil(100).checked_sub(1);
@@ -75,7 +84,7 @@ fn durations(CaseResult { chirp, repairs, .. }: &CaseResult) -> Vec<String> {
         latency(&chirp.reads),
         latency(&chirp.writes),
         [50, 90, 100].map(repair).join(" / "),
-        format!("{in_time} of {}", repairs.len()),
+        format!("{in_time} of {}", repairs.len() + unrepaired),
     ]
 }
 
@@ -96,7 +105,7 @@ pub(super) fn charts(results: &[CaseResult]) -> [Chart; 3] {
     let median = measured("p50", |result| milliseconds(&result.chirp.reads, 0.5));
     let tail = measured("p99", |result| milliseconds(&result.chirp.reads, 0.99));
     let failures = measured("measured", |result| failed(&result.chirp.reads));
-    let misses = measured("measured", |result| percent(result.missed, &result.chirp.reads));
+    let misses = measured("measured", |result| percent(result.freshness.missed, result.freshness.checked));
     [
         ("fetch latency (ms)", [median, tail]),
         ("fetches without an answer in 3 s (%)", [failures, quoted(PAPER_FAILED)]),

@@ -17,9 +17,9 @@ use crate::workload::Trace;
 
 /// Seconds of load before the measurement, without and with the policies.
 const SETTLE_FIXED: u64 = 6;
-const SETTLE_POLICIES: u64 = 65;
+const SETTLE_POLICIES: u64 = 45;
 /// Seconds over which the load is measured.
-const WINDOW: u64 = 15;
+const WINDOW: u64 = 30;
 /// The target for the busiest node's load over the mean.
 const TARGET: f64 = 1.3;
 const MEASURES: [&str; 2] = ["requests", "CPU time"];
@@ -60,7 +60,7 @@ pub(in crate::paper) fn balance(context: Context<'_>) -> Result<Findings, BoxErr
             chart.series.push(Series::distribution(label, loads));
         }
     }
-    Ok(Findings { text: table.text() + &rig.failures(), charts: charts.into() })
+    Ok(Findings { text: table.text(), charts: charts.into() })
 }
 
 fn measure(rig: &Rig<'_>, name: &str, nodes: usize, policies: bool, trace: &Trace) -> Result<Outcome, BoxError> {
@@ -80,6 +80,9 @@ fn measure(rig: &Rig<'_>, name: &str, nodes: usize, policies: bool, trace: &Trac
     let before = requests(&fleet.clusters[0])?;
     let mut stage = rig.measure(name, &mut fleet.clusters, load(), (0, WINDOW))?;
     let received = requests(&fleet.clusters[0])?.iter().zip(before).map(|(after, before)| after - before).collect();
+    if let Some(problem) = stage.problem().filter(|_| !rig.context.options.smoke) {
+        return Err(format!("the measurement is invalid: {problem}").into());
+    }
     stage.samples.splice(..0, settling.samples);
     Ok(Outcome { loads: [received, utilization(stage.end(), &stage.quotas)].map(over_mean), stage })
 }

@@ -17,16 +17,15 @@ const REQUESTS: usize = 1_024;
 /// The number of clients that read the hot key. The reads of one large client cost the generator as much as the nodes.
 const READERS: usize = 64;
 /// Seconds of load before the measurement, and of the measurement.
-const LEADER_ALONE: (u64, u64) = (4, 5);
-const SHARED_READS: (u64, u64) = (7, 5);
-const SHARED_WRITES: (u64, u64) = (14, 5);
+const READ_SECONDS: (u64, u64) = (7, 8);
+const WRITE_SECONDS: (u64, u64) = (12, 15);
 const LOADS: [&str; 2] = ["writes", "reads of one key"];
 /// The paper's gain in writes from primaries, by group size.
 const PAPER_GAINS: [(usize, f64); 2] = [(3, 15_000.0 / 9_000.0), (15, 11_000.0 / 1_300.0)];
 
 pub(in crate::paper) fn primaries(context: Context<'_>) -> Result<Findings, BoxError> {
     let rig = Rig::new(context)?;
-    let (sizes, mut results) = (rig.node_counts(&[3, 7, 15]), BTreeMap::<(usize, bool), [Stage; 2]>::new());
+    let (sizes, mut results) = (rig.node_counts(&[3, 5, 15]), BTreeMap::<(usize, bool), [Stage; 2]>::new());
     for (size, share) in sizes.iter().flat_map(|&size| [(size, false), (size, true)]) {
         let name = format!("{}-{size}", if share { "shared" } else { "leader" });
         results.extend(rig.tolerate(&name, measure(&rig, &name, size, share))?.map(|stages| ((size, share), stages)));
@@ -50,12 +49,18 @@ pub(in crate::paper) fn primaries(context: Context<'_>) -> Result<Findings, BoxE
             let paper = PAPER_GAINS.iter().find(|(members, _)| index == 0 && *members == size);
             let (gain, target) =
                 (ratio(shared.and_then(Stage::rate), alone.and_then(Stage::rate)), targets(size)[index]);
+            // Without a split, both runs of the writes are alike, and their ratio is noise.
+            let is_unshared = index == 0 && shared.is_some_and(|stage| stage.groups() == 1);
+            let gain = match is_unshared {
+                true => format!("none: not split{}", target.map_or("", |_| " (missed)")),
+                false => ratio_cell(gain, |gain| target.is_none_or(|target| gain >= target)),
+            };
             table.row([
                 load.to_owned(),
                 size.to_string(),
                 alone.map_or_else(dash, rate_cell),
                 shared.map_or_else(dash, rate_cell),
-                ratio_cell(gain, |gain| target.is_none_or(|target| gain >= target)),
+                gain,
                 paper.map_or_else(dash, |(_, gain)| format!("about {gain:.1}")),
                 target.map_or_else(dash, |target| format!("at least {target}")),
                 shared.map_or_else(dash, |stage| stage.groups().to_string()),
@@ -68,7 +73,7 @@ pub(in crate::paper) fn primaries(context: Context<'_>) -> Result<Findings, BoxE
         });
         charts.push(Chart::new(format!("{load} per second"), "members", series));
     }
-    Ok(Findings { text: table.text() + &rig.failures(), charts })
+    Ok(Findings { text: table.text(), charts })
 }
 
 /// Returns the gain that sharing should bring to each of the [`LOADS`].
@@ -86,12 +91,12 @@ fn measure(rig: &Rig<'_>, name: &str, size: usize, share: bool) -> Result<[Stage
     ];
     let mut fleet = rig.scatter(name, size, size, Setup { settings, ..Setup::default() })?;
     rig.throttle(&fleet.clusters)?;
-    let mut run = |kind, trace: Trace, clients, shared| {
+    let mut run = |kind, trace: Trace, clients, seconds| {
         let load = Load { target: &library(&fleet, rig.sized(clients, 1)), trace: &trace, requests: REQUESTS };
-        rig.measure(&format!("{name} {kind}"), &mut fleet.clusters, load, if share { shared } else { LEADER_ALONE })
+        rig.measure(&format!("{name} {kind}"), &mut fleet.clusters, load, seconds)
     };
     // The reads come first, because the writes can split the group.
-    let reads = run("reads", [(Op::Get, 0)].into(), READERS, SHARED_READS)?;
-    let writes = run("writes", (0..rig.users() as u64).map(|key| (Op::Put, key)).collect(), 1, SHARED_WRITES)?;
+    let reads = run("reads", [(Op::Get, 0)].into(), READERS, READ_SECONDS)?;
+    let writes = run("writes", (0..rig.users() as u64).map(|key| (Op::Put, key)).collect(), 1, WRITE_SECONDS)?;
     Ok([writes, reads])
 }

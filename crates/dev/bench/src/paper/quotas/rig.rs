@@ -1,6 +1,6 @@
 //! The steps that the experiments under quotas share: starting Scatter, measuring a load, and reporting a rate.
 
-use std::cell::RefCell;
+use std::time::Duration;
 
 use scatter_figure::with_commas;
 use scatter_testbed::social::USERS;
@@ -23,7 +23,9 @@ pub(super) const REQUESTS_PER_NODE: usize = 256;
 const SMOKE_REQUESTS: usize = 16;
 const SMOKE_USERS: usize = 100;
 const OPEN_FILES: u64 = 65_536;
-/// A stage lasts less than a minute, so the policies wait a sixth of their default times.
+/// A running node reads its quota every 3 s.
+const QUOTA_NOTICED_AFTER: Duration = Duration::from_secs(4);
+/// A stage lasts about a minute, so the policies wait a sixth of their default times.
 const QUICK_POLICIES: [&str; 2] = ["policy.damping_ms=5000", "policy.cool_down_ms=10000"];
 
 /// A closed-loop load.
@@ -37,8 +39,6 @@ pub(super) struct Load<'a> {
 /// The state of one experiment.
 pub(super) struct Rig<'a> {
     pub(super) context: Context<'a>,
-    /// A Markdown paragraph for each failed case.
-    failures: RefCell<String>,
 }
 
 impl<'a> Rig<'a> {
@@ -46,7 +46,7 @@ impl<'a> Rig<'a> {
     pub(super) fn new(context: Context<'a>) -> Result<Self, BoxError> {
         drop(Quota::new(UNTHROTTLED)?);
         rlimit::increase_nofile_limit(OPEN_FILES)?;
-        Ok(Self { context, failures: RefCell::default() })
+        Ok(Self { context })
     }
 
     /// Returns `normal`, or `smoke` in a smoke test.
@@ -71,18 +71,11 @@ impl<'a> Rig<'a> {
         interrupt::check()?;
         match result {
             Err(error) if !self.context.options.smoke => {
-                eprintln!("{name}: {error}");
-                let error = error.to_string();
-                let reason = error.lines().next().unwrap_or_default();
-                self.failures.borrow_mut().push_str(&format!("\nThe case `{name}` failed: {reason}\n"));
+                self.context.record_failure(&format!("{name}: {error}"));
                 Ok(None)
             }
             result => result.map(Some),
         }
-    }
-
-    pub(super) fn failures(&self) -> String {
-        self.failures.take()
     }
 
     pub(super) fn fleet(&self, name: &str) -> Fleet {
@@ -105,9 +98,10 @@ impl<'a> Rig<'a> {
     }
 
     /// Puts the nodes under their quota. A smoke test leaves each a full core, which debug builds need.
-    pub(super) fn throttle(&self, clusters: &[impl Recorded]) -> std::io::Result<()> {
+    pub(super) fn throttle(&self, clusters: &[impl Recorded]) -> Result<(), BoxError> {
         let percent = self.sized(self.context.options.quotas.quota, UNTHROTTLED);
-        clusters.iter().flat_map(Recorded::quotas).flatten().try_for_each(|quota| quota.set(percent))
+        clusters.iter().flat_map(Recorded::quotas).flatten().try_for_each(|quota| quota.set(percent))?;
+        Ok(interrupt::sleep(self.sized(QUOTA_NOTICED_AFTER, Duration::ZERO))?)
     }
 
     /// Runs a load for `settle` seconds, and then for the `window` seconds that determine its rate.
@@ -128,7 +122,11 @@ impl<'a> Rig<'a> {
         if [Failure::WrongValue, Failure::Malformed].iter().any(|kind| errors.contains_key(&kind.to_string())) {
             return Err(format!("some answers were wrong: {errors:?}").into());
         }
-        stages.pop().ok_or_else(|| "no stage was recorded".into())
+        let mut stage = stages.pop().ok_or("no stage was recorded")?;
+        // A request that hangs fails only after the last sample.
+        let late = errors.values().sum::<u64>().saturating_sub(analysis::failed(&stage.samples));
+        stage.samples.last_mut().ok_or("no sample was recorded")?.failed += late;
+        Ok(stage)
     }
 }
 

@@ -20,12 +20,11 @@ use crate::scale::results::Stage;
 use crate::table::Table;
 
 const GROUP_SIZE: usize = 5;
-/// Seconds over which a rate is measured.
-const WINDOW: u64 = 10;
+/// Seconds over which a rate is measured. A flush or a compaction slows so small a node for several seconds.
+const WINDOW: u64 = 30;
 /// Seconds of load before the window, in the steady and in the shifted half.
 const SETTLE_FIXED: [u64; 2] = [3, 2];
-const SETTLE_ONE_GROUP: [u64; 2] = [10, 5];
-const SETTLE_GROWING: [u64; 2] = [35, 20];
+const SETTLE_POLICIES: [u64; 2] = [25, 15];
 /// Seconds of unthrottled load in which the JVMs of an ensemble compile ZooKeeper's code.
 const WARM_UP: u64 = 10;
 /// The target for the speed-up, as a share of a linear one.
@@ -85,7 +84,7 @@ pub(in crate::paper) fn scaling(context: Context<'_>) -> Result<Findings, BoxErr
     };
     let targets = targets(&results, counts[0], counts[counts.len() - 1]);
     Ok(Findings {
-        text: format!("{targets}\n{}{}", rates(&results), rig.failures()),
+        text: format!("{targets}\n{}", rates(&results)),
         charts: ["steady", "shifted"].into_iter().enumerate().map(chart).collect(),
     })
 }
@@ -103,8 +102,7 @@ impl Case<'_> {
     fn scatter(&self) -> Result<Halves, BoxError> {
         let mut fleet = self.rig.scatter(&self.name, self.nodes, self.size, Setup::default())?;
         let target = library(&fleet, 1);
-        let settle = if self.nodes == self.size { SETTLE_ONE_GROUP } else { SETTLE_GROWING };
-        self.halves(&mut fleet.clusters, &target, settle)
+        self.halves(&mut fleet.clusters, &target, SETTLE_POLICIES)
     }
 
     fn zookeeper(&self, warm: &mut Vec<Ensemble>) -> Result<Halves, BoxError> {
@@ -156,14 +154,15 @@ fn targets(results: &Results, fewest: usize, most: usize) -> String {
     ] {
         let [steady, shifted] = [0, 1].map(|half: usize| {
             let rate = |case| results.get(&case)?[half].rate();
-            ratio(rate((System::Scatter, most)), rate((system, nodes)))
+            let ratio = ratio(rate((System::Scatter, most)), rate((system, nodes)));
+            ratio_cell(ratio, |ratio| target.is_none_or(|target| ratio >= target))
         });
         table.row([
             format!("{} on {nodes}", system.title()),
             paper.to_owned(),
             target.map_or_else(|| "–".to_owned(), |target| format!("at least {target:.1}")),
-            ratio_cell(shifted, |ratio| target.is_none_or(|target| ratio >= target)),
-            ratio_cell(steady, |_| true),
+            shifted,
+            steady,
         ]);
     }
     table.text()

@@ -21,28 +21,26 @@ pub(super) fn at_once<I: Send, T: Send>(
     results.into_iter()
 }
 
-/// Replaces each failed case with empty results, and returns a Markdown note on the failures. Fails instead in a smoke
-/// test, or if no case has succeeded.
+/// Replaces each failed case with empty results. Fails instead in a smoke test, or if no case has succeeded.
 pub(super) fn salvage<T: Default>(
     context: Context<'_>,
     cases: impl IntoIterator<Item = Result<T, BoxError>>,
-) -> Result<(Vec<T>, String), BoxError> {
+) -> Result<Vec<T>, BoxError> {
     let cases = Vec::from_iter(cases);
     interrupt::check()?;
     let is_fatal = context.options.smoke || cases.iter().all(Result::is_err);
-    let (mut results, mut note) = (Vec::new(), String::new());
+    let mut results = Vec::new();
     for case in cases {
         results.push(match case {
             Ok(result) => result,
             Err(error) if is_fatal => return Err(error),
             Err(error) => {
-                eprintln!("{error}");
-                note += &format!("\nFailed: {}\n", error.to_string().lines().next().unwrap_or_default());
+                context.record_failure(&error.to_string());
                 T::default()
             }
         });
     }
-    Ok((results, note))
+    Ok(results)
 }
 
 pub(super) fn millis(time: Duration) -> f64 {

@@ -22,7 +22,7 @@ pub(super) const FAST_POLICIES: [&str; 4] =
     ["policy.damping_ms=1000", "policy.cool_down_ms=1000", "policy.retry_ms=500", "policy.budget_window_ms=2000"];
 /// The policies count as finished once they have changed nothing for this long.
 const SETTLED_AFTER: Duration = Duration::from_secs(10);
-const SETTLE_LIMIT_SECONDS: u64 = 70;
+const SETTLE_LIMIT_SECONDS: u64 = 100;
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const ETCD_TIMEOUT: Duration = Duration::from_secs(30);
 

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use super::cases::number;
 use super::deployment::{Blueprint, Deployment, SITES};
-use super::requests::{fill, slowest, traffic};
+use super::requests::{during, fill, slowest, traffic};
 use crate::client_load::connect;
 use crate::cluster::Cluster;
 use crate::error::BoxError;
@@ -48,7 +48,7 @@ fn measure(context: Context<'_>, deployment: &mut Deployment<'_>) -> Result<Stri
     fill(&light(endpoints[0]))?;
     let (at_start, begun, mut tallies) = (ballot_rounds(cluster)?, Instant::now(), Vec::new());
     for endpoint in endpoints.iter().cycle().take(if context.options.smoke { 1 } else { PERIODS }) {
-        tallies.push(load::start(light(*endpoint))?.finish()?);
+        tallies.push(during(light(*endpoint), || Ok(interrupt::sleep(period)?))?);
         interrupt::sleep(period)?;
     }
     let before_kill = ballot_rounds(cluster)?;

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use scatter_client::{AdminError, Client, GroupId, MembersOptions, NewMember, NodeId, Position, ReshapeOptions, Side};
 use scatter_figure::chart::{Chart, Series};
 
-use super::cases::{against, at_once, gain, mean, median, millis, number, salvage};
+use super::cases::{against, gain, mean, median, millis, number, salvage};
 use super::deployment::{Blueprint, Deployment, FAST_POLICIES, SITES};
 use super::requests::jitter;
 use crate::client_load::connect;
@@ -48,7 +48,7 @@ const CASES: [Case; 3] = [
 type Times = [Vec<f64>; 4];
 
 pub(in crate::paper) fn run(context: Context<'_>) -> Result<Findings, BoxError> {
-    let cases = at_once(CASES, |Case { name, is_local, latency_policy, .. }| {
+    let cases = CASES.map(|Case { name, is_local, latency_policy, .. }| {
         let mut blueprint = Blueprint { is_local, spare: SITES.len(), ..Blueprint::default() };
         let own = [format!("policy.latency={latency_policy}"), format!("policy.max_incoming_per_node={GROUPS}")];
         blueprint.settings.extend(FAST_POLICIES.map(String::from).into_iter().chain(own));
@@ -57,12 +57,12 @@ pub(in crate::paper) fn run(context: Context<'_>) -> Result<Findings, BoxError> 
         }
         blueprint.run(context, name, |deployment| measure(context, deployment))
     });
-    let (outcomes, failures) = salvage(context, cases)?;
+    let outcomes = salvage(context, cases)?;
     let charts = CASES.iter().zip(&outcomes).map(|(case, groups)| {
         let series = (0..).zip(OPERATIONS).map(|(index, name)| Series::distribution(name, pooled(groups, index)));
         Chart::new(format!("% of operations, {}", case.name), "duration, ms", series)
     });
-    Ok(Findings { text: table(&outcomes) + &failures, charts: charts.collect() })
+    Ok(Findings { text: table(&outcomes), charts: charts.collect() })
 }
 
 /// Returns the times of the groups in ring order.

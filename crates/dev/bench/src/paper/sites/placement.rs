@@ -50,7 +50,7 @@ struct Outcome {
 
 pub(in crate::paper) fn run(context: Context<'_>) -> Result<Findings, BoxError> {
     let size = if context.options.smoke { SMOKE_SIZE } else { SIZE };
-    let cases = at_once(CASES, |(name, setting)| {
+    let cases = CASES.map(|(name, setting)| {
         let settings = [setting, "policy.merge=false"].into_iter().chain(FAST_POLICIES).chain(SLOW_ELECTIONS);
         let settings = settings.map(String::from).collect();
         let blueprint = Blueprint { spare: size - NODES, zones_per_site: 2, settings, ..Blueprint::default() };
@@ -59,13 +59,13 @@ pub(in crate::paper) fn run(context: Context<'_>) -> Result<Findings, BoxError> 
             measure(context, deployment)
         })
     });
-    let (outcomes, failures) = salvage(context, cases)?;
+    let outcomes = salvage(context, cases)?;
     let charts = CLIENTS.iter().enumerate().map(|(index, clients)| {
         let series = CASES.iter().zip(&outcomes);
         let series = series.map(|(case, outcome)| Series::distribution(case.0, outcome.times[index].clone()));
         Chart::new(format!("% of writes, clients {clients}"), "latency, ms", series)
     });
-    let text = format!("{}\n{}{failures}", latency_table(&outcomes), layout_table(&outcomes, size));
+    let text = format!("{}\n{}", latency_table(&outcomes), layout_table(&outcomes, size));
     Ok(Findings { text, charts: charts.collect() })
 }
 

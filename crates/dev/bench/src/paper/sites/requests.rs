@@ -67,6 +67,16 @@ pub(super) fn traffic(endpoint: SocketAddr, connections: usize, put_percent: u8,
     Plan { keep_timings: true, ..plan(vec![endpoint], connections, workload, length) }
 }
 
+/// Runs `plan` while `work` runs. The tally includes the requests that are still in flight when `work` ends.
+pub(super) fn during(plan: Plan, work: impl FnOnce() -> Result<(), BoxError>) -> Result<Tally, BoxError> {
+    const LIMIT: Duration = Duration::from_secs(24 * 3600);
+    let running = load::start(Plan { length: Length::Timed { warm_up: Duration::ZERO, duration: LIMIT }, ..plan })?;
+    let worked = work();
+    running.cancel();
+    let tally = running.finish()?;
+    worked.map(|()| tally)
+}
+
 /// Writes the keys that `plan` uses.
 pub(super) fn fill(plan: &Plan) -> Result<(), BoxError> {
     load::start(Plan { connections: KEYS as usize, length: Length::EachOnce, ..plan.clone() })?.finish()?;

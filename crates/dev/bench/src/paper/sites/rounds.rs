@@ -74,10 +74,10 @@ pub(in crate::paper) fn run(context: Context<'_>) -> Result<Findings, BoxError> 
             blueprint.run(context, &name, |deployment| measure(context, deployment, system, Row::Size(founders)))
         }));
     }
-    let (cells, failures) = salvage(context, cases)?;
+    let cells = salvage(context, cases)?;
     let cells = cells.concat();
     Ok(Findings {
-        text: table(&cells, local.iter().chain(&wide)) + &failures,
+        text: table(&cells, local.iter().chain(&wide)),
         charts: vec![chart(&cells, &local, "members, on loopback"), chart(&cells, &wide, "the leader's site")],
     })
 }

@@ -6,14 +6,14 @@ use std::time::Duration;
 
 use super::cases::{against, at_once, median, millis, number, salvage};
 use super::deployment::{Blueprint, Deployment, SITES, zone};
-use super::requests::{Pair, VALUE_BYTES, fill, jitter, slowest, traffic};
+use super::requests::{Pair, VALUE_BYTES, during, fill, jitter, slowest, traffic};
 use crate::cluster::Member;
 use crate::error::BoxError;
+use crate::interrupt;
 use crate::paper::{Context, Findings};
 use crate::probe::metric;
 use crate::process::Signal;
 use crate::table::Table;
-use crate::{interrupt, load};
 
 const LARGE_VALUE_BYTES: usize = 16 << 10;
 /// The number of concurrent readers at a site, except for the median.
@@ -48,7 +48,7 @@ pub(in crate::paper) fn run(context: Context<'_>) -> Result<Findings, BoxError> 
         let name = format!("leader at {}", SITES[leader]);
         Blueprint::default().run(context, &name, |deployment| measure(context, deployment, leader))
     });
-    let (cases, failures) = salvage(context, cases)?;
+    let cases = salvage(context, cases)?;
     let mut readers = Table::new(&[
         "leader",
         "reader",
@@ -65,7 +65,7 @@ pub(in crate::paper) fn run(context: Context<'_>) -> Result<Findings, BoxError> 
         rows.readers.into_iter().for_each(|row| readers.row(row));
         rows.bytes.into_iter().for_each(|row| bytes.row(row));
     }
-    Ok(Findings { text: format!("{}\n{}{failures}", readers.text(), bytes.text()), charts: Vec::new() })
+    Ok(Findings { text: format!("{}\n{}", readers.text(), bytes.text()), charts: Vec::new() })
 }
 
 fn measure(context: Context<'_>, deployment: &Deployment<'_>, leader: usize) -> Result<Rows, BoxError> {
@@ -123,12 +123,14 @@ fn stop(context: Context<'_>, follower: &Member, gateway: SocketAddr) -> Result<
     let outage = context.duration(STOP_SECONDS);
     let plan = traffic(gateway, READERS, 0, outage + MARGIN * 2);
     fill(&plan)?;
-    let (before, running) = (metric(gateway, FALLBACKS)?, load::start(plan)?);
-    interrupt::sleep(MARGIN)?;
-    follower.server.signal(Signal::Stop)?;
-    interrupt::sleep(outage)?;
-    follower.server.signal(Signal::Continue)?;
-    let tally = running.finish()?;
+    let before = metric(gateway, FALLBACKS)?;
+    let tally = during(plan, || {
+        interrupt::sleep(MARGIN)?;
+        follower.server.signal(Signal::Stop)?;
+        interrupt::sleep(outage)?;
+        follower.server.signal(Signal::Continue)?;
+        Ok(interrupt::sleep(MARGIN)?)
+    })?;
     Ok([
         against(slowest(&tally), ..=TARGET_SLOWEST),
         format!("{} of {}", tally.failures(), tally.failures() + tally.operations()),
