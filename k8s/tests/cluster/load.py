@@ -20,6 +20,7 @@ MIN_SUCCESSES = 10
 class Load:
     def __init__(self, program: Path, proxy: Bearer) -> None:
         self.proxy = proxy
+        self.last_failure = ""
         loop = asyncio.new_event_loop()
         self.address = loop.run_until_complete(proxy.open())
         threading.Thread(target=loop.run_forever, daemon=True).start()
@@ -34,6 +35,7 @@ class Load:
         line = self.process.stdout.readline()
         assert line.startswith("{"), f"the cluster stopped serving: {line}{self.process.stdout.read()}"
         counts = json.loads(line)
+        self.last_failure = counts["last_failure"] or self.last_failure
         return counts["answered"], counts["refused"] + counts["unheard"]
 
     def checkpoint_after_outage(self) -> tuple[int, int]:

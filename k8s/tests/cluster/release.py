@@ -169,7 +169,7 @@ class Release:
         if self.load:
             succeeded, failed = self.load.checkpoint_after_outage() if outage else self.load.checkpoint()
             report += f", {failed} of {succeeded + failed} requests failed"
-            assert outage or not failed, report
+            assert outage or not failed, f"{report}; the last was {self.load.last_failure}"
         self.say(report)
 
     def save_diagnostics(self, folder: Path) -> None:

@@ -43,6 +43,8 @@ pub(crate) struct Shared {
     pub pace: Duration,
     /// Descriptions of unexpected replies.
     pub unexpected: Mutex<Vec<String>>,
+    /// A description of the latest request that has failed.
+    pub last_failure: Mutex<Option<String>>,
 }
 
 impl Shared {
@@ -57,6 +59,7 @@ impl Shared {
             value_bytes: options.value_bytes,
             pace: options.pace,
             unexpected: Mutex::default(),
+            last_failure: Mutex::default(),
         }
     }
 
@@ -282,7 +285,16 @@ impl<'a> Client<'a> {
         let headers: Vec<&str> = headers.iter().copied().chain([timeout.as_str()]).collect();
         let path = self.path(key);
         let request = Request::new(method, &path).with_headers(&headers).with_body(body);
-        self.connection.call(Request { timeout: self.timeout + GRACE, ..request })
+        let began = Instant::now();
+        let result = self.connection.call(Request { timeout: self.timeout + GRACE, ..request });
+        let failure = match &result {
+            Ok(reply) if reply.status < 500 => return result,
+            Ok(reply) => format!("{} {}", reply.status, reply.text()),
+            Err(error) => format!("{error:?}"),
+        };
+        let text = format!("{method} {path} after {:.1?}: {failure}", began.elapsed());
+        *self.shared.last_failure.lock().unwrap_or_else(PoisonError::into_inner) = Some(text);
+        result
     }
 }
 

@@ -32,6 +32,7 @@ pub(crate) fn run(options: &JudgeOptions) -> bool {
         value_bytes: VALUE_BYTES,
         pace: options.pace,
         unexpected: Mutex::default(),
+        last_failure: Mutex::default(),
     };
     let mut random = Random::new(1);
     let stalled = std::thread::scope(|scope| {
@@ -39,7 +40,7 @@ pub(crate) fn run(options: &JudgeOptions) -> bool {
             let (shared, random) = (&shared, random.fork());
             scope.spawn(move || Client::new(number, shared, random).run());
         }
-        let stalled = serve_checkpoints(options, &shared.timeline, io::stdin().lock());
+        let stalled = serve_checkpoints(options, &shared, io::stdin().lock());
         shared.stop.store(true, Ordering::Relaxed);
         stalled
     });
@@ -56,8 +57,8 @@ fn prefix() -> String {
 /// For each input line, parses a number N, waits until N more reads and N more writes have succeeded, and prints the
 /// outcome counts since the previous line. Returns an error message if a line is invalid, the wait times out or stdout
 /// is closed.
-fn serve_checkpoints(options: &JudgeOptions, timeline: &Timeline, lines: impl BufRead) -> Option<String> {
-    let mut before = OutcomeCounts::default();
+fn serve_checkpoints(options: &JudgeOptions, shared: &Shared, lines: impl BufRead) -> Option<String> {
+    let (timeline, mut before) = (&shared.timeline, OutcomeCounts::default());
     for line in lines.lines() {
         let Ok(wanted) = line.as_deref().unwrap_or_default().trim().parse::<u64>() else {
             return Some(format!("each input line must be a number, got {line:?}"));
@@ -75,6 +76,7 @@ fn serve_checkpoints(options: &JudgeOptions, timeline: &Timeline, lines: impl Bu
             "answered": now.reads + now.writes - before.reads - before.writes,
             "refused": now.rejected - before.rejected,
             "unheard": now.unknown - before.unknown,
+            "last_failure": shared.last_failure.lock().unwrap_or_else(PoisonError::into_inner).take(),
         });
         let mut out = io::stdout().lock();
         if writeln!(out, "{counts}").and_then(|()| out.flush()).is_err() {

@@ -28,8 +28,8 @@ pub(crate) enum Mode {
     ///
     /// Each line of standard input is a number N. After N more reads and N more writes have succeeded, the program
     /// prints a line of JSON. That line counts the requests since the previous line: `answered` (succeeded), `refused`
-    /// (not applied) and `unheard` (unknown outcome). At the end of the input, the clients stop and every key is read
-    /// once more.
+    /// (not applied) and `unheard` (unknown outcome). `last_failure` describes the last of them that failed. At the end
+    /// of the input, the clients stop and every key is read once more.
     Judge(JudgeOptions),
     /// Reproduce figures 13 and 14 of the Scatter paper: Chirp under churn across three sites. Needs root.
     Paper(PaperOptions),

@@ -144,6 +144,7 @@ fn run_against(fault: Fault) -> crate::histories::CheckResults {
         value_bytes: 20,
         pace: Duration::from_micros(1),
         unexpected: Mutex::default(),
+        last_failure: Mutex::default(),
     };
     let mut random = Random::new(1);
     std::thread::scope(|scope| {
