@@ -213,7 +213,7 @@ impl Balancer {
         let (plan, no_groups) = match groups {
             Ok(groups) => {
                 let weight = leadership_weight(nodes);
-                let estimates = estimate(nodes, weight, &host.member_sets());
+                let estimates = estimate(nodes, weight, &host.member_sets(), &groups);
                 let known = |group: &Movable| group.voters.iter().all(|node| estimates.contains_key(node));
                 let mut groups: Vec<Movable> = groups.into_iter().filter(known).collect();
                 for group in &mut groups {

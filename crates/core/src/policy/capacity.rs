@@ -12,6 +12,7 @@
 //! gateway. If they use the leader's HTTP port, it is several times the total cost of a follower.
 
 use super::nodes::{NodeHint, Nodes, Usage};
+use super::plan::Movable;
 use crate::types::NodeId;
 use std::collections::BTreeMap;
 
@@ -86,17 +87,23 @@ pub(super) fn leadership_weight(nodes: &Nodes) -> f64 {
 
 /// Returns estimates for all usable nodes that report their usage, with their leadership work multiplied by `weight`.
 /// The result is empty if no node has work.
+///
+/// A node has at least the work that the `led` groups cause there. Gossip lags behind a rising load, and a plan that
+/// compared the leader's current rates with old reports would move too little.
 pub(super) fn estimate<'a>(
     nodes: &'a Nodes,
     weight: f64,
     member_sets: &[Vec<NodeId>],
+    led: &[Movable],
 ) -> BTreeMap<NodeId, Estimate<'a>> {
-    let weigh = |usage: Usage| {
+    let weigh = |node: NodeId, usage: Usage| {
+        let hosted = led.iter().filter(|group| group.voters.contains(&node));
+        let least = hosted.map(|group| group.work.follower).fold(0, u64::saturating_add);
         let leadership_work = (usage.leadership_work as f64 * weight) as u64;
-        let work = usage.work.saturating_sub(usage.leadership_work).saturating_add(leadership_work);
+        let work = usage.work.saturating_sub(usage.leadership_work).max(least).saturating_add(leadership_work);
         Usage { work, leadership_work, ..usage }
     };
-    let measured = || measured(nodes).map(|(hint, usage)| (hint, weigh(usage)));
+    let measured = || measured(nodes).map(|(hint, usage)| (hint, weigh(hint.node, usage)));
     let Some(cost) = typical_cost(measured()) else { return BTreeMap::new() };
     let mut estimates: BTreeMap<NodeId, Estimate<'a>> = measured()
         .map(|(hint, usage)| {

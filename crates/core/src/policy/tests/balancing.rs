@@ -34,6 +34,8 @@ struct Node {
     zone: String,
     round_trips: Vec<(String, Duration)>,
     is_old_release: bool,
+    /// True if the node still reports the work of a time with a third of the load.
+    lags: bool,
     load: f64,
     totals: BTreeMap<GroupId, [f64; 3]>,
     hints: VecDeque<NodeHint>,
@@ -162,6 +164,7 @@ impl Cluster {
                 zone: String::new(),
                 round_trips: Vec::new(),
                 is_old_release: false,
+                lags: false,
                 load: 0.0,
                 totals: BTreeMap::new(),
                 hints: VecDeque::new(),
@@ -233,6 +236,8 @@ impl Cluster {
             node.runner.meter.update(self.now, counters.collect::<Vec<_>>().into_iter());
             let load_permille = (node.load * 1000.0) as u32;
             let measured = Usage { load_permille, cpu_millicores: node.millicores, ..Usage::default() };
+            let mut usage = node.runner.usage(self.now, measured);
+            usage.work /= if node.lags { 3 } else { 1 };
             let adds = |group: &&Group| match &group.running {
                 Some((_, Command::ChangeMembers { add, .. })) => add.iter().any(|(node, _)| *node == id),
                 _ => false,
@@ -241,7 +246,7 @@ impl Cluster {
                 zone: node.zone.clone(),
                 round_trips: node.round_trips.clone(),
                 load_permille: if node.is_old_release { 50 } else { load_permille },
-                usage: (!node.is_old_release).then(|| node.runner.usage(self.now, measured)),
+                usage: (!node.is_old_release).then_some(usage),
                 operations_per_second: hosted.iter().map(|(group, _)| node.runner.meter.answered(group.id)).sum(),
                 bytes: (hosted.len() as u64) << 20,
                 replicas: hosted.len() as u32,
@@ -388,6 +393,17 @@ fn any_number_of_nodes_is_used_however_they_arrive() {
             assert!(cluster.groups.len() <= 3 * cluster.nodes.len(), "{}", cluster.describe());
             cluster.assert_calm();
         }
+    }
+}
+
+#[test]
+fn old_reports_of_the_followers_do_not_shrink_the_first_plan() {
+    for seed in SEEDS {
+        let mut cluster = Cluster::new(seed);
+        (cluster.node(2).lags, cluster.node(3).lags) = (true, true);
+        cluster.grow_to(12);
+        cluster.run(18);
+        assert!(cluster.groups.iter().all(|group| cluster.share(group) < 0.33), "{}", cluster.describe());
     }
 }
 
