@@ -7,7 +7,7 @@
 //! A plan lives only in memory. If the node crashes or a step fails, no cleanup is needed: the completed steps have
 //! left ordinary groups, and the next plan starts from those groups.
 
-use super::capacity::{estimate, leadership_weight};
+use super::capacity::{estimate, leadership_weight, unreported_work};
 use super::host::{Host, LedGroup};
 use super::nodes::{BUSY_PERMILLE, NodeHint, Nodes};
 use super::placement::{has_capacity, incoming_limit};
@@ -213,7 +213,8 @@ impl Balancer {
         let (plan, no_groups) = match groups {
             Ok(groups) => {
                 let weight = leadership_weight(nodes);
-                let estimates = estimate(nodes, weight, &host.member_sets(), &groups);
+                let estimates =
+                    estimate(nodes, weight, &host.member_sets(), &unreported_work(nodes, own.node, &groups));
                 let known = |group: &Movable| group.voters.iter().all(|node| estimates.contains_key(node));
                 let mut groups: Vec<Movable> = groups.into_iter().filter(known).collect();
                 for group in &mut groups {

@@ -85,28 +85,44 @@ pub(super) fn leadership_weight(nodes: &Nodes) -> f64 {
     if is_determined { (leading / following).clamp(1.0, MAX_LEADERSHIP_WEIGHT) } else { 1.0 }
 }
 
+/// Returns the work that the groups led by `own` cause at each follower, but that gossip does not show yet. Gossip lags
+/// behind a rising load, and a plan that compared the leader's current rates with old reports would move too little.
+///
+/// Only the followers' total is known, because one of them may serve all follower reads.
+pub(super) fn unreported_work(nodes: &Nodes, own: NodeId, led: &[Movable]) -> BTreeMap<NodeId, f64> {
+    let mut missing: BTreeMap<NodeId, f64> = BTreeMap::new();
+    for group in led {
+        for node in group.voters.iter().filter(|node| **node != own) {
+            let reported = nodes.get(*node).and_then(|hint| hint.usage).map_or(0, |usage| usage.work);
+            *missing.entry(*node).or_insert(-(reported as f64)) += group.work.follower as f64;
+        }
+    }
+    let total = missing.values().sum::<f64>().max(0.0);
+    missing.retain(|_, work| *work > 0.0);
+    let share = total / missing.values().sum::<f64>();
+    missing.values_mut().for_each(|work| *work *= share);
+    missing
+}
+
 /// Returns estimates for all usable nodes that report their usage, with their leadership work multiplied by `weight`.
 /// The result is empty if no node has work.
-///
-/// A node has at least the work that the `led` groups cause there. Gossip lags behind a rising load, and a plan that
-/// compared the leader's current rates with old reports would move too little.
 pub(super) fn estimate<'a>(
     nodes: &'a Nodes,
     weight: f64,
     member_sets: &[Vec<NodeId>],
-    led: &[Movable],
+    unreported: &BTreeMap<NodeId, f64>,
 ) -> BTreeMap<NodeId, Estimate<'a>> {
-    let weigh = |node: NodeId, usage: Usage| {
-        let hosted = led.iter().filter(|group| group.voters.contains(&node));
-        let least = hosted.map(|group| group.work.follower).fold(0, u64::saturating_add);
+    let weigh = |usage: Usage| {
         let leadership_work = (usage.leadership_work as f64 * weight) as u64;
-        let work = usage.work.saturating_sub(usage.leadership_work).max(least).saturating_add(leadership_work);
+        let work = usage.work.saturating_sub(usage.leadership_work).saturating_add(leadership_work);
         Usage { work, leadership_work, ..usage }
     };
-    let measured = || measured(nodes).map(|(hint, usage)| (hint, weigh(hint.node, usage)));
+    let measured = || measured(nodes).map(|(hint, usage)| (hint, weigh(usage)));
     let Some(cost) = typical_cost(measured()) else { return BTreeMap::new() };
     let mut estimates: BTreeMap<NodeId, Estimate<'a>> = measured()
-        .map(|(hint, usage)| {
+        .map(|(hint, mut usage)| {
+            // The typical cost leaves this work out, because the reported load does too.
+            usage.work = usage.work.saturating_add(unreported.get(&hint.node).map_or(0, |work| *work as u64));
             let predicted = f64::from(usage.cpu_millicores.max(1)) / cost;
             let implied = SLACK * usage.work.max(1) as f64 * 1000.0 / f64::from(hint.load_permille.max(1));
             let capacity = if hint.load_permille >= TRUSTED_FROM_PERMILLE { predicted.min(implied) } else { predicted };

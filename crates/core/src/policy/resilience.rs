@@ -28,7 +28,7 @@ use crate::types::NodeId;
 use std::cmp::Reverse;
 use std::time::Duration;
 
-/// The assumed catch-up rate of a new member, used only for the loss probability.
+/// The assumed speed at which a new replica catches up.
 pub(super) const CATCH_UP_BYTES_PER_SECOND: u64 = 64 << 20;
 
 /// Proposes an urgent repair: replacing dead members, growing to the target size, or draining a node.

@@ -6,9 +6,12 @@
 use super::fixture::{descriptor, hint, member};
 use super::proximity::round_trip;
 use crate::group::{Link, Links};
+use crate::policy::capacity::unreported_work;
+use crate::policy::plan::Movable;
+use crate::policy::traffic::GroupWork;
 use crate::policy::{
-    Blocked, Boundary, Busy, Command, GroupLoad, Host, LedGroup, NodeHint, Outcome, POLL_INTERVAL, ReplicaCounters,
-    RoundTrips, Runner, SAMPLES, Sampler, Settings, Traffic, Usage,
+    Blocked, Boundary, Busy, Command, GroupLoad, Host, LedGroup, NodeHint, Nodes, Outcome, POLL_INTERVAL,
+    ReplicaCounters, RoundTrips, Runner, SAMPLES, Sampler, Settings, Traffic, Usage,
 };
 use crate::ring::{Key, KeyRange, Position};
 use crate::rng::Rng;
@@ -404,6 +407,17 @@ fn old_reports_of_the_followers_do_not_shrink_the_first_plan() {
         cluster.grow_to(12);
         cluster.run(18);
         assert!(cluster.groups.iter().all(|group| cluster.share(group) < 0.33), "{}", cluster.describe());
+    }
+}
+
+#[test]
+fn uneven_follower_reads_are_not_taken_for_unreported_work() {
+    let (voters, work) = ([1, 2, 3].map(NodeId).to_vec(), GroupWork { follower: 50, leadership: 0 });
+    let led = [Movable { group: GroupId(1), range: KeyRange::whole(), voters, near: Vec::new(), work, bytes: 0 }];
+    for (reports, expected) in [([2, 98, 2], [0, 0, 0]), ([50, 20, 30], [0, 30, 20]), ([2, 74, 2], [0, 0, 24])] {
+        let report = |(node, work)| NodeHint { usage: Some(Usage { work, ..Usage::default() }), ..hint(node) };
+        let found = unreported_work(&Nodes::new((1..).zip(reports).map(report).collect()), NodeId(1), &led);
+        assert_eq!([1, 2, 3].map(|node| found.get(&NodeId(node)).map_or(0, |work| *work as u64)), expected);
     }
 }
 
