@@ -82,6 +82,19 @@ class Release:
         """The id of each pod's container, which changes with every restart."""
         return {name: pod["status"]["containerStatuses"][0]["containerID"] for name, pod in self.pods().items()}
 
+    def delete_pods(self, *names: str, options: tuple[str, ...] = ()) -> None:
+        """Deletes the pods and waits until they are gone.
+
+        kubectl's own wait can hang when a StatefulSet reuses a pod's name (kubernetes/kubernetes#135562).
+        """
+
+        def uids() -> set[str]:
+            return {pod["metadata"]["uid"] for name, pod in self.pods().items() if name in names}
+
+        deleted = uids()
+        self.kubectl("delete", "pods", *names, *options, "--wait=false")
+        until("the deleted pods are gone", lambda: deleted.isdisjoint(uids()))
+
     def node_id(self, pod: str) -> str:
         nodes = self.scatterctl("nodes")["nodes"]
         return str(next(node["id"] for node in nodes if node["peer"].startswith(f"{pod}.")))

@@ -120,11 +120,11 @@ def stale_dns(release: Release) -> None:
     with dns.pinned(old):
         for name in NODES[1:]:
             with release.step(f"restart of {name}, whose DNS record stays stale"):
-                release.kubectl("delete", "pod", name)
+                release.delete_pods(name)
                 release.wait_ready()
         assert not old.items() & records(release, *NODES[1:]).items()
         with release.step("these two nodes serve while the third restarts"):
-            release.kubectl("delete", "pod", NODES[0])
+            release.delete_pods(NODES[0])
             release.wait_ready()
     release.wait_healthy()
 
@@ -137,7 +137,7 @@ def disaster(release: Release) -> None:
             containers = release.containers()
             for container in containers.values():
                 run("ctr", "tasks", "kill", "--signal=KILL", container.removeprefix("containerd://"))
-            release.kubectl("delete", "pods", *containers, "--now")
+            release.delete_pods(*containers, options=("--now",))
             running = ["Running"] * len(containers)
             until("all pods run", lambda: [pod["status"]["phase"] for pod in release.pods().values()] == running)
         release.wait_ready()
@@ -145,7 +145,7 @@ def disaster(release: Release) -> None:
     lost = release.node_id(NODES[1])
     with release.step("a volume lost and its node replaced"):
         release.kubectl("delete", "pvc", f"data-{NODES[1]}", "--wait=false")
-        release.kubectl("delete", "pod", NODES[1], "--force")
+        release.delete_pods(NODES[1], options=("--force",))
         release.wait_ready()
 
         def is_replaced() -> bool:
