@@ -88,13 +88,14 @@ pub(super) fn leadership_weight(nodes: &Nodes) -> f64 {
 /// Returns the work that the groups led by `own` cause at each follower, but that gossip does not show yet. Gossip lags
 /// behind a rising load, and a plan that compared the leader's current rates with old reports would move too little.
 ///
-/// Only the followers' total is known, because one of them may serve all follower reads.
+/// Only the followers' total is known, because one of them may serve all follower reads. The result is too
+/// low if the followers' reports include the work of groups with other leaders.
 pub(super) fn unreported_work(nodes: &Nodes, own: NodeId, led: &[Movable]) -> BTreeMap<NodeId, f64> {
     let mut missing: BTreeMap<NodeId, f64> = BTreeMap::new();
     for group in led {
         for node in group.voters.iter().filter(|node| **node != own) {
             let reported = nodes.get(*node).and_then(|hint| hint.usage).map_or(0, |usage| usage.work);
-            *missing.entry(*node).or_insert(-(reported as f64)) += group.work.follower as f64;
+            *missing.entry(*node).or_insert(-(reported as f64)) += group.work.min_follower as f64;
         }
     }
     let total = missing.values().sum::<f64>().max(0.0);
@@ -121,11 +122,11 @@ pub(super) fn estimate<'a>(
     let Some(cost) = typical_cost(measured()) else { return BTreeMap::new() };
     let mut estimates: BTreeMap<NodeId, Estimate<'a>> = measured()
         .map(|(hint, mut usage)| {
-            // The typical cost leaves this work out, because the reported load does too.
-            usage.work = usage.work.saturating_add(unreported.get(&hint.node).map_or(0, |work| *work as u64));
             let predicted = f64::from(usage.cpu_millicores.max(1)) / cost;
             let implied = SLACK * usage.work.max(1) as f64 * 1000.0 / f64::from(hint.load_permille.max(1));
             let capacity = if hint.load_permille >= TRUSTED_FROM_PERMILLE { predicted.min(implied) } else { predicted };
+            // The cost and the capacity leave this work out, because the reported load does too.
+            usage.work = usage.work.saturating_add(unreported.get(&hint.node).map_or(0, |work| *work as u64));
             (hint.node, Estimate { hint, usage, capacity, placed_work: 0.0, partners: Vec::new() })
         })
         .collect();

@@ -153,7 +153,7 @@ impl<'a> Planner<'a> {
     }
 
     fn cost(kind: Kind, group: &Movable) -> f64 {
-        let GroupWork { follower, leadership } = group.work;
+        let GroupWork { follower, leadership, .. } = group.work;
         match kind {
             Kind::Replicas => follower as f64 + leadership as f64 / group.voters.len() as f64,
             Kind::Leadership => leadership as f64,

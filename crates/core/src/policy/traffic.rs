@@ -76,9 +76,10 @@ impl Traffic {
     /// Returns the work of a group with `voters` voters, given the rates at its leader.
     pub(super) fn group_work(self, voters: usize) -> GroupWork {
         let followers = (voters as u64).saturating_sub(1).max(1);
-        let reading = self.member_reads.saturating_mul(self.work_per_read()) / followers;
-        let follower = self.write_work().saturating_add(reading);
-        GroupWork { follower, leadership: self.work(true).saturating_sub(follower) }
+        let with_reads =
+            |each: u64| self.write_work().saturating_add(self.member_reads.saturating_mul(each) / followers);
+        let (follower, min_follower) = (with_reads(self.work_per_read()), with_reads(READ_WORK));
+        GroupWork { follower, min_follower, leadership: self.work(true).saturating_sub(follower) }
     }
 }
 
@@ -87,6 +88,8 @@ impl Traffic {
 pub(super) struct GroupWork {
     /// The work at every voter.
     pub(super) follower: u64,
+    /// A lower bound of the followers' mean work. Unlike `follower`, it does not assume that they serve scans.
+    pub(super) min_follower: u64,
     /// The additional work at the leader. A leadership transfer moves this work to the new leader.
     pub(super) leadership: u64,
 }
@@ -232,7 +235,8 @@ mod tests {
     fn reads_at_other_voters_count_for_the_group_and_leave_no_work_to_leadership() {
         let leader = meter(true, &[Traffic::default(), Traffic { reads: 10, member_reads: 20, ..Traffic::default() }]);
         assert_eq!((leader.answered(GROUP), leader.operations(GROUP)), (10, 30));
-        assert_eq!(leader.traffic(GROUP).group_work(3), GroupWork { follower: leader.work(), leadership: 0 });
+        let work = leader.traffic(GROUP).group_work(3);
+        assert_eq!((work.follower, work.leadership), (leader.work(), 0));
     }
 
     #[test]

@@ -6,7 +6,7 @@
 use super::fixture::{descriptor, hint, member};
 use super::proximity::round_trip;
 use crate::group::{Link, Links};
-use crate::policy::capacity::unreported_work;
+use crate::policy::capacity::{estimate, unreported_work};
 use crate::policy::plan::Movable;
 use crate::policy::traffic::GroupWork;
 use crate::policy::{
@@ -412,13 +412,35 @@ fn old_reports_of_the_followers_do_not_shrink_the_first_plan() {
 
 #[test]
 fn uneven_follower_reads_are_not_taken_for_unreported_work() {
-    let (voters, work) = ([1, 2, 3].map(NodeId).to_vec(), GroupWork { follower: 50, leadership: 0 });
+    let (voters, work) = ([1, 2, 3].map(NodeId).to_vec(), GroupWork { follower: 50, min_follower: 50, leadership: 0 });
     let led = [Movable { group: GroupId(1), range: KeyRange::whole(), voters, near: Vec::new(), work, bytes: 0 }];
     for (reports, expected) in [([2, 98, 2], [0, 0, 0]), ([50, 20, 30], [0, 30, 20]), ([2, 74, 2], [0, 0, 24])] {
         let report = |(node, work)| NodeHint { usage: Some(Usage { work, ..Usage::default() }), ..hint(node) };
         let found = unreported_work(&Nodes::new((1..).zip(reports).map(report).collect()), NodeId(1), &led);
         assert_eq!([1, 2, 3].map(|node| found.get(&NodeId(node)).map_or(0, |work| *work as u64)), expected);
     }
+}
+
+#[test]
+fn scans_at_the_leader_are_not_taken_for_unreported_work() {
+    let work = Traffic { reads: 70, rows: 7000, member_reads: 4000, ..Traffic::default() }.group_work(3);
+    let voters = [1, 2, 3].map(NodeId).to_vec();
+    let led = [Movable { group: GroupId(1), range: KeyRange::whole(), voters, near: Vec::new(), work, bytes: 0 }];
+    let gets = Traffic { reads: 2000, ..Traffic::default() }.read_work();
+    let report = |node| NodeHint { usage: Some(Usage { work: gets, ..Usage::default() }), ..hint(node) };
+    assert_eq!(unreported_work(&Nodes::new((1..=3).map(report).collect()), NodeId(1), &led), BTreeMap::new());
+}
+
+#[test]
+fn unreported_work_does_not_raise_the_capacity_of_a_slow_node() {
+    let usage = Some(Usage { work: 30, cpu_millicores: 1000, ..Usage::default() });
+    let report = |(node, load_permille)| NodeHint { usage, load_permille, ..hint(node) };
+    let nodes = Nodes::new((1..).zip([300, 300, 600]).map(report).collect());
+    let slow = |unreported| {
+        let found = &estimate(&nodes, 1.0, &[], &BTreeMap::from([(NodeId(3), unreported)]))[&NodeId(3)];
+        (found.usage.work, found.capacity as u64)
+    };
+    assert_eq!([slow(0.0), slow(60.0)], [(30, 57), (90, 57)]);
 }
 
 #[test]
