@@ -67,6 +67,17 @@ fn used_millicores(hint: &NodeHint, usage: Usage) -> f64 {
     f64::from(hint.load_permille.max(1)) / 1000.0 * f64::from(usage.cpu_millicores.max(1))
 }
 
+/// Returns true if `other` is less busy than the busy node `own` by at least `gap` thousandths.
+///
+/// Small batches can keep a node with little work almost fully loaded. A measured difference of a quarter of `gap` is
+/// therefore enough if the nodes' work per core implies the whole difference.
+pub(super) fn is_less_busy(other: Usage, own: Usage, gap: u32) -> bool {
+    let per_core = |usage: Usage| usage.work.max(1) as f64 / f64::from(usage.cpu_millicores.max(1));
+    let implied_gap = f64::from(own.load_permille) * (1.0 - per_core(other) / per_core(own));
+    let measured_gap = own.load_permille.saturating_sub(other.load_permille);
+    measured_gap >= gap || (measured_gap >= gap / 4 && implied_gap >= f64::from(gap))
+}
+
 /// Returns the ratio of the measured cost of leadership to the cost that `traffic.rs` assumes. The ratio comes from a
 /// least-squares fit of the nodes' loads to their follower work and leadership work. It is 1 if all nodes lead about
 /// equally, because the fit then cannot separate the two kinds of work.

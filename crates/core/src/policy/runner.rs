@@ -4,6 +4,7 @@
 //! returned commands as admin operations, and reports each result to [`Runner::ended`].
 
 use super::balancer::{Balancer, Blocked, Round, Step};
+use super::capacity::is_less_busy;
 use super::host::{Host, LedGroup};
 use super::nodes::{BUSY_PERMILLE, Usage};
 use super::plan::Movable;
@@ -252,14 +253,15 @@ impl Runner {
     /// load of at least `load_gap_permille`. It stays read-hot until the load of its reads on all voters falls below
     /// half of that value.
     fn mark_hot_reads<H: Host>(&mut self, poll: &Poll<'_, H>) {
-        let measured = |node: NodeId| Some(poll.nodes.get(node).filter(|hint| hint.usable())?.usage?.load_permille);
-        let load = measured(poll.host.id()).unwrap_or(0);
+        let measured = |node: NodeId| poll.nodes.get(node).filter(|hint| hint.usable())?.usage;
+        let own = measured(poll.host.id()).unwrap_or_default();
+        let load = own.load_permille;
         let (gap, work) = (self.settings.load_gap_permille.max(1), self.meter.work().max(1));
         for (group, led) in &mut self.led {
             let share = self.meter.traffic(*group).read_work().saturating_mul(load.into()) / work;
             let has_idle_voter = |state: LedGroup| {
-                let mut loads = state.descriptor.configuration.voters().filter_map(|voter| measured(voter.node));
-                loads.any(|other| other.saturating_add(gap) <= load)
+                let mut voters = state.descriptor.configuration.voters().filter_map(|voter| measured(voter.node));
+                voters.any(|other| is_less_busy(other, own, gap))
             };
             led.read_hot = self.settings.switches.share
                 && match led.read_hot {

@@ -6,7 +6,7 @@
 use super::fixture::{descriptor, hint, member};
 use super::proximity::round_trip;
 use crate::group::{Link, Links};
-use crate::policy::capacity::{estimate, unreported_work};
+use crate::policy::capacity::{estimate, is_less_busy, unreported_work};
 use crate::policy::plan::Movable;
 use crate::policy::traffic::GroupWork;
 use crate::policy::{
@@ -59,6 +59,8 @@ struct Cluster {
     requests: Vec<Position>,
     writes: f64,
     leader_write: f64,
+    /// Models batching: a lightly loaded node forms smaller batches, so each request causes more load.
+    load_exponent: f64,
     /// The maximum request rate of the clients.
     demand: f64,
     rate: f64,
@@ -139,6 +141,7 @@ impl Cluster {
             requests: requests(|i| i),
             writes: 1.0,
             leader_write: LEADER_WRITE,
+            load_exponent: 0.7,
             demand: f64::MAX,
             rate: 0.0,
             settings: Settings::default(),
@@ -222,9 +225,7 @@ impl Cluster {
         self.rate = (1.0 / ids.iter().map(|id| self.cost(*id)).fold(0.0, f64::max)).min(self.demand);
         let served = self.rate * self.noise(0.15) * POLL_INTERVAL.as_secs_f64();
         for id in ids {
-            // The exponent models batching: a lightly loaded node forms smaller batches, so each request causes more
-            // load.
-            let load = ((self.cost(id) * self.rate).powf(0.7) * self.noise(0.08) + 0.02).min(1.0);
+            let load = ((self.cost(id) * self.rate).powf(self.load_exponent) * self.noise(0.08) + 0.02).min(1.0);
             let hosted = self.groups.iter().filter(|group| group.members.contains(&id));
             let hosted: Vec<_> = hosted.map(|group| (group, self.traffic(group, id))).collect();
             let node = self.nodes.get_mut(&id).unwrap();
@@ -468,6 +469,25 @@ fn hot_reads_are_spread_over_the_voters_without_a_split() {
     cluster.demand = 100.0;
     cluster.run(20);
     assert!(!cluster.node(1).runner.is_read_hot(GroupId(1)));
+}
+
+#[test]
+fn reads_are_spread_although_small_batches_keep_the_followers_busy() {
+    for seed in SEEDS {
+        let mut cluster = Cluster::new(seed);
+        (cluster.writes, cluster.load_exponent) = (0.1, 0.1);
+        cluster.nodes.values_mut().for_each(|node| node.load = 0.9);
+        cluster.run(10);
+        cluster.assert_efficiency(0.9);
+    }
+}
+
+#[test]
+fn little_work_does_not_make_a_saturated_or_small_node_less_busy() {
+    let usage =
+        |(load_permille, work, cpu_millicores)| Usage { load_permille, work, cpu_millicores, ..Usage::default() };
+    let others = [(900, 50, 100), (750, 100, 100), (990, 50, 100), (900, 50, 50)].map(usage);
+    assert_eq!(others.map(|other| is_less_busy(other, usage((1000, 100, 100)), 250)), [true, true, false, false]);
 }
 
 #[test]
