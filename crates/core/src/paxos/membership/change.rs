@@ -6,7 +6,7 @@ use crate::entry::EntryKind;
 use crate::group::{Configuration, Member, Role as MemberRole};
 use crate::ops::OutboxItem;
 use crate::ops::recovery::local_commit_slot;
-use crate::paxos::leader::{Activity, Leading};
+use crate::paxos::leader::{Activity, Leading, Peer};
 use crate::paxos::leader_transfer::LeaderTransfer;
 use crate::paxos::progress::Progress;
 use crate::planted::{Bug, OrBug};
@@ -250,9 +250,14 @@ impl Leading<'_> {
     /// Returns true if both ring neighbours know a member of the final configuration. Also returns true once less than
     /// half of `change_timeout` remains until the change's deadline, because a dead neighbour must not block the
     /// change.
+    ///
+    /// A change that removes no live member does not wait, because nobody can reach the group through a dead member.
+    /// Otherwise a lost neighbour would delay every repair, and this group could lose its majority too.
     fn stays_reachable(&self, change: &MembershipChange, configuration: &Configuration, cx: &Context<'_>) -> bool {
         let is_late = change.deadline.since(cx.now.instant) < cx.config.change_timeout / 2;
+        let is_dead = |peer: &Peer| cx.now.instant.since(peer.replied_at) >= cx.config.replace_after;
         is_late.or_bug(Bug::RemovalNeverTimesOut, || false)
+            || change.remove.iter().all(|node| self.leader.peers.get(node).is_some_and(is_dead))
             || self.is_reachable_with(&with_voters(configuration, &change.add, &change.remove))
     }
 
