@@ -71,7 +71,8 @@ pub struct Config {
     pub membership_timeout: Duration,
     /// A membership change is abandoned if its new learners make no progress for this long.
     pub change_timeout: Duration,
-    /// The time after which the policies replace a silent voter. A change waits no longer for a silent learner.
+    /// The time after which the policies replace a silent voter. A change waits no longer for a silent learner, and
+    /// stops waiting for the ring neighbours once a voter has been silent for this long.
     pub replace_after: Duration,
     /// The longest duration of a membership change. A slow learner must not block other operations indefinitely.
     pub change_limit: Duration,

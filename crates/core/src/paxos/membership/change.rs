@@ -251,13 +251,13 @@ impl Leading<'_> {
     /// half of `change_timeout` remains until the change's deadline, because a dead neighbour must not block the
     /// change.
     ///
-    /// A change that removes no live member does not wait, because nobody can reach the group through a dead member.
+    /// No change waits while a voter is due for replacement, because the change either is the repair or blocks it.
     /// Otherwise a lost neighbour would delay every repair, and this group could lose its majority too.
     fn stays_reachable(&self, change: &MembershipChange, configuration: &Configuration, cx: &Context<'_>) -> bool {
         let is_late = change.deadline.since(cx.now.instant) < cx.config.change_timeout / 2;
         let is_dead = |peer: &Peer| cx.now.instant.since(peer.replied_at) >= cx.config.replace_after;
         is_late.or_bug(Bug::RemovalNeverTimesOut, || false)
-            || change.remove.iter().all(|node| self.leader.peers.get(node).is_some_and(is_dead))
+            || configuration.voters().filter_map(|voter| self.leader.peers.get(&voter.node)).any(is_dead)
             || self.is_reachable_with(&with_voters(configuration, &change.add, &change.remove))
     }
 
