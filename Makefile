@@ -13,7 +13,7 @@ BUILD := $(if $(PREBUILT),true,$(CARGO) build)
 TARGET := $(or $(CARGO_TARGET_DIR),target)
 
 # The last release.
-RELEASE := 53e02bc
+RELEASE := ef1fd35b
 
 SEEDS ?= 200
 SEED ?=

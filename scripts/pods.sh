@@ -12,7 +12,7 @@ cd "$(dirname "$0")/.."
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 programs=$(realpath -m "${SCATTER_PROGRAMS:-$target/debug}")
 version=$(sed -n 's/^appVersion: //p' k8s/chart/Chart.yaml)
-released=53e02bc
+released=$(sed -n 's/^RELEASE := //p' Makefile)
 work=$target/pods/work logs=$target/pods/logs
 export KUBERNETES_STATE=$target/pods/kubernetes
 scenarios=(env PYTHONPATH=k8s/tests "$(python3 -c 'import sys; print(sys.executable)')" -B -m cluster)
@@ -49,8 +49,8 @@ trap 'exit 143' TERM HUP
 
 scripts/images.sh --archives . "$programs" "$version" "$work/images/current"
 if grep -q -x released <<<"$selected"; then
-    released_programs=$(scripts/release.sh $released)
-    git archive $released k8s/chart docker LICENSE | tar --extract --directory "$work/released"
+    released_programs=$(scripts/release.sh "$released")
+    git archive "$released" k8s/chart docker LICENSE | tar --extract --directory "$work/released"
     scripts/images.sh --archives "$work/released" "$released_programs" released "$work/images/released"
 fi
 # The cluster must not hold the lock, or no later run could remove it.

@@ -35,6 +35,9 @@ def record(file: Path, source: Source, varies: bool) -> None:
     facts = set.intersection(*(set(source()) for _ in range(RECORDED_ROUNDS if varies else 1)))
     if not facts:
         sys.exit(f"interface: found nothing for {file}")
+    # The promises of earlier releases stay, even if this run has not observed them.
+    if file.exists():
+        facts.update(file.read_text().splitlines())
     file.parent.mkdir(exist_ok=True)
     file.write_text("".join(f"{fact}\n" for fact in sorted(facts)))
     print(f"interface: wrote {len(facts)} facts to {file}")

@@ -2,8 +2,8 @@
 //! the released executables.
 
 use scatter_e2e::cluster::{Cluster, Member, NO_POLICIES, get_with_retries, put_with_retries};
-use scatter_e2e::cuts::Cut;
-use scatter_e2e::http::{Reply, Request};
+use scatter_e2e::cuts::{Cut, expect_status};
+use scatter_e2e::http::Request;
 use scatter_e2e::operator::Operator;
 use scatter_e2e::sessions::Session;
 use scatter_e2e::watches::Watch;
@@ -13,6 +13,9 @@ use serde_json::{Value, json};
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::Command;
+use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
+use std::thread::JoinHandle;
+use std::time::Duration;
 
 /// The number of writes and of reads that must succeed after each change to the cluster, such as a restart or a split.
 const PROGRESS: u64 = 20;
@@ -20,6 +23,8 @@ const PROGRESS: u64 = 20;
 const FIXED_KEYS: usize = 20;
 /// The number of counters that one transaction increments. They are spread over all groups.
 const COUNTERS: usize = 12;
+/// The pause between two background transactions.
+const TRANSACTION_PAUSE: Duration = Duration::from_millis(100);
 
 /// Maps a program name to the executable of one version.
 type Version = fn(&str) -> PathBuf;
@@ -27,11 +32,69 @@ const CURRENT: Version = programs::path;
 const RELEASED: Version =
     |name| PathBuf::from(std::env::var_os("SCATTER_RELEASED").expect("run `make upgrade-test`")).join(name);
 
+/// A background client that increments counters in all groups, through two gateways in turn.
+struct Transactions {
+    running: Sender<()>,
+    client: JoinHandle<usize>,
+}
+
+impl Transactions {
+    fn start(gateways: [SocketAddr; 2]) -> Self {
+        let (running, stopped) = channel();
+        let client = std::thread::spawn(move || {
+            let mut count = 0;
+            while stopped.recv_timeout(TRANSACTION_PAUSE) == Err(RecvTimeoutError::Timeout) {
+                increment_counters(gateways[count % 2], "total-", &format!("total-{count}"));
+                count += 1;
+            }
+            count
+        });
+        Self { running, client }
+    }
+
+    /// Stops the client, and checks that every transaction has changed every counter exactly once.
+    fn finish(self, server: SocketAddr) {
+        drop(self.running);
+        check_counters(server, "total-", self.client.join().expect("every transaction commits"));
+    }
+}
+
+/// A lock that is held during every change to the cluster, and a watch of its key.
+struct Lock {
+    holder: Session,
+    token: Option<u64>,
+    watch: Watch,
+}
+
+impl Lock {
+    fn acquire(gateway: SocketAddr) -> Self {
+        let holder = Session::create(gateway, "1h");
+        let token = holder.lock("lock", &[]).reply().expect("a reply").version();
+        Self { holder, token, watch: Watch::live(gateway, "key=lock") }
+    }
+
+    /// Resumes the watch at `gateway`, and passes the lock to a new session of that gateway.
+    fn pass_to(&mut self, gateway: SocketAddr) {
+        self.watch.resume(gateway);
+        let next = Session::create(gateway, "1h");
+        let waiter = next.lock("lock", &[]);
+        assert_eq!(get_with_retries(gateway, "lock").as_deref(), Some(self.holder.id.as_bytes()));
+        self.holder.expect_status(204, "DELETE");
+        let granted = waiter.reply().expect("a reply");
+        assert!(granted.status == 201 && granted.version() > self.token, "{}", granted.text());
+        self.watch.read_change("lock", &next.id);
+        (self.holder, self.token) = (next, granted.version());
+    }
+}
+
 /// A cluster that receives client requests through every node, and through one gateway of each of the two versions.
 struct Upgrade {
     workload: Workload,
+    transactions: Transactions,
+    lock: Lock,
     cluster: Cluster,
     released_gateway: Member,
+    current_gateway: SocketAddr,
     operator: Operator,
     addresses: Vec<SocketAddr>,
 }
@@ -45,7 +108,8 @@ impl Upgrade {
         cluster.prepare_gateway().set_executable(RELEASED("scatter-gateway"));
         cluster.start_all();
         let released_gateway = cluster.gateway.take().expect("the server was started");
-        let addresses = [cluster.addresses(), vec![released_gateway.http, cluster.start_gateway()]].concat();
+        let current_gateway = cluster.start_gateway();
+        let addresses = [cluster.addresses(), vec![released_gateway.http, current_gateway]].concat();
         let operator = Operator { admin: cluster.admin.as_ref().expect("the server was started").http };
         for number in 0..FIXED_KEYS {
             put_with_retries(released_gateway.http, &format!("fixed-{number}"), b"value");
@@ -53,15 +117,17 @@ impl Upgrade {
         // List one address twice. The workload rotates through five kinds of request, so with exactly five addresses
         // each address would always get the same kind.
         let workload = Workload::start(4, &[&addresses[..], &addresses[4..]].concat());
+        let lock = Lock::acquire(released_gateway.http);
+        let transactions = Transactions::start([released_gateway.http, current_gateway]);
         let first = operator.wait_for_leaders(1).remove(0);
         operator.run_operation(&first, "split", r#"{"at":"a0"}"#);
         operator.run_operation(&first, "split", r#"{"at":"50"}"#);
         workload.wait_progress(PROGRESS);
-        Self { workload, cluster, released_gateway, operator, addresses }
+        Self { workload, transactions, lock, cluster, released_gateway, current_gateway, operator, addresses }
     }
 
     /// Makes a node the leader of every group, and checks that requests succeed through every node and gateway.
-    fn lead_from(&self, node: usize) {
+    fn lead_from(&mut self, node: usize) {
         let id = self.cluster.nodes[node].id();
         wait::until_true("the node leads every group", || {
             let mut others = self.operator.settled_with(3);
@@ -76,6 +142,8 @@ impl Upgrade {
             assert_eq!(get_with_retries(address, "fixed-0").as_deref(), Some(&b"value"[..]));
             assert_eq!(self.count_fixed_keys(index), FIXED_KEYS);
         }
+        self.lock.pass_to(self.current_gateway);
+        self.lock.pass_to(self.released_gateway.http);
         self.workload.wait_progress(PROGRESS);
     }
 
@@ -123,7 +191,7 @@ impl Upgrade {
     /// Exports keys with one version of `scatterctl` and imports them with the other, in both directions. Both commands
     /// use the gateway of the importing version.
     fn export_and_import(&self) {
-        let gateway = self.cluster.gateway.as_ref().expect("the server was started").http;
+        let gateway = self.current_gateway;
         for (writer, reader, gateway) in [(RELEASED, CURRENT, gateway), (CURRENT, RELEASED, self.released_gateway.http)]
         {
             let file = self.cluster.dir().join(format!("export-{}", gateway.port())).display().to_string();
@@ -135,45 +203,16 @@ impl Upgrade {
         }
     }
 
-    /// Waits until the groups use the current formats. A read served by a follower proves that they do, because such
-    /// reads need feature level 3.
-    fn wait_for_new_formats(&self) {
+    fn check_followers_serve_reads(&self) {
         wait::until_true("a follower serves a linearizable read", || {
             let reads = |node: &Member| http::metric(node.http, "scatter_replica_reads_total{path=\"member\"}");
             self.cluster.nodes.iter().any(|node| reads(node) > Some(0))
         });
     }
 
-    /// Checks that the upgraded gateway rejects a transaction with the reason.
-    fn check_transactions_are_rejected(&self) {
-        wait::until_true("a transaction is rejected with the reason", || {
-            let reply = self.increment_counters("rejected");
-            assert!(reply.status >= 500, "{}", reply.text());
-            reply.status == 503 && reply.json()["type"].as_str().is_some_and(|it| it.ends_with("upgrade-incomplete"))
-        });
-    }
-
-    /// Checks that the upgraded gateway and the first node reject the routes of later feature levels with the reason.
-    fn check_new_routes_are_rejected(&self) {
-        for server in self.cluster.gateway.iter().chain(&self.cluster.nodes[..1]) {
-            for (method, path) in [
-                ("POST", "/v1/cuts"),
-                ("POST", "/v1/version-floor?above=1"),
-                ("POST", "/v1/sessions?ttl=10m"),
-                ("GET", "/v1/watch?key=bound"),
-            ] {
-                wait::until_true(&format!("{} rejects {path} with the reason", server.name), || {
-                    let reply = Request::new(method, path).call(server.http).expect("a reply");
-                    assert_eq!(reply.status, 503, "{}", reply.text());
-                    reply.json()["type"].as_str().is_some_and(|it| it.ends_with("upgrade-incomplete"))
-                });
-            }
-        }
-    }
-
     /// Checks that a watch and the last release's gateway both see the key of a session appear and disappear.
     fn check_watches_and_sessions_work(&self) {
-        let gateway = self.cluster.gateway.as_ref().expect("the server was started").http;
+        let gateway = self.current_gateway;
         let (session, mut watch) = (Session::create(gateway, "10m"), Watch::live(gateway, "key=bound"));
         session.put("bound");
         assert_eq!(scan(&[self.released_gateway.http], 0, "bound").len(), 1);
@@ -184,8 +223,10 @@ impl Upgrade {
 
     /// Checks that a cut contains the keys from before the upgrade.
     fn check_cut_has_fixed_keys(&self) {
-        let gateway = self.cluster.gateway.as_ref().expect("the server was started").http;
-        let rows = Cut::take(gateway, "1h").rows(gateway);
+        let gateway = self.current_gateway;
+        let cut = Cut::take(gateway, "1h");
+        let rows = cut.rows(gateway);
+        expect_status(204, gateway, "DELETE", &cut.path());
         assert!((0..FIXED_KEYS).all(|number| rows[&format!("fixed-{number}")].1 == "value"));
     }
 
@@ -193,16 +234,14 @@ impl Upgrade {
     /// most of its keys are still locked.
     fn check_released_gateway_sees_transactions(&self) {
         let gateway = self.released_gateway.http;
-        let increment =
-            |id: String| wait::until_true("a transaction commits", || self.increment_counters(&id).status == 200);
+        let increment = |id: String| increment_counters(self.current_gateway, "counter-", &id);
         for round in 0..COUNTERS {
             let (key, before) = (format!("counter-{round}"), 3 * round);
             increment(format!("get-{round}"));
             assert_eq!(get_with_retries(gateway, &key), Some((before + 1).to_string().into_bytes()));
 
             increment(format!("scan-{round}"));
-            let values = Vec::from_iter(scan(&[gateway], 0, "counter-").iter().map(|row| row["value"].clone()));
-            assert_eq!(values, vec![json!((before + 2).to_string()); COUNTERS]);
+            check_counters(gateway, "counter-", before + 2);
 
             // The transaction's delayed write must not replace a later put.
             increment(format!("put-{round}"));
@@ -211,30 +250,20 @@ impl Upgrade {
             put_with_retries(gateway, &key, (before + 3).to_string().as_bytes());
         }
     }
+}
 
-    fn increment_counters(&self, idempotency_key: &str) -> Reply {
-        let add = |number| json!({ "op": "add", "key": format!("counter-{number}"), "by": 1 });
-        let body = json!({ "then": Vec::from_iter((0..COUNTERS).map(add)) }).to_string();
-        let headers = ["Content-Type: application/json", &format!("Idempotency-Key: {idempotency_key}")];
-        let gateway = self.cluster.gateway.as_ref().expect("the server was started").http;
-        Request::new("POST", "/v1/txn")
-            .with_headers(&headers)
-            .with_body(body.as_bytes())
-            .call(gateway)
-            .expect("a reply")
-    }
+/// Increments the counters with `prefix` in one transaction, which is retried until it commits.
+fn increment_counters(server: SocketAddr, prefix: &str, idempotency_key: &str) {
+    let add = |number| json!({ "op": "add", "key": format!("{prefix}{number}"), "by": 1 });
+    let body = json!({ "then": Vec::from_iter((0..COUNTERS).map(add)) }).to_string();
+    let headers = ["Content-Type: application/json", &format!("Idempotency-Key: {idempotency_key}")];
+    let request = Request::new("POST", "/v1/txn").with_headers(&headers).with_body(body.as_bytes());
+    wait::until_true("a transaction commits", || request.call(server).is_ok_and(|reply| reply.status == 200));
+}
 
-    /// Checks that the last release exits on a store with transactions, and leaves the node's data usable.
-    fn check_late_rollback_is_rejected(&mut self) {
-        let node = &mut self.cluster.nodes[0];
-        let id = node.id();
-        assert!(node.terminate().success());
-        node.set_executable(RELEASED("scatter-node"));
-        node.start();
-        assert!(!node.wait().success());
-        node.wait_for_log("it has format 3");
-        start_node(node, CURRENT, &id);
-    }
+fn check_counters(server: SocketAddr, prefix: &str, expected: usize) {
+    let values = Vec::from_iter(scan(&[server], 0, prefix).iter().map(|row| row["value"].clone()));
+    assert_eq!(values, vec![json!(expected.to_string()); COUNTERS]);
 }
 
 /// Returns all rows with `prefix`. The pages are requested from `addresses` in turn, beginning at index `first`.
@@ -279,8 +308,7 @@ fn a_rolling_upgrade_with_kills_is_linearizable() {
     replace_node(&mut upgrade.cluster.nodes[0], CURRENT);
     for (node, version) in [(0, CURRENT), (1, RELEASED)] {
         upgrade.lead_from(node);
-        upgrade.check_transactions_are_rejected();
-        upgrade.check_new_routes_are_rejected();
+        upgrade.check_cut_has_fixed_keys();
         upgrade.split_and_merge();
         upgrade.kill_and_start(node, version);
     }
@@ -299,24 +327,26 @@ fn a_rolling_upgrade_with_kills_is_linearizable() {
 
     // The gateway and `scatterctl` of the last release keep working after the upgrade.
     upgrade.export_and_import();
-    upgrade.wait_for_new_formats();
+    upgrade.check_followers_serve_reads();
     upgrade.check_released_gateway_sees_transactions();
     upgrade.check_cut_has_fixed_keys();
     upgrade.check_watches_and_sessions_work();
-    upgrade.check_late_rollback_is_rejected();
+
+    // Both versions have the same formats, so the last release can still replay a node's log and serve its data.
+    upgrade.kill_and_start(0, RELEASED);
+    upgrade.kill_and_start(0, CURRENT);
+
     upgrade.cluster.nodes.iter_mut().for_each(Member::kill);
     upgrade.cluster.start_nodes();
     upgrade.cluster.wait_ready();
     upgrade.lead_from(2);
+    upgrade.transactions.finish(upgrade.current_gateway);
     upgrade.workload.finish(&upgrade.addresses);
 }
 
 #[test]
 fn an_unfinished_upgrade_with_tls_can_be_rolled_back() {
-    let (mut cluster, security) = Cluster::prepare_secure(3);
-    // The released programs reject role fields that they do not know.
-    let auth = security.read("auth.toml").replace("backup = true\nrestore = true\n", "");
-    std::fs::write(security.path("auth.toml"), auth).expect("the auth file is written");
+    let (mut cluster, _security) = Cluster::prepare_secure(3);
     cluster.nodes.iter_mut().for_each(|node| node.set_executable(RELEASED("scatter-node")));
     cluster.start_all();
     let addresses =
