@@ -33,6 +33,8 @@ class Node:
     # None simulates a release that does not measure load.
     load_permille: int | None = 240
     blocked: str | None = None
+    resource: str = "cpu"
+    degraded: dict[str, str | float] | None = None
 
 
 @dataclass
@@ -198,7 +200,7 @@ class Cluster:
             return None
         return {
             "permille": node.load_permille,
-            "resource": "cpu",
+            "resource": node.resource,
             "cpu_permille": node.load_permille,
             "disk_time_permille": 120,
             "disk_space_permille": 350,
@@ -221,6 +223,7 @@ class Cluster:
                     "zone": node.zone,
                     "state": node.state,
                     "load": self.load(node),
+                    "degraded": node.degraded,
                     "replicas": hosted[node.id],
                 }
                 for node in self.nodes.values()

@@ -37,6 +37,32 @@ def test_bars_follow_the_load_without_an_event(page: Page, fake: Serve, scheme: 
     page.expect("#panel", "93 % of 2 cores")
 
 
+def test_waiting_is_shown_with_advice(page: Page, fake: Serve) -> None:
+    server = fake(1)
+    for node, resource in zip(server.cluster.nodes.values(), ("cpu_wait", "disk_reads"), strict=False):
+        node.load_permille, node.resource = 900, resource
+    page.open(server.address)
+    page.expect("#bars", "90 % CPU wait", "raise the CPU request", "90 % disk reads", "faster volume")
+    page.screenshot("load-waiting")
+
+
+def test_a_degraded_node_is_a_warning_until_it_recovers(page: Page, fake: Serve) -> None:
+    server = fake(3)
+    page.open(server.address)
+    page.expect("#state", "The cluster is healthy")
+    _, node, _ = server.cluster.nodes.values()
+    node.degraded = {"resource": "disk_reads", "latency_ms": 20.5, "peers_latency_ms": 0.3141}
+    page.expect("#state", "All keys are available, with warnings")
+    page.expect("#problems", "1 node is degraded", "node-02", "slow disk reads (20.5 ms; its peers: 0.31 ms)")
+    page.expect("#nodes", "degraded")
+    page.screenshot("degraded", whole=True)
+    page.find("#problems .title").click()
+    page.expect("#panel", "slow disk reads")
+    node.degraded = None
+    page.expect("#state", "The cluster is healthy")
+    assert "degraded" not in page.text("#nodes")
+
+
 def test_a_range_appears_at_the_node_that_it_moves_to(page: Page, fake: Serve) -> None:
     server = fake(10)
     nodes = list(server.cluster.nodes)

@@ -313,7 +313,8 @@ impl ClusterView {
                 (None, _) => "unreachable",
                 (Some(description), _) => node_state_name(description.node.state),
             },
-            load: load.map(|load| load.node.clone()),
+            load: load.and_then(|load| load.node.clone()),
+            degraded: load.and_then(|load| load.degraded.clone()),
             replicas: answered
                 .map(|description| {
                     description.node.replicas.iter().map(|replica| replica_json(id, replica, load)).collect()

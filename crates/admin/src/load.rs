@@ -4,7 +4,7 @@
 //! pass through unchanged.
 
 use serde::{Deserialize, Deserializer, Serialize, de::DeserializeOwned};
-use serde_json::{Value, json};
+use serde_json::{Number, Value, json};
 use std::collections::BTreeMap;
 
 /// The load of a node. [`nodes_schema`] describes the fields.
@@ -27,6 +27,14 @@ struct Blocked {
     text: String,
 }
 
+/// The resource that makes a node much slower than the other voters. [`nodes_schema`] describes the fields.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Degraded {
+    resource: String,
+    latency_ms: Number,
+    peers_latency_ms: Number,
+}
+
 /// The part of a node's load that one replica causes.
 #[derive(Clone, Default, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ReplicaLoad {
@@ -46,7 +54,8 @@ struct HotSpot {
 /// The load of a node and of its replicas.
 #[derive(Debug)]
 pub(crate) struct NodeLoad {
-    pub(crate) node: Load,
+    pub(crate) node: Option<Load>,
+    pub(crate) degraded: Option<Degraded>,
     /// The load of each replica, by group ID.
     pub(crate) replicas: BTreeMap<String, ReplicaLoad>,
 }
@@ -69,7 +78,7 @@ pub(crate) fn nodes_schema() -> Value {
                 "type": "integer", "minimum": 0,
                 "description": "Utilization of the busiest resource, smoothed over a few seconds. May exceed 1000.",
             },
-            "resource": text("The busiest resource: `cpu`, `disk_time` or `operations`."),
+            "resource": text("The busiest resource: `cpu`, `cpu_wait`, `disk_time`, `disk_reads` or `operations`."),
             "cpu_permille": number("Utilization of the CPU capacity available to the node."),
             "disk_time_permille": number("The share of time that the disk is busy."),
             "disk_space_permille": number("The share of disk space in use."),
@@ -85,6 +94,16 @@ pub(crate) fn nodes_schema() -> Value {
             },
         },
     });
+    let degraded = json!({
+        "type": ["object", "null"],
+        "description": "Set while the node is much slower than the other voters of its groups.",
+        "required": ["resource", "latency_ms", "peers_latency_ms"],
+        "properties": {
+            "resource": text("The slow resource: `disk_reads`, `fsync`, `network` or `cpu`."),
+            "latency_ms": { "type": "number", "description": "The node's latency." },
+            "peers_latency_ms": { "type": "number", "description": "The latency of the other voters." },
+        },
+    });
     let replica = json!({ "type": "object", "properties": {
         "load_permille": number("The replica's share of the node's load, follower work included. Null if unknown."),
         "hot_spot": {
@@ -97,6 +116,6 @@ pub(crate) fn nodes_schema() -> Value {
         },
     } });
     let replicas = json!({ "type": "array", "items": replica });
-    let node = json!({ "type": "object", "properties": { "load": load, "replicas": replicas } });
+    let node = json!({ "type": "object", "properties": { "load": load, "degraded": degraded, "replicas": replicas } });
     json!({ "type": "object", "properties": { "nodes": { "type": "array", "items": node } } })
 }

@@ -1,7 +1,7 @@
 //! Fetches and parses a node's JSON status document.
 
 use crate::cluster_view::json::Range;
-use crate::load::{Load, NodeLoad, ReplicaLoad};
+use crate::load::{Degraded, Load, NodeLoad, ReplicaLoad};
 use crate::request::parse_position;
 use scatter_client::Client;
 use scatter_core::ring::KeyRange;
@@ -30,6 +30,8 @@ pub(crate) struct NodeStatus {
     pub(crate) departed: Vec<String>,
     #[serde(deserialize_with = "crate::load::or_unknown")]
     load: Option<Load>,
+    #[serde(deserialize_with = "crate::load::or_unknown")]
+    degraded: Option<Degraded>,
     replicas: Vec<ReplicaStatus>,
     pub(crate) security: Vec<scatter_service::security::SecurityProblem>,
 }
@@ -41,10 +43,10 @@ impl NodeStatus {
         serde_json::from_str(&answer).ok()
     }
 
-    /// Returns the load of the node and its replicas, or `None` if the node's release does not measure load.
-    pub(crate) fn load(&self) -> Option<NodeLoad> {
+    /// Returns the load of the node and its replicas, as far as the node's release reports it.
+    pub(crate) fn load(&self) -> NodeLoad {
         let replicas = self.replicas.iter().map(|replica| (replica.group.clone(), replica.load.clone()));
-        Some(NodeLoad { node: self.load.clone()?, replicas: replicas.collect() })
+        NodeLoad { node: self.load.clone(), degraded: self.degraded.clone(), replicas: replicas.collect() }
     }
 
     /// Returns the range of `group` according to the node's replica.

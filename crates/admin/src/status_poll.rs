@@ -29,7 +29,7 @@ impl Statuses {
         let mut answers = futures::stream::iter(nodes.clone()).map(fetch).buffered(POLL_CONCURRENCY);
         let (mut problems, mut loads, mut departed) = (Vec::new(), BTreeMap::new(), BTreeSet::new());
         while let Some((node, status)) = answers.next().await {
-            loads.extend(status.load().map(|load| (node, load)));
+            loads.insert(node, status.load());
             departed.extend(status.departed.iter().filter_map(|id| id.parse::<NodeId>().ok()));
             problems.extend(status.security.into_iter().filter_map(|problem| to_cluster_problem(problem, Some(node))));
         }

@@ -361,6 +361,39 @@ async fn doctor_suggests_more_nodes_when_all_are_saturated() {
 }
 
 #[tokio::test]
+async fn doctor_has_advice_for_nodes_that_wait() {
+    let admin = Admin::start(&FOUR).await;
+    for (resource, advice) in [("cpu_wait", "Raise the CPU request"), ("disk_reads", "more memory and cache")] {
+        let mut loads = [930, 750, 750, 750].map(loaded);
+        for node in &mut loads {
+            node["load"]["resource"] = resource.into();
+        }
+        admin.set_loads(loads);
+        let (code, kinds, message) = admin.notes().await;
+        assert_eq!((code, kinds.join(" ")), (Some(0), format!("all_saturated {resource}")), "{message}");
+        assert!(message.contains(advice) && !message.contains("node 2"), "{message}");
+    }
+}
+
+#[tokio::test]
+async fn doctor_warns_of_a_degraded_node_and_succeeds() {
+    let admin = Admin::start(&FOUR).await;
+    let mut slow = loaded(20);
+    for (resource, name) in [("disk_reads", "disk reads"), ("cpu", "CPU"), ("future", "future")] {
+        slow["degraded"] = json!({ "resource": resource, "latency_ms": 20, "peers_latency_ms": 0.256 });
+        admin.set_loads([loaded(20), slow.clone()]);
+        let (code, kinds, message) = admin.notes().await;
+        assert_eq!((code, kinds.join(" ").as_str()), (Some(0), "degraded_node"), "{message}");
+        assert!(message.starts_with("all keys are available, with warnings"), "{message}");
+        let line = format!("Node 2 is degraded: slow {name} (20 ms; its peers: 0.26 ms).");
+        assert!(message.contains(&line) && message.contains("drain 2 --dry-run"), "{message}");
+    }
+    // A degraded node is idle, but it has no spare capacity.
+    admin.set_loads([loaded(930), slow, loaded(930), loaded(930)]);
+    assert_eq!(admin.notes().await.1, ["degraded_node", "all_saturated", "unusable_node"]);
+}
+
+#[tokio::test]
 async fn doctor_explains_idle_nodes() {
     let admin = Admin::start(&FOUR).await;
     let mut blocked = loaded(930);

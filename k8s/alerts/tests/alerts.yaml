@@ -479,7 +479,7 @@ tests:
           - exp_labels: {scatter_cluster: a, instance: node-1, severity: warning}
             exp_annotations:
               summary: "a: node-1 has been saturated for 15 minutes"
-              description: Requests queue at this node, and rebalancing has not helped. Add nodes, or remove a hot key.
+              description: Requests wait for CPU or disk despite rebalancing. `scatterctl doctor` names the resource.
               runbook_url: "docs/runbooks.md#node-saturated"
   - name: "ScatterNodeSaturated does not fire: the load spreads within ten minutes"
     interval: 15s
@@ -488,6 +488,37 @@ tests:
     alert_rule_test:
       - eval_time: 16m
         alertname: ScatterNodeSaturated
+        exp_alerts: []
+  - name: "ScatterNodeDegraded: one node has slow fsyncs, apart from a short recovery"
+    interval: 15s
+    input_series:
+      - series: 'scatter_node_degraded{scatter_cluster="a", instance="node-1", resource="fsync"}'
+        values: '1x15 0x7 1x23 0x30'
+      - {series: 'scatter_node_degraded{scatter_cluster="a", instance="node-1", resource="cpu"}', values: '0x80'}
+      - {series: 'scatter_node_degraded{scatter_cluster="a", instance="node-2", resource="fsync"}', values: '0x80'}
+    alert_rule_test:
+      - eval_time: 11m
+        alertname: ScatterNodeDegraded
+        exp_alerts:
+          - exp_labels: {scatter_cluster: a, instance: node-1, resource: fsync, severity: warning}
+            exp_annotations:
+              summary: "a: node-1 is degraded: slow fsync"
+              description: The node is much slower than its peers, which take over its leaderships and reads.
+              runbook_url: "docs/runbooks.md#node-degraded"
+      - eval_time: 18m
+        alertname: ScatterNodeDegraded
+        exp_alerts: []
+  - name: "ScatterNodeDegraded does not fire: a cold cache warms up within four minutes"
+    interval: 15s
+    input_series:
+      - series: 'scatter_node_degraded{scatter_cluster="a", instance="node-1", resource="disk_reads"}'
+        values: '1x16 0x40'
+    alert_rule_test:
+      - eval_time: 8m
+        alertname: ScatterNodeDegraded
+        exp_alerts: []
+      - eval_time: 11m
+        alertname: ScatterNodeDegraded
         exp_alerts: []
   - name: "ScatterStuckTransaction: an intent stays on one node"
     interval: 15s

@@ -171,8 +171,18 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.scatter_cluster }}: {{ $labels.instance }} has been saturated for 15 minutes"
-          description: Requests queue at this node, and rebalancing has not helped. Add nodes, or remove a hot key.
+          description: Requests wait for CPU or disk despite rebalancing. `scatterctl doctor` names the resource.
           runbook_url: docs/runbooks.md#node-saturated
+
+      - alert: ScatterNodeDegraded
+        # The window keeps the alert pending if the node recovers while idle, and is slow again when work returns.
+        expr: max_over_time(scatter_node_degraded[5m]) == 1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.scatter_cluster }}: {{ $labels.instance }} is degraded: slow {{ $labels.resource }}"
+          description: The node is much slower than its peers, which take over its leaderships and reads.
+          runbook_url: docs/runbooks.md#node-degraded
 
       - alert: ScatterDiskFull
         expr: scatter_disk_full == 1

@@ -159,11 +159,20 @@ spec:
             severity: warning
         - alert: ScatterNodeSaturated
           annotations:
-            description: Requests queue at this node, and rebalancing has not helped. Add nodes, or remove a hot key.
+            description: Requests wait for CPU or disk despite rebalancing. `scatterctl doctor` names the resource.
             runbook_url: docs/runbooks.md#node-saturated
             summary: '{{ $labels.scatter_cluster }}: {{ $labels.instance }} has been saturated for 15 minutes'
           expr: avg_over_time(scatter_node_saturated[5m]) > 0.8
           for: 15m
+          labels:
+            severity: warning
+        - alert: ScatterNodeDegraded
+          annotations:
+            description: The node is much slower than its peers, which take over its leaderships and reads.
+            runbook_url: docs/runbooks.md#node-degraded
+            summary: '{{ $labels.scatter_cluster }}: {{ $labels.instance }} is degraded: slow {{ $labels.resource }}'
+          expr: max_over_time(scatter_node_degraded[5m]) == 1
+          for: 10m
           labels:
             severity: warning
         - alert: ScatterDiskFull

@@ -1,6 +1,6 @@
 //! The JSON response types that describe groups, nodes and problems.
 
-use crate::load::{Load, NodeLoad, ReplicaLoad};
+use crate::load::{Degraded, Load, NodeLoad, ReplicaLoad};
 use scatter_core::ring::KeyRange;
 use scatter_core::types::NodeId;
 use scatter_service::security::SECURITY_PROBLEM_KINDS;
@@ -140,6 +140,8 @@ pub struct Node {
     pub state: &'static str,
     /// The node's load, or `None` if the node is unreachable or does not measure load.
     pub load: Option<Load>,
+    /// Set while the node is much slower than its peers. This is not a [`Problem`], because problems block rollouts.
+    pub degraded: Option<Degraded>,
     pub replicas: Vec<Replica>,
 }
 

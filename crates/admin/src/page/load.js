@@ -1,6 +1,15 @@
 // The load card: a utilization bar for each node, and the key ranges that the node hosts.
 const MAX_BARS = 12,
-  RESOURCES = { cpu: "CPU", disk_time: "disk time" };
+  RESOURCES = { cpu: "CPU", cpu_wait: "CPU wait", disk_time: "disk time", disk_reads: "disk reads" },
+  WAIT_ADVICE = {
+    cpu_wait: "Threads wait for a core: raise the CPU request, or use a less busy host. ",
+    disk_reads: "Writes wait for disk reads: add cache or nodes, or use a faster volume. ",
+  };
+/** @type {(ms: number) => string} */
+const latencyText = (ms) => Number(ms.toFixed(2)) + "\u00a0ms";
+/** @type {(degraded: {resource: string, latency_ms: number, peers_latency_ms: number}) => string} */
+const degradedText = ({ resource, latency_ms: own, peers_latency_ms: peers }) =>
+  `slow ${RESOURCES[resource] || resource} (${latencyText(own)}; its peers: ${latencyText(peers)})`;
 const permille = (value) => (Number.isFinite(value) ? Math.round(value / 10) + " %" : "unknown");
 const loadOf = (node) => (node.load ? node.load.permille : -1);
 const loadText = ({ load }) =>
@@ -26,6 +35,7 @@ function loadRow(node) {
     hot = node.replicas.find((replica) => replica.hot_spot),
     why = level === "saturated" && [
       "Saturated. ",
+      WAIT_ADVICE[load.resource] || "",
       load.blocked
         ? linkify(capital(load.blocked.text))
         : hot && ["Group ", groupLink(hot.group), " has a hot " + hot.hot_spot.kind + "."],

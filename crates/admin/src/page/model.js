@@ -101,4 +101,5 @@ const NODE_STATES = {
   unreachable: ["warn", "unreachable"],
   dead: ["down", "dead"],
 };
-const nodeState = (node) => NODE_STATES[node.state] || ["note", node.state];
+const nodeState = (node) =>
+  node.degraded && node.state === "alive" ? ["warn", "degraded"] : NODE_STATES[node.state] || ["note", node.state];

@@ -85,6 +85,12 @@ const FINDINGS = {
     impact: "None yet. A node with a full disk rejects writes.",
     action: () => ["Enlarge the disk, add nodes, or drain the node."],
   },
+  degraded: {
+    level: "warn",
+    title: (all) => plural(all.length, "node is", "nodes are") + " degraded",
+    impact: "Other nodes take over the leaderships and reads. If one of them fails, requests become slow.",
+    action: () => ["Fix the slow resource, or drain the node. It gets work back after it has recovered."],
+  },
   lagging: {
     level: "warn",
     title: (all) => plural(all.length, "member is", "members are") + " lagging",
@@ -172,6 +178,7 @@ function findings() {
     add(health.disk_full ? "disk_full" : low ? "disk_low" : null, { node: id });
     if (health.problem) add("waiting", { node: id, text: health.problem });
   }
+  for (const { id, degraded } of model.nodes) if (degraded) add("degraded", { node: id, text: degradedText(degraded) });
   const order = Object.keys(FINDINGS),
     place = (kind) => (order.indexOf(kind) + order.length) % order.length;
   return [...found]
@@ -210,6 +217,11 @@ function locationOf(finding) {
     if (tried.length > 8) tried.splice(6, Infinity, make("li", null, "and " + plural(tried.length - 6, "other")));
     return tried.length ? make("ul", null, tried) : "No known node or seed replied.";
   }
+  if (kind === "degraded")
+    return listed(
+      problems.map(({ node, text }) => [nodeLink(node), ": ", text]),
+      3,
+    );
   if (["certificate", "files_not_taken", "unprotected"].includes(kind))
     return [
       linkify(capital(problems[0].text)),

@@ -9,7 +9,7 @@ const TABLES = {
   nodes: {
     all: () => model.nodes,
     words: (node) => [node.id, node.peer, "zone " + node.zone, node.zone, nodeState(node)[1]],
-    signature: (node) => node.state,
+    signature: (node) => nodeState(node)[1],
     order: (node) => SEVERITY.indexOf(nodeState(node)[0]),
     columns: [
       [

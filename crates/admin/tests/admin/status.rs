@@ -160,6 +160,22 @@ async fn shows_the_load_of_nodes_and_replicas_and_does_not_count_it_as_a_problem
 }
 
 #[tokio::test]
+async fn shows_a_degraded_node_and_does_not_count_it_as_a_problem() {
+    let admin = Admin::start().await;
+    let degraded = json!({ "resource": "disk_reads", "latency_ms": 20.5, "peers_latency_ms": 1 });
+    admin.cluster.extra_status.lock().insert(NodeId(1), format!(r#","degraded":{degraded}"#));
+    // The release of node 2 lacks the field, and the field of node 3 is malformed.
+    admin.cluster.extra_status.lock().insert(NodeId(3), format!(r#","degraded":true,"load":{}"#, saturated()));
+    let nodes = &admin.get("/v1/nodes").await.1["nodes"];
+    assert_eq!([0, 1, 2].map(|node| nodes[node].get("degraded")), [&degraded, &Value::Null, &Value::Null].map(Some));
+    assert_eq!((&nodes[0]["state"], &nodes[2]["load"]), (&json!("alive"), &saturated()));
+    assert_eq!(admin.get("/v1/ring").await.1["problems"], json!([]));
+
+    admin.cluster.extra_status.lock().insert(NodeId(1), r#","degraded":null"#.to_owned());
+    assert_eq!(admin.get("/v1/nodes").await.1["nodes"][0]["degraded"], Value::Null);
+}
+
+#[tokio::test]
 async fn fixed_security_problem_disappears_on_next_poll() {
     let admin = Admin::start_with("admin.keep_ms=60000").await;
     let report =

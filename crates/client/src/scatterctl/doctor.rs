@@ -1,6 +1,7 @@
 //! `scatterctl doctor`: diagnoses cluster problems and suggests fixes.
 
 mod advice;
+mod degraded;
 mod load;
 mod timeouts;
 
@@ -116,6 +117,7 @@ async fn examine(remote: &Remote, findings: &mut Findings, notes: &mut Findings)
     timeouts::check(statuses, findings);
     check_group_sizes(groups, statuses, findings);
     *notes = load::notes(nodes, statuses);
+    degraded::check(nodes, notes);
     let counted = |count: usize, what: &str| format!("{count} {what}{}", if count == 1 { "" } else { "s" });
     Ok(format!(
         "{}, {}",
@@ -269,10 +271,11 @@ fn print_report(
         }
         return output.json(&report);
     }
-    let mut text =
-        if is_healthy { format!("nothing is wrong: {summary}\n\n") } else { paragraphs(findings, scatterctl) };
+    let has_warning = notes.iter().any(|(_, kind, _)| kind == degraded::KIND);
+    let verdict = if has_warning { "all keys are available, with warnings" } else { "nothing is wrong" };
+    let mut text = if is_healthy { format!("{verdict}: {summary}\n\n") } else { paragraphs(findings, scatterctl) };
     if !notes.is_empty() {
-        text.push_str(&format!("Notes on load:\n\n{}", paragraphs(notes, scatterctl)));
+        text.push_str(&format!("Notes on performance:\n\n{}", paragraphs(notes, scatterctl)));
     }
     output.line(text.trim_end())
 }

@@ -12,7 +12,7 @@ pub(super) struct Advice {
 }
 
 /// The kind, impact, next step and command of each problem, the most severe first.
-const ALL: [(&str, &str, &str, &str); 32] = [
+const ALL: [(&str, &str, &str, &str); 35] = [
     (
         "no_admin",
         "Diagnostics and admin operations need the admin server. Reads and writes are not affected.",
@@ -170,6 +170,12 @@ const ALL: [(&str, &str, &str, &str); 32] = [
         "scatterctl doctor",
     ),
     (
+        "degraded_node",
+        "Other nodes take over its leaderships and reads. If one of them fails, requests become slow.",
+        "The node gets work back after it has recovered. If it stays slow, see whether its replicas can move:",
+        "scatterctl drain {node} --dry-run",
+    ),
+    (
         "all_saturated",
         "Requests queue, and no node has capacity to take over load.",
         "Add nodes, preferably three at a time, or give the nodes more of that resource. Watch the load spread:",
@@ -194,6 +200,18 @@ const ALL: [(&str, &str, &str, &str); 32] = [
         "scatterctl operations",
     ),
     (
+        "cpu_wait",
+        "The host is oversubscribed, or the pod's CPU request is too small.",
+        "Raise the CPU request, or move the node to a less busy host. See the load:",
+        "scatterctl nodes --load",
+    ),
+    (
+        "disk_reads",
+        "The data in use does not fit into the node's cache.",
+        "Give the node more memory and cache, use a faster volume, or add nodes. See the load:",
+        "scatterctl nodes --load",
+    ),
+    (
         "spare_node",
         "A node takes load only through the replicas that it hosts.",
         "A group needs three nodes, so add nodes in multiples of three. Watch the load spread:",
@@ -202,7 +220,7 @@ const ALL: [(&str, &str, &str, &str); 32] = [
     (
         "unusable_node",
         "The node's capacity is unused while other nodes are saturated.",
-        "Undrain the node, free disk space or finish the upgrade, as the reason requires. See all nodes:",
+        "Undrain or repair the node, free disk space or finish the upgrade, as the reason requires. See all nodes:",
         "scatterctl nodes --load",
     ),
 ];

@@ -21,6 +21,7 @@ pub(super) fn notes(nodes: &[Value], health: &[Value]) -> Findings {
     // nodes cannot relieve such a node.
     let mut overloaded = Vec::new();
     for node in saturated {
+        note_waiting(node, &mut notes);
         if !note_hot_spot(node, &mut notes) {
             overloaded.push(node);
         }
@@ -58,11 +59,24 @@ fn saturation(node: &Value) -> String {
     let resource = match load["resource"].as_str() {
         Some("cpu") => "its CPU".to_owned(),
         Some("disk_time") => "its disk I/O time".to_owned(),
+        Some("cpu_wait") => "its limit for CPU waits".to_owned(),
+        Some("disk_reads") => "its capacity for disk reads".to_owned(),
         Some("operations") => "`policy.node_operations_per_second`".to_owned(),
         _ => cell(&load["resource"]),
     };
     let text = format!("node {} is saturated, at {} of {resource}", cell(&node["id"]), percent(&load["permille"]));
     load["blocked"]["text"].as_str().map_or_else(|| text.clone(), |blocked| format!("{text}: {blocked}"))
+}
+
+/// Adds a note if a node is saturated by waiting, which has its own remedies.
+fn note_waiting(node: &Value, notes: &mut Findings) {
+    let id = cell(&node["id"]);
+    let (kind, text) = match node["load"]["resource"].as_str() {
+        Some(kind @ "cpu_wait") => (kind, format!("the threads of node {id} wait for a core")),
+        Some(kind @ "disk_reads") => (kind, format!("writes at node {id} wait for disk reads")),
+        _ => return,
+    };
+    notes.add(kind, text, None, Some(&id));
 }
 
 /// Adds a note and returns true if a single key or partition is the bottleneck of a saturated node.
@@ -93,6 +107,8 @@ fn obstacle(node: &Value, health: Option<&Value>) -> Option<String> {
         Some(format!("it is {}", cell(&node["state"])))
     } else if health.is_some_and(|health| health["disk_full"] == true) {
         Some("its disk is full".to_owned())
+    } else if node["degraded"].is_object() {
+        Some("it is degraded".to_owned())
     } else if node["load"].is_null() {
         Some("its load is unknown, probably because it runs an earlier release".to_owned())
     } else {
