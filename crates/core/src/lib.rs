@@ -58,6 +58,7 @@ pub mod codec;
 pub mod command;
 pub mod config;
 pub mod cut;
+pub mod degradation;
 pub mod durable;
 pub mod effects;
 pub mod entry;

@@ -147,6 +147,8 @@ pub struct Node {
     pub(crate) lease_on_disk: u64,
     /// The highest feature level that all known nodes support.
     pub(crate) cluster_level: FeatureLevel,
+    /// The nodes that gossip reports as degraded. The size of its node table bounds this set.
+    degraded: BTreeSet<NodeId>,
     pub(crate) touched: BTreeSet<GroupId>,
     /// The replicas to create once the current replica has finished handling its input. Each is paired with a peer that
     /// can supply the new replica's state.
@@ -210,6 +212,11 @@ impl Node {
     /// node could later become a member of the group.
     pub fn note_cluster_level(&mut self, level: FeatureLevel) {
         self.cluster_level = level;
+    }
+
+    /// Sets the [degraded](crate::degradation) nodes, which may include this node. Reads avoid them.
+    pub fn note_degraded(&mut self, nodes: BTreeSet<NodeId>) {
+        self.degraded = nodes;
     }
 
     /// Returns true once the boot counter is fsynced. The node must not reveal the counter before that.
@@ -455,6 +462,7 @@ impl Node {
             record: &mut self.record,
             lease_on_disk: self.lease_on_disk,
             cluster_level: self.cluster_level,
+            degraded: &self.degraded,
             local_replicas: &self.replicas,
             tombstones: &self.tombstones,
             invitations: &mut self.invitations,

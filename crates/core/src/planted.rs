@@ -774,6 +774,20 @@ bugs! {
     BatchSpansEvents => "batch-spans-events",
     /// A repeated lock request waits for the lock that it already holds.
     RepeatedLockWaits => "repeated-lock-waits",
+    /// A slow node counts as degraded although its peers are equally slow.
+    DegradedIgnoresPeers => "degraded-ignores-peers",
+    /// A degraded node does not transfer its leaderships.
+    DegradedKeepsLeading => "degraded-keeps-leading",
+    /// Leader balancing returns leaderships to a degraded node.
+    DegradedMayLead => "degraded-may-lead",
+    /// A degraded node serves follower reads.
+    DegradedServesReads => "degraded-serves-reads",
+    /// A degraded node's probation ends although the node is still slow.
+    ProbationNotRestarted => "probation-not-restarted",
+    /// A relapse does not lengthen the probation.
+    RelapseWithoutBackoff => "relapse-without-backoff",
+    /// A delay that the workload causes evicts one leader after another.
+    InheritedDelayEvicts => "inherited-delay-evicts",
 }
 
 /// Plants a bug in a value or a condition.

@@ -50,6 +50,7 @@
 //!
 //! load A [G] BYTES RATE           reports G's size and operations per second
 //! far-links A B                   enables far links on these nodes
+//! degraded A B                    tells A that B is degraded
 //! gossip                          lets peer discovery find all nodes, not only the seeds
 //! hint A G [G ..]                 gives the first group routing hints about the others
 //! trace all, trace changes        includes or omits repeated messages
@@ -247,6 +248,7 @@ impl Runner {
             ["far-links", nodes @ ..] => {
                 nodes.iter().for_each(|node| cluster.process(node_letter(node)).node.seek_far_links(true))
             }
+["degraded", node, slow] => cluster.process(node_letter(node)).node.note_degraded([harness::id(node_letter(slow))].into()),
             ["status"] => self.status(),
             ["fsync-latency", ms] => cluster.sync_ms = ms.parse().unwrap(),
             ["network-latency", ms] => cluster.network.extra_latency_ms = ms.parse::<u64>().unwrap() - 1,

@@ -12,6 +12,7 @@ use crate::swim::Swim;
 use crate::wire::{Datagram, FRAME_BYTES, tag};
 use bytes::Bytes;
 use scatter_core::codec::DecodeError;
+use scatter_core::degradation::Detector;
 use scatter_core::group::Descriptor;
 use scatter_core::policy::Usage;
 use scatter_core::rng::Rng;
@@ -89,6 +90,7 @@ pub struct Gossip {
     pub(crate) groups: GroupTable,
     pub(crate) rumors: Rumors,
     pub(crate) contacts: Contacts,
+    pub(crate) detector: Detector,
     pub(crate) counters: Counters,
     pub(crate) bursts: u32,
     pub(crate) outgoing: Vec<Outgoing>,
@@ -130,6 +132,7 @@ impl Gossip {
             groups: GroupTable::new(settings.max_groups, settings.datagram_bytes - FRAME_BYTES),
             rumors: Rumors::default(),
             contacts: Contacts::default(),
+            detector: Detector::default(),
             counters: Counters::default(),
             bursts: MAX_BURSTS,
             outgoing: Vec::new(),

@@ -21,6 +21,10 @@ impl Flags {
     pub const FULL: Self = Self(1 << 1);
     /// The node understands usage reports. Release 53e02bc rejects a datagram that contains a usage report.
     pub const USAGE: Self = Self(1 << 2);
+    /// The node answers delay probes. Older releases reject a datagram that contains one.
+    pub const DELAY_PROBES: Self = Self(1 << 3);
+    /// The node is much slower than its peers, and should not be given work.
+    pub const DEGRADED: Self = Self(1 << 4);
 
     /// The bits from this position upwards hold the node's feature level minus `FeatureLevel::FIRST`.
     const LEVEL_BIT: u32 = 16;

@@ -59,6 +59,7 @@
 //! If no node is down, it rejects new entries, as a full group table always does.
 
 mod contacts;
+mod delay_probes;
 mod exchange;
 mod gossip;
 mod groups;

@@ -51,6 +51,7 @@ fn hint(node: &Node, capacity: u64) -> NodeHint {
         incoming: load.incoming,
         leaders: load.leaders,
         draining: flags.has(Flags::DRAINING),
+        degraded: node.announces(Flags::DEGRADED),
         free_disk_bytes: if flags.has(Flags::FULL) { 0 } else { load.free_disk_bytes },
         reported_at,
     }

@@ -80,11 +80,11 @@ impl Node {
         self.usage.filter(|report| report.boot == self.identity.boot)
     }
 
-    /// True if the node has announced support for usage reports in its current boot.
-    pub(crate) fn supports_usage(&self) -> bool {
+    /// True if the node has announced `flags` in its current boot.
+    pub(crate) fn announces(&self, flags: Flags) -> bool {
         self.published
             .as_ref()
-            .is_some_and(|published| published.boot == self.identity.boot && published.profile.flags.has(Flags::USAGE))
+            .is_some_and(|published| published.boot == self.identity.boot && published.profile.flags.has(flags))
     }
 
     /// Returns the SWIM incarnation number, which counts the suspicions refuted in this generation.

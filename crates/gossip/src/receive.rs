@@ -9,6 +9,7 @@ use crate::swim::{member_of, preview};
 use crate::wire::{Part, Rejected, Reply, parts, tag};
 use bytes::Bytes;
 use foca::Member;
+use scatter_core::degradation::Probe;
 use scatter_core::group::Descriptor;
 use scatter_core::time::Instant;
 use scatter_core::types::NodeId;
@@ -30,6 +31,7 @@ struct GroupedParts {
     groups: Vec<Descriptor>,
     loads: Vec<LoadReport>,
     usages: Vec<UsageReport>,
+    delay_probe: Option<Probe>,
     /// The number of further rounds of replies that are allowed. Set only if the datagram belongs to an anti-entropy
     /// exchange.
     exchange: Option<u8>,
@@ -48,6 +50,7 @@ fn group_parts(parts: Vec<Part>) -> GroupedParts {
             Part::Group(descriptor) => grouped.groups.push(descriptor),
             Part::Load(report) => grouped.loads.push(report),
             Part::Usage(report) => grouped.usages.push(report),
+            Part::DelayProbe(probe) => grouped.delay_probe = Some(probe),
             Part::Exchange(rounds) => grouped.exchange = Some(rounds),
             Part::Compare(compare) => grouped.compares.push(compare),
             Part::Want(kind, keys) => grouped.wants.push((kind, keys)),
@@ -91,6 +94,9 @@ impl Gossip {
         }
         for report in grouped.usages {
             self.nodes.learn_usage(report);
+        }
+        if let Some(probe) = grouped.delay_probe {
+            self.on_delay_probe(now, from, probe);
         }
         let Some(rounds) = grouped.exchange else { return Ok(()) };
         let Some(peer) = self.nodes.get(from).map(|node| node.identity().clone()) else { return Ok(()) };

@@ -2,7 +2,7 @@
 
 use crate::exchange::{Compare, Digest, Kind, MAX_ROUNDS, Span};
 use crate::gossip::{Gossip, Outgoing, check_address};
-use crate::hint::NodeUpdate;
+use crate::hint::{Flags, NodeUpdate};
 use crate::identity::Identity;
 use crate::nodes::{Node, State, random_index};
 use crate::wire::{Datagram, tag};
@@ -107,7 +107,7 @@ impl Gossip {
     }
 
     fn add_loads(&mut self, datagram: &mut Datagram, to: NodeId) {
-        let supports_usage = self.nodes.get(to).is_some_and(Node::supports_usage);
+        let supports_usage = self.nodes.get(to).is_some_and(|node| node.announces(Flags::USAGE));
         for report in self.nodes.sample_loads(self.settings.loads_per_datagram, &mut self.rng) {
             datagram.push(tag::LOAD, &report);
             if let Some(usage) = self.nodes.get(report.node).and_then(Node::usage_report).filter(|_| supports_usage) {

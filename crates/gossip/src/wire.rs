@@ -5,6 +5,7 @@ use crate::hint::{LoadReport, NodeUpdate, UsageReport};
 use crate::identity::Identity;
 use bytes::{BufMut, Bytes, BytesMut};
 use scatter_core::codec::{Decode, DecodeError, Encode};
+use scatter_core::degradation::Probe;
 use scatter_core::group::Descriptor;
 
 /// The version of the datagram format.
@@ -45,6 +46,8 @@ pub(crate) enum Part {
     Suspicion(Identity, u16),
     /// A node's resource usage. Sent only to nodes with [`crate::Flags::USAGE`].
     Usage(UsageReport),
+    /// A delay probe or its reply. Sent only to nodes with [`crate::Flags::DELAY_PROBES`].
+    DelayProbe(Probe),
 }
 
 /// The wire tags of datagram parts. Never reuse a tag.
@@ -59,6 +62,7 @@ pub(crate) mod tag {
     pub(crate) const MORE: u8 = 8;
     pub(crate) const SUSPICION: u8 = 9;
     pub(crate) const USAGE: u8 = 10;
+    pub(crate) const DELAY_PROBE: u8 = 11;
 }
 
 impl Decode for Part {
@@ -76,6 +80,7 @@ impl Decode for Part {
             }
             tag::MORE => Self::More,
             tag::USAGE => Self::Usage(Decode::decode(from)?),
+            tag::DELAY_PROBE => Self::DelayProbe(Decode::decode(from)?),
             tag::SUSPICION => {
                 let (identity, incarnation) = Decode::decode(from)?;
                 Self::Suspicion(identity, incarnation)

@@ -86,6 +86,21 @@ fn descriptor_spreads_in_logarithmic_time() {
 }
 
 #[test]
+fn delay_probes_go_only_to_nodes_that_announce_support_for_them() {
+    let mut world = bootstrap(3, 8);
+    let profile = Profile { flags: Flags::DELAY_PROBES, ..Profile::default() };
+    world.call(1, |gossip, now| gossip.set_profile(now, profile).unwrap());
+    world.run(MINUTE);
+    let ids = [0, 1, 2].map(|index| world.nodes[index].id);
+    let probed = world.call(0, |gossip, now| {
+        gossip.compare_delays(now, Default::default(), ids.into_iter(), |_| None);
+        gossip.probe_delays(now);
+        gossip.outgoing().map(|datagram| datagram.to).collect()
+    });
+    assert_eq!(probed, Some(vec![ids[1]]));
+}
+
+#[test]
 fn usage_reaches_only_nodes_that_announce_support_for_it() {
     let mut world = bootstrap(6, 8);
     let usage = scatter_core::policy::Usage { load_permille: 930, cpu_millicores: 100, ..Default::default() };

@@ -12,6 +12,7 @@
 
 mod backpressure;
 mod deferred_apply;
+mod degradation;
 mod effects;
 mod load;
 mod log_writes;
@@ -33,6 +34,7 @@ use crate::resources::Resources;
 use crate::serving::{Leadership, ServingState};
 use crate::storage::fsync::LogHandle;
 use crate::storage::log::LogReader;
+use crate::storage::read_probe::ReadProbe;
 use crate::transport::Transport;
 use backpressure::Backpressure;
 use bytes::Bytes;
@@ -160,6 +162,7 @@ pub struct Driver {
     leadership: BTreeMap<GroupId, Leadership>,
     leader_changes: u64,
     resources: Resources,
+    read_probe: Option<ReadProbe>,
     gossip_settings: scatter_gossip::Settings,
     /// The gossip state, or `None` until the node belongs to a cluster.
     gossip: Option<GossipState>,
@@ -238,6 +241,7 @@ impl Driver {
             resources: Resources::new(parts.policies.cpu_millicores),
             gossip_settings: parts.gossip,
             gossip: None,
+            read_probe: ReadProbe::open(&parts.policies.data_dir),
             far_routes_at: crate::clock::instant(),
             policy_runner: PolicyRunner::new(parts.policies, rand::random()),
             next_policy_run: crate::clock::instant(),

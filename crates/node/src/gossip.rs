@@ -3,6 +3,7 @@
 
 use crate::serving::{Leadership, ReplicaTable, ServingState};
 use bytes::Bytes;
+use scatter_core::degradation::Degraded;
 use scatter_core::policy::{NodeHint, Usage};
 use scatter_core::time::Instant;
 use scatter_core::types::{FeatureLevel, GroupId, NodeId};
@@ -30,6 +31,8 @@ pub struct LocalStatus {
     pub draining: bool,
     /// True if the node has no disk space for client writes.
     pub full: bool,
+    /// True if the node is degraded and should lose its work.
+    pub degraded: bool,
     /// The number of local replicas that are still catching up.
     pub incoming: u32,
     /// The number of new local replicas that have not received any of their group's data yet.
@@ -100,6 +103,17 @@ impl GossipState {
         })
     }
 
+    /// Returns the gossip engine.
+    pub fn engine(&mut self) -> &mut Gossip {
+        &mut self.gossip
+    }
+
+    /// Returns the evidence if this node is degraded.
+    #[must_use]
+    pub fn degraded(&self) -> Option<Degraded> {
+        self.gossip.detector().degraded()
+    }
+
     /// Records a peer that has completed a handshake.
     pub fn on_handshake(&mut self, now: Instant, node: NodeId, address: &str) {
         self.gossip.meet(now, node, address);
@@ -143,8 +157,8 @@ impl GossipState {
         own: LocalStatus,
         round_trips: &BTreeMap<NodeId, Duration>,
     ) {
-        let mut flags = Flags::USAGE.with_level(own.level);
-        for (flag, set) in [(Flags::DRAINING, own.draining), (Flags::FULL, own.full)] {
+        let mut flags = Flags::USAGE.with(Flags::DELAY_PROBES).with_level(own.level);
+        for (flag, set) in [(Flags::DRAINING, own.draining), (Flags::FULL, own.full), (Flags::DEGRADED, own.degraded)] {
             flags = if set { flags.with(flag) } else { flags };
         }
         let mut is_changed = flags != self.profile.flags;
@@ -252,12 +266,12 @@ impl GossipState {
         self.gossip.member_sets()
     }
 
-    /// Returns true if gossip reports that `node` is alive, does not have a full or lagging disk and is not draining.
+    /// Returns true if gossip reports that `node` is alive, and is not full, degraded or draining.
     #[must_use]
     pub fn is_usable(&self, node: NodeId) -> bool {
         self.gossip.node(node).is_some_and(|known| {
-            let full = known.profile().is_some_and(|profile| profile.flags.has(Flags::FULL));
-            info(known).state == NodeState::Alive && !full
+            let flags = known.profile().map(|profile| profile.flags).unwrap_or_default();
+            info(known).state == NodeState::Alive && !flags.has(Flags::FULL) && !flags.has(Flags::DEGRADED)
         })
     }
 

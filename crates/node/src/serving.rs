@@ -291,6 +291,8 @@ pub struct NodeView {
     pub round_trips: BTreeMap<NodeId, Duration>,
     /// Set if a member of a local group is too distant for the consensus timeouts.
     pub short_timeouts: Option<crate::timeouts::ShortTimeouts>,
+    /// Set while the node is much slower than its peers.
+    pub degraded: Option<scatter_core::degradation::Degraded>,
     /// True while client writes are rejected. The cause is either low disk space or, despite the field's name, a log or
     /// data store that cannot keep up.
     pub disk_full: bool,

@@ -8,6 +8,7 @@ use axum::extract::State;
 use axum::response::IntoResponse;
 use axum::routing::get;
 use scatter_auth::Permission;
+use scatter_core::degradation::{Degraded, Resource};
 use scatter_core::group::{Configuration, Link, Links, Role};
 use scatter_core::ops::RecoveryRecord;
 use scatter_core::policy::{Action, BUSY_PERMILLE, HotSpot, Measure, Side};
@@ -63,6 +64,16 @@ pub fn paths() -> Value {
                 "items": { "type": "object" },
                 "description": "Security problems, each with a kind and a text.",
             },
+            "degraded": {
+                "type": ["object", "null"],
+                "description": "Set while the node is much slower than the other voters of its groups.",
+                "required": ["resource", "latency_ms", "peers_latency_ms"],
+                "properties": {
+                    "resource": { "enum": Resource::ALL.map(Resource::name), "description": "The likely cause." },
+                    "latency_ms": { "type": "number", "description": "The node's delay when it was last slow." },
+                    "peers_latency_ms": { "type": "number", "description": "The peers' delay at that time." },
+                },
+            },
             "short_timeouts": {
                 "type": ["object", "null"],
                 "description": "A `peer` too distant for the timeouts, its `round_trip_ms`, and `settings` that suit.",
@@ -86,6 +97,11 @@ pub fn paths() -> Value {
             "content": { "application/json": { "schema": schema } },
         } },
     } } })
+}
+
+fn degraded(Degraded { resource, latency, peers_latency }: Degraded) -> Value {
+    let [own, peers] = [latency, peers_latency].map(|delay| delay.as_micros() as f64 / 1000.0);
+    json!({ "resource": resource.name(), "latency_ms": own, "peers_latency_ms": peers })
 }
 
 /// Returns the JSON body of `/v1/status`.
@@ -144,6 +160,7 @@ pub fn status(serving: &ServingState, identity: &Identity) -> Value {
         "at_ms": milliseconds(std::time::SystemTime::now()),
         "up_ms": u64::try_from(serving.since.elapsed().as_millis()).unwrap_or(u64::MAX),
         "problem": view.problem,
+        "degraded": view.degraded.map(degraded),
         "short_timeouts": view.short_timeouts,
         "unready": ready(serving).err(),
         "departed": names(&view.departed),

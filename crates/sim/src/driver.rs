@@ -14,7 +14,7 @@ use crate::invariants::{CheckResult, Observer, require};
 use crate::plan::{MICROSECOND, SECOND};
 use crate::world::{Event, World};
 use scatter_core::durable::Write;
-use scatter_core::effects::Effects;
+use scatter_core::effects::{Effects, Reply};
 use scatter_core::entry::DiskSpace;
 use scatter_core::input::Input;
 use scatter_core::message::{Message, PeerMessage};
@@ -207,6 +207,7 @@ impl World {
         }
         for (request, reply) in replies {
             self.note([8, host as u64, request.0], || format!("host {host} answers {request}: {reply:?}"));
+            self.hosts[host].delays.reads += u64::from(matches!(reply, Reply::ReadNow { .. }));
             self.on_reply(host, request, reply)?;
         }
         for read in log_reads {

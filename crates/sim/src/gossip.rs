@@ -24,7 +24,10 @@ impl World {
     /// Returns the profile that a host gossips about itself, which includes its draining flag.
     fn profile(&self, host: usize) -> Profile {
         let Some(rules) = &self.plan.policies else { return Profile::default() };
-        let mut flags = Flags::USAGE;
+        let mut flags = Flags::USAGE.with(Flags::DELAY_PROBES);
+        if self.degradation(host).is_some() {
+            flags = flags.with(Flags::DEGRADED);
+        }
         if self.hosts[host].draining {
             flags = flags.with(Flags::DRAINING);
         }
@@ -175,7 +178,7 @@ impl World {
     }
 
     /// Sends the engine's outgoing datagrams and schedules its next timer.
-    fn flush_gossip(&mut self, host: usize) {
+    pub(crate) fn flush_gossip(&mut self, host: usize) {
         let now = self.now;
         let target = &mut self.hosts[host];
         let Some(process) = &mut target.process else { return };

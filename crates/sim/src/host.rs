@@ -316,6 +316,8 @@ pub struct Host {
     pub config: Config,
     /// The factor by which fsyncs are slowed down.
     pub disk_slowness: u64,
+    /// The slowness and the measurements of the `degraded` profile.
+    pub delays: crate::degraded::Delays,
     /// The time before which no fsync completes.
     pub disk_hangs_until: Time,
     /// True if the next fsync fails.

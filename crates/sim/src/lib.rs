@@ -7,6 +7,7 @@
 
 pub mod churn;
 pub mod clock;
+pub mod degraded;
 pub mod disk;
 pub mod driver;
 pub mod gossip;

@@ -1,7 +1,17 @@
 //! The simulated network. It delays, drops, duplicates and reorders packets, and links can be cut in one direction.
 
 use crate::history::Time;
+use crate::plan::MILLISECOND;
 use crate::random::Random;
+use scatter_core::degradation::Connection;
+use std::time::Duration;
+
+/// The share of packets that a retransmitting link sends twice, and the resulting delay.
+const RETRANSMITTED_PERMILLE: u32 = 50;
+const RETRANSMISSION_DELAY: Time = 50 * MILLISECOND;
+
+/// The extra one-way delay of a distant host.
+const DISTANCE: Time = 40 * MILLISECOND;
 
 /// The latency and error rates of the network.
 #[derive(Clone, Copy, Debug)]
@@ -40,6 +50,12 @@ struct Link {
     holding: u32,
     /// The arrival time of the last in-order packet.
     last_arrival: Time,
+    /// True if the link loses packets and sends them again, as TCP does.
+    retransmits: bool,
+    /// The delay in addition to that of all links.
+    distance: Time,
+    sent: u32,
+    retransmitted: u32,
 }
 
 /// The network's decision about one packet.
@@ -89,6 +105,13 @@ impl Network {
             return Delivery::Lost;
         }
         let mut arrival = now + self.delay(quality);
+        let link = &mut self.links[from * self.hosts + to];
+        link.sent += 1;
+        arrival += link.distance;
+        if link.retransmits && self.random.permille(RETRANSMITTED_PERMILLE) {
+            link.retransmitted += 1;
+            arrival += RETRANSMISSION_DELAY;
+        }
         if !self.random.permille(quality.reorder_permille) {
             let link = self.link(from, to);
             arrival = arrival.max(link.last_arrival + 1);
@@ -113,6 +136,27 @@ impl Network {
     /// Returns the arrival time of a packet that was delayed by a partition, if the partition ends at `now`.
     pub fn release(&mut self, now: Time) -> Time {
         now + self.delay(self.quality)
+    }
+
+    /// Sets whether packets to `host` are sometimes lost and sent again.
+    pub fn set_retransmitting(&mut self, host: usize, on: bool) {
+        (0..self.hosts).for_each(|from| self.link(from, host).retransmits = on);
+    }
+
+    /// Moves `host` to a distant site.
+    pub fn move_away(&mut self, host: usize) {
+        for other in 0..self.hosts {
+            self.link(host, other).distance = DISTANCE;
+            self.link(other, host).distance = DISTANCE;
+        }
+    }
+
+    /// Returns the statistics that TCP would have about a link.
+    #[must_use]
+    pub fn connection(&self, from: usize, to: usize) -> Connection {
+        let link = &self.links[from * self.hosts + to];
+        let distance = Duration::from_nanos(2 * (self.quality.min_delay + link.distance));
+        Connection { distance, sent: link.sent, lost: link.retransmitted }
     }
 
     /// Returns true if the link from `from` to `to` is cut.

@@ -6,6 +6,7 @@
 mod adverse;
 mod coordination;
 mod cuts;
+mod degraded;
 mod faults;
 mod transactions;
 
@@ -110,6 +111,8 @@ profiles! {
     Cuts => "cuts",
     /// The transactions profile, with additional clients that watch, and that hold sessions and locks.
     Coordination => "coordination",
+    /// Hosts become slow but stay alive.
+    Degraded => "degraded",
     /// A mix of nearly all fault kinds.
     Everything => "everything",
 }
@@ -124,7 +127,13 @@ impl Profile {
             .filter(|profile| {
                 !matches!(
                     profile,
-                    Self::Churn | Self::Disaster | Self::Listing | Self::Transactions | Self::Cuts | Self::Coordination
+                    Self::Churn
+                        | Self::Disaster
+                        | Self::Listing
+                        | Self::Transactions
+                        | Self::Cuts
+                        | Self::Coordination
+                        | Self::Degraded
                 )
             })
             .collect()
@@ -335,6 +344,7 @@ impl Plan {
     /// current release. A named profile keeps the releases and policies of its recorded regression seeds.
     #[must_use]
     pub fn draw(seed: u64, profile: Option<Profile>) -> Self {
+        let profile = profile.or(degraded::is_drawn(seed).then_some(Profile::Degraded));
         let profile = profile.or(coordination::is_drawn(seed).then_some(Profile::Coordination));
         let profile = profile.or(cuts::is_drawn(seed).then_some(Profile::Cuts));
         let profile = profile.or(transactions::is_drawn(seed).then_some(Profile::Transactions));
@@ -361,6 +371,9 @@ impl Plan {
         let drawn = if crate::churn::is_drawn(seed) { Profile::Churn } else { drawn };
         let drawn = if Random::new(seed ^ LISTING_SALT).permille(60) { Profile::Listing } else { drawn };
         let profile = profile.unwrap_or(drawn);
+        if profile == Profile::Degraded {
+            return degraded::draw(seed);
+        }
         if profile == Profile::Coordination {
             return coordination::draw(seed);
         }

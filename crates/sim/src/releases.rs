@@ -69,6 +69,7 @@ pub(crate) fn draw(plan: &mut Plan) {
         | Profile::Transactions
         | Profile::Cuts
         | Profile::Coordination
+        | Profile::Degraded
         | Profile::Birth => 0,
     };
     if !random.permille(permille) {

@@ -102,6 +102,9 @@ fn run_phases(world: &mut World) -> CheckResult {
     let scenario = world.plan.scenario;
     world.note([0; 3], || format!("scenario: {scenario:?}"));
     begin(world)?;
+    if world.plan.profile == Profile::Degraded {
+        world.run_degraded()?;
+    }
     world.run_until(world.plan.duration)?;
     world.heal()?;
     if !world.nemesis.wiped_in_bootstrap.is_empty() {

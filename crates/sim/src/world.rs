@@ -273,6 +273,7 @@ impl World {
             paused_until: 0,
             config,
             disk_slowness: 1,
+            delays: Default::default(),
             disk_hangs_until: 0,
             sync_fails: false,
             calls_fail: false,

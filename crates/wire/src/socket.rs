@@ -17,13 +17,17 @@ pub fn configure(stream: &TcpStream, dead_after: Duration) -> io::Result<()> {
     Ok(())
 }
 
-/// The kernel's measurements of a connection's round-trip time.
+/// The kernel's measurements of a connection's round-trip time and packet loss.
 #[derive(Clone, Copy, Debug)]
 pub struct RoundTrip {
     /// The moving average. It includes delayed acknowledgements, so it grows by milliseconds when the peer is busy.
     pub smoothed: Duration,
     /// The minimum of the last five minutes (`net.ipv4.tcp_min_rtt_wlen`), which measures the distance alone.
     pub minimum: Duration,
+    /// The number of data packets sent.
+    pub packets: u32,
+    /// The number of retransmitted packets, except those that the peer reported as duplicates.
+    pub lost_packets: u32,
 }
 
 /// Returns the round-trip time of a connection, if available.
@@ -41,7 +45,9 @@ pub fn round_trip(stream: &TcpStream) -> Option<RoundTrip> {
     // A kernel without a minimum reports 0 or `u32::MAX`.
     let minimum = if info.tcpi_min_rtt == 0 { info.tcpi_rtt } else { info.tcpi_min_rtt.min(info.tcpi_rtt) };
     let [smoothed, minimum] = [info.tcpi_rtt, minimum].map(|micros| Duration::from_micros(micros.into()));
-    (result == 0 && info.tcpi_rtt > 0).then_some(RoundTrip { smoothed, minimum })
+    let (packets, lost_packets) =
+        (info.tcpi_data_segs_out, info.tcpi_total_retrans.saturating_sub(info.tcpi_dsack_dups));
+    (result == 0 && info.tcpi_rtt > 0).then_some(RoundTrip { smoothed, minimum, packets, lost_packets })
 }
 
 /// Returns `None`, because the round-trip time is only available on Linux.
@@ -70,7 +76,7 @@ mod tests {
             server.write_u8(byte).await.unwrap();
             client.read_u8().await.unwrap();
         }
-        let RoundTrip { smoothed, minimum } = round_trip(&client).unwrap();
+        let RoundTrip { smoothed, minimum, .. } = round_trip(&client).unwrap();
         assert!(minimum <= at_start && minimum < smoothed, "{at_start:?}, then {minimum:?} and {smoothed:?}");
     }
 }

@@ -57,6 +57,7 @@ impl Node {
             booted: false,
             lease_on_disk: 0,
             cluster_level: FeatureLevel::FIRST,
+            degraded: BTreeSet::new(),
             low_disk_space: false,
             congested: false,
             touched: BTreeSet::new(),

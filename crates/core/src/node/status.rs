@@ -171,6 +171,12 @@ impl Node {
         })
     }
 
+    /// Returns the voters of all local groups. A node appears once per group.
+    pub fn voters(&self) -> impl Iterator<Item = NodeId> {
+        let configurations = self.replicas.values().filter_map(|replica| replica.state.configuration.as_ref());
+        configurations.flat_map(|known| known.voters()).map(|member| member.node)
+    }
+
     /// Returns the best target for a leadership transfer: the voter with the longest log, preferring nodes for which
     /// `able` returns true. Returns `None` unless this node leads the group.
     #[must_use]

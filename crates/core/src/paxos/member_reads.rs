@@ -108,7 +108,8 @@ impl MemberReads {
 impl Replica {
     /// See [`crate::Input::MemberRead`].
     pub(crate) fn on_member_read(&mut self, request: RequestId, reads: u32, cx: &mut Context<'_>) {
-        if self.leader_to_ask().is_none() {
+        let is_degraded = cx.degraded.contains(&self.state.name.node).or_bug(Bug::DegradedServesReads, || false);
+        if is_degraded || self.leader_to_ask().is_none() {
             // This replica cannot serve a follower read. If it is the leader, it serves the read directly; otherwise it
             // rejects the read.
             return self.serve_as_leader(request, cx, |leading, cx| leading.on_read(request, cx));

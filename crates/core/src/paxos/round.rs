@@ -75,7 +75,7 @@ impl Leading<'_> {
             }
         }
         let asks_all = rounds.wanted || widens || due.heartbeat;
-        let few = if asks_all { None } else { self.fastest_majority() };
+        let few = if asks_all { None } else { self.fastest_majority(cx) };
         let awaited = few.as_ref().filter(|few| !few.is_empty());
         let widens_at = awaited.map(|_| now.after(widen_timeout(cx.config)));
         self.leader.rounds = Rounds { before: self.leader.last_sent_at, began: now, widens_at, ..Rounds::default() };
@@ -86,15 +86,15 @@ impl Leading<'_> {
     }
 
     /// Returns the fastest voters that form a majority with the leader. Returns `None` if they might not be a quorum,
-    /// for example while a configuration entry is undecided.
-    fn fastest_majority(&self) -> Option<Vec<NodeId>> {
+    /// for example while a configuration entry is undecided. Degraded voters count as the slowest.
+    fn fastest_majority(&self, cx: &Context<'_>) -> Option<Vec<NodeId>> {
         let configuration = self.state.configuration.as_ref()?;
-        let trip = |node: NodeId| Some((self.leader.peers.get(&node)?.round_trip, node));
+        let trip = |node: NodeId| Some((cx.degraded.contains(&node), self.leader.peers.get(&node)?.round_trip, node));
         let mut others: Vec<_> = configuration.voters().filter_map(|member| trip(member.node)).collect();
         if self.leader.structural.is_some() || others.len() + 1 != configuration.voters().count() {
             return None;
         }
         others.sort_unstable();
-        Some(others.into_iter().take(configuration.majority() - 1).map(|(_, node)| node).collect())
+        Some(others.into_iter().take(configuration.majority() - 1).map(|(.., node)| node).collect())
     }
 }

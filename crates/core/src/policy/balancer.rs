@@ -374,7 +374,9 @@ fn involved(assignment: &Assignment) -> impl Iterator<Item = NodeId> {
 /// again, because it may have changed since the plan was made. A new replica may use only half of the node's limit on
 /// incoming replicas; the rest is reserved for repairs.
 fn is_ready_for(to: &NodeHint, action: &Action, bytes: u64, settings: &Settings) -> bool {
-    if matches!(action, Action::ChangeMembers { .. }) {
+    if to.degraded {
+        false
+    } else if matches!(action, Action::ChangeMembers { .. }) {
         to.incoming < incoming_limit(settings, false) && has_capacity(settings, to, bytes)
     } else {
         to.free_disk_bytes > 0
@@ -386,7 +388,7 @@ fn diagnose(round: &Round<'_>, no_groups: Option<Blocked>, indivisible: Option<G
     let Round { own, nodes, settings, limit, .. } = *round;
     let switches = settings.switches;
     let is_idle = |hint: &&NodeHint| hint.load_permille.saturating_add(settings.load_gap_permille) <= own.load_permille;
-    let idle: Vec<&NodeHint> = nodes.hints().iter().filter(|hint| hint.usable()).filter(is_idle).collect();
+    let idle: Vec<&NodeHint> = nodes.hints().iter().filter(|hint| hint.takes_work()).filter(is_idle).collect();
     let is_hot_key = |group: &GroupId| {
         let hot_spot = host.group(*group).and_then(|led| host.sample(*group).hot_spot(&led.descriptor.range));
         matches!(hot_spot, Some(HotSpot::Key { .. }))

@@ -93,8 +93,8 @@ fn merge(situation: &Situation<'_>, roster: &Roster<'_>, memory: &mut Damping, r
     let (mine, theirs) = (group.load, successor.and_then(|successor| successor.load));
     let bytes = theirs.map(|theirs| mine.bytes.saturating_add(theirs.bytes));
     let operations = theirs.map(|theirs| mine.operations_per_second.saturating_add(theirs.operations_per_second));
-    // A merge first moves the successor's replicas to this group's nodes, so all of these nodes must be alive.
-    let alive = roster.voters.iter().all(Voter::is_alive);
+    // A merge first moves the successor's replicas to this group's nodes, so all of these nodes must be healthy.
+    let alive = roster.voters.iter().all(|voter| voter.is_alive() && !voter.is_degraded());
     // Check the nodes' measured load too, because the balancer would split the merged group again on busy nodes. Even a
     // low request rate can cause high load, for example with large values.
     let members = roster.voters.iter().map(Voter::node).chain(successor.iter().flat_map(|known| known.voters()));

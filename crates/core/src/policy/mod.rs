@@ -22,7 +22,7 @@
 //!
 //! Measured load is balanced per node, not per group: `plan.rs` divides the node's groups among less busy nodes, and
 //! `balancer.rs` decides when to do so. [`Runner`] drives both the per-group policies and this per-node balancing, in
-//! the real node and in the simulator.
+//! the real node and in the simulator. It also moves all leaderships off a degraded node (`eviction.rs`).
 //!
 //! Four mechanisms prevent flapping and conflicts between groups:
 //!
@@ -36,6 +36,7 @@ mod balancer;
 mod capacity;
 mod damping;
 mod distances;
+mod eviction;
 mod facts;
 mod host;
 pub mod latency;

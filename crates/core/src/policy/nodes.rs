@@ -85,6 +85,8 @@ pub struct NodeHint {
     pub leaders: u32,
     /// True if the node is being drained.
     pub draining: bool,
+    /// True if the node is [degraded](crate::degradation). It then gets work only from repairs without an alternative.
+    pub degraded: bool,
     /// The free disk space for data, in bytes; 0 if the node considers itself full for any reason.
     pub free_disk_bytes: u64,
     /// The time at which the hint was reported.
@@ -99,6 +101,11 @@ impl NodeHint {
             Health::Alive => !self.draining,
             Health::Suspect | Health::Dead { .. } => false,
         }
+    }
+
+    /// Returns true if optional moves may give the node more work.
+    pub(super) fn takes_work(&self) -> bool {
+        self.usable() && !self.degraded
     }
 
     /// Estimates the round-trip time to `other`. The estimate uses the round-trip time that each of the two nodes
@@ -157,8 +164,8 @@ impl Nodes {
     }
 
     fn update_aggregates(&mut self) {
-        let usable = || self.hints.iter().filter(|hint| hint.usable());
-        let loads = || usable().map(|hint| hint.load_permille);
+        let usable = || self.hints.iter().filter(|hint| hint.takes_work());
+        let loads = || self.hints.iter().filter(|hint| hint.usable()).map(|hint| hint.load_permille);
         self.fewest_replicas = usable().map(|hint| hint.replicas).min();
         self.fewest_bytes = usable().map(|hint| hint.bytes).min();
         self.least_disk_space_permille = usable().filter_map(|hint| Some(hint.usage?.disk_space_permille)).min();

@@ -206,7 +206,8 @@ impl<'a> Planner<'a> {
 
     /// Chooses the nodes to which this plan may move replicas.
     fn targets(&self, emptier: impl Iterator<Item = &'a Estimate<'a>>, rng: &mut Rng) -> Vec<&'a Estimate<'a>> {
-        let mut targets: Vec<&Estimate<'_>> = emptier.filter(|to| has_capacity(self.settings, to.hint, 0)).collect();
+        let mut targets: Vec<&Estimate<'_>> =
+            emptier.filter(|to| !to.hint.degraded && has_capacity(self.settings, to.hint, 0)).collect();
         let size = self.settings.target_size;
         if targets.len() > MAX_TARGET_SETS * size {
             // Take a random slice of the sorted nodes, starting at a multiple of the group size. Different leaders then

@@ -20,6 +20,8 @@ pub enum Reason {
     Draining { node: NodeId },
     /// The leader's node is draining.
     LeaderDraining { node: NodeId },
+    /// The leader's node is much slower than its peers.
+    LeaderDegraded { node: NodeId },
     /// A learner is left over from a failed membership change.
     LeftoverLearner { node: NodeId },
     /// Several members share a zone, although one of them could move to a zone with fewer members.
@@ -80,6 +82,7 @@ impl Reason {
             Self::BelowTarget { .. } => "below_target",
             Self::Draining { .. } => "draining",
             Self::LeaderDraining { .. } => "leader_draining",
+            Self::LeaderDegraded { .. } => "leader_degraded",
             Self::LeftoverLearner { .. } => "leftover_learner",
             Self::ZoneShared { .. } => "zone_shared",
             Self::Surplus { .. } => "surplus",
@@ -120,6 +123,7 @@ impl fmt::Display for Reason {
             Self::BelowTarget { size, target, loss } => write!(f, "the group has {size} of {target} members; {loss}"),
             Self::Draining { node } => write!(f, "node {node} is draining"),
             Self::LeaderDraining { node } => write!(f, "the leader's node {node} is draining"),
+            Self::LeaderDegraded { node } => write!(f, "the leader's node {node} is much slower than its peers"),
             Self::LeftoverLearner { node } => {
                 write!(f, "node {node} is a learner, but no membership change is running")
             }

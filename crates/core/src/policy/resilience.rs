@@ -131,8 +131,8 @@ fn drain(situation: &Situation<'_>, roster: &Roster<'_>, rng: &mut Rng) -> Optio
     let leader = situation.own.node;
     if draining.iter().any(|voter| voter.node() == leader) {
         // Transfer leadership first, because a transfer is faster than an election after the node stops.
-        let able = roster.voters.iter().filter(|voter| voter.node() != leader && voter.may_lead());
-        let best = able.min_by_key(|voter| (voter.hint.map(|hint| hint.leaders), voter.node()));
+        let able = roster.voters.iter().filter(|voter| voter.node() != leader && voter.can_lead());
+        let best = able.min_by_key(|voter| (voter.is_degraded(), voter.hint.map(|hint| hint.leaders), voter.node()));
         if let Some(to) = best.map(Voter::node) {
             let reason = Reason::LeaderDraining { node: leader };
             return Some(Proposal { action: Action::TransferLeader { to }, reason });

@@ -5,6 +5,7 @@ use super::nodes::{Health, NodeHint};
 use super::{Action, Reason, Situation};
 use crate::group::{Member, Role};
 use crate::paxos::quorum::majority_of;
+use crate::planted::{Bug, OrBug};
 use crate::rng::Rng;
 use crate::types::NodeId;
 use std::time::Duration;
@@ -43,8 +44,17 @@ impl Voter<'_> {
         self.is_alive() && self.hint.is_some_and(|hint| hint.draining)
     }
 
-    /// Returns true if the voter is eligible to lead. A node with a full disk is not, because it would reject writes.
+    /// Returns true if the voter can lead and is not degraded.
     pub(super) fn may_lead(&self) -> bool {
+        self.can_lead() && !self.is_degraded().or_bug(Bug::DegradedMayLead, || false)
+    }
+
+    pub(super) fn is_degraded(&self) -> bool {
+        self.hint.is_some_and(|hint| hint.degraded)
+    }
+
+    /// Returns true if the voter is able to lead. A node with a full disk is not, because it would reject writes.
+    pub(super) fn can_lead(&self) -> bool {
         self.is_alive() && self.hint.is_some_and(|hint| hint.usable() && hint.free_disk_bytes > 0)
     }
 }

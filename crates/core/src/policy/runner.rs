@@ -12,10 +12,11 @@ use super::roster::{Roster, Voter};
 use super::traffic::{GroupWork, Meter};
 use super::{
     Absences, Action, Budget, Damping, GroupFacts, GroupLoad, Measure, Neighbour, NodeHint, Nodes, Outcome, Proposal,
-    Reason, RoundTrips, Settings, Side, Situation, decide, latency,
+    Reason, RoundTrips, Settings, Side, Situation, decide, eviction, latency,
 };
 use crate::group::{Descriptor, Link};
 use crate::ops::admin::{self, AdminOperation};
+use crate::planted::{Bug, OrBug};
 use crate::ring::Position;
 use crate::rng::Rng;
 use crate::time::Instant;
@@ -28,6 +29,9 @@ pub const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The maximum number of groups that load balancing considers. It takes the groups with the most work.
 const MAX_BALANCED_GROUPS: usize = 32;
+
+/// The maximum number of groups that a degraded node tries to give up in one poll.
+const MAX_EVICTIONS_PER_POLL: usize = 64;
 
 /// The new boundary of a split or repartition.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -80,6 +84,8 @@ pub struct Decision {
 struct LedState {
     memory: Damping,
     decide_at: Instant,
+    /// The earliest time of the next attempt to move leadership off this node if it is degraded.
+    evict_at: Instant,
     /// True while a command is running.
     running: bool,
     /// The start of the latest command.
@@ -161,6 +167,7 @@ impl Runner {
         for group in due.collect::<Vec<_>>() {
             self.decide(group, &mut poll);
         }
+        self.evict(&mut poll);
         self.mark_hot_reads(&poll);
         self.balance(&mut poll);
         poll.decisions
@@ -184,6 +191,7 @@ impl Runner {
             let led = before.remove(&group).unwrap_or_else(|| LedState {
                 memory: Damping::default(),
                 decide_at: now.after(self.rng.duration_between(Duration::ZERO, self.interval)),
+                evict_at: now,
                 running: false,
                 started_at: now,
                 leaves: None,
@@ -235,6 +243,29 @@ impl Runner {
         self.start(decision, state.bytes, poll);
     }
 
+    /// Transfers leaderships if this node is degraded. The transfers bypass the budget, because they copy no data.
+    fn evict<H: Host>(&mut self, poll: &mut Poll<'_, H>) {
+        let (now, id) = (poll.now, poll.host.id());
+        if !poll.nodes.get(id).is_some_and(|own| own.degraded).or_bug(Bug::DegradedKeepsLeading, || false) {
+            return;
+        }
+        let due = self.led.iter().filter(|(_, led)| !led.running && led.evict_at <= now);
+        let idle = due.filter_map(|(group, _)| poll.host.group(*group)).filter(|state| state.busy.is_none());
+        for state in idle.take(MAX_EVICTIONS_PER_POLL).collect::<Vec<_>>() {
+            let (group, facts) = (state.descriptor.group, self.facts(&state, poll));
+            let (Some(own), Some(led)) = (poll.nodes.get(id), self.led.get_mut(&group)) else { continue };
+            let (settings, budget) = (&self.settings, &self.budget);
+            // A failed transfer delays repairs by up to `retry`, so a longer pause leaves time for them.
+            led.evict_at = now.after(settings.retry.saturating_mul(2));
+            let situation = Situation { group: &facts, own, nodes: &poll.nodes, settings, budget, now };
+            let roster = Roster::new(&situation, &mut led.memory, &mut self.rng);
+            if let Some(proposal) = eviction::propose(&situation, &roster, &mut self.rng) {
+                let command = command(&proposal, &state, None, poll.host);
+                self.start(Decision { group, proposal, command }, state.bytes, poll);
+            }
+        }
+    }
+
     fn start<H: Host>(&mut self, decision: Decision, bytes: u64, poll: &mut Poll<'_, H>) {
         if let (Some(command), Some(led)) = (&decision.command, self.led.get_mut(&decision.group)) {
             let own = poll.host.id();
@@ -253,7 +284,7 @@ impl Runner {
     /// load of at least `load_gap_permille`. It stays read-hot until the load of its reads on all voters falls below
     /// half of that value.
     fn mark_hot_reads<H: Host>(&mut self, poll: &Poll<'_, H>) {
-        let measured = |node: NodeId| poll.nodes.get(node).filter(|hint| hint.usable())?.usage;
+        let measured = |node: NodeId| poll.nodes.get(node).filter(|hint| hint.takes_work())?.usage;
         let own = measured(poll.host.id()).unwrap_or_default();
         let load = own.load_permille;
         let (gap, work) = (self.settings.load_gap_permille.max(1), self.meter.work().max(1));

@@ -4,6 +4,7 @@ mod absence;
 mod balancing;
 mod cases;
 mod churn;
+mod degraded;
 mod fixture;
 mod model;
 mod properties;

@@ -9,8 +9,8 @@ use crate::heartbeats::Heartbeats;
 use crate::ops::neighbour_probes::Probing;
 use crate::rng::Rng;
 use crate::time::Now;
-use crate::types::{FeatureLevel, GroupId, ReplicaName, RequestId, WriteId};
-use std::collections::BTreeMap;
+use crate::types::{FeatureLevel, GroupId, NodeId, ReplicaName, RequestId, WriteId};
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The minimum size of a replica's cache of applied entries, in bytes, however many replicas share the node.
 const MIN_LOG_CACHE_BYTES: usize = 64 << 10;
@@ -38,6 +38,8 @@ pub(crate) struct Context<'a> {
     pub(crate) lease_on_disk: u64,
     /// The highest feature level that all known nodes support.
     pub(crate) cluster_level: FeatureLevel,
+    /// The nodes that gossip reports as degraded.
+    pub(crate) degraded: &'a BTreeSet<NodeId>,
     /// The other replicas of this node.
     pub(crate) local_replicas: &'a BTreeMap<GroupId, Box<Replica>>,
     /// The tombstones of this node's deleted replicas.

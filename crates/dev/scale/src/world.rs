@@ -131,6 +131,7 @@ pub(crate) fn hint(shape: &Shape, node: usize, replicas: u32, leaders: u32) -> N
         round_trips: Vec::new(),
         health: Health::Alive,
         is_first_boot: false,
+        degraded: false,
         // Nodes with lower numbers are older, as if the nodes had joined in sequence.
         age: Duration::from_secs(86_400 + 60 * (shape.nodes - node) as u64),
         load_permille: 100,

@@ -38,6 +38,7 @@ impl Driver {
         {
             gossip.tick(now);
         }
+        self.detect_degradation(now);
         self.send_gossip();
     }
 
@@ -78,6 +79,7 @@ impl Driver {
             // the policies would move replicas off a node that might only be restarting.
             draining: self.draining || is_failing || self.phase == Phase::Stopping,
             full,
+            degraded: view.degraded.is_some() && self.policy_runner.runner.settings.switches.leaders,
             incoming: u32::try_from(self.node.incoming()).unwrap_or(u32::MAX),
             joining: count(&["joining"]),
             leaders: count(&["leader"]),

@@ -83,6 +83,7 @@ impl Driver {
             queues: self.queues(),
             round_trips,
             short_timeouts,
+            degraded: self.gossip.as_ref().and_then(GossipState::degraded),
             disk_full: self.disk_space() < DiskSpace::Enough,
             leader_changes: self.leader_changes,
             log_held: self.backpressure.total(),

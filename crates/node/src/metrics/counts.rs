@@ -1,9 +1,11 @@
 //! The counters and histograms that the node's threads update on their hot paths. Counters avoid shared cache lines.
 
 use super::{CutCounts, TxnCounts, WatchCounts};
+use parking_lot::Mutex;
 use prometheus::core::Collector;
 use prometheus::{Gauge, Registry};
 use scatter_core::applier::ApplyOutput;
+use scatter_core::degradation::Timings;
 use scatter_core::effects::{ApplierTask, Apply, Refused, Reply};
 use scatter_core::input::Input;
 use scatter_core::message::SnapshotPiece;
@@ -97,6 +99,7 @@ pub struct NodeCounts {
     apply_entries: Sizes,
     apply_wait: Durations,
     apply: Durations,
+    apply_timings: Mutex<Timings>,
     /// The number of jobs queued for the apply thread.
     jobs: AtomicU64,
     /// The number of registered long polls.
@@ -192,6 +195,7 @@ impl NodeCounts {
                 "Time that decided entries spent in the apply thread's queue.",
             )?,
             apply: duration("scatter_apply_seconds", "Time to apply entries in one write to the data store.")?,
+            apply_timings: Mutex::default(),
             jobs: AtomicU64::new(0),
         })
     }
@@ -342,6 +346,13 @@ impl NodeCounts {
         self.apply_entries.observe(entries);
         self.apply_wait.observe(0, waited);
         self.apply.observe(0, took);
+        self.apply_timings.lock().add(waited + took);
+    }
+
+    /// Returns the number of applied batches and their total duration, including the queueing time.
+    #[must_use]
+    pub fn apply_timings(&self) -> Timings {
+        *self.apply_timings.lock()
     }
 
     /// Counts an outgoing snapshot chunk.

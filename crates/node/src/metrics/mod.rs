@@ -18,6 +18,7 @@ use crate::serving::{NodeView, ReplicaStats, ReplicaTable, ServingState};
 use crate::storage::fsync::LogObserver;
 use crate::storage::rocks::RocksStatistics;
 use prometheus::Registry;
+use scatter_core::degradation::Resource;
 use scatter_core::node::ReplicaStatus;
 use scatter_gossip::Counters;
 use scatter_service::metrics::{Durations, SampledMetric, SamplingCollector, Sizes};
@@ -219,6 +220,15 @@ fn load() -> Vec<SampledMetric<Scrape>> {
             "scatter_node_saturated",
             "1 while the node has used at least 85 % of its CPU or its disk's time for several seconds.",
             |scrape: &Scrape| f64::from(u8::from(scrape.view.load.utilisation.saturated)),
+        ),
+        SampledMetric::gauges(
+            "scatter_node_degraded",
+            "1 while the node is much slower than its peers, by the likely cause.",
+            "resource",
+            |scrape: &Scrape| {
+                let slow = scrape.view.degraded.map(|degraded| degraded.resource);
+                Resource::ALL.map(|resource| (resource.name().to_owned(), f64::from(slow == Some(resource)))).into()
+            },
         ),
     ]
 }

@@ -26,6 +26,7 @@
 use super::log::{Log, LogError, Space};
 use crate::resources::LogTime;
 use parking_lot::{Condvar, Mutex};
+use scatter_core::degradation::Timings;
 use scatter_core::durable::Write;
 use scatter_core::types::{GroupId, Slot, WriteId};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -117,6 +118,7 @@ struct Shared {
     changed: Condvar,
     settings: LogThreadSettings,
     disk_time: LogTime,
+    writes: Mutex<Timings>,
 }
 
 /// A handle for submitting batches to the log thread. Dropping it fsyncs the queued batches and stops the thread.
@@ -142,6 +144,7 @@ impl LogHandle {
             changed: Condvar::new(),
             settings,
             disk_time: LogTime::default(),
+            writes: Mutex::default(),
         });
         let worker = Worker {
             log,
@@ -163,6 +166,12 @@ impl LogHandle {
     #[must_use]
     pub fn disk_time(&self) -> Duration {
         self.shared.disk_time.total()
+    }
+
+    /// Returns the number and total duration of the log writes, including their fsyncs.
+    #[must_use]
+    pub fn write_timings(&self) -> Timings {
+        *self.shared.writes.lock()
     }
 
     /// Queues a batch. IDs must increase.
@@ -285,7 +294,9 @@ impl<L: Log, O: LogObserver, T: FnMut(LogEvent)> Worker<L, O, T> {
                     let (started, bytes) = (Instant::now(), self.batches.iter().map(|batch| batch.bytes).sum());
                     self.append()?;
                     self.fsync()?;
-                    self.shared.disk_time.add(bytes, started.elapsed());
+                    let took = started.elapsed();
+                    self.shared.disk_time.add(bytes, took);
+                    self.shared.writes.lock().add(took);
                 }
             }
             self.log.maintain()?;

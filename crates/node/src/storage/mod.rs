@@ -8,4 +8,5 @@ mod directories;
 pub mod file_system;
 pub mod fsync;
 pub mod log;
+pub mod read_probe;
 pub mod rocks;

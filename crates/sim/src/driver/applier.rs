@@ -18,7 +18,7 @@ impl World {
     /// Queues work for a host's applier.
     pub fn queue_work(&mut self, host: usize, work: Work) {
         let spread = self.plan.speed.apply_jitter;
-        let wait = self.random.below(spread + 1);
+        let wait = self.random.below(spread + 1) + self.hosts[host].delays.disk_read();
         let now = self.now;
         let target = &mut self.hosts[host];
         let Some(process) = &mut target.process else { return };

@@ -8,6 +8,7 @@ use scatter_core::effects::LogRead;
 use scatter_core::entry::DiskSpace;
 use scatter_core::input::Input;
 use scatter_core::types::{GroupId, Slot};
+use std::time::Duration;
 
 /// The delay before a store flush is retried when an injected fault is suppressing flushes.
 const FLUSH_RETRY_DELAY: Time = 50 * MILLISECOND;
@@ -22,11 +23,13 @@ impl World {
     pub(super) fn sync_time(&mut self, host: usize) -> Time {
         let speed = self.plan.speed;
         (speed.min_fsync + self.random.below(speed.fsync_jitter + 1)) * self.hosts[host].disk_slowness
+            + self.hosts[host].delays.fsync()
     }
 
     pub(super) fn begin_sync(&mut self, host: usize) {
         if self.hosts[host].disk.begin_sync() > 0 {
             let at = (self.now + self.sync_time(host)).max(self.hosts[host].disk_hangs_until);
+            self.hosts[host].delays.fsyncs.add(Duration::from_nanos(at - self.now));
             let epoch = self.hosts[host].epoch;
             self.at(at, Event::SyncEnd(host, epoch));
         }

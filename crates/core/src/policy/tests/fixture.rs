@@ -28,6 +28,7 @@ pub(super) fn hint(node: u64) -> NodeHint {
         round_trips: Vec::new(),
         health: Health::Alive,
         is_first_boot: false,
+        degraded: false,
         age: Duration::from_secs(3600),
         load_permille: 100,
         usage: None,

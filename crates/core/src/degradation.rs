@@ -1,0 +1,157 @@
+//! Detects that this node is *degraded*: alive, but much slower than the other voters of its groups.
+//!
+//! A node measures the delay of each stage that a request passes through, and learns its peers' delays from the replies
+//! to its [`Probe`]s. Each node judges only itself, and gossips the result. The result is a hint for the policies and
+//! for reads, so safety does not depend on it.
+//!
+//! Followers log and apply the same entries as leaders, and answer the same probes. A node can therefore observe its
+//! recovery without serving clients.
+
+mod link;
+mod measurements;
+mod probe;
+mod stage;
+mod verdict;
+
+pub use measurements::{Connection, Measurements, Timings};
+pub use probe::{Probe, Report};
+pub use stage::Resource;
+pub use verdict::{Degraded, PROBATION};
+
+use crate::planted::{Bug, OrBug};
+use crate::time::Instant;
+use crate::types::NodeId;
+use link::Link;
+use stage::{Stage, micros};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+use verdict::{Comparison, Verdict};
+
+/// The maximum number of peers that a node probes and compares itself with.
+pub const MAX_PEERS: usize = 6;
+
+/// The minimum time between two measurements.
+const MEASURE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The time between two probes of a peer. Probes are more frequent after a packet loss, because an idle connection
+/// would need too long to reveal its loss rate.
+const PROBE_INTERVAL: Duration = Duration::from_millis(250);
+const PROBE_INTERVAL_AFTER_LOSS: Duration = Duration::from_millis(50);
+
+/// The state from which a node decides whether it is degraded.
+#[derive(Debug, Default)]
+pub struct Detector {
+    links: BTreeMap<NodeId, Link>,
+    last: Option<(Instant, Measurements)>,
+    /// The part of a reply that is the same for all peers.
+    report: Report,
+    verdict: Verdict,
+    probe_at: Instant,
+}
+
+impl Detector {
+    /// Returns the evidence if this node is degraded.
+    #[must_use]
+    pub fn degraded(&self) -> Option<Degraded> {
+        self.verdict.degraded()
+    }
+
+    /// Returns the peers that must be sent a [`Probe::Request`] now.
+    pub fn due_probes(&mut self, now: Instant) -> Vec<NodeId> {
+        if now < self.probe_at {
+            return Vec::new();
+        }
+        let has_loss = self.links.values().any(|link| link.has_recent_loss(now));
+        self.probe_at = now.after(if has_loss { PROBE_INTERVAL_AFTER_LOSS } else { PROBE_INTERVAL });
+        self.links.keys().copied().collect()
+    }
+
+    /// Handles a peer's message, and returns the reply if it needs one.
+    pub fn on_probe(&mut self, now: Instant, from: NodeId, probe: Probe) -> Option<Probe> {
+        match probe {
+            Probe::Request { sent_at } => {
+                let link = self.links.get(&from).map(Link::delays).unwrap_or_default();
+                Some(Probe::Reply { sent_at, report: Report { link, ..self.report } })
+            }
+            Probe::Reply { sent_at, report } => {
+                self.links.get_mut(&from)?.on_reply(now, sent_at, report);
+                None
+            }
+        }
+    }
+
+    /// Returns true if [`Self::set_peers`] and [`Self::measure`] should be called.
+    #[must_use]
+    pub fn is_due(&self, now: Instant) -> bool {
+        self.last.is_none_or(|(at, _)| now.since(at) >= MEASURE_INTERVAL)
+    }
+
+    /// Chooses the peers of the node `own` from `voters`. The order of preference is symmetric, so that most pairs of
+    /// nodes measure both of their connections.
+    pub fn set_peers(&mut self, own: NodeId, voters: impl Iterator<Item = NodeId>) {
+        let ranked: BTreeSet<_> = voters.filter(|node| *node != own).map(|node| (node.0 ^ own.0, node)).collect();
+        let chosen = ranked.into_iter().take(MAX_PEERS);
+        self.links = chosen.map(|(_, node)| (node, self.links.remove(&node).unwrap_or_default())).collect();
+    }
+
+    /// Compares the delays since the previous call with those of the peers.
+    pub fn measure(&mut self, now: Instant, measured: Measurements, connection: impl Fn(NodeId) -> Option<Connection>) {
+        for (node, link) in &mut self.links {
+            link.measure(connection(*node));
+        }
+        let Some((since, before)) = self.last.replace((now, measured)) else { return };
+        let cpu_time = measured.cpu_time.saturating_sub(before.cpu_time);
+        let used_millicores = (cpu_time.div_duration_f64(now.since(since)) * 1000.0) as u32;
+        for stage in Stage::ALL {
+            let Some(own) = self.delay(now, stage, &measured, &before) else { continue };
+            // A reported delay rises at once and falls gradually, so a slowdown of all nodes singles out none.
+            self.report.delays[stage] = own.max(self.report.delays[stage] / 2);
+            let reports = || self.links.values().filter_map(|link| link.report(now));
+            let mut peers: Vec<u32> =
+                reports().map(|peer| comparable_delay(stage, peer, &measured, used_millicores)).collect();
+            peers.sort_unstable();
+            // More than half of the peers are at least as fast as the upper median.
+            let Some(peers) = peers.get(peers.len() / 2).copied() else { continue };
+            let is_relieved = |peer: &Report| peer.evicted_for == Some(stage) && stage.is_slow(own, peer.delays[stage]);
+            let comparison = Comparison {
+                stage,
+                own,
+                peers: peers.or_bug(Bug::DegradedIgnoresPeers, || 0),
+                resource: stage.resource(measured.cpu_wait_permille),
+                follows_eviction: reports().any(is_relieved),
+            };
+            self.verdict.observe(now, comparison);
+        }
+        self.verdict.end_probation(now);
+        self.report.evicted_for = self.verdict.recently_evicted_for(now);
+        (self.report.work, self.report.cpu_millicores) = (measured.work, measured.cpu_millicores);
+    }
+
+    /// Returns this node's delay in microseconds, or `None` if nothing has passed through the stage.
+    fn delay(&self, now: Instant, stage: Stage, measured: &Measurements, before: &Measurements) -> Option<u32> {
+        match stage {
+            // Installing a snapshot occupies the disk and the apply thread of a healthy node.
+            Stage::DiskRead | Stage::Fsync | Stage::Apply if measured.receives_replicas => None,
+            Stage::DiskRead => measured.disk_reads.mean_since(before.disk_reads).max(measured.test_read).map(micros),
+            Stage::Fsync => measured.fsyncs.mean_since(before.fsyncs).map(micros),
+            Stage::Apply => measured.applies.mean_since(before.applies).map(micros),
+            // A slow link has two ends. It counts against this node only if all of the node's links are slow.
+            Stage::Retransmission | Stage::Reply => self.links.values().filter_map(|link| link.delay(now, stage)).min(),
+        }
+    }
+}
+
+/// Estimates the delay that `peer` would have with this node's load.
+fn comparable_delay(stage: Stage, peer: &Report, own: &Measurements, used_millicores: u32) -> u32 {
+    if stage.is_explained_by_cpu_use(used_millicores, peer.cpu_millicores) {
+        return u32::MAX;
+    }
+    let factor = match stage {
+        Stage::Fsync | Stage::Apply => (own.work / peer.work.max(1)).max(1),
+        Stage::DiskRead | Stage::Retransmission | Stage::Reply => 1,
+    };
+    peer.delays[stage].saturating_mul(u32::try_from(factor).unwrap_or(u32::MAX))
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,70 @@
+//! Measures the delays between this node and one peer.
+
+use super::measurements::{Connection, Timings};
+use super::probe::Report;
+use super::stage::{PerStage, Stage, micros};
+use crate::time::Instant;
+use std::time::Duration;
+
+/// A peer that has not replied for this long is left out of comparisons.
+const REPORT_LIFETIME: Duration = Duration::from_secs(5);
+
+/// The assumed cost of a lost packet, which is TCP's minimum retransmission timeout. Peers usually recover sooner,
+/// because their next packet reveals the loss. A client that waits for its replies sends no next packet.
+const RETRANSMISSION_TIMEOUT: Duration = Duration::from_millis(200);
+
+/// The loss rate is averaged over at least this many packets.
+const LOSS_WINDOW_PACKETS: f64 = 200.0;
+
+/// At most one in this many packets counts as lost, so that a brief outage does not look like lasting packet loss.
+const MIN_PACKETS_PER_LOSS: u32 = 8;
+
+#[derive(Debug, Default)]
+pub(super) struct Link {
+    report: Option<(Instant, Report)>,
+    /// The round trips of the probes that were answered since the last measurement.
+    round_trips: Timings,
+    connection: Option<Connection>,
+    loss_rate: f64,
+    delays: PerStage,
+}
+
+impl Link {
+    pub(super) fn on_reply(&mut self, now: Instant, sent_at: Instant, report: Report) {
+        self.round_trips.add(now.since(sent_at));
+        self.report = Some((now, report));
+    }
+
+    pub(super) fn measure(&mut self, connection: Option<Connection>) {
+        let round_trip = std::mem::take(&mut self.round_trips).mean_since(Timings::default());
+        let before = std::mem::replace(&mut self.connection, connection);
+        let (Some(before), Some(current), Some(round_trip)) = (before, connection, round_trip) else { return };
+        // The counters restart with each connection.
+        let sent = current.sent.saturating_sub(before.sent);
+        let lost = current.lost.saturating_sub(before.lost).min(sent.div_ceil(MIN_PACKETS_PER_LOSS));
+        let window = LOSS_WINDOW_PACKETS.max(2.0 * f64::from(sent));
+        self.loss_rate += (f64::from(lost) - self.loss_rate * f64::from(sent)) / window;
+        self.delays[Stage::Retransmission] = micros(RETRANSMISSION_TIMEOUT.mul_f64(self.loss_rate));
+        // A quarter of the distance is allowed for jitter, which is larger on long routes.
+        self.delays[Stage::Reply] = micros(round_trip.saturating_sub(current.distance * 5 / 4));
+    }
+
+    pub(super) fn has_recent_loss(&self, now: Instant) -> bool {
+        self.report(now).is_some() && self.loss_rate * LOSS_WINDOW_PACKETS >= 0.5
+    }
+
+    pub(super) fn report(&self, now: Instant) -> Option<&Report> {
+        self.report.as_ref().filter(|(at, _)| now.since(*at) < REPORT_LIFETIME).map(|(_, report)| report)
+    }
+
+    /// Returns the delays that this end has measured.
+    pub(super) fn delays(&self) -> PerStage {
+        self.delays
+    }
+
+    /// Returns the longer of the delays that the two ends have measured. Only the sender notices a lost packet, and a
+    /// process that is not running sends no probes.
+    pub(super) fn delay(&self, now: Instant, stage: Stage) -> Option<u32> {
+        Some(self.report(now)?.link[stage].max(self.delays[stage]))
+    }
+}

@@ -1,0 +1,84 @@
+//! Tests of the comparison rules. The simulator's `degraded` profile covers eviction, recovery and relapses.
+
+use super::*;
+use crate::codec::{Decode, Encode};
+
+const MS: Duration = Duration::from_millis(1);
+
+/// Runs three detectors for 20 s, and returns the first resource that each one reports. `second` adds one second's
+/// measurements of a node. `lost` returns how many of the 100 packets per second are lost between two nodes.
+fn run(second: impl Fn(usize, u32, &mut Measurements), lost: fn(usize, u64) -> u32) -> [Option<Resource>; 3] {
+    let mut detectors: [Detector; 3] = Default::default();
+    let mut measured = [Measurements { cpu_millicores: 4000, work: 1000, ..Measurements::default() }; 3];
+    let mut found = [None; 3];
+    for (time, node) in (1..=20).flat_map(|time| (0..3).map(move |node| (time, node))) {
+        let (now, own) = (Instant(0).after(1000 * MS * time), NodeId(node as u64));
+        second(node, time, &mut measured[node]);
+        detectors[node].set_peers(own, (0..3).map(NodeId));
+        for peer in detectors[node].due_probes(now) {
+            let reply = detectors[peer.0 as usize].on_probe(now, own, Probe::Request { sent_at: now }).unwrap();
+            detectors[node].on_probe(now, peer, Probe::from_all(reply.to_bytes()).unwrap());
+        }
+        let connection =
+            |to: NodeId| Some(Connection { distance: MS, sent: 100 * time, lost: lost(node, to.0) * time });
+        detectors[node].measure(now, measured[node], connection);
+        found[node] = found[node].or(detectors[node].degraded().map(|degraded| degraded.resource));
+    }
+    found
+}
+
+#[test]
+fn only_a_lasting_and_large_difference_from_most_peers_counts() {
+    for (millis, until, first) in [
+        ([300, 1, 1], 20, Some(Resource::Fsync)),
+        ([300, 1, 1], 5, None),
+        ([20, 1, 1], 20, None),
+        ([300, 100, 100], 20, None),
+        ([300, 300, 1], 20, None),
+    ] {
+        let found = run(|node, time, own| own.fsyncs.add(if time <= until { MS * millis[node] } else { MS }), |_, _| 0);
+        assert_eq!(found, [first, None, None], "{millis:?} for {until} s");
+    }
+}
+
+#[test]
+fn load_excuses_a_delay() {
+    let is_degraded = |load: fn(usize, &mut Measurements)| {
+        let second = |node: usize, _, own: &mut Measurements| {
+            own.applies.add(MS * [200, 5, 5][node]);
+            load(node, own);
+        };
+        run(second, |_, _| 0)[0].is_some()
+    };
+    assert!(is_degraded(|_, own| own.cpu_time += 100 * MS));
+    assert!(!is_degraded(|_, own| own.cpu_time += 900 * MS));
+    assert!(!is_degraded(|node, own| own.work = [20_000, 1000, 1000][node]));
+    assert!(!is_degraded(|_, own| own.receives_replicas = true));
+    assert!(!is_degraded(|_, own| (own.cpu_time, own.cpu_millicores) = (own.cpu_time + 100 * MS, 100)));
+}
+
+#[test]
+fn test_reads_measure_a_disk_that_no_request_uses() {
+    for (millis, first) in [(1, Some(Resource::DiskReads)), (20, None)] {
+        let second = |node, _, own: &mut Measurements| match node {
+            0 => own.disk_reads.add(20 * MS),
+            _ => own.test_read = Some(MS * millis),
+        };
+        assert_eq!(run(second, |_, _| 0), [first, None, None]);
+    }
+}
+
+#[test]
+fn packet_loss_counts_against_the_node_that_all_lossy_links_share() {
+    let first = [Some(Resource::Network), None, None];
+    assert_eq!(run(|_, _, _| (), |_, to| 5 * u32::from(to == 0)), first);
+    assert_eq!(run(|_, _, _| (), |from, _| 5 * u32::from(from == 0)), first);
+    assert_eq!(run(|_, _, _| (), |from, to| 5 * u32::from((from, to) == (0, 1))), [None; 3]);
+}
+
+#[test]
+fn probes_are_bounded() {
+    let mut detector = Detector::default();
+    detector.set_peers(NodeId(0), (0..100).map(NodeId));
+    assert_eq!([1, 2].map(|now| detector.due_probes(Instant(now)).len()), [MAX_PEERS, 0]);
+}
