@@ -248,7 +248,9 @@ impl Runner {
             ["far-links", nodes @ ..] => {
                 nodes.iter().for_each(|node| cluster.process(node_letter(node)).node.seek_far_links(true))
             }
-["degraded", node, slow] => cluster.process(node_letter(node)).node.note_degraded([harness::id(node_letter(slow))].into()),
+            ["degraded", node, slow] => {
+                cluster.process(node_letter(node)).node.note_degraded([harness::id(node_letter(slow))].into())
+            }
             ["status"] => self.status(),
             ["fsync-latency", ms] => cluster.sync_ms = ms.parse().unwrap(),
             ["network-latency", ms] => cluster.network.extra_latency_ms = ms.parse::<u64>().unwrap() - 1,

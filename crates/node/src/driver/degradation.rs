@@ -33,9 +33,8 @@ impl Driver {
 
     fn measure_delays(&mut self, now: Instant) -> Measurements {
         let usage = self.usage(now);
-        let (count, total) = Default::default(); // DISKREADS
         Measurements {
-            disk_reads: Timings { count, total },
+            disk_reads: Timings::default(),
             test_read: self.read_probe.as_mut().map(ReadProbe::poll),
             fsyncs: self.log.write_timings(),
             applies: self.serving.counts.apply_timings(),
