@@ -48,6 +48,35 @@ pub struct Summary {
     pub length: usize,
 }
 
+/// A value, or the first part of it.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ValueHead {
+    /// The first bytes of the value.
+    pub bytes: Bytes,
+    /// The length of the whole value, in bytes.
+    pub length: usize,
+}
+
+impl ValueHead {
+    /// Copies at most `max_bytes` of `value`.
+    #[must_use]
+    pub fn new(value: &[u8], max_bytes: usize) -> Self {
+        Self { bytes: Bytes::copy_from_slice(&value[..value.len().min(max_bytes)]), length: value.len() }
+    }
+
+    /// Wraps a whole value.
+    #[must_use]
+    pub fn whole(bytes: Bytes) -> Self {
+        Self { length: bytes.len(), bytes }
+    }
+
+    /// Returns true if no part of the value is missing.
+    #[must_use]
+    pub fn is_whole(&self) -> bool {
+        self.bytes.len() == self.length
+    }
+}
+
 /// Read access to the live store or to a point-in-time view of it.
 pub trait Read {
     /// Returns the value at `key`.
@@ -60,6 +89,11 @@ pub trait Read {
             visit(&value);
         }
         Ok(())
+    }
+
+    /// Returns at most `max_bytes` of the value at each key. Implementations may read the keys in parallel.
+    fn get_heads(&self, keys: &[Vec<u8>], max_bytes: usize) -> Result<Vec<Option<ValueHead>>, StoreError> {
+        keys.iter().map(|key| Ok(self.get(key)?.map(|value| ValueHead::new(&value, max_bytes)))).collect()
     }
 
     /// Returns the length and first bytes of the value at `key`, if the store has them in memory. Only the code that

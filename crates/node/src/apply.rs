@@ -1,11 +1,10 @@
 //! The apply thread: applies decided entries to the data store, replies to waiting clients and installs snapshots.
 //!
-//! Jobs run in the order in which the core emitted them. Only the counting of a group's keys may be deferred; see
-//! `count_scheduler.rs`. A decided entry cannot be rejected, so a write to a full or failing store is retried until it
-//! succeeds. Reads queued behind that write are blocked meanwhile. To avoid this, the node starts rejecting client
-//! writes while the disk still has space for all unapplied entries.
+//! Jobs run in the order in which the core emitted them. Only the counting of a group's keys may be deferred. A decided
+//! entry cannot be rejected, so a write to a full or failing store is retried until it succeeds. Reads queued behind
+//! that write are blocked meanwhile. To avoid this, the node starts rejecting client writes while the disk still has
+//! space for all unapplied entries.
 
-mod count_scheduler;
 mod cuts;
 mod disk_space;
 mod flusher;
@@ -27,13 +26,14 @@ pub use watches::WatchJob;
 use crate::events::{Event, Inbox, Waiter};
 use crate::serving::{PendingOperation, ReplicaStats, ServingState};
 use crate::storage::rocks::{RocksStore, RocksView};
-use count_scheduler::CountScheduler;
+use crate::thread_pool::ThreadPool;
 use progress::Progress;
 use scatter_core::Input;
 use scatter_core::applier::{Applier, ApplyOutput};
 use scatter_core::effects::{ApplierTask, Apply};
 use scatter_core::entry::{DiskSpace, Entry};
 use scatter_core::group::read_gate::ReadGate;
+use scatter_core::group::read_set;
 use scatter_core::ring::Key;
 use scatter_core::store::StoreError;
 use scatter_core::txn::{Call, LockQueues, Resolver};
@@ -68,6 +68,8 @@ pub enum Job {
     Apply(Vec<Apply>, Vec<(RequestId, GroupId, Waiter)>),
     /// Executes an instruction from the core on a state machine.
     Instruction(ApplierTask),
+    /// Reports a slice of the recount with this ID, after the `count` thread has read it.
+    Counted(GroupId, u64),
     /// Serves a read that has passed ReadIndex confirmation. The `ReadGate` identifies the replica that confirmed the
     /// read, in case that replica has since been removed and re-added.
     Read(GroupId, Arc<ReadGate>, Key, Waiter),
@@ -217,6 +219,7 @@ pub fn start(
         stalled_bytes: worker.stalled_bytes.clone(),
         progress: worker.progress.clone(),
     };
+    worker.handle = Some(handle.clone());
     let loaded = handle.clone();
     store.on_ingested(move || loaded.push(Job::Ingested));
     worker.publish();
@@ -239,7 +242,9 @@ struct Worker {
     serving: Arc<ServingState>,
     inbox: Arc<Inbox>,
     snapshot_reader: SnapshotReader,
-    count_scheduler: CountScheduler,
+    count_thread: ThreadPool,
+    /// The handle of this worker, once it has a thread.
+    handle: Option<ApplyHandle>,
     gates: BTreeMap<GroupId, Arc<ReadGate>>,
     stats: BTreeMap<GroupId, Arc<ReplicaStats>>,
     /// Each group's pending operation, with the group's range version when the operation began.
@@ -283,7 +288,8 @@ impl Worker {
     ) -> std::io::Result<Self> {
         Ok(Self {
             snapshot_reader: SnapshotReader::start(&serving, inbox.clone(), snapshot_bytes_per_second)?,
-            count_scheduler: CountScheduler::new(Instant::now()),
+            count_thread: ThreadPool::new("count", 1)?,
+            handle: None,
             locks: LockQueues::default(),
             watches: WatchServer::new(&mut applier, watch_limits, crate::clock::instant()),
             resolver: Resolver::new(&applier, crate::clock::instant()),
@@ -310,7 +316,6 @@ impl Worker {
 
     fn run(mut self, work: &Receiver<(Instant, Job)>) {
         loop {
-            self.count_slice();
             let next_txn_timer = self.run_txn_timers();
             let is_low = self.reported_space < DiskSpace::Enough;
             let pauses = [
@@ -318,7 +323,6 @@ impl Worker {
                 self.maintain_cuts(),
                 self.run_watch_timers(),
                 self.next_long_poll_timeout(),
-                self.count_scheduler.due_in(),
                 is_low.then_some(STORE_RETRY_DELAY),
             ];
             let pause = pauses.into_iter().flatten().min();
@@ -350,9 +354,12 @@ impl Worker {
                     self.apply_all(&applies, waiters, since);
                     self.unapplied.fetch_sub(backlog_bytes(&applies), Ordering::Relaxed);
                     self.store.pause_after(begun.elapsed());
-                    self.count_scheduler.on_applied(begun);
                 }
-                Job::Instruction(order) => self.count_scheduler.schedule(order).for_each(|order| self.execute(&order)),
+                Job::Instruction(ApplierTask::Count { group, count }) => self.count_slice(group, count),
+                Job::Instruction(order) => self.execute(&order),
+                // A newer recount has replaced this one. If both reported, they would keep cancelling each other.
+                Job::Counted(group, count) if self.applier.running_count(group).is_some_and(|it| it != count) => {}
+                Job::Counted(group, count) => self.execute(&ApplierTask::Count { group, count }),
                 Job::Read(.., waiter) if waiter.is_expired() => waiter.answer(self.serving.drop_expired()),
                 Job::Read(group, gate, key, waiter) => self.read(group, &gate, &key, waiter),
                 Job::LongPoll(job) => self.handle_long_poll(*job),
@@ -388,13 +395,17 @@ impl Worker {
         self.dispatch_transactions();
     }
 
-    /// Runs the next step of counting a group's keys, if a step is due.
-    fn count_slice(&mut self) {
-        let begun = Instant::now();
-        if let Some(order) = self.count_scheduler.take_due(begun) {
-            self.execute(&order);
-            self.count_scheduler.on_counted(begun, Instant::now());
-        }
+    /// Counts the next slice of a group's keys. The first slice pins a view of the store. The others read that view on
+    /// the `count` thread, so that they do not delay client writes.
+    fn count_slice(&mut self, group: GroupId, count: u64) {
+        let Some((read, handle)) = self.applier.count_ahead(group, count).zip(self.handle.clone()) else {
+            return self.execute(&ApplierTask::Count { group, count });
+        };
+        self.count_thread.spawn(move || {
+            crate::priority::lower_thread_priority();
+            read();
+            handle.push(Job::Counted(group, count));
+        });
     }
 
     fn execute(&mut self, order: &ApplierTask) {
@@ -512,13 +523,9 @@ impl Worker {
     fn apply_all(&mut self, applies: &[Apply], waiters: Vec<(RequestId, GroupId, Waiter)>, since: Instant) {
         self.waiters.extend(waiters.into_iter().map(|(request, group, waiter)| (request, (group, waiter))));
         let mut results = JobResults { quiet: true, ..JobResults::default() };
-        let store = self.store.clone();
         for run in applies.iter().flat_map(split_into_batches) {
             let begun = Instant::now();
-            let done = self.retry_until_done(|applier| {
-                store_format::prepare_for_entries(&store, &run)?;
-                applier.apply(&run)
-            });
+            let done = self.apply_batch(&run);
             // While disk space is low, the node accepts only deletes, so assume that any applied entry has deleted
             // keys.
             self.has_uncompacted_deletes |= self.reported_space < DiskSpace::Enough && !done.entries.is_empty();
@@ -529,6 +536,19 @@ impl Worker {
             self.serving.counts.on_applied(run.entries.len(), begun - since, begun.elapsed());
         }
         self.notify_driver(results);
+    }
+
+    fn apply_batch(&mut self, batch: &Apply) -> ApplyOutput {
+        let (store, serving) = (self.store.clone(), self.serving.clone());
+        self.retry_until_done(|applier| {
+            store_format::prepare_for_entries(&store, batch)?;
+            let (serving, group, entries) = (serving.clone(), batch.group, batch.entries.clone());
+            let plan = move || {
+                let entries = entries.iter().map(|(_, entry)| entry);
+                serving.group(group).map(|replica| read_set(&replica.tablets, entries)).unwrap_or_default()
+            };
+            store.with_read_set(plan, || applier.apply(batch))
+        })
     }
 
     fn apply_done(&mut self, group: GroupId, done: ApplyOutput, results: &mut JobResults) {

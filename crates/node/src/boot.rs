@@ -146,13 +146,19 @@ fn open(settings: &NodeSettings, progress: &dyn Fn(&str)) -> Result<BootedNode, 
     let (mut log, mut recovered) = SegmentLog::recover_with_progress(&directory.join("log"), log_settings, on_file)?;
     progress("opening the data store");
     let budget = MemoryBudget::of(settings);
+    let (disk_bytes, _) = rocks::disk_bytes(directory).unwrap_or_default();
     let rocks = RocksSettings {
         cache_bytes: budget.cache,
         index_bytes: budget.index,
         memtables: budget.memtables,
-        max_open_files: descriptors::table_files(settings.storage.maximum_open_files),
-        background_jobs: settings.storage.background_jobs,
+        max_open_files: descriptors::table_files(settings.table_files()),
+        background_jobs: match settings.storage.background_jobs {
+            0 => rocks::background_jobs(crate::host_limits::cpu_millicores(), disk_bytes),
+            set => set,
+        },
+        parallel_reads: budget.parallel_reads(),
     };
+    tracing::info!(rocks.max_open_files, rocks.background_jobs, rocks.parallel_reads, "data store limits");
     let store = RocksStore::open(&directory.join("store"), &rocks)?;
     // The node ID is fsynced to the log before any state machine is created. A state machine with a different node ID
     // therefore means that the store belongs to another node. Without this check, recovery would destroy that node's

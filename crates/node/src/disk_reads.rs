@@ -125,11 +125,16 @@ fn is_runnable(thread: libc::pid_t) -> Option<bool> {
 
 /// Returns the number of blocks that the calling thread has read from disk.
 fn blocks_read() -> libc::c_long {
+    thread_usage().ru_inblock
+}
+
+/// Returns the resource usage of the calling thread.
+pub(crate) fn thread_usage() -> libc::rusage {
     // SAFETY: all zeros are a valid `rusage`, and the call only fills it.
     unsafe {
         let mut usage: libc::rusage = std::mem::zeroed();
         libc::getrusage(libc::RUSAGE_THREAD, &raw mut usage);
-        usage.ru_inblock
+        usage
     }
 }
 

@@ -18,6 +18,7 @@ mod log_writes;
 mod longest_iteration;
 mod maintenance;
 mod peers;
+mod prefetch;
 mod reads;
 mod requests;
 mod shutdown;

@@ -28,6 +28,8 @@
 //! | `compact` | Compacts deleted keys while disk space is low | [`apply`] |
 //! | `bulk` | Socket I/O for snapshot chunks | [`transport`] |
 //! | `load`, `drop` | Ingest SST files, and delete those of dropped ranges | [`storage::rocks`] |
+//! | `count` | Recounts a group's keys after a range change | [`apply`] |
+//! | `prefetch`, `batch-read` | Read the keys of entries and of batch gets in parallel | [`storage::rocks`] |
 //! | `scan` | Reads scan pages | [`service`] |
 //! | Tokio blocking pool | Reads that miss the caches | [`disk_reads`] |
 //!
@@ -67,5 +69,6 @@ pub mod serving;
 pub mod settings;
 pub mod status;
 pub mod storage;
+mod thread_pool;
 pub mod timeouts;
 pub mod transport;

@@ -68,6 +68,12 @@ impl MemoryBudget {
         (self.total / (16 * MIB)).min(1000)
     }
 
+    /// Returns how many keys the store reads in parallel. Each read can hold a value of the largest size.
+    #[must_use]
+    pub fn parallel_reads(&self) -> usize {
+        (self.total / (32 * MIB)).clamp(8, 128)
+    }
+
     /// Logs the limits, and warns if their sum exceeds the available memory. The sum counts `consensus.queue_bytes`
     /// once, although each local leader has its own queue.
     pub fn log(&self, settings: &NodeSettings) {

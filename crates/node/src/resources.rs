@@ -1,5 +1,6 @@
-//! Measures the node's utilisation of CPU, disk time and disk space.
+//! Measures the node's utilisation of CPU, disk time and disk space, including waits for a core and for disk reads.
 
+use crate::storage::rocks::ReadWaits;
 use scatter_core::policy::{Blocked, Usage};
 use scatter_core::time::Instant;
 use std::path::PathBuf;
@@ -22,6 +23,9 @@ const HUGE_PAGES_FROM_MILLICORES: u32 = 500;
 
 /// The size of a log write for which moving the data to the disk takes about as long as the fixed latency of an fsync.
 const LATENCY_BYTES: f64 = (128 << 10) as f64;
+
+/// A disk counts as fully used if this many lookups wait for it on average.
+const FULL_READ_QUEUE: f64 = 64.0;
 
 /// Accumulates the time that the disk spends on writes to the log.
 ///
@@ -53,6 +57,8 @@ pub struct DiskCounters {
     pub log: Duration,
     /// The time for which writes have waited for flushes and compactions.
     pub throttled: Duration,
+    /// The time for which lookups have waited for the disk.
+    pub reads: ReadWaits,
     /// The size of the disk and its free bytes, if known.
     pub space: Option<(u64, u64)>,
 }
@@ -65,23 +71,43 @@ pub struct Utilisation {
     pub cpu_permille: u32,
     /// The share of time in which the consensus thread waited for a core.
     pub cpu_wait_permille: u32,
+    /// The share of time in which the consensus thread or the apply thread ran or waited for a core, whichever is
+    /// larger. It reveals a lack of CPU time on a shared host, where the process has no quota.
+    pub runnable_permille: u32,
+    /// The share of time in which the apply thread waited for disk reads, or the fill level of the disk's read queue.
+    pub disk_reads_permille: u32,
+    /// Like `cpu_permille`, but relative to `quota_millicores`.
+    pub quota_permille: u32,
+    /// The CPU limit that the kernel enforces, regardless of `node.cpu_millicores`.
+    pub quota_millicores: u32,
     /// The share of time in which the disk was busy.
     pub disk_time_permille: u32,
     /// The share of disk space in use.
     pub disk_space_permille: u32,
     /// The CPU limit in thousandths of a core.
     pub cpu_millicores: u32,
-    /// True if CPU or disk time has been nearly exhausted for several seconds.
+    /// True if a resource other than disk space has been nearly exhausted for several seconds.
     pub saturated: bool,
 }
 
 impl Utilisation {
+    /// Returns the name and the use of each resource that counts as load.
+    #[must_use]
+    pub const fn by_resource(&self) -> [(&'static str, u32); 4] {
+        [
+            ("cpu", self.cpu_permille),
+            ("cpu_wait", self.runnable_permille),
+            ("disk_time", self.disk_time_permille),
+            ("disk_reads", self.disk_reads_permille),
+        ]
+    }
+
     /// Converts these measurements to the `Usage` that the node gossips. Only the fields that are measured here are
     /// filled in.
     #[must_use]
     pub fn usage(&self) -> Usage {
         let Self { disk_space_permille, cpu_millicores, .. } = *self;
-        let load_permille = self.cpu_permille.max(self.disk_time_permille);
+        let load_permille = self.by_resource().iter().fold(0, |max, (_, permille)| max.max(*permille));
         Usage { load_permille, disk_space_permille, cpu_millicores, ..Usage::default() }
     }
 }
@@ -138,6 +164,7 @@ impl Resources {
             let detected = crate::host_limits::cpu_millicores();
             let configured = Some(self.configured_millicores).filter(|millicores| *millicores > 0);
             self.utilisation.cpu_millicores = configured.map_or(detected, |configured| configured.min(detected));
+            self.utilisation.quota_millicores = detected;
             adapt_page_size(detected);
         }
         let threads = self.thread_files.each_ref().map(|file| file.as_ref().and_then(thread_time).unwrap_or_default());
@@ -152,13 +179,27 @@ impl Resources {
         let Some(last) = self.last.replace(reading) else { return };
         let elapsed = reading.at.since(last.at).as_secs_f64().max(f64::EPSILON);
         let rate = |now: Duration, before: Duration| now.saturating_sub(before).as_secs_f64() / elapsed;
-        let process = rate(reading.process, last.process) * 1000.0 / f64::from(utilisation.cpu_millicores.max(1));
-        let threads = reading.threads.iter().zip(last.threads).map(|(now, before)| rate(now.running, before.running));
-        let cpu = threads.fold(process, f64::max);
+        let process = |millicores: u32| rate(reading.process, last.process) * 1000.0 / f64::from(millicores.max(1));
+        let busiest = |time: fn(&ThreadTimes) -> Duration| {
+            reading
+                .threads
+                .iter()
+                .zip(&last.threads)
+                .map(|(now, before)| rate(time(now), time(before)))
+                .fold(0.0, f64::max)
+        };
+        let (running, runnable) = (busiest(|it| it.running), busiest(|it| it.running + it.waiting));
+        let (cpu, quota) = (process(utilisation.cpu_millicores), process(utilisation.quota_millicores));
+        let (reads, last_reads) = (reading.disk.reads, last.disk.reads);
+        let read_queue = rate(reads.waited, last_reads.waited) / FULL_READ_QUEUE;
+        let disk_reads = rate(reads.apply_waited, last_reads.apply_waited).max(read_queue);
         let cpu_wait = rate(reading.threads[0].waiting, last.threads[0].waiting);
         let disk_time = rate(reading.disk.log, last.disk.log).max(rate(reading.disk.throttled, last.disk.throttled));
         let smooth = |permille: u32, fraction: f64| permille.midpoint((fraction * 1000.0) as u32);
-        utilisation.cpu_permille = smooth(utilisation.cpu_permille, cpu);
+        utilisation.cpu_permille = smooth(utilisation.cpu_permille, cpu.max(running));
+        utilisation.quota_permille = smooth(utilisation.quota_permille, quota.max(running));
+        utilisation.runnable_permille = smooth(utilisation.runnable_permille, runnable.min(1.0));
+        utilisation.disk_reads_permille = smooth(utilisation.disk_reads_permille, disk_reads.min(1.0));
         utilisation.cpu_wait_permille = smooth(utilisation.cpu_wait_permille, cpu_wait);
         utilisation.disk_time_permille = smooth(utilisation.disk_time_permille, disk_time);
         let is_high = utilisation.usage().load_permille >= SATURATED_PERMILLE;
@@ -210,9 +251,11 @@ impl NodeLoad {
     /// Returns the name of the most heavily used resource, and its utilisation in thousandths.
     #[must_use]
     pub fn scarcest(&self) -> (&'static str, u32) {
-        let Utilisation { cpu_permille, disk_time_permille, .. } = self.utilisation;
-        let others = [("disk_time", disk_time_permille), ("operations", self.operations_permille)];
-        others.into_iter().fold(("cpu", cpu_permille), |max, other| if other.1 > max.1 { other } else { max })
+        let all = self.utilisation.by_resource().into_iter().chain([("operations", self.operations_permille)]);
+        let (name, permille) = all.fold(("cpu", 0), |max, other| if other.1 > max.1 { other } else { max });
+        // A busy thread always waits a little, and so does a process at its quota. Neither indicates a crowded host.
+        let is_own_work = name == "cpu_wait" && self.utilisation.cpu_permille >= permille * 3 / 4;
+        (if is_own_work { "cpu" } else { name }, permille)
     }
 }
 
@@ -227,7 +270,7 @@ mod tests {
         resources.utilisation.cpu_millicores = cpu_millicores;
         let reading = |second: u64| {
             let total = |millis: u64| Duration::from_millis(millis * second);
-            let disk = DiskCounters { log: total(log), throttled: Duration::ZERO, space: Some((400, 100)) };
+            let disk = DiskCounters { log: total(log), space: Some((400, 100)), ..DiskCounters::default() };
             Reading {
                 at: Instant(0).after(total(1000)),
                 process: total(process),
@@ -259,6 +302,31 @@ mod tests {
         assert_eq!(load(16_000, [1600, 900, 0]), 900, "one thread limits a large host");
         assert_eq!(load(2000, [200, 50, 700]), 700, "the disk");
         assert_eq!(seconds(2000, [0; 3])[0].disk_space_permille, 750);
+    }
+
+    #[test]
+    fn waiting_counts_as_load() {
+        let scarcest = |[running, waiting, apply_waited, waited]: [u64; 4]| {
+            let mut resources = Resources::new(0);
+            resources.utilisation.cpu_millicores = 16_000;
+            for second in 0..20 {
+                let total = |millis: u64| Duration::from_millis(millis * second);
+                let reads = ReadWaits { misses: 0, waited: total(waited), apply_waited: total(apply_waited) };
+                resources.take(Reading {
+                    at: Instant(0).after(total(1000)),
+                    process: total(2 * running),
+                    threads: [ThreadTimes { running: total(running), waiting: total(waiting) }; 2],
+                    disk: DiskCounters { reads, ..DiskCounters::default() },
+                });
+            }
+            let (name, permille) = NodeLoad { utilisation: resources.utilisation(), ..NodeLoad::default() }.scarcest();
+            assert_eq!(resources.utilisation().usage().load_permille, permille);
+            (name, permille.next_multiple_of(10))
+        };
+        assert_eq!(scarcest([50, 850, 0, 0]), ("cpu_wait", 900));
+        assert_eq!(scarcest([850, 50, 0, 0]), ("cpu", 900));
+        assert_eq!(scarcest([50, 0, 800, 800]), ("disk_reads", 800));
+        assert_eq!(scarcest([50, 0, 0, 48_000]), ("disk_reads", 750));
     }
 
     #[test]

@@ -85,6 +85,7 @@ impl NodeService {
         let (identity, drain_marker) = (Arc::new(identity), Arc::new(DrainMarker::new(drain_marker)));
         let (midpoint_searches, waiters) =
             (Arc::new(Semaphore::new(MAX_MIDPOINT_SEARCHES)), Arc::new(Semaphore::new(MAX_WAITERS)));
+        let page_readers = Arc::new(PageReaders::start(serving.store.clone())?);
         let batcher = Batcher::new({
             let inbox = inbox.clone();
             move |events| inbox.extend(events)
@@ -96,7 +97,7 @@ impl NodeService {
             identity,
             drain_marker,
             midpoint_searches,
-            page_readers: Arc::new(PageReaders::start()?),
+            page_readers,
             part_reads: Arc::new(Semaphore::new(transactions::MAX_PART_READS)),
             waiters,
             watch_polls: Arc::new(Semaphore::new(MAX_WATCH_POLLS)),

@@ -15,7 +15,7 @@ use crate::disk_reads::DiskReads;
 use crate::last_backup::LastBackup;
 use crate::metrics::NodeCounts;
 use crate::policy_runner::DecisionLog;
-use crate::storage::rocks::{CacheReader, RocksStore};
+use crate::storage::rocks::{CacheReader, DiskReader, RocksStore};
 use arc_swap::ArcSwap;
 use parking_lot::{Mutex, RwLock};
 use scatter_core::command::Found;
@@ -469,7 +469,7 @@ impl ServingState {
             return Err(ReadError::NotPermitted);
         }
         let found = match depth {
-            ReadDepth::Disk => scatter_core::group::read_served(&self.store, &replica.tablets, key)?,
+            ReadDepth::Disk => scatter_core::group::read_served(&DiskReader(&self.store), &replica.tablets, key)?,
             ReadDepth::Memory => {
                 let memory = CacheReader::of(&self.store);
                 let found = scatter_core::group::read_served(&memory, &replica.tablets, key)?;

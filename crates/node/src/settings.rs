@@ -300,8 +300,21 @@ impl NodeSettings {
     /// peer port connections.
     #[must_use]
     pub fn other_files(&self) -> u64 {
-        let tables = u64::try_from(self.storage.maximum_open_files).unwrap_or(0);
-        tables + TransportConfig::default().max_connections as u64 + EXTRA_DESCRIPTORS
+        u64::try_from(self.table_files()).unwrap_or(0) + Self::peer_and_log_files()
+    }
+
+    fn peer_and_log_files() -> u64 {
+        TransportConfig::default().max_connections as u64 + EXTRA_DESCRIPTORS
+    }
+
+    /// Returns `storage.maximum_open_files`, or its default for this host.
+    #[must_use]
+    pub fn table_files(&self) -> i32 {
+        let others = self.http.maximum_connections as u64 + Self::peer_and_log_files() + EXTRA_DESCRIPTORS;
+        match self.storage.maximum_open_files {
+            0 => crate::storage::descriptors::default_table_files(MemoryBudget::of(self).total as u64, others),
+            set => set,
+        }
     }
 
     /// Returns the data API's settings, with its memory limit filled in.

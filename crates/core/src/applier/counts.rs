@@ -1,13 +1,15 @@
 //! Recounts the keys and bytes of a group, whose counters become estimates when its key range changes. A recount scans
 //! the data in small steps ("slices"), so that entries can be applied in between.
 
+use super::Applier;
 use crate::codec::Encode;
-use crate::group::{Recount, StateMachine};
+use crate::group::{Correction, Recount, StateMachine};
 use crate::input::Input;
 use crate::store::{Read, Store, StoreError};
 use crate::time::Instant;
 use crate::types::GroupId;
 use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 /// The maximum number of groups whose keys are recounted at the same time. Each recount holds a snapshot of the store
@@ -23,7 +25,38 @@ const SLICE_BYTES: usize = 1 << 20;
 struct Count<V: Read> {
     number: u64,
     last_used: Instant,
-    counting: Recount<V>,
+    progress: Arc<Mutex<Progress<V>>>,
+}
+
+/// The part of a recount that another thread may advance.
+struct Progress<V: Read> {
+    recount: Recount<V>,
+    /// The result of a slice that has been counted but not reported.
+    unreported: Option<Option<Correction>>,
+}
+
+impl<V: Read> Progress<V> {
+    fn next_slice(&mut self) -> Result<Option<Correction>, StoreError> {
+        self.unreported.take().map_or_else(|| self.recount.advance(SLICE_RECORDS, SLICE_BYTES), Ok)
+    }
+}
+
+impl<S: Store> Applier<S> {
+    /// Returns the ID of a group's running recount.
+    #[must_use]
+    pub fn running_count(&self, group: GroupId) -> Option<u64> {
+        self.counts.active.get(&group).map(|count| count.number)
+    }
+
+    /// Returns a function with which any thread can count the next slice of a recount. The next `Count` task then only
+    /// reports that slice. After a store error, the task counts the slice itself.
+    pub fn count_ahead(&self, group: GroupId, number: u64) -> Option<impl FnOnce() + use<S>> {
+        let progress = self.counts.active.get(&group).filter(|count| count.number == number)?.progress.clone();
+        Some(move || {
+            let mut progress = progress.lock().unwrap_or_else(PoisonError::into_inner);
+            progress.unreported = progress.next_slice().ok();
+        })
+    }
 }
 
 /// All recounts in progress.
@@ -69,19 +102,22 @@ impl<V: Read> Recounts<V> {
             if self.active.len() >= MAX_RECOUNTS {
                 return Ok(gone);
             }
-            let count = Count { number: self.next, last_used: now, counting: machine.start_recount() };
+            let progress = Arc::new(Mutex::new(Progress { recount: machine.start_recount(), unreported: None }));
+            let count = Count { number: self.next, last_used: now, progress };
             self.next += 1;
             self.active.insert(group, count);
         }
         let Some(count) = self.active.get_mut(&group).filter(|count| number == 0 || count.number == number) else {
             return Ok(gone);
         };
-        if count.counting.range_version() != machine.state().range_version {
+        let progress = count.progress.clone();
+        let mut progress = progress.lock().unwrap_or_else(PoisonError::into_inner);
+        if progress.recount.range_version() != machine.state().range_version {
             self.active.remove(&group);
             return Ok(gone);
         }
         count.last_used = now;
-        let correction = count.counting.advance(SLICE_RECORDS, SLICE_BYTES)?;
+        let correction = progress.next_slice()?;
         let count = count.number;
         if correction.is_some() {
             self.active.remove(&group);

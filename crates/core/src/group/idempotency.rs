@@ -118,7 +118,7 @@ impl Changes {
 }
 
 /// Builds the suffix of a record's store key.
-fn key_suffix(key: &Key, method: u8, idempotency_key: &[u8]) -> Vec<u8> {
+pub(super) fn key_suffix(key: &Key, method: u8, idempotency_key: &[u8]) -> Vec<u8> {
     let mut suffix = Vec::with_capacity(key.bytes().len() + idempotency_key.len() + 16);
     let position =
         key.position().or_bug(Bug::IdempotencyNotScoped, || Key::new("scope").expect("a valid key").position());

@@ -20,7 +20,7 @@ use std::hash::{BuildHasherDefault, Hasher};
 use xxhash_rust::xxh3::xxh3_64;
 
 /// The format byte of a value record with the fields version, modification time and value.
-const FORMAT: u8 = 1;
+pub(super) const FORMAT: u8 = 1;
 /// The format byte of a value record that also has a deadline field. That field is stored between the modification time
 /// and the value.
 const FORMAT_WITH_DEADLINE: u8 = 2;
@@ -207,15 +207,21 @@ pub fn read(read: &impl Read, tablets: &TabletMap, key: &Key) -> Result<Option<F
 
 /// Like [`read`], but returns `None` for a key outside `tablets` and `Some(None)` for an absent key.
 pub fn read_served(read: &impl Read, tablets: &TabletMap, key: &Key) -> Result<Option<Option<Found>>, StoreError> {
+    let Some((at, location)) = store_key(tablets, key) else { return Ok(None) };
+    let Some(record) = read.get(&at)? else { return Ok(Some(None)) };
+    let (head, value_at) = ValueHeader::parse(&record).ok_or_else(|| corrupt("a value record"))?;
+    let modified = location.group_time(head.modified);
+    Ok(Some(Some(Found { version: head.version, modified, value: record.slice(value_at..) })))
+}
+
+/// Returns the store key of a key's value and the location of its tablet, or `None` for a key outside `tablets`.
+pub(super) fn store_key(tablets: &TabletMap, key: &Key) -> Option<(Vec<u8>, Location)> {
     let mut at = Vec::with_capacity(KEYSPACE_PREFIX + 8 + key.bytes().len());
     layout::begin(&mut at, TabletId(0), Keyspace::Values);
     key.put_position(&mut at);
-    let Some(piece) = tablets.find(&at[KEYSPACE_PREFIX..]) else { return Ok(None) };
+    let piece = tablets.find(&at[KEYSPACE_PREFIX..])?;
     layout::set_tablet(&mut at, piece.tablet);
-    let Some(record) = read.get(&at)? else { return Ok(Some(None)) };
-    let (head, value_at) = ValueHeader::parse(&record).ok_or_else(|| corrupt("a value record"))?;
-    let modified = piece.location().group_time(head.modified);
-    Ok(Some(Some(Found { version: head.version, modified, value: record.slice(value_at..) })))
+    Some((at, piece.location()))
 }
 
 fn holds(condition: Condition, current: Option<&KeyMeta>) -> bool {

@@ -37,6 +37,7 @@ impl Driver {
             if !self.unsynced.is_empty() {
                 self.trace_write(write, &effects.writes);
             }
+            self.prefetch_entries(&effects.writes);
             let bytes = effects.writes.iter().map(Write::weight).sum();
             self.backlog_bytes += bytes;
             self.backlog.push_back(LogBatch {

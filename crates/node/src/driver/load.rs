@@ -23,7 +23,12 @@ impl Driver {
             return;
         }
         let store = &self.serving.store;
-        let disk = DiskCounters { log: self.log.disk_time(), throttled: store.throttled(), space: store.disk_bytes() };
+        let disk = DiskCounters {
+            log: self.log.disk_time(),
+            throttled: store.throttled(),
+            reads: store.read_waits(),
+            space: store.disk_bytes(),
+        };
         self.resources.measure(now, disk);
         let load = u64::from(self.resources.utilisation().usage().load_permille);
         let work = runner.meter.work().max(1);
@@ -43,7 +48,9 @@ impl Driver {
     pub(super) fn adapt_intake(&mut self) {
         let linger = if self.phase == Phase::Running { self.node.config().linger } else { Duration::ZERO };
         let led_groups = self.leadership.values().filter(|known| known.leader == Some(self.node.id())).count();
-        let Utilisation { cpu_permille, cpu_millicores, cpu_wait_permille, .. } = self.resources.utilisation();
+        // `node.cpu_millicores` does not apply here. A node may exceed it, so a delay would only leave cores idle.
+        let Utilisation { quota_permille: cpu_permille, quota_millicores: cpu_millicores, cpu_wait_permille, .. } =
+            self.resources.utilisation();
         let peak_requests = std::mem::take(&mut self.peak_requests);
         let pressure = Pressure { cpu_permille, cpu_millicores, cpu_wait_permille, peak_requests, led_groups };
         if let Some(transport) = &self.transport {

@@ -28,7 +28,10 @@ impl Driver {
                 self.queued_commands.push(QueuedCommand { request, group, command, is_traced });
             }
             Event::Read { group, at, reader } => self.queue_read(group, at, reader),
-            Event::LongPoll(job) => self.push_job(Job::LongPoll(job)),
+            Event::LongPoll(job) => {
+                self.prefetch_long_poll(&job);
+                self.push_job(Job::LongPoll(job));
+            }
             Event::Txn(job) => self.apply.push(Job::Txn(job)),
             Event::Watch(job) => self.apply.push(Job::Watch(job)),
             Event::CutView(request) => self.push_job(Job::CutView(request)),

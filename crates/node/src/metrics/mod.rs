@@ -195,13 +195,9 @@ fn consensus() -> Vec<SampledMetric<Scrape>> {
 fn load() -> Vec<SampledMetric<Scrape>> {
     let ratios = |scrape: &Scrape| {
         let NodeLoad { utilisation, operations_permille, .. } = scrape.view.load;
-        let permilles = [
-            ("cpu", utilisation.cpu_permille),
-            ("disk_time", utilisation.disk_time_permille),
-            ("disk_space", utilisation.disk_space_permille),
-            ("operations", operations_permille),
-        ];
-        permilles.map(|(resource, permille)| (resource.to_owned(), f64::from(permille) / 1000.0)).into()
+        let others = [("disk_space", utilisation.disk_space_permille), ("operations", operations_permille)];
+        let permilles = utilisation.by_resource().into_iter().chain(others);
+        permilles.map(|(resource, permille)| (resource.to_owned(), f64::from(permille) / 1000.0)).collect()
     };
     vec![
         SampledMetric::gauges(

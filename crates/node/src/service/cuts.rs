@@ -54,7 +54,7 @@ impl NodeService {
             Ok(view) => view,
             Err(missing) => return Some(ReplyBody::NoView { missing }),
         };
-        let _permit = self.page_readers.admission.acquire().await;
+        let _permit = self.page_readers.admit().await;
         if waiter.is_expired() {
             return Some(self.serving.drop_expired());
         }

@@ -5,7 +5,8 @@ use crate::apply::TxnJob;
 use crate::events::{Event, ReadAt, Reader, Waiter, store_error_reply};
 use crate::request_trace::Step;
 use crate::serving::{ReadError, ReplicaView, ServingState};
-use parking_lot::Mutex;
+use crate::storage::rocks::RocksStore;
+use crate::thread_pool::ThreadPool;
 use scatter_core::group::read_gate::ReadPermit;
 use scatter_core::group::txn::PinnedPage;
 use scatter_core::ring::Key;
@@ -13,51 +14,57 @@ use scatter_core::scan::{Page, PageLimits, Scan};
 use scatter_core::types::GroupId;
 use scatter_wire::{Consistency, ReadSource, Refusal, ReplyBody};
 use std::sync::Arc;
-use std::sync::mpsc::{Sender, channel};
 use std::time::Duration;
-use tokio::sync::{Semaphore, oneshot};
+use tokio::sync::{Semaphore, SemaphorePermit, oneshot};
 
 /// The maximum number of pages that are being read or queued.
 pub(crate) const MAX_PAGES: usize = 1024;
 
-/// The maximum number of scan threads. The pool has one thread per CPU, up to this limit.
-const MAX_THREADS: usize = 4;
+/// The maximum number of pages that are read at once while reads wait for the disk.
+const MAX_THREADS: usize = 16;
+
+/// While the data is cached, two pages per CPU are read at once, on up to this many CPUs.
+const MAX_CPUS: usize = 4;
 
 /// How long a page waits for a locked key if it could also end before that key.
 const SHORT_LOCK_WAIT: Duration = Duration::from_millis(50);
 
-type Reading = Box<dyn FnOnce() + Send>;
-
 /// The pool of scan threads. Dropping it stops the threads.
 pub(super) struct PageReaders {
-    readings: Sender<Reading>,
+    threads: ThreadPool,
+    store: RocksStore,
     pub(super) capacity: Arc<Semaphore>,
-    /// Limits the page reads submitted to the pool to two per thread. Further requests wait on this semaphore. If a
-    /// request expires while it waits, its page is never read.
-    pub(super) admission: Semaphore,
+    /// One permit per thread.
+    admission: Semaphore,
+    /// The number of permits that a page takes while the data is cached.
+    cached_weight: u32,
 }
 
 impl PageReaders {
-    pub(super) fn start() -> std::io::Result<Self> {
-        let (readings, work) = channel::<Reading>();
-        let work = Arc::new(Mutex::new(work));
-        let threads = std::thread::available_parallelism().map_or(1, usize::from).min(MAX_THREADS);
-        for _ in 0..threads {
-            let work = work.clone();
-            std::thread::Builder::new().name("scan".to_owned()).spawn(move || {
-                crate::priority::lower_thread_priority();
-                // The lock is released before the page is read.
-                std::iter::from_fn(|| work.lock().recv().ok()).for_each(|reading| reading());
-            })?;
-        }
-        Ok(Self { readings, capacity: Arc::new(Semaphore::new(MAX_PAGES)), admission: Semaphore::new(2 * threads) })
+    pub(super) fn start(store: RocksStore) -> std::io::Result<Self> {
+        let cpus = std::thread::available_parallelism().map_or(1, usize::from).min(MAX_CPUS);
+        Ok(Self {
+            threads: ThreadPool::new("scan", MAX_THREADS)?,
+            store,
+            capacity: Arc::new(Semaphore::new(MAX_PAGES)),
+            admission: Semaphore::new(MAX_THREADS),
+            cached_weight: (MAX_THREADS / (2 * cpus)) as u32,
+        })
+    }
+
+    /// Waits for a turn to read. If a request expires meanwhile, its page need not be read.
+    pub(super) async fn admit(&self) -> Option<SemaphorePermit<'_>> {
+        self.admission.acquire_many(if self.store.is_cold() { 1 } else { self.cached_weight }).await.ok()
     }
 
     /// Runs `read` on a scan thread and returns its result. The scan thread does not send the reply itself. Sending
     /// takes a lock that the event loop needs, and a low-priority thread could be preempted while holding it.
     pub(super) async fn read<T: Send + 'static>(&self, read: impl FnOnce() -> T + Send + 'static) -> Option<T> {
         let (answer, answered) = oneshot::channel();
-        self.readings.send(Box::new(move || drop(answer.send(read())))).ok()?;
+        self.threads.spawn(move || {
+            crate::priority::lower_thread_priority();
+            drop(answer.send(read()));
+        });
         answered.await.ok()
     }
 }
@@ -187,7 +194,7 @@ impl NodeService {
         awaited: Option<Key>,
         waiter: &Waiter,
     ) -> Result<Option<LocalPage>, ReplyBody> {
-        let _permit = self.page_readers.admission.acquire().await;
+        let _permit = self.page_readers.admit().await;
         if waiter.is_expired() {
             return Err(self.serving.drop_expired());
         }

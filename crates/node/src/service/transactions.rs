@@ -125,7 +125,7 @@ impl NodeService {
         waiter: &Waiter,
     ) -> Result<TxnOutcome, ReplyBody> {
         let is_urgent = read.part.steps.len() <= MAX_SMALL_READ_STEPS || read.purpose == ReadPurpose::Prepared;
-        let _permit = if is_urgent { &self.part_reads } else { &self.page_readers.admission }.acquire().await;
+        let _permit = if is_urgent { self.part_reads.acquire().await.ok() } else { self.page_readers.admit().await };
         if waiter.is_expired() {
             return Err(self.serving.drop_expired());
         }

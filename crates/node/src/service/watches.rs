@@ -67,7 +67,7 @@ impl NodeService {
     }
 
     async fn read_listing(&self, listing: Listing<RocksView>, waiter: &Waiter) -> Result<PollReply, ReplyBody> {
-        let _permits = (self.listings.acquire().await, self.page_readers.admission.acquire().await);
+        let _permits = (self.listings.acquire().await, self.page_readers.admit().await);
         if waiter.is_expired() {
             return Err(self.serving.drop_expired());
         }

@@ -8,6 +8,18 @@ use std::path::Path;
 /// The maximum number of open SST files is the process's file descriptor limit divided by this value.
 const TABLE_FILES_DIVISOR: u64 = 4;
 
+/// The memory budget per open SST file by default. An open file keeps a few KiB of metadata in memory.
+const MEMORY_PER_TABLE_FILE: u64 = 256 << 10;
+/// The bounds on the default number of open SST files.
+const DEFAULT_TABLE_FILES: (u64, u64) = (512, 1 << 16);
+
+/// Returns the default number of open SST files for a memory budget, if `others` descriptors are needed elsewhere.
+pub fn default_table_files(memory_bytes: u64, others: u64) -> i32 {
+    let allowed = rlimit::Resource::NOFILE.get().map_or(0, |(_, allowed)| allowed);
+    let spare = allowed.saturating_sub(others).min(allowed / TABLE_FILES_DIVISOR);
+    spare.min(memory_bytes / MEMORY_PER_TABLE_FILE).clamp(DEFAULT_TABLE_FILES.0, DEFAULT_TABLE_FILES.1) as i32
+}
+
 /// Returns `wanted`, capped to the store's share of the file descriptor limit.
 pub fn table_files(wanted: i32) -> i32 {
     // Base the share on the hard limit. The HTTP server raises the soft limit at startup, but may not have done so yet.

@@ -11,39 +11,50 @@
 
 mod background;
 mod corruption;
+mod disk_waits;
 mod failed_reads;
 #[cfg(test)]
 pub(crate) mod faults;
 mod format;
+mod gaps;
 mod ingest;
 mod key_index;
 mod memory;
 mod opening;
 mod page_scans;
+mod prefetch;
 pub mod reclaim;
 mod row_cache;
 mod sizing;
 mod statistics;
 mod tombstones;
 mod trash;
+mod view;
+mod view_scans;
 mod write_throttle;
 
+pub use disk_waits::ReadWaits;
 pub use format::{check_format, is_unsupported_format, too_new};
-pub use memory::CacheReader;
-pub(crate) use sizing::MIN_MEMTABLE_BYTES;
+pub use memory::{CacheReader, DiskReader};
 pub use sizing::Memtables;
+pub(crate) use sizing::{MIN_MEMTABLE_BYTES, background_jobs};
 pub use statistics::RocksStatistics;
 pub use trash::clear_trash;
+pub use view::RocksView;
 
+use crate::thread_pool::ThreadPool;
 use background::Background;
 use bytes::Bytes;
+use disk_waits::DiskWaits;
 use failed_reads::FailedReads;
+use gaps::Gaps;
 use ingest::ingest_table;
 use key_index::{Change, KeyIndex};
 use page_scans::RecentPages;
 use parking_lot::Mutex;
+use prefetch::Prefetcher;
 use reclaim::ReclaimQueue;
-use rocksdb::{Cache, DB, DBRawIterator, Options, ReadOptions, SnapshotWithThreadMode, WriteBatch, WriteOptions};
+use rocksdb::{Cache, DB, Options, ReadOptions, ReadTier, WriteBatch, WriteOptions};
 use row_cache::{RowCache, WriteSet};
 use scatter_core::group::StoreSpan;
 use scatter_core::store::{Batch, BulkLoad, Read, Store, StoreError, Summary, Visit};
@@ -80,6 +91,8 @@ pub struct RocksSettings {
     pub max_open_files: i32,
     /// The total number of flush and compaction threads.
     pub background_jobs: i32,
+    /// The maximum number of parallel reads for prefetches, and separately for batch gets.
+    pub parallel_reads: usize,
 }
 
 impl Default for RocksSettings {
@@ -90,6 +103,7 @@ impl Default for RocksSettings {
             memtables: Memtables::Fixed(MIN_MEMTABLE_BYTES),
             max_open_files: 512,
             background_jobs: 2,
+            parallel_reads: 32,
         }
     }
 }
@@ -107,6 +121,14 @@ struct Inner {
     cache: Cache,
     recent_pages: RecentPages,
     rows: RowCache,
+    gaps: Mutex<Gaps>,
+    waits: DiskWaits,
+    prefetcher: Prefetcher,
+    /// The threads that read the keys of batch gets, for callers of normal and of low priority.
+    batch_readers: ThreadPool,
+    bulk_readers: ThreadPool,
+    /// RocksDB's sequence number after the last ingestion, or the maximum during one. Older views avoid the row cache.
+    loaded_at: AtomicU64,
     /// Held during a write, so that RocksDB and the key index see batches in the same order.
     writing: Mutex<()>,
     index: Mutex<KeyIndex>,
@@ -144,20 +166,28 @@ impl RocksStore {
     pub fn open(path: &Path, settings: &RocksSettings) -> Result<Self, StoreError> {
         let row_bytes = settings.cache_bytes / ROW_CACHE_DIVISOR;
         let cache = Cache::new_hyper_clock_cache(settings.cache_bytes - row_bytes, 0);
-        let shape = settings.memtables.shape(sizing::stored_bytes(path), disk_bytes(path).map(|(_, free)| free));
-        let mut options = opening::options(settings, &shape, &cache);
+        let disk = disk_bytes(path);
+        let sizing = Sizing::open(settings, sizing::stored_bytes(path), disk);
+        let mut options = opening::options(settings, &sizing.shape, &cache);
         let background = Background::listen(&mut options, path);
         let trash = Trash::install(&mut options);
         let db = opening::open(&options, path)?;
         background.opened(&db);
         let mut write_options = WriteOptions::default();
         write_options.disable_wal(true);
+        let pool = |name, threads| ThreadPool::new(name, threads).map_err(|error| store_error(error.to_string()));
         let inner = Inner {
             db,
             options,
             cache,
             recent_pages: RecentPages::default(),
             rows: RowCache::new(row_bytes),
+            gaps: Mutex::default(),
+            waits: DiskWaits::default(),
+            prefetcher: Prefetcher::new(pool("prefetch", settings.parallel_reads)?),
+            batch_readers: pool("batch-read", settings.parallel_reads)?,
+            bulk_readers: pool("batch-read", settings.parallel_reads.div_ceil(2))?,
+            loaded_at: AtomicU64::new(0),
             writing: Mutex::new(()),
             index: Mutex::new(KeyIndex::new(settings.index_bytes)),
             index_hits: AtomicU64::new(0),
@@ -176,7 +206,7 @@ impl RocksStore {
             format: AtomicU32::new(check_format(path)?.unwrap_or(format::INITIAL_FORMAT)),
             on_ingested: Mutex::new(None),
             held_micros: AtomicU64::new(0),
-            sizing: Mutex::new(Sizing::new(settings.memtables, shape)),
+            sizing: Mutex::new(sizing),
             #[cfg(test)]
             faults: faults::Faults::default(),
         };
@@ -241,6 +271,25 @@ impl RocksStore {
     #[must_use]
     pub fn is_disk_failing(&self) -> bool {
         self.inner.failed_reads.are_persistent(Instant::now())
+    }
+
+    /// Returns true if recent cache misses have waited for the disk, so that it pays to read in parallel.
+    #[must_use]
+    pub fn is_cold(&self) -> bool {
+        self.inner.waits.is_cold()
+    }
+
+    /// Returns how long lookups have waited for the disk.
+    #[must_use]
+    pub fn read_waits(&self) -> ReadWaits {
+        self.inner.waits.totals()
+    }
+
+    /// Returns the number of lookups that missed the caches, and the time for which they blocked.
+    #[must_use]
+    pub fn disk_reads(&self) -> (u64, Duration) {
+        let waits = self.read_waits();
+        (waits.misses, waits.waited)
     }
 
     /// Returns the free bytes on the disk, or `None` if unknown.
@@ -327,21 +376,6 @@ impl Inner {
         self.db.property_int_value(name).ok().flatten().unwrap_or(0)
     }
 
-    fn walk(
-        &self,
-        mut pairs: DBRawIterator<'_>,
-        visit: &mut dyn FnMut(&[u8], &[u8]) -> Visit,
-    ) -> Result<(), StoreError> {
-        pairs.seek_to_first();
-        while let Some((key, value)) = pairs.item() {
-            match visit(key, value) {
-                Visit::Continue => pairs.next(),
-                Visit::Stop => return Ok(()),
-            }
-        }
-        pairs.status().map_err(|error| self.read_error(error))
-    }
-
     /// Converts and records a read error. Corruption is fatal for the whole store.
     fn read_error(&self, error: rocksdb::Error) -> StoreError {
         let error = store_error(error);
@@ -361,25 +395,23 @@ impl Drop for Inner {
 impl Read for RocksStore {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
         self.inject_fault()?;
-        let found = self
-            .inner
-            .db
-            .get_pinned_opt(key, &self.inner.read_options)
-            .map_err(|error| self.inner.read_error(error))?;
-        Ok(found.map(|value| Bytes::copy_from_slice(&value)))
+        self.inner.get_prefetched(key)
     }
 
     fn cached_summary(&self, key: &[u8]) -> Option<Summary> {
         let summary = self.inner.index.lock().get(key);
         if summary.is_some() { &self.inner.index_hits } else { &self.inner.index_misses }
             .fetch_add(1, Ordering::Relaxed);
-        summary
+        summary.or_else(|| self.inner.prefetched_summary(key))
     }
 
     fn is_known_empty(&self, start: &[u8], end: &[u8]) -> bool {
         let mut options = range(start, end);
         // A range of deleted keys can be long. The seek gives up with an error before it costs more than the lookups.
         options.set_max_skippable_internal_keys(Self::MIN_BULK_LOOKUPS as u64);
+        if self.is_cold() {
+            options.set_read_tier(ReadTier::BlockCache);
+        }
         let mut pairs = self.inner.db.raw_iterator_opt(options);
         pairs.seek_to_first();
         !pairs.valid() && pairs.status().is_ok()
@@ -387,7 +419,12 @@ impl Read for RocksStore {
 
     fn scan(&self, start: &[u8], end: &[u8], visit: &mut dyn FnMut(&[u8], &[u8]) -> Visit) -> Result<(), StoreError> {
         self.inject_fault()?;
-        self.inner.walk(self.inner.db.raw_iterator_opt(range(start, end)), visit)
+        let mut pairs = self.inner.db.raw_iterator_opt(range(start, end));
+        pairs.seek_to_first();
+        while pairs.item().is_some_and(|(key, value)| visit(key, value) == Visit::Continue) {
+            pairs.next();
+        }
+        pairs.status().map_err(|error| self.inner.read_error(error))
     }
 }
 
@@ -399,13 +436,17 @@ impl Store for RocksStore {
 
     fn write(&self, batch: RocksBatch) -> Result<(), StoreError> {
         self.inject_fault()?;
-        let RocksBatch { changes, written, indexed, dropped } = batch;
+        let RocksBatch { changes, written, indexed, put_keys, put_ranges, dropped } = batch;
         self.wait_for_capacity(changes.size_in_bytes())?;
         let guard = self.inner.writing.lock();
-        let writing = self.inner.rows.begin(written);
+        self.inner.gaps.lock().exclude(put_ranges.into_iter().map(|range| &put_keys[range]));
+        let mut prefetched = self.inner.prefetcher.table.lock();
+        prefetched.invalidate(&written);
+        let mut writing = self.inner.rows.begin(written);
         let result = self.inner.db.write_opt(changes, &self.inner.write_options);
+        writing.sequence = self.inner.db.latest_sequence_number();
         self.inner.index.lock().apply(indexed, result.is_ok());
-        drop((writing, guard));
+        drop((writing, prefetched, guard));
         result.map_err(store_error)?;
         self.reclaim_later(dropped);
         Ok(())
@@ -426,7 +467,11 @@ impl Store for RocksStore {
         }
         let dir = self.inner.db.path().join(INGEST_DIRECTORY);
         let path = dir.join(INGEST_FILE);
+        self.inner.loaded_at.store(u64::MAX, Ordering::SeqCst);
         let loaded = ingest_table(&self.inner, &dir, &path, pairs);
+        self.inner.loaded_at.store(self.inner.db.latest_sequence_number(), Ordering::SeqCst);
+        self.inner.gaps.lock().exclude(pairs.iter().map(|(key, _)| &key[..]));
+        self.inner.prefetcher.table.lock().clear();
         if loaded.is_err() && self.fatal_error().is_none() && !self.inner.is_load_in_doubt.load(Ordering::Relaxed) {
             // Delete the SST file of the failed ingestion. On a full disk, it could occupy the space that a flush
             // needs, and the node can free space only after a flush.
@@ -486,6 +531,9 @@ pub struct RocksBatch {
     changes: WriteBatch,
     written: WriteSet,
     indexed: Vec<Change>,
+    /// The concatenated keys of the puts, and the place of each key in that buffer.
+    put_keys: Vec<u8>,
+    put_ranges: Vec<std::ops::Range<usize>>,
     /// The ranges that the batch drops permanently.
     dropped: Vec<StoreSpan>,
 }
@@ -493,6 +541,8 @@ pub struct RocksBatch {
 impl Batch for RocksBatch {
     fn put(&mut self, key: &[u8], value: &[u8]) {
         self.changes.put(key, value);
+        self.put_ranges.push(self.put_keys.len()..self.put_keys.len() + key.len());
+        self.put_keys.extend_from_slice(key);
         self.indexed.push(Change::put(key, value));
         self.written.keys.push(row_cache::hash(key));
     }
@@ -518,50 +568,8 @@ impl Batch for RocksBatch {
     }
 }
 
-/// A RocksDB snapshot that keeps the store open. It can move to any thread and outlive all other handles.
-pub struct RocksView {
-    /// Borrows from the database in `inner`. This field is declared first, so that it is dropped first.
-    snapshot: SnapshotWithThreadMode<'static, DB>,
-    inner: Arc<Inner>,
-}
-
-impl std::fmt::Debug for RocksView {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("RocksView").finish_non_exhaustive()
-    }
-}
-
-impl RocksView {
-    fn pin(inner: Arc<Inner>) -> Self {
-        // SAFETY: the reference points into the allocation of `inner`, which never moves and which this view's `Arc`
-        // keeps alive. The extended lifetime does not escape: `snapshot` is private and is dropped before `inner`, and
-        // borrows from it end when `get` and `scan` return. `DB` is never borrowed mutably, because it is only
-        // reachable through the `Arc`.
-        let db: &'static DB = unsafe { &*std::ptr::from_ref(&inner.db) };
-        Self { snapshot: db.snapshot(), inner }
-    }
-}
-
-impl Read for RocksView {
-    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        let found = self.snapshot.get_pinned(key).map_err(|error| self.inner.read_error(error))?;
-        Ok(found.map(|value| Bytes::copy_from_slice(&value)))
-    }
-
-    /// Estimates the size of a key range from the store's current SST files, and not as of this view's snapshot.
-    fn size_between(&self, start: &[u8], end: &[u8]) -> Option<u64> {
-        self.inner.db.get_approximate_sizes(&[rocksdb::Range::new(start, end.max(start))]).first().copied()
-    }
-
-    fn scan(&self, start: &[u8], end: &[u8], visit: &mut dyn FnMut(&[u8], &[u8]) -> Visit) -> Result<(), StoreError> {
-        let mut options = range(start, end);
-        // A one-off scan of a whole group must not evict the blocks that clients read.
-        options.fill_cache(false);
-        self.inner.walk(self.snapshot.raw_iterator_opt(options), visit)
-    }
-}
-
-fn disk_bytes(path: &Path) -> Option<(u64, u64)> {
+/// Returns the total and free bytes of the disk that holds `path`.
+pub(crate) fn disk_bytes(path: &Path) -> Option<(u64, u64)> {
     let stats = rustix::fs::statvfs(path).ok()?;
     let bytes = |blocks: u64| blocks.saturating_mul(stats.f_frsize);
     Some((bytes(stats.f_blocks), bytes(stats.f_bavail)))

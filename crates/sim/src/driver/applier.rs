@@ -110,6 +110,9 @@ impl World {
         let clock = self.hosts[host].clock.instant(self.now);
         let store = self.hosts[host].disk.store.clone();
         let Some(process) = &mut self.hosts[host].process else { return Ok(()) };
+        if let ApplierTask::Count { group, count } = order {
+            process.applier.count_ahead(group, count).into_iter().for_each(|read| read());
+        }
         let done = match store.in_applier(|| process.applier.execute(&order, clock)) {
             Ok(done) => done,
             Err(error) => {

@@ -4,24 +4,23 @@
 //! caller checks the read gate before and after, as for any other read.
 
 use super::LockedKeys;
-use crate::group::kv::ValueHeader;
-use crate::group::layout::{self, Keyspace, corrupt};
+use crate::group::kv::{ValueHeader, store_key};
+use crate::group::layout::corrupt;
 use crate::group::records::read_apply_state;
+use crate::group::tablets::Location;
 use crate::group::{TabletMap, read_page};
 use crate::planted::{Bug, OrBug};
 use crate::ring::{HASH_BYTES, Key, Position};
 use crate::scan::{Page, PageLimits, Scan};
 use crate::session::SessionId;
-use crate::store::{RangeScan, Read, Store, StoreError};
+use crate::store::{RangeScan, Read, Store, StoreError, ValueHead};
 use crate::time::LogTime;
 use crate::txn::{KeyRow, KeySource, KeyState, ReadPart, ReadPurpose, TxnOutcome, Vote, evaluate};
 use crate::types::{GroupId, Version};
-use bytes::Bytes;
-use std::collections::BTreeMap;
 use std::ops::Bound;
 use xxhash_rust::xxh3::Xxh3;
 
-/// The size up to which a value is copied when its version is looked up, which saves a second lookup.
+/// The size up to which a record is copied when its version is looked up, which saves a second lookup.
 const SMALL_VALUE_BYTES: usize = 4 << 10;
 
 /// A view of the store for one [`ReadPart`].
@@ -52,13 +51,17 @@ impl<V: Read> PinnedPart<V> {
         let Some(state) = read_apply_state(&self.view, group)?.filter(|_| serves(&request.key)) else {
             return Ok(None);
         };
-        if let Some(at) = request.part.steps.iter().position(|step| !serves(&step.key)) {
-            return Ok(Some(TxnOutcome::Cut { at: at as u16 }));
-        }
+        let located = request.part.keys().map(|key| store_key(tablets, key));
+        let Some((store_keys, locations)) = located.collect::<Option<(Vec<_>, Vec<_>)>>() else {
+            let served = request.part.steps.iter().take_while(|step| serves(&step.key));
+            return Ok(Some(TxnOutcome::Cut { at: served.count() as u16 }));
+        };
         if self.is_locked {
             return Ok(Some(TxnOutcome::Blocked));
         }
-        let mut source = ViewSource { view: &self.view, tablets, now: state.log_time, known: BTreeMap::new() };
+        let (keys, heads) = (request.part.keys().collect(), self.view.get_heads(&store_keys, SMALL_VALUE_BYTES)?);
+        let mut source =
+            ViewSource { view: &self.view, now: state.log_time, keys, store_keys, locations, heads, at: 0 };
         let mut digest = Xxh3::new();
         for key in request.part.keys() {
             // An absent key may have been created and deleted between two reads. Only an unchanged revision of the
@@ -76,46 +79,44 @@ impl<V: Read> PinnedPart<V> {
     }
 }
 
-/// An existing key's state, and its row if that was copied.
-type Lookup = Option<(KeyState, Option<KeyRow>)>;
-
+/// The records of a part's keys. All vectors are in the order of the part.
 struct ViewSource<'a, V> {
     view: &'a V,
-    tablets: &'a TabletMap,
     now: LogTime,
-    known: BTreeMap<Key, Lookup>,
+    keys: Vec<&'a Key>,
+    store_keys: Vec<Vec<u8>>,
+    locations: Vec<Location>,
+    heads: Vec<Option<ValueHead>>,
+    /// The index of the last requested key. Keys are requested in order, so the next search starts here.
+    at: usize,
 }
 
-impl<V: Read> ViewSource<'_, V> {
-    fn look_up(&self, key: &Key, max_value_bytes: usize) -> Result<Lookup, StoreError> {
-        let position = key.position();
-        let piece = self.tablets.find(&position.0).ok_or_else(|| corrupt("no tablet holds a served position"))?;
-        let mut found = Ok(None);
-        self.view.inspect(&layout::data_key(piece.tablet, Keyspace::Values, &position.0), &mut |record| {
-            found = ValueHeader::parse(record).ok_or_else(|| corrupt("a value record")).map(|(header, value_at)| {
-                let value = &record[value_at..];
-                let row = || header.row(piece.location(), self.now, Bytes::copy_from_slice(value));
-                let state = KeyState { version: header.version, value_bytes: value.len() };
-                Some((state, (value.len() <= max_value_bytes).then(row)))
-            });
-        })?;
-        found
+impl<V> ViewSource<'_, V> {
+    /// Moves to `key`. Returns its record, the record's header and the offset of the value, if the key exists.
+    fn seek(&mut self, key: &Key) -> Result<Option<(&ValueHead, ValueHeader, usize)>, StoreError> {
+        let mut indexes = (self.at..self.keys.len()).chain(0..self.at);
+        self.at = indexes.find(|at| self.keys[*at] == key).expect("only keys of the part are requested");
+        let Some(head) = &self.heads[self.at] else { return Ok(None) };
+        let (header, value_at) = ValueHeader::parse(&head.bytes).ok_or_else(|| corrupt("a value record"))?;
+        Ok(Some((head, header, value_at)))
     }
 }
 
 impl<V: Read> KeySource for ViewSource<'_, V> {
     fn key_state(&mut self, key: &Key) -> Result<Option<KeyState>, StoreError> {
-        if !self.known.contains_key(key) {
-            self.known.insert(key.clone(), self.look_up(key, SMALL_VALUE_BYTES)?);
-        }
-        Ok(self.known[key].as_ref().map(|(state, _)| *state))
+        let found = self.seek(key)?;
+        Ok(found.map(|(head, header, at)| KeyState { version: header.version, value_bytes: head.length - at }))
     }
 
     fn row(&mut self, key: &Key) -> Result<KeyRow, StoreError> {
-        if let Some(Some((_, Some(row)))) = self.known.get(key) {
-            return Ok(row.clone());
-        }
-        self.look_up(key, usize::MAX)?.and_then(|(_, row)| row).ok_or_else(|| corrupt("a value is missing from a view"))
+        let missing = || corrupt("a value is missing from a view");
+        let (head, header, value_at) = self.seek(key)?.ok_or_else(missing)?;
+        let value = if head.is_whole() {
+            head.bytes.slice(value_at..)
+        } else {
+            self.view.get(&self.store_keys[self.at])?.ok_or_else(missing)?.slice(value_at..)
+        };
+        Ok(header.row(self.locations[self.at], self.now, value))
     }
 
     /// Accepts every permit, because the vote of the transaction's `Prepare` has checked it.

@@ -1,10 +1,48 @@
-//! Cache-only reads, for threads that must not block on disk I/O.
+//! Lookups in two steps: first in memory, which any thread may do, and then on disk.
 
-use super::{RocksStore, store_error};
+use super::disk_waits::WaitTimer;
+use super::{Inner, RocksStore};
 use bytes::Bytes;
-use rocksdb::{ErrorKind, ReadOptions, ReadTier};
+use rocksdb::{DBPinnableSlice, ErrorKind, ReadOptions, ReadTier};
 use scatter_core::store::{Read, StoreError, Visit};
 use std::cell::Cell;
+use std::time::Duration;
+
+type Found<'a> = Result<Option<DBPinnableSlice<'a>>, StoreError>;
+
+impl Inner {
+    /// Looks up a key with [`options`] that forbid disk I/O. Returns `None` if the lookup needs the disk.
+    pub(super) fn get_cached(&self, key: &[u8], options: &ReadOptions) -> Option<Found<'_>> {
+        match self.db.get_pinned_opt(key, options) {
+            Err(error) if error.kind() == ErrorKind::Incomplete => None,
+            found => Some(found.map_err(|error| self.read_error(error))),
+        }
+    }
+
+    /// Looks up a key that has missed the caches. Also returns how long the thread was blocked.
+    pub(super) fn get_from_disk(&self, key: &[u8], options: &ReadOptions) -> (Found<'_>, Duration) {
+        let timer = WaitTimer::start();
+        let found = self.db.get_pinned_opt(key, options).map_err(|error| self.read_error(error));
+        let waited = timer.waited();
+        self.waits.on_miss(waited);
+        (found, waited)
+    }
+}
+
+/// Looks up the keys that a [`CacheReader`] has missed.
+pub struct DiskReader<'a>(pub &'a RocksStore);
+
+impl Read for DiskReader<'_> {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
+        self.0.inject_fault()?;
+        let found = self.0.inner.get_from_disk(key, &self.0.inner.read_options).0?;
+        Ok(found.map(|value| Bytes::copy_from_slice(&value)))
+    }
+
+    fn scan(&self, start: &[u8], end: &[u8], visit: &mut dyn FnMut(&[u8], &[u8]) -> Visit) -> Result<(), StoreError> {
+        self.0.scan(start, end, visit)
+    }
+}
 
 /// Looks up keys in memory only. A `None` result means that the key either does not exist or is not cached.
 /// [`Self::has_missed`] tells whether a lookup would have needed the disk.
@@ -42,14 +80,11 @@ impl Read for CacheReader<'_> {
             Ok(value) => return Ok(Some(value)),
             Err(ticket) => ticket,
         };
-        match inner.db.get_pinned_opt(key, &inner.memory_options) {
-            Ok(found) => Ok(found.map(|value| inner.rows.insert(&ticket, key, &value))),
-            Err(error) if error.kind() == ErrorKind::Incomplete => {
-                self.missed.set(true);
-                Ok(None)
-            }
-            Err(error) => Err(store_error(error)),
-        }
+        let Some(found) = inner.get_cached(key, &inner.memory_options) else {
+            self.missed.set(true);
+            return Ok(None);
+        };
+        Ok(found?.map(|value| inner.rows.insert(&ticket, key, &value)))
     }
 
     /// Scans the underlying store, which may read from disk. Do not call this on a thread that must not block.

@@ -72,7 +72,7 @@ fn restore_table(path: &Path, error: &str) -> Option<PathBuf> {
     Some(missing)
 }
 
-/// Returns options tuned for two shared cores, one writer, point reads, small values and bounded memory.
+/// Returns options tuned for one writer, point reads, small values and bounded memory.
 pub(super) fn options(settings: &RocksSettings, shape: &Shape, cache: &Cache) -> Options {
     let mut table = BlockBasedOptions::default();
     table.set_block_cache(cache);
@@ -102,11 +102,15 @@ pub(super) fn options(settings: &RocksSettings, shape: &Shape, cache: &Cache) ->
     // Allow only one flush at a time. If one of two concurrent flushes failed and the store's event listener cleared
     // the error, data would be lost. RocksDB would delete the other flush's file but still consider that file's data
     // stored.
+    let compactions = settings.background_jobs.saturating_sub(1).max(1);
     #[expect(deprecated, reason = "no other option limits flushes separately")]
     {
         options.set_max_background_flushes(1);
-        options.set_max_background_compactions(settings.background_jobs.saturating_sub(1).max(1));
+        options.set_max_background_compactions(compactions);
     }
+    // Only one compaction can take files from level 0, so that compaction is divided among the threads.
+    options.set_max_subcompactions(compactions.unsigned_abs());
+    options.set_compaction_readahead_size(2 << 20);
     options.set_max_open_files(settings.max_open_files);
     options.set_level_compaction_dynamic_level_bytes(true);
     // Level 0 is not compressed, because its files are soon read and rewritten.

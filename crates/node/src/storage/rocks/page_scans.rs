@@ -40,27 +40,22 @@ impl RangeScan for RocksView {
         reverse: bool,
         visit: &mut dyn FnMut(&[u8], &[u8]) -> Visit,
     ) -> Result<(), StoreError> {
-        let (mut options, edge) = (range(start, end), if reverse { end } else { start });
-        options.fill_cache(self.inner.recent_pages.has(edge, reverse));
-        let (mut pairs, mut last) = (self.snapshot.raw_iterator_opt(options), edge.to_vec());
-        if reverse {
-            pairs.seek_to_last()
-        } else {
-            pairs.seek_to_first()
-        }
-        while let Some((key, _)) = pairs.item().filter(|(key, value)| visit(key, value) == Visit::Continue) {
-            if reverse {
-                key.clone_into(&mut last);
-                pairs.prev();
-            } else {
-                pairs.next();
-            }
-        }
+        let recent = &self.inner().recent_pages;
         if !reverse {
-            pairs.key().unwrap_or(end).clone_into(&mut last);
+            let last = self.scan_forward((start, end), recent.has(start, reverse), visit)?;
+            recent.record(start, last, reverse);
+            return Ok(());
         }
-        self.inner.recent_pages.record(edge, last, reverse);
-        pairs.status().map_err(|error| self.inner.read_error(error))
+        let mut options = range(start, end);
+        options.fill_cache(recent.has(end, reverse));
+        let (mut pairs, mut last) = (self.snapshot().raw_iterator_opt(options), end.to_vec());
+        pairs.seek_to_last();
+        while let Some((key, _)) = pairs.item().filter(|(key, value)| visit(key, value) == Visit::Continue) {
+            key.clone_into(&mut last);
+            pairs.prev();
+        }
+        recent.record(end, last, reverse);
+        pairs.status().map_err(|error| self.inner().read_error(error))
     }
 }
 

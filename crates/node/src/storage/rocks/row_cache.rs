@@ -81,6 +81,8 @@ struct Stripe {
     writing: u32,
     /// The number of finished writes.
     changes: u64,
+    /// RocksDB's sequence number after the last finished write.
+    sequence: u64,
     /// The most recently read large value in this stripe. It is cleared when a write begins.
     large: Weak<Large>,
 }
@@ -118,6 +120,8 @@ pub(super) struct WriteSet {
 pub(super) struct WriteGuard<'a> {
     cache: &'a RowCache,
     written: WriteSet,
+    /// RocksDB's sequence number after the write. The writer sets it before it drops the guard.
+    pub(super) sequence: u64,
 }
 
 impl RowCache {
@@ -152,6 +156,15 @@ impl RowCache {
             return Ok(Bytes::from_owner(LargeValue(large)));
         }
         Err(Ticket { hash, changes: (stripe.writing == 0).then_some(stripe.changes) })
+    }
+
+    /// Like [`Self::get`], but for the snapshot with this sequence number. Returns `None` if the key may have been
+    /// written since that snapshot.
+    pub(super) fn get_at(&self, key: &[u8], sequence: u64) -> Option<Result<Bytes, Ticket>> {
+        let found = self.get(key);
+        // This check must follow the lookup, which could otherwise find the value of a later write.
+        let stripe = self.stripe(hash(key)).lock();
+        (stripe.writing == 0 && stripe.sequence <= sequence).then_some(found)
     }
 
     /// Returns a copy of a value read from the store. The value is also cached, unless a write to the key's lock stripe
@@ -189,7 +202,7 @@ impl RowCache {
             self.stripes.iter().for_each(|stripe| stripe.lock().begin_write());
             self.entries.clear();
         }
-        WriteGuard { cache: self, written }
+        WriteGuard { cache: self, written, sequence: u64::MAX }
     }
 
     /// Locks the ticket's stripe if no write to that stripe has begun since the ticket was issued.
@@ -209,6 +222,7 @@ impl Drop for WriteGuard<'_> {
             let mut stripe = stripe.lock();
             stripe.writing -= 1;
             stripe.changes += 1;
+            stripe.sequence = self.sequence;
         };
         self.written.keys.iter().for_each(|hash| end(self.cache.stripe(*hash)));
         if self.written.ranges {

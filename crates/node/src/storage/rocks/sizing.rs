@@ -4,7 +4,7 @@
 //! levels and cause a write amplification of about twelve. Larger memtables need more free disk space for compactions,
 //! so they shrink again when space is low.
 
-use super::{MAX_MEMTABLES, RocksStore};
+use super::{MAX_MEMTABLES, RocksSettings, RocksStore};
 use rocksdb::Options;
 use std::path::Path;
 
@@ -16,9 +16,20 @@ const STORED_DIVISOR: u64 = 16;
 const FREE_DIVISOR: u64 = 64;
 /// The target size of an SST file is the stored size divided by this value. This bounds the number of open files.
 const FILE_DIVISOR: u64 = 256;
-const MAX_FILE_BYTES: u64 = 64 << 20;
+const LARGE_FILE_BYTES: u64 = 64 << 20;
+/// Files grow beyond [`LARGE_FILE_BYTES`], up to the size of a memtable, only if there would be more than this many.
+const MANY_FILES: u64 = 4096;
+/// The disk size per parallel compaction. Each compaction needs its own free space.
+const DISK_BYTES_PER_COMPACTION: u64 = 32 << 30;
+/// The default limit on parallel compactions. The one apply thread cannot keep more of them busy.
+const MAX_COMPACTIONS: u64 = 8;
 /// A safety margin of free disk space, required on top of the space needed to flush memtables and run compactions.
 const SPARE_BYTES: u64 = 4 << 20;
+
+/// Returns the default number of background threads: one for flushes, and one for compactions per two cores.
+pub(crate) fn background_jobs(cpu_millicores: u32, disk_bytes: u64) -> i32 {
+    1 + (u64::from(cpu_millicores) / 2000).min(disk_bytes / DISK_BYTES_PER_COMPACTION).clamp(1, MAX_COMPACTIONS) as i32
+}
 
 /// How memtables are sized.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -60,7 +71,8 @@ impl Memtables {
         let min = MIN_MEMTABLE_BYTES as u64;
         let size = |bytes: u64| 1 << bytes.max(min).ilog2();
         let memtable_bytes = size((stored / STORED_DIVISOR).min(free.unwrap_or(0) / FREE_DIVISOR).min(max));
-        let file_bytes = size((stored / FILE_DIVISOR).min(MAX_FILE_BYTES));
+        let file_bytes = size((stored / FILE_DIVISOR).min(LARGE_FILE_BYTES));
+        let file_bytes = file_bytes.max(size(stored / MANY_FILES).min(memtable_bytes));
         if memtable_bytes == min {
             return Shape { file_bytes, ..small(min) };
         }
@@ -115,15 +127,26 @@ pub(super) struct Sizing {
     /// The size of level 0 at the last check. RocksDB compacts all of level 0 at once, so this much space is needed
     /// even if the memtables have shrunk since.
     level0_bytes: u64,
+    /// The number of parallel compactions that share the free disk space.
+    compactions: u64,
 }
 
 impl Sizing {
-    pub(super) const fn new(memtables: Memtables, shape: Shape) -> Self {
-        Self { memtables, shape, is_confirmed: true, level0_bytes: 0 }
+    const fn new(memtables: Memtables, shape: Shape) -> Self {
+        Self { memtables, shape, is_confirmed: true, level0_bytes: 0, compactions: 1 }
+    }
+
+    /// Returns the sizes for a store of `stored` bytes on a disk with the given total and free bytes.
+    pub(super) fn open(settings: &RocksSettings, stored: u64, disk: Option<(u64, u64)>) -> Self {
+        let threads = u64::try_from(settings.background_jobs).unwrap_or(0).saturating_sub(1);
+        let compactions = disk.map_or(0, |(bytes, _)| bytes / DISK_BYTES_PER_COMPACTION).min(threads).max(1);
+        let shape = settings.memtables.shape(stored, disk.map(|(_, free)| free / compactions));
+        Self { compactions, ..Self::new(settings.memtables, shape) }
     }
 
     pub(super) fn needed_bytes(&self) -> u64 {
-        self.shape.needed_bytes().max(self.needed_for_transition(&self.shape))
+        let parallel = (self.compactions - 1) * self.shape.compaction_bytes();
+        self.shape.needed_bytes().max(self.needed_for_transition(&self.shape)) + parallel
     }
 
     /// Returns the free space needed to switch to `shape`. It covers the current memtables, the current level 0, and a
@@ -135,8 +158,8 @@ impl Sizing {
     /// Returns the memtable, file and level sizes to switch to. Returns `None` if the current sizes still suit the
     /// `stored` and `free` bytes, or if the disk has no space for the change.
     fn next(&self, stored: u64, free: u64) -> Option<Shape> {
-        let min = self.memtables.shape(stored, Some(free / 2));
-        let max = self.memtables.shape(stored + stored / 2, Some(free));
+        let min = self.memtables.shape(stored, Some(free / self.compactions / 2));
+        let max = self.memtables.shape(stored + stored / 2, Some(free / self.compactions));
         let fits = (min.memtable_bytes..=max.memtable_bytes).contains(&self.shape.memtable_bytes)
             && (min.file_bytes..=max.file_bytes).contains(&self.shape.file_bytes);
         (free >= self.needed_for_transition(&min) && !(fits && self.is_confirmed)).then_some(min)
@@ -220,6 +243,20 @@ mod tests {
         assert_eq!(next(&sizing, 2 * GIB, 100 * GIB), Some(128));
         sizing.level0_bytes = 5 * GIB;
         assert!(sizing.needed_bytes() > 5 * GIB);
+    }
+
+    #[test]
+    fn large_host_gets_more_compactions_and_larger_files() {
+        let jobs = [(250, 1024), (2000, 1024), (16_000, 10), (16_000, 1024), (64_000, 4096)];
+        assert_eq!(jobs.map(|(millicores, gib)| background_jobs(millicores, gib * GIB)), [2, 2, 2, 9, 9]);
+        let settings =
+            RocksSettings { memtables: Memtables::UpTo(256 << 20), background_jobs: 9, ..Default::default() };
+        let open = |stored, free| Sizing::open(&settings, stored * GIB, Some((2048 * GIB, free * GIB)));
+        assert_eq!([100, 1024].map(|stored| open(stored, 1000).shape.file_bytes >> 20), [64, 256]);
+        for free in [16, 64, 256] {
+            let sizing = open(1024, free);
+            assert!((8 * sizing.shape.compaction_bytes()..free * GIB / 2).contains(&sizing.needed_bytes()), "{free}");
+        }
     }
 
     #[test]

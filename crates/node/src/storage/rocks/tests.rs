@@ -1,4 +1,5 @@
 mod corrupt_files;
+mod read_hints;
 
 use super::*;
 
