@@ -5,10 +5,9 @@
 //! namespaces have no names, so the kernel removes them even if the harness is killed.
 
 mod delay_line;
-mod namespace;
 
+use crate::namespace::{Namespace, ip};
 use delay_line::DelayLine;
-use namespace::{Namespace, ip};
 use std::io;
 use std::net::{Ipv4Addr, UdpSocket};
 use std::process::Command;

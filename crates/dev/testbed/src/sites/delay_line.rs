@@ -1,7 +1,7 @@
 //! A thread that copies packets between the sites' TUN devices after a delay.
 
 use super::Site;
-use super::namespace::{check, ip};
+use crate::namespace::{check, ip};
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Read as _, Write as _};
