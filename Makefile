@@ -23,7 +23,7 @@ MODEL ?=
 .PHONY: help deps deps-lint run test unified verify fmt-check fmt shellcheck clippy doc deny fix chart manifests
 .PHONY: monitor dashboards settings sim compare processes planted model loom openapi scale churn clean browser
 .PHONY: bench bench-full bench-scans bench-security bench-neighbours bench-groups bench-scale paper
-.PHONY: bench-transactions bench-coordination bench-backup recipes external-test deps-test
+.PHONY: bench-transactions bench-coordination bench-backup bench-field recipes external-test deps-test
 .PHONY: images containers package package-test chirp chirp-test
 .PHONY: build-tests verify-all lint script-test released upgrade-test interface-test interface-list pods
 
@@ -230,6 +230,9 @@ bench-security: deps ## Measures the cost of TLS, authentication and connection 
 
 bench-neighbours: deps ## Measures a light client beside noisy neighbours; updates benchmarks.md
 	@exec scripts/bench.sh neighbours $(ARGS)
+
+bench-field: deps ## Measures slow disks, a degraded node and a work queue (as root); updates benchmarks.md
+	@exec scripts/bench.sh field $(ARGS)
 
 bench-groups: deps ## Measures the cost of groups, splits, merges and replica replacement; updates benchmarks.md
 	@$(CARGO) build --release -p scatter-node -p scatter-gateway -p scatter-admin -p scatter-bench

@@ -3,7 +3,7 @@
 #
 # Builds the release binaries, gets etcd through scripts/etcd.sh, and runs `scatter-bench compare`.
 # Arguments are passed on and override the defaults below: `scripts/bench.sh --rounds 1 --connections 64,256`.
-# A subcommand may come first: scans, transactions, coordination, backup, security, neighbours, full or scale.
+# A subcommand may come first: scans, transactions, coordination, backup, security, neighbours, field, full or scale.
 #   ETCD   path of the etcd binary (default: Debian 13's)
 set -euo pipefail
 top=$(cd "$(dirname "$0")/.." && pwd)
@@ -12,12 +12,12 @@ if [ "${1:-}" = scale ] && [ "$(id -u)" != 0 ] && [[ " $* " != *" --render-only 
     echo "bench.sh: this benchmark sets CPU quotas with cgroups, which needs root" >&2
     exit 1
 fi
-[[ ${1:-} =~ ^(security|neighbours)$ ]] || etcd=$(scripts/etcd.sh)
+[[ ${1:-} =~ ^(security|neighbours|field)$ ]] || etcd=$(scripts/etcd.sh)
 ROCKSDB_LIB_DIR=$(scripts/rocksdb.sh)
 export ROCKSDB_LIB_DIR ROCKSDB_STATIC=1
 echo "bench.sh: building the release binaries" >&2
 packages=(-p scatter-node -p scatter-gateway -p scatter-bench)
-[ "${1:-}" != transactions ] || packages+=(-p scatter-admin)
+[[ ! ${1:-} =~ ^(transactions|field)$ ]] || packages+=(-p scatter-admin)
 [ "${1:-}" != backup ] || packages+=(-p scatter-admin -p scatter-client)
 cargo build --release "${packages[@]}"
 binaries=${CARGO_TARGET_DIR:-target}/release

@@ -9,6 +9,7 @@ use std::process::Command;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use scatter_testbed::disk::SlowDisk;
 use scatter_testbed::sites::Site;
 use serde::{Deserialize, Serialize};
 
@@ -111,12 +112,13 @@ struct Launch {
     log: PathBuf,
     quota: Option<Arc<Quota>>,
     site: Option<Site>,
+    disk: Option<Arc<SlowDisk>>,
 }
 
 impl Launch {
     fn start(&self) -> Result<Server, ClusterError> {
         let mut command = Command::new(&self.program);
-        command.args(&self.arguments);
+        command.args(&self.arguments).envs(self.disk.iter().flat_map(|disk| disk.environment()));
         if let Some(quota) = &self.quota {
             quota.confine(&mut command).map_err(io_error("opening a cgroup"))?;
         }
@@ -153,6 +155,11 @@ impl Member {
     /// Returns the server's CPU quota, if any.
     pub fn quota(&self) -> Option<&Quota> {
         self.launch.quota.as_deref()
+    }
+
+    /// Returns the disk that [`Setup::slow_disks`] gave the node.
+    pub fn disk(&self) -> Result<&SlowDisk, &'static str> {
+        self.launch.disk.as_deref().ok_or("the server has no slow disk")
     }
 
     fn wait_ready(&mut self, system: System, deadline: Instant) -> Result<(), ClusterError> {
@@ -227,6 +234,8 @@ pub struct Setup {
     pub sites: Vec<Site>,
     /// The zones, which the nodes take in turn. Without zones, all nodes share one.
     pub zones: Vec<String>,
+    /// True if each node gets a disk with adjustable latency.
+    pub slow_disks: bool,
 }
 
 impl Setup {
@@ -322,7 +331,7 @@ impl Cluster {
             arguments.extend(more.iter().map(OsString::from));
             let log = dir.join(format!("{name}.log"));
             let (quota, site) = (quota(setup.quota)?, setup.site(index));
-            let launch = Launch { arguments, program: programs.etcd.clone(), log, name, quota, site };
+            let launch = Launch { arguments, program: programs.etcd.clone(), log, name, quota, site, disk: None };
             nodes.push(Member::start(launch, client)?);
         }
         Ok(Self { system: System::Etcd, nodes, gateway: None, admin: None, seeds: Vec::new() })
@@ -352,6 +361,9 @@ impl Cluster {
             }
             launch.quota = quota(setup.quota)?;
             launch.site = setup.site(index);
+            if setup.slow_disks {
+                launch.disk = Some(Arc::new(SlowDisk::new(dir, &name).map_err(io_error("creating a slow disk"))?));
+            }
             if index < initial {
                 nodes.push(Member::start(launch, http)?);
             } else {
@@ -397,6 +409,7 @@ impl Cluster {
             log: dir.join("floor.log"),
             quota: None,
             site: None,
+            disk: None,
         };
         let nodes = vec![Member::start(launch, port)?];
         Ok(Self { system: System::Floor, nodes, gateway: None, admin: None, seeds: Vec::new() })
@@ -451,6 +464,7 @@ fn configured(programs: &Programs, program: &str, name: &str, text: &str, dir: &
         log: dir.join(format!("{name}.log")),
         quota: None,
         site: None,
+        disk: None,
     })
 }
 

@@ -4,7 +4,7 @@
 //!   operations from a [`workload::OpSource`] and record results in a [`measure::Tally`].
 //! - [`cluster`] and [`process`] run the servers, optionally under a CPU [`quota`].
 //! - [`compare`], [`gap`], [`groups`], [`scans`], [`full`], [`security`], [`neighbours`], [`scale`], [`backup`],
-//!   [`transactions`], [`coordination`], [`chirp`] and [`paper`] implement the subcommands of the same names.
+//!   [`transactions`], [`coordination`], [`field`], [`chirp`] and [`paper`] implement the subcommands of those names.
 
 pub mod affinity;
 pub mod backup;
@@ -19,6 +19,7 @@ mod connection;
 pub mod coordination;
 pub mod error;
 pub mod etcd;
+pub mod field;
 pub mod floor;
 pub mod full;
 pub mod gap;

@@ -18,7 +18,7 @@ use scatter_bench::options::{
 use scatter_bench::report::Report;
 use scatter_bench::workload::{Values, key_text};
 use scatter_bench::{
-    backup, batches, chirp, compare, coordination, floor, full, gap, groups, host, interrupt, load, neighbours,
+    backup, batches, chirp, compare, coordination, field, floor, full, gap, groups, host, interrupt, load, neighbours,
     options, paper, process, report, scale, scans, security, transactions,
 };
 
@@ -33,6 +33,7 @@ fn main() -> ExitCode {
         Command::Security(options) => run_security(&options),
         Command::Scale(options) => run_scale(&options),
         Command::Neighbours(options) => run_neighbours(&options),
+        Command::Field(options) => run_field(&options),
         Command::Transactions(options) => run_transactions(&options),
         Command::Backup(options) => run_backup(&options),
         Command::Coordination(options) => run_coordination(&options),
@@ -224,6 +225,12 @@ fn run_neighbours(options: &neighbours::NeighbourOptions) -> Result<(), BoxError
     let facts = host::Provenance::gather(options.tables.command(), load, None, dir.path())?;
     let table = neighbours::measure(options, &programs, dir.path())?;
     options.tables.publish(neighbours::SECTION, &(facts.markdown() + &table))
+}
+
+fn run_field(options: &field::FieldOptions) -> Result<(), BoxError> {
+    interrupt::listen()?;
+    let programs = programs("etcd".as_ref(), options.binaries.as_deref())?;
+    field::run(options, &programs, work_dir(&programs, None)?.path())
 }
 
 fn run_transactions(options: &transactions::TransactionOptions) -> Result<(), BoxError> {

@@ -1,0 +1,94 @@
+//! `scatter-bench field`: measures a cold store on slow disks, a cluster with a degraded node, and a work queue.
+
+mod clients;
+mod cold;
+mod degraded;
+mod queue;
+mod rig;
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use clap::{Args, ValueEnum, value_parser};
+
+use crate::cluster::Programs;
+use crate::error::BoxError;
+use crate::host::Provenance;
+use crate::options::{TableOptions, parse_duration};
+use crate::workload::MAX_KEYS;
+
+const VALUE_BYTES: usize = 256;
+
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum Part {
+    Cold,
+    Degraded,
+    Queue,
+}
+
+/// The options of `field`.
+#[derive(Args, Debug)]
+#[command(args_override_self = true)]
+pub struct FieldOptions {
+    /// Parts to run. `degraded` needs root.
+    #[arg(long, value_delimiter = ',', default_value = "cold,degraded,queue")]
+    parts: Vec<Part>,
+    /// Number of values in `cold` and `degraded`. The cache has a tenth of their size.
+    #[arg(long, default_value_t = 400_000, value_parser = value_parser!(u64).range(1_000..=MAX_KEYS))]
+    keys: u64,
+    /// Duration over which each rate of `cold` and `degraded` is measured.
+    #[arg(long, default_value = "5s", value_parser = parse_duration)]
+    duration: Duration,
+    /// Loads of `cold`.
+    #[arg(long, value_delimiter = ',', default_value = "get,batch-get,put,counter,transaction,delete")]
+    loads: Vec<cold::Load>,
+    /// Roles of the degraded node.
+    #[arg(long, value_delimiter = ',', default_value = "leader,follower")]
+    roles: Vec<degraded::Role>,
+    /// Faults of the degraded node.
+    #[arg(long, value_delimiter = ',', default_value = "reads,fsync,loss,cpu")]
+    faults: Vec<degraded::Fault>,
+    /// Time from the start of a fault until the rate is measured again.
+    #[arg(long, default_value = "30s", value_parser = parse_duration)]
+    after: Duration,
+    /// Length of each interval of `queue`.
+    #[arg(long, default_value = "1m", value_parser = parse_duration)]
+    interval: Duration,
+    /// Number of intervals of `queue`.
+    #[arg(long, default_value_t = 10, value_parser = value_parser!(u32).range(1..))]
+    intervals: u32,
+    /// Maximum number of jobs that pass through the queue per second.
+    #[arg(long, default_value_t = 5_000, value_parser = value_parser!(u32).range(100..))]
+    jobs_per_second: u32,
+    /// An additional node setting; may be repeated.
+    #[arg(long, value_name = "KEY=VALUE")]
+    set: Vec<String>,
+    /// Directory with Scatter's binaries [default: the directory of this program].
+    #[arg(long)]
+    pub binaries: Option<PathBuf>,
+    /// Output options.
+    #[command(flatten)]
+    tables: TableOptions,
+}
+
+/// Measures the chosen parts, and publishes each in its own section.
+pub fn run(options: &FieldOptions, programs: &Programs, dir: &Path) -> Result<(), BoxError> {
+    let FieldOptions { keys, duration, interval, .. } = options;
+    if duration.is_zero() || interval.is_zero() {
+        return Err("--duration and --interval must not be zero".into());
+    }
+    for part in &options.parts {
+        let load = match part {
+            Part::Queue => format!("jobs of {VALUE_BYTES} bytes, intervals of {interval:?}."),
+            _ => format!("closed loop, {keys} values of {VALUE_BYTES} bytes, runs of {duration:?}."),
+        };
+        let facts = Provenance::gather(options.tables.command(), load, None, dir)?;
+        let (section, table) = match part {
+            Part::Cold => ("cold", cold::measure(options, programs, dir)?),
+            Part::Degraded => ("degraded", degraded::measure(options, programs, dir)?),
+            Part::Queue => ("queue", queue::measure(options, programs, dir)?),
+        };
+        options.tables.publish(section, &format!("{}\n{}", facts.markdown(), table.text()))?;
+    }
+    Ok(())
+}
