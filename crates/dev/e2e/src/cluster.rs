@@ -4,8 +4,10 @@ use crate::http::{self, Reply, Request, RequestError};
 use crate::ports::{self, Port};
 use crate::process::Process;
 use crate::{programs, wait};
+use scatter_testbed::disk::SlowDisk;
 use scatter_testbed::sites::Site;
 use serde_json::Value;
+use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -413,6 +415,19 @@ impl Cluster {
         self.nodes.iter().map(|node| node.http).collect()
     }
 
+    /// Gives every node a disk that the test controls. Takes effect at the next start.
+    ///
+    /// # Panics
+    /// If the preload library cannot be compiled.
+    pub fn slow_disks(&mut self) -> Vec<SlowDisk> {
+        let attach = |node: &mut Member| {
+            let disk = SlowDisk::new(self.dir.path(), &node.name).expect("a slow disk");
+            disk.environment().for_each(|(name, value)| node.set_env(name, value));
+            disk
+        };
+        self.nodes.iter_mut().map(attach).collect()
+    }
+
     /// Starts every node.
     pub fn start_nodes(&mut self) {
         self.nodes.iter_mut().for_each(Member::start);
@@ -471,6 +486,19 @@ pub fn get_with_retries(from: SocketAddr, key: &str) -> Option<Vec<u8>> {
         Ok(reply) if reply.status == 404 => Some(None),
         Ok(_) | Err(RequestError::NotSent(_) | RequestError::Lost(_)) => None,
     })
+}
+
+/// Reads all keys and values, which must be text. Retries each page until it succeeds.
+#[must_use]
+pub fn scan_with_retries(from: SocketAddr) -> BTreeMap<String, String> {
+    let (mut pairs, mut path) = (BTreeMap::new(), "/v1/kv?prefix=".to_owned());
+    loop {
+        let read = || http::get(from, &path).ok().filter(|reply| reply.status == 200);
+        let page = wait::until(&format!("a scan through {from}"), read).json();
+        pairs.extend(page["keys"].as_array().into_iter().flatten().map(|row| (text(&row["key"]), text(&row["value"]))));
+        let Some(cursor) = page["cursor"].as_str() else { return pairs };
+        path = format!("/v1/kv?prefix=&cursor={cursor}");
+    }
 }
 
 /// Returns the contents of a JSON string.

@@ -15,6 +15,7 @@ pub mod programs;
 pub mod secure;
 pub mod sessions;
 pub mod small_disk;
+pub mod volume;
 pub mod wait;
 pub mod watches;
 pub mod workload;

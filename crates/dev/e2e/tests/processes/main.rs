@@ -22,6 +22,7 @@ mod migration;
 mod neighbour_probes;
 mod pauses;
 mod peer_garbage;
+mod power_cut;
 mod probes;
 mod readiness;
 mod recovery;
