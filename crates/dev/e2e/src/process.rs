@@ -100,6 +100,13 @@ impl Process {
         line.trim().trim_end_matches(" kB").parse::<u64>().expect("a number") * 1024
     }
 
+    /// True if the process has a thread with this name.
+    #[must_use]
+    pub fn has_thread(&self, name: &str) -> bool {
+        let mut threads = std::fs::read_dir(format!("/proc/{}/task", self.child.id())).into_iter().flatten().flatten();
+        threads.any(|thread| std::fs::read_to_string(thread.path().join("comm")).is_ok_and(|own| own.trim() == name))
+    }
+
     /// Returns the command line and environment, which other processes of the same user can read.
     ///
     /// # Panics

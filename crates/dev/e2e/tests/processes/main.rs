@@ -5,6 +5,7 @@ mod backpressure;
 mod bootstrap;
 mod catch_up;
 mod clock_skew;
+mod cold_store;
 mod coordination_commands;
 mod corruption;
 mod crashes;

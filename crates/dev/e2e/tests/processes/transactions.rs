@@ -19,7 +19,7 @@ use std::time::Duration;
 /// One key of each group, in ring order. The last one is the anchor. Each starts with the value 100.
 pub(crate) const KEYS: [&str; 3] = ["k/0", "k/1", "k/2"];
 
-const LONG_TIMEOUT: &str = "Request-Timeout: 30s";
+pub(crate) const LONG_TIMEOUT: &str = "Request-Timeout: 30s";
 pub(crate) const SHORT_TIMEOUT: &str = "Request-Timeout: 1s";
 
 pub(crate) fn post(to: SocketAddr, body: &Value, headers: &[&str]) -> Reply {
@@ -29,13 +29,13 @@ pub(crate) fn post(to: SocketAddr, body: &Value, headers: &[&str]) -> Reply {
 }
 
 /// Runs a transaction that must succeed.
-fn run(to: SocketAddr, operations: impl IntoIterator<Item = Value>) -> Value {
+pub(crate) fn run(to: SocketAddr, operations: impl IntoIterator<Item = Value>) -> Value {
     let reply = post(to, &json!({"then": Value::from_iter(operations)}), &[LONG_TIMEOUT]);
     assert_eq!(reply.status, 200, "{}", reply.text());
     reply.json()
 }
 
-fn get(key: &str) -> Value {
+pub(crate) fn get(key: &str) -> Value {
     json!({"op": "get", "key": key})
 }
 
@@ -43,7 +43,7 @@ pub(crate) fn put(key: &str, value: &str) -> Value {
     json!({"op": "put", "key": key, "value": value})
 }
 
-fn values(rows: &Value) -> Vec<String> {
+pub(crate) fn values(rows: &Value) -> Vec<String> {
     rows.as_array().expect("a list of rows").iter().map(|row| text(&row["value"])).collect()
 }
 
