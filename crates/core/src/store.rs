@@ -221,7 +221,7 @@ pub trait Store: Read + Clone + Send + 'static {
 
     /// Bulk-loads key-value pairs in ascending key order, like an SST ingestion. The store must never have held other
     /// pairs between the first and the last of these keys. The load is atomic and visible to every later read. It may
-    /// become durable before earlier batches do.
+    /// become durable before earlier batches do. Reads of its range are unreliable until the call has returned.
     fn load(&self, pairs: &[(Vec<u8>, Bytes)]) -> Result<(), StoreError>;
 
     /// Like [`Store::load`], but may run in the background. The caller must wait on the handle before it uses the data.

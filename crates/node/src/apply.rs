@@ -355,10 +355,11 @@ impl Worker {
                     self.unapplied.fetch_sub(backlog_bytes(&applies), Ordering::Relaxed);
                     self.store.pause_after(begun.elapsed());
                 }
+                // A newer recount has replaced this one. If both reported, they would keep cancelling each other.
+                Job::Instruction(ApplierTask::Count { group, count: count @ 1.. }) | Job::Counted(group, count)
+                    if self.applier.running_count(group).is_some_and(|running| running != count) => {}
                 Job::Instruction(ApplierTask::Count { group, count }) => self.count_slice(group, count),
                 Job::Instruction(order) => self.execute(&order),
-                // A newer recount has replaced this one. If both reported, they would keep cancelling each other.
-                Job::Counted(group, count) if self.applier.running_count(group).is_some_and(|it| it != count) => {}
                 Job::Counted(group, count) => self.execute(&ApplierTask::Count { group, count }),
                 Job::Read(.., waiter) if waiter.is_expired() => waiter.answer(self.serving.drop_expired()),
                 Job::Read(group, gate, key, waiter) => self.read(group, &gate, &key, waiter),

@@ -153,7 +153,7 @@ fn open(settings: &NodeSettings, progress: &dyn Fn(&str)) -> Result<BootedNode, 
         memtables: budget.memtables,
         max_open_files: descriptors::table_files(settings.table_files()),
         background_jobs: match settings.storage.background_jobs {
-            0 => rocks::background_jobs(crate::host_limits::cpu_millicores(), disk_bytes),
+            0 => rocks::background_jobs(crate::host_limits::cpu_millicores(), budget.total as u64, disk_bytes),
             set => set,
         },
         parallel_reads: budget.parallel_reads(),

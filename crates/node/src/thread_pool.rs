@@ -1,27 +1,89 @@
-//! A pool of named threads for blocking work. Threads start on demand and exit when they are idle.
+//! A pool of named threads for blocking work, which grows on demand.
+//!
+//! Submitting a job starts no thread and takes no lock that busy workers use, so the event loop may do it. Tokio's
+//! blocking pool does both, and panics if it cannot start a thread.
 
-use tokio::runtime::{Builder, Runtime};
+use parking_lot::Mutex;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::mpsc::{Receiver, Sender, channel};
 
-/// A thread pool with an unbounded queue. Callers limit the number of jobs that they submit.
-pub(crate) struct ThreadPool(Option<Runtime>);
+type Job = Box<dyn FnOnce() + Send>;
+
+/// A thread pool with an unbounded queue. Callers limit the number of jobs. Dropping the pool stops its threads.
+pub(crate) struct ThreadPool {
+    jobs: Sender<Job>,
+    shared: Arc<Shared>,
+}
+
+struct Shared {
+    name: &'static str,
+    max_threads: usize,
+    jobs: Mutex<Receiver<Job>>,
+    threads: AtomicUsize,
+    idle: AtomicUsize,
+    queued: AtomicUsize,
+}
 
 impl ThreadPool {
-    /// Creates a pool. A new thread inherits the priority of the thread that submits its first job.
-    pub(crate) fn new(name: &str, max_threads: usize) -> std::io::Result<Self> {
-        Builder::new_current_thread().thread_name(name).max_blocking_threads(max_threads).build().map(Some).map(Self)
+    /// Creates a pool and starts its first thread.
+    pub(crate) fn new(name: &'static str, max_threads: usize) -> std::io::Result<Self> {
+        let ((jobs, receiver), (threads, idle, queued)) = (channel(), Default::default());
+        let shared = Arc::new(Shared { name, max_threads, jobs: Mutex::new(receiver), threads, idle, queued });
+        shared.add_thread()?;
+        Ok(Self { jobs, shared })
     }
 
     /// Queues a job. Jobs start in order.
     pub(crate) fn spawn(&self, job: impl FnOnce() + Send + 'static) {
-        if let Some(runtime) = &self.0 {
-            runtime.spawn_blocking(job);
+        self.shared.queued.fetch_add(1, Ordering::Relaxed);
+        // The send cannot fail, because the pool keeps the receiver alive.
+        let _ = self.jobs.send(Box::new(job));
+    }
+
+    /// Returns the number of jobs that have not started.
+    pub(crate) fn queued(&self) -> usize {
+        self.shared.queued.load(Ordering::Relaxed)
+    }
+}
+
+impl Shared {
+    fn add_thread(self: &Arc<Self>) -> std::io::Result<()> {
+        let grow = |threads| (threads < self.max_threads).then_some(threads + 1);
+        if self.threads.fetch_update(Ordering::Relaxed, Ordering::Relaxed, grow).is_err() {
+            return Ok(());
+        }
+        let shared = self.clone();
+        let started = std::thread::Builder::new().name(self.name.to_owned()).spawn(move || shared.work());
+        started.map(drop).inspect_err(|_| _ = self.threads.fetch_sub(1, Ordering::Relaxed))
+    }
+
+    fn work(self: &Arc<Self>) {
+        loop {
+            self.idle.fetch_add(1, Ordering::Relaxed);
+            let Ok(job) = self.jobs.lock().recv() else { return };
+            self.queued.fetch_sub(1, Ordering::Relaxed);
+            if self.idle.fetch_sub(1, Ordering::Relaxed) == 1 {
+                // Keep one thread ready for the next job. If that fails, the job waits for a running thread.
+                let _ = self.add_thread();
+            }
+            job();
         }
     }
 }
 
-impl Drop for ThreadPool {
-    /// Does not wait for the threads, because an async task or one of the pool's own jobs may drop the pool.
-    fn drop(&mut self) {
-        self.0.take().into_iter().for_each(Runtime::shutdown_background);
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn blocked_jobs_run_in_parallel_up_to_the_limit() {
+        let (pool, (done, results)) = (ThreadPool::new("test", 5).unwrap(), channel());
+        let all = Arc::new(std::sync::Barrier::new(5));
+        for _ in 0..20 {
+            let (all, done) = (all.clone(), done.clone());
+            pool.spawn(move || done.send((all.wait(), std::thread::current().id()).1).unwrap());
+        }
+        assert_eq!(results.iter().take(20).collect::<std::collections::HashSet<_>>().len(), 5);
     }
 }

@@ -33,8 +33,9 @@ impl Driver {
 
     fn measure_delays(&mut self, now: Instant) -> Measurements {
         let usage = self.usage(now);
+        let reads = self.serving.store.read_waits();
         Measurements {
-            disk_reads: Timings::default(),
+            disk_reads: Timings { count: reads.misses, total: reads.waited },
             test_read: self.read_probe.as_mut().map(ReadProbe::poll),
             fsyncs: self.log.write_timings(),
             applies: self.serving.counts.apply_timings(),

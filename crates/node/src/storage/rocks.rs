@@ -127,8 +127,6 @@ struct Inner {
     /// The threads that read the keys of batch gets, for callers of normal and of low priority.
     batch_readers: ThreadPool,
     bulk_readers: ThreadPool,
-    /// RocksDB's sequence number after the last ingestion, or the maximum during one. Older views avoid the row cache.
-    loaded_at: AtomicU64,
     /// Held during a write, so that RocksDB and the key index see batches in the same order.
     writing: Mutex<()>,
     index: Mutex<KeyIndex>,
@@ -187,7 +185,6 @@ impl RocksStore {
             prefetcher: Prefetcher::new(pool("prefetch", settings.parallel_reads)?),
             batch_readers: pool("batch-read", settings.parallel_reads)?,
             bulk_readers: pool("batch-read", settings.parallel_reads.div_ceil(2))?,
-            loaded_at: AtomicU64::new(0),
             writing: Mutex::new(()),
             index: Mutex::new(KeyIndex::new(settings.index_bytes)),
             index_hits: AtomicU64::new(0),
@@ -283,13 +280,6 @@ impl RocksStore {
     #[must_use]
     pub fn read_waits(&self) -> ReadWaits {
         self.inner.waits.totals()
-    }
-
-    /// Returns the number of lookups that missed the caches, and the time for which they blocked.
-    #[must_use]
-    pub fn disk_reads(&self) -> (u64, Duration) {
-        let waits = self.read_waits();
-        (waits.misses, waits.waited)
     }
 
     /// Returns the free bytes on the disk, or `None` if unknown.
@@ -467,9 +457,7 @@ impl Store for RocksStore {
         }
         let dir = self.inner.db.path().join(INGEST_DIRECTORY);
         let path = dir.join(INGEST_FILE);
-        self.inner.loaded_at.store(u64::MAX, Ordering::SeqCst);
         let loaded = ingest_table(&self.inner, &dir, &path, pairs);
-        self.inner.loaded_at.store(self.inner.db.latest_sequence_number(), Ordering::SeqCst);
         self.inner.gaps.lock().exclude(pairs.iter().map(|(key, _)| &key[..]));
         self.inner.prefetcher.table.lock().clear();
         if loaded.is_err() && self.fatal_error().is_none() && !self.inner.is_load_in_doubt.load(Ordering::Relaxed) {

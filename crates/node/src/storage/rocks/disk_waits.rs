@@ -1,13 +1,13 @@
 //! Measures how long reads wait for the disk. A read that misses RocksDB's cache is often served by the page cache,
 //! which is faster than passing the read to another thread.
 
-use parking_lot::Mutex;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 /// The store is cold while cache misses wait at least this long on average. Waking a thread takes about as long.
 const COLD_WAIT: Duration = Duration::from_micros(10);
 /// The number of recent cache misses that the average covers.
-const SMOOTHING: u32 = 64;
+const SMOOTHING: u64 = 64;
 /// The store stops being cold if no read waits for this long.
 const COLD_FOR: Duration = Duration::from_secs(10);
 /// A read that takes less time than this has not waited for a disk.
@@ -24,51 +24,49 @@ pub struct ReadWaits {
     pub apply_waited: Duration,
 }
 
+/// All times are in nanoseconds. There is no lock, because the event loop shares them with low-priority threads.
 #[derive(Default)]
-struct State {
-    totals: ReadWaits,
-    mean: Duration,
-    last_wait: Option<Instant>,
+pub(super) struct DiskWaits {
+    misses: AtomicU64,
+    waited: AtomicU64,
+    apply_waited: AtomicU64,
+    mean: AtomicU64,
+    cold_until: AtomicU64,
 }
-
-impl State {
-    fn observe(&mut self, waited: Duration) {
-        self.mean = (self.mean * (SMOOTHING - 1) + waited) / SMOOTHING;
-        if !waited.is_zero() {
-            self.last_wait = Some(Instant::now());
-        }
-    }
-}
-
-#[derive(Default)]
-pub(super) struct DiskWaits(Mutex<State>);
 
 impl DiskWaits {
     /// Records a cache miss, and how long it blocked its thread.
     pub(super) fn on_miss(&self, waited: Duration) {
-        let mut state = self.0.lock();
-        state.totals.misses += 1;
-        state.totals.waited += waited;
-        state.observe(waited);
+        self.misses.fetch_add(1, Relaxed);
+        self.waited.fetch_add(waited.as_nanos() as u64, Relaxed);
+        self.observe(waited);
     }
 
-    /// Records that a scan has blocked. Its time covers many reads, so it is not part of the totals.
-    pub(super) fn on_scan_waited(&self, waited: Duration) {
-        self.0.lock().observe(waited);
+    /// Adds a wait to the average, but not to the totals. Concurrent calls may lose a sample.
+    pub(super) fn observe(&self, waited: Duration) {
+        let mean = self.mean.load(Relaxed);
+        self.mean.store(mean - mean / SMOOTHING + waited.as_nanos() as u64 / SMOOTHING, Relaxed);
+        if !waited.is_zero() {
+            self.cold_until.store(crate::clock::instant().after(COLD_FOR).0, Relaxed);
+        }
     }
 
     pub(super) fn on_apply_waited(&self, waited: Duration) {
-        self.0.lock().totals.apply_waited += waited;
+        self.apply_waited.fetch_add(waited.as_nanos() as u64, Relaxed);
     }
 
     pub(super) fn is_cold(&self) -> bool {
-        let state = self.0.lock();
-        state.mean >= COLD_WAIT && state.last_wait.is_some_and(|at| at.elapsed() < COLD_FOR)
+        duration(&self.mean) >= COLD_WAIT && crate::clock::instant().0 < self.cold_until.load(Relaxed)
     }
 
     pub(super) fn totals(&self) -> ReadWaits {
-        self.0.lock().totals
+        let (waited, apply_waited) = (duration(&self.waited), duration(&self.apply_waited));
+        ReadWaits { misses: self.misses.load(Relaxed), waited, apply_waited }
     }
+}
+
+fn duration(nanos: &AtomicU64) -> Duration {
+    Duration::from_nanos(nanos.load(Relaxed))
 }
 
 /// Detects whether the calling thread blocks. Time alone cannot show that, because the thread may be preempted.

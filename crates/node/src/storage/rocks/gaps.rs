@@ -50,7 +50,7 @@ impl Gaps {
         if versions.len() >= MAX_VERSIONS {
             self.gaps.remove(versions[0]);
         } else if self.gaps.len() >= MAX_GAPS {
-            self.gaps.pop_front();
+            self.gaps.remove((0..MAX_GAPS).min_by_key(|at| self.gaps[*at].used)?);
         }
         self.last_id += 1;
         let (id, start, end) = (self.last_id, start.to_vec(), end.to_vec());

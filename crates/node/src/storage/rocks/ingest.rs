@@ -70,8 +70,10 @@ pub(super) fn ingest_table(
     // flushes.
     how.set_allow_blocking_flush(false);
     let ingest = || {
-        let _writing = inner.rows.begin(WriteSet { keys: Vec::new(), ranges: true });
-        inner.db.ingest_external_file_opts(&how, vec![path])
+        let mut writing = inner.rows.begin(WriteSet { keys: Vec::new(), ranges: true });
+        let result = inner.db.ingest_external_file_opts(&how, vec![path]);
+        writing.sequence = inner.db.latest_sequence_number();
+        result
     };
     let taken = match ingest() {
         // The file's key range overlaps a memtable.

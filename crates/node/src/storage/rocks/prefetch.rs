@@ -25,30 +25,34 @@ const MAX_BYTES: usize = 8 << 20;
 const FETCH_BYTES: usize = 256;
 /// The table keeps only the summary of a larger value. The value itself is then in the block cache.
 const MAX_VALUE_BYTES: usize = 64 << 10;
-/// The maximum number of queued calls of [`RocksStore::prefetch`]. Further calls are ignored.
-const MAX_PLANS: usize = 1024;
+/// [`RocksStore::prefetch`] adds no reads while this many are queued, because the apply thread may wait behind them.
+const MAX_QUEUED: usize = 1024;
+/// Keys that are read but never written stay in the table. A full table is therefore cleared, at most this often.
+const CLEAR_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Computes the lookups to prefetch.
 type Plan = Box<dyn FnOnce() -> Vec<Lookup> + Send>;
 
 /// The prefetch of one key.
 struct Fetch {
-    key: Vec<u8>,
+    lookup: Lookup,
     result: OnceLock<Result<Option<ValueHead>, StoreError>>,
     /// The size of all prefetches, including this one.
     total_bytes: Arc<AtomicUsize>,
 }
 
 impl Fetch {
-    fn new(key: Vec<u8>, total_bytes: &Arc<AtomicUsize>) -> Arc<Self> {
-        total_bytes.fetch_add(FETCH_BYTES + key.len(), Ordering::Relaxed);
-        Arc::new(Self { key, result: OnceLock::new(), total_bytes: total_bytes.clone() })
+    fn new(lookup: Lookup, total_bytes: &Arc<AtomicUsize>) -> Arc<Self> {
+        total_bytes.fetch_add(FETCH_BYTES + lookup.key.len(), Ordering::Relaxed);
+        Arc::new(Self { lookup, result: OnceLock::new(), total_bytes: total_bytes.clone() })
     }
 
     fn finish(&self, result: Result<Option<impl AsRef<[u8]>>, StoreError>) {
         let head = |value: &[u8]| {
             let room = MAX_BYTES.saturating_sub(self.total_bytes.load(Ordering::Relaxed)).min(MAX_VALUE_BYTES);
-            ValueHead::new(value, if value.len() <= room { room } else { SUMMARY_BYTES })
+            let summary = value.first_chunk().map(|head| Summary { head: *head, length: value.len() });
+            let is_needed = !summary.is_some_and(|summary| self.lookup.is_answered_by(summary));
+            ValueHead::new(value, if is_needed && value.len() <= room { room } else { SUMMARY_BYTES })
         };
         self.result.get_or_init(|| result.map(|found| found.map(|value| head(value.as_ref()))));
         self.total_bytes.fetch_add(self.value_bytes(), Ordering::Relaxed);
@@ -61,7 +65,7 @@ impl Fetch {
 
 impl Drop for Fetch {
     fn drop(&mut self) {
-        self.total_bytes.fetch_sub(FETCH_BYTES + self.key.len() + self.value_bytes(), Ordering::Relaxed);
+        self.total_bytes.fetch_sub(FETCH_BYTES + self.lookup.key.len() + self.value_bytes(), Ordering::Relaxed);
     }
 }
 
@@ -87,7 +91,7 @@ impl PrefetchTable {
 pub(super) struct Prefetcher {
     pub(super) table: Mutex<PrefetchTable>,
     bytes: Arc<AtomicUsize>,
-    queued_plans: AtomicUsize,
+    cleared_at: Mutex<Instant>,
     /// The plan for the batch that is being applied, until a cache miss starts it.
     fallback: Mutex<Option<Plan>>,
     threads: ThreadPool,
@@ -95,8 +99,17 @@ pub(super) struct Prefetcher {
 
 impl Prefetcher {
     pub(super) fn new(threads: ThreadPool) -> Self {
-        let (table, bytes, queued_plans, fallback) = Default::default();
-        Self { table, bytes, queued_plans, fallback, threads }
+        let (table, bytes, fallback) = Default::default();
+        Self { table, bytes, cleared_at: Mutex::new(Instant::now()), fallback, threads }
+    }
+
+    /// Clears a full table if that is due. Returns true if another key may be prefetched.
+    fn make_room(&self) -> bool {
+        if self.bytes() >= MAX_BYTES && self.cleared_at.lock().elapsed() >= CLEAR_INTERVAL {
+            *self.cleared_at.lock() = Instant::now();
+            self.table.lock().clear();
+        }
+        self.bytes() < MAX_BYTES && self.threads.queued() < MAX_QUEUED
     }
 
     fn bytes(&self) -> usize {
@@ -108,15 +121,15 @@ impl RocksStore {
     /// Starts to read the keys that `plan` returns. The call does not block, and runs `plan` on another thread.
     pub fn prefetch(&self, plan: impl FnOnce() -> Vec<Lookup> + Send + 'static) {
         let (prefetcher, store) = (&self.inner.prefetcher, Arc::downgrade(&self.inner));
-        if prefetcher.queued_plans.load(Ordering::Relaxed) >= MAX_PLANS {
+        if prefetcher.threads.queued() >= MAX_QUEUED {
             return;
         }
-        prefetcher.queued_plans.fetch_add(1, Ordering::Relaxed);
         prefetcher.threads.spawn(move || {
             let Some(store) = store.upgrade() else { return };
-            store.prefetcher.queued_plans.fetch_sub(1, Ordering::Relaxed);
-            let has_room = |_: &Lookup| store.prefetcher.bytes() < MAX_BYTES;
-            plan().into_iter().take_while(has_room).for_each(|lookup| store.start_fetch(lookup));
+            plan()
+                .into_iter()
+                .take_while(|_| store.prefetcher.make_room())
+                .for_each(|lookup| store.start_fetch(lookup));
         });
     }
 
@@ -135,25 +148,26 @@ impl Inner {
         if self.index.lock().get(&lookup.key).is_some_and(|summary| lookup.is_answered_by(summary)) {
             return;
         }
-        let (hash, fetch) = (row_cache::hash(&lookup.key), Fetch::new(lookup.key, bytes));
+        let (hash, fetch) = (row_cache::hash(&lookup.key), Fetch::new(lookup, bytes));
         if !Arc::ptr_eq(table.lock().0.entry(hash).or_insert_with(|| fetch.clone()), &fetch) {
             return;
         }
-        if let Some(result) = self.get_cached(&fetch.key, &self.memory_options) {
+        if let Some(result) = self.get_cached(&fetch.lookup.key, &self.memory_options) {
             return fetch.finish(result);
         }
         let store = Arc::downgrade(self);
         threads.spawn(move || {
             // Without another reference, the key has left the table and no lookup waits for it.
             if let Some(store) = store.upgrade().filter(|_| Arc::strong_count(&fetch) > 1) {
-                fetch.finish(store.get_from_disk(&fetch.key, &store.read_options).0);
+                fetch.finish(store.get_from_disk(&fetch.lookup.key, &store.read_options).0);
             }
         });
     }
 
     /// Waits for the prefetch of `key`. Returns `None` if there is none or it has failed.
     fn prefetched(&self, key: &[u8]) -> Option<Option<ValueHead>> {
-        let fetch = self.prefetcher.table.lock().0.get(&row_cache::hash(key)).filter(|it| it.key == key)?.clone();
+        let fetch =
+            self.prefetcher.table.lock().0.get(&row_cache::hash(key)).filter(|it| it.lookup.key == key)?.clone();
         let begun = fetch.result.get().is_none().then(Instant::now);
         let result = fetch.result.wait().clone();
         if let Some(begun) = begun {
@@ -184,7 +198,7 @@ impl Inner {
     /// Starts the prefetch for the current batch. Returns false if it has started before, or the store is not cold.
     fn start_fallback(self: &Arc<Self>) -> bool {
         let Some(plan) = self.prefetcher.fallback.lock().take_if(|_| self.waits.is_cold()) else { return false };
-        // Keys that were read but never written accumulate in the table.
+        // The current batch has priority over later batches and leftover keys.
         if self.prefetcher.bytes() > MAX_BYTES / 2 {
             self.prefetcher.table.lock().clear();
         }

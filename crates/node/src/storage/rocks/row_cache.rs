@@ -222,7 +222,7 @@ impl Drop for WriteGuard<'_> {
             let mut stripe = stripe.lock();
             stripe.writing -= 1;
             stripe.changes += 1;
-            stripe.sequence = self.sequence;
+            stripe.sequence = stripe.sequence.max(self.sequence);
         };
         self.written.keys.iter().for_each(|hash| end(self.cache.stripe(*hash)));
         if self.written.ranges {

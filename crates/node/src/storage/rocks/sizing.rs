@@ -21,14 +21,17 @@ const LARGE_FILE_BYTES: u64 = 64 << 20;
 const MANY_FILES: u64 = 4096;
 /// The disk size per parallel compaction. Each compaction needs its own free space.
 const DISK_BYTES_PER_COMPACTION: u64 = 32 << 30;
+/// The memory budget per parallel compaction by default.
+const MEMORY_PER_COMPACTION: u64 = 512 << 20;
 /// The default limit on parallel compactions. The one apply thread cannot keep more of them busy.
 const MAX_COMPACTIONS: u64 = 8;
 /// A safety margin of free disk space, required on top of the space needed to flush memtables and run compactions.
 const SPARE_BYTES: u64 = 4 << 20;
 
 /// Returns the default number of background threads: one for flushes, and one for compactions per two cores.
-pub(crate) fn background_jobs(cpu_millicores: u32, disk_bytes: u64) -> i32 {
-    1 + (u64::from(cpu_millicores) / 2000).min(disk_bytes / DISK_BYTES_PER_COMPACTION).clamp(1, MAX_COMPACTIONS) as i32
+pub(crate) fn background_jobs(cpu_millicores: u32, memory_bytes: u64, disk_bytes: u64) -> i32 {
+    let fitting = (memory_bytes / MEMORY_PER_COMPACTION).min(disk_bytes / DISK_BYTES_PER_COMPACTION);
+    1 + (u64::from(cpu_millicores) / 2000).min(fitting).clamp(1, MAX_COMPACTIONS) as i32
 }
 
 /// How memtables are sized.
@@ -248,7 +251,8 @@ mod tests {
     #[test]
     fn large_host_gets_more_compactions_and_larger_files() {
         let jobs = [(250, 1024), (2000, 1024), (16_000, 10), (16_000, 1024), (64_000, 4096)];
-        assert_eq!(jobs.map(|(millicores, gib)| background_jobs(millicores, gib * GIB)), [2, 2, 2, 9, 9]);
+        assert_eq!(jobs.map(|(millicores, gib)| background_jobs(millicores, 64 * GIB, gib * GIB)), [2, 2, 2, 9, 9]);
+        assert_eq!(background_jobs(16_000, GIB / 2, 1024 * GIB), 2);
         let settings =
             RocksSettings { memtables: Memtables::UpTo(256 << 20), background_jobs: 9, ..Default::default() };
         let open = |stored, free| Sizing::open(&settings, stored * GIB, Some((2048 * GIB, free * GIB)));

@@ -5,7 +5,6 @@ use bytes::Bytes;
 use rocksdb::{DB, ReadOptions, SnapshotWithThreadMode};
 use scatter_core::store::{Read, StoreError, ValueHead, Visit};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::sync::mpsc::channel;
 
 /// A RocksDB snapshot that keeps the store open. It can move to any thread and outlive all other handles.
@@ -52,7 +51,7 @@ impl RocksView {
     fn cached_head(&self, key: &[u8], options: &ReadOptions, use_rows: bool, max_bytes: usize) -> Option<HeadResult> {
         let (store, sequence) = (self.inner(), self.snapshot().sequence_number());
         let row = use_rows.then(|| store.rows.get_at(key, sequence)).flatten();
-        let ticket = match row.filter(|_| store.loaded_at.load(Ordering::SeqCst) <= sequence) {
+        let ticket = match row {
             Some(Ok(bytes)) if bytes.len() <= max_bytes => return Some(Ok(Some(ValueHead::whole(bytes)))),
             row => row.and_then(Result::err),
         };
@@ -88,7 +87,12 @@ impl Read for RocksView {
                 heads[index] = result?;
             } else if store.waits.is_cold() {
                 let (view, key, sender) = (self.clone(), key.clone(), sender.clone());
-                readers.spawn(move || drop(sender.send((index, view.head_from_disk(&key, max_bytes)))));
+                readers.spawn(move || {
+                    if !is_urgent {
+                        crate::priority::lower_thread_priority();
+                    }
+                    drop(sender.send((index, view.head_from_disk(&key, max_bytes))));
+                });
                 pending += 1;
             } else {
                 heads[index] = self.clone().head_from_disk(key, max_bytes)?;

@@ -43,7 +43,7 @@ impl RocksView {
                     bytes = 0;
                     let waited = timer.waited();
                     if !waited.is_zero() {
-                        self.inner().waits.on_scan_waited(waited);
+                        self.inner().waits.observe(waited);
                         readahead = READAHEAD_BYTES;
                         continue 'seek;
                     }
@@ -56,8 +56,10 @@ impl RocksView {
                 Err(error) => return Err(self.inner().read_error(error)),
             }
             if self.gap_end(&next) <= gap_end {
-                // No known gap covers the tombstones. Measure one for later scans, and lift the limit for this scan.
-                self.measure_gap(&next, end);
+                // No gap covers the tombstones in this view, so lift the limit. Measure a gap if newer views lack one.
+                if self.inner().gaps.lock().end_of(&next, u64::MAX) <= gap_end {
+                    self.measure_gap(&next, end);
+                }
                 max_skipped = 0;
             }
             gap_end = gap_end.max(self.gap_end(&next));

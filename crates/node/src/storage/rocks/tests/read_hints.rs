@@ -18,7 +18,7 @@ fn plan(numbers: Range<u32>) -> impl FnOnce() -> Vec<Lookup> + Send {
 }
 
 fn make_cold(store: &RocksStore) {
-    store.inner.waits.on_scan_waited(Duration::from_secs(1 << 40));
+    store.inner.waits.observe(Duration::from_secs(1 << 30));
 }
 
 /// Writes `value` to the keys, or deletes them.
