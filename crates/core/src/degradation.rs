@@ -122,7 +122,10 @@ impl Detector {
             };
             self.verdict.observe(now, comparison);
         }
-        self.verdict.end_probation(now);
+        // The disk is not measured while replicas arrive, so there is no evidence of a recovery.
+        if !measured.receives_replicas {
+            self.verdict.end_probation(now);
+        }
         self.report.evicted_for = self.verdict.recently_evicted_for(now);
         (self.report.work, self.report.cpu_millicores) = (measured.work, measured.cpu_millicores);
     }

@@ -266,12 +266,12 @@ impl GossipState {
         self.gossip.member_sets()
     }
 
-    /// Returns true if gossip reports that `node` is alive, and is not full, degraded or draining.
+    /// Ranks `node` as a leader. Being alive, not full and not draining matters more than not being degraded.
     #[must_use]
-    pub fn is_usable(&self, node: NodeId) -> bool {
-        self.gossip.node(node).is_some_and(|known| {
+    pub fn leader_rank(&self, node: NodeId) -> (bool, bool) {
+        self.gossip.node(node).map_or((false, true), |known| {
             let flags = known.profile().map(|profile| profile.flags).unwrap_or_default();
-            info(known).state == NodeState::Alive && !flags.has(Flags::FULL) && !flags.has(Flags::DEGRADED)
+            (info(known).state == NodeState::Alive && !flags.has(Flags::FULL), !flags.has(Flags::DEGRADED))
         })
     }
 

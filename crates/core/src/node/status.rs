@@ -177,15 +177,15 @@ impl Node {
         configurations.flat_map(|known| known.voters()).map(|member| member.node)
     }
 
-    /// Returns the best target for a leadership transfer: the voter with the longest log, preferring nodes for which
-    /// `able` returns true. Returns `None` unless this node leads the group.
+    /// Returns the best target for a leadership transfer: the voter with the longest log, among the nodes with
+    /// the highest `rank`. Returns `None` unless this node leads the group.
     #[must_use]
-    pub fn successor(&self, group: GroupId, able: impl Fn(NodeId) -> bool) -> Option<NodeId> {
+    pub fn successor<R: Ord>(&self, group: GroupId, rank: impl Fn(NodeId) -> R) -> Option<NodeId> {
         let replica = self.replicas.get(&group)?;
         let leader = replica.as_leader()?;
         let configuration = replica.state.configuration.as_ref()?;
         let voters = leader.peers.values().filter(|peer| configuration.is_voter(peer.name));
-        let best = voters.max_by_key(|peer| (able(peer.name.node), peer.through, peer.replied_at));
+        let best = voters.max_by_key(|peer| (rank(peer.name.node), peer.through, peer.replied_at));
         best.map(|peer| peer.name.node)
     }
 

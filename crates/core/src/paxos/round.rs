@@ -86,10 +86,15 @@ impl Leading<'_> {
     }
 
     /// Returns the fastest voters that form a majority with the leader. Returns `None` if they might not be a quorum,
-    /// for example while a configuration entry is undecided. Degraded voters count as the slowest.
+    /// for example while a configuration entry is undecided. Degraded voters count as the slowest, unless a voter has
+    /// stopped replying.
     fn fastest_majority(&self, cx: &Context<'_>) -> Option<Vec<NodeId>> {
         let configuration = self.state.configuration.as_ref()?;
-        let trip = |node: NodeId| Some((cx.degraded.contains(&node), self.leader.peers.get(&node)?.round_trip, node));
+        let mut voters = self.leader.peers.values().filter(|peer| configuration.is_voter(peer.name));
+        let avoids = !cx.degraded.is_empty() && voters.all(|peer| peer.has_replied_recently(cx));
+        let trip = |node: NodeId| {
+            Some((avoids && cx.degraded.contains(&node), self.leader.peers.get(&node)?.round_trip, node))
+        };
         let mut others: Vec<_> = configuration.voters().filter_map(|member| trip(member.node)).collect();
         if self.leader.structural.is_some() || others.len() + 1 != configuration.voters().count() {
             return None;

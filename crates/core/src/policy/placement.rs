@@ -73,13 +73,18 @@ pub(super) fn pick<'a>(
     let settings = situation.settings;
     let fits = |hint: &NodeHint| may_host(situation, roster, hint, place.needed) && fits(hint);
     let mut found = situation.nodes.sample(settings.candidates, place.needed, rng, |hint| !hint.degraded && fits(hint));
-    // A slow replica is better than a missing one.
-    if found.is_empty() && place.needed {
-        found.extend(situation.nodes.hints().iter().filter(|hint| fits(hint)).take(settings.candidates));
+    // A slow replica is better than a missing one, or than two in one zone.
+    if place.needed {
+        found.extend(
+            situation.nodes.hints().iter().filter(|hint| hint.degraded && fits(hint)).take(settings.candidates),
+        );
     }
     if settings.switches.zones {
         let least = found.iter().map(|hint| place.zone_peers(hint)).min()?;
         found.retain(|hint| place.zone_peers(hint) == least);
+    }
+    if found.iter().any(|hint| !hint.degraded) {
+        found.retain(|hint| !hint.degraded);
     }
     if settings.switches.proximity {
         proximity::keep_nearest(situation, &place.others, &mut found);
@@ -142,7 +147,7 @@ fn borrow<'a>(
     if found.is_empty() {
         found = nodes.sample(settings.candidates, true, rng, fits);
     }
-    found.into_iter().min_by_key(|hint| (hint.degraded, place.zone_peers(hint)))
+    found.into_iter().min_by_key(|hint| (place.zone_peers(hint), hint.degraded))
 }
 
 /// Returns the better candidate: the node with clearly less load, or else with clearly fewer replicas, or else the

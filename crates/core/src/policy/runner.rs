@@ -179,6 +179,10 @@ impl Runner {
         if let Some(led) = self.led.get_mut(&group) {
             (led.running, led.leaves) = (false, None);
             let outcome = outcome.after(now.since(led.started_at), &self.settings);
+            if outcome != Outcome::Done {
+                // A failure delays repairs by up to `retry`. A longer pause between evictions leaves time for them.
+                led.evict_at = now.after((self.settings.retry + self.interval).saturating_mul(2));
+            }
             led.memory.ended(outcome, &self.settings, now, &mut self.rng);
         }
     }
@@ -249,13 +253,12 @@ impl Runner {
         if !poll.nodes.get(id).is_some_and(|own| own.degraded).or_bug(Bug::DegradedKeepsLeading, || false) {
             return;
         }
-        let due = self.led.iter().filter(|(_, led)| !led.running && led.evict_at <= now);
+        let due = self.led.iter().filter(|(_, led)| !led.running && led.evict_at <= now && led.memory.may_try(now));
         let idle = due.filter_map(|(group, _)| poll.host.group(*group)).filter(|state| state.busy.is_none());
         for state in idle.take(MAX_EVICTIONS_PER_POLL).collect::<Vec<_>>() {
             let (group, facts) = (state.descriptor.group, self.facts(&state, poll));
             let (Some(own), Some(led)) = (poll.nodes.get(id), self.led.get_mut(&group)) else { continue };
             let (settings, budget) = (&self.settings, &self.budget);
-            // A failed transfer delays repairs by up to `retry`, so a longer pause leaves time for them.
             led.evict_at = now.after(settings.retry.saturating_mul(2));
             let situation = Situation { group: &facts, own, nodes: &poll.nodes, settings, budget, now };
             let roster = Roster::new(&situation, &mut led.memory, &mut self.rng);

@@ -74,7 +74,7 @@ impl Driver {
 
     /// Chooses the next leader of a group. Prefers nodes that are alive, have free space and are not draining.
     pub(super) fn transferee(&self, group: GroupId) -> Option<NodeId> {
-        self.node.successor(group, |node| self.gossip.as_ref().is_none_or(|gossip| gossip.is_usable(node)))
+        self.node.successor(group, |node| self.gossip.as_ref().map(|gossip| gossip.leader_rank(node)))
     }
 
     /// Like [`Self::transferee`], but after a failed transfer accepts any member that has caught up. This avoids

@@ -38,3 +38,12 @@ fn a_node_gets_replicas_and_leaderships_only_while_it_is_healthy() {
         assert_eq!(fixture.drawn().map(|(_, reason)| reason), Some(reason));
     }
 }
+
+#[test]
+fn a_repair_prefers_a_degraded_node_to_a_second_member_in_one_zone() {
+    let mut fixture = Fixture::new(5);
+    fixture.zones(&["a", "b", "c", "c", "a"]);
+    fixture.kill(3);
+    fixture.node(4).degraded = true;
+    assert_eq!(fixture.change(1), Some((vec![4], vec![3], "member_lost")));
+}
