@@ -103,6 +103,11 @@ impl Detector {
         let cpu_time = measured.cpu_time.saturating_sub(before.cpu_time);
         let used_millicores = (cpu_time.div_duration_f64(now.since(since)) * 1000.0) as u32;
         for stage in Stage::ALL {
+            // Installing a snapshot occupies the disk and the apply thread of a healthy node.
+            if measured.receives_replicas && matches!(stage, Stage::DiskRead | Stage::Fsync | Stage::Apply) {
+                self.verdict.pause_probation(stage, now.since(since));
+                continue;
+            }
             let Some(own) = self.delay(now, stage, &measured, &before) else { continue };
             // A reported delay rises at once and falls gradually, so a slowdown of all nodes singles out none.
             self.report.delays[stage] = own.max(self.report.delays[stage] / 2);
@@ -122,10 +127,7 @@ impl Detector {
             };
             self.verdict.observe(now, comparison);
         }
-        // The disk is not measured while replicas arrive, so there is no evidence of a recovery.
-        if !measured.receives_replicas {
-            self.verdict.end_probation(now);
-        }
+        self.verdict.end_probation(now);
         self.report.evicted_for = self.verdict.recently_evicted_for(now);
         (self.report.work, self.report.cpu_millicores) = (measured.work, measured.cpu_millicores);
     }
@@ -133,8 +135,6 @@ impl Detector {
     /// Returns this node's delay in microseconds, or `None` if nothing has passed through the stage.
     fn delay(&self, now: Instant, stage: Stage, measured: &Measurements, before: &Measurements) -> Option<u32> {
         match stage {
-            // Installing a snapshot occupies the disk and the apply thread of a healthy node.
-            Stage::DiskRead | Stage::Fsync | Stage::Apply if measured.receives_replicas => None,
             Stage::DiskRead => measured.disk_reads.mean_since(before.disk_reads).max(measured.test_read).map(micros),
             Stage::Fsync => measured.fsyncs.mean_since(before.fsyncs).map(micros),
             Stage::Apply => measured.applies.mean_since(before.applies).map(micros),

@@ -16,8 +16,8 @@ use std::time::Duration;
 /// open. Further groups wait for their turn.
 const MAX_RECOUNTS: usize = 4;
 
-/// The maximum number of records that a recount scans in one call of `advance`. The limit bounds how long a recount
-/// keeps the applier from applying entries.
+/// The maximum number of records that a recount scans in one call of `advance`. The limit bounds how long the first
+/// slice keeps the applier from applying entries.
 const SLICE_RECORDS: usize = 1_000;
 /// The limit on the bytes that a recount scans in one call of `advance`.
 const SLICE_BYTES: usize = 1 << 20;

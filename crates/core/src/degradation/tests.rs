@@ -82,3 +82,18 @@ fn probes_are_bounded() {
     detector.set_peers(NodeId(0), (0..100).map(NodeId));
     assert_eq!([1, 2].map(|now| detector.due_probes(Instant(now)).len()), [MAX_PEERS, 0]);
 }
+
+#[test]
+fn probation_pauses_while_its_cause_cannot_be_measured() {
+    let recovers_at = |stage| {
+        let (mut detector, at) = (Detector::default(), |second: u32| Instant(0).after(1000 * MS * second));
+        let slow = Comparison { stage, own: 300_000, peers: 1, resource: Resource::Cpu, follows_eviction: false };
+        (0..6).for_each(|_| detector.verdict.observe(at(0), slow));
+        (0..200).find(|second| {
+            let measured = Measurements { receives_replicas: *second <= 100, ..Measurements::default() };
+            detector.measure(at(*second), measured, |_| None);
+            detector.degraded().is_none()
+        })
+    };
+    assert_eq!([Stage::Fsync, Stage::Reply].map(recovers_at), [Some(130), Some(30)]);
+}

@@ -98,6 +98,13 @@ impl Verdict {
         }
     }
 
+    /// Extends the probation if `stage` caused the degradation, and could not be measured for `elapsed`.
+    pub(super) fn pause_probation(&mut self, stage: Stage, elapsed: Duration) {
+        if let Some(episode) = self.episode.as_mut().filter(|episode| episode.evidence.stage == stage) {
+            episode.slow_at = episode.slow_at.after(elapsed);
+        }
+    }
+
     /// Ends the degradation if the node has not been slow during its probation.
     pub(super) fn end_probation(&mut self, now: Instant) {
         let probation = (PROBATION * (1 << self.relapses)).or_bug(Bug::RelapseWithoutBackoff, || PROBATION);

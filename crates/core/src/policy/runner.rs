@@ -86,6 +86,9 @@ struct LedState {
     decide_at: Instant,
     /// The earliest time of the next attempt to move leadership off this node if it is degraded.
     evict_at: Instant,
+    /// True if the latest command was an eviction.
+    is_evicting: bool,
+    failed_evictions: u32,
     /// True while a command is running.
     running: bool,
     /// The start of the latest command.
@@ -163,11 +166,12 @@ impl Runner {
         }
         let lost = self.absences.lost(&self.settings, &hints);
         let mut poll = Poll { now, host, nodes: Nodes::new(hints).with_lost(lost), round_trips, decisions: Vec::new() };
+        // Evict first, because a repair would copy from the slow node, and block the transfer meanwhile.
+        self.evict(&mut poll);
         let due = self.led.iter().filter(|(_, led)| led.decide_at <= now).map(|(group, _)| *group);
         for group in due.collect::<Vec<_>>() {
             self.decide(group, &mut poll);
         }
-        self.evict(&mut poll);
         self.mark_hot_reads(&poll);
         self.balance(&mut poll);
         poll.decisions
@@ -179,9 +183,12 @@ impl Runner {
         if let Some(led) = self.led.get_mut(&group) {
             (led.running, led.leaves) = (false, None);
             let outcome = outcome.after(now.since(led.started_at), &self.settings);
-            if outcome != Outcome::Done {
+            if led.is_evicting && outcome != Outcome::Done {
                 // A failure delays repairs by up to `retry`. A longer pause between evictions leaves time for them.
-                led.evict_at = now.after((self.settings.retry + self.interval).saturating_mul(2));
+                let pause = (self.settings.retry + self.interval).saturating_mul(2);
+                let backoff = pause.saturating_mul(2_u32.saturating_pow(led.failed_evictions));
+                led.evict_at = now.after(backoff.min(self.settings.retry_limit).max(pause));
+                led.failed_evictions = led.failed_evictions.saturating_add(1);
             }
             led.memory.ended(outcome, &self.settings, now, &mut self.rng);
         }
@@ -196,6 +203,8 @@ impl Runner {
                 memory: Damping::default(),
                 decide_at: now.after(self.rng.duration_between(Duration::ZERO, self.interval)),
                 evict_at: now,
+                is_evicting: false,
+                failed_evictions: 0,
                 running: false,
                 started_at: now,
                 leaves: None,
@@ -253,7 +262,7 @@ impl Runner {
         if !poll.nodes.get(id).is_some_and(|own| own.degraded).or_bug(Bug::DegradedKeepsLeading, || false) {
             return;
         }
-        let due = self.led.iter().filter(|(_, led)| !led.running && led.evict_at <= now && led.memory.may_try(now));
+        let due = self.led.iter().filter(|(_, led)| !led.running && led.evict_at <= now);
         let idle = due.filter_map(|(group, _)| poll.host.group(*group)).filter(|state| state.busy.is_none());
         for state in idle.take(MAX_EVICTIONS_PER_POLL).collect::<Vec<_>>() {
             let (group, facts) = (state.descriptor.group, self.facts(&state, poll));
@@ -274,6 +283,7 @@ impl Runner {
             let own = poll.host.id();
             poll.nodes.anticipate(own, &decision.proposal.action, bytes);
             led.memory.started();
+            led.is_evicting = matches!(decision.proposal.reason, Reason::LeaderDegraded { .. });
             (led.running, led.started_at) = (true, poll.now);
             let leaves = matches!(command, Command::ChangeMembers { remove, .. } if remove.contains(&own));
             led.leaves = leaves.then_some(bytes);

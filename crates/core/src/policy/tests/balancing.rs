@@ -10,7 +10,7 @@ use crate::policy::capacity::{estimate, is_less_busy, unreported_work};
 use crate::policy::plan::Movable;
 use crate::policy::traffic::GroupWork;
 use crate::policy::{
-    Blocked, Boundary, Busy, Command, GroupLoad, Host, LedGroup, NodeHint, Nodes, Outcome, POLL_INTERVAL,
+    Blocked, Boundary, Busy, Command, GroupLoad, Host, LedGroup, NodeHint, Nodes, Outcome, POLL_INTERVAL, Reason,
     ReplicaCounters, RoundTrips, Runner, SAMPLES, Sampler, Settings, Traffic, Usage,
 };
 use crate::ring::{Key, KeyRange, Position};
@@ -630,4 +630,25 @@ fn a_busy_node_says_why_it_keeps_its_load() {
     assert_eq!(blocked(3, |_| ()), Some(Blocked::NoIdleNode));
     assert_eq!(blocked(6, |cluster| cluster.node(2).is_old_release = true), Some(Blocked::OldRelease));
     assert_eq!(blocked(6, |cluster| cluster.node(1).runner.settings.switches.split = false), Some(Blocked::PolicyOff));
+}
+
+#[test]
+fn failing_repairs_and_failing_evictions_do_not_starve_each_other() {
+    let (cluster, loads) = (Cluster::new(1), [GroupLoad { keys: 1, bytes: 1, operations_per_second: 0 }]);
+    let host = View { node: NodeId(1), groups: &cluster.groups, requests: &cluster.requests, loads: &loads, seed: 1 };
+    let mut runner = Runner::new(Settings::default(), Duration::from_secs(5), 1);
+    let (mut evictions, mut repairs) = (Vec::new(), Vec::new());
+    for second in 0..600 {
+        let now = cluster.now.after(Duration::from_secs(second));
+        let node =
+            |id| NodeHint { degraded: id == 1 && second >= 100, draining: id == 3, reported_at: now, ..hint(id) };
+        let decisions = runner.poll(now, &host, (1..=4).map(node).collect(), &RoundTrips::default());
+        for decision in decisions.iter().filter(|decision| decision.command.is_some()) {
+            let is_eviction = matches!(decision.proposal.reason, Reason::LeaderDegraded { .. });
+            if is_eviction { &mut evictions } else { &mut repairs }.push(second);
+            runner.ended(now, decision.group, Outcome::Failed);
+        }
+    }
+    assert!(evictions.first() == Some(&100) && (3..8).contains(&evictions.len()), "{evictions:?}");
+    assert!(evictions.windows(2).all(|pair| repairs.iter().any(|at| (pair[0]..pair[1]).contains(at))), "{repairs:?}");
 }
