@@ -9,6 +9,7 @@ mod cuts;
 mod disk_space;
 mod flusher;
 mod long_polls;
+mod lookahead;
 mod progress;
 mod publish;
 mod replies;
@@ -27,6 +28,7 @@ use crate::events::{Event, Inbox, Waiter};
 use crate::serving::{PendingOperation, ReplicaStats, ServingState};
 use crate::storage::rocks::{RocksStore, RocksView};
 use crate::thread_pool::ThreadPool;
+use lookahead::Lookahead;
 use progress::Progress;
 use scatter_core::Input;
 use scatter_core::applier::{Applier, ApplyOutput};
@@ -61,6 +63,9 @@ const MAX_CHUNK_ATTEMPTS: u32 = 10;
 
 /// The maximum size of the entries in one store batch. A larger entry gets its own batch.
 const MAX_BATCH_BYTES: usize = 4 << 20;
+
+/// The longest pause between two slices of a recount.
+const MAX_COUNT_PAUSE: Duration = Duration::from_millis(50);
 
 /// A unit of work for the apply thread.
 pub enum Job {
@@ -243,6 +248,7 @@ struct Worker {
     inbox: Arc<Inbox>,
     snapshot_reader: SnapshotReader,
     count_thread: ThreadPool,
+    lookahead: Lookahead,
     /// The handle of this worker, once it has a thread.
     handle: Option<ApplyHandle>,
     gates: BTreeMap<GroupId, Arc<ReadGate>>,
@@ -289,6 +295,7 @@ impl Worker {
         Ok(Self {
             snapshot_reader: SnapshotReader::start(&serving, inbox.clone(), snapshot_bytes_per_second)?,
             count_thread: ThreadPool::new("count", 1)?,
+            lookahead: Lookahead::default(),
             handle: None,
             locks: LockQueues::default(),
             watches: WatchServer::new(&mut applier, watch_limits, crate::clock::instant()),
@@ -327,7 +334,9 @@ impl Worker {
             ];
             let pause = pauses.into_iter().flatten().min();
             self.progress.idle();
-            let (since, job) = if let Some(pause) = pause {
+            let (since, job) = if let Some(job) = self.lookahead.pop() {
+                job
+            } else if let Some(pause) = pause {
                 match work.recv_timeout(pause) {
                     Ok(job) => job,
                     Err(RecvTimeoutError::Timeout) => {
@@ -351,6 +360,9 @@ impl Worker {
             match job {
                 Job::Apply(applies, waiters) => {
                     let begun = Instant::now();
+                    if self.store.is_cold() {
+                        self.lookahead.fill(work);
+                    }
                     self.apply_all(&applies, waiters, since);
                     self.unapplied.fetch_sub(backlog_bytes(&applies), Ordering::Relaxed);
                     self.store.pause_after(begun.elapsed());
@@ -404,7 +416,10 @@ impl Worker {
         };
         self.count_thread.spawn(move || {
             crate::priority::lower_thread_priority();
+            let begun = Instant::now();
             read();
+            // A low priority saves no CPU quota, so also limit the thread's share of the time.
+            std::thread::sleep((begun.elapsed() * 3).min(MAX_COUNT_PAUSE));
             handle.push(Job::Counted(group, count));
         });
     }
@@ -524,9 +539,10 @@ impl Worker {
     fn apply_all(&mut self, applies: &[Apply], waiters: Vec<(RequestId, GroupId, Waiter)>, since: Instant) {
         self.waiters.extend(waiters.into_iter().map(|(request, group, waiter)| (request, (group, waiter))));
         let mut results = JobResults { quiet: true, ..JobResults::default() };
-        for run in applies.iter().flat_map(split_into_batches) {
+        let batches = |(index, apply)| split_into_batches(apply).into_iter().map(move |batch| (index, batch));
+        for (index, run) in applies.iter().enumerate().flat_map(batches) {
             let begun = Instant::now();
-            let done = self.apply_batch(&run);
+            let done = self.apply_batch(&run, &applies[index + 1..]);
             // While disk space is low, the node accepts only deletes, so assume that any applied entry has deleted
             // keys.
             self.has_uncompacted_deletes |= self.reported_space < DiskSpace::Enough && !done.entries.is_empty();
@@ -539,17 +555,24 @@ impl Worker {
         self.notify_driver(results);
     }
 
-    fn apply_batch(&mut self, batch: &Apply) -> ApplyOutput {
-        let (store, serving) = (self.store.clone(), self.serving.clone());
-        self.retry_until_done(|applier| {
+    /// Applies one batch. If its keys were not prefetched, those of the batches in `rest` probably were not either.
+    fn apply_batch(&mut self, batch: &Apply, rest: &[Apply]) -> ApplyOutput {
+        let (store, serving, mut has_missed) = (self.store.clone(), self.serving.clone(), false);
+        let done = self.retry_until_done(|applier| {
             store_format::prepare_for_entries(&store, batch)?;
             let (serving, group, entries) = (serving.clone(), batch.group, batch.entries.clone());
             let plan = move || {
                 let entries = entries.iter().map(|(_, entry)| entry);
                 serving.group(group).map(|replica| read_set(&replica.tablets, entries)).unwrap_or_default()
             };
-            store.with_read_set(plan, || applier.apply(batch))
-        })
+            let (result, used_plan) = store.with_read_set(plan, || applier.apply(batch));
+            has_missed |= used_plan;
+            result
+        });
+        if has_missed {
+            self.prefetch_backlog(rest);
+        }
+        done
     }
 
     fn apply_done(&mut self, group: GroupId, done: ApplyOutput, results: &mut JobResults) {

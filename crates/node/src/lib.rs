@@ -30,6 +30,7 @@
 //! | `load`, `drop` | Ingest SST files, and delete those of dropped ranges | [`storage::rocks`] |
 //! | `count` | Recounts a group's keys after a range change | [`apply`] |
 //! | `prefetch`, `batch-read` | Read the keys of entries and of batch gets in parallel | [`storage::rocks`] |
+//! | `read-probe` | Measures the disk's read latency | [`storage::read_probe`] |
 //! | `scan` | Reads scan pages | [`service`] |
 //! | Tokio blocking pool | Reads that miss the caches | [`disk_reads`] |
 //!

@@ -27,6 +27,9 @@ const LATENCY_BYTES: f64 = (128 << 10) as f64;
 /// A disk counts as fully used if this many lookups wait for it on average.
 const FULL_READ_QUEUE: f64 = 64.0;
 
+/// Waits for reads are compared with at least this share of the time, so that they do not explain a CPU-bound thread.
+const MIN_TIME_FOR_READS: f64 = 0.3;
+
 /// Accumulates the time that the disk spends on writes to the log.
 ///
 /// With group commit, the log thread is nearly always in an fsync even under light load. More writes could share those
@@ -74,7 +77,8 @@ pub struct Utilisation {
     /// The share of time in which the consensus thread or the apply thread ran or waited for a core, whichever is
     /// larger. It reveals a lack of CPU time on a shared host, where the process has no quota.
     pub runnable_permille: u32,
-    /// The share of time in which the apply thread waited for disk reads, or the fill level of the disk's read queue.
+    /// The share of its spare time in which the apply thread waited for disk reads, or the fill level of the disk's
+    /// read queue.
     pub disk_reads_permille: u32,
     /// Like `cpu_permille`, but relative to `quota_millicores`.
     pub quota_permille: u32,
@@ -192,7 +196,10 @@ impl Resources {
         let (cpu, quota) = (process(utilisation.cpu_millicores), process(utilisation.quota_millicores));
         let (reads, last_reads) = (reading.disk.reads, last.disk.reads);
         let read_queue = rate(reads.waited, last_reads.waited) / FULL_READ_QUEUE;
-        let disk_reads = rate(reads.apply_waited, last_reads.apply_waited).max(read_queue);
+        let apply_waited = rate(reads.apply_waited, last_reads.apply_waited);
+        let [apply, last_apply] = [&reading, &last].map(|it| it.threads[1].running + it.threads[1].waiting);
+        // Only the time that the apply thread does not need for computing is available for waiting.
+        let disk_reads = (apply_waited / (1.0 - rate(apply, last_apply)).max(MIN_TIME_FOR_READS)).max(read_queue);
         let cpu_wait = rate(reading.threads[0].waiting, last.threads[0].waiting);
         let disk_time = rate(reading.disk.log, last.disk.log).max(rate(reading.disk.throttled, last.disk.throttled));
         let smooth = |permille: u32, fraction: f64| permille.midpoint((fraction * 1000.0) as u32);
@@ -325,7 +332,9 @@ mod tests {
         };
         assert_eq!(scarcest([50, 850, 0, 0]), ("cpu_wait", 900));
         assert_eq!(scarcest([850, 50, 0, 0]), ("cpu", 900));
-        assert_eq!(scarcest([50, 0, 800, 800]), ("disk_reads", 800));
+        assert_eq!(scarcest([50, 0, 760, 760]), ("disk_reads", 800));
+        assert_eq!(scarcest([500, 0, 500, 500]), ("disk_reads", 1000));
+        assert_eq!(scarcest([980, 0, 20, 20]), ("cpu", 980));
         assert_eq!(scarcest([50, 0, 0, 48_000]), ("disk_reads", 750));
     }
 

@@ -72,7 +72,7 @@ impl Driver {
         }
     }
 
-    /// Chooses the next leader of a group. Prefers nodes that are alive, have free space and are not draining.
+    /// Chooses the next leader of a group. Prefers nodes that are alive, and not full, draining or degraded.
     pub(super) fn transferee(&self, group: GroupId) -> Option<NodeId> {
         self.node.successor(group, |node| self.gossip.as_ref().map(|gossip| gossip.leader_rank(node)))
     }

@@ -1,5 +1,6 @@
 //! Measures the disk's read latency with test reads, so that nodes can compare disks that no request reads from.
 
+use crate::thread_pool::ThreadPool;
 use parking_lot::Mutex;
 use std::fs::File;
 use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
@@ -14,6 +15,7 @@ struct Block([u8; 4096]);
 /// Reads one block at a time, bypassing the page cache.
 pub struct ReadProbe {
     file: Arc<File>,
+    thread: ThreadPool,
     began: Instant,
     /// The duration of the latest read, or `None` while that read is running.
     took: Arc<Mutex<Option<Duration>>>,
@@ -25,15 +27,16 @@ impl ReadProbe {
     pub fn open(data_dir: &Path) -> Option<Self> {
         let file =
             File::options().read(true).custom_flags(libc::O_DIRECT).open(data_dir.join("store/IDENTITY")).ok()?;
-        Some(Self { file: Arc::new(file), began: Instant::now(), took: Arc::new(Mutex::new(Some(Duration::ZERO))) })
+        let (thread, took) = (ThreadPool::new("read-probe", 1).ok()?, Arc::new(Mutex::new(Some(Duration::ZERO))));
+        Some(Self { file: Arc::new(file), thread, began: Instant::now(), took })
     }
 
-    /// Returns how long the latest read has taken so far. If it has ended, starts the next one on a blocking thread.
+    /// Returns how long the latest read has taken so far. If it has ended, starts the next one in the background.
     pub fn poll(&mut self) -> Duration {
         let Some(latest) = self.took.lock().take() else { return self.began.elapsed() };
         self.began = Instant::now();
         let (file, took) = (self.file.clone(), self.took.clone());
-        tokio::task::spawn_blocking(move || {
+        self.thread.spawn(move || {
             let (mut block, began) = (Block([0; _]), Instant::now());
             // Only the duration matters. The data store detects failing reads itself.
             let _ = file.read_at(&mut block.0, 0);

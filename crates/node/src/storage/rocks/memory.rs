@@ -24,7 +24,12 @@ impl Inner {
         let timer = WaitTimer::start();
         let found = self.db.get_pinned_opt(key, options).map_err(|error| self.read_error(error));
         let waited = timer.waited();
-        self.waits.on_miss(waited);
+        // A low-priority thread may have waited for a core for most of the time, which says nothing about the disk.
+        if crate::priority::is_low() {
+            self.waits.observe(waited)
+        } else {
+            self.waits.on_miss(waited)
+        }
         (found, waited)
     }
 }

@@ -133,12 +133,16 @@ impl RocksStore {
         });
     }
 
-    /// Runs `work`. If one of its lookups has to wait for the disk, prefetches all keys that `plan` returns.
-    pub fn with_read_set<T>(&self, plan: impl FnOnce() -> Vec<Lookup> + Send + 'static, work: impl FnOnce() -> T) -> T {
+    /// Runs `work`. If one of its lookups has to wait for the disk, prefetches all keys that `plan` returns. The
+    /// second result is true in that case.
+    pub fn with_read_set<T>(
+        &self,
+        plan: impl FnOnce() -> Vec<Lookup> + Send + 'static,
+        work: impl FnOnce() -> T,
+    ) -> (T, bool) {
         *self.inner.prefetcher.fallback.lock() = Some(Box::new(plan));
         let result = work();
-        *self.inner.prefetcher.fallback.lock() = None;
-        result
+        (result, self.inner.prefetcher.fallback.lock().take().is_none())
     }
 }
 

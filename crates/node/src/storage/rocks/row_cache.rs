@@ -253,6 +253,15 @@ mod tests {
     }
 
     #[test]
+    fn writes_that_end_out_of_order_keep_the_highest_sequence() {
+        let cache = cache();
+        let [mut first, mut second] = [(); 2].map(|()| cache.begin(WriteSet { keys: Vec::new(), ranges: true }));
+        (first.sequence, second.sequence) = (5, 9);
+        drop((second, first));
+        assert_eq!([8, 9].map(|sequence| cache.get_at(b"k", sequence).is_some()), [false, true]);
+    }
+
+    #[test]
     fn value_is_cached_until_written() {
         let cache = cache();
         assert_eq!(read(&cache, b"a", b"1"), "1");

@@ -91,7 +91,8 @@ fn one_cache_miss_prefetches_the_whole_read_set() {
     let store = open(directory.path());
     assert_eq!(store.cached_summary(&key(999)), None);
     make_cold(&store);
-    store.with_read_set(plan(0..1000), || store.get(&key(0)).unwrap());
+    let used_plan = [0, 999].map(|number| store.with_read_set(plan(0..1000), || store.get(&key(number)).unwrap()).1);
+    assert_eq!(used_plan, [true, false]);
     assert!((0..1000).all(|number| store.cached_summary(&key(number)).is_some_and(|it| it.length == 1000)));
 }
 
@@ -113,4 +114,15 @@ fn scan_of_a_queue_skips_few_tombstones_even_behind_a_stuck_key() {
     views.iter().for_each(|(view, model)| assert_matches(view, model, 0..2));
     store.load(&[(b"k010000+".to_vec(), Bytes::from_static(b"loaded"))]).unwrap();
     assert_eq!(keys(&store.view(), "k", "l"), ["k000000", "k010000+", "k020001"]);
+}
+
+#[test]
+fn old_view_does_not_see_an_ingested_key_through_the_row_cache() {
+    let directory = tempfile::tempdir().unwrap();
+    let store = open(directory.path());
+    let (old, keys) = (store.view(), [key(1)]);
+    store.load(&[(key(1), Bytes::from_static(b"v"))]).unwrap();
+    (0..2).for_each(|_| drop(store.view().get_heads(&keys, 9).unwrap()));
+    assert!(store.inner.rows.get(&keys[0]).is_ok());
+    assert_eq!(old.get_heads(&keys, 9).unwrap(), [None]);
 }
