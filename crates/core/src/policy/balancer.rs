@@ -11,7 +11,7 @@ use super::capacity::{estimate, leadership_weight, unreported_work};
 use super::host::{Host, LedGroup};
 use super::nodes::{BUSY_PERMILLE, NodeHint, Nodes};
 use super::placement::{has_capacity, incoming_limit};
-use super::plan::{Assignment, Movable, Plan, Planner};
+use super::plan::{Assignment, Movable, Plan, Planner, is_worth_sharing};
 use super::sampler::HotSpot;
 use super::{Action, Measure, Outcome, Proposal, Settings};
 use crate::ring::Position;
@@ -407,6 +407,8 @@ fn diagnose(round: &Round<'_>, no_groups: Option<Blocked>, indivisible: Option<G
         Blocked::OldRelease
     } else if limit == 0 || indivisible.is_some() {
         Blocked::InProgress
+    } else if !idle.iter().any(|hint| is_worth_sharing(own, hint)) {
+        Blocked::NoIdleNode
     } else {
         Blocked::NoEligibleNode
     }

@@ -43,6 +43,10 @@ const MIN_PAIR_SHARE: f64 = 0.33;
 /// groups.
 const MIN_PIECE: f64 = 0.05;
 
+/// A group is split to share its leadership only with a voter that has at most this percentage of the leader's load.
+/// The split multiplies the entries that every voter logs and applies, which would use up a smaller headroom.
+const MAX_SHARING_LOAD_PERCENT: u64 = 60;
+
 /// The maximum number of member sets (sets of nodes that host a group together) to which one plan moves load.
 const MAX_TARGET_SETS: usize = 4;
 
@@ -241,7 +245,7 @@ impl<'a> Planner<'a> {
             let whole = routes.iter().find(|(index, route)| open[*index].1.is_none() && route.fits_whole());
             let cut = routes.iter().find(|(index, route)| {
                 let is_large = route.excess.min(route.headroom) >= min_piece;
-                is_large && route.wanted() < 1.0 && route.busy && self.may_split(kind, open[*index].0)
+                is_large && route.wanted() < 1.0 && route.busy && self.may_split(kind, open[*index].0, route)
             });
             // Prefer moving a whole group to splitting one, unless the whole group has less than a third of the work
             // that should move.
@@ -266,10 +270,11 @@ impl<'a> Planner<'a> {
         }
     }
 
-    fn may_split(&self, kind: Kind, group: &Movable) -> bool {
+    fn may_split(&self, kind: Kind, group: &Movable, route: &Route<'_>) -> bool {
         let Settings { switches, max_replicas_per_node, .. } = *self.settings;
         let has_capacity = group.voters.iter().all(|node| self.nodes[node].hint.replicas < max_replicas_per_node);
-        switches.split && (kind == Kind::Replicas || switches.share) && has_capacity
+        let may_share = switches.share && route.pairs.iter().all(|(from, to)| is_worth_sharing(from.hint, to.hint));
+        switches.split && (kind == Kind::Replicas || may_share) && has_capacity
     }
 
     fn route(&self, kind: Kind, group: &Movable, quotas: &Quotas, min_piece: f64) -> Option<Route<'a>> {
@@ -352,6 +357,11 @@ impl<'a> Planner<'a> {
         }
         pairs
     }
+}
+
+/// Returns true if splitting a group, so that `voter` leads a part of it, is expected to raise the throughput.
+pub(super) fn is_worth_sharing(leader: &NodeHint, voter: &NodeHint) -> bool {
+    u64::from(voter.load_permille) * 100 <= u64::from(leader.load_permille) * MAX_SHARING_LOAD_PERCENT
 }
 
 /// Returns a sort key that orders nodes by utilization in steps of 10 %, then by ID. The coarse steps hide noise, so

@@ -458,6 +458,14 @@ fn voters_share_a_group_only_if_leading_it_costs_much() {
 }
 
 #[test]
+fn group_is_not_split_for_followers_with_two_thirds_of_the_leaders_load() {
+    let mut cluster = Cluster::new(1);
+    cluster.leader_write = 20.0;
+    cluster.run(120);
+    assert_eq!(cluster.groups.len(), 1);
+}
+
+#[test]
 fn hot_reads_are_spread_over_the_voters_without_a_split() {
     let mut cluster = Cluster::new(1);
     cluster.writes = 0.0;
