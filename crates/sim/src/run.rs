@@ -170,6 +170,10 @@ pub(crate) fn progress(world: &mut World) -> CheckResult {
         // Remove the clients' think time once half of `PROGRESS_BOUND` has passed. A slow client might otherwise never
         // pick a key of a small group.
         world.workload.continuous = world.now + PROGRESS_BOUND / 2 > end;
+        if world.workload.continuous {
+            // Simulated nodes have no backpressure, so a slow applier could answer every request after its timeout.
+            world.plan.speed.apply_jitter = world.plan.speed.apply_jitter.min(MILLISECOND);
+        }
         if world.plan.policies.is_none() || world.policies_stopped {
             world.repair()?;
         }
