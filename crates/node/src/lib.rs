@@ -56,6 +56,7 @@ pub mod driver;
 pub mod events;
 pub mod gossip;
 mod host_limits;
+pub mod huge_pages;
 pub mod last_backup;
 pub mod memory;
 pub mod metrics;

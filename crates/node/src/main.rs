@@ -90,7 +90,7 @@ async fn run(mut settings: NodeSettings, process: Process) -> Result<(), Failure
     let budget = MemoryBudget::of(&settings);
     budget.log(&settings);
     allocator::set_purge_delay(budget.purge_delay_ms());
-    allocator::fit_page_size(budget.total);
+    scatter_node::huge_pages::fit_to_budget(budget.total);
     let mut booted = {
         let (settings, startup) = (settings.clone(), startup.clone());
         let boot = move || {

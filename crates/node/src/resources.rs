@@ -18,9 +18,6 @@ const SATURATED_AFTER: Duration = Duration::from_secs(3);
 /// How often the CPU limit is read again: a container's quota can change while it runs.
 const LIMIT_INTERVAL: Duration = Duration::from_secs(3);
 
-/// The smallest CPU quota under which the node uses transparent huge pages.
-const HUGE_PAGES_FROM_MILLICORES: u32 = 500;
-
 /// The size of a log write for which moving the data to the disk takes about as long as the fixed latency of an fsync.
 const LATENCY_BYTES: f64 = (128 << 10) as f64;
 
@@ -169,7 +166,7 @@ impl Resources {
             let configured = Some(self.configured_millicores).filter(|millicores| *millicores > 0);
             self.utilisation.cpu_millicores = configured.map_or(detected, |configured| configured.min(detected));
             self.utilisation.quota_millicores = detected;
-            adapt_page_size(detected);
+            crate::huge_pages::fit_to_quota(detected);
         }
         let threads = self.thread_files.each_ref().map(|file| file.as_ref().and_then(thread_time).unwrap_or_default());
         self.take(Reading { at: now, process: crate::clock::process_time(), threads, disk });
@@ -212,18 +209,6 @@ impl Resources {
         let is_high = utilisation.usage().load_permille >= SATURATED_PERMILLE;
         self.high_since = is_high.then(|| self.high_since.unwrap_or(reading.at));
         utilisation.saturated = self.high_since.is_some_and(|since| reading.at.since(since) >= SATURATED_AFTER);
-    }
-}
-
-/// Turns transparent huge pages off for the rest of the process's life, if its CPU quota is small.
-///
-/// In a virtual machine, the first access to a huge page can take 5 ms. A quota cannot interrupt that fault, so the
-/// kernel then stops all threads until the time is paid back. A few faults in a row outlast the election timeout.
-fn adapt_page_size(quota_millicores: u32) {
-    if quota_millicores < HUGE_PAGES_FROM_MILLICORES {
-        let (on, unused): (libc::c_ulong, libc::c_ulong) = (1, 0);
-        // SAFETY: the call takes only integers. If it fails, the process keeps using huge pages.
-        unsafe { libc::prctl(libc::PR_SET_THP_DISABLE, on, unused, unused, unused) };
     }
 }
 
@@ -290,16 +275,6 @@ mod tests {
             resources.utilisation()
         };
         (0..20).map(take).collect()
-    }
-
-    #[test]
-    fn only_a_small_quota_turns_huge_pages_off() {
-        let is_off = || std::fs::read_to_string("/proc/self/status").is_ok_and(|text| text.contains("THP_enabled:\t0"));
-        let before = is_off();
-        adapt_page_size(500);
-        assert_eq!(is_off(), before);
-        adapt_page_size(499);
-        assert!(is_off());
     }
 
     #[test]
