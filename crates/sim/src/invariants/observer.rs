@@ -97,6 +97,8 @@ pub struct Observer {
     bindings: BTreeMap<NodeId, Binding>,
     /// True if a group's range or pending operation has changed since the last ring check.
     reshaped: bool,
+    /// The groups whose creating split has been applied by a node that is not among their members.
+    split_by_non_member: BTreeSet<GroupId>,
     /// The node on each host.
     nodes: BTreeMap<usize, NodeId>,
 }

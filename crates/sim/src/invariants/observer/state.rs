@@ -31,6 +31,12 @@ impl Observer {
         if let Some(node) = self.nodes.get(&host).copied() {
             let applied_by = self.group(group).applied_by.entry(node).or_default();
             *applied_by = state.applied.max(*applied_by);
+            for (child, slot) in &state.children {
+                let members = self.group(group).configuration_for(*slot).map(|it| &it.members);
+                if members.is_some_and(|members| members.iter().all(|member| member.node != node)) {
+                    self.split_by_non_member.insert(*child);
+                }
+            }
         }
         self.check_fingerprint(host, group, state.applied, fingerprint)?;
         self.check_state(state, now)
@@ -172,6 +178,10 @@ impl Observer {
         }
         let living = self.groups.values().filter(|record| !record.ended).filter_map(|record| record.state.as_ref());
         let living: Vec<&GroupState> = living.collect();
+        // A removed replica can apply a split first. The child then appears only when a member applies the split.
+        let is_awaited = |child: GroupId| self.split_by_non_member.contains(&child) && self.newest(child).is_none();
+        let parents = living.iter().filter(|state| state.children.iter().any(|(child, _)| is_awaited(*child)));
+        let awaited: Vec<&Position> = parents.map(|parent| &parent.range.end).collect();
         for edge in living.iter().flat_map(|state| [&state.range.start, &state.range.end]) {
             let sealed = |state: &GroupState| {
                 let sealed = state.pending.as_ref().and_then(Pending::sealed);
@@ -183,7 +193,8 @@ impl Observer {
             // but they stay in its range until it learns that the transfer has committed. The target group must then
             // have the higher range version.
             let latest = claims.len() < 2 || claims[0].range_version > claims[1].range_version;
-            let whole = !claims.is_empty() && latest && claims.iter().skip(1).all(|state| sealed(state));
+            let is_owned = !claims.is_empty() || awaited.contains(&edge);
+            let whole = is_owned && latest && claims.iter().skip(1).all(|state| sealed(state));
             require(16, whole, || {
                 let names: Vec<String> = living.iter().map(|state| self.describe(state.group)).collect();
                 format!("position {edge} is claimed by {} groups:\n{}", claims.len(), names.join("\n"))
