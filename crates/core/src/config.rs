@@ -129,7 +129,7 @@ impl Default for Config {
             probe_interval: Duration::from_secs(10),
             seal_timeout: Duration::from_secs(5),
             admin_timeout: Duration::from_secs(60),
-            feature_level: FeatureLevel::SESSIONS,
+            feature_level: FeatureLevel::INTEGRITY,
             max_replicas: 10_000,
             max_incoming: 2,
         }

@@ -133,6 +133,8 @@ impl FeatureLevel {
     /// Adds the commands and records of sessions ([`crate::session`]). An unsafe recovery skips a minute of revisions,
     /// which watches rely on.
     pub const SESSIONS: Self = Self(6);
+    /// The level after release ef1fd35b. `docs/reference/formats.md` lists its changes.
+    pub const INTEGRITY: Self = Self(7);
 }
 
 number! {

@@ -47,6 +47,9 @@ const PROBES_SALT: u64 = 0x100c_a400;
 /// The salt of the random stream that turns on the proximity policy.
 const PROXIMITY_SALT: u64 = 0xc105_e5e7;
 
+/// The salt of the random stream that selects the latest feature level instead of the last release's.
+const LEVEL_SALT: u64 = 0x1e7e_1007;
+
 macro_rules! profiles {
     ($($(#[$doc:meta])* $profile:ident => $name:literal,)*) => {
         /// A fault profile: the kinds of faults and settings that a run uses.
@@ -111,6 +114,8 @@ profiles! {
     Cuts => "cuts",
     /// The transactions profile, with additional clients that watch, and that hold sessions and locks.
     Coordination => "coordination",
+    /// The coordination profile at the feature level `INTEGRITY`.
+    Integrity => "integrity",
     /// Hosts become slow but stay alive.
     Degraded => "degraded",
     /// A mix of nearly all fault kinds.
@@ -133,6 +138,7 @@ impl Profile {
                         | Self::Transactions
                         | Self::Cuts
                         | Self::Coordination
+                        | Self::Integrity
                         | Self::Degraded
                 )
             })
@@ -344,6 +350,7 @@ impl Plan {
     /// current release. A named profile keeps the releases and policies of its recorded regression seeds.
     #[must_use]
     pub fn draw(seed: u64, profile: Option<Profile>) -> Self {
+        let is_current = profile.is_none() && Random::new(seed ^ LEVEL_SALT).permille(800);
         let profile = profile.or(degraded::is_drawn(seed).then_some(Profile::Degraded));
         let profile = profile.or(coordination::is_drawn(seed).then_some(Profile::Coordination));
         let profile = profile.or(cuts::is_drawn(seed).then_some(Profile::Cuts));
@@ -355,6 +362,9 @@ impl Plan {
                 policies.settings.switches.proximity = Random::new(seed ^ PROXIMITY_SALT).permille(500);
                 plan.config.replace_after = policies.gossip.suspect_for + policies.settings.replace_dead_after;
             }
+        }
+        if is_current {
+            plan.releases = plan.releases.with_integrity();
         }
         let fits = plan.profile == Profile::Membership && plan.policies.is_none();
         Self { counts_absences: true, scenario: plan.scenario.or(fits.then_some(Scenario::OnlyLeftover)), ..plan }
@@ -373,6 +383,10 @@ impl Plan {
         let profile = profile.unwrap_or(drawn);
         if profile == Profile::Degraded {
             return degraded::draw(seed);
+        }
+        if profile == Profile::Integrity {
+            let plan = coordination::draw(seed);
+            return Self { profile, releases: plan.releases.with_integrity(), ..plan };
         }
         if profile == Profile::Coordination {
             return coordination::draw(seed);

@@ -38,6 +38,15 @@ impl Releases {
         Self { oldest: raise(self.oldest), newest: raise(self.newest), ..self }
     }
 
+    /// Moves a plan whose newest release has sessions to the next feature level. A mix of releases stays a mix.
+    pub(crate) fn with_integrity(self) -> Self {
+        if self.newest != FeatureLevel::SESSIONS {
+            return self;
+        }
+        let oldest = if self.oldest >= FeatureLevel::CUTS { FeatureLevel(self.oldest.0 + 1) } else { self.oldest };
+        Self { oldest, newest: FeatureLevel::INTEGRITY, ..self }
+    }
+
     fn draw(random: &mut Random) -> Self {
         let (oldest, newest) = *random.pick(&[
             (FeatureLevel::FIRST, FeatureLevel::APPLY_FIXES),
@@ -69,6 +78,7 @@ pub(crate) fn draw(plan: &mut Plan) {
         | Profile::Transactions
         | Profile::Cuts
         | Profile::Coordination
+        | Profile::Integrity
         | Profile::Degraded
         | Profile::Birth => 0,
     };

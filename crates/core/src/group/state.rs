@@ -310,6 +310,12 @@ impl GroupState {
         (self.feature_level >= FeatureLevel::SESSIONS).or_bug(Bug::SessionBelowLevel, || true)
     }
 
+    /// Returns true if the group has reached [`FeatureLevel::INTEGRITY`].
+    #[must_use]
+    pub fn has_integrity_level(&self) -> bool {
+        self.feature_level >= FeatureLevel::INTEGRITY
+    }
+
     /// Returns the range that the group has stopped serving in order to transfer it.
     #[must_use]
     pub fn sealed(&self) -> Option<&KeyRange> {

@@ -151,7 +151,12 @@ pub(super) fn faults_of(profile: Profile) -> Vec<Fault> {
                 FailCalls, FailCalls,
             ]
         }
-        Profile::Ring | Profile::Listing | Profile::Transactions | Profile::Cuts | Profile::Coordination => vec![
+        Profile::Ring
+        | Profile::Listing
+        | Profile::Transactions
+        | Profile::Cuts
+        | Profile::Coordination
+        | Profile::Integrity => vec![
             Triggered,
             Triggered,
             Triggered,

@@ -13,7 +13,9 @@ use std::sync::atomic::Ordering;
 
 /// The format version of RocksDB's files and the records in them. **Increment it** whenever a release writes data that
 /// the previous release cannot read, especially after a RocksDB upgrade.
-const FORMAT: u32 = 3;
+const FORMAT: u32 = 4;
+/// The format version of a store whose groups support sessions, but no later feature.
+const SESSIONS_FORMAT: u32 = 3;
 /// The format version of a store whose groups support transactions, but not sessions.
 const TRANSACTIONS_FORMAT: u32 = 2;
 /// The format version of a store whose groups do not support transactions yet. The previous release can read it.
@@ -46,8 +48,10 @@ pub(super) fn record_format(path: &Path) -> Result<(), StoreError> {
 
 /// Returns the format version that a store needs for a group of this feature level.
 fn format_for(level: FeatureLevel) -> u32 {
-    if level >= FeatureLevel::SESSIONS {
+    if level >= FeatureLevel::INTEGRITY {
         FORMAT
+    } else if level >= FeatureLevel::SESSIONS {
+        SESSIONS_FORMAT
     } else if level >= FeatureLevel::TRANSACTIONS {
         TRANSACTIONS_FORMAT
     } else {
@@ -185,7 +189,7 @@ mod tests {
         let store = open(directory.path()).unwrap();
         std::os::unix::fs::symlink("/dev/full", directory.path().join("FORMAT.unfinished")).unwrap();
         assert_eq!(write_format(directory.path(), FORMAT), Err(StoreError::NoSpace));
-        for (level, format) in [(FeatureLevel::CUTS, 2), (FeatureLevel::SESSIONS, 3)] {
+        for (level, format) in [(FeatureLevel::CUTS, 2), (FeatureLevel::SESSIONS, 3), (FeatureLevel::INTEGRITY, 4)] {
             store.raise_format_for(|| Some(level)).unwrap();
             assert_eq!(check_format(directory.path()), Ok(Some(format)));
         }
