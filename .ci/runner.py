@@ -10,7 +10,7 @@ import time
 from dataclasses import dataclass
 from pathlib import Path
 
-from steps import RECORDS, Step, load
+from steps import RECORDS, Step, describe_checkout, load
 
 POLL_SECONDS = 0.05
 # The time between SIGTERM and SIGKILL, in which a step removes its containers and mounts.
@@ -25,6 +25,7 @@ class Job:
     step: Step
     log: Path
     digest: str
+    checkout: str
     result: str = ""
     failed: bool = False
     process: subprocess.Popen[bytes] | None = None
@@ -79,7 +80,7 @@ class Job:
         if failure:
             self.step.record_failure()
         elif self.step.inputs:
-            self.step.record_pass(self.digest)
+            self.step.record_pass(self.digest, self.checkout)
             print(f"ci: commit {RECORDS / self.step.name} to skip this step until its inputs change")
 
     def output(self) -> list[str]:
@@ -139,13 +140,15 @@ def summarize(jobs: list[Job], began: float) -> None:
             print(f"== ci: closing lines of {job.step.name} ==", *job.output()[-job.step.closing_lines :], sep="\n")
     failed = [job.step.name for job in jobs if job.failed]
     verdict = f"FAILED ({', '.join(failed)})" if failed else "PASSED"
-    print(f"ci: {verdict} in {time.monotonic() - began:.0f} s")
+    omitted = [job.step.name for job in jobs if not job.process]
+    remark = f"; did not run: {', '.join(omitted)}" if omitted else ""
+    print(f"ci: {verdict} in {time.monotonic() - began:.0f} s{remark}")
 
 
 def plan(step: Step, logs: Path, forced: bool) -> Job:
-    job = Job(step, logs / f"{step.name}.log", step.digest())
-    if step.inputs and not forced and step.has_passed_with(job.digest):
-        job.result = "skipped: inputs unchanged"
+    job = Job(step, logs / f"{step.name}.log", step.digest(), describe_checkout() if step.inputs else "")
+    if step.inputs and not forced and (commit := step.passed_with(job.digest)):
+        job.result = f"skipped: inputs unchanged since it passed at {commit}"
     elif not step.can_run_here():
         job.result, job.failed = f"not run: requires `{step.requires}`", forced
     return job

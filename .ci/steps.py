@@ -46,19 +46,28 @@ class Step:
                 digest.update(hashlib.sha256(file.read_bytes()).digest())
         return digest.hexdigest()
 
-    def has_passed_with(self, digest: str) -> bool:
+    def passed_with(self, digest: str) -> str:
+        """Returns the commit at which the step last passed, or an empty string if it had other inputs then."""
         record = RECORDS / self.name
-        return record.exists() and record.read_text().strip() == digest
+        recorded, _, commit = (record.read_text() if record.exists() else "").partition("\n")
+        return commit.strip() if recorded == digest else ""
 
-    def record_pass(self, digest: str) -> None:
+    def record_pass(self, digest: str, commit: str) -> None:
         RECORDS.mkdir(exist_ok=True)
-        (RECORDS / self.name).write_text(digest + "\n")
+        (RECORDS / self.name).write_text(f"{digest}\n{commit}\n")
 
     def record_failure(self) -> None:
         (RECORDS / self.name).unlink(missing_ok=True)
 
     def can_run_here(self) -> bool:
         return subprocess.run(["bash", "-c", self.requires], capture_output=True, check=False).returncode == 0
+
+
+def describe_checkout() -> str:
+    """Returns the commit and its date, and says whether the working tree differs from it."""
+    head = subprocess.run(["git", "log", "-1", "--format=%h of %cs"], capture_output=True, text=True, check=False)
+    changes = subprocess.check_output(["git", "status", "--porcelain", "--", f":!{RECORDS}"])
+    return (head.stdout.strip() or "no commit") + (" with local changes" if changes else "")
 
 
 def load(names: Sequence[str]) -> list[Step]:

@@ -42,7 +42,7 @@ def test_a_failure_blocks_only_the_steps_that_need_it() -> None:
     )
     output = ci(code=1)
     assert results(output) == {"bad": "FAILED: exit code 1", "blocked": "not run: needs bad", "tests": "passed"}
-    assert re.search(r"==\nall well\nci: FAILED \(bad, blocked\) in \d+ s\n$", output)
+    assert re.search(r"==\nall well\nci: FAILED \(bad, blocked\) in \d+ s; did not run: blocked\n$", output)
 
 
 def test_named_steps_run_with_their_needs() -> None:
@@ -57,7 +57,7 @@ def test_a_long_step_runs_when_its_inputs_change(change: str) -> None:
     subprocess.run("mkdir in && touch in/a in/b", shell=True, check=True)
     assert results(ci()) == {"long": "passed"}
     subprocess.run("git add in && touch unrelated", shell=True, check=True)
-    assert results(ci()) == {"long": "skipped: inputs unchanged"}
+    assert results(ci())["long"].startswith("skipped: inputs unchanged")
     subprocess.run(change, shell=True, check=True)
     assert results(ci()) == {"long": "passed"}
 
@@ -76,6 +76,17 @@ def test_a_step_that_cannot_run_here_is_not_recorded() -> None:
     ci("--all", code=1)
     Path("engine").touch()
     assert results(ci()) == {"long": "passed"}
+
+
+def test_the_verdict_names_omitted_steps_and_the_commit_of_their_last_pass() -> None:
+    define('long = {run = "true", inputs = ["Cargo.toml"]}', 'engine = {run = "true", requires = "false"}')
+    commit = "git add -A && git -c user.name=test -c user.email=test@localhost commit -q -m test"
+    passed_at = subprocess.check_output(f"{commit} && git log --format=%h", shell=True, text=True).strip()
+    assert ci().endswith(" s; did not run: engine\n")
+    subprocess.run(commit, shell=True, check=True)
+    output = ci()
+    assert f"passed at {passed_at} of " in results(output)["long"]
+    assert output.endswith(" s; did not run: long, engine\n")
 
 
 def test_mistakes_in_the_steps_are_errors() -> None:
