@@ -41,6 +41,8 @@ struct Node {
     unready: Option<String>,
     /// The node's report of a member that is too distant for its timeouts, with the settings to raise.
     short_timeouts: Option<serde_json::Value>,
+    /// The latest checks of the node's groups whose replicas differed.
+    failed_checks: Vec<serde_json::Value>,
 }
 
 #[derive(Serialize)]
@@ -65,9 +67,13 @@ async fn node_health(client: &Client, node: NodeId, timeout: Duration) -> (Node,
     let before = now_ms();
     let status = NodeStatus::fetch(client, node, timeout).await.unwrap_or_default();
     let clock = status.at_ms.map(|at| clock(before, at, now_ms()));
+    let failed_checks = status.failed_checks();
     let NodeStatus { version, disk, disk_full, min_size, problem, unready, short_timeouts, last_backup, .. } = status;
     let id = node.to_string();
-    (Node { id, version, disk, disk_full, clock, min_size, problem, unready, short_timeouts }, last_backup)
+    (
+        Node { id, version, disk, disk_full, clock, min_size, problem, unready, short_timeouts, failed_checks },
+        last_backup,
+    )
 }
 
 /// Estimates a node's clock offset. The node's clock showed the time `at` at some point between the local times

@@ -51,9 +51,19 @@ impl NodeStatus {
 
     /// Returns the range of `group` according to the node's replica.
     pub(crate) fn range(&self, group: GroupId) -> Option<(KeyRange, RangeVersion)> {
-        let name = group.to_string();
-        let replica = self.replicas.iter().find(|replica| replica.group == name)?;
+        let replica = self.replica(group)?;
         Some((replica.range()?, RangeVersion(replica.range_version?)))
+    }
+
+    pub(crate) fn replica(&self, group: GroupId) -> Option<&ReplicaStatus> {
+        let name = group.to_string();
+        self.replicas.iter().find(|replica| replica.group == name)
+    }
+
+    /// Returns the latest checks of the groups whose replicas differed.
+    pub(crate) fn failed_checks(&self) -> Vec<serde_json::Value> {
+        let checks = self.replicas.iter().map(|replica| &replica.check);
+        checks.filter(|check| matches!(check["result"].as_str(), Some("diverged" | "disputed"))).cloned().collect()
     }
 
     /// Returns the ranges of all the node's replicas.
@@ -80,7 +90,11 @@ pub(crate) struct LastBackup {
 
 /// A replica's entry in a node's status document.
 #[derive(Deserialize)]
-struct ReplicaStatus {
+pub(crate) struct ReplicaStatus {
+    #[serde(default)]
+    pub(crate) check: serde_json::Value,
+    #[serde(default)]
+    pub(crate) checking: bool,
     group: String,
     range: Option<Range>,
     range_version: Option<u64>,

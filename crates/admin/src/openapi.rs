@@ -65,6 +65,10 @@ pub(crate) fn paths() -> Value {
         "/v1/keys": scatter_api::scan_path(),
         "/v1/watch": scatter_api::watch_path(),
         "/v1/groups/{id}": query("One group with its replicas.", json!([id]), &["404"]),
+        "/v1/groups/{id}/check": operation("Starts a comparison of the group's replicas.", json!({
+            "type": "object", "additionalProperties": false,
+        })),
+        "/v1/groups/{id}/digests": query("The latest comparison of the group's replicas.", json!([id]), &["404"]),
         "/v1/operations": query("Recent admin operations and policy decisions, newest first.", json!([]), &[]),
         "/v1/events": { "get": {
             "summary": "Streams cluster changes as server-sent events. Use `Last-Event-ID` to resume.",

@@ -8,4 +8,5 @@ mod execution;
 pub(crate) mod membership;
 pub(crate) mod node;
 pub(crate) mod recover;
+pub(crate) mod replica_check;
 pub(crate) mod reshape;

@@ -1,7 +1,7 @@
 //! The route table and the handlers of the read-only JSON routes.
 
 use crate::health::Health;
-use crate::operations::{membership, node, recover, reshape};
+use crate::operations::{membership, node, recover, replica_check, reshape};
 use crate::request::{group_id, parameters};
 use crate::response::{json_response, malformed, unknown_group};
 use crate::state::Admin;
@@ -50,6 +50,8 @@ pub fn routes(admin: Arc<Admin>) -> Routes {
             Permission::AdminOperation(AdminOperation::TransferLeader),
             post(membership::transfer_leader),
         )
+        .route("/v1/groups/{id}/check", Permission::AdminOperation(AdminOperation::Check), post(replica_check::start))
+        .route("/v1/groups/{id}/digests", Permission::Status, get(replica_check::progress))
         .route("/v1/nodes/{id}/drain", Permission::AdminOperation(AdminOperation::Drain), post(node::drain))
         .route("/v1/nodes/{id}/undrain", Permission::AdminOperation(AdminOperation::Undrain), post(node::undrain))
         .route("/v1/nodes/{id}/remove", Permission::AdminOperation(AdminOperation::Remove), post(node::remove))

@@ -16,11 +16,12 @@ pub enum AdminOperation {
     Undrain,
     Remove,
     Recover,
+    Check,
 }
 
 impl AdminOperation {
     /// All admin operations.
-    pub const ALL: [Self; 9] = [
+    pub const ALL: [Self; 10] = [
         Self::Split,
         Self::Merge,
         Self::Repartition,
@@ -30,6 +31,7 @@ impl AdminOperation {
         Self::Undrain,
         Self::Remove,
         Self::Recover,
+        Self::Check,
     ];
 
     /// Returns the operation's name in the auth file, which is also the last segment of its URL path.
@@ -45,6 +47,7 @@ impl AdminOperation {
             Self::Undrain => "undrain",
             Self::Remove => "remove",
             Self::Recover => "recover",
+            Self::Check => "check",
         }
     }
 

@@ -13,6 +13,7 @@
 //! without the error. First, the applier makes each change in the store before it makes the change in memory. Second,
 //! it records follow-up work before starting that work.
 
+mod checks;
 mod counts;
 mod cuts;
 mod output;
@@ -23,6 +24,7 @@ mod sinks;
 mod sources;
 mod tasks;
 
+pub use checks::CheckWork;
 pub use output::{AppliedEntry, ApplyOutput, RequestOutcome};
 pub use sources::ChunkRead;
 
@@ -37,6 +39,7 @@ use crate::planted::{Bug, OrBug};
 use crate::ring::Key;
 use crate::store::{Store, StoreError};
 use crate::types::{GroupId, Incarnation, ReplicaName, Slot, TabletId};
+use checks::Checks;
 use counts::Recounts;
 use cuts::Cuts;
 use output::report;
@@ -79,6 +82,7 @@ pub struct Applier<S: Store> {
     sinks: Sinks<S>,
     counts: Recounts<S::View>,
     cuts: Cuts<S::View>,
+    checks: Checks<S::View>,
     next_tablet: TabletId,
 }
 
@@ -114,6 +118,7 @@ impl<S: Store> Applier<S> {
             awaiting_creation,
             imports_waived: BTreeMap::new(),
             merged,
+            checks: Checks::open(&store)?,
             sinks: Sinks::open(&store, limits.snapshot_buffer)?,
             store,
             limits,

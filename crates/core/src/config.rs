@@ -87,6 +87,8 @@ pub struct Config {
     pub admin_timeout: Duration,
     /// The highest feature level that this release supports.
     pub feature_level: FeatureLevel,
+    /// The highest feature level that this node proposes as a leader. A limit keeps a rollback possible.
+    pub max_feature_level: FeatureLevel,
     /// The maximum number of replicas on this node. A replica created by a split is exempt, because this node may hold
     /// the only copy of its data.
     pub max_replicas: usize,
@@ -130,6 +132,7 @@ impl Default for Config {
             seal_timeout: Duration::from_secs(5),
             admin_timeout: Duration::from_secs(60),
             feature_level: FeatureLevel::INTEGRITY,
+            max_feature_level: FeatureLevel(u16::MAX),
             max_replicas: 10_000,
             max_incoming: 2,
         }

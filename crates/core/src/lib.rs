@@ -54,6 +54,7 @@
 pub mod applier;
 pub mod attempts;
 pub mod bootstrap;
+pub mod check;
 pub mod codec;
 pub mod command;
 pub mod config;

@@ -776,6 +776,10 @@ bugs! {
     RepeatedLockWaits => "repeated-lock-waits",
     /// A slow node counts as degraded although its peers are equally slow.
     DegradedIgnoresPeers => "degraded-ignores-peers",
+    /// A digest covers a sealed range, which its next owner may have changed.
+    DigestIncludesSealedRange => "digest-includes-sealed-range",
+    /// A digest covers the deadlines of other groups in a shared tablet.
+    DigestIncludesForeignDeadlines => "digest-includes-foreign-deadlines",
     /// A degraded node does not transfer its leaderships.
     DegradedKeepsLeading => "degraded-keeps-leading",
     /// Leader balancing returns leaderships to a degraded node.

@@ -244,6 +244,8 @@ mod tests {
             absorbed: Vec::new(),
             recovered: Vec::new(),
             level: FeatureLevel::SESSIONS,
+            check: None,
+            is_quarantined: false,
             locked: Arc::default(),
             gate: Arc::default(),
             stats: Arc::default(),

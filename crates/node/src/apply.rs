@@ -5,6 +5,7 @@
 //! that write are blocked meanwhile. To avoid this, the node starts rejecting client writes while the disk still has
 //! space for all unapplied entries.
 
+mod checks;
 mod cuts;
 mod disk_space;
 mod flusher;
@@ -227,6 +228,7 @@ pub fn start(
     worker.handle = Some(handle.clone());
     let loaded = handle.clone();
     store.on_ingested(move || loaded.push(Job::Ingested));
+    worker.begin_quarantine("the verdict precedes the node's restart");
     worker.publish();
     worker.check_disk_space();
     let thread = std::thread::Builder::new().name("apply".to_owned()).spawn(move || worker.run(&work))?;
@@ -601,7 +603,7 @@ impl Worker {
     /// Returns true if `gate` belongs to the group's current replica. A replica that was removed and re-added since a
     /// read was confirmed may hold older data.
     fn is_same_replica(&self, group: GroupId, gate: &Arc<ReadGate>) -> bool {
-        self.gates.get(&group).is_some_and(|current| Arc::ptr_eq(current, gate))
+        self.gates.get(&group).is_some_and(|current| Arc::ptr_eq(current, gate)) && !self.applier.is_quarantined(group)
     }
 
     fn leads(&self, group: GroupId) -> bool {
@@ -611,6 +613,7 @@ impl Worker {
 
 fn leads(serving: &ServingState, applier: &Applier<RocksStore>, group: GroupId) -> bool {
     applier.machine(group).is_some_and(|machine| serving.leads(machine.name().node, group))
+        && !applier.is_quarantined(group)
 }
 
 /// Returns the exit message for a fatal store error.

@@ -222,14 +222,14 @@ impl GossipState {
         if self.is_cluster_new(now) { min } else { self.stable_level(now) }
     }
 
-    /// Returns true if groups cannot reach the latest level yet, because a node runs an older release or might do so.
+    /// Returns the level beyond which groups cannot rise yet, because a node runs an older release or might do so.
     #[must_use]
-    pub fn is_upgrading(&self, now: Instant) -> bool {
+    pub fn level_limit(&self, now: Instant) -> FeatureLevel {
         if self.is_cluster_new(now) {
-            let mut profiles = self.gossip.nodes().filter_map(scatter_gossip::Node::profile);
-            profiles.any(|profile| profile.flags.level() < FeatureLevel::SESSIONS)
+            let profiles = self.gossip.nodes().filter_map(scatter_gossip::Node::profile);
+            profiles.map(|profile| profile.flags.level()).min().unwrap_or(FeatureLevel(u16::MAX))
         } else {
-            self.stable_level(now) < FeatureLevel::SESSIONS
+            self.stable_level(now)
         }
     }
 
@@ -362,7 +362,7 @@ mod tests {
         let (start, latest) = (Instant(1), FeatureLevel::SESSIONS);
         for (is_new, at_first) in [(true, latest), (false, FeatureLevel::FIRST)] {
             let mut gossip = GossipState::start(&identity, latest, is_new, Settings::default(), 1, start).unwrap();
-            let mut at = |now| (gossip.common_level(now), gossip.is_upgrading(now));
+            let mut at = |now| (gossip.common_level(now), gossip.level_limit(now) < latest);
             assert_eq!(at(start), (at_first, !is_new));
             assert_eq!(at(start.after(LEVEL_STABLE_TIME)), (latest, false));
         }

@@ -50,6 +50,7 @@ pub mod apply;
 pub mod backend;
 mod batcher;
 pub mod boot;
+pub mod checks;
 pub mod clock;
 pub mod disk_reads;
 pub mod driver;

@@ -143,6 +143,8 @@ async fn run(mut settings: NodeSettings, process: Process) -> Result<(), Failure
         }
     });
 
+    scatter_node::checks::start(&settings, identity.node, serving.clone(), client.clone())?;
+
     let api_metrics = ApiMetrics::register(&registry)?;
     let site = site(readiness(serving.clone(), apply)).with_routes(status::routes(serving, identity));
     let backend = NodeBackend::new(service, ClientBackend::new(client));

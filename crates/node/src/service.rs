@@ -227,7 +227,10 @@ impl NodeService {
     /// re-added and may therefore hold older data.
     fn refreshed(&self, replica: &ReplicaView, position: &Position) -> Result<Arc<ReplicaView>, ReplyBody> {
         let is_same = |now: &Arc<ReplicaView>| Arc::ptr_eq(&now.gate, &replica.gate) && now.range.contains(position);
-        self.serving.group(replica.group).filter(is_same).ok_or_else(|| self.not_owner_of(position))
+        self.serving
+            .group(replica.group)
+            .filter(|now| is_same(now) && !now.is_quarantined)
+            .ok_or_else(|| self.not_owner_of(position))
     }
 
     fn owner_at(&self, position: &Position) -> Result<Arc<ReplicaView>, ReplyBody> {

@@ -91,6 +91,10 @@ pub struct ReplicaView {
     pub tablets: TabletMap,
     /// The group's feature level.
     pub level: FeatureLevel,
+    /// The group's latest replica check.
+    pub check: Option<scatter_core::check::Check>,
+    /// True if the replica's data has failed a check. The replica then owns no key.
+    pub is_quarantined: bool,
     /// The keys whose stored values may be outdated, because a transaction has locked them for writing.
     pub locked: Arc<LockedKeys>,
     /// The gate that decides whether the replica may serve a read.
@@ -172,7 +176,7 @@ impl ReplicaTable {
         if let [only] = &self.by_start[..]
             && only.range.is_whole()
         {
-            return Some(only);
+            return Some(only).filter(|only| !only.is_quarantined);
         }
         self.owner_at(&key.position())
     }
@@ -182,11 +186,11 @@ impl ReplicaTable {
     pub fn owner_at(&self, position: &Position) -> Option<&Arc<ReplicaView>> {
         if self.overlaps {
             let claims = self.by_start.iter().filter(|replica| replica.range.contains(position));
-            return claims.max_by_key(|replica| (replica.range_version, replica.group));
+            return claims.max_by_key(|replica| (replica.range_version, replica.group)).filter(|it| !it.is_quarantined);
         }
         let after = self.by_start.partition_point(|replica| replica.range.start <= *position);
         let claim = if after == 0 { self.by_start.last() } else { self.by_start.get(after - 1) };
-        claim.filter(|replica| replica.range.contains(position))
+        claim.filter(|replica| replica.range.contains(position) && !replica.is_quarantined)
     }
 
     /// Returns the local replica of `group`.
@@ -276,8 +280,8 @@ pub struct NodeView {
     pub known_peers: usize,
     /// True if the node is draining.
     pub draining: bool,
-    /// See [`crate::gossip::GossipState::is_upgrading`].
-    pub is_upgrading: bool,
+    /// The level beyond which groups cannot rise yet, because of an older release or `cluster.max_feature_level`.
+    pub level_limit: Option<FeatureLevel>,
     /// A description of the node's current problem, if any: it has no cluster, cannot reach its cluster, or has
     /// leaderless groups.
     pub problem: Option<String>,
@@ -310,6 +314,14 @@ pub struct NodeView {
     pub gossip_counters: Counters,
 }
 
+impl NodeView {
+    /// Returns true if groups cannot reach `level` until an upgrade is complete.
+    #[must_use]
+    pub fn lacks_level(&self, level: FeatureLevel) -> bool {
+        self.level_limit.is_some_and(|limit| limit < level)
+    }
+}
+
 /// The state shared by all threads of the node.
 pub struct ServingState {
     /// The data store.
@@ -330,6 +342,8 @@ pub struct ServingState {
     pub counts: NodeCounts,
     /// The cluster's last complete backup.
     pub last_backup: LastBackup,
+    /// The pending work of replica checks.
+    pub checks: crate::checks::CheckQueues,
     /// The setting `policy.min_size`: the minimum number of voters per group.
     pub min_size: usize,
     /// The TLS and authentication state.
@@ -352,6 +366,7 @@ impl ServingState {
             policies: Mutex::default(),
             counts,
             last_backup: LastBackup::default(),
+            checks: Default::default(),
             min_size,
             guard,
             since: std::time::Instant::now(),
@@ -398,6 +413,7 @@ impl ServingState {
     /// permit.
     pub(crate) fn is_current(&self, replica: &ReplicaView) -> bool {
         self.groups.load().group(replica.group).is_some_and(|current| std::ptr::eq(&**current, replica))
+            && !replica.is_quarantined
     }
 
     /// Performs a linearizable read under the leader's lease.

@@ -7,6 +7,7 @@ use scatter_api::ApiSettings;
 use scatter_auth::AuthSettings;
 use scatter_core::group::MAX_MEMBERS;
 use scatter_core::policy::{self, Switches};
+use scatter_core::types::FeatureLevel;
 use scatter_core::watch::{MIN_RETENTION, WatchLimits};
 use scatter_core::{Config, ReadMode};
 use scatter_service::http::HttpSettings;
@@ -66,6 +67,7 @@ pub struct ClusterSection {
     pub name: String,
     pub founders: Vec<Address>,
     pub seeds: Vec<Address>,
+    pub max_feature_level: u16,
 }
 
 /// The `[consensus]` section.
@@ -125,6 +127,8 @@ pub struct StorageSection {
     pub drop_bytes_per_second: u64,
     pub snapshot_bytes_per_second: u64,
     pub snapshot_chunk_bytes: usize,
+    pub check_interval_ms: u64,
+    pub check_bytes_per_second: u64,
 }
 
 /// The `[watch]` section.
@@ -231,6 +235,8 @@ impl Settings for NodeSettings {
         // their next chunk before they time out.
         let min = (16 * self.storage.snapshot_chunk_bytes as u64).max(16 << 20);
         within("storage.snapshot_bytes_per_second", self.storage.snapshot_bytes_per_second, min..=1 << 40)?;
+        share_or_within("storage.check_interval_ms", self.storage.check_interval_ms, 1000..=1 << 40)?;
+        within("storage.check_bytes_per_second", self.storage.check_bytes_per_second, 1 << 20..=1 << 40)?;
         share_or_within("watch.history_bytes", self.watch.history_bytes as u64, 1 << 20..=1 << 40)?;
         within("watch.retention_ms", self.watch.retention_ms, MIN_RETENTION.as_millis() as u64..=86_400_000)?;
         within("policy.node_operations_per_second", self.policy.node_operations_per_second, 1..=u64::MAX)?;
@@ -418,6 +424,10 @@ impl NodeSettings {
             snapshot_chunk_bytes: self.storage.snapshot_chunk_bytes,
             replace_after: Duration::from_millis(self.gossip.suspect_for_ms + self.policy.replace_dead_after_ms),
             max_incoming: usize::try_from(self.policy.max_incoming_per_node).unwrap_or(usize::MAX),
+            max_feature_level: FeatureLevel(match self.cluster.max_feature_level {
+                0 => u16::MAX,
+                level => level,
+            }),
             ..Config::default()
         }
     }

@@ -5,6 +5,7 @@
 //! [`scenarios`]. The [`invariants`] are checked throughout, and [`linearizability`] is checked at the end.
 //! Some runs add the clients and checks of [`txn`], which also cover cuts, watches and sessions.
 
+pub mod checks;
 pub mod churn;
 pub mod clock;
 pub mod degraded;

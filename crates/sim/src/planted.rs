@@ -75,6 +75,7 @@ fn profile_for(bug: Bug) -> Option<Profile> {
         | Bug::ExpirySkipsWaiters
         | Bug::TicketForgotten
         | Bug::DeposedKeepsWaiters => Some(Profile::Listing),
+        Bug::DigestIncludesSealedRange | Bug::DigestIncludesForeignDeadlines => Some(Profile::Integrity),
         Bug::NoElectionBackoff => Some(Profile::Slow),
         Bug::ExpiryOnlyWhenIdle
         | Bug::ReadsDelayTimer

@@ -37,6 +37,8 @@ pub struct Report {
     pub answered: usize,
     /// The results of the cut clients.
     pub cuts: CutCounts,
+    /// The number of replica checks in which all voters have reported the same digest.
+    pub agreed_checks: usize,
     /// The results of the watch and session clients.
     pub coordination: CoordinationCounts,
     /// The faults that were injected at a step of a group operation.
@@ -88,6 +90,7 @@ pub fn run_plan(plan: Plan, text: bool) -> Report {
         time: world.now,
         operations: history.len() + world.txn.started,
         answered: history.iter().filter(|operation| operation.response().is_some()).count() + world.txn.answered,
+        agreed_checks: world.checks.agreed.len(),
         cuts: world.txn.cuts.counts,
         coordination: world.txn.counts.clone(),
         step_faults: world.nemesis.step_faults.clone(),
@@ -152,6 +155,7 @@ fn begin(world: &mut World) -> CheckResult {
     world.schedule_host_failures();
     world.start_scan_clients();
     world.start_txn_clients();
+    world.tick_checks()?;
     world.start_cut_clients();
     world.tick_coordination()
 }

@@ -94,6 +94,8 @@ pub enum Event {
     TxnTimer(usize, u64),
     /// The read of a transaction client takes its next step.
     TxnRead(usize, u64, u64),
+    /// Replica checks take their next steps.
+    Checks,
     /// The nemesis injects a random fault.
     Nemesis,
     /// The nemesis ends or continues a fault.
@@ -125,6 +127,7 @@ impl Event {
             | Self::Worker(..)
             | Self::ScanClient(..)
             | Self::Txn(_)
+            | Self::Checks
             | Self::Nemesis
             | Self::Action(_) => None,
         }
@@ -185,6 +188,8 @@ pub struct World {
     pub scan_clients: ScanClients,
     /// The clients that run transactions.
     pub txn: Transactions,
+    /// The client that starts replica checks.
+    pub checks: crate::checks::Checks,
     /// Every put that was applied.
     pub applied_puts: Vec<Applied>,
     /// The writes held back beyond their client's timeout, each with its sending endpoint.
@@ -239,6 +244,7 @@ impl World {
             workload,
             scan_clients: ScanClients::new(plan.seed),
             txn: Transactions::new(&plan),
+            checks: crate::checks::Checks::new(plan.seed),
             applied_puts: Vec::new(),
             late_writes: Vec::new(),
             read_messages: ReadMessages::default(),
@@ -450,6 +456,7 @@ impl World {
                 Ok(())
             }
             Event::TxnRead(host, _, attempt) => self.run_txn_read(host, attempt),
+            Event::Checks => self.tick_checks(),
             Event::Nemesis => self.inject_next_fault(),
             Event::Action(action) => self.run_action(action),
         }

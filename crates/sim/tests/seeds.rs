@@ -38,6 +38,13 @@ fn fresh_seeds_pass() {
 }
 
 #[test]
+fn replica_checks_finish_under_faults() {
+    catch_panics();
+    let agreed: usize = (1..=4).map(|seed| run(seed, Some(Profile::Integrity), false).agreed_checks).sum();
+    assert!(agreed >= 10, "{agreed}");
+}
+
+#[test]
 fn regression_seeds_pass() {
     catch_panics();
     for line in REGRESSIONS.lines().filter(|line| !line.starts_with('#') && !line.trim().is_empty()) {

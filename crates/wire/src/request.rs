@@ -195,6 +195,7 @@ impl ClientBody {
             Self::MemberRead { .. } | Self::MemberScan { .. } => crate::ReadSource::HINTS_SINCE,
             Self::Txn { request: TxnRequest::Command { command, .. } } if uses_sessions(command) => 7,
             Self::Txn { .. } => 5,
+            Self::Cut { command } if command.action.level() > FeatureLevel::CUTS => 8,
             Self::Cut { .. } | Self::CutPage { .. } => 6,
             Self::Watch { .. } | Self::Subscribe { .. } | Self::Sessions { .. } => 7,
         }

@@ -520,6 +520,28 @@ tests:
       - eval_time: 11m
         alertname: ScatterNodeDegraded
         exp_alerts: []
+  - name: "ScatterReplicasDiffer: no digest has a majority"
+    interval: 15s
+    input_series:
+      - {series: 'scatter_replica_checks{scatter_cluster="a", instance="node-1", result="disputed"}', values: '1x20'}
+    alert_rule_test:
+      - eval_time: 2m
+        alertname: ScatterReplicasDiffer
+        exp_alerts:
+          - exp_labels: {scatter_cluster: a, severity: critical}
+            exp_annotations:
+              summary: "a: the replicas of a group have different data"
+              description: Clients may have read wrong values. `scatterctl doctor` names the group.
+              runbook_url: "docs/runbooks.md#replicas-differ"
+  - name: "ScatterReplicasDiffer does not fire: a member has not reported"
+    interval: 15s
+    input_series:
+      - {series: 'scatter_replica_checks{scatter_cluster="a", instance="node-1", result="incomplete"}', values: '1x20'}
+      - {series: 'scatter_replica_checks{scatter_cluster="a", instance="node-1", result="disputed"}', values: '0x20'}
+    alert_rule_test:
+      - eval_time: 4m
+        alertname: ScatterReplicasDiffer
+        exp_alerts: []
   - name: "ScatterStuckTransaction: an intent stays on one node"
     interval: 15s
     input_series:

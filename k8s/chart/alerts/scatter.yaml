@@ -184,6 +184,18 @@ groups:
           description: The node is much slower than its peers, which take over its leaderships and reads.
           runbook_url: docs/runbooks.md#node-degraded
 
+      - alert: ScatterReplicasDiffer
+        # The window bridges the time in which the next check is running.
+        expr: >-
+          max by (scatter_cluster) (max_over_time(scatter_replica_checks{result=~"diverged|disputed"}[5m])) > 0
+          or max by (scatter_cluster) (scatter_replicas_quarantined) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.scatter_cluster }}: the replicas of a group have different data"
+          description: Clients may have read wrong values. `scatterctl doctor` names the group.
+          runbook_url: docs/runbooks.md#replicas-differ
+
       - alert: ScatterDiskFull
         expr: scatter_disk_full == 1
         for: 1m

@@ -52,6 +52,8 @@ async fn openapi_lists_the_served_paths() {
         "/v1/groups/{id}/transfer-leader",
         "/v1/groups/{id}/split",
         "/v1/groups/{id}/merge",
+        "/v1/groups/{id}/check",
+        "/v1/groups/{id}/digests",
         "/v1/groups/{id}/repartition",
         "/v1/nodes/{id}/drain",
         "/v1/nodes/{id}/undrain",

@@ -29,7 +29,11 @@ impl<'a> AuditGuard<'a> {
             CutAction::RecordBackup { age_ms, keys, bytes } => {
                 json!({ "action": "record_backup", "age_ms": age_ms, "keys": keys, "bytes": bytes })
             }
-            CutAction::Renew { .. } | CutAction::Probe { .. } | CutAction::Hold { .. } | CutAction::Pin { .. } => {
+            CutAction::Renew { .. }
+            | CutAction::Probe { .. }
+            | CutAction::Hold { .. }
+            | CutAction::Pin { .. }
+            | CutAction::Check { .. } => {
                 return None;
             }
         };

@@ -65,6 +65,12 @@ impl Driver {
         })
     }
 
+    pub(super) async fn call(self: Arc<Self>, command: CutCommand, deadline: Instant) -> Result<CutOutcome, CutError> {
+        let call = CutCall { command, delay: Duration::ZERO, is_awaited: true };
+        let (command, outcome) = Arc::clone(&self).deliver(call, deadline).await;
+        outcome.map_err(|reason| self.error(&command, reason))
+    }
+
     async fn deliver(self: Arc<Self>, call: CutCall, deadline: Instant) -> (CutCommand, Result<CutOutcome, Reason>) {
         let CutCall { command, delay, .. } = call;
         if !delay.is_zero() {

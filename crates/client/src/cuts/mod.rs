@@ -9,7 +9,7 @@ use crate::error::Reason;
 use crate::limits::InFlight;
 use driver::{CLEANUP_TIMEOUT, Driver};
 use pages::FailedSources;
-use scatter_core::cut::{Cut, CutAction, CutCoordinator, CutId, MAX_CUTS, Sweep};
+use scatter_core::cut::{Cut, CutAction, CutCommand, CutCoordinator, CutId, CutOutcome, MAX_CUTS, Sweep};
 use scatter_core::ring::Position;
 use scatter_core::types::{ClusterId, GroupId};
 use std::sync::Arc;
@@ -101,6 +101,12 @@ impl Client {
     pub async fn sweep(&self, action: CutAction, timeout: Option<Duration>) -> Result<(), CutError> {
         let sweep = Sweep::new(action, self.range_starts());
         self.cut_driver(&self.shared.cuts.sweeps)?.run(sweep, self.deadline(timeout)).await.map(drop)
+    }
+
+    /// Applies `command` in the one group that owns its position.
+    #[doc(hidden)]
+    pub async fn cut_command(&self, command: CutCommand, timeout: Option<Duration>) -> Result<CutOutcome, CutError> {
+        self.cut_driver(&self.shared.cuts.sweeps)?.call(command, self.deadline(timeout)).await
     }
 
     /// Returns the cluster's ID, if a node has reported it.

@@ -98,6 +98,8 @@ pub(crate) enum Command {
     Operations,
     /// Diagnoses cluster problems and suggests fixes; exits with 1 if there are problems
     Doctor,
+    /// Compares the data of the replicas of each group; exits with 1 if they differ
+    Check(crate::check::Check),
     /// Adds and removes members of a group in one step
     Members(Members),
     /// Transfers a group's leadership to another member

@@ -3,6 +3,7 @@
 mod advice;
 mod degraded;
 mod load;
+mod replicas;
 mod timeouts;
 
 use crate::admin_api::{list, query};
@@ -111,6 +112,7 @@ async fn examine(remote: &Remote, findings: &mut Findings, notes: &mut Findings)
     } else {
         check_readiness(statuses, findings);
     }
+    replicas::check(statuses, findings);
     check_disks(statuses, findings);
     check_releases(statuses, findings);
     check_clocks(statuses, findings);

@@ -8,6 +8,7 @@ mod arguments;
 mod backoff;
 mod backup;
 mod bench;
+mod check;
 mod connections;
 mod credentials;
 mod data;
@@ -116,6 +117,7 @@ async fn run(arguments: Arguments) -> Result<(), Failure> {
         }
         Command::Operations => ring::operations(&connections.admin()?, &output).await,
         Command::Doctor => doctor::doctor(connections, &output).await,
+        Command::Check(arguments) => check::check(&connections.admin()?, &output, arguments).await,
         Command::Members(members) => membership::members(&connections.admin()?, &output, members).await,
         Command::TransferLeader(transfer) => {
             membership::transfer_leader(&connections.admin()?, &output, transfer).await

@@ -95,7 +95,7 @@ impl<V> Cuts<V> {
                 let time_ms = (entry.clock.revision.0 / 1_000).saturating_sub(age_ms);
                 self.backup = Some(BackupRecord { time_ms, keys, bytes });
             }
-            CutAction::Hold { .. } | CutAction::RaiseFloor { .. } => {}
+            CutAction::Hold { .. } | CutAction::RaiseFloor { .. } | CutAction::Check { .. } => {}
         }
         None
     }
@@ -130,6 +130,7 @@ impl<S: Store> Applier<S> {
         let state = self.state(cursor.group);
         let view = self.cuts.open.get(&cursor.id).and_then(|cut| cut.views.get(&cursor.group));
         let view = view.or_bug(Bug::ViewGoesWithReplica, || view.filter(|_| state.is_some()));
+        let view = view.filter(|view| !self.checks.quarantine.overlaps(&view.tablets));
         let lags = state.is_some_and(|state| state.applied < cursor.slot) && !self.cuts.is_over(cursor.id);
         view.cloned().ok_or(if lags { MissingView::Pending } else { MissingView::Gone })
     }

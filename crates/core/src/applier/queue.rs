@@ -168,6 +168,9 @@ impl<S: Store> Applier<S> {
         let machine = self.machines.get(&group);
         for (slot, outcomes) in results {
             let Some((_, entry)) = queue.pop_front() else { return };
+            if let Some(machine) = machine {
+                self.checks.on_applied(machine, &entry, &outcomes);
+            }
             let refusal = machine.and_then(|machine| self.cuts.on_applied(machine, &entry, &outcomes));
             let mut refusal = refusal.map(|refusal| CommandOutcome::Cut(Box::new(refusal)));
             for (index, request) in queue.waiting.remove(&slot).unwrap_or_default().into_iter().enumerate() {

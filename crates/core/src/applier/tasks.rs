@@ -28,7 +28,8 @@ impl<S: Store> Applier<S> {
                 Ok(ApplyOutput::one(Input::Expired { group: *group, body: expired.to_bytes(), next_expiry }))
             }
             ApplierTask::Count { group, count } => {
-                let counted = self.counts.advance(*group, self.machines.get(group), *count, now)?;
+                let machine = self.machines.get(group).filter(|_| !self.is_quarantined(*group));
+                let counted = self.counts.advance(*group, machine, *count, now)?;
                 Ok(ApplyOutput::one(counted))
             }
             ApplierTask::ReadSnapshot { group, to, snapshot, cursor, bytes } => {
@@ -133,9 +134,10 @@ impl<S: Store> Applier<S> {
     }
 
     /// Returns the ID of the snapshot to read, and pins a new snapshot if `snapshot` is zero. Returns zero if too many
-    /// snapshots are pinned; the receiver then retries later.
+    /// snapshots are pinned, or if the replica is quarantined; the receiver then retries later.
     fn pinned(&mut self, group: GroupId, to: ReplicaName, snapshot: u64, now: Instant) -> u64 {
         match self.machines.get(&group).filter(|_| snapshot == 0) {
+            _ if self.is_quarantined(group) => 0,
             Some(machine) if self.sources.admits(to, now) => self.sources.pin(group, machine.snapshot(), now),
             Some(_) => 0,
             None => snapshot,

@@ -1,10 +1,11 @@
 //! The commands of the cut protocol, and their outcomes.
 
+use crate::check::CheckStep;
 use crate::codec::{Decode, DecodeError, Encode};
 use crate::entry::{Entry, EntryKind};
 use crate::ring::{KeyRange, MAX_POSITION_BYTES, Position};
 use crate::txn::{Decision, TxnId};
-use crate::types::{GroupId, MAX_CLOCK, NodeId, RangeVersion, Slot, Version};
+use crate::types::{FeatureLevel, GroupId, MAX_CLOCK, NodeId, RangeVersion, Slot, Version};
 use crate::{codec_enum, codec_struct};
 use bytes::{Bytes, BytesMut};
 use std::time::Duration;
@@ -135,6 +136,11 @@ pub enum CutAction {
         /// The size of the backup's files.
         bytes: u64,
     },
+    /// Advances a [replica check](crate::check), which also pins views between two entries.
+    Check {
+        /// The step.
+        step: CheckStep,
+    },
 }
 
 codec_enum!(CutAction {
@@ -145,7 +151,16 @@ codec_enum!(CutAction {
     5 => Free { id },
     6 => RaiseFloor { above },
     7 => RecordBackup { age_ms, keys, bytes },
+    8 => Check { step },
 });
+
+impl CutAction {
+    /// Returns the feature level that the action needs.
+    #[must_use]
+    pub const fn level(&self) -> FeatureLevel {
+        if matches!(self, Self::Check { .. }) { FeatureLevel::INTEGRITY } else { FeatureLevel::CUTS }
+    }
+}
 
 /// A logged command of the cut protocol. It is always the only command of its entry.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -184,7 +199,10 @@ impl CutCommand {
                 }
                 CutAction::Renew { ttl_ms, .. } => fits(*ttl_ms, MAX_CUT_TTL),
                 CutAction::RaiseFloor { above } => *above <= MAX_FLOOR,
-                CutAction::Probe { .. } | CutAction::Free { .. } | CutAction::RecordBackup { .. } => true,
+                CutAction::Probe { .. }
+                | CutAction::Free { .. }
+                | CutAction::RecordBackup { .. }
+                | CutAction::Check { .. } => true,
             }
     }
 }

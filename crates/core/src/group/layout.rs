@@ -15,6 +15,7 @@
 //! S group 0                     incoming snapshot: name, new tablet, progress
 //! S group 1 part                incoming snapshot: lanes
 //! N                             the highest tablet ID ever allocated
+//! Q                             the pieces that have failed a replica check            (quarantine.rs)
 //! ```
 //!
 //! Numbers are big-endian, so they sort numerically. `position'` is escaped and terminated, so that positions keep
@@ -35,6 +36,7 @@ const REPLICA: u8 = b'R';
 const INCOMING: u8 = b'S';
 const MERGED: u8 = b'M';
 const HIGHEST_TABLET: u8 = b'N';
+pub(super) const QUARANTINE_KEY: [u8; 1] = [b'Q'];
 
 /// The length of a data key's prefix, in bytes: the tag byte `T`, the tablet ID and the keyspace byte.
 pub(super) const KEYSPACE_PREFIX: usize = 10;

@@ -304,6 +304,12 @@ impl GroupState {
         (self.feature_level >= FeatureLevel::CUTS).or_bug(Bug::CutBelowLevel, || true)
     }
 
+    /// Returns true if the group's feature level allows a cut command with this action.
+    #[must_use]
+    pub fn allows(&self, action: &crate::cut::CutAction) -> bool {
+        (self.feature_level >= action.level()).or_bug(Bug::CutBelowLevel, || true)
+    }
+
     /// Returns true if the group's feature level allows sessions.
     #[must_use]
     pub fn has_sessions(&self) -> bool {

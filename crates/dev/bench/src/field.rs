@@ -1,5 +1,6 @@
-//! `scatter-bench field`: measures a cold store on slow disks, a cluster with a degraded node, and a work queue.
+//! `scatter-bench field`: measures a cold store on slow disks, a degraded node, a work queue and replica checks.
 
+mod checks;
 mod clients;
 mod cold;
 mod degraded;
@@ -24,6 +25,7 @@ enum Part {
     Cold,
     Degraded,
     Queue,
+    Checks,
 }
 
 /// The options of `field`.
@@ -31,12 +33,12 @@ enum Part {
 #[command(args_override_self = true)]
 pub struct FieldOptions {
     /// Parts to run. `degraded` needs root.
-    #[arg(long, value_delimiter = ',', default_value = "cold,degraded,queue")]
+    #[arg(long, value_delimiter = ',', default_value = "cold,degraded,queue,checks")]
     parts: Vec<Part>,
-    /// Number of values in `cold` and `degraded`. The cache has a tenth of their size.
+    /// Number of values in `cold`, `degraded` and `checks`. The cache has a tenth of their size.
     #[arg(long, default_value_t = 400_000, value_parser = value_parser!(u64).range(1_000..=MAX_KEYS))]
     keys: u64,
-    /// Duration over which each rate of `cold` and `degraded` is measured.
+    /// Duration over which each rate of `cold`, `degraded` and `checks` is measured.
     #[arg(long, default_value = "5s", value_parser = parse_duration)]
     duration: Duration,
     /// Loads of `cold`.
@@ -84,6 +86,7 @@ pub fn run(options: &FieldOptions, programs: &Programs, dir: &Path) -> Result<()
         };
         let facts = Provenance::gather(options.tables.command(), load, None, dir)?;
         let (section, table) = match part {
+            Part::Checks => ("checks", checks::measure(options, programs, dir)?),
             Part::Cold => ("cold", cold::measure(options, programs, dir)?),
             Part::Degraded => ("degraded", degraded::measure(options, programs, dir)?),
             Part::Queue => ("queue", queue::measure(options, programs, dir)?),

@@ -32,6 +32,28 @@ pub struct Operator {
 }
 
 impl Operator {
+    /// Runs `scatterctl` against the admin server.
+    ///
+    /// # Panics
+    /// If the program cannot start.
+    #[must_use]
+    pub fn scatterctl(&self, arguments: &[&str]) -> std::process::Output {
+        let mut command = std::process::Command::new(crate::programs::path("scatterctl"));
+        command.args(arguments).args(["--admin", &self.admin.to_string()]).output().expect("the program starts")
+    }
+
+    /// Repeats `scatterctl check` until it is complete.
+    ///
+    /// # Panics
+    /// If replicas differ.
+    pub fn wait_for_agreement(&self) {
+        wait::until_true("all replicas agree", || {
+            let output = self.scatterctl(&["check"]);
+            assert!(matches!(output.status.code(), Some(0 | 6)), "{output:?}");
+            output.status.success()
+        });
+    }
+
     /// Returns `/v1/ring`, retrying until the request succeeds.
     #[must_use]
     pub fn ring(&self) -> Value {

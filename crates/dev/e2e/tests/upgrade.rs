@@ -26,6 +26,9 @@ const COUNTERS: usize = 12;
 /// The pause between two background transactions.
 const TRANSACTION_PAUSE: Duration = Duration::from_millis(100);
 
+/// The setting that holds the last release's feature level. That release does not know the setting.
+const HOLD: (&str, &str) = ("cluster.max_feature_level", "6");
+
 /// Maps a program name to the executable of one version.
 type Version = fn(&str) -> PathBuf;
 const CURRENT: Version = programs::path;
@@ -176,7 +179,7 @@ impl Upgrade {
     fn send_snapshot_to(&mut self, version: Version) -> usize {
         let index = self.cluster.push_node(&NO_POLICIES);
         let node = &mut self.cluster.nodes[index];
-        node.set_executable(version("scatter-node"));
+        install(node, version);
         node.start();
         let id = node.id();
         self.operator.wait_node_state(&id, "alive");
@@ -201,6 +204,18 @@ impl Upgrade {
             scatterctl(reader, gateway, &["import", &file]);
             assert!((0..FIXED_KEYS).all(|number| get_with_retries(gateway, &format!("fixed-{number}")).is_some()));
         }
+    }
+
+    /// Checks that the last release exits on a store of the new level, and leaves the node's data usable.
+    fn check_late_rollback_is_rejected(&mut self) {
+        let node = &mut self.cluster.nodes[0];
+        let id = node.id();
+        assert!(node.terminate().success());
+        install(node, RELEASED);
+        node.start();
+        assert!(!node.wait().success());
+        node.wait_for_log("it has format 4");
+        start_node(node, CURRENT, &id);
     }
 
     fn check_followers_serve_reads(&self) {
@@ -285,8 +300,17 @@ fn scatterctl(version: Version, gateway: SocketAddr, arguments: &[&str]) {
     assert!(output.status.success(), "{command:?}: {output:?}");
 }
 
-fn start_node(node: &mut Member, version: Version, id: &str) {
+/// Selects the version of a node's next start. The current version holds the feature level.
+fn install(node: &mut Member, version: Version) {
     node.set_executable(version("scatter-node"));
+    node.unset(&[HOLD.0]);
+    if version("scatter-node") == CURRENT("scatter-node") {
+        node.set(HOLD.0, HOLD.1);
+    }
+}
+
+fn start_node(node: &mut Member, version: Version, id: &str) {
+    install(node, version);
     node.start();
     node.wait_ready();
     assert_eq!(node.id(), id, "{} did not open its data", node.name);
@@ -332,14 +356,20 @@ fn a_rolling_upgrade_with_kills_is_linearizable() {
     upgrade.check_cut_has_fixed_keys();
     upgrade.check_watches_and_sessions_work();
 
-    // Both versions have the same formats, so the last release can still replay a node's log and serve its data.
+    // The level is held, so the last release can still replay a node's log and serve its data.
     upgrade.kill_and_start(0, RELEASED);
     upgrade.kill_and_start(0, CURRENT);
 
     upgrade.cluster.nodes.iter_mut().for_each(Member::kill);
+    upgrade.cluster.nodes.iter_mut().for_each(|node| node.unset(&[HOLD.0]));
     upgrade.cluster.start_nodes();
     upgrade.cluster.wait_ready();
     upgrade.lead_from(2);
+
+    // The releases have applied the same entries on different nodes, and must have produced the same state.
+    upgrade.operator.wait_for_agreement();
+    upgrade.check_watches_and_sessions_work();
+    upgrade.check_late_rollback_is_rejected();
     upgrade.transactions.finish(upgrade.current_gateway);
     upgrade.workload.finish(&upgrade.addresses);
 }

@@ -20,6 +20,7 @@ impl Worker {
         let changed =
             done.inputs.iter().filter_map(machine_report).any(|(group, report)| self.is_view_outdated(group, report));
         self.track_operations(&done.inputs);
+        self.track_checks();
         if changed || !done.moved.is_empty() {
             self.publish();
         }
@@ -70,6 +71,8 @@ impl Worker {
                 configuration: state.configuration.clone(),
                 tablets,
                 level: state.feature_level,
+                check: self.applier.check(group).cloned(),
+                is_quarantined: self.applier.is_quarantined(group),
                 locked: machine.transactions().locked_keys().clone(),
                 links: state.links.clone(),
                 pending: held,

@@ -19,7 +19,7 @@ impl Worker {
     pub(super) fn answer(&mut self, answered: RequestOutcome) {
         let RequestOutcome { request, group, outcome, .. } = answered;
         let Some((_, waiter)) = self.waiters.remove(&request) else { return };
-        let outcome = match outcome {
+        let outcome = match outcome.filter(|_| !self.applier.is_quarantined(group)) {
             Some(CommandOutcome::Write(outcome)) => outcome,
             Some(CommandOutcome::Txn(outcome)) => return waiter.answer(self.txn_reply(group, outcome)),
             Some(CommandOutcome::Cut(outcome)) => return waiter.answer(ReplyBody::Cut { outcome }),

@@ -76,7 +76,10 @@ impl Driver {
             departed: self.gossip.as_ref().map(GossipState::departed).unwrap_or_default(),
             known_peers: self.peers.len(),
             draining: self.draining || self.is_disk_failing,
-            is_upgrading: self.gossip.as_ref().is_some_and(|gossip| gossip.is_upgrading(crate::clock::instant())),
+            level_limit: self
+                .gossip
+                .as_ref()
+                .map(|gossip| gossip.level_limit(crate::clock::instant()).min(self.node.config().max_feature_level)),
             problem,
             waiting: self.pending.len(),
             proposals: self.pending.values().filter(|pending| matches!(pending, PendingRequest::Write(..))).count(),

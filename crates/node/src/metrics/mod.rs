@@ -18,6 +18,7 @@ use crate::serving::{NodeView, ReplicaStats, ReplicaTable, ServingState};
 use crate::storage::fsync::LogObserver;
 use crate::storage::rocks::RocksStatistics;
 use prometheus::Registry;
+use scatter_core::check::CheckResult;
 use scatter_core::degradation::Resource;
 use scatter_core::node::ReplicaStatus;
 use scatter_gossip::Counters;
@@ -235,6 +236,21 @@ fn replicas() -> Vec<SampledMetric<Scrape>> {
         SampledMetric::gauge("scatter_replicas", "Replicas on this node.", |scrape: &Scrape| {
             scrape.groups.iter().len() as f64
         }),
+        SampledMetric::gauges(
+            "scatter_replica_checks",
+            "Local replicas by the result of their group's latest check.",
+            "result",
+            |scrape: &Scrape| {
+                let results = scrape.groups.iter().filter_map(|replica| Some(replica.check.as_ref()?.result()));
+                let count = |result| results.clone().filter(|it| *it == result).count() as f64;
+                CheckResult::ALL.map(|result| (result.name().to_owned(), count(result))).into()
+            },
+        ),
+        SampledMetric::gauge(
+            "scatter_replicas_quarantined",
+            "Local replicas that have failed a check and serve no requests.",
+            |scrape: &Scrape| scrape.groups.iter().filter(|replica| replica.is_quarantined).count() as f64,
+        ),
         SampledMetric::gauge("scatter_keys", "Keys in local replicas.", |scrape: &Scrape| {
             sum(scrape.stats(|of| &of.keys))
         }),

@@ -6,7 +6,6 @@ use crate::events::{Event, Waiter, store_error_reply};
 use scatter_core::codec::Encode as _;
 use scatter_core::cut::{CutCommand, CutCursor, CutOutcome};
 use scatter_core::scan::PageLimits;
-use scatter_core::types::FeatureLevel;
 use scatter_wire::{Epoch, ReadSource, Refusal, ReplyBody};
 use tokio::sync::oneshot;
 
@@ -20,9 +19,9 @@ impl NodeService {
         };
         // Only a leader reports `Unsupported`, because a follower's feature level may be outdated. If no upgrade is in
         // progress, the level is about to rise, so the core asks the client to retry.
-        if replica.level < FeatureLevel::CUTS
+        if replica.level < command.action.level()
             && self.serving.leads(self.node(), replica.group)
-            && self.serving.view.load().is_upgrading
+            && self.serving.view.load().lacks_level(command.action.level())
         {
             return waiter.answer(ReplyBody::Cut { outcome: Box::new(CutOutcome::Unsupported) });
         }

@@ -92,7 +92,7 @@ impl NodeService {
         let replica = self.confirmed_leader(position).await?;
         if replica.level >= level {
             Ok(replica)
-        } else if self.serving.view.load().is_upgrading {
+        } else if self.serving.view.load().lacks_level(level) {
             Err(self.txn_reply(&replica, TxnOutcome::Unsupported))
         } else {
             // The group is about to raise its feature level, so make the client retry.

@@ -33,6 +33,7 @@ mod view;
 mod view_scans;
 mod write_throttle;
 
+pub(crate) use corruption::scrubbing;
 pub use disk_waits::ReadWaits;
 pub use format::{check_format, is_unsupported_format, too_new};
 pub use memory::{CacheReader, DiskReader};
@@ -366,10 +367,12 @@ impl Inner {
         self.db.property_int_value(name).ok().flatten().unwrap_or(0)
     }
 
-    /// Converts and records a read error. Corruption is fatal for the whole store.
+    /// Converts and records a read error. Corruption is fatal for the whole store, except in [`scrubbing`].
     fn read_error(&self, error: rocksdb::Error) -> StoreError {
         let error = store_error(error);
-        self.background.record_if_corrupt(&error);
+        if !corruption::is_scrubbing() {
+            self.background.record_if_corrupt(&error);
+        }
         self.failed_reads.record(&error, Instant::now());
         error
     }

@@ -2,6 +2,7 @@
 //! certificate, because it does not know a gateway's users.
 
 use scatter_auth::{AdminOperation, Keys, Permission, RequiresPermissions};
+use scatter_core::check::CheckStep;
 use scatter_core::codec::Decode as _;
 use scatter_core::command::Command;
 use scatter_core::cut::CutAction;
@@ -54,6 +55,8 @@ fn needs<E>(body: &ClientBody, need: &mut impl FnMut(Permission<'_>) -> Result<(
         ClientBody::Cut { command } => match command.action {
             CutAction::RaiseFloor { .. } => need(Permission::Restore),
             CutAction::RecordBackup { .. } => need(Permission::Backup),
+            CutAction::Check { step: CheckStep::Start } => need(Permission::AdminOperation(AdminOperation::Check)),
+            CutAction::Check { step: CheckStep::Report { .. } } => need(Permission::Node),
             CutAction::Probe { .. }
             | CutAction::Hold { .. }
             | CutAction::Pin { .. }

@@ -12,7 +12,7 @@ pub(super) struct Advice {
 }
 
 /// The kind, impact, next step and command of each problem, the most severe first.
-const ALL: [(&str, &str, &str, &str); 35] = [
+const ALL: [(&str, &str, &str, &str); 37] = [
     (
         "no_admin",
         "Diagnostics and admin operations need the admin server. Reads and writes are not affected.",
@@ -48,6 +48,18 @@ const ALL: [(&str, &str, &str, &str); 35] = [
         "The group's keys cannot be written until a leader is elected, which usually takes less than a second.",
         "If this persists, check the group's replicas:",
         "scatterctl groups {group}",
+    ),
+    (
+        "replicas_disputed",
+        "Reads can return wrong values. No replica is deleted, because the right one is unknown.",
+        "Start any stopped member and check again. If the result stays, follow the runbook \"Replicas differ\":",
+        "scatterctl check {group}",
+    ),
+    (
+        "replica_diverged",
+        "The replica may have returned wrong values. It has stopped serving, and is rebuilt automatically.",
+        "Test the node's memory and disk, and copy `evidence` from its data directory. Then confirm the repair:",
+        "scatterctl check {group}",
     ),
     (
         "disk_full",

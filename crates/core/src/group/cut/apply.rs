@@ -10,8 +10,8 @@ use std::collections::BTreeSet;
 
 impl<S: Store> ApplyContext<'_, S> {
     pub(in crate::group) fn cut_command(&mut self, command: &CutCommand) -> CommandOutcome {
-        // Until cuts are enabled, the outcome must equal that of an older release, which cannot decode the command.
-        if !self.state.has_cuts() {
+        // Below its level, the outcome must equal that of an older release, which cannot decode the command.
+        if !self.state.allows(&command.action) {
             return Outcome::Malformed.into();
         }
         let outcome = match (&command.action, self.mark(&command.at)) {

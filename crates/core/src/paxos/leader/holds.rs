@@ -83,8 +83,8 @@ impl Leading<'_> {
         let queued = self.leader.queue.iter().take_while(|(_, it)| CutCommand::is_encoded_in(it)).count();
         let refused = match CutCommand::from_all(command.clone()).ok().filter(CutCommand::is_well_formed) {
             None => Refused::Invalid("the cut command is malformed".to_owned()),
-            Some(_) if !self.state.report.as_ref().is_some_and(|report| report.state.has_cuts()) => {
-                Refused::Later("the group's feature level does not allow cuts yet".to_owned())
+            Some(it) if !self.state.report.as_ref().is_some_and(|report| report.state.allows(&it.action)) => {
+                Refused::Later("the group's feature level does not allow the command yet".to_owned())
             }
             Some(_) if queued >= MAX_QUEUED => Refused::Overloaded,
             // Rejecting the `Probe` makes the cut wait before it has paused any group.

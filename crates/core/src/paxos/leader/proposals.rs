@@ -175,7 +175,7 @@ impl Leading<'_> {
         let Some(report) = &self.state.report else { return };
         let level = report.feature_level;
         let least = self.leader.peers.values().map(|peer| peer.level).min().unwrap_or(cx.config.feature_level);
-        let least = least.min(cx.config.feature_level).min(cx.cluster_level);
+        let least = least.min(cx.config.feature_level).min(cx.config.max_feature_level).min(cx.cluster_level);
         if least <= level {
             self.leader.proposed_level = None;
         } else if self.leader.proposed_level < Some(least)

@@ -12,6 +12,23 @@ use std::path::Path;
 /// The name of the marker file.
 const NAME: &str = "DAMAGED";
 
+thread_local! {
+    static IS_SCRUBBING: std::cell::Cell<bool> = const { std::cell::Cell::new(false) };
+}
+
+/// Runs reads whose corruption errors do not mark the store. All members of a group scrub at the same time, so they
+/// could otherwise all discard their stores at once.
+pub(crate) fn scrubbing<T>(read: impl FnOnce() -> T) -> T {
+    IS_SCRUBBING.set(true);
+    let result = read();
+    IS_SCRUBBING.set(false);
+    result
+}
+
+pub(super) fn is_scrubbing() -> bool {
+    IS_SCRUBBING.get()
+}
+
 /// Durably marks the store in `path` as corrupt.
 pub(super) fn mark(path: &Path, what: &str) {
     // RocksDB also reports corruption when it meets a newer release's file format. Such a store is intact, so it is not

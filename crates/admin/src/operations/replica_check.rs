@@ -1,0 +1,68 @@
+//! Starts the comparison of a group's replicas, and reports its progress.
+
+use crate::node_status::NodeStatus;
+use crate::operations::checks::{STATUS_TIMEOUT, available_group};
+use crate::request::{OperationRequest, group_id, parameters};
+use crate::response::{conflict, json_response, retryable_conflict, unavailable, unknown_group};
+use crate::state::Admin;
+use axum::extract::{Path, RawQuery, State};
+use axum::response::Response;
+use futures::future::join_all;
+use scatter_core::check::CheckStep;
+use scatter_core::cut::{CutAction, CutCommand, CutOutcome};
+use scatter_service::Problem;
+use serde::Deserialize;
+use serde_json::{Value, json};
+use std::sync::Arc;
+use std::time::Duration;
+
+const START_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The body of `POST /v1/groups/{id}/check`.
+#[derive(Deserialize, Default)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct StartBody {}
+
+pub(crate) async fn start(
+    State(admin): State<Arc<Admin>>,
+    Path(id): Path<String>,
+    OperationRequest { dry_run, body: StartBody {} }: OperationRequest<StartBody>,
+) -> Result<Response, Problem> {
+    let group = group_id(&id)?;
+    admin.invalidate_view().await;
+    let at = available_group(&*admin.view().await, group)?.range.start.clone();
+    let mut plan = json!({ "group": group.to_string(), "dry_run": dry_run });
+    if !dry_run {
+        let command = CutCommand { at, action: CutAction::Check { step: CheckStep::Start } };
+        match admin.client.cut_command(command, Some(START_TIMEOUT)).await {
+            Ok(CutOutcome::Done { mark }) if mark.group == group => plan["slot"] = mark.slot.0.into(),
+            Ok(CutOutcome::Unsupported) => {
+                return Err(conflict(
+                    "checks need feature level 7: upgrade all nodes, and unset `cluster.max_feature_level`",
+                ));
+            }
+            Ok(_) => return Err(retryable_conflict("the group's range has changed")),
+            Err(error) => return Err(unavailable(error.to_string())),
+        }
+    }
+    Ok(json_response(&plan))
+}
+
+/// Responds with the most advanced check that a member knows, and with the members that still compute a digest.
+pub(crate) async fn progress(
+    State(admin): State<Arc<Admin>>,
+    Path(id): Path<String>,
+    RawQuery(query): RawQuery,
+) -> Result<Response, Problem> {
+    parameters(query.as_deref(), &[])?;
+    let (group, view) = (group_id(&id)?, admin.view().await);
+    let members = &view.descriptor(group).ok_or_else(|| unknown_group(group))?.configuration.members;
+    let statuses = join_all(members.iter().map(|it| NodeStatus::fetch(&admin.client, it.node, STATUS_TIMEOUT))).await;
+    let replicas =
+        members.iter().zip(&statuses).filter_map(|(it, status)| Some((it.node, status.as_ref()?.replica(group)?)));
+    let reports =
+        |check: &Value| check["digests"].as_object().map(|all| all.values().filter(|it| it.is_string()).count());
+    let check = replicas.clone().map(|(_, replica)| &replica.check).max_by_key(|it| (it["slot"].as_u64(), reports(it)));
+    let reading = Value::from_iter(replicas.filter(|(_, replica)| replica.checking).map(|(node, _)| node.to_string()));
+    Ok(json_response(&json!({ "check": check, "reading": reading })))
+}

@@ -1,0 +1,16 @@
+//! Reports the groups whose replicas differed in their latest check.
+
+use super::Findings;
+use crate::admin_api::list;
+use crate::output::cell;
+use serde_json::Value;
+use std::collections::BTreeMap;
+
+/// Adds a finding for each group that a node in `/v1/health` reports.
+pub(super) fn check(nodes: &[Value], findings: &mut Findings) {
+    let failed = nodes.iter().flat_map(|node| list(node, "failed_checks"));
+    for (group, check) in failed.map(|check| (cell(&check["group"]), check)).collect::<BTreeMap<_, _>>() {
+        let kind = if check["result"] == "diverged" { "replica_diverged" } else { "replicas_disputed" };
+        findings.add(kind, crate::check::describe(check), Some(&group), check["diverged"][0].as_str());
+    }
+}
