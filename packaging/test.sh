@@ -335,6 +335,8 @@ scheduled_backups() {
         fail "the backup timer is on by default"
     fi
     if on 3 systemctl start scatter-backup 2>/dev/null; then fail "a backup starts without settings"; fi
+    [ "$(on 3 systemctl show --property SubState --value scatter-backup)" = auto-restart ] || fail "no retry is pending"
+    on 3 systemctl stop scatter-backup
     configure_backups
     on 3 mkdir $override
     printf '[Timer]\nOnCalendar=\nOnCalendar=*:*:0/5\nRandomizedDelaySec=0\nAccuracySec=1\n' \
@@ -349,6 +351,8 @@ backup_has_ended() { [ "$(on 3 systemctl show --property MainPID --value scatter
 
 backups_outlive_the_package() {
     if is_active 3 scatter-backup.timer; then fail "the timer still runs after the package was removed"; fi
+    # A backup that began during the removal waits for the gateway. Without one, systemd no longer knows the unit.
+    on 3 systemctl stop scatter-backup 2>/dev/null || true
     until_true "the last backup has ended" backup_has_ended
     has_backup || fail "purging deleted the backups"
     on 3 tar -C /var/backups -c scatter | on 1 tar -C /var/backups -x

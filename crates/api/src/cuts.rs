@@ -85,9 +85,11 @@ impl<B: Backend> Cuts<'_, B> {
             return Err(malformed("this request takes no body; its parameters belong in the query"));
         }
         let deadline = Instant::now() + Headers::parse_unconditional(&head.headers)?.timeout(self.settings)?;
-        // For PUT and POST, the server does not acquire the user's in-flight permit, so the handler must.
-        let is_upload = matches!(head.method, Method::PUT | Method::POST);
-        let _permit = if is_upload { self.caller.acquire_permit()? } else { None };
+        // For PUT and POST, the server does not acquire the user's in-flight permit, so the handler must. A renewal
+        // needs none, so that the user's other requests cannot end a cut.
+        let needs_permit =
+            matches!(operation, CutOperation::Create | CutOperation::RecordBackup | CutOperation::RaiseFloor);
+        let _permit = if needs_permit { self.caller.acquire_permit()? } else { None };
         let query = head.uri.query();
         let action = match operation {
             CutOperation::Create => return self.create(query::create(query, deadline)?).await,

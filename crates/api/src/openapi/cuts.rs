@@ -20,7 +20,7 @@ pub(super) fn paths() -> [(String, Value); 4] {
     let cut = json!({
         "parameters": [id],
         "get": read(),
-        "put": operation("renewCut", "Restarts the time to live of a cut", vec![ttl()], DONE),
+        "put": renew(),
         "delete": operation("freeCut", "Frees a cut", Vec::new(), DONE),
     });
     [
@@ -60,6 +60,12 @@ fn read() -> Value {
     read["responses"]["200"]["content"] = page_content("One Row per line. The cursor is only in Scatter-Cursor.");
     read["responses"]["410"] = problem(410, "No node has this part of the cut any more.").document();
     read
+}
+
+fn renew() -> Value {
+    let mut renew = operation("renewCut", "Restarts the time to live of a cut", vec![ttl()], DONE);
+    renew["responses"]["410"] = problem(410, "No group has its part of the cut any more.").document();
+    renew
 }
 
 fn record_backup() -> Value {

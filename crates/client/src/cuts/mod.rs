@@ -96,11 +96,17 @@ impl Client {
         result.unwrap_or_else(|_| Err(CutError::Other(Reason::Unavailable("the client is shutting down".into()))))
     }
 
-    /// Applies `action` in every group. After a failure, some groups may have applied it.
+    /// Applies `action` in every group. After a failure, some groups may have applied it. The renewal of a cut that is
+    /// known to be gone fails with [`CutError::Lost`].
     #[doc(hidden)]
     pub async fn sweep(&self, action: CutAction, timeout: Option<Duration>) -> Result<(), CutError> {
-        let sweep = Sweep::new(action, self.range_starts());
-        self.cut_driver(&self.shared.cuts.sweeps)?.run(sweep, self.deadline(timeout)).await.map(drop)
+        let (sweep, deadline) = (Sweep::new(action.clone(), self.range_starts()), self.deadline(timeout));
+        let driver = self.cut_driver(&self.shared.cuts.sweeps)?;
+        let marks = driver.run(sweep, deadline).await?;
+        match action {
+            CutAction::Renew { id, .. } if self.is_cut_gone(id, &marks, deadline).await => Err(CutError::Lost),
+            _ => Ok(()),
+        }
     }
 
     /// Returns the cluster's ID, if a node has reported it.

@@ -7,9 +7,9 @@ use crate::limits::backoff;
 use crate::shared::NO_FORWARDING;
 use crate::survey::Survey;
 use parking_lot::Mutex;
-use scatter_core::cut::{CutCursor, MissingView, PageSources};
+use scatter_core::cut::{CutCursor, CutId, GroupMark, MissingView, PageSources};
 use scatter_core::scan::{Page, PageLimits};
-use scatter_core::types::NodeId;
+use scatter_core::types::{NodeId, Slot};
 use scatter_wire::{ClientBody, Refusal, ReplicaRole, ReplyBody};
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -97,6 +97,23 @@ impl Client {
             sources.on_failure(is_gone.then_some(MissingView::Gone));
         }
         Err(CutError::Lost)
+    }
+
+    /// Returns true if every member of every group answers that it has no view of its group. The leaders alone cannot
+    /// tell, because they may have restarted.
+    pub(super) async fn is_cut_gone(&self, id: CutId, marks: &[GroupMark], deadline: Instant) -> bool {
+        for GroupMark { group, members, served, .. } in marks {
+            let (from, to) = (served.start.clone(), Some(served.start.clone()));
+            let empty = CutCursor { id, group: *group, slot: Slot(0), nodes: members.clone(), from, to };
+            for node in members {
+                let limit = ATTEMPT_TIMEOUT.min(deadline.saturating_duration_since(Instant::now()) / 2);
+                let answer = tokio::time::timeout(limit, self.ask_for_page(*node, &empty, 1, limit)).await;
+                if !matches!(answer, Ok(Err(Miss::Gone))) {
+                    return false;
+                }
+            }
+        }
+        true
     }
 
     async fn ask_for_page(&self, node: NodeId, cursor: &CutCursor, rows: u32, limit: Duration) -> Result<Page, Miss> {

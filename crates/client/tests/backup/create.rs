@@ -1,6 +1,6 @@
 //! `backup create`: faults and retention.
 
-use crate::mock::Fault::{Delay, Disconnect, Hang, Header, Problem, ShortBody};
+use crate::mock::Fault::{Delay, Disconnect, Hang, Header, Problem, Proxy, ShortBody};
 use crate::{Setup, finish, sample, signal};
 use std::fs::{self, File};
 use std::os::unix::fs::MetadataExt as _;
@@ -31,9 +31,9 @@ async fn failed_backup_frees_its_cut_and_changes_nothing() {
     let old = setup.create("t").await;
     let line = "backup create t --keep 1";
     for (request, faults, code, message) in [
-        ("POST /v1/cuts", &[Problem(503, "group 7 has no majority")][..], 6, "group 7"),
+        ("POST /v1/cuts", &[Problem(503, "upgrade-incomplete")][..], 6, "upgrade-incomplete"),
         ("POST /v1/cuts", &[Problem(404, "unknown-path")], 1, "release without backups"),
-        ("cursor=3x4", &[Problem(410, "cut-lost"); 3], 1, "failed: cut-lost"),
+        ("cursor=3x4", &[Problem(410, "cut-lost"), Problem(403, "forbidden")], 8, "failed: forbidden"),
         ("cursor=1x0", &[Header("scatter-cursor", None)], 1, "exactly one of"),
         ("cursor=2x0", &[Header("scatter-end", Some("true"))], 1, "exactly one of"),
         ("cursor=1x0", &[ShortBody; 5], 1, "Scatter-Keys"),
@@ -112,12 +112,36 @@ async fn signals_leave_no_backup_that_looks_complete() {
 }
 
 #[tokio::test]
-async fn slow_backup_renews_its_cut_and_ignores_a_failed_renewal() {
+async fn slow_backup_renews_its_cut_and_reports_a_failed_renewal() {
     let setup = Setup::new().await;
     setup.inject("cursor=3x4", &[Delay]);
-    setup.inject("PUT /v1/cuts/c?ttl=60s", &[Problem(503, "unavailable")]);
-    setup.create("t --timeout 1m").await;
-    setup.wait_for_faults().await;
+    setup.inject("PUT /v1/cuts/c?ttl=60s", &[Problem(503, "unavailable"); 2]);
+    setup.expect(0, "backup create t --timeout 1m", "cannot renew cut c: unavailable").await;
+}
+
+#[tokio::test]
+async fn throttled_renewal_stops_the_pages_and_lengthens_the_ttl() {
+    let (setup, throttled) = (Setup::new().await, Problem(429, "rate-limited"));
+    // The page is requested again only if the renewal cancels it.
+    setup.inject("cursor=3x4", &[Hang, Problem(410, "cut-lost")]);
+    setup.inject("PUT /v1/cuts/c", &[throttled; 3]);
+    setup.inject("DELETE /v1/cuts/c", &[throttled; 2]);
+    let child = setup.spawn("", "backup create t --timeout 1h");
+    setup.wait_for_request("POST /v1/cuts?ttl=900s").await;
+    finish(child, Some(0), "").await;
+    assert_eq!(setup.requests("PUT /v1/cuts/c?ttl=900s").len(), 3);
+    assert_eq!(setup.mock.lock().open_cuts, 0);
+}
+
+#[tokio::test]
+async fn backup_waits_for_the_cluster_and_outlasts_many_lost_cuts() {
+    let (setup, outage) = (Setup::new().await, Problem(503, "group 7 has no majority"));
+    setup.inject("POST /v1/cuts", &[outage, outage, Proxy(502)]);
+    setup.expect(6, "backup create t --dry-run", "group 7").await;
+    setup.inject("cursor=3x4", &[Problem(410, "cut-lost"); 5]);
+    setup.expect(0, "backup create t", "to retry: group 7").await;
+    assert_eq!(setup.list("t", "state").await, ["complete"]);
+    assert_eq!(setup.mock.lock().open_cuts, 0);
 }
 
 #[tokio::test]
@@ -217,7 +241,7 @@ async fn hold_grows_to_its_limit_unless_it_was_given() {
     assert!(setup.requests("hold=2000ms")[0].contains("50000ms"));
     for (options, failures) in [("--hold 250ms", 1), ("", 3)] {
         setup.inject("POST /v1/cuts", &vec![interrupted; failures]);
-        setup.expect(6, &format!("backup create t {options}"), "failed: cut-interrupted").await;
+        setup.expect(6, &format!("backup create t --dry-run {options}"), "scatterctl: cut-interrupted").await;
     }
     assert_eq!(setup.requests("POST /v1/cuts").len(), 7);
 }

@@ -3,6 +3,7 @@
 mod create;
 mod mock;
 mod restore;
+mod s3;
 
 use mock::{Data, Fault, Mock};
 use parking_lot::Mutex;
@@ -82,6 +83,10 @@ impl Setup {
 
     fn take_data(&self) -> Data {
         std::mem::take(&mut self.mock.lock().data)
+    }
+
+    async fn wait_for_request(&self, text: &str) {
+        mock::wait_until(text, || !self.requests(text).is_empty()).await;
     }
 
     async fn wait_for_faults(&self) {

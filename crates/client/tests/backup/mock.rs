@@ -1,4 +1,4 @@
-//! An in-memory gateway and S3 bucket on one loopback port, with injected faults.
+//! An in-memory gateway, S3 bucket and STS on one loopback port, with injected faults.
 
 use axum::Router;
 use axum::body::{Body, Bytes};
@@ -7,6 +7,7 @@ use axum::http::request::Parts;
 use axum::response::Response;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use futures::StreamExt as _;
 use parking_lot::Mutex;
 use percent_encoding::percent_decode_str;
 use scatter_client::Key;
@@ -25,6 +26,8 @@ const PAGE_ROWS: usize = 4;
 #[derive(Clone, Copy)]
 pub(crate) enum Fault {
     Problem(u16, &'static str),
+    /// An error of S3 or STS, with its code.
+    S3(u16, &'static str),
     /// The body loses its last line, although the HTTP framing is intact.
     ShortBody,
     /// The connection closes inside the body.
@@ -49,7 +52,8 @@ pub(crate) struct Mock {
     pub(crate) open_cuts: usize,
     pub(crate) max_value_bytes: Option<usize>,
     pub(crate) objects: BTreeMap<String, Bytes>,
-    /// Each request as `METHOD URI IDEMPOTENCY_KEY TIMEOUT BODY_START`.
+    pub(crate) has_object_lock: bool,
+    /// Each request as `METHOD URI IDEMPOTENCY_KEY OTHER_HEADERS BODY_START`.
     pub(crate) log: Vec<String>,
     /// Each fault hits the next request whose log line contains the text.
     pub(crate) faults: Vec<(String, Fault)>,
@@ -63,9 +67,13 @@ pub(crate) async fn serve(mock: Arc<Mutex<Mock>>) -> String {
 }
 
 pub(crate) async fn wait_for_faults(mock: &Mutex<Mock>) {
+    wait_until("requests that meet the faults", || mock.lock().faults.is_empty()).await;
+}
+
+pub(crate) async fn wait_until(what: &str, holds: impl Fn() -> bool) {
     let started = Instant::now();
-    while !mock.lock().faults.is_empty() {
-        assert!(started.elapsed() < Duration::from_secs(60), "no request met the fault");
+    while !holds() {
+        assert!(started.elapsed() < Duration::from_secs(60), "timed out waiting for {what}");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
@@ -74,19 +82,31 @@ async fn handle(State(mock): State<Arc<Mutex<Mock>>>, request: Request) -> Respo
     let (head, body) = request.into_parts();
     let Ok(body) = axum::body::to_bytes(body, usize::MAX).await else { return Response::default() };
     let start = String::from_utf8_lossy(&body[..body.len().min(2000)]);
-    let timeout = head.headers.get("request-timeout");
-    let line = format!("{} {} {:?} {timeout:?} {start}", head.method, head.uri, head.headers.get("idempotency-key"));
+    let others =
+        ["request-timeout", "user-agent", "authorization", "x-amz-security-token"].map(|name| head.headers.get(name));
+    let line = format!("{} {} {:?} {others:?} {start}", head.method, head.uri, head.headers.get("idempotency-key"));
     let fault = mock.lock().faults.extract_if(.., |(text, _)| line.contains(text.as_str())).next();
     mock.lock().log.push(line);
     let respond = || mock.lock().respond(&head, body);
     match fault.map(|(_, fault)| fault) {
         None => respond().map(Body::from),
         Some(Fault::Problem(status, kind)) => problem(status, kind).map(Body::from),
+        Some(Fault::S3(status, code)) => s3_error(status, code, "injected").map(Body::from),
         Some(Fault::ShortBody) => respond().map(|body| {
             body.slice(..body.trim_ascii_end().iter().rposition(|byte| *byte == b'\n').map_or(0, |at| at + 1)).into()
         }),
         Some(Fault::Disconnect) => {
-            respond().map(|body| Body::from_stream(futures::stream::iter([Ok(body.slice(..1)), Err("closed")])))
+            let (mut head, body) = respond().into_parts();
+            head.headers.insert("content-length", body.len().into());
+            // The server sends the headers and the first byte while the stream yields.
+            let pieces = futures::stream::iter([Ok(body.slice(..1)), Err("closed")]);
+            Response::from_parts(
+                head,
+                Body::from_stream(pieces.then(|piece| async {
+                    tokio::task::yield_now().await;
+                    piece
+                })),
+            )
         }
         Some(Fault::Delay) => {
             wait_for_faults(&mock).await;
@@ -120,6 +140,23 @@ fn problem(status: u16, kind: &str) -> Response<Bytes> {
         json!({ "type": format!("urn:scatter:problem:{kind}"), "detail": kind, "outcome": outcome, "retryable": true });
     body["group"] = (kind == "overloaded").then_some("1").into();
     reply(status, &[("content-type", "application/problem+json"), ("retry-after", "0")], body.to_string())
+}
+
+fn s3_error(status: u16, code: &str, message: &str) -> Response<Bytes> {
+    let body = format!("<Error><Code>{code}</Code><Message>{message}</Message></Error>");
+    reply(status, &[("x-amz-bucket-region", "eu-west-3")], body)
+}
+
+/// Issues credentials that name the role and the token. They are due for a refresh at once.
+fn assume_role(head: &Parts) -> Response<Bytes> {
+    let [action, role, token] = ["Action", "RoleArn", "WebIdentityToken"].map(|name| parameter(head, name));
+    let end = humantime::format_rfc3339(SystemTime::now() + Duration::from_secs(60));
+    let body = format!(
+        "<{action}Response><{action}Result><Credentials><AccessKeyId>{role}</AccessKeyId>\
+         <SecretAccessKey>secret</SecretAccessKey><SessionToken>session-of-{token}</SessionToken>\
+         <Expiration>{end}</Expiration></Credentials></{action}Result></{action}Response>"
+    );
+    reply(200, &[], body)
 }
 
 fn parameter(head: &Parts, name: &str) -> String {
@@ -158,6 +195,7 @@ impl Mock {
                 return document(200, json!({ "keys": found.map(|key| self.row(key)).as_slice() }));
             }
             ("POST", "/v1/txn") => return self.txn(&serde_json::from_slice(&body).expect("JSON")),
+            ("POST", "/sts") => return assume_role(head),
             (_, path) if path.starts_with("/bucket") => return self.s3(head, body),
             _ => return self.key(head, body),
         }
@@ -229,6 +267,9 @@ impl Mock {
         let name = head.uri.path().trim_start_matches("/bucket").trim_start_matches('/');
         let headers = [("etag", "\"1\""), ("last-modified", "Thu, 01 Jan 2026 00:00:00 GMT")];
         match head.method.as_str() {
+            "PUT" if self.has_object_lock && !head.headers.contains_key("x-amz-checksum-sha256") => {
+                return s3_error(400, "InvalidRequest", "Object Lock needs Content-MD5 or an x-amz-checksum- header");
+            }
             "PUT" => drop(self.objects.insert(name.to_owned(), body)),
             "DELETE" => drop(self.objects.remove(name)),
             _ if name.is_empty() => return reply(200, &[], self.s3_listing(&parameter(head, "prefix"))),

@@ -3,6 +3,7 @@
 use crate::mock::Fault::{Disconnect, Hang, Problem, Proxy};
 use crate::mock::{Data, position};
 use crate::{Setup, finish, sample, signal};
+use aws_lc_rs::digest::{SHA256, digest};
 use std::fs;
 use std::time::SystemTime;
 
@@ -219,4 +220,61 @@ async fn batch_is_not_split_after_an_unknown_outcome() {
         setup.expect(5, "restore t --prefix users/", "an earlier attempt has an unknown outcome").await;
         assert_eq!(setup.requests("PUT /v1/kv"), [""; 0]);
     }
+}
+
+#[tokio::test]
+async fn backup_at_the_highest_floor_is_restored_without_a_floor() {
+    let setup = Setup::new().await;
+    setup.mock.lock().version = 1 << 62;
+    setup.create("t").await;
+    setup.take_data();
+    setup.expect(2, "restore t --dry-run", "pass --skip-version-floor").await;
+    setup.expect(0, "restore t --skip-version-floor", "").await;
+    assert_eq!((setup.take_data(), setup.requests("version-floor").len()), (sample(), 0));
+}
+
+#[tokio::test]
+async fn closed_output_fails_no_command() {
+    let setup = Setup::new().await;
+    // The second prelude leaves a pipe without a reader.
+    for prelude in ["exec >&- 2>&-", "mkfifo $$; exec 3<>$$ >$$ 2>&1 3<&-"] {
+        setup.inject("cursor=1x0", &[Problem(503, "unavailable")]);
+        for line in ["backup create t", "backup list t", "backup verify t", "restore t --overwrite"] {
+            finish(setup.spawn(prelude, line), Some(0), "").await;
+        }
+    }
+    setup.expect(1, "backup create t >/dev/full", "the operation succeeded").await;
+    assert_eq!(setup.list("t", "state").await, ["complete"; 3]);
+}
+
+#[tokio::test]
+async fn oversized_files_need_little_memory_despite_valid_checksums() {
+    let setup = Setup::new().await;
+    let sha256 =
+        |bytes: &[u8]| -> String { digest(&SHA256, bytes).as_ref().iter().map(|byte| format!("{byte:02x}")).collect() };
+    let verify = || setup.spawn("ulimit -d 100000; export TOKIO_WORKER_THREADS=1", "backup verify .");
+    let lines = "{\"key\":\"a\",\"value\":\"\"}\n".repeat(1_500_000);
+    let frames = zstd::bulk::compress(lines.as_bytes(), 1).unwrap();
+    fs::write(setup.path(LAST_FILE), &frames).unwrap();
+    for (keys, size, cluster, unknown, message) in [
+        (1, lines.len(), 1, 0, "more than 1 keys"),
+        (1_500_000, lines.len(), 1, 0, "invalid name or size"),
+        (1, 100, 1, 0, ".jsonl.zst is damaged"),
+        (1, 100, 1000, 3_000_000, "cluster ID is too long"),
+    ] {
+        let (bytes, cluster) = (frames.len(), "c".repeat(cluster));
+        let known = serde_json::json!({
+            "format": 1, "cluster": cluster, "version": 1, "time": "2026-01-01T00:00:00Z", "keys": keys, "bytes": bytes,
+            "files": [{
+                "name": LAST_FILE, "first": "", "last": "", "keys": keys, "bytes": bytes, "uncompressed_bytes": size,
+                "sha256": sha256(&frames),
+            }],
+        });
+        let fields = format!("\"unknown\":[{}0],{}", "0,".repeat(unknown), &known.to_string()[1..]);
+        let manifest = format!("{{\n  \"sha256\": \"{}\",\n{fields}", sha256(fields.as_bytes()));
+        fs::write(setup.path("manifest.json"), manifest).unwrap();
+        finish(verify(), Some(1), message).await;
+    }
+    fs::File::create(setup.path("manifest.json")).unwrap().set_len(1 << 30).unwrap();
+    finish(verify(), Some(1), "too large").await;
 }

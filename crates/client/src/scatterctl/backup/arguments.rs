@@ -66,4 +66,7 @@ pub(crate) struct Restore {
     /// Resumes an interrupted restore from the backup that it used; needs the same prefixes and gateway
     #[arg(long)]
     pub(super) resume: bool,
+    /// Does not raise the version floor, so versions and fencing tokens may fall
+    #[arg(long)]
+    pub(super) skip_version_floor: bool,
 }

@@ -8,6 +8,7 @@ use crate::keys::key_count;
 use crate::output::print_stderr;
 use futures::{StreamExt as _, stream};
 use std::time::SystemTime;
+use tokio::sync::Semaphore;
 
 /// An empty file that marks a backup while it is written or deleted. Retention may delete the remains of such a backup.
 pub(super) const MARKER: &str = "in-progress";
@@ -22,7 +23,7 @@ pub(super) fn new_name() -> String {
     format!("{time}-{:08x}", rand::random::<u32>())
 }
 
-fn is_name(name: &str) -> bool {
+pub(super) fn is_name(name: &str) -> bool {
     let pattern = "99999999T999999.999Z-ffffffff";
     name.len() == pattern.len()
         && name.bytes().zip(pattern.bytes()).all(|(byte, class)| match class {
@@ -77,9 +78,10 @@ async fn examine(store: Store) -> Option<Entry> {
 }
 
 async fn read_manifest(backup: &Store, listing: &Listing) -> Result<Manifest, Defect> {
-    if !listing.files.contains_key(manifest::NAME) {
-        return Err(Defect::Incomplete);
-    }
+    /// Limits the total size of the manifests that are read at once.
+    static BYTES: Semaphore = Semaphore::const_new(manifest::MAX_BYTES as usize);
+    let size = listing.files.get(manifest::NAME).ok_or(Defect::Incomplete)?.bytes;
+    let _permits = BYTES.acquire_many(size.min(manifest::MAX_BYTES) as u32).await;
     let bytes = backup.get(manifest::NAME, manifest::MAX_BYTES).await;
     Manifest::decode(&bytes.map_err(|failure| Defect::Unreadable(failure.text))?)
 }

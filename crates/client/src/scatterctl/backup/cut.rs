@@ -1,9 +1,10 @@
 //! Takes, reads, renews and frees a cut.
 
+use super::arguments::Create;
 use super::error;
 use super::manifest::{Summary, Time};
 use super::signals::Signals;
-use crate::error::Failure;
+use crate::error::{Exit, Failure};
 use crate::keys::Pacer;
 use crate::output::print_stderr;
 use crate::remote::{Remote, encoded};
@@ -15,15 +16,19 @@ use reqwest::header::{ACCEPT, HeaderName};
 use reqwest::{Method, RequestBuilder, StatusCode};
 use scatter_client::MAX_PAGE_ROWS;
 use serde::Deserialize;
+use std::cell::Cell;
 use std::convert::Infallible;
 use std::time::{Duration, Instant};
-use tokio::time::sleep;
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
 
 /// The TTL is short, so that the cut of a killed process soon frees its disk space.
-const TTL_SECONDS: u64 = 60;
-const RENEWAL_INTERVAL: Duration = Duration::from_secs(10);
-/// The longest wait for other cuts to end. It outlasts the cuts of killed backups.
-const MAX_WAIT: Duration = Duration::from_secs(TTL_SECONDS + 30);
+pub(super) const TTL: Duration = Duration::from_secs(60);
+/// The TTL once a renewal has been throttled, as older servers and proxies do. It outlasts the wait for the next one.
+const THROTTLED_TTL: Duration = Duration::from_secs(900);
+const RENEWALS_PER_TTL: u32 = 6;
+/// The longest wait to take or free a cut. It outlasts a server's restart, and the cuts of killed backups.
+const MAX_WAIT: Duration = Duration::from_secs(120);
 const WAIT_INTERVAL: Duration = Duration::from_secs(2);
 /// The holds that are tried in turn without `--hold`.
 const DEFAULT_HOLD: Duration = Duration::from_millis(250);
@@ -43,6 +48,12 @@ pub(super) struct Cut {
     pub(super) parts: Vec<Part>,
     #[serde(skip, default = "Instant::now")]
     pub(super) taken: Instant,
+    /// The TTL that renewals request.
+    #[serde(skip)]
+    pub(super) ttl: Cell<Duration>,
+    /// True while a renewal waits for a rate limit. Pages then wait too, so that they do not use up the allowance.
+    #[serde(skip)]
+    is_renewal_waiting: watch::Sender<bool>,
 }
 
 #[derive(Deserialize)]
@@ -60,40 +71,42 @@ pub(super) struct Page {
 }
 
 impl Cut {
-    pub(super) async fn take(remote: &Remote, hold: Option<Duration>, signals: &mut Signals) -> Result<Self, Failure> {
-        let mut result = Self::take_with(remote, hold.unwrap_or(DEFAULT_HOLD), signals).await;
-        for longer in LONGER_HOLDS {
-            let Err(Failure { text, problem, .. }) = &result else { break };
-            if hold.is_some() || !problem.as_ref().is_some_and(Problem::needs_more_time) {
-                break;
+    /// If this future is dropped, the server frees the cut, or the cut expires.
+    pub(super) async fn take(remote: &Remote, options: &Create, ttl: Duration) -> Result<Self, Failure> {
+        let mut longer_holds = LONGER_HOLDS.into_iter().filter(|_| options.hold.is_none());
+        let (mut hold, mut client, mut waiting_since) = (options.hold.unwrap_or(DEFAULT_HOLD), remote.clone(), None);
+        loop {
+            let failure = match Self::take_once(&client, hold, ttl).await {
+                Ok(cut) => return Ok(cut),
+                Err(failure) => failure,
+            };
+            let problem = failure.problem.as_ref();
+            if problem.is_some_and(Problem::needs_more_time)
+                && let Some(longer) = longer_holds.next()
+            {
+                print_stderr(&format!("retrying with --hold {longer:?}: {}", failure.text));
+                (hold, client) = (longer, remote.with_default_timeout(longer * TIMEOUT_IN_HOLDS));
+                continue;
             }
-            print_stderr(&format!("retrying with --hold {longer:?}: {text}"));
-            result = Self::take_with(&remote.with_default_timeout(longer * TIMEOUT_IN_HOLDS), longer, signals).await;
+            let is_outage = failure.exit == Exit::Unavailable && !problem.is_some_and(Problem::is_upgrade_incomplete);
+            let waits = is_throttled(&failure) || (is_outage && !options.dry_run);
+            let begin_wait = || {
+                print_stderr(&format!("waiting up to {MAX_WAIT:?} to retry: {}", failure.text));
+                Instant::now()
+            };
+            if !waits || waiting_since.get_or_insert_with(begin_wait).elapsed() > MAX_WAIT {
+                return Err(failure);
+            }
+            sleep(WAIT_INTERVAL).await;
         }
-        result
     }
 
-    async fn take_with(remote: &Remote, hold: Duration, signals: &mut Signals) -> Result<Self, Failure> {
-        let path = format!("/v1/cuts?ttl={TTL_SECONDS}s&hold={}ms", hold.as_millis());
-        let (started, mut has_warned) = (Instant::now(), false);
-        loop {
-            // If a signal cancels this request, the server frees the cut, or the cut expires.
-            match signals.guard(remote.send(remote.data_request(Method::POST, &path), Effect::Read)).await {
-                Ok(HttpResponse { status, headers, body }) => {
-                    let cut = serde_json::from_slice(&body).ok().filter(|cut: &Self| !cut.parts.is_empty());
-                    return cut.ok_or_else(|| remote.foreign(status, &headers, Effect::Read));
-                }
-                Err(failure)
-                    if failure.status == Some(StatusCode::TOO_MANY_REQUESTS) && started.elapsed() < MAX_WAIT =>
-                {
-                    if !std::mem::replace(&mut has_warned, true) {
-                        print_stderr(&format!("waiting up to {}s to retry: {}", MAX_WAIT.as_secs(), failure.text));
-                    }
-                    signals.guard(sleep(WAIT_INTERVAL).map(Ok)).await?;
-                }
-                Err(failure) => return Err(failure),
-            }
-        }
+    async fn take_once(remote: &Remote, hold: Duration, ttl: Duration) -> Result<Self, Failure> {
+        let path = format!("/v1/cuts?ttl={}s&hold={}ms", ttl.as_secs(), hold.as_millis());
+        let HttpResponse { status, headers, body } =
+            remote.send(remote.data_request(Method::POST, &path), Effect::Read).await?;
+        let cut = serde_json::from_slice(&body).ok().filter(|cut: &Self| !cut.parts.is_empty());
+        Ok(Self { ttl: ttl.into(), ..cut.ok_or_else(|| remote.foreign(status, &headers, Effect::Read))? })
     }
 
     /// Returns the summary with the server's estimates of the number and uncompressed size of the keys.
@@ -107,7 +120,7 @@ impl Cut {
         let query = format!("?cursor={}&limit={MAX_PAGE_ROWS}", encoded(cursor.as_bytes()));
         let request = || self.request(pacer.remote, Method::GET, &query).header(ACCEPT, "application/x-ndjson");
         for _ in 0..MAX_PAGE_ATTEMPTS {
-            let HttpResponse { headers, body, .. } = pacer.send(request, Effect::Read).await?;
+            let HttpResponse { headers, body, .. } = self.send_after_renewal(pacer, request).await?;
             let field = |name| header(&headers, &HeaderName::from_static(name));
             let keys = field("scatter-keys").and_then(|text| text.parse().ok());
             if let Some(keys) = keys.filter(|keys| count_lines(&body) == Some(*keys)) {
@@ -124,23 +137,67 @@ impl Cut {
         Err(error("a page of the cut does not match its Scatter-Keys header; check the proxies before the gateway"))
     }
 
-    pub(super) async fn keep_alive(&self, remote: &Remote) -> Infallible {
+    async fn send_after_renewal(
+        &self,
+        pacer: &Pacer<'_>,
+        request: impl Fn() -> RequestBuilder,
+    ) -> Result<HttpResponse, Failure> {
+        let mut is_waiting = self.is_renewal_waiting.subscribe();
         loop {
-            sleep(RENEWAL_INTERVAL).await;
-            // A failure is harmless unless the cut expires, which the next page reports.
-            let _ = remote.send(self.request(remote, Method::PUT, &format!("?ttl={TTL_SECONDS}s")), Effect::Read).await;
+            let may_send = !*is_waiting.borrow_and_update();
+            tokio::select! {
+                result = pacer.send(&request, Effect::Read), if may_send => return result,
+                _ = is_waiting.changed() => {}
+            }
         }
     }
 
-    pub(super) async fn free(&self, remote: &Remote) {
-        if let Err(Failure { text, .. }) = remote.send(self.request(remote, Method::DELETE, ""), Effect::Read).await {
-            print_stderr(&format!("warning: cannot free cut {}, which expires in {TTL_SECONDS}s: {text}", self.id));
+    pub(super) async fn keep_alive(&self, remote: &Remote) -> Infallible {
+        let request = || self.request(remote, Method::PUT, &format!("?ttl={}s", self.ttl.get().as_secs()));
+        let (pacer, mut has_failed) = (Pacer::new(remote), false);
+        loop {
+            sleep(if has_failed { WAIT_INTERVAL } else { self.ttl.get() / RENEWALS_PER_TTL }).await;
+            let mut result = remote.send(request(), Effect::Read).await;
+            if result.as_ref().is_err_and(is_throttled) {
+                self.ttl.set(THROTTLED_TTL);
+                self.is_renewal_waiting.send_replace(true);
+                result = pacer.send(request, Effect::Read).await;
+                self.is_renewal_waiting.send_replace(false);
+            }
+            // Even a lost cut is harmless if all pages have been read, so only a page can end the backup.
+            if !std::mem::replace(&mut has_failed, result.is_err())
+                && let Err(Failure { text, .. }) = result
+            {
+                print_stderr(&format!("warning: cannot renew cut {}: {text}", self.id));
+            }
         }
+    }
+
+    /// Fails only if a signal ends the wait for a rate limit.
+    pub(super) async fn free(&self, remote: &Remote, signals: &mut Signals) -> Result<(), Failure> {
+        let (pacer, request) = (Pacer::new(remote), || self.request(remote, Method::DELETE, ""));
+        let mut result = remote.send(request(), Effect::Read).await;
+        if result.as_ref().is_err_and(is_throttled) {
+            let retries = timeout(MAX_WAIT, pacer.send(request, Effect::Read));
+            result = signals.guard(retries.map(Ok)).await?.unwrap_or(result);
+        }
+        if let Err(Failure { text, .. }) = result {
+            print_stderr(&format!(
+                "warning: cannot free cut {}, which expires in {:?}: {text}",
+                self.id,
+                self.ttl.get()
+            ));
+        }
+        Ok(())
     }
 
     fn request(&self, remote: &Remote, method: Method, query: &str) -> RequestBuilder {
         remote.data_request(method, &format!("/v1/cuts/{}{query}", encoded(self.id.as_bytes())))
     }
+}
+
+fn is_throttled(failure: &Failure) -> bool {
+    failure.status == Some(StatusCode::TOO_MANY_REQUESTS)
 }
 
 /// Returns `None` if the text is not UTF-8 or ends inside a line.

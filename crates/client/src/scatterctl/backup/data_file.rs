@@ -19,6 +19,8 @@ const SUFFIX: &str = ".jsonl.zst";
 const TARGET_BYTES: u64 = 8 << 20;
 /// The maximum size of a file. It leaves space for the largest value with every byte escaped.
 pub(super) const MAX_BYTES: u64 = 128 << 20;
+/// The maximum number of keys in a file. Even the shortest lines fill a file with fewer.
+pub(super) const MAX_KEYS: u64 = 500_000;
 const ZSTD_LEVEL: i32 = 1;
 /// The number of files that are fetched and decoded at once.
 const MAX_CONCURRENT_READS: usize = 3;
@@ -129,6 +131,9 @@ fn decode(frames: Bytes, file: &FileEntry) -> Result<Vec<Write>, String> {
     let text = std::str::from_utf8(&buffer).map_err(|why| why.to_string())?;
     let mut writes = Vec::new();
     for line in serde_json::Deserializer::from_str(text).into_iter::<Line<'_>>() {
+        if writes.len() as u64 == file.keys {
+            return Err(format!("it has more than {} keys", file.keys));
+        }
         let write = line.map_err(|why| why.to_string())?.into_write(&buffer);
         writes.push(write.map_err(|why| format!("line {}: {why}", writes.len() + 1))?);
     }

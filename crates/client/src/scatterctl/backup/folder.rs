@@ -1,5 +1,6 @@
 //! Private and durable files in a local directory.
 
+use super::catalog;
 use super::store::{FileInfo, Listing};
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, ErrorKind, Read as _, Write as _};
@@ -51,7 +52,9 @@ pub(super) fn list(dir: &Path) -> io::Result<Listing> {
         let Ok(name) = entry.file_name().into_string() else { continue };
         if entry.file_type()?.is_dir() {
             listing.directories.insert(name);
-        } else if let Some(file) = if_found(fs::metadata(entry.path()))?.filter(fs::Metadata::is_file) {
+        } else if catalog::is_backup_file(&name)
+            && let Some(file) = if_found(fs::metadata(entry.path()))?.filter(fs::Metadata::is_file)
+        {
             listing.files.insert(name, FileInfo { bytes: file.len(), modified: file.modified()? });
         }
     }

@@ -11,8 +11,10 @@ pub(super) const NAME: &str = "manifest.json";
 pub(super) const FORMAT: u64 = 1;
 /// The maximum size of a manifest. It is enough for about 700,000 files.
 pub(super) const MAX_BYTES: u64 = 256 << 20;
+/// The maximum length of a cluster ID, and of the description of damage, which can quote the damaged file.
+const MAX_TEXT: usize = 300;
 
-#[derive(Serialize, Deserialize)]
+#[derive(Serialize)]
 pub(super) struct Manifest {
     pub(super) format: u64,
     #[serde(flatten)]
@@ -79,7 +81,7 @@ pub(super) enum Defect {
 
 impl Defect {
     pub(super) fn damaged(file: &str, why: impl ToString) -> Self {
-        Self::Damaged { file: file.to_owned(), why: why.to_string() }
+        Self::Damaged { file: file.to_owned(), why: why.to_string().chars().take(MAX_TEXT).collect() }
     }
 
     pub(super) const fn state(&self) -> &'static str {
@@ -107,7 +109,8 @@ impl Defect {
 impl Manifest {
     pub(super) fn encode(&self) -> Result<Vec<u8>, Failure> {
         let text = serde_json::to_string_pretty(self).map_err(|cause| error(cause.to_string()))? + "\n";
-        let sealed = seal(text.trim_start_matches("{\n").as_bytes());
+        let fields = text.trim_start_matches("{\n").as_bytes();
+        let sealed = [seal(fields).as_bytes(), fields].concat();
         if sealed.len() as u64 > MAX_BYTES {
             return Err(error(format!("the manifest would exceed {MAX_BYTES} bytes")));
         }
@@ -119,15 +122,29 @@ impl Manifest {
         struct Header {
             format: u64,
         }
+        #[derive(Deserialize)]
+        struct Files {
+            files: Vec<FileEntry>,
+        }
+        let damaged = |why| Defect::damaged(NAME, why);
         // A newer format may change everything else, including the checksum.
-        let Header { format } = serde_json::from_slice(bytes).map_err(|why| Defect::damaged(NAME, why))?;
+        let Header { format } = serde_json::from_slice(bytes).map_err(damaged)?;
         if format > FORMAT {
             return Err(Defect::NewerFormat(format));
         }
-        if bytes.splitn(3, |byte| *byte == b'\n').nth(2).is_none_or(|fields| seal(fields) != bytes) {
+        if bytes
+            .splitn(3, |byte| *byte == b'\n')
+            .nth(2)
+            .is_none_or(|fields| !bytes.starts_with(seal(fields).as_bytes()))
+        {
             return Err(Defect::damaged(NAME, "its SHA-256 checksum does not match"));
         }
-        let manifest: Self = serde_json::from_slice(bytes).map_err(|why| Defect::damaged(NAME, why))?;
+        // The summary is parsed separately, because `flatten` would keep all unknown fields in memory.
+        let Files { files } = serde_json::from_slice(bytes).map_err(damaged)?;
+        let manifest = Self { format, summary: serde_json::from_slice(bytes).map_err(damaged)?, files };
+        if manifest.summary.cluster.len() > MAX_TEXT {
+            return Err(Defect::damaged(NAME, "its cluster ID is too long"));
+        }
         let total = |of: fn(&FileEntry) -> u64| manifest.files.iter().map(of).try_fold(0, u64::checked_add);
         if total(|file| file.keys).zip(total(|file| file.bytes))
             != Some((manifest.summary.keys, manifest.summary.bytes))
@@ -135,7 +152,10 @@ impl Manifest {
             return Err(Defect::damaged(NAME, "its totals do not match its files"));
         }
         for file in &manifest.files {
-            if !data_file::is_name(&file.name) || file.bytes.max(file.uncompressed_bytes) > data_file::MAX_BYTES {
+            if !data_file::is_name(&file.name)
+                || file.bytes.max(file.uncompressed_bytes) > data_file::MAX_BYTES
+                || file.keys > data_file::MAX_KEYS
+            {
                 return Err(Defect::damaged(NAME, format!("the entry `{}` has an invalid name or size", file.name)));
             }
         }
@@ -152,9 +172,9 @@ impl Manifest {
     }
 }
 
-/// Prepends the manifest's first two lines, which hold the checksum of the remaining lines.
-fn seal(fields: &[u8]) -> Vec<u8> {
-    [format!("{{\n  \"sha256\": \"{}\",\n", sha256(fields)).as_bytes(), fields].concat()
+/// Returns the manifest's first two lines, which hold the checksum of the remaining lines.
+fn seal(fields: &[u8]) -> String {
+    format!("{{\n  \"sha256\": \"{}\",\n", sha256(fields))
 }
 
 #[cfg(test)]

@@ -19,6 +19,7 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _};
 use reqwest::{Method, StatusCode};
+use scatter_core::cut::MAX_FLOOR;
 use scatter_core::txn::MAX_TRANSACTION_BYTES;
 use serde_json::json;
 use std::ffi::OsString;
@@ -44,7 +45,8 @@ pub(crate) async fn restore(remote: &Remote, output: &Output, options: Restore) 
     if options.dry_run {
         return output.show(&document, &format!("would restore {what}"));
     }
-    document["version_floor"] = job.raise_floor().await.map_err(unwritten)?.into();
+    let floor = if options.skip_version_floor { None } else { Some(job.raise_floor().await.map_err(unwritten)?) };
+    document["version_floor"] = floor.into();
     if let Err(Failure { exit, text, .. }) = Signals::install()?.guard(job.write(keys)).await {
         let next = if job.checkpoint.read().is_ok_and(|saved| saved.manifest_sha256 == job.done.manifest_sha256) {
             "continue with --resume".to_owned()
@@ -106,6 +108,11 @@ impl<'a> Job<'a> {
 
     /// Checks the backup and the destination. Returns the number of selected keys.
     async fn check(&self, options: &Restore) -> Result<u64, Failure> {
+        if !options.skip_version_floor && version_floor(&self.summary, SystemTime::now()) > MAX_FLOOR.0 {
+            let text = "the backup's versions are too high for a version floor; pass --skip-version-floor to restore \
+                        it with lower versions and fencing tokens";
+            return Err(Failure::new(Exit::Usage, text));
+        }
         let bar = progress("verifying", Some(self.files.iter().map(|file| file.keys).sum()));
         let mut files = data_file::read_all(&self.backup, &self.files, &self.selection);
         let (mut keys, mut largest) = (self.done.keys, None);

@@ -3,21 +3,20 @@
 use super::{blocking, error, folder, s3};
 use crate::error::{Exit, Failure};
 use bytes::Bytes;
-use object_store::aws::AmazonS3;
 use object_store::path::Path as ObjectPath;
-use object_store::{ObjectStore as _, ObjectStoreExt as _};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Display};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::SystemTime;
 
 #[derive(Clone)]
 pub(super) enum Store {
     Folder(PathBuf),
-    S3 { client: AmazonS3, bucket: String, prefix: ObjectPath },
+    S3 { client: Arc<s3::Client>, bucket: String, prefix: ObjectPath },
 }
 
-/// The direct children of a directory.
+/// The direct children of a directory. Those that belong to no backup may be omitted.
 #[derive(Default)]
 pub(super) struct Listing {
     pub(super) directories: BTreeSet<String>,
@@ -43,7 +42,7 @@ impl Store {
             return Err(invalid());
         }
         let prefix = ObjectPath::parse(prefix).map_err(|_| invalid())?;
-        Ok(Self::S3 { client: s3::connect(bucket)?, bucket: bucket.to_owned(), prefix })
+        Ok(Self::S3 { client: s3::connect(bucket)?.into(), bucket: bucket.to_owned(), prefix })
     }
 
     pub(super) fn child(&self, name: &str) -> Self {
@@ -77,7 +76,7 @@ impl Store {
                 blocking(move || folder::put(&dir, &file, &bytes)).await.map_err(self.failed("write", name))
             }
             Self::S3 { client, prefix, .. } => {
-                client.put(&prefix.join(name), bytes.into()).await.map(drop).map_err(self.failed("write", name))
+                client.put(&prefix.join(name), bytes.into()).await.map_err(self.failed("write", name))
             }
         }
     }
@@ -87,13 +86,7 @@ impl Store {
             Self::Folder(path) => {
                 Ok(blocking(move || folder::get(&path, max_bytes)).await.map_err(self.failed("read", name))?.into())
             }
-            Self::S3 { client, prefix, .. } => {
-                let object = client.get(&prefix).await.map_err(self.failed("read", name))?;
-                if object.meta.size > max_bytes {
-                    return Err(self.failed("read", name)("file too large"));
-                }
-                object.bytes().await.map_err(self.failed("read", name))
-            }
+            Self::S3 { client, prefix, .. } => client.get(&prefix, max_bytes).await.map_err(self.failed("read", name)),
         }
     }
 
@@ -104,10 +97,9 @@ impl Store {
                 let file = name.to_owned();
                 blocking(move || folder::delete(&dir, &file)).await.map_err(self.failed("delete", name))
             }
-            Self::S3 { client, prefix, .. } => match client.delete(&prefix.join(name)).await {
-                Err(object_store::Error::NotFound { .. }) => Ok(()),
-                result => result.map_err(self.failed("delete", name)),
-            },
+            Self::S3 { client, prefix, .. } => {
+                client.delete(&prefix.join(name)).await.map_err(self.failed("delete", name))
+            }
         }
     }
 
@@ -116,7 +108,7 @@ impl Store {
         match self.clone() {
             Self::Folder(dir) => blocking(move || folder::list(&dir)).await.map_err(self.failed("list", "")),
             Self::S3 { client, prefix, .. } => {
-                let found = client.list_with_delimiter(Some(&prefix)).await.map_err(self.failed("list", ""))?;
+                let found = client.list(&prefix).await.map_err(self.failed("list", ""))?;
                 let name = |path: &ObjectPath| path.filename().unwrap_or_default().to_owned();
                 let files = found.objects.iter().map(|object| {
                     (name(&object.location), FileInfo { bytes: object.size, modified: object.last_modified.into() })

@@ -6,9 +6,11 @@ use scatter_e2e::cluster::{Cluster, Member, NO_POLICIES, put_with_retries, text}
 use scatter_e2e::cuts::{Cut, Rows, expect_status};
 use scatter_e2e::http::{self, Reply, Request};
 use scatter_e2e::operator::Operator;
-use scatter_e2e::wait;
+use scatter_e2e::process::Process;
+use scatter_e2e::{programs, wait};
 use serde_json::{Value, json};
 use std::net::SocketAddr;
+use std::process::Command;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 pub(crate) const OPEN_CUTS: &str = "scatter_cuts_open";
@@ -143,22 +145,24 @@ fn third_cut_is_rejected_until_one_is_freed() {
 #[test]
 fn cut_expires_after_its_latest_ttl() {
     let ring = ThreeGroups::start(1);
-    let renew = |cut: &Cut, ttl: &str| expect_status(204, ring.gateway, "PUT", &format!("{}?ttl={ttl}", cut.path()));
+    let renew = |cut: &Cut, ttl: &str| {
+        Request::new("PUT", &format!("{}?ttl={ttl}", cut.path())).call(ring.gateway).expect("a reply").status
+    };
     // On a busy host, a cut can expire before its renewal arrives.
     let renewed = wait::until("a cut is renewed in time", || {
         let cut = Cut::take(ring.gateway, "2s");
-        renew(&cut, "1h");
-        (http::get(ring.gateway, &cut.page_path()).expect("a reply").status == 200).then_some(cut)
+        (renew(&cut, "1h") == 204 && http::get(ring.gateway, &cut.page_path()).expect("a reply").status == 200)
+            .then_some(cut)
     });
     let later = Cut::take(ring.gateway, "2s");
     wait::until_true("the later cut expires", || {
         http::get(ring.gateway, &later.page_path()).expect("a reply").status == 410
     });
-    renew(&later, "1h");
+    wait::until_true("a renewal reports the loss", || renew(&later, "1h") == 410);
     assert_lost(&later, ring.gateway);
     assert_eq!(values(&renewed, ring.gateway), ["100"; 3]);
 
-    renew(&renewed, "1s");
+    wait::until_true("the TTL is shortened", || renew(&renewed, "1s") != 503);
     ring.wait_for_gauge(OPEN_CUTS, 0);
     assert_lost(&renewed, ring.gateway);
 }
@@ -176,6 +180,62 @@ fn cut_is_unavailable_while_its_node_is_down_and_lost_after_the_restart() {
     assert!(reply.status == 503 && reply.json()["retryable"] == true, "{}", reply.text());
     cluster.nodes[0].start();
     assert_lost(&cut, gateway);
+}
+
+/// Restarts a node so that it loses its views. Without the flush, it would pin them again when it replays its log.
+fn restart_without_views(node: &mut Member) {
+    write(node.http, "restart", "");
+    wait_for_flush(std::slice::from_ref(node));
+    assert!(node.terminate().success());
+    node.start();
+    node.wait_ready();
+}
+
+#[test]
+fn renewal_succeeds_while_only_a_follower_has_the_cut() {
+    let mut cluster = Cluster::start_with(2, &[&NO_POLICIES[..], &[FREQUENT_FLUSHES]].concat());
+    let (gateway, operator) = (cluster.start_gateway(), Operator { admin: cluster.start_admin() });
+    let cut = Cut::take(gateway, "1h");
+    restart_without_views(&mut cluster.nodes[0]);
+    for _ in 0..2 {
+        operator.run_operation(&cluster.group().0, "transfer-leader", "");
+        expect_status(204, gateway, "PUT", &cut.path());
+    }
+}
+
+#[test]
+fn backup_completes_despite_three_rollouts() {
+    let mut cluster = Cluster::start_with(3, &[FREQUENT_FLUSHES]);
+    let (address, target) = (cluster.start_gateway(), cluster.dir().join("backups"));
+    for key in ["a", "b", "c", "restart"] {
+        write(address, key, &key[..1].repeat(700_000));
+    }
+    let restarts = |backup: &Process| backup.output().matches("starting again").count();
+    // On a busy host, a backup can finish before the test has paused it. The test then tries a slower one.
+    let has_lost_three_cuts = ["700000", "200000", "70000"].into_iter().any(|rate| {
+        let mut command = Command::new(programs::path("scatterctl"));
+        command.args(["backup", "create", "--rate", rate, "--gateway", &address.to_string()]).arg(&target);
+        let mut backup = Process::start("scatterctl", command, &cluster.dir().join(format!("backup-{rate}.log")));
+        for rollout in 0..3 {
+            let is_running = wait::until("the backup has a new cut", || {
+                let has_cut = restarts(&backup) >= rollout
+                    && cluster.nodes.iter().all(|node| http::metric(node.http, OPEN_CUTS) > Some(0));
+                if backup.exit_status().is_some() { Some(false) } else { has_cut.then_some(true) }
+            });
+            if !is_running {
+                break;
+            }
+            backup.pause();
+            cluster.nodes.iter_mut().for_each(restart_without_views);
+            let gateway = cluster.gateway.as_mut().expect("a gateway");
+            assert!(gateway.terminate().success());
+            backup.resume();
+            gateway.start();
+        }
+        assert!(backup.wait().success() && backup.output().contains(": 4 keys"), "{}", backup.output());
+        restarts(&backup) >= 3
+    });
+    assert!(has_lost_three_cuts);
 }
 
 #[test]

@@ -52,3 +52,14 @@ fn backup_routes_need_their_own_permissions_and_are_audited() {
         assert!(!read_log().contains("canary"));
     }
 }
+
+#[test]
+fn user_over_the_bandwidth_limit_can_renew_and_free_a_cut() {
+    let (mut cluster, security) = Cluster::prepare_secure(1);
+    let user = add_user(&security, "archiver", "backup = true\nread = [\"*\"]", "bytes_per_second = 1");
+    cluster.start_all();
+    let server = gateway(&mut cluster).http;
+    let cut = Cut::take(server, "1h");
+    wait::until_true("pages are throttled", || send(&user, server, "GET", &cut.page_path()).status == 429);
+    assert_eq!(["PUT", "DELETE"].map(|method| send(&user, server, method, &cut.path()).status), [204; 2]);
+}

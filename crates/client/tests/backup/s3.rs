@@ -1,0 +1,133 @@
+//! Backups in S3: outages, credentials and bucket configurations.
+
+use crate::mock::Fault::{Disconnect, Problem, Proxy, S3};
+use crate::{Setup, finish, sample};
+use scatter_tls::issue::{Authority, validity};
+use scatter_tls::{Mode, Port, Tls, TlsSettings};
+use std::fs;
+use std::time::SystemTime;
+use tokio::net::{TcpListener, TcpStream};
+
+const DEFAULT_ATTEMPTS: &str = "unset AWS_MAX_ATTEMPTS";
+const CREATE: &str = "backup create s3://bucket/t --keep 1";
+
+/// Serves the mock over HTTPS with a certificate from `ca/authority.pem`, and returns the URL.
+async fn serve_https(setup: &Setup) -> String {
+    fs::create_dir(setup.path("ca")).expect("a directory");
+    let authority = Authority::create(&setup.path("ca"), "test").expect("a CA");
+    let http_certificate = authority.sign("s3", &["127.0.0.1".into()], validity(SystemTime::now(), 1)).expect("signed");
+    let http_key = http_certificate.with_extension("key");
+    let settings = TlsSettings { http: Mode::Require, http_certificate, http_key, ..TlsSettings::default() };
+    let (tls, mock) = (Tls::load(&settings, "test", false).expect("valid files"), setup.url.replace("http://", ""));
+    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+    let url = format!("https://{}", listener.local_addr().expect("bound"));
+    tokio::spawn(async move {
+        while let Ok((socket, _)) = listener.accept().await {
+            let (tls, mock) = (tls.clone(), mock.clone());
+            tokio::spawn(async move {
+                let mut client = tls.accept(Port::Http, socket).await?;
+                tokio::io::copy_bidirectional(&mut client, &mut TcpStream::connect(mock).await?).await
+            });
+        }
+    });
+    url
+}
+
+#[tokio::test]
+async fn web_identity_works_over_https_and_is_refreshed_between_retries() {
+    let setup = Setup::new().await;
+    let url = serve_https(&setup).await;
+    fs::write(setup.path("token"), "first-jwt").unwrap();
+    let role = format!(
+        "{DEFAULT_ATTEMPTS} AWS_ACCESS_KEY_ID AWS_SECRET_ACCESS_KEY
+         export AWS_ENDPOINT_URL={url} AWS_ENDPOINT_URL_STS={url}/sts AWS_CA_BUNDLE=ca/authority.pem
+         export AWS_ROLE_ARN=archiver AWS_WEB_IDENTITY_TOKEN_FILE=token"
+    );
+    fs::create_dir(setup.path("other")).unwrap();
+    Authority::create(&setup.path("other"), "other").unwrap();
+    finish(setup.spawn(&format!("{role} AWS_CA_BUNDLE=other/authority.pem"), CREATE), Some(1), "AWS_CA_BUNDLE").await;
+    finish(setup.spawn(&format!("{role} AWS_ENDPOINT_URL_STS={}/sts", setup.url), CREATE), Some(1), "use https").await;
+    assert_eq!(setup.requests(""), [""; 0]);
+
+    setup.inject("POST /sts", &[S3(400, "IDPCommunicationError"), Disconnect]);
+    setup.inject("session-of-first-jwt", &[S3(503, "SlowDown"); 1000]);
+    let child = setup.spawn(&role, CREATE);
+    setup.wait_for_request("session-of-first-jwt").await;
+    fs::write(setup.path("rotated"), "second-jwt").unwrap();
+    fs::rename(setup.path("rotated"), setup.path("token")).unwrap();
+    let run = child.wait_with_output().await.unwrap();
+    assert!(run.status.success() && !String::from_utf8_lossy(&run.stderr).contains("-jwt"), "{run:?}");
+    setup.take_data();
+    finish(setup.spawn(&role, "restore s3://bucket/t"), Some(0), "").await;
+    assert_eq!(setup.take_data(), sample());
+    for request in setup.requests(" /bucket") {
+        assert!(
+            ["Credential=archiver/", "session-of-", "scatterctl/"].iter().all(|text| request.contains(text)),
+            "{request}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn backup_and_restore_outlast_an_outage_with_one_cut() {
+    let (setup, file) = (Setup::new().await, "00003-00000.jsonl.zst");
+    setup.inject("list-type=2", &[Disconnect]);
+    setup.inject(file, &[S3(400, "RequestTimeout"), Proxy(502)]);
+    setup.inject(file, &[S3(503, "SlowDown"); 1000]);
+    let child = setup.spawn(DEFAULT_ATTEMPTS, CREATE);
+    setup.wait_for_request("PUT /v1/cuts/c").await;
+    setup.mock.lock().faults.clear();
+    finish(child, Some(0), "retrying").await;
+    assert_eq!(setup.requests("POST /v1/cuts").len(), 1);
+    setup.take_data();
+    setup.inject(file, &[Disconnect, S3(500, "InternalError"), Problem(429, "rate")]);
+    finish(setup.spawn(DEFAULT_ATTEMPTS, "restore s3://bucket/t"), Some(0), "retrying").await;
+    assert_eq!(setup.take_data(), sample());
+}
+
+#[tokio::test]
+async fn permanent_errors_are_explained_and_not_retried() {
+    let setup = Setup::new().await;
+    for (fault, message) in [
+        (S3(301, "PermanentRedirect"), "AWS_REGION=eu-west-3"),
+        (S3(400, "AuthorizationHeaderMalformed"), "AWS_REGION=eu-west-3"),
+        (S3(403, "AccessDenied"), "AccessDenied"),
+        (S3(507, "StorageFull"), "StorageFull"),
+    ] {
+        setup.inject("PUT /bucket", &[fault]);
+        setup.expect(1, CREATE, message).await;
+    }
+}
+
+#[tokio::test]
+async fn uploads_have_checksums_if_the_bucket_demands_them() {
+    let setup = Setup::new().await;
+    setup.expect(0, CREATE, "").await;
+    assert_eq!(setup.requests("x-amz-checksum"), [""; 0]);
+    setup.mock.lock().has_object_lock = true;
+    setup.expect(0, CREATE, "deleted").await;
+}
+
+#[tokio::test]
+async fn foreign_objects_and_files_are_ignored() {
+    let setup = Setup::new().await;
+    let old = setup.create("s3://bucket/t").await;
+    let names = ["", "/notes.txt", "..", "./a", "bell&#x7;", "a\tb/c"];
+    let foreign = ["t", &old["s3://bucket/".len()..]].map(|dir| names.map(|name| format!("{dir}/{name}"))).concat();
+    setup.mock.lock().objects.extend(foreign.iter().map(|name| (name.clone(), "x".into())));
+    setup.expect(0, "restore s3://bucket/t --overwrite", &old).await;
+    let new = setup.create("s3://bucket/t --keep 1").await;
+    assert_eq!(setup.list("s3://bucket/t", "location").await, [new]);
+    assert!(foreign.iter().all(|name| setup.mock.lock().objects.contains_key(name)));
+
+    let local = setup.create("t").await;
+    std::os::unix::fs::symlink("loop", setup.path("t/loop")).unwrap();
+    assert_eq!(setup.list("t", "location").await, [local]);
+}
+
+#[tokio::test]
+async fn oversized_listing_is_refused() {
+    let setup = Setup::new().await;
+    setup.mock.lock().objects.insert("x".repeat(16 << 20), "".into());
+    setup.expect(1, "backup list s3://bucket", "the response exceeds").await;
+}
