@@ -4,12 +4,16 @@
 mod bulk;
 #[path = "command_line/coordination.rs"]
 mod coordination;
+#[path = "command_line/credentials.rs"]
+mod credentials;
 #[path = "command_line/import.rs"]
 mod import;
 #[path = "command_line/lock.rs"]
 mod lock;
 #[path = "command_line/txn.rs"]
 mod txn;
+#[path = "command_line/unix.rs"]
+mod unix;
 
 use axum::Router;
 use axum::body::{Body, Bytes};

@@ -8,6 +8,7 @@ use clap::Args;
 use scatter_tls::{FileError, is_world_readable};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
@@ -35,6 +36,28 @@ pub(crate) struct ServerCredentials {
     pub(crate) authority: Option<PathBuf>,
     #[serde(skip)]
     pub(crate) identity: Option<(PathBuf, PathBuf)>,
+    /// The flags from which these credentials can be read again.
+    #[serde(skip)]
+    pub(crate) source: Option<Credentials>,
+}
+
+impl ServerCredentials {
+    fn tls_files(&self) -> impl Iterator<Item = &PathBuf> {
+        self.authority.iter().chain(self.identity.iter().flat_map(|(certificate, key)| [certificate, key]))
+    }
+
+    /// Returns a hash of the token and the TLS files. It leaves out pipes, which can be read only once.
+    pub(crate) fn fingerprint(&self) -> u64 {
+        let files = self.tls_files().filter(|path| path.is_file()).map(|path| FileError::read(None, path).ok());
+        BuildHasherDefault::<DefaultHasher>::new().hash_one((&self.token, files.collect::<Vec<_>>()))
+    }
+
+    /// Returns the current credentials from the same source, unless one of its files is a pipe or is invalid.
+    pub(crate) fn read_again(&self, address: &Address) -> Option<Self> {
+        let source = self.source.as_ref()?;
+        let is_repeatable = self.tls_files().chain(&source.token_file()).all(|path| path.is_file());
+        is_repeatable.then(|| source.for_server(address).ok())?
+    }
 }
 
 fn variable(name: &str) -> Option<std::ffi::OsString> {
@@ -42,9 +65,13 @@ fn variable(name: &str) -> Option<std::ffi::OsString> {
 }
 
 impl Credentials {
+    fn token_file(&self) -> Option<PathBuf> {
+        self.token_file.clone().or_else(|| variable("SCATTER_TOKEN_FILE").map(PathBuf::from))
+    }
+
     /// Returns the credentials from flags and environment variables.
     pub(crate) fn given(&self) -> Result<ServerCredentials, Failure> {
-        let token = match self.token_file.clone().or_else(|| variable("SCATTER_TOKEN_FILE").map(PathBuf::from)) {
+        let token = match self.token_file() {
             Some(path) => Some(parse_token(&read_secret(&path)?, &path.display().to_string())?),
             None => variable("SCATTER_TOKEN")
                 .map(|text| parse_token(text.as_encoded_bytes(), "$SCATTER_TOKEN"))
@@ -55,15 +82,16 @@ impl Credentials {
             token,
             authority,
             identity: self.client_certificate.clone().zip(self.client_key.clone()),
+            source: Some(self.clone()),
         })
     }
 
     /// Returns the credentials from flags and environment variables, falling back to the saved login for `address`.
     pub(crate) fn for_server(&self, address: &Address) -> Result<ServerCredentials, Failure> {
-        let ServerCredentials { token, authority, identity } = self.given()?;
+        let ServerCredentials { token, authority, identity, source } = self.given()?;
         let login = Logins::read()?.0.remove(&address.shown).unwrap_or_default();
         let token = token.or(login.token.filter(|_| identity.is_none()));
-        Ok(ServerCredentials { token, authority: authority.or(login.authority), identity })
+        Ok(ServerCredentials { token, authority: authority.or(login.authority), identity, source })
     }
 }
 

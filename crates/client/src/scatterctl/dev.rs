@@ -13,13 +13,13 @@ mod secure;
 use crate::arguments::Dev;
 use crate::error::{Exit, Failure};
 use crate::output::{Output, print_stderr};
+use crate::signals::SignalStream;
 use cluster_dir::ClusterDir;
 use layout::{Layout, Member};
 use process::{ChildProcess, is_ready, running_pid, terminate};
 use serde_json::json;
 use std::os::unix::process::CommandExt as _;
 use std::time::Duration;
-use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::time::Instant;
 
 /// The timeouts for the cluster to become ready and to stop.
@@ -59,13 +59,14 @@ pub(crate) async fn dev(output: &Output, arguments: Dev) -> Result<(), Failure> 
             return Err(Failure::new(Exit::Error, text));
         }
     }
-    let mut signals = Signals::new()?;
+    // Ctrl-C also stops a cluster that a script has started in the background, where SIGINT is ignored.
+    let mut signals = SignalStream::install_overriding(&[libc::SIGINT, libc::SIGTERM])?;
     dir.write_pid("run", std::process::id())?;
     print_stderr(&format!("starting {} nodes, a gateway and the admin page on {}", layout.nodes, dir.shown()));
     let mut cluster = Cluster { dir: &dir, layout, members, running: Vec::new() };
     let ended = tokio::select! {
         ended = cluster.serve(output, &arguments) => ended,
-        () = signals.next() => Ok(()),
+        _ = signals.next() => Ok(()),
     };
     let stopped = cluster.stop(&mut signals).await;
     ended.and(stopped)
@@ -86,24 +87,6 @@ fn exec_node(dir: &ClusterDir, arguments: &Dev, number: u16) -> Result<(), Failu
     print_stderr(&format!("{name} in the foreground: {}", member.url()));
     dir.write_pid(&name, std::process::id())?;
     Err(Failure::from(command.exec()))
-}
-
-/// The signals that stop the cluster: SIGINT, SIGTERM and SIGHUP.
-struct Signals([Signal; 3]);
-
-impl Signals {
-    fn new() -> std::io::Result<Self> {
-        Ok(Self([signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?, signal(SignalKind::hangup())?]))
-    }
-
-    async fn next(&mut self) {
-        let [interrupt, terminate, hangup] = &mut self.0;
-        tokio::select! {
-            _ = interrupt.recv() => {}
-            _ = terminate.recv() => {}
-            _ = hangup.recv() => {}
-        }
-    }
 }
 
 struct Cluster<'a> {
@@ -236,7 +219,7 @@ impl Cluster<'_> {
     }
 
     /// Stops all processes, including manually restarted nodes.
-    async fn stop(&mut self, signals: &mut Signals) -> Result<(), Failure> {
+    async fn stop(&mut self, signals: &mut SignalStream) -> Result<(), Failure> {
         let dir = self.dir;
         let alive = |cluster: &mut Self| -> Vec<String> {
             // Reap the children that have exited.
@@ -264,7 +247,7 @@ impl Cluster<'_> {
             tokio::select! {
                 () = tokio::time::sleep(POLL_INTERVAL) => {}
                 // A second SIGTERM makes the programs exit immediately.
-                () = signals.next() => end(&left, libc::SIGTERM),
+                _ = signals.next() => end(&left, libc::SIGTERM),
             }
             left = alive(self);
         }

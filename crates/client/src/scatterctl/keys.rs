@@ -35,6 +35,9 @@ use std::os::unix::ffi::OsStrExt as _;
 /// The maximum number of writes in flight.
 const MAX_CONCURRENT_WRITES: usize = 64;
 
+/// The maximum length of a parser's error message, which can quote a whole line of input.
+const MAX_ERROR_CHARS: usize = 500;
+
 /// A key with its value and metadata, in the JSON format of scans and exports.
 #[derive(Serialize, Deserialize, Default, Debug)]
 pub(crate) struct Row {

@@ -1,16 +1,18 @@
 //! `scatterctl lock`: acquires a lock, runs a command under a supervisor, and releases the lock.
 
 mod descendants;
+mod job;
+mod relay;
 mod supervised;
 mod supervisor;
+mod system;
 mod terminal;
-
-pub(crate) use supervisor::run_if_supervisor;
 
 use crate::backoff::Backoff;
 use crate::duration::duration;
 use crate::error::{Exit, Failure};
 use crate::keys::printable;
+use crate::notices;
 use crate::output::print_stderr;
 use crate::remote::{Remote, key_path};
 use crate::response::{HttpResponse, version};
@@ -26,12 +28,13 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::pin::pin;
 use std::time::Duration;
 use supervised::Supervised;
-use supervisor::Message;
 use terminal::TerminalSettings;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 pub(crate) const LOCK_HELP: &str = "\
 The command's environment has SCATTER_FENCING_TOKEN, SCATTER_LOCK_KEY and SCATTER_SESSION.
+
+The lock is held until the command and all its background processes have exited.
 
 The exit code is that of the command. It is 4 if another client still holds the lock when the wait ends, and 9 if the \
 lock is lost while the command runs.";
@@ -43,7 +46,7 @@ const STALL_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// The duration of a long poll that checks the key of a held lock.
 const KEY_POLL: Duration = Duration::from_secs(10);
 const MIN_POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// The time after which a user at a terminal is told about the wait.
+/// The time after which the user is told about a wait.
 const NOTICE_DELAY: Duration = Duration::from_secs(1);
 /// The time between SIGTERM and SIGKILL is half of the untrusted part of the time to live, up to `MAX_GRACE`.
 const GRACE_PERCENT: u32 = 5;
@@ -70,6 +73,16 @@ pub(crate) struct Lock {
     command: Vec<OsString>,
 }
 
+/// Runs the supervisor or the relay, if this process was started as one.
+pub(crate) fn run_if_helper() -> Option<std::io::Result<()>> {
+    let mut arguments = std::env::args_os();
+    match arguments.next()?.to_str()? {
+        supervisor::NAME => Some(supervisor::run(arguments)),
+        relay::NAME => Some(relay::run()),
+        _ => None,
+    }
+}
+
 /// Returns the exit code of the command.
 pub(crate) async fn lock(remote: &Remote, lock: Lock) -> Result<i32, Failure> {
     let give_up = lock.wait.or(lock.no_wait.then_some(Duration::ZERO)).map(|wait| Instant::now() + wait);
@@ -79,7 +92,7 @@ pub(crate) async fn lock(remote: &Remote, lock: Lock) -> Result<i32, Failure> {
     loop {
         let session = tokio::select! {
             session = holder.open_session(std::mem::take(&mut is_first)) => session?,
-            signal = signals.next() => signals::exit_by(signal?.number),
+            signal = signals.next() => signals::exit_by(signal),
         };
         let result = holder.use_session(&session, &mut signals).await;
         // Ending the session also undoes a request for the lock whose outcome is unknown.
@@ -87,6 +100,7 @@ pub(crate) async fn lock(remote: &Remote, lock: Lock) -> Result<i32, Failure> {
             () = holder.release(&session) => {}
             _ = signals.next(), if matches!(result, Ok(Outcome::Interrupted(_))) => {}
         }
+        notices::flush();
         match result {
             Ok(Outcome::Exited(code)) => return Ok(code),
             Ok(Outcome::Interrupted(signal)) => signals::exit_by(signal),
@@ -146,7 +160,7 @@ impl Holder<'_> {
         let mut keep_alive = pin!(session.keep_alive(self.remote));
         let token = tokio::select! {
             biased;
-            signal = signals.next() => return Ok(Outcome::Interrupted(signal?.number)),
+            signal = signals.next() => return Ok(Outcome::Interrupted(signal)),
             failure = &mut keep_alive => return Err(failure),
             token = self.acquire_with_notice(session) => token?,
         };
@@ -242,7 +256,7 @@ impl Holder<'_> {
                 Err(failure) if is_wait_too_long(&failure) && wait > MIN_POLL_INTERVAL => wait /= 2,
                 Err(failure) if failure.status != Some(StatusCode::NOT_MODIFIED) && !failure.is_temporary() => {
                     if !std::mem::replace(&mut has_warned, true) {
-                        print_stderr(&format!("scatterctl: cannot check the lock's key: {}", failure.text));
+                        notices::post(&format!("cannot check the lock's key: {}", failure.text));
                     }
                     sleep(KEY_POLL).await;
                 }
@@ -251,7 +265,7 @@ impl Holder<'_> {
         }
     }
 
-    /// Runs the command until it exits, and ends it early if `lost` returns a reason.
+    /// Runs the command until all its processes have exited, and ends them early if `lost` returns a reason.
     async fn run_command(
         &self,
         session: &Session,
@@ -273,29 +287,27 @@ impl Holder<'_> {
         let code = loop {
             tokio::select! {
                 biased;
-                Ok(signal) = signals.next() => {
-                    is_interrupted |= signal.number == libc::SIGINT;
-                    if !signal.is_from_keyboard {
-                        command.send(&Message::Signal(signal.number));
-                    }
+                signal = signals.next() => {
+                    is_interrupted |= signal == libc::SIGINT;
+                    command.forward(signal);
                 }
-                code = command.wait() => break code?,
+                code = command.wait() => break code,
                 text = &mut lost, if reason.is_none() => {
                     reason = Some(text);
-                    command.send(&Message::Deadline(uptime().min(session.trusted_until())));
+                    command.set_deadline(uptime().min(session.trusted_until()));
                 }
-                _ = renewed.changed(), if reason.is_none() => command.send(&Message::Deadline(session.trusted_until())),
+                _ = renewed.changed(), if reason.is_none() => command.set_deadline(session.trusted_until()),
             }
         };
-        match code {
+        if let Some(terminal) = terminal.filter(|_| !matches!(code, Ok(Some(_)))) {
+            terminal.restore();
+        }
+        match code? {
             Some(code) if is_interrupted && code == signals::exit_code(libc::SIGINT) => {
                 Ok(Outcome::Interrupted(libc::SIGINT))
             }
             Some(code) => Ok(Outcome::Exited(code)),
             None => {
-                if let Some(terminal) = terminal {
-                    terminal.restore();
-                }
                 let reason = reason.as_deref().unwrap_or("no keep-alive was confirmed in time");
                 Err(Failure::new(
                     Exit::LockLost,
@@ -310,7 +322,7 @@ impl Holder<'_> {
             && failure.exit != Exit::NotFound
         {
             let (ttl, cause) = (session.ttl, failure.text);
-            print_stderr(&format!("scatterctl: cannot end the lock's session, which expires within {ttl:?}: {cause}"));
+            notices::post(&format!("cannot end the lock's session, which expires within {ttl:?}: {cause}"));
         }
     }
 }

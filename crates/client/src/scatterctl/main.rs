@@ -17,11 +17,13 @@ mod drain;
 mod duration;
 mod error;
 mod escape;
+mod http_client;
 mod keys;
 mod load;
 mod lock;
 mod manual;
 mod membership;
+mod notices;
 mod output;
 mod remote;
 mod reshape;
@@ -42,8 +44,8 @@ use output::Output;
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
-    if let Some(result) = lock::run_if_supervisor() {
-        return result.map_or_else(|failure| fail(&failure), ExitCode::from);
+    if let Some(result) = lock::run_if_helper() {
+        return result.map_or_else(|error| fail(&error.into()), |()| ExitCode::SUCCESS);
     }
     let arguments = match Arguments::try_parse() {
         Ok(arguments) => arguments,
@@ -77,6 +79,7 @@ fn print_clap_message(message: &clap::Error) -> ExitCode {
 }
 
 fn fail(failure: &Failure) -> ExitCode {
+    notices::flush();
     output::print_stderr(&format!("scatterctl: {}", failure.text));
     ExitCode::from(failure.exit as u8)
 }

@@ -6,6 +6,9 @@ use clap::ValueEnum;
 use serde_json::Value;
 use std::io::{self, IsTerminal as _, Write as _};
 
+/// The number of rows that a listing buffers before printing, so that column widths can be computed.
+pub(crate) const ROWS_ALIGNED: usize = 1_000;
+
 #[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Format {
     /// Human-readable text
@@ -79,6 +82,19 @@ impl Output {
     pub(crate) fn table(&self, head: &[&str], rows: &[Vec<String>]) -> Result<(), Failure> {
         self.raw(table(head, rows).as_bytes())
     }
+}
+
+/// Returns once the reader of standard output has closed it, even if nothing is being written.
+pub(crate) async fn stdout_closed() {
+    let (sender, closed) = tokio::sync::oneshot::channel();
+    // A blocking task of Tokio would keep the process from exiting.
+    std::thread::spawn(move || {
+        let mut stdout = libc::pollfd { fd: libc::STDOUT_FILENO, events: 0, revents: 0 };
+        // SAFETY: the pointer is valid. Without requested events, the call reports only an error or a hangup.
+        while unsafe { libc::poll(&raw mut stdout, 1, -1) } < 1 {}
+        sender.send(())
+    });
+    let _ = closed.await;
 }
 
 pub(crate) fn stdout_error(error: &io::Error) -> Failure {

@@ -3,17 +3,18 @@
 use crate::address::Address;
 use crate::credentials::ServerCredentials;
 use crate::error::{Exit, Failure};
+use crate::http_client::HttpClient;
 use crate::response::{self, HttpResponse, Problem};
 use crate::server::{Effect, Server};
 use bytes::Bytes;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
-use reqwest::header::{ACCEPT_ENCODING, AUTHORIZATION, CONTENT_TYPE, HeaderMap, HeaderValue};
-use reqwest::redirect::Policy;
-use reqwest::{Client, Method, RequestBuilder, Response, StatusCode};
+use reqwest::header::{CONTENT_TYPE, HeaderMap};
+use reqwest::{Method, RequestBuilder, Response, StatusCode};
 use scatter_client::Key;
 use scatter_tls::client;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The bytes of a key that are percent-encoded in a path: all except unreserved characters and the slash.
@@ -22,6 +23,9 @@ const PATH: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'~')
 /// The time that `scatterctl` waits beyond the server's timeout, so that the server times out first and can report the
 /// outcome of a write.
 const TIMEOUT_MARGIN: Duration = Duration::from_secs(2);
+
+/// The maximum size of a response. It is enough for the largest page or transaction with every byte escaped.
+const MAX_RESPONSE_BYTES: usize = 256 << 20;
 
 const TXN_PATH: &str = "/v1/txn";
 pub(crate) const SESSIONS_PATH: &str = "/v1/sessions";
@@ -35,10 +39,10 @@ const ADMIN_TIMEOUT: Duration = Duration::from_secs(90);
 const PROXIES: [&str; 6] = ["http_proxy", "HTTP_PROXY", "https_proxy", "HTTPS_PROXY", "all_proxy", "ALL_PROXY"];
 
 /// An HTTP client for one server.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub(crate) struct Remote {
     server: Server,
-    http: Client,
+    http: Arc<HttpClient>,
     address: Address,
     timeout: Option<Duration>,
 }
@@ -50,33 +54,13 @@ impl Remote {
         server_credentials: &ServerCredentials,
         timeout: Option<Duration>,
     ) -> Result<Self, Failure> {
-        let usage = |text: String| Failure::new(Exit::Usage, text);
-        let is_tls = address.base.starts_with("https:");
-        // Redirects are reported instead of followed, because a redirect can turn a write into a GET. Compression is
-        // disabled, so that values are printed as the server sent them.
-        let mut headers = HeaderMap::from_iter([(ACCEPT_ENCODING, HeaderValue::from_static("identity"))]);
-        if let Some(token) = &server_credentials.token {
-            if !is_tls && !address.is_local {
-                return Err(usage(format!(
-                    "tokens are sent only over https or to localhost, not to {}",
-                    address.shown
-                )));
-            }
-            let mut value =
-                HeaderValue::try_from(format!("Bearer {token}")).map_err(|error| usage(error.to_string()))?;
-            value.set_sensitive(true);
-            headers.insert(AUTHORIZATION, value);
-        }
-        let identity =
-            server_credentials.identity.as_ref().map(|(certificate, key)| (certificate.as_path(), key.as_path()));
-        let tls = if is_tls {
-            client::config(server_credentials.authority.as_deref(), identity)?
-        } else {
-            client::without_roots()
-        };
-        let http = Client::builder().tcp_nodelay(true).redirect(Policy::none()).default_headers(headers);
-        let http = if address.is_local { http.no_proxy() } else { http }.use_preconfigured_tls(tls);
-        Ok(Self { server, http: http.build().map_err(|error| usage(error.to_string()))?, address, timeout })
+        let http = Arc::new(HttpClient::new(address.clone(), server_credentials.clone())?);
+        Ok(Self { server, http, address, timeout })
+    }
+
+    /// Reads the credentials again, and returns true if they have changed. A failed request does this by itself.
+    pub(crate) fn reload_credentials(&self) -> bool {
+        self.http.reload()
     }
 
     /// Fetches the current user's identity and roles from `/v1/auth`, which all Scatter servers serve as plain JSON.
@@ -133,7 +117,7 @@ impl Remote {
 
     /// Builds a request whose response may last forever.
     pub(crate) fn without_timeout(&self, method: Method, path: &str) -> RequestBuilder {
-        self.http.request(method, format!("{}{path}", self.address.base))
+        self.http.request(method, path)
     }
 
     /// Returns the timeout of a data request.
@@ -144,13 +128,13 @@ impl Remote {
     /// Builds a GET request to the admin server.
     pub(crate) fn get(&self, path: &str) -> RequestBuilder {
         let timeout = self.timeout.unwrap_or(DEFAULT_TIMEOUT) + TIMEOUT_MARGIN;
-        self.http.get(format!("{}{path}", self.address.base)).timeout(timeout)
+        self.http.request(Method::GET, path).timeout(timeout)
     }
 
     /// Builds a POST request for an admin operation.
     pub(crate) fn post(&self, path: &str, body: &serde_json::Value) -> RequestBuilder {
         let timeout = self.timeout.unwrap_or(ADMIN_TIMEOUT) + TIMEOUT_MARGIN;
-        self.http.post(format!("{}{path}", self.address.base)).timeout(timeout).json(body)
+        self.http.request(Method::POST, path).timeout(timeout).json(body)
     }
 
     /// Sends a request and reads the whole response. An unsuccessful response becomes an error with the matching exit
@@ -161,7 +145,7 @@ impl Remote {
 
     /// The first half of [`Self::send`]: returns once the response headers have arrived.
     pub(crate) async fn begin(&self, request: RequestBuilder, effect: Effect) -> Result<Response, Failure> {
-        request.send().await.map_err(|error| self.send_error(&error, effect))
+        self.http.send(request, effect).await.map_err(|error| self.send_error(&error, effect))
     }
 
     /// The second half of [`Self::send`]: reads and checks the response.
@@ -184,7 +168,7 @@ impl Remote {
             let text = format!("a proxy applied {encoding} encoding to the response from {}", self.address.shown);
             return Err(self.no_response_error(text, effect, Exit::Error));
         }
-        let body = response.bytes().await.map_err(|error| self.truncated_error(&error, effect))?;
+        let body = self.read_body(response, effect).await?;
         if status.is_success() {
             return Ok(HttpResponse { status, headers, body });
         }
@@ -208,6 +192,18 @@ impl Remote {
             problem.failure(status, effect)
         };
         Err(Failure { status: Some(status), problem: Some(problem), ..failure })
+    }
+
+    async fn read_body(&self, mut response: Response, effect: Effect) -> Result<Bytes, Failure> {
+        let mut body = Vec::new();
+        while let Some(chunk) = response.chunk().await.map_err(|error| self.truncated_error(&error, effect))? {
+            if body.len() + chunk.len() > MAX_RESPONSE_BYTES {
+                let text = format!("the response from {} exceeds {MAX_RESPONSE_BYTES} bytes", self.address.shown);
+                return Err(self.no_response_error(text, effect, Exit::Error));
+            }
+            body.extend_from_slice(&chunk);
+        }
+        Ok(body.into())
     }
 
     /// Returns the error for a response that is not from Scatter.

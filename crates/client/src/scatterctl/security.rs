@@ -2,6 +2,7 @@
 
 mod auth;
 mod certs;
+mod token_prompt;
 
 pub(crate) use auth::{AuthCommand, auth, login, logout};
 pub(crate) use certs::{CertsCommand, certs};

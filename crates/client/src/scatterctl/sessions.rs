@@ -7,7 +7,8 @@ pub(crate) use keep_alive::{Session, uptime};
 use crate::data::milliseconds;
 use crate::duration::duration;
 use crate::error::Failure;
-use crate::output::{Output, cell, print_stderr};
+use crate::escape;
+use crate::output::{Output, ROWS_ALIGNED, cell, print_stderr, table};
 use crate::remote::{Remote, SESSIONS_PATH};
 use crate::server::Effect;
 use clap::{Args, Subcommand};
@@ -118,7 +119,7 @@ async fn grant(remote: &Remote, request: RequestBuilder) -> Result<Session, Fail
 }
 
 async fn list(remote: &Remote, output: &Output) -> Result<(), Failure> {
-    let (mut sessions, mut cursor) = (Vec::new(), None::<String>);
+    let (mut sessions, mut cursor, mut has_begun) = (Vec::new(), None::<String>, false);
     loop {
         let request = remote.data_request(Method::GET, SESSIONS_PATH).query(&[("cursor", cursor)]);
         let parse = |page: Value| {
@@ -126,18 +127,33 @@ async fn list(remote: &Remote, output: &Output) -> Result<(), Failure> {
             Some(page["cursor"].as_str().map(str::to_owned))
         };
         cursor = fetch(remote, request, Effect::Read, parse).await?;
+        if sessions.len() >= ROWS_ALIGNED || (cursor.is_none() && !sessions.is_empty()) {
+            if !output.write_if_open(format_rows(output, &sessions, has_begun).as_bytes())? {
+                return Ok(());
+            }
+            (sessions, has_begun) = (Vec::new(), true);
+        }
         if cursor.is_none() {
             break;
         }
     }
     if output.is_json() {
-        output.json(&json!({ "sessions": sessions }))
-    } else if sessions.is_empty() {
-        print_stderr("no sessions");
-        Ok(())
-    } else {
-        output.table(&COLUMNS, &sessions.iter().map(cells).collect::<Vec<_>>())
+        return if has_begun { output.line("\n  ]\n}") } else { output.json(&json!({ "sessions": [] })) };
     }
+    if !has_begun {
+        print_stderr("no sessions");
+    }
+    Ok(())
+}
+
+/// Formats the next part of a listing. The first part starts with the table's header or opens the JSON document.
+fn format_rows(output: &Output, sessions: &[Value], has_begun: bool) -> String {
+    if output.is_json() {
+        let rows: Vec<_> = sessions.iter().map(|session| format!("\n{session:#}").replace('\n', "\n    ")).collect();
+        return format!("{}{}", if has_begun { "," } else { "{\n  \"sessions\": [" }, escape::json(&rows.join(",")));
+    }
+    let table = table(&COLUMNS, &sessions.iter().map(cells).collect::<Vec<_>>());
+    table.split_inclusive('\n').skip(has_begun.into()).collect()
 }
 
 fn cells(session: &Value) -> Vec<String> {

@@ -1,65 +1,57 @@
-//! Receives the signals that end `watch` and that `lock` passes on to its command.
-//!
-//! Tokio's signal streams do not suffice: they hide a signal's origin, and they override `nohup`.
+//! Catches the signals that would end this process, for commands that must clean up or pass them on.
 
 use libc::c_int;
+use std::future::poll_fn;
 use std::io;
-use std::os::fd::IntoRawFd as _;
-use std::sync::atomic::{AtomicI32, Ordering};
-use tokio::io::AsyncReadExt as _;
-use tokio::net::UnixStream;
+use std::task::Poll;
+use tokio::signal::unix::{Signal, signal};
 
 const CAUGHT: [c_int; 6] = [libc::SIGHUP, libc::SIGINT, libc::SIGQUIT, libc::SIGTERM, libc::SIGUSR1, libc::SIGUSR2];
 
-/// The handler writes each signal as one byte. This bit marks a signal from the keyboard.
-const FROM_KEYBOARD: u8 = 0x80;
-
-/// The socket to which the handler writes. It stays open until the process exits.
-static SOCKET: AtomicI32 = AtomicI32::new(-1);
-
-pub(crate) struct Signal {
-    pub(crate) number: c_int,
-    /// True for a key such as Ctrl-C, whose signal the terminal sends to the whole process group.
-    pub(crate) is_from_keyboard: bool,
-}
-
-pub(crate) struct SignalStream(UnixStream);
+pub(crate) struct SignalStream(Vec<(c_int, Signal)>);
 
 impl SignalStream {
-    /// Catches the signals in `CAUGHT`, except those that the parent process has set to be ignored.
+    /// Catches the signals in `CAUGHT`, except those that the parent process has set to be ignored, as `nohup` does.
     pub(crate) fn install() -> io::Result<Self> {
-        let (reader, writer) = UnixStream::pair()?;
-        SOCKET.store(writer.into_std()?.into_raw_fd(), Ordering::SeqCst);
-        for number in CAUGHT {
-            // SAFETY: all zeros are a valid `sigaction`, and the handler is async-signal-safe.
-            unsafe {
-                let mut action: libc::sigaction = std::mem::zeroed();
-                libc::sigaction(number, std::ptr::null(), &raw mut action);
-                if action.sa_sigaction != libc::SIG_IGN {
-                    action.sa_sigaction = handle as *const () as usize;
-                    action.sa_flags = libc::SA_SIGINFO | libc::SA_RESTART;
-                    libc::sigaction(number, &raw const action, std::ptr::null_mut());
-                }
-            }
-        }
-        Ok(Self(reader))
+        Self::install_overriding(&[])
+    }
+
+    /// Like [`Self::install`], but catches the signals in `always` even if they are ignored.
+    pub(crate) fn install_overriding(always: &[c_int]) -> io::Result<Self> {
+        let numbers = CAUGHT.into_iter().filter(|number| always.contains(number) || !is_ignored(*number));
+        numbers.map(|number| Ok((number, signal(number.into())?))).collect::<io::Result<_>>().map(Self)
     }
 
     /// Waits for a signal. Cancelling the future loses no signal.
-    pub(crate) async fn next(&mut self) -> io::Result<Signal> {
-        let byte = self.0.read_u8().await?;
-        Ok(Signal { number: (byte & !FROM_KEYBOARD).into(), is_from_keyboard: byte & FROM_KEYBOARD != 0 })
+    pub(crate) async fn next(&mut self) -> c_int {
+        poll_fn(|context| {
+            let mut streams = self.0.iter_mut();
+            let caught = streams.find_map(|(number, stream)| stream.poll_recv(context).is_ready().then_some(*number));
+            caught.map_or(Poll::Pending, Poll::Ready)
+        })
+        .await
     }
 }
 
-extern "C" fn handle(number: c_int, info: *mut libc::siginfo_t, _context: *mut libc::c_void) {
-    // SAFETY: the kernel passes a valid `info`. `write` is async-signal-safe, and the socket does not block.
+fn is_ignored(signal: c_int) -> bool {
+    // SAFETY: all zeros are a valid `sigaction`, and the call only writes to it.
     unsafe {
-        let errno = *libc::__errno_location();
-        let is_from_keyboard = (*info).si_code == libc::SI_KERNEL && number != libc::SIGHUP;
-        let byte = number as u8 | if is_from_keyboard { FROM_KEYBOARD } else { 0 };
-        libc::write(SOCKET.load(Ordering::SeqCst), (&raw const byte).cast(), 1);
-        *libc::__errno_location() = errno;
+        let mut action: libc::sigaction = std::mem::zeroed();
+        libc::sigaction(signal, std::ptr::null(), &raw mut action);
+        action.sa_sigaction == libc::SIG_IGN
+    }
+}
+
+pub(crate) const fn name(signal: c_int) -> &'static str {
+    match signal {
+        libc::SIGHUP => "SIGHUP",
+        libc::SIGINT => "SIGINT",
+        libc::SIGQUIT => "SIGQUIT",
+        libc::SIGKILL => "SIGKILL",
+        libc::SIGTERM => "SIGTERM",
+        libc::SIGUSR1 => "SIGUSR1",
+        libc::SIGUSR2 => "SIGUSR2",
+        _ => "a signal",
     }
 }
 

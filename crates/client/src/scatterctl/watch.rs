@@ -13,6 +13,7 @@ use crate::server::Effect;
 use crate::signals::{self, SignalStream};
 use clap::{ArgGroup, Args};
 use events::{Event, Parser};
+use futures::FutureExt as _;
 use reqwest::header::ACCEPT;
 use reqwest::{Method, Response, StatusCode};
 use serde::Deserialize as _;
@@ -20,10 +21,12 @@ use serde_json::Value;
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt as _;
 use std::time::Duration;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 /// The server sends a comment after this time without an event.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(5);
+/// The time to wait for a signal after the output is closed. Ctrl-C also ends the reader, but must print the cursor.
+const SIGNAL_DELAY: Duration = Duration::from_millis(100);
 
 #[derive(Args, Debug)]
 #[command(group = ArgGroup::new("keys").required(true).multiple(true))]
@@ -77,7 +80,8 @@ pub(crate) async fn watch(remote: &Remote, output: Output, watch: Watch) -> Resu
     let mut signals = SignalStream::install()?;
     let mut watcher = Watcher { remote, output, watch, backoff: Backoff::default() };
     let ended = tokio::select! {
-        signal = signals.next() => Ok(signal?),
+        signal = signals.next() => Ok(signal),
+        () = output::stdout_closed().then(|()| sleep(SIGNAL_DELAY)) => return Ok(()),
         result = watcher.run() => match result {
             Ok(()) => return Ok(()),
             Err(failure) if failure.exit == Exit::Usage => return Err(failure),
@@ -87,7 +91,7 @@ pub(crate) async fn watch(remote: &Remote, output: Output, watch: Watch) -> Resu
     if let Some(cursor) = watcher.watch.cursor.filter(|_| !output.is_json()) {
         print_stderr(&format!("continue with --cursor {cursor}"));
     }
-    signals::exit_by(ended?.number)
+    signals::exit_by(ended?)
 }
 
 struct Watcher<'a> {
@@ -103,8 +107,13 @@ impl Watcher<'_> {
     async fn run(&mut self) -> Result<(), Failure> {
         // The first connection is not retried, so that a wrong URL is reported.
         let mut result = self.follow(self.connect().await?).await;
-        // During an upgrade, a load balancer can pick a gateway that has no route for watches.
-        let is_temporary = |failure: &&Failure| failure.is_temporary() || failure.status == Some(StatusCode::NOT_FOUND);
+        let remote = self.remote;
+        let is_temporary = |failure: &&Failure| match failure.status {
+            // During an upgrade, a load balancer can pick a gateway that has no route for watches.
+            Some(StatusCode::NOT_FOUND) => true,
+            Some(StatusCode::UNAUTHORIZED) => remote.reload_credentials(),
+            _ => failure.is_temporary(),
+        };
         while let Some(failure) = result.as_ref().err().filter(is_temporary) {
             self.backoff.pause(failure).await;
             result = async { self.follow(self.connect().await?).await }.await;

@@ -15,8 +15,13 @@ use tokio::sync::{mpsc, oneshot};
 
 pub(super) const ID: &str = "0123456789abcdef0123456789abcdef";
 
-async fn in_time<T>(future: impl Future<Output = T>) -> T {
+pub(super) async fn in_time<T>(future: impl Future<Output = T>) -> T {
     tokio::time::timeout(Duration::from_secs(60), future).await.expect("no timeout")
+}
+
+pub(super) fn kill(pid: libc::pid_t, signal: libc::c_int) {
+    // SAFETY: `kill` takes only integers.
+    assert_eq!(unsafe { libc::kill(pid, signal) }, 0);
 }
 
 /// A request that waits for its response. Dropping it leaves the connection silent.
@@ -41,7 +46,7 @@ impl Call {
         self.reply(200, &[("content-type", "application/json")], json!({ "id": ID, "ttl_ms": ttl_ms }).to_string());
     }
 
-    fn stream(self, events: impl Into<Body>) {
+    pub(super) fn stream(self, events: impl Into<Body>) {
         self.reply(200, &[("content-type", "text/event-stream")], events);
     }
 }
@@ -102,9 +107,27 @@ impl Run {
         line
     }
 
+    /// Reads standard error up to the end of `text`.
+    pub(super) async fn wait_for_error(&mut self, text: &str) {
+        let (stderr, mut seen) = (self.child.stderr.as_mut().expect("piped"), Vec::new());
+        while !seen.ends_with(text.as_bytes()) {
+            let byte = in_time(stderr.read_u8()).await;
+            seen.push(byte.unwrap_or_else(|_| panic!("no {text:?} in {}", super::text(&seen))));
+        }
+    }
+
+    pub(super) fn pid(&self) -> libc::pid_t {
+        self.child.id().expect("running").cast_signed()
+    }
+
     pub(super) fn signal(&self, signal: libc::c_int) {
-        // SAFETY: `kill` takes only integers, and the child has not been reaped.
-        assert_eq!(unsafe { libc::kill(self.child.id().expect("running").cast_signed(), signal) }, 0);
+        kill(self.pid(), signal);
+    }
+
+    /// Closes the output as `head` does, and waits for the exit.
+    pub(super) async fn close_output(mut self) -> ExitStatus {
+        drop(self.stdout);
+        in_time(self.child.wait()).await.expect("an exit")
     }
 
     /// Waits until every process that shares the output has exited. Returns the remaining output and the errors.
@@ -116,7 +139,7 @@ impl Run {
     }
 }
 
-fn event(name: &str, id: &str) -> String {
+pub(super) fn event(name: &str, id: &str) -> String {
     format!("event: {name}\nid: {id}\ndata: {{}}\n\n")
 }
 
@@ -124,7 +147,7 @@ fn change(id: &str, row: Value) -> String {
     format!("event: changes\nid: {id}\ndata: {}\n\n", json!({ "changes": [row] }))
 }
 
-fn closed(status: u16, kind: &str) -> String {
+pub(super) fn closed(status: u16, kind: &str) -> String {
     format!("event: closed\ndata: {}\n\n", problem(status, kind))
 }
 

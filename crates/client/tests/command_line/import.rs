@@ -182,6 +182,18 @@ async fn reads_compressed_input_and_detects_damage() {
 }
 
 #[tokio::test]
+async fn accepts_padded_gzip_and_explains_a_large_zstd_window() {
+    let file = gzip(br#"{"key":"a","value":"1"}"#);
+    for zeros in [1, 512] {
+        let padded = [file.clone(), vec![0; zeros]].concat();
+        check(&padded, &[], 0, &["a=1"], "").await;
+        refused([padded, file.clone()].concat(), &[], "a gap of zero bytes").await;
+    }
+    // An empty frame with a window of 2 GiB.
+    refused(b"\x28\xb5\x2f\xfd\x00\xa8\x01\0\0", &[], "zstd -d --long=31").await;
+}
+
+#[tokio::test]
 async fn a_long_pipe_is_buffered_in_a_temporary_file() {
     let (dir, server) = (tempfile::tempdir().expect("a directory"), Server::start().await);
     let input = etcd("a", &"x".repeat(100_000)).to_string().repeat(130);

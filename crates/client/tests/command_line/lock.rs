@@ -1,6 +1,6 @@
 //! Tests `lock`. The command's processes share the output of `scatterctl`, so its end proves that all have exited.
 
-use super::coordination::{Call, ID, Run};
+use super::coordination::{Call, ID, Run, kill};
 use std::fs::File;
 use std::io::Write as _;
 use std::os::fd::FromRawFd as _;
@@ -18,7 +18,7 @@ impl Call {
 }
 
 impl Run {
-    async fn grant_lock(&mut self, ttl_ms: u64) {
+    pub(super) async fn grant_lock(&mut self, ttl_ms: u64) {
         self.call("POST /v1/sessions").await.grant_session(ttl_ms);
         self.call("PUT /v1/kv/k").await.version(201, "\"7\"");
     }
@@ -34,7 +34,7 @@ impl Run {
         self.call(&format!("DELETE /v1/sessions/{ID}")).await.reply(204, &[], "");
     }
 
-    async fn expect(mut self, code: i32, printed: &str, error: &str) {
+    pub(super) async fn expect(mut self, code: i32, printed: &str, error: &str) {
         self.end_session().await;
         let (status, rest, errors) = self.finish().await;
         assert_eq!((status.code(), rest.as_str()), (Some(code), printed), "{errors}");
@@ -47,7 +47,6 @@ async fn command_gets_the_token_and_decides_the_exit_code() {
     let echo = "echo $SCATTER_FENCING_TOKEN $SCATTER_LOCK_KEY $SCATTER_SESSION; exit 42";
     for (command, code, printed) in [
         (&["sh", "-c", echo][..], 42, format!("7 k {ID}\n").as_str()),
-        (&["sh", "-c", "sleep 100 &"], 0, ""),
         (&["sh", "-c", "kill $$"], 143, ""),
         (&["/no/such/program"], 127, ""),
         (&["/"], 126, ""),
@@ -133,7 +132,7 @@ async fn signal_ends_the_wait_and_the_session() {
 
 #[tokio::test]
 async fn signal_reaches_the_command() {
-    let run = Run::holding("trap 'exit 33' USR1; sleep 100 & echo started; wait", HOUR_MS).await;
+    let run = Run::holding("trap 'kill -KILL $!; exit 33' USR1; sleep 100 & echo started; wait", HOUR_MS).await;
     run.signal(libc::SIGUSR1);
     run.expect(33, "", "").await;
 }
@@ -158,6 +157,8 @@ async fn command_outlives_the_ttl_but_not_the_session() {
         run.call("PUT /v1/sessions").await.grant_session(9_000);
     }
     run.call("PUT /v1/sessions").await.fail(404, "session-not-found");
+    run.wait_for_error("sent SIGTERM to 3 processes").await;
+    run.wait_for_error("sent SIGKILL to 3 processes").await;
     run.expect(9, "", "session-not-found").await;
 }
 
@@ -170,11 +171,12 @@ async fn silent_gateway_ends_the_command() {
 async fn command_does_not_outlive_a_killed_scatterctl() {
     let mut run = Run::holding(STUBBORN, HOUR_MS).await;
     run.signal(libc::SIGKILL);
+    run.wait_for_error("sent SIGKILL to 3 processes").await;
     assert_eq!(run.line().await, "");
 }
 
-/// Runs a command under the lock on a new terminal, and returns the other side of that terminal.
-async fn on_terminal(command: &[&str]) -> (Run, File) {
+/// Runs `scatterctl` in its own process group on a new terminal, and returns the other side of that terminal.
+pub(super) async fn start_on_terminal(line: &[&str]) -> (Run, File) {
     let (mut keyboard, mut terminal) = (0, 0);
     // SAFETY: the pointers are valid or null, and nothing else owns the new descriptors.
     let (keyboard, terminal) = unsafe {
@@ -190,7 +192,16 @@ async fn on_terminal(command: &[&str]) -> (Run, File) {
             Ok(())
         });
     };
-    let mut run = Run::start_with(&[&["lock", "k", "--"], command].concat(), attach).await;
+    (Run::start_with(line, attach).await, keyboard)
+}
+
+pub(super) fn has_echo(keyboard: &File) -> bool {
+    let settings = std::process::Command::new("stty").arg("-a").stdin(keyboard.try_clone().expect("a copy")).output();
+    super::text(&settings.expect("stty runs").stdout).contains(" echo ")
+}
+
+async fn on_terminal(command: &[&str]) -> (Run, File) {
+    let (mut run, keyboard) = start_on_terminal(&[&["lock", "k", "--"], command].concat()).await;
     run.grant_lock(HOUR_MS).await;
     (run, keyboard)
 }
@@ -201,8 +212,7 @@ async fn lost_lock_restores_the_terminal() {
     assert_eq!(run.line().await, "started\n");
     run.call("GET").await.fail(404, "key-not-found");
     run.call("DELETE").await;
-    let settings = std::process::Command::new("stty").arg("-a").stdin(keyboard).output().expect("stty runs");
-    assert!(super::text(&settings.stdout).contains(" echo "), "{settings:?}");
+    assert!(has_echo(&keyboard));
 }
 
 #[tokio::test]
@@ -213,4 +223,83 @@ async fn command_reads_the_terminal_and_gets_ctrl_c() {
     keyboard.write_all(b"\x03").expect("written");
     run.end_session().await;
     assert_eq!(run.finish().await.0.signal(), Some(libc::SIGINT));
+}
+
+#[tokio::test]
+async fn background_process_finishes_under_the_lock() {
+    let (mut run, mut keyboard) = on_terminal(&["sh", "-c", "head -n 1 </dev/tty & exit 42"]).await;
+    run.wait_for_error("still holding the lock for 1 process").await;
+    keyboard.write_all(b"finished\n").expect("written");
+    run.expect(42, "finished\n", "").await;
+}
+
+#[tokio::test]
+async fn ctrl_c_or_a_lost_lock_ends_background_processes() {
+    for code in [0, 9] {
+        let (mut run, mut keyboard) = on_terminal(&["sh", "-c", "trap '' INT; sleep 100 &"]).await;
+        run.wait_for_error("still holding the lock").await;
+        if code == 0 {
+            keyboard.write_all(b"\x03").expect("written");
+        } else {
+            run.call("GET").await.fail(404, "key-not-found");
+        }
+        run.expect(code, "", "sent SIGTERM to 1 process").await;
+    }
+}
+
+#[tokio::test]
+async fn service_behind_two_shells_shuts_down_at_its_own_pace() {
+    let service = "trap 'kill -KILL $!; exec head -n 1' TERM; sleep 100 & echo started; wait";
+    let shell = ["sh", "-c", r#""$@"; echo continued"#, "sh"];
+    let (mut run, mut keyboard) = on_terminal(&[&shell[..], &shell, &["sh", "-c", service]].concat()).await;
+    assert_eq!(run.line().await, "started\n");
+    run.signal(libc::SIGTERM);
+    run.wait_for_error("sent SIGTERM to 1 process").await;
+    run.wait_for_error("still holding the lock").await;
+    keyboard.write_all(b"stopped\n").expect("written");
+    run.expect(143, "stopped\n", "").await;
+}
+
+#[tokio::test]
+async fn each_signal_reaches_the_command_once() {
+    let script = "trap '' USR1; sleep 100 & trap 'echo one' USR1; trap 'echo two' USR2; echo started
+                  while :; do wait; done";
+    for launcher in ["env", "setsid"] {
+        let (mut run, _keyboard) = on_terminal(&[launcher, "sh", "-c", script]).await;
+        assert_eq!(run.line().await, "started\n");
+        run.signal(libc::SIGUSR1);
+        assert_eq!(run.line().await, "one\n");
+        // While `scatterctl` is paused, it cannot send a duplicate early enough to merge with the original.
+        if launcher == "env" {
+            run.signal(libc::SIGSTOP);
+        }
+        kill(-run.pid(), libc::SIGUSR1);
+        assert_eq!(run.line().await, "one\n");
+        run.signal(libc::SIGCONT);
+        for (signal, line) in [(libc::SIGUSR2, "two\n"), (libc::SIGUSR2, "two\n"), (libc::SIGUSR1, "one\n")] {
+            run.signal(signal);
+            assert_eq!(run.line().await, line, "{launcher}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn killed_supervisor_leaves_no_process_at_the_release() {
+    let mut run = Run::holding("setsid sleep 100 & echo started; echo $PPID; echo $!; wait", HOUR_MS).await;
+    let (supervisor, daemon) = (run.line().await, run.line().await);
+    kill(supervisor.trim().parse().expect("a PID"), libc::SIGKILL);
+    let release = run.call("DELETE").await;
+    assert!(!std::path::Path::new("/proc").join(daemon.trim()).exists());
+    release.reply(204, &[], "");
+    let (status, _, errors) = run.finish().await;
+    assert!(status.code() == Some(1) && errors.contains("sent SIGKILL to"), "{status}: {errors}");
+}
+
+#[tokio::test]
+async fn full_standard_error_does_not_stop_keep_alives() {
+    let fill = "dd if=/dev/zero of=/dev/fd/3 oflag=nonblock 3>&2 2>/dev/null; echo started; exec sleep 100";
+    let mut run = Run::holding(fill, 9_000).await;
+    for _ in 0..3 {
+        run.call("PUT /v1/sessions").await.fail(503, "unavailable");
+    }
 }

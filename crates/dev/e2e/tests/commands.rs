@@ -89,9 +89,10 @@ impl Drop for Dev {
     }
 }
 
-/// Starts `scatterctl dev` and waits until it reports that the cluster is ready.
+/// Starts `scatterctl dev` under `nohup` and waits until it reports that the cluster is ready.
 fn dev(dir: &Path, offset: u16, run: u32, extra_args: &[&str]) -> Dev {
-    let mut command = Command::new(programs::path("scatterctl"));
+    let mut command = Command::new("nohup");
+    command.arg(programs::path("scatterctl"));
     command.args(["dev", "--ports", &offset.to_string(), "--data"]).arg(dir.join("data")).args(extra_args);
     let mut dev = Dev(Process::start("scatterctl dev", command, &dir.join(format!("run-{run}.log"))));
     wait::until_true("the cluster is ready", || {
@@ -134,6 +135,8 @@ fn dev_cluster_restarts_with_its_data() {
     // A second node joins the existing single-node cluster.
     let Dev(running) = &mut dev(dir, offset, 2, &["--nodes", "2"]);
     assert_eq!(get_with_retries(gateway, "greeting"), Some(b"hello".to_vec()));
+    // Under `nohup`, the supervision continues after a hangup.
+    running.signal(libc::SIGHUP);
     kill(dir, "node-2");
     wait::until_true("the restart command is printed", || running.output().contains("dev --only 2"));
     let mut command = Command::new(programs::path("scatterctl"));

@@ -2,6 +2,7 @@
 
 mod documents;
 mod formats;
+mod gzip;
 mod plan;
 mod reader;
 mod scanner;

@@ -2,7 +2,7 @@
 
 use super::checkpoint::io_error;
 use super::framing::Marks;
-use super::{bytes_of, detect_format};
+use super::{MAX_ERROR_CHARS, bytes_of, detect_format};
 use crate::duration::MAX_TTL_MS;
 use crate::error::{Exit, Failure};
 use bytes::Bytes;
@@ -104,7 +104,7 @@ impl Lines {
     }
 
     fn line_error(&self, why: &str) -> Failure {
-        Failure::new(Exit::Error, format!("{}, line {}: {why}", self.name, self.line))
+        Failure::new(Exit::Error, format!("{}, line {}: {why:.MAX_ERROR_CHARS$}", self.name, self.line))
     }
 
     fn parse(&mut self, text: &[u8]) -> Result<Put, String> {

@@ -3,14 +3,11 @@
 use super::{Pacer, Pages, Row, invalid_row, printable};
 use crate::arguments::Scan;
 use crate::error::{Exit, Failure};
-use crate::output::{self, Output};
+use crate::output::{self, Output, ROWS_ALIGNED};
 use crate::remote::Remote;
 
 /// The maximum number of characters of a value that a table shows.
 const MAX_VALUE_CHARS: usize = 60;
-
-/// The number of rows that are buffered before printing, so that column widths can be computed.
-const ROWS_ALIGNED: usize = 1_000;
 
 pub(crate) async fn scan(remote: &Remote, output: &Output, scan: Scan) -> Result<(), Failure> {
     let pacer = Pacer::new(remote);

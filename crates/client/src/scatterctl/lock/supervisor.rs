@@ -2,18 +2,18 @@
 //! deadline passes or `scatterctl` dies, which a paused or killed `scatterctl` cannot do itself.
 //!
 //! The command stays in the process group of `scatterctl`, so terminals, pipelines and job control work as usual. The
-//! supervisor leaves that group and blocks all signals. It exits with the command's exit code, and first writes one
-//! byte to its socket if the command was still running at the deadline.
+//! supervisor leaves that group and blocks all signals. When no descendant is left, it writes two bytes to its socket:
+//! whether they all exited before the deadline, and the command's exit code.
 
-use super::descendants;
-use crate::error::{Exit, Failure};
-use crate::output::print_stderr;
+use super::job::Job;
+use super::{descendants, system};
+use crate::notices;
 use crate::sessions::uptime;
-use crate::signals;
 use libc::{c_int, pid_t};
 use serde::{Deserialize, Serialize};
+use std::collections::HashSet;
 use std::ffi::OsString;
-use std::io::{self, BufRead as _, BufReader, Write as _};
+use std::io::{self, BufRead as _, BufReader, Write};
 use std::os::fd::{FromRawFd as _, RawFd};
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
@@ -25,7 +25,7 @@ use std::time::Duration;
 pub(super) const NAME: &str = "scatter-lock-supervisor";
 
 /// The maximum time between two readings of the clock. A timer alone would not count a suspend of the host.
-const TICK: Duration = Duration::from_millis(100);
+pub(super) const TICK: Duration = Duration::from_millis(100);
 
 /// The exit codes that shells use for a command that does not start.
 const NOT_EXECUTABLE: u8 = 126;
@@ -41,72 +41,67 @@ pub(super) struct Setup {
     pub(super) grace: Duration,
 }
 
-/// A line of JSON from `scatterctl`.
+/// A line of JSON from `scatterctl` or the relay.
 #[derive(Serialize, Deserialize)]
 pub(super) enum Message {
     /// Replaces the deadline.
     Deadline(Duration),
     /// Passes a signal on to the command.
-    Signal(c_int),
+    Signal { number: c_int, reached_relay: bool },
+}
+
+impl Message {
+    /// Writes the line in one piece, because two processes share the socket.
+    pub(super) fn write(&self, mut socket: impl Write) -> io::Result<()> {
+        socket.write_all(format!("{}\n", serde_json::json!(self)).as_bytes())
+    }
 }
 
 enum Event {
     Message(Message),
     ParentDied,
-    CommandExited(ExitStatus),
+    Exited(pid_t, ExitStatus),
     AllExited,
 }
 
-/// Runs the supervisor and returns its exit code, if this process was started as one.
-pub(crate) fn run_if_supervisor() -> Option<Result<u8, Failure>> {
-    let mut arguments = std::env::args_os();
-    arguments.next().filter(|name| name == NAME)?;
-    let setup = serde_json::from_str(arguments.next()?.to_str()?).ok()?;
-    Some(run(setup, arguments.next()?, arguments).map_err(Failure::from))
-}
-
-fn run(setup: Setup, program: OsString, arguments: impl Iterator<Item = OsString>) -> io::Result<u8> {
+pub(super) fn run(mut arguments: impl Iterator<Item = OsString>) -> io::Result<()> {
+    let setup: Setup = serde_json::from_slice(arguments.next().unwrap_or_default().as_encoded_bytes())?;
+    let program = arguments.next().unwrap_or_default();
+    system::adopt_orphans()?;
     // SAFETY: the calls take only integers. `fcntl` proves that the inherited descriptor is open.
     let mut socket = unsafe {
-        // Adopt orphans, so that daemons remain descendants.
-        check(libc::prctl(libc::PR_SET_CHILD_SUBREAPER, 1))?;
         // An inherited SIG_IGN would discard the command's exit status.
         libc::signal(libc::SIGCHLD, libc::SIG_DFL);
-        check(libc::fcntl(setup.socket, libc::F_SETFD, libc::FD_CLOEXEC))?;
+        system::check(libc::fcntl(setup.socket, libc::F_SETFD, libc::FD_CLOEXEC))?;
         UnixStream::from_raw_fd(setup.socket)
     };
     let reader = socket.try_clone()?;
     let code = match (uptime() < setup.deadline).then(|| start(Command::new(&program).args(arguments))) {
-        Some(Ok(command)) => supervise(command, setup, &listen(reader, command)),
+        Some(Ok(job)) => supervise(job, setup, &listen(reader)),
         Some(Err(error)) => {
-            print_stderr(&format!("scatterctl: cannot run {}: {error}", program.display()));
+            notices::post(&format!("cannot run {}: {error}", program.display()));
             Some(if error.kind() == io::ErrorKind::NotFound { NOT_FOUND } else { NOT_EXECUTABLE })
         }
         None => None,
     };
-    if code.is_none() {
-        // The write fails only if `scatterctl` has died.
-        let _ = socket.write_all(&[0]);
-    }
-    Ok(code.unwrap_or(Exit::LockLost as u8))
+    // The write fails only if `scatterctl` has died.
+    let _ = socket.write_all(&[code.is_some().into(), code.unwrap_or_default()]);
+    notices::flush();
+    Ok(())
 }
 
-fn start(command: &mut Command) -> io::Result<pid_t> {
-    // SAFETY: between fork and exec, the closure makes only async-signal-safe calls.
+fn start(command: &mut Command) -> io::Result<Job> {
+    // SAFETY: between fork and exec, the closure makes only async-signal-safe calls. The others take only integers.
     unsafe {
-        command.pre_exec(|| {
-            mask_all_signals(libc::SIG_UNBLOCK);
-            check(libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL))
-        });
+        command.pre_exec(|| system::mask_all_signals(libc::SIG_UNBLOCK).and(system::die_with_parent()));
+        let job = Job::new(command.spawn()?.id().cast_signed(), libc::getpgrp());
+        system::check(libc::setpgid(0, 0))?;
+        Ok(job)
     }
-    let pid = command.spawn()?.id().cast_signed();
-    // SAFETY: the call takes only integers.
-    check(unsafe { libc::setpgid(0, 0) })?;
-    Ok(pid)
 }
 
 /// Starts the threads that read messages and reap children.
-fn listen(socket: UnixStream, command: pid_t) -> Receiver<Event> {
+fn listen(socket: UnixStream) -> Receiver<Event> {
     let (messages, events) = mpsc::sync_channel(1);
     let exits = messages.clone();
     std::thread::spawn(move || {
@@ -119,55 +114,44 @@ fn listen(socket: UnixStream, command: pid_t) -> Receiver<Event> {
         let mut status = 0;
         // SAFETY: the pointer is valid. All signals are blocked, so the call fails only if no child is left.
         while let pid @ 1.. = unsafe { libc::wait(&raw mut status) } {
-            if pid == command {
-                exits.send(Event::CommandExited(ExitStatus::from_raw(status)))?;
-            }
+            exits.send(Event::Exited(pid, ExitStatus::from_raw(status)))?;
         }
         exits.send(Event::AllExited)
     });
     events
 }
 
-/// Returns when no descendant is left. The result is the command's exit code, unless the command had to be ended.
-fn supervise(command: pid_t, Setup { mut deadline, grace, .. }: Setup, events: &Receiver<Event>) -> Option<u8> {
-    let (code, kill_at) = loop {
-        let event = events.recv_timeout(deadline.saturating_sub(uptime()).min(TICK));
-        match event {
+/// Returns when no descendant is left. The result is the command's exit code, unless the lock was lost before.
+fn supervise(mut job: Job, Setup { mut deadline, grace, .. }: Setup, events: &Receiver<Event>) -> Option<u8> {
+    let kill_at = loop {
+        match events.recv_timeout(deadline.saturating_sub(uptime()).min(TICK)) {
             Ok(Event::Message(Message::Deadline(next))) => deadline = next,
-            _ if uptime() >= deadline => break (None, deadline + grace),
-            Ok(Event::Message(Message::Signal(signal))) => descendants::signal(command, signal),
-            Ok(Event::CommandExited(status)) => {
-                break (status.code().or(status.signal().map(signals::exit_code)), uptime() + grace);
+            Ok(Event::AllExited) => return job.exit_code().filter(|_| uptime() < deadline),
+            _ if uptime() >= deadline => {
+                descendants::signal_once(descendants::all(&[]), libc::SIGTERM, &mut HashSet::new());
+                break deadline + grace;
             }
-            Ok(Event::ParentDied) => break (None, Duration::ZERO),
-            Ok(Event::AllExited) => return None,
-            Err(_) => {}
+            Ok(Event::Message(Message::Signal { number, reached_relay })) => {
+                // A signal that also reached this process predates the command, or went to each process of this binary.
+                job.on_signal(number, !system::take_pending(number) && reached_relay);
+            }
+            Ok(Event::Exited(pid, status)) => job.on_exit(pid, status),
+            Ok(Event::ParentDied) => {
+                notices::post("the process that renews the lock has died");
+                break Duration::ZERO;
+            }
+            Err(_) => job.report_long_wait(),
         }
     };
-    descendants::signal_all(libc::SIGTERM);
+    let mut killed = HashSet::new();
     loop {
         let left = kill_at.saturating_sub(uptime());
         if left.is_zero() {
             // This repeats, because a process can fork between being listed and being killed.
-            descendants::signal_all(libc::SIGKILL);
+            descendants::signal_once(descendants::all(&[]), libc::SIGKILL, &mut killed);
         }
         if let Ok(Event::AllExited) = events.recv_timeout(if left.is_zero() { TICK } else { left.min(TICK) }) {
-            return code.map(|code| code as u8);
+            return None;
         }
     }
-}
-
-/// Blocks or unblocks all signals. The function is async-signal-safe.
-pub(super) fn mask_all_signals(how: c_int) {
-    // SAFETY: all zeros are a valid signal set, and the pointers are valid.
-    unsafe {
-        let mut all = std::mem::zeroed();
-        libc::sigfillset(&raw mut all);
-        libc::sigprocmask(how, &raw const all, std::ptr::null_mut());
-    }
-}
-
-/// Converts the result of a system call.
-pub(super) fn check(result: c_int) -> io::Result<()> {
-    if result < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
 }

@@ -1,8 +1,9 @@
 //! `scatterctl auth`, `login` and `logout`.
 
+use super::token_prompt;
 use crate::admin_api::list;
 use crate::connections::Connections;
-use crate::credentials::{Logins, ServerCredentials, parse_token};
+use crate::credentials::{Logins, ServerCredentials};
 use crate::error::{Exit, Failure};
 use crate::output::{Output, cell, print_stderr};
 use crate::remote::Remote;
@@ -10,7 +11,6 @@ use clap::{Subcommand, ValueEnum};
 use scatter_auth::{AdminOperation, Permission, Policy, starter, token};
 use serde_json::{Value, json};
 use std::ffi::OsString;
-use std::io::IsTerminal as _;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
@@ -151,9 +151,9 @@ fn describe(user: &Value) -> String {
 /// Tries a token at the gateway and the admin server, and saves it for each server that accepts it.
 pub(crate) async fn login(connections: &Connections, output: &Output) -> Result<(), Failure> {
     let given = connections.credentials.given()?;
-    let token = given.token.map_or_else(ask_for_token, Ok)?;
+    let token = given.token.map_or_else(token_prompt::ask, Ok)?;
     let authority = given.authority.map(std::path::absolute).transpose()?;
-    let server_credentials = ServerCredentials { token: Some(token), authority, identity: None };
+    let server_credentials = ServerCredentials { token: Some(token), authority, identity: None, source: None };
     let (mut logins, mut accepted, mut first_error) = (Logins::read()?, serde_json::Map::new(), None);
     for server in connections.named_servers() {
         let address = connections.address(server)?;
@@ -180,25 +180,4 @@ pub(crate) fn logout(output: &Output) -> Result<(), Failure> {
     let count = Logins::read().map_or(0, |logins| logins.0.len());
     Logins::default().write()?;
     output.done(&json!({ "forgotten": count }), "all saved tokens were deleted")
-}
-
-/// Reads a token from standard input, with terminal echo disabled.
-fn ask_for_token() -> Result<String, Failure> {
-    // SAFETY: `termios` contains only integers, so all zeroes is a valid value.
-    let mut before: libc::termios = unsafe { std::mem::zeroed() };
-    // SAFETY: `before` is a valid `termios` for `tcgetattr` to write to.
-    let is_terminal =
-        std::io::stdin().is_terminal() && unsafe { libc::tcgetattr(libc::STDIN_FILENO, &raw mut before) } == 0;
-    let set = |state: &libc::termios| {
-        // SAFETY: `state` is a valid `termios`, which `tcsetattr` only reads.
-        is_terminal.then(|| unsafe { libc::tcsetattr(libc::STDIN_FILENO, libc::TCSANOW, state) })
-    };
-    if set(&libc::termios { c_lflag: before.c_lflag & !libc::ECHO, ..before }).is_some() {
-        print_stderr("paste the token, which is not shown, and press Enter");
-    }
-    let mut line = String::new();
-    let read = std::io::stdin().read_line(&mut line);
-    set(&before);
-    read?;
-    parse_token(line.as_bytes(), "standard input")
 }

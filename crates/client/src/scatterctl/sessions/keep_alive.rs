@@ -1,10 +1,11 @@
 //! Keeps a session alive, and tracks how long it can be trusted.
 
 use crate::error::{Exit, Failure};
-use crate::output::print_stderr;
+use crate::notices;
 use crate::remote::Remote;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
+use reqwest::StatusCode;
 use std::time::Duration;
 use tokio::sync::watch;
 
@@ -31,6 +32,12 @@ impl Session {
         *self.renewed.borrow() + self.ttl * TRUSTED_PERCENT / 100
     }
 
+    fn is_ended_by(&self, failure: &Failure) -> bool {
+        // A new token can still arrive in time to renew the session.
+        let awaits_token = failure.status == Some(StatusCode::UNAUTHORIZED) && uptime() < self.trusted_until();
+        matches!(failure.exit, Exit::NotFound | Exit::Denied) && !awaits_token
+    }
+
     /// Sends keep-alives until the server reports that the session has ended or that the user has lost the right to it.
     pub(crate) async fn keep_alive(&self, remote: &Remote) -> Failure {
         // A retry does not cancel earlier requests: a silent connection delays nothing, and a slow reply still counts.
@@ -48,10 +55,10 @@ impl Session {
                         is_failing = false;
                         self.renewed.send_modify(|renewed| *renewed = (*renewed).max(*session.renewed.borrow()));
                     }
-                    Err(failure) if matches!(failure.exit, Exit::NotFound | Exit::Denied) => return failure,
+                    Err(failure) if self.is_ended_by(&failure) => return failure,
                     Err(failure) => {
                         if !std::mem::replace(&mut is_failing, true) {
-                            print_stderr(&format!("scatterctl: a keep-alive failed: {}; retrying", failure.text));
+                            notices::post(&format!("a keep-alive failed: {}; retrying", failure.text));
                         }
                     }
                 },

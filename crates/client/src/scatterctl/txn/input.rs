@@ -9,6 +9,9 @@ use std::path::Path;
 
 /// The maximum size of the input. It is enough for the largest transaction with every byte escaped.
 const MAX_INPUT_BYTES: u64 = 32 << 20;
+/// The maximum number of JSON values, far more than a valid transaction has. A parsed value can need a hundred times
+/// the memory of its text.
+const MAX_VALUES: usize = 100_000;
 
 const EXPECTED: &str = r#"expected one JSON object, such as {"then":[{"op":"put","key":"a","value":"1"}]}"#;
 
@@ -27,18 +30,41 @@ pub(super) fn read(path: &Path) -> Result<(String, Value), Failure> {
         )
     };
     read.map_err(|error| Failure::new(Exit::Error, format!("cannot read {name}: {error}")))?;
-    parse(bytes).map_err(|why| Failure::new(Exit::Usage, format!("{name}: {why}")))
+    let invalid = |why: String| Failure::new(Exit::Usage, format!("{name}: {why}"));
+    let text = text_of(bytes).map_err(invalid)?;
+    if count_values(&text) > MAX_VALUES {
+        return Err(Failure::new(Exit::Error, format!("{name}: the input exceeds {MAX_VALUES} JSON values")));
+    }
+    let document = parse(&text).map_err(invalid)?;
+    Ok((text, document))
 }
 
-fn parse(bytes: Vec<u8>) -> Result<(String, Value), String> {
+fn text_of(bytes: Vec<u8>) -> Result<String, String> {
     if bytes.len() as u64 > MAX_INPUT_BYTES {
         return Err(format!("the input exceeds {MAX_INPUT_BYTES} bytes"));
     }
     let text = decode(bytes).filter(|text| !text.contains('\0'));
     let text = text.ok_or("the input is not UTF-8 text; save it as UTF-8, and put binary values in `value_base64`")?;
-    let text = text.trim_start_matches('\u{feff}');
+    Ok(text.trim_start_matches('\u{feff}').to_owned())
+}
+
+/// Estimates the number of values in JSON text from the punctuation outside its strings.
+fn count_values(text: &str) -> usize {
+    let (mut count, mut in_string, mut is_escaped) = (0, false, false);
+    for byte in text.bytes() {
+        match byte {
+            _ if is_escaped => is_escaped = false,
+            b'"' => in_string = !in_string,
+            _ if in_string => is_escaped = byte == b'\\',
+            _ => count += usize::from(matches!(byte, b',' | b'[' | b'{')),
+        }
+    }
+    count
+}
+
+fn parse(text: &str) -> Result<Value, String> {
     match serde_json::from_str(text) {
-        Ok(document @ Value::Object(_)) => Ok((text.to_owned(), document)),
+        Ok(document @ Value::Object(_)) => Ok(document),
         Ok(_) => Err(EXPECTED.into()),
         Err(_) if text.trim().is_empty() => Err(format!("the input is empty; {EXPECTED}")),
         Err(error) => Err(format!("{error}; {EXPECTED}")),

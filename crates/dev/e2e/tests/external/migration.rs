@@ -35,6 +35,12 @@ fn isolated(program: &str) -> Command {
     command
 }
 
+/// Returns the first shell block under a heading of the how-to page.
+fn recipe(heading: &str) -> &'static str {
+    let section = include_str!("../../../../../docs/how-to/migrate.md").split_once(heading).expect("the heading").1;
+    section.split("```").find_map(|block| block.strip_prefix("sh\n")).expect("a shell block")
+}
+
 struct Migration {
     cluster: Cluster,
     /// The client address of etcd or Consul.
@@ -61,12 +67,6 @@ impl Migration {
         let output = String::from_utf8_lossy(&[run.stderr, run.stdout].concat()).into_owned();
         assert_eq!(run.status.code(), Some(code), "{script}: {output}");
         output
-    }
-
-    /// Runs the first shell block under a heading of the how-to page.
-    fn follow_docs(&self, heading: &str) -> String {
-        let section = include_str!("../../../../../docs/how-to/migrate.md").split_once(heading).expect("the heading").1;
-        self.run(section.split("```").find_map(|block| block.strip_prefix("sh\n")).expect("a shell block"), 0)
     }
 
     fn call_source(&self, method: &str, path: &str, body: &[u8]) {
@@ -122,15 +122,18 @@ fn imports_from_etcd() {
     }
     post("/v3/kv/put", json!({ "key": STANDARD.encode("/lock"), "lease": i64::MAX.to_string() }));
 
-    let output = migration.follow_docs("## From etcd");
+    let output = migration.run(recipe("## From etcd"), 0);
     assert!(output.contains("skipping 1 key ('/lock')") && output.contains("--strip-prefix '/'"), "{output}");
     assert!(migration.take_data() == stripped);
-    migration.follow_docs("### Export in parts");
-    assert!(migration.take_data() == stripped);
+    // The recipe must not rely on the options of the user's shell.
+    let in_parts = format!("set +e +o pipefail\n{}", recipe("### Export in parts"));
+    migration.assert_imports(&in_parts, &stripped);
 
     for (script, message) in [
         (&*format!("{get} --limit 5 | scatterctl import"), "without --limit"),
         (&format!("{get} --keys-only | scatterctl import"), "without --keys-only"),
+        (&in_parts.replace(r#"--from-key --rev "$revision""#, "--from-key --rev 999999"), "future revision"),
+        (&in_parts.replace("get / /m", "get / /m --limit 1"), "exported 41 of 48 keys"),
         ("etcdctl get '' --prefix >plain; scatterctl import plain", "-w json"),
         ("etcdctl snapshot save db; scatterctl import db --format etcd", "looks like an etcd snapshot"),
     ] {
@@ -165,7 +168,7 @@ fn imports_from_consul() {
         let flags = if key == b"app/binary" { u64::MAX } else { 0 };
         migration.call_source("PUT", &format!("/v1/kv/{}?flags={flags}", encoded(key)), value);
     }
-    let output = migration.follow_docs("## From Consul");
+    let output = migration.run(recipe("## From Consul"), 0);
     assert!(output.contains("Consul flags of 1 key ('app/binary')"), "{output}");
     assert!(migration.take_data() == data);
     for script in [

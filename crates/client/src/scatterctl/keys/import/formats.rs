@@ -8,8 +8,8 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use serde::Deserialize;
-use serde::de::IgnoredAny;
-use serde_json::Value;
+use serde::de::{Deserializer, Error, IgnoredAny, Visitor};
+use std::fmt;
 
 /// The fields of etcd's range response.
 pub(super) const PAGE_FIELDS: [&str; 4] = ["header", "kvs", "more", "count"];
@@ -51,19 +51,43 @@ pub(super) struct Entry {
 }
 
 /// A 64-bit integer. etcd's HTTP gateway writes it as a string, and `jq` may round it to beyond 64 bits.
-#[derive(Deserialize)]
-#[serde(try_from = "Value")]
 pub(super) struct Number {
     /// The absolute value, which is exact up to 2^53.
     pub(super) magnitude: u64,
 }
 
-impl TryFrom<Value> for Number {
-    type Error = &'static str;
+impl<'de> Deserialize<'de> for Number {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let number = deserializer.deserialize_any(NumberVisitor)?;
+        let integer = (number.fract() == 0.0).then_some(Self { magnitude: number.abs() as u64 });
+        integer.ok_or_else(|| Error::custom("expected an integer"))
+    }
+}
 
-    fn try_from(value: Value) -> Result<Self, Self::Error> {
-        let number = value.as_f64().or_else(|| value.as_str()?.parse().ok()).filter(|number| number.fract() == 0.0);
-        number.map(|number| Self { magnitude: number.abs() as u64 }).ok_or("expected an integer")
+/// Rejects an array or object without building it in memory.
+struct NumberVisitor;
+
+impl Visitor<'_> for NumberVisitor {
+    type Value = f64;
+
+    fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str("an integer")
+    }
+
+    fn visit_f64<E: Error>(self, number: f64) -> Result<f64, E> {
+        Ok(number)
+    }
+
+    fn visit_i64<E: Error>(self, number: i64) -> Result<f64, E> {
+        Ok(number as f64)
+    }
+
+    fn visit_u64<E: Error>(self, number: u64) -> Result<f64, E> {
+        Ok(number as f64)
+    }
+
+    fn visit_str<E: Error>(self, text: &str) -> Result<f64, E> {
+        Ok(text.parse().unwrap_or(f64::NAN))
     }
 }
 

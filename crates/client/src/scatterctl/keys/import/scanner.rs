@@ -2,6 +2,7 @@
 //!
 //! The scanner only finds the end of a value. `serde_json` validates and parses it.
 
+use crate::keys::MAX_ERROR_CHARS;
 use serde::de::DeserializeOwned;
 use serde_json::error::Category;
 use std::io::BufRead;
@@ -118,7 +119,7 @@ pub(super) fn parse<T: DeserializeOwned>(text: &[u8]) -> Result<T, String> {
     serde_json::from_slice(text).map_err(|error| {
         let why = error.to_string().replace(&format!(" at line {} column {}", error.line(), error.column()), "");
         match error.classify() {
-            Category::Data => why,
+            Category::Data => format!("{why:.MAX_ERROR_CHARS$}"),
             Category::Eof => "invalid JSON: a field name or value is missing".to_owned(),
             Category::Syntax | Category::Io => format!("invalid JSON: {why}"),
         }

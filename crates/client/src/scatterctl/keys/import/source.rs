@@ -1,8 +1,8 @@
 //! The bytes of an import: decompresses them, and buffers a pipe that must be read more than once.
 
+use super::gzip::Gzip;
 use crate::keys::checkpoint::PRIVATE;
 use bytes::Bytes;
-use flate2::bufread::MultiGzDecoder;
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Cursor, Read, Seek as _};
 use std::os::unix::fs::OpenOptionsExt as _;
@@ -44,7 +44,7 @@ impl Stream {
 
     fn decompressed(self) -> io::Result<Self> {
         if self.is_gzip() {
-            Self::new(Decoder { name: "gzip", inner: MultiGzDecoder::new(self.reader) })
+            Self::new(Decoder { name: "gzip", inner: Gzip::new(self.reader) })
         } else if self.is_zstd() {
             Self::new(Decoder { name: "zstd", inner: zstd::Decoder::with_buffer(self.reader)? })
         } else {
@@ -64,6 +64,10 @@ impl<R: Read> Read for Decoder<R> {
         self.inner.read(buffer).map_err(|error| match error.kind() {
             _ if error.raw_os_error().is_some() => error,
             io::ErrorKind::UnexpectedEof => io::Error::other(format!("the {} data was cut off", self.name)),
+            // The zstd library reports its limit on the window size only as text.
+            _ if error.to_string().contains("too much memory") => io::Error::other(
+                "the zstd data needs more than 128 MiB of memory; decompress it first with `zstd -d --long=31`",
+            ),
             _ => io::Error::other(format!("the {} data cannot be decompressed: {error}", self.name)),
         })
     }
