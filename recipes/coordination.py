@@ -21,7 +21,7 @@ from urllib.request import Request, urlopen
 GATEWAY = os.environ.get("SCATTER_GATEWAY", "http://127.0.0.1:8080")
 TOKEN = os.environ.get("SCATTER_TOKEN")
 RETRY_SECONDS = 0.5
-# A server writes to an idle watch every 5 s.
+# A server writes to an idle watch every 3 s.
 SILENCE_SECONDS = 15
 # A client trusts its session for this share of the TTL, counted from sending the last successful keep-alive.
 TRUSTED_SHARE = 0.9
@@ -42,9 +42,9 @@ class Event(NamedTuple):
 class RefusedError(Exception):
     """An error response that a retry cannot fix."""
 
-    def __init__(self, reply: HTTPError) -> None:
-        super().__init__(reply.read().decode())
-        self.status = reply.code
+    def __init__(self, status: int, text: str) -> None:
+        super().__init__(text)
+        self.status = status
 
 
 def _open(method: str, path: str, body: bytes | None, headers: dict[str, str], timeout: float) -> HTTPResponse:
@@ -53,9 +53,12 @@ def _open(method: str, path: str, body: bytes | None, headers: dict[str, str], t
     try:
         reply: HTTPResponse = urlopen(Request(GATEWAY + path, body, headers, method=method), timeout=timeout)
     except HTTPError as error:
-        if error.code < 500 and error.code != 429:
-            raise RefusedError(error) from None
-        raise
+        text = error.read().decode(errors="replace")
+        # An error from a proxy has only its status.
+        problem = json.loads(text) if error.headers.get_content_type() == "application/problem+json" else {}
+        if problem.get("retryable") or error.code >= 500 or error.code == 429:
+            raise
+        raise RefusedError(error.code, text) from None
     return reply
 
 
@@ -130,18 +133,19 @@ def _change(row: dict[str, Any]) -> Change:
 
 
 def _events(reply: HTTPResponse) -> Iterator[Event]:
-    """Yields the complete events. Raises the cause of `closed`, the only event without an ID."""
+    """Yields the complete events. Raises the cause of `closed`."""
     fields: dict[bytes, bytes] = {}
     for line in reply:
         if line != b"\n":
             name, _, value = line.partition(b":")
-            fields[name] = value.strip()
+            # The data of a large event has several lines.
+            fields[name] = fields.get(name, b"") + value.strip()
             continue
-        if b"id" in fields:
+        if fields.get(b"event") == b"closed":
+            raise ConnectionError(json.loads(fields[b"data"])["detail"])
+        if b"data" in fields:
             rows = json.loads(fields[b"data"]).get("changes", [])
             yield Event(fields[b"event"].decode(), fields[b"id"].decode(), [_change(row) for row in rows])
-        elif b"data" in fields:
-            raise ConnectionError(json.loads(fields[b"data"])["detail"])
         fields = {}
 
 

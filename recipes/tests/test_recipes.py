@@ -4,7 +4,10 @@ import json
 import re
 import signal
 import sqlite3
+import sys
 from contextlib import closing
+from http.server import BaseHTTPRequestHandler, HTTPServer
+from threading import Thread
 
 from harness import GUIDE, TOP, Terminal, until
 
@@ -130,3 +133,31 @@ def test_documented_locks_are_released_and_tokens_rise(terminal: Terminal) -> No
         tokens.append(int(holder.output().removeprefix("working under ").strip('"\n')))
         assert not terminal.run("scan", "locks/", "--keys-only")
     assert tokens[0] < tokens[1]
+
+
+def test_event_of_several_lines_is_read_whole(terminal: Terminal) -> None:
+    state = {name: name * 40_000 for name in "ab"}
+    for name, value in state.items():
+        terminal.run("put", f"config/{name}", value)
+    terminal.python("follow.py", "config/").expect_state(state)
+
+
+def test_only_retryable_conflicts_are_repeated(terminal: Terminal) -> None:
+    keys: list[str] = []
+
+    class Conflicts(BaseHTTPRequestHandler):
+        def do_POST(self) -> None:
+            self.rfile.read(int(self.headers["Content-Length"]))
+            keys.append(self.headers["Idempotency-Key"])
+            self.send_response(409)
+            self.send_header("Content-Type", "application/problem+json")
+            self.end_headers()
+            self.wfile.write(json.dumps({"retryable": len(keys) == 1}).encode())
+
+    server = terminal.enter_context(HTTPServer(("127.0.0.1", 0), Conflicts))
+    Thread(target=server.serve_forever).start()
+    terminal.callback(server.shutdown)
+    variables = {"PYTHONPATH": str(TOP / "recipes"), "SCATTER_GATEWAY": f"http://127.0.0.1:{server.server_port}"}
+    client = terminal.start(sys.executable, "-Bc", "import coordination; coordination.transact([], [])", **variables)
+    assert client.wait() == 1
+    assert keys == [keys[0]] * 2

@@ -133,7 +133,7 @@ class Handler(BaseHTTPRequestHandler):
         except OSError:
             self.close_connection = True
             return self.connection.close()
-        if reply.headers.get("Content-Type") == "text/event-stream":
+        if reply.headers.get_content_type() == "text/event-stream":
             self.begin_stream()
             while part := reply.read1(65536):
                 self.wfile.write(part)

@@ -10,9 +10,10 @@ use axum::body::{Body, Bytes};
 use axum::extract::{RawQuery, State};
 use axum::response::{IntoResponse, Response};
 use http::header;
-use http::header::{HeaderMap, HeaderName};
+use http::header::HeaderMap;
 use scatter_auth::{Caller, Permission};
 use scatter_service::http::Lease;
+use scatter_service::http::events::{HEADERS, HEARTBEAT, HEARTBEAT_INTERVAL, last_event};
 use scatter_service::problem::Kind;
 use scatter_service::{Problem, Shutdown};
 use std::convert::Infallible;
@@ -30,9 +31,6 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The interval at which an open stream polls the nodes for policy decisions.
 const POLICY_POLL_INTERVAL: Duration = Duration::from_secs(5);
-
-/// The idle time after which the server sends a keep-alive comment.
-const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Opens an event stream.
 pub(crate) async fn events(
@@ -55,46 +53,39 @@ pub(crate) async fn events(
             Some(id.ok_or_else(|| malformed("`Last-Event-ID` must be the `id` of an event"))?)
         }
     };
-    let Ok(permit) = admin.listeners.acquire_now(&caller, 1) else { return reject_stream(&headers) };
+    let Ok(permit) = admin.listeners.acquire_now(&caller, 1) else { return reject_stream(&headers, wanted) };
     admin.view().await;
     let last = wanted.unwrap_or_else(|| admin.feed().before_last(recent));
     let shutdown = admin.shutdown.clone();
     let listener = Listener { admin, shutdown, last, last_write: None, policies_at: Instant::now(), permit };
     let body = Body::from_stream(futures::stream::unfold(Some((listener, caller)), |open| async move {
         let (mut listener, caller) = open?;
+        let id = listener.last.to_string();
         tokio::select! {
             biased;
             refusal = caller.permission_lost(Permission::Status) => {
-                Some((Ok(last_event("refused", refusal.into())), None))
+                Some((Ok(last_event("refused", Some(&id), &refusal.into())), None))
             }
             next = listener.next() => Some(match next {
                 Ok(bytes) => (Ok::<_, Infallible>(bytes), Some((listener, caller.refreshed()))),
-                Err(problem) => (Ok(last_event("closed", problem)), None),
+                Err(problem) => (Ok(last_event("closed", Some(&id), &problem)), None),
             }),
         }
     }));
-    Ok(stream(body))
+    Ok((HEADERS, body).into_response())
 }
 
-/// Builds the response for a client that exceeds the stream limit. A browser gets an empty stream instead of 503,
+/// Builds the response for a client that exceeds the stream limit. A browser gets the event `closed` instead of 503,
 /// because `EventSource` reconnects after the end of a stream but not after an error.
-fn reject_stream(headers: &HeaderMap) -> Result<Response, Problem> {
-    let text = format!("the limit of {MAX_LISTENERS} event streams is reached");
+fn reject_stream(headers: &HeaderMap, last: Option<u64>) -> Result<Response, Problem> {
+    let problem = Problem::new(Kind::Overloaded, format!("the limit of {MAX_LISTENERS} event streams is reached"));
     let accepted = headers.get_all(header::ACCEPT).iter().filter_map(|value| value.to_str().ok());
     if accepted.flat_map(|value| value.split(',')).any(|kind| kind.trim().starts_with(EVENT_STREAM)) {
-        return Ok(stream(Body::from(format!(": {text}\nretry: {}\n\n", RECONNECT_DELAY.as_millis()))));
+        let retry = format!("retry: {}\n", RECONNECT_DELAY.as_millis());
+        let closed = last_event("closed", last.map(|id| id.to_string()).as_deref(), &problem);
+        return Ok((HEADERS, [retry.as_bytes(), &closed].concat()).into_response());
     }
-    Err(Problem::new(Kind::Overloaded, text).with_retry_after(Some(RECONNECT_DELAY)))
-}
-
-fn stream(body: Body) -> Response {
-    let headers = [
-        (header::CONTENT_TYPE, EVENT_STREAM),
-        (header::CACHE_CONTROL, "no-store"),
-        // Without this header, nginx would delay events until its buffer is full.
-        (HeaderName::from_static("x-accel-buffering"), "no"),
-    ];
-    (headers, body).into_response()
+    Err(problem.with_retry_after(Some(RECONNECT_DELAY)))
 }
 
 /// The state of one open event stream.
@@ -109,18 +100,13 @@ struct Listener {
     permit: Lease,
 }
 
-/// Encodes the final event of a stream, which gives the reason for closing it.
-fn last_event(name: &str, problem: Problem) -> Bytes {
-    [format!("event: {name}\ndata: ").as_bytes(), &problem.document(), b"\n\n"].concat().into()
-}
-
 impl Listener {
     /// Waits for the next bytes to send. If this returns an error, the stream must close, and the error explains why.
     async fn next(&mut self) -> Result<Bytes, Problem> {
         // Write immediately, so that the client knows that the stream is open.
         if self.last_write.is_none() {
             self.last_write = Some(Instant::now());
-            return Ok(Bytes::from_static(b"retry: 2000\n\n"));
+            return Ok(Bytes::from_static(b"retry: 2000\n"));
         }
         loop {
             let (events, last) = self.admin.feed().after(self.last);
@@ -130,9 +116,9 @@ impl Listener {
                 let text: String = events.iter().map(encode).collect();
                 return Ok(text.into());
             }
-            if self.last_write.is_none_or(|since| since.elapsed() >= KEEP_ALIVE_INTERVAL) {
+            if self.last_write.is_none_or(|since| since.elapsed() >= HEARTBEAT_INTERVAL) {
                 self.last_write = Some(Instant::now());
-                return Ok(Bytes::from_static(b":\n\n"));
+                return Ok(Bytes::from_static(HEARTBEAT));
             }
             tokio::select! {
                 () = self.shutdown.requested() => {

@@ -76,7 +76,7 @@ pub(crate) fn paths() -> Value {
             "responses": {
                 "200": {
                     "description": "The event stream. If too many streams are open, a client that accepts \
-                                    `text/event-stream` gets an empty stream with a retry delay. Other clients \
+                                    `text/event-stream` gets the event `closed` with a retry delay. Other clients \
                                     get 503.",
                     "content": { "text/event-stream": {} },
                 },

@@ -1,4 +1,4 @@
-"""Generates a Python client from a gateway's /openapi.json and tests it and the examples on a local cluster."""
+"""Generates a Python client from a gateway's /openapi.json and tests it, other libraries and the examples."""
 
 import importlib
 import io
@@ -10,6 +10,7 @@ import tempfile
 from pathlib import Path
 
 from examples import check_examples
+from streams import check_streams
 
 ROOT = Path(__file__).parents[3]
 
@@ -23,8 +24,8 @@ def generate(gateway: str, directory: Path):
 
 
 def exercise(gateway: str):
-    names = ("put", "get", "scan", "delete")
-    put, get, scan, delete = (importlib.import_module(f"scatter.api.default.{name}") for name in names)
+    names = ("put", "get", "scan", "delete", "add")
+    put, get, scan, delete, add = (importlib.import_module(f"scatter.api.default.{name}") for name in names)
     file = importlib.import_module("scatter.types").File
     client = importlib.import_module("scatter").Client(base_url=gateway, httpx_args={"trust_env": False})
 
@@ -48,6 +49,9 @@ def exercise(gateway: str):
     assert (row.value_base64, row.bytes_, row.ttl_ms > 0) == ("AP8=", 2, True), row
     assert "from 1 to 10000" in scan.sync(client=client, limit=0).detail
 
+    assert write("counter", b"100\n") == 201
+    assert "newline" in add.sync("counter", client=client, add=1).detail
+
     assert delete.sync_detailed("bytes", client=client).status_code == 204
     assert get.sync("bytes", client=client).status == 404
 
@@ -62,11 +66,12 @@ def main(scatterctl: str):
                 gateway = f"http://127.0.0.1:{8080 + offset}"
                 generate(gateway, Path(directory))
                 exercise(gateway)
+                check_streams(Path(scatterctl).absolute().parent, offset)
                 check_examples(Path(scatterctl).absolute().parent, offset, Path(directory))
             finally:
                 cluster.send_signal(signal.SIGINT)
                 cluster.communicate()
-    print("openapi: the generated client puts, gets, waits, scans and deletes, and the examples match their page")
+    print("openapi: the generated client works, other libraries read the streams, and the examples match their page")
 
 
 if __name__ == "__main__":

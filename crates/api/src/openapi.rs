@@ -70,8 +70,21 @@ fn document(program: &Program, mut paths: Map<String, Value>, more: &Value, sche
     for (name, schema) in schemas {
         document["components"]["schemas"][name] = schema.clone();
     }
+    widen_integers(&mut document);
     // Serializing a `Value` cannot fail.
     serde_json::to_vec(&document).unwrap_or_default().into()
+}
+
+/// Declares all integers as 64 bits wide. Generated Java and Go clients otherwise fail at a value above 32 bits.
+fn widen_integers(value: &mut Value) {
+    if value["type"] == "integer" || value["type"].as_array().is_some_and(|types| types.contains(&"integer".into())) {
+        value["format"] = "int64".into();
+    }
+    match value {
+        Value::Object(fields) => fields.values_mut().for_each(widen_integers),
+        Value::Array(items) => items.iter_mut().for_each(widen_integers),
+        _ => {}
+    }
 }
 
 /// The paths that need no permission.

@@ -2,8 +2,8 @@
 //! later executes, so the check and the execution cannot interpret a request differently.
 
 use crate::backend::{
-    CutPageRequest, CutRequest, ReadRequest, ScanRequest, SessionRequest, SweepRequest, TxnRequest, WatchRequest,
-    WriteRequest,
+    CutPageRequest, CutRequest, ReadRequest, ScanRequest, SessionAction, SessionRequest, SweepRequest, TxnRequest,
+    WatchRequest, WriteRequest,
 };
 use scatter_auth::{Keys, Permission, RequiresPermissions};
 use scatter_core::command::{Condition, Operation, Write};
@@ -75,7 +75,11 @@ impl WatchedKeys {
 
 impl RequiresPermissions for SessionRequest {
     fn check_permissions<E>(&self, mut check: impl FnMut(Permission<'_>) -> Result<(), E>) -> Result<(), E> {
-        let Self { action: _, owner: _, deadline: _ } = self;
+        let Self { action, owner, deadline: _ } = self;
+        // Anonymous and native clients share the empty owner, so only the ID protects such a session and its keys.
+        if owner.is_empty() && matches!(action, SessionAction::List { .. }) {
+            return check(Permission::WriteRange(Keys::All));
+        }
         check(Permission::AnyWrite)
     }
 }

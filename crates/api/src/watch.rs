@@ -83,7 +83,7 @@ impl<B: Backend> Watches<B> {
         let cluster = backend.cluster(deadline).await.map_err(failed)?;
         let permit = limits.admit(&caller, &spec, backend.watched_groups(&spec), head.extensions.get().copied())?;
         let start = query.start(cluster)?;
-        let resumes = matches!(start, Start::After(_));
+        let resumed = if let Start::After(cursor) = &start { Some(Arc::new(cursor.clone())) } else { None };
         let mut events = backend.watch(caller.authorize(WatchRequest { spec: spec.clone(), start })?);
         let watch = Arc::new(Watch { shared: Arc::clone(&self.0), cluster, spec, keys, permit });
         let first = tokio::select! {
@@ -94,10 +94,10 @@ impl<B: Backend> Watches<B> {
         let first =
             first.ok_or_else(|| transient(Kind::Unavailable, "a group of the range has not replied in time"))?;
         let first = first.map_err(failed)?;
-        if resumes {
+        if resumed.is_some() {
             watch.count_reset(&first);
         }
-        Ok(WatchStream::new(watch, caller, first, events))
+        Ok(WatchStream::new(watch, caller, resumed, first, events))
     }
 }
 

@@ -130,6 +130,14 @@ const FAILURES: [(Reason, u16); 11] = [
     (Reason::Deadline, 504),
 ];
 
+#[test]
+fn schemas_suit_generated_java_and_go_clients() {
+    let document = Checker::new().document;
+    let text = document.to_string();
+    assert_eq!(text.matches(r#""integer""#).count(), text.matches(r#""format":"int64""#).count());
+    assert_eq!(document["components"]["schemas"]["OperationResult"]["additionalProperties"], true);
+}
+
 #[tokio::test]
 async fn server_conforms_to_the_openapi_document() {
     let mut checker = Checker::new();

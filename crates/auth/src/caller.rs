@@ -109,7 +109,7 @@ impl Caller {
         account.admit().and_then(|()| permit()).or_else(|rejection| self.reject(rejection).map(|()| None))
     }
 
-    /// Counts a session's keep-alive against a separate `requests_per_second`, so that other requests end no session.
+    /// Counts a keep-alive against a separate `requests_per_second`, so that other requests end no session or cut.
     pub fn admit_keep_alive(&self) -> Result<(), Rejection> {
         let Some(account) = &self.0.account else { return Ok(()) };
         account.admit_keep_alive().or_else(|rejection| self.reject(rejection))

@@ -191,7 +191,11 @@ fn txn_failure(error: TxnError) -> Failure {
     let detail = error.to_string();
     let reason = match error {
         TxnError::Invalid(_) => Reason::Malformed,
-        TxnError::Operation { kind: OpErrorKind::NotANumber | OpErrorKind::Overflow, .. } => Reason::AddFailed,
+        TxnError::Operation { kind: OpErrorKind::NotANumber, .. } => {
+            let hint = "it must have no whitespace, such as the newline that `echo` appends";
+            return Failure::rejected(Reason::AddFailed, format!("{detail}; {hint}"));
+        }
+        TxnError::Operation { kind: OpErrorKind::Overflow, .. } => Reason::AddFailed,
         TxnError::Operation { kind: OpErrorKind::ReadsTooLarge, .. } => Reason::TooLarge,
         TxnError::IdempotencyMismatch => Reason::IdempotencyMismatch,
         TxnError::SessionNotFound => Reason::SessionNotFound,

@@ -74,7 +74,7 @@ async fn streams_changes_and_resumes_after_reconnect() {
     };
     let stream = |response| EventStream { response, text: String::new() };
     let mut events = stream(listen(None).await.expect("a reply"));
-    assert_eq!(events.response.headers()["content-type"], "text/event-stream");
+    assert_eq!(events.response.headers()["content-type"], "text/event-stream; charset=utf-8");
     assert_eq!(events.response.headers()["x-accel-buffering"], "no");
     admin.cluster.elect(2);
     let (first, event) = events.until("leader_changed").await;
@@ -114,15 +114,15 @@ async fn streams_changes_and_resumes_after_reconnect() {
     };
     assert_eq!(rejected.status(), StatusCode::SERVICE_UNAVAILABLE);
     assert!(rejected.headers().contains_key("retry-after"));
-    // At the stream limit, a browser must get an empty stream instead of a 503, because `EventSource` does not
+    // At the stream limit, a browser must get the event `closed` instead of a 503, because `EventSource` does not
     // reconnect after an error status.
     let browser = admin.http.get(format!("{}/v1/events", admin.base)).header("Accept", "text/event-stream");
-    let later = browser.send().await.expect("a reply");
+    let later = browser.header("Last-Event-ID", 7).send().await.expect("a reply");
     assert_eq!(
         (later.status(), &later.headers()["content-type"]),
-        (StatusCode::OK, &"text/event-stream".parse().expect("a value"))
+        (StatusCode::OK, &"text/event-stream; charset=utf-8".parse().expect("a value"))
     );
-    assert!(later.text().await.expect("the stream ends").contains("\nretry: 5000\n\n"));
+    assert!(later.text().await.expect("the stream ends").starts_with("retry: 5000\nevent: closed\nid: 7\n"));
     drop(listeners);
     while listen(None).await.expect("a reply").status() != StatusCode::OK {
         tokio::task::yield_now().await;
@@ -130,5 +130,5 @@ async fn streams_changes_and_resumes_after_reconnect() {
 
     admin.shutdown.request();
     let rest = stale.response.text().await.expect("the stream ends");
-    assert!(rest.contains("event: closed\ndata: {\"type\":\"urn:scatter:problem:not-ready\""), "{rest}");
+    assert!(rest.contains("event: closed\nid: ") && rest.contains("urn:scatter:problem:not-ready"), "{rest}");
 }

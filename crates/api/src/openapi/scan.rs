@@ -101,7 +101,7 @@ pub(super) fn row_schema() -> Value {
                 "contentEncoding": "base64",
                 "description": "The key, if it is not UTF-8.",
             },
-            "version": { "type": "integer", "format": "int64", "description": "The key's version, as in its ETag." },
+            "version": { "type": "integer", "description": "The key's version, as in its ETag." },
             "modified": {
                 "type": "string",
                 "format": "date-time",

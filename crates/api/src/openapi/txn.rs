@@ -130,7 +130,7 @@ fn transaction() -> Value {
         "properties": {
             "if": list("Condition", "The conditions."),
             "then": list("Operation", "Runs if all conditions hold."),
-            "else": list("Operation", "Runs otherwise. Without this field, a false condition gives 412."),
+            "else": list("Operation", "Runs otherwise, even if empty. Without it, a false condition gives 412."),
         },
     })
 }
@@ -168,7 +168,7 @@ fn operation() -> Value {
             "session": text("For put, instead of ttl_ms: binds the key. A transaction names at most one session."),
             "by": integer("For add: the amount, which may be negative."),
             "ttl_ms": {
-                "type": "integer", "format": "int64", "minimum": 1, "maximum": MAX_MILLIS,
+                "type": "integer", "minimum": 1, "maximum": MAX_MILLIS,
                 "description": "For put, and for an add that creates its key: the time to live.",
             },
         },
@@ -200,7 +200,8 @@ fn operation_result() -> Value {
     properties["number"] = integer("For add: the new value.");
     properties["omitted"] = boolean("For get in a replayed transaction: the row is not available.");
     let description = "A get has the fields of a Row. A put has no fields.";
-    json!({ "type": "object", "description": description, "properties": properties })
+    // Unless `additionalProperties` is explicit, OpenAPI Generator's Java client rejects a null in a list of these.
+    json!({ "type": "object", "description": description, "properties": properties, "additionalProperties": true })
 }
 
 pub(super) fn text(description: &str) -> Value {
@@ -212,7 +213,7 @@ fn base64(name: &str) -> Value {
 }
 
 pub(super) fn integer(description: &str) -> Value {
-    json!({ "type": "integer", "format": "int64", "description": description })
+    json!({ "type": "integer", "description": description })
 }
 
 fn boolean(description: &str) -> Value {

@@ -4,7 +4,10 @@ use crate::reply::whole_seconds;
 use base64::Engine as _;
 use scatter_core::scan::{Row, Rows};
 use scatter_core::types::Version;
+use serde::Serialize as _;
+use serde_json::ser::{Formatter, Serializer};
 use std::fmt::Write as _;
+use std::io;
 use std::sync::LazyLock;
 
 /// The approximate number of bytes by which a JSON row is larger than the same row in [`Rows`].
@@ -89,6 +92,15 @@ impl Writer {
         self.out
     }
 
+    /// Returns the number of bytes written.
+    pub(crate) const fn offset(&self) -> usize {
+        self.out.len()
+    }
+
+    pub(crate) fn insert(&mut self, offset: usize, text: &str) {
+        self.out.splice(offset..offset, text.bytes());
+    }
+
     #[inline]
     pub(crate) fn put(&mut self, text: &str) {
         self.out.extend_from_slice(text.as_bytes());
@@ -147,7 +159,7 @@ impl Writer {
         {
             self.put(r#"":"#);
             // Writing a string to a `Vec` cannot fail.
-            let _ = serde_json::to_writer(&mut self.out, text);
+            let _ = text.serialize(&mut Serializer::with_formatter(&mut self.out, OneLine));
         } else {
             self.put(r#"_base64":""#);
             let at = self.out.len();
@@ -156,6 +168,26 @@ impl Writer {
             let _ = BASE64.encode_slice(bytes, &mut self.out[at..]);
             self.put("\"");
         }
+    }
+}
+
+/// Also escapes the line separators of Unicode. JSON allows them in a string, but some line readers split at them.
+struct OneLine;
+
+impl Formatter for OneLine {
+    #[inline]
+    fn write_string_fragment<W: ?Sized + io::Write>(&mut self, out: &mut W, fragment: &str) -> io::Result<()> {
+        let (bytes, mut written) = (fragment.as_bytes(), 0);
+        if !bytes.is_ascii() {
+            for (at, found) in
+                fragment.char_indices().filter(|(_, it)| matches!(it, '\u{85}' | '\u{2028}' | '\u{2029}'))
+            {
+                out.write_all(&bytes[written..at])?;
+                write!(out, "\\u{:04x}", u32::from(found))?;
+                written = at + found.len_utf8();
+            }
+        }
+        out.write_all(&bytes[written..])
     }
 }
 

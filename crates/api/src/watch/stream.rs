@@ -9,22 +9,15 @@ use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
 use scatter_auth::Caller;
 use scatter_core::watch::{Cursor, Event, EventKind, Start};
-use scatter_service::http::events::{self, EventSource};
+use scatter_service::http::events::{self, EventSource, HEARTBEAT, HEARTBEAT_INTERVAL};
 use scatter_service::{Kind, Problem};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
-use std::time::Duration;
 use tokio::time::{Instant, Sleep};
 
-/// The first text of a stream. It tells `EventSource` to reconnect after one second.
-const OPENING: &[u8] = b"retry: 1000\n\n";
-
-/// A comment, which keeps proxies from closing the connection and lets the client detect a dead server.
-const HEARTBEAT: &[u8] = b":\n\n";
-
-/// The silence after which a heartbeat is sent.
-const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(5);
+/// The first line of the first event. It tells `EventSource` to reconnect after one second.
+const OPENING: &[u8] = b"retry: 1000\n";
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Phase {
@@ -42,6 +35,8 @@ pub(super) struct WatchStream<B> {
     events: Option<WatchEvents>,
     /// The cursor of the last event from the backend.
     cursor: Arc<Cursor>,
+    /// The cursor that the client holds: that of the last event sent, or else that of the request.
+    delivered: Option<Arc<Cursor>>,
     /// An event that waits for `pause`.
     next: Option<Arc<Event>>,
     /// Waits for the user's bandwidth limit and up-to-date permissions.
@@ -56,7 +51,13 @@ pub(super) struct WatchStream<B> {
 }
 
 impl<B: Backend> WatchStream<B> {
-    pub(super) fn new(watch: Arc<Watch<B>>, caller: Caller, first: Arc<Event>, events: WatchEvents) -> Self {
+    pub(super) fn new(
+        watch: Arc<Watch<B>>,
+        caller: Caller,
+        resumed: Option<Arc<Cursor>>,
+        first: Arc<Event>,
+        events: WatchEvents,
+    ) -> Self {
         let ended = {
             let (watch, caller) = (Arc::clone(&watch), caller.clone());
             async move { watch.ended(&caller).await }.boxed()
@@ -67,6 +68,7 @@ impl<B: Backend> WatchStream<B> {
             phase: Phase::Opening,
             events: Some(events),
             cursor: Arc::clone(&first.cursor),
+            delivered: resumed,
             next: Some(first),
             pause: None,
             ended: FuturesUnordered::from_iter([ended]),
@@ -146,6 +148,7 @@ impl<B: Backend> WatchStream<B> {
         if let Some(metrics) = &self.watch.shared.metrics {
             metrics.watch_events.increment(0);
         }
+        self.delivered = Some(Arc::clone(&event.cursor));
         render::text(event, self.watch.cluster, &self.watch.spec)
     }
 }
@@ -163,7 +166,8 @@ impl<B: Backend> EventSource for WatchStream<B> {
                 Poll::Ready(Ok(event)) => self.render(&event),
                 Poll::Ready(Err(problem)) => {
                     self.phase = Phase::Closed;
-                    events::closed(problem)
+                    let id = self.delivered.as_ref().map(|at| render::id(at, self.watch.cluster, &self.watch.spec));
+                    events::closed(id.as_deref(), problem)
                 }
                 Poll::Pending => {
                     if std::mem::take(&mut self.has_sent) {

@@ -22,7 +22,7 @@ use serde_json::Value;
 use std::cell::Cell;
 use std::sync::Arc;
 
-const ROLES: &str = "[role.all]\nread = ['*']\nwrite = ['*']\n[role.some]\nread = ['a/', 'one']\n";
+const ROLES: &str = "[role.all]\nread = ['*']\nwrite = ['*']\nbackup = true\n[role.some]\nread = ['a/', 'one']\n";
 
 /// The users of the auth file.
 #[derive(Clone, Copy)]

@@ -82,7 +82,7 @@ async fn ready_events_share_a_chunk_and_shutdown_ends_the_stream_cleanly() {
     let http = HttpSettings { cors_origins: vec!["http://app".into()], ..HttpSettings::default() };
     let port = Port::open(&server, http).await;
     let (chunked, head) = port.request(Ada, &format!("{WATCH}\r\norigin: http://app")).await;
-    for part in ["transfer-encoding: chunked", "x-accel-buffering: no", "allow-origin: http://app"] {
+    for part in ["transfer-encoding: chunked", "x-accel-buffering: no", "no-transform", "allow-origin: http://app"] {
         assert!(head.contains(part), "{head}");
     }
     let (plain, head) = port.request(Ada, "GET /v1/watch HTTP/1.0\r\nconnection: close").await;
@@ -140,13 +140,19 @@ async fn stalled_reader_is_disconnected_at_the_memory_limit() {
 }
 
 #[tokio::test]
-async fn bandwidth_limit_spares_keep_alives_and_closes_resuming_watches() {
+async fn bandwidth_limit_spares_sessions_and_cuts_and_closes_resuming_watches() {
     let server = Server::new(ApiSettings::default());
     let (id, port) = (sessions::create(&server, Metered).await, Port::open(&server, HttpSettings::default()).await);
     for (method, status) in [("GET", " 200 "), ("GET", " 429 "), ("PUT", " 200 ")] {
         let (_, head) = port.request(Metered, &format!("{method} /v1/sessions/{id} HTTP/1.1")).await;
         assert!(head.contains(status), "{method}: {head}");
     }
+    let cut = server.send(Metered, "POST /v1/cuts").await.headers()["location"].to_str().unwrap().to_owned();
+    for (method, status) in [("GET", " 429 "), ("PUT", " 204 "), ("DELETE", " 204 ")] {
+        let (_, head) = port.request(Metered, &format!("{method} {cut} HTTP/1.1")).await;
+        assert!(head.contains(status), "{method}: {head}");
+    }
     let (mut resumed, head) = port.request(Metered, &format!("{WATCH}\r\nlast-event-id: x")).await;
-    assert!(head.contains(" 200 ") && read_until(&mut resumed, "bytes_per_second").await.starts_with("event: closed"));
+    assert!(head.contains(" 200 "), "{head}");
+    assert!(read_until(&mut resumed, "bytes_per_second").await.starts_with("event: closed\nid: x\n"));
 }

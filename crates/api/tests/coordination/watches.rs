@@ -11,19 +11,20 @@ use scatter_service::http::Body;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// A stream and the ID of its last event.
+/// A stream and the ID that its client holds.
 struct Stream(Body, String);
 
 impl Stream {
     async fn open(server: &Server, user: User, query: &str, headers: &[(&str, &str)]) -> Self {
         let response = server.respond(user, &format!("GET /v1/watch?{query}"), headers, "").await;
         assert_eq!(response.status(), 200, "{query}");
-        Self(response.into_body(), String::new())
+        let id = headers.first().map(|(_, id)| *id).or(query.split_once("cursor=").map(|(_, id)| id));
+        Self(response.into_body(), id.unwrap_or_default().to_owned())
     }
 
     async fn live(server: &Server, user: User, query: &str) -> Self {
         let mut stream = Self::open(server, user, query, &[]).await;
-        assert_eq!(stream.frame().await, "retry: 1000\n\n");
+        assert_eq!(stream.frame().await, "retry: 1000\n");
         assert_eq!(stream.next().await, "live {}");
         stream
     }
@@ -41,8 +42,10 @@ impl Stream {
     }
 
     async fn assert_closed(mut self, part: &str) {
-        let event = self.next().await;
-        assert!(event.starts_with("closed {") && event.contains(part) && self.1.is_empty(), "{event}");
+        let (id, event) = (self.1.clone(), self.next().await);
+        assert!(event.starts_with("closed {") && event.contains(part), "{event}");
+        // The rest is the checksum of the range, and this backend shares one text between the watches of all ranges.
+        assert_eq!(format!("{:.24}", self.1), format!("{id:.24}"), "`closed` repeats the client's ID");
         assert!(self.0.frame().await.is_none());
     }
 }
@@ -61,7 +64,7 @@ async fn changes_are_rendered_once_and_silence_gives_a_comment() {
     assert_eq!(one.next().await, format!(r#"changes {{"changes":[{row},{row}]}}"#));
     for _ in 0..2 {
         let silent = Instant::now();
-        assert_eq!((one.frame().await, silent.elapsed().as_secs()), (":\n\n".into(), 5));
+        assert_eq!((one.frame().await, silent.elapsed().as_secs()), (":\n".into(), 3));
     }
     server.publish(EventKind::Reset, Vec::new());
     server.publish(EventKind::Live, Vec::new());
@@ -87,6 +90,28 @@ async fn watch_resumes_only_from_an_id_of_its_own_range() {
     }
     assert_problem(server.respond(Ada, "GET /v1/watch?prefix=b/", &header, "").await, 400, "cursor").await;
     assert_problem(server.respond(Ada, "GET /v1/watch", &[header[0]; 2], "").await, 400, "twice").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn shutdown_repeats_the_id_of_the_last_progress() {
+    let server = Server::new(ApiSettings::default());
+    let mut quiet = Stream::live(&server, Ada, "").await;
+    let first = quiet.1.clone();
+    server.publish(EventKind::Progress, Vec::new());
+    assert!(quiet.next().await == "progress {}" && quiet.1 != first);
+    server.shutdown.request();
+    quiet.assert_closed("not-ready").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn id_of_closed_skips_no_unsent_event() {
+    let server = Server::new(ApiSettings { maximum_watchers: 2, ..ApiSettings::default() });
+    let older = Stream::live(&server, Ada, "").await;
+    server.publish_put("unsent");
+    let mut evicted = Stream::open(&server, Ada, "", &[("last-event-id", &older.1)]).await;
+    let _other = Stream::live(&server, Bob, "").await;
+    evicted.frame().await;
+    evicted.assert_closed("maximum_watchers").await;
 }
 
 #[tokio::test]
@@ -145,7 +170,7 @@ async fn watch_pauses_at_the_bandwidth_limit() {
     // The backend repeats `live` when the watch continues.
     server.publish(EventKind::Live, Vec::new());
     server.publish_put("late");
-    assert_eq!((stream.frame().await, server.memory.open_watches()), (":\n\n".into(), 0));
+    assert_eq!((stream.frame().await, server.memory.open_watches()), (":\n".into(), 0));
     tokio::time::sleep(Duration::from_secs(1000)).await;
     assert!(stream.next().await.contains("late"));
 }
@@ -162,6 +187,7 @@ async fn limits_are_named_and_cost_other_users_nothing() {
         let (first, second) = (Stream::live(&server, Ada, "key=1").await, Stream::live(&server, Ada, "key=2").await);
         assert_problem(server.send(Ada, "GET /v1/watch?key=3").await, status, name).await;
         Stream::open(&server, Ada, "key=3&cursor=x", &[]).await.assert_closed(name).await;
+        assert_problem(server.send(Ada, "GET /v1/watch?key=3&cursor=%0A").await, status, name).await;
         let _other = Stream::live(&server, Bob, "key=4").await;
         if status == 503 {
             second.assert_closed(name).await;

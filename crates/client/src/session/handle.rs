@@ -56,7 +56,8 @@ impl Client {
 }
 
 impl Session {
-    /// Returns the session's ID, for example for [`Op::put_bound`](crate::txn::Op::put_bound).
+    /// Returns the session's ID, for example for [`Op::put_bound`](crate::txn::Op::put_bound). Keep it secret:
+    /// any client with a write permission can end the session if it knows the ID.
     #[must_use]
     pub const fn id(&self) -> SessionId {
         self.lease.id

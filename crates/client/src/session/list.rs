@@ -11,9 +11,13 @@ use scatter_wire::{ClientBody, ReplyBody};
 use std::time::Duration;
 use tokio::time::Instant;
 
+/// The bytes of a group boundary that a cursor may contain. A whole boundary can contain a key, and a whole hash
+/// identifies a partition. The owner may be allowed to see neither.
+const BOUNDARY_BYTES: usize = 2;
+
 impl Sessions {
     /// Returns up to `limit` (1 to 1,000) of the owner's live sessions. `from` is [`SessionPage::next`] of the previous
-    /// page. A page ends early once it has taken half of the timeout.
+    /// page. A page can end early once it has taken half of the timeout.
     pub async fn list(
         &self,
         from: Option<Position>,
@@ -43,7 +47,8 @@ impl Sessions {
         let client = &self.client;
         let _permit = client.admit_read().map_err(|error| SessionError::refused(error.reason))?;
         let (begun, deadline, limit) = (Instant::now(), client.deadline(timeout), (limit as usize).clamp(1, MAX_BATCH));
-        let (mut sessions, mut from) = (Vec::new(), from.unwrap_or_else(Position::first));
+        let start = from.unwrap_or_else(Position::first);
+        let (mut sessions, mut from) = (Vec::new(), start.clone());
         loop {
             // One session beyond the limit shows that there is a further page.
             let wanted = (limit + 1 - sessions.len()) as u32;
@@ -56,10 +61,13 @@ impl Sessions {
                 sessions.truncate(limit);
                 return Ok(SessionPage { sessions, next: Some(next) });
             }
-            match page.next {
-                Some(next) if begun.elapsed() < (deadline - begun) / 2 => from = next,
-                next => return Ok(SessionPage { sessions, next }),
+            let Some(next) = page.next else { return Ok(SessionPage { sessions, next: None }) };
+            let rounded = Position(next.0.slice(..next.0.len().min(BOUNDARY_BYTES)));
+            if rounded > start && begun.elapsed() >= (deadline - begun) / 2 {
+                sessions.retain(|session| session.id.key().position() < rounded);
+                return Ok(SessionPage { sessions, next: Some(rounded) });
             }
+            from = next;
         }
     }
 }

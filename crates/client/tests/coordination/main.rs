@@ -7,6 +7,7 @@ mod fake;
 mod locks;
 mod node;
 mod permits;
+mod session_list;
 mod sessions;
 mod watches;
 

@@ -15,7 +15,7 @@ const PROBES: [&str; 2] = ["/livez", "/readyz"];
 /// The path of watches. They have their own limits, and do not count as requests in flight.
 pub const WATCH_PATH: &str = "/v1/watch";
 
-/// The path of sessions. A PUT below it is a keep-alive, to which the user's bandwidth limit does not apply.
+/// The path of sessions.
 pub const SESSIONS_PATH: &str = "/v1/sessions";
 
 /// Query parameters that other servers use for tokens. Scatter rejects tokens in URLs.
@@ -121,7 +121,7 @@ impl Admission {
         }
         let caller = self.auth.caller(credentials);
         self.auth.count_connection(&caller).map_err(|rejection| closing(rejection.into()))?;
-        if request.method() == Method::PUT && path.starts_with(SESSIONS_PATH) {
+        if is_keep_alive(request.method(), path) {
             caller.admit_keep_alive()?;
             return Ok(Admitted { caller, _permit: None });
         }
@@ -130,6 +130,13 @@ impl Admission {
             caller,
         })
     }
+}
+
+/// Returns true for a request that renews a session, or renews or frees a cut. The user's other traffic must not get
+/// these requests rejected.
+fn is_keep_alive(method: &Method, path: &str) -> bool {
+    (method == Method::PUT && path.starts_with(SESSIONS_PATH))
+        || (matches!(*method, Method::PUT | Method::DELETE) && path.starts_with("/v1/cuts/"))
 }
 
 /// Returns true for methods with a request body. Such a request counts towards its user's limit on in-flight requests

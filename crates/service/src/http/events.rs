@@ -7,7 +7,7 @@ use super::Body;
 use super::socket::TrackedStream;
 use crate::problem::Problem;
 use bytes::Bytes;
-use http::header::{self, HeaderMap, HeaderValue};
+use http::header::{HeaderMap, HeaderValue};
 use http::{Response, Uri};
 use std::future::poll_fn;
 use std::io::{self, IoSlice};
@@ -19,6 +19,22 @@ use tokio::io::{AsyncRead as _, AsyncWriteExt as _, ReadBuf};
 
 /// The request header with the ID of the last event that a client has received.
 pub const LAST_EVENT_ID: &str = "last-event-id";
+
+/// The response headers of every event stream.
+pub const HEADERS: [(&str, &str); 3] = [
+    // Without the charset, some libraries decode the text as Latin-1.
+    ("content-type", "text/event-stream; charset=utf-8"),
+    // Without `no-transform` and the next header, proxies hold events back to compress or buffer them.
+    ("cache-control", "no-store, no-transform"),
+    ("x-accel-buffering", "no"),
+];
+
+/// A comment, which keeps proxies from closing the connection and lets the client detect a dead server. No blank line
+/// follows, because some libraries report every blank line as an event.
+pub const HEARTBEAT: &[u8] = b":\n";
+
+/// The silence after which a heartbeat is sent. Some libraries time out after 5 s by default.
+pub const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(3);
 
 /// One write takes all ready events, until it has this many bytes or [`BATCH_EVENTS`] events.
 const BATCH_BYTES: usize = 48 << 10;
@@ -58,10 +74,18 @@ pub fn response(source: impl EventSource + 'static) -> Response<Body> {
     with_headers(Body::events(Box::new(source)))
 }
 
-/// Returns the event `closed`, which explains why the server ends a stream.
+/// Returns the event that explains why the server ends a stream. It repeats the `id` that the client holds, because
+/// some libraries forget their ID at an event that has none.
 #[must_use]
-pub fn closed(problem: Problem) -> Bytes {
-    [b"event: closed\ndata: ", &Problem { outcome: None, ..problem }.document()[..], b"\n\n"].concat().into()
+pub fn last_event(name: &str, id: Option<&str>, problem: &Problem) -> Bytes {
+    let id = id.map(|id| format!("id: {id}\n")).unwrap_or_default();
+    [format!("event: {name}\n{id}data: ").as_bytes(), &problem.document(), b"\n\n"].concat().into()
+}
+
+/// Returns the last event of a watch.
+#[must_use]
+pub fn closed(id: Option<&str>, problem: Problem) -> Bytes {
+    last_event("closed", id, &Problem { outcome: None, ..problem })
 }
 
 /// Returns the response for a stream that cannot start.
@@ -70,24 +94,26 @@ pub fn closed(problem: Problem) -> Bytes {
 /// transient error as the event `closed`, with the status 200.
 #[must_use]
 pub fn refusal(problem: Problem, uri: &Uri, headers: &HeaderMap) -> Response<Body> {
-    let mut cursors = uri.query().unwrap_or_default().split('&').filter_map(|pair| pair.strip_prefix("cursor="));
-    let resumes = headers.get(LAST_EVENT_ID).is_some_and(|id| !id.is_empty()) || cursors.any(|id| !id.is_empty());
-    if !(resumes && problem.retryable) {
-        return problem.response();
-    }
+    let Some(id) = resumed_id(uri, headers).filter(|_| problem.retryable) else { return problem.response() };
     let headers = problem.headers.clone();
-    let mut response = with_headers(closed(problem).into());
+    let mut response = with_headers(closed(Some(id), problem).into());
     response.headers_mut().extend(headers);
     response
 }
 
+/// Returns the event ID that a request names, unless it has characters that no ID has.
+fn resumed_id<'a>(uri: &'a Uri, headers: &'a HeaderMap) -> Option<&'a str> {
+    let header = headers.get(LAST_EVENT_ID).and_then(|id| id.to_str().ok());
+    let cursors = uri.query().unwrap_or_default().split('&').filter_map(|pair| pair.strip_prefix("cursor="));
+    let id = header.into_iter().chain(cursors).find(|id| !id.is_empty())?;
+    id.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_')).then_some(id)
+}
+
 fn with_headers(body: Body) -> Response<Body> {
     let mut response = Response::new(body);
-    let headers = response.headers_mut();
-    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("text/event-stream"));
-    headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
-    // Without this header, nginx holds events back until its buffer is full.
-    headers.insert("x-accel-buffering", HeaderValue::from_static("no"));
+    for (name, value) in HEADERS {
+        response.headers_mut().insert(name, HeaderValue::from_static(value));
+    }
     response
 }
 

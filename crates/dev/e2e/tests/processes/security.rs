@@ -4,6 +4,7 @@ mod authorization;
 mod backups;
 mod command_line;
 mod coordination;
+mod disclosure;
 mod files;
 mod kubernetes;
 mod logging;
