@@ -138,8 +138,7 @@ def _events(reply: HTTPResponse) -> Iterator[Event]:
     for line in reply:
         if line != b"\n":
             name, _, value = line.partition(b":")
-            # The data of a large event has several lines.
-            fields[name] = fields.get(name, b"") + value.strip()
+            fields[name] = value.strip()
             continue
         if fields.get(b"event") == b"closed":
             raise ConnectionError(json.loads(fields[b"data"])["detail"])

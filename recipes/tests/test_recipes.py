@@ -135,7 +135,7 @@ def test_documented_locks_are_released_and_tokens_rise(terminal: Terminal) -> No
     assert tokens[0] < tokens[1]
 
 
-def test_event_of_several_lines_is_read_whole(terminal: Terminal) -> None:
+def test_listing_of_several_events_is_read_whole(terminal: Terminal) -> None:
     state = {name: name * 40_000 for name in "ab"}
     for name, value in state.items():
         terminal.run("put", f"config/{name}", value)

@@ -56,22 +56,22 @@ def check_text_survives_line_readers(gateway: str) -> None:
     assert [json.loads(line)["value"] for line in page.iter_lines()] == [TEXT]
 
 
-async def check_large_transaction_is_one_event(gateway: str) -> None:
+async def check_large_transaction_arrives_in_resumable_parts(gateway: str) -> None:
     url, values = f"{gateway}/v1/watch?prefix=batch/", {f"batch/{number}": TEXT * 20 for number in range(1000)}
+    missing, rest_after = dict(values), {}
     async with EventSource(url) as source:
         async for event in source:
             if event.type == "live":
-                url += f"&cursor={event.last_event_id}"
                 write(gateway, values)
-            elif event.type != "progress":
+            assert len(event.data.encode()) < 64 << 10
+            assert all(missing.pop(key) == value for key, value in changes(event.data).items())
+            rest_after[event.last_event_id] = sorted(missing.items())
+            if not missing:
                 break
-    assert changes(event.data) == values
-    with listen(url) as events:
-        assert changes(next(events).data) == values
-    with requests.get(url, stream=True, timeout=TIMEOUT) as reply:
-        assert changes(next(SSEClient(reply).events()).data) == values
-    with httpx.stream("GET", url, timeout=TIMEOUT) as lines:
-        assert max(len(line.encode()) for line in takewhile(bool, lines.iter_lines())) < 64 << 10
+    for last_id, rest in rest_after.items():
+        with listen(url, last_id) as events:
+            missed = takewhile(lambda event: event.event != "live", events)
+            assert sorted(row for event in missed for row in changes(event.data).items()) == rest
 
 
 def check_no_event_is_empty(gateway: str, admin: str) -> None:
@@ -112,6 +112,6 @@ def check_streams(programs: Path, offset: int) -> None:
     # A new cluster enables watches after a delay.
     wait_for(f"{gateway}/v1/watch")
     check_text_survives_line_readers(gateway)
-    asyncio.run(check_large_transaction_is_one_event(gateway))
+    asyncio.run(check_large_transaction_arrives_in_resumable_parts(gateway))
     check_no_event_is_empty(gateway, admin)
     check_closed_keeps_the_position(gateway, programs, offset)

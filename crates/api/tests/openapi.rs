@@ -304,6 +304,7 @@ async fn cuts(checker: &mut Checker) {
             assert_eq!(checker.send(line, &[], "").await.status(), status, "{line}");
         }
     }
+    checker.fail(&format!("PUT /v1/cuts/{id}"), &[(Reason::CutLost, 410)]).await;
 }
 
 async fn watches(checker: &mut Checker) {

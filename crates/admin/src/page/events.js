@@ -12,11 +12,7 @@ async function readEvents(path, stream, onEvent) {
     const blocks = (rest + piece.value).split("\n\n");
     rest = blocks.pop();
     for (const block of blocks) {
-      const fields = {};
-      // The data of a large event has several lines.
-      for (const [, name, text] of block.matchAll(/(?:^|\n)(\w+): ?([^\n]*)/g)) {
-        fields[name] = (fields[name] ?? "") + text;
-      }
+      const fields = Object.fromEntries([...block.matchAll(/(?:^|\n)(\w+): ?([^\n]*)/g)].map((line) => line.slice(1)));
       if (fields.id) stream.id = fields.id;
       if (fields.retry) stream.retry = Number(fields.retry);
       if (fields.data && (await onEvent(fields.event, JSON.parse(fields.data)))) return true;

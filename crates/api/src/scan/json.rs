@@ -97,10 +97,6 @@ impl Writer {
         self.out.len()
     }
 
-    pub(crate) fn insert(&mut self, offset: usize, text: &str) {
-        self.out.splice(offset..offset, text.bytes());
-    }
-
     #[inline]
     pub(crate) fn put(&mut self, text: &str) {
         self.out.extend_from_slice(text.as_bytes());

@@ -6,10 +6,10 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use scatter_core::scan::Row;
 use scatter_core::types::ClusterId;
-use scatter_core::watch::{Change, ChangeKind, Cursor, Event, EventKind, WatchSpec};
+use scatter_core::watch::{Change, ChangeKind, Cursor, Event, EventKind, Parts, WatchSpec};
 
-/// The size of a `data` line with several changes. Common line readers fail at 64 KiB. A larger event takes more lines
-/// instead of becoming several events, so that a client receives a transaction whole or not at all.
+/// The size of a `data` line with several changes, because common line readers fail at 64 KiB. More changes become
+/// several events. Several lines in one event would break the clients that parse each line.
 const MAX_LINE_BYTES: usize = 63 << 10;
 
 /// Returns the event ID of a cursor.
@@ -17,35 +17,55 @@ pub(super) fn id(cursor: &Cursor, cluster: ClusterId, spec: &WatchSpec) -> Strin
     URL_SAFE_NO_PAD.encode(cursor.encode(cluster, spec))
 }
 
-/// Returns the text of an event. All watchers that share the event also share its text.
-pub(super) fn text(event: &Event, cluster: ClusterId, spec: &WatchSpec) -> Bytes {
-    event.rendered.get_or_init(|| render(event, &id(&event.cursor, cluster, spec))).clone()
+/// Returns the text of an event that follows the cursor `before`. Watchers that share the event share its text.
+pub(super) fn text(event: &Event, before: Option<&Cursor>, cluster: ClusterId, spec: &WatchSpec) -> Bytes {
+    let build = || {
+        let mut out = Writer::with_capacity(ROW_OVERHEAD_BYTES + event.weight());
+        let id = |cursor: &Cursor| id(cursor, cluster, spec);
+        render(&mut out, event.kind, &id(&event.cursor), &event.changes);
+        let is_large = out.offset() > MAX_LINE_BYTES && event.changes.len() > 1;
+        if let Some(parts) = before.filter(|_| is_large).and_then(|before| Parts::new(event, before)) {
+            let (mut sizes, mut first, mut line_start) = (Writer::with_capacity(out.offset()), 0, 0);
+            let mut command = (0, 0);
+            out = Writer::with_capacity(out.offset());
+            for (index, change) in parts.changes.iter().enumerate() {
+                let row_start = sizes.offset();
+                if index > 0 && change.revision != parts.changes[index - 1].revision {
+                    command = (index, row_start);
+                }
+                row(&mut sizes, change);
+                sizes.put(",");
+                // A command is divided only if it does not fit into an event of its own.
+                for (end, offset) in [command, (index, row_start)] {
+                    let is_full = end > first && sizes.offset() - line_start > MAX_LINE_BYTES;
+                    if is_full && let Some(cursor) = parts.cursor_after(end) {
+                        render(&mut out, event.kind, &id(&cursor), parts.changes[first..end].iter().copied());
+                        (first, line_start) = (end, offset);
+                    }
+                }
+            }
+            render(&mut out, event.kind, &id(&event.cursor), parts.changes[first..].iter().copied());
+        }
+        out.finish().into_boxed_slice().into()
+    };
+    event.rendered.get_or_init(build).clone()
 }
 
-fn render(event: &Event, id: &str) -> Bytes {
-    let rows: usize = event.changes.iter().map(Change::weight).sum();
-    let mut out = Writer::with_capacity(ROW_OVERHEAD_BYTES + id.len() + rows);
+fn render<'a>(out: &mut Writer, kind: EventKind, id: &str, changes: impl IntoIterator<Item = &'a Change>) {
     out.put("event: ");
-    out.put(event.kind.name());
+    out.put(kind.name());
     out.put("\nid: ");
     out.put(id);
     out.put("\ndata: {");
-    if event.kind == EventKind::Changes {
+    if kind == EventKind::Changes {
         out.put(r#""changes":["#);
-        let mut line_start = out.offset();
-        for (index, change) in event.changes.iter().enumerate() {
+        for (index, change) in changes.into_iter().enumerate() {
             out.put(if index > 0 { "," } else { "" });
-            let row_start = out.offset();
-            row(&mut out, change);
-            if index > 0 && out.offset() - line_start > MAX_LINE_BYTES {
-                out.insert(row_start, "\ndata: ");
-                line_start = row_start;
-            }
+            row(out, change);
         }
         out.put("]");
     }
     out.put("}\n\n");
-    out.finish().into_boxed_slice().into()
 }
 
 fn row(out: &mut Writer, change: &Change) {

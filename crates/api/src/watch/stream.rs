@@ -148,8 +148,8 @@ impl<B: Backend> WatchStream<B> {
         if let Some(metrics) = &self.watch.shared.metrics {
             metrics.watch_events.increment(0);
         }
-        self.delivered = Some(Arc::clone(&event.cursor));
-        render::text(event, self.watch.cluster, &self.watch.spec)
+        let before = self.delivered.replace(Arc::clone(&event.cursor));
+        render::text(event, before.as_deref(), self.watch.cluster, &self.watch.spec)
     }
 }
 

@@ -99,7 +99,18 @@ impl Cursor {
 
     /// Returns the cursor that has the higher of the two revisions at every position.
     pub(super) fn joined(&self, other: &Self) -> Self {
-        let mut marks: Vec<_> = self.boundaries(other).map(|at| (at.clone(), self.at(at).max(other.at(at)))).collect();
+        self.combined(other, &Position::first(), |_, own, other| own.max(other))
+    }
+
+    /// Computes a cursor from the revisions of two others, at each of their boundaries and at `extra`.
+    pub(super) fn combined(
+        &self,
+        other: &Self,
+        extra: &Position,
+        revision: impl Fn(&Position, Option<Version>, Option<Version>) -> Option<Version>,
+    ) -> Self {
+        let mark = |at: &Position| (at.clone(), revision(at, self.at(at), other.at(at)));
+        let mut marks: Vec<_> = self.boundaries(other).chain([extra]).map(mark).collect();
         marks.sort();
         marks.dedup_by_key(|(_, revision)| *revision);
         Self { marks }

@@ -84,11 +84,11 @@ impl Watch {
         }
     }
 
-    /// Returns the name and the data of the next event. Both are empty for a comment.
+    /// Returns the name and the data of the next event.
     fn next_event(&mut self, awaited: &str, deadline: Instant) -> Option<(String, Value)> {
-        assert!(Instant::now() < deadline, "{} timed out before {awaited}", self.path);
         let (mut name, mut data, mut id) = (String::new(), Value::Null, None);
         while let Some((field, value)) = self.next_line()?.split_once(':') {
+            assert!(Instant::now() < deadline, "{} timed out before {awaited}", self.path);
             match field {
                 "event" => name = value.trim().to_owned(),
                 "data" => data = serde_json::from_str(value).expect("JSON data"),

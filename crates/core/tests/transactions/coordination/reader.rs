@@ -2,7 +2,7 @@
 
 use crate::ring::Ring;
 use scatter_core::scan::Scan;
-use scatter_core::watch::{Change, ChangeKind, Event, EventKind, Served, Start, WatchError, WatchSpec, Watcher};
+use scatter_core::watch::{Change, ChangeKind, Event, EventKind, Parts, Served, Start, WatchError, WatchSpec, Watcher};
 
 pub(super) struct Reader {
     pub(super) spec: WatchSpec,
@@ -33,6 +33,15 @@ impl Reader {
         let resumed = Self::new(ring, self.spec.scan().clone(), start);
         self.watcher = resumed.watcher;
         self.events.extend(resumed.events);
+    }
+
+    /// Forgets a part of the last event, as if the connection had broken within it.
+    pub(super) fn truncate(&mut self, count: usize) {
+        let [.., before, last] = &mut self.events[..] else { return };
+        let Some(parts) = Parts::new(last, &before.cursor) else { return };
+        let count = count % parts.changes.len();
+        let Some(cursor) = parts.cursor_after(count) else { return };
+        *last = Event::new(last.kind, parts.changes[..count].iter().copied().cloned().collect(), cursor.into());
     }
 
     /// Sends the due polls, and handles the ready replies. Returns false if there were none.

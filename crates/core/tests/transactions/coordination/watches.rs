@@ -30,7 +30,8 @@ proptest! {
     /// Each key is a counter, so a gap or a duplicate shows in its values.
     #[test]
     fn changes_come_once_and_in_order(steps in vec((0..12u8, 1..12usize, 12..24usize), 0..80)) {
-        let mut ring = limited(&[8], WatchLimits { reply_bytes: 9, ..WatchLimits::default() });
+        let reply_bytes = [9, 900][steps.len() % 2];
+        let mut ring = limited(&[8], WatchLimits { reply_bytes, ..WatchLimits::default() });
         let all: Vec<usize> = (0..24).collect();
         ring.run(each(&all, add(1))).unwrap();
         let mut reader = Reader::new(&mut ring, Scan::all(), Start::State);
@@ -46,7 +47,10 @@ proptest! {
                     ring.seal(group, next, KeyRange { start: at.position(), end: range.end });
                     ring.end_transfer(group, low % 4 > 0);
                 }
-                (3, _) => reader.resume(&mut ring),
+                (3, _) => {
+                    reader.truncate(low);
+                    reader.resume(&mut ring);
+                }
                 (4..8, _) => _ = ring.run(each(&[low, high], add(1))).unwrap(),
                 _ => _ = reader.step(&mut ring).unwrap(),
             }

@@ -59,6 +59,7 @@ fn cases(method: &str, path: &str) -> &'static [Case] {
         ("POST", "/v1/nodes/{id}/remove" | "/v1/nodes/{id}/drain") => &[(409, "dry_run=true", "{}")],
         ("POST", "/v1/groups/{id}/transfer-leader") => &[(200, "dry_run=true", r#"{"to":"NODE"}"#)],
         ("POST", "/v1/groups/{id}/members") => &[(409, "dry_run=true", r#"{"remove":["NODE"]}"#)],
+        ("GET", "/v1/groups/{id}/digests") | ("POST", "/v1/groups/{id}/check") => &[(403, "", "")],
         // These routes show range boundaries or all keys.
         ("GET", "/v1/status" | "/v1/ring" | "/v1/nodes" | "/v1/health" | "/v1/lookup")
         | ("GET", "/v1/groups/{id}" | "/v1/operations" | "/v1/events")

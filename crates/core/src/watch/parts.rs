@@ -1,0 +1,40 @@
+//! Divides a large event into smaller ones, each with a cursor that resumes exactly after it.
+
+use super::{Change, Cursor, Event};
+use crate::types::Version;
+
+/// The changes of an event, in an order in which a cursor can separate them. Each key's changes keep their order.
+pub struct Parts<'a> {
+    /// The changes, by revision and then by position.
+    pub changes: Vec<&'a Change>,
+    before: &'a Cursor,
+    after: &'a Cursor,
+}
+
+impl<'a> Parts<'a> {
+    /// `before` is the cursor of the previous event. Returns `None` in the rare case that the event has several
+    /// commands for keys that `before` has not listed.
+    #[must_use]
+    pub fn new(event: &'a Event, before: &'a Cursor) -> Option<Self> {
+        let mut changes = Vec::from_iter(&event.changes);
+        changes.sort_by_cached_key(|change| (change.revision, change.key.position()));
+        let listed = changes.iter().filter(|change| before.at(&change.key.position()).is_some()).count();
+        let is_page = listed == 0 && changes.first()?.revision == changes.last()?.revision;
+        (is_page || listed == changes.len()).then_some(Self { changes, before, after: &event.cursor })
+    }
+
+    /// Returns the cursor after the first `count` changes, unless it would separate writes of one command to one key.
+    #[must_use]
+    pub fn cursor_after(&self, count: usize) -> Option<Cursor> {
+        let (last, next) = (self.changes.get(count.checked_sub(1)?)?, self.changes.get(count)?);
+        let (at, is_same_command) = (next.key.position(), last.revision == next.revision);
+        let is_page = self.before.at(&at).is_none();
+        let cursor = self.before.combined(self.after, &at, |position, before, after| match before {
+            _ if is_page => after.filter(|_| *position < at),
+            None => None,
+            Some(_) if is_same_command && *position < at => before.max(after.min(Some(next.revision))),
+            Some(_) => before.max(after.min(Some(Version(next.revision.0.saturating_sub(1))))),
+        });
+        (!is_same_command || last.key != next.key).then_some(cursor)
+    }
+}
