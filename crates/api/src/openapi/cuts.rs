@@ -64,7 +64,7 @@ fn read() -> Value {
 
 fn renew() -> Value {
     let mut renew = operation("renewCut", "Restarts the time to live of a cut", vec![ttl()], DONE);
-    renew["responses"]["410"] = problem(410, "No group has its part of the cut any more.").document();
+    renew["responses"]["410"] = problem(410, "No node has a part of the cut any more.").document();
     renew
 }
 

@@ -6,10 +6,11 @@ use crate::error::Reason;
 use crate::limits::backoff;
 use crate::shared::NO_FORWARDING;
 use crate::survey::Survey;
+use futures::{StreamExt as _, stream};
 use parking_lot::Mutex;
 use scatter_core::cut::{CutCursor, CutId, GroupMark, MissingView, PageSources};
 use scatter_core::scan::{Page, PageLimits};
-use scatter_core::types::{NodeId, Slot};
+use scatter_core::types::NodeId;
 use scatter_wire::{ClientBody, Refusal, ReplicaRole, ReplyBody};
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -26,6 +27,12 @@ const FAILURE_EXPIRY: Duration = Duration::from_secs(60);
 
 /// The maximum number of nodes in [`FailedSources`].
 const MAX_FAILED_SOURCES: usize = 256;
+
+/// The first wire version whose nodes understand [`CutCursor::inquiry`].
+const INQUIRY_SINCE: u16 = 8;
+
+/// The maximum number of nodes that one renewal asks at once.
+const MAX_CONCURRENT_INQUIRIES: usize = 16;
 
 /// The nodes whose latest request for a page has failed, with the time of the failure, newest first.
 #[derive(Default, Debug)]
@@ -99,21 +106,27 @@ impl Client {
         Err(CutError::Lost)
     }
 
-    /// Returns true if every member of every group answers that it has no view of its group. The leaders alone cannot
-    /// tell, because they may have restarted.
+    /// Returns true if every node answers that it has no view of the cut. Views outlive groups and memberships, so the
+    /// members of one group are asked first only because they usually make the survey unnecessary.
     pub(super) async fn is_cut_gone(&self, id: CutId, marks: &[GroupMark], deadline: Instant) -> bool {
-        for GroupMark { group, members, served, .. } in marks {
-            let (from, to) = (served.start.clone(), Some(served.start.clone()));
-            let empty = CutCursor { id, group: *group, slot: Slot(0), nodes: members.clone(), from, to };
-            for node in members {
-                let limit = ATTEMPT_TIMEOUT.min(deadline.saturating_duration_since(Instant::now()) / 2);
-                let answer = tokio::time::timeout(limit, self.ask_for_page(*node, &empty, 1, limit)).await;
-                if !matches!(answer, Ok(Err(Miss::Gone))) {
-                    return false;
-                }
+        let limit = ATTEMPT_TIMEOUT.min(deadline.saturating_duration_since(Instant::now()) / 2);
+        let is_gone = async {
+            if !self.all_lack_cut(marks.first().map(|mark| mark.members.clone()).unwrap_or_default(), id, limit).await {
+                return false;
             }
-        }
-        true
+            let Survey { descriptions, unreached, incomplete, .. } = self.survey(limit).await;
+            let nodes = descriptions.into_keys().collect();
+            !incomplete && unreached.is_empty() && self.all_lack_cut(nodes, id, limit).await
+        };
+        tokio::time::timeout(limit, is_gone).await.unwrap_or(false)
+    }
+
+    async fn all_lack_cut(&self, nodes: Vec<NodeId>, id: CutId, limit: Duration) -> bool {
+        let lacks_cut = |node| async move {
+            matches!(self.ask_for_page(node, &CutCursor::inquiry(id, node), 1, limit).await, Err(Miss::Gone))
+                && self.shared.nodes.existing(node).is_some_and(|connection| connection.supports_version(INQUIRY_SINCE))
+        };
+        stream::iter(nodes).map(lacks_cut).buffer_unordered(MAX_CONCURRENT_INQUIRIES).all(std::future::ready).await
     }
 
     async fn ask_for_page(&self, node: NodeId, cursor: &CutCursor, rows: u32, limit: Duration) -> Result<Page, Miss> {

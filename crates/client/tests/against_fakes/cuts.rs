@@ -49,6 +49,20 @@ async fn cut_finds_a_new_group_and_a_new_leader() {
 }
 
 #[tokio::test]
+async fn renewal_succeeds_while_any_node_may_have_the_cut() {
+    for wire_version in [7, 8] {
+        let cluster = Cluster::start(3).await;
+        cluster.wire_version.store(wire_version, Ordering::Relaxed);
+        cluster.cuts.lock().missing.extend([1, 2, 3].map(|node| (NodeId(node), MissingView::Gone)));
+        if wire_version == 8 {
+            cluster.add_non_member(9, &cluster.run_node(NodeId(9), &format!("{}:0", cluster.host)).await);
+        }
+        let client = Client::connect(config(vec![cluster.address(2)])).await.expect("a ring");
+        assert_eq!(client.sweep(CutAction::Renew { id: ID, ttl_ms: 1 }, None).await, Ok(()), "{wire_version}");
+    }
+}
+
+#[tokio::test]
 async fn every_interrupted_attempt_is_freed() {
     let (cluster, client) = start().await;
     cluster.cuts.lock().pins.extend(vec![CutOutcome::Changed; 6]);

@@ -261,6 +261,17 @@ async fn service_behind_two_shells_shuts_down_at_its_own_pace() {
 }
 
 #[tokio::test]
+async fn second_signal_does_not_keep_the_first_from_the_orphans() {
+    let script = "sleep 100 & trap 'echo stopping' TERM; trap 'trap - TERM; kill $$' USR1; echo started
+                  while :; do wait; done";
+    let mut run = Run::holding(script, HOUR_MS).await;
+    run.signal(libc::SIGTERM);
+    assert_eq!(run.line().await, "stopping\n");
+    run.signal(libc::SIGUSR1);
+    run.expect(143, "", "sent SIGTERM to 1 process").await;
+}
+
+#[tokio::test]
 async fn each_signal_reaches_the_command_once() {
     let script = "trap '' USR1; sleep 100 & trap 'echo one' USR1; trap 'echo two' USR2; echo started
                   while :; do wait; done";

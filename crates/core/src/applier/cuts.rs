@@ -127,6 +127,9 @@ impl<V> Cuts<V> {
 impl<S: Store> Applier<S> {
     /// Returns the view that `cursor` refers to. Any thread may read it, without a read gate.
     pub fn cut_view(&self, cursor: &CutCursor) -> Result<Arc<CutView<S::View>>, MissingView> {
+        if cursor.is_inquiry() && self.cuts.open.contains_key(&cursor.id) {
+            return Err(MissingView::Pending);
+        }
         let state = self.state(cursor.group);
         let view = self.cuts.open.get(&cursor.id).and_then(|cut| cut.views.get(&cursor.group));
         let view = view.or_bug(Bug::ViewGoesWithReplica, || view.filter(|_| state.is_some()));

@@ -35,6 +35,17 @@ pub struct CutCursor {
 codec_struct!(CutCursor { id, group, slot, nodes, from, to });
 
 impl CutCursor {
+    /// Returns a cursor that asks `node` whether it has any view of a cut. If so, the node reports a pending view.
+    /// Nodes before wire version 8 always report the view as gone.
+    #[must_use]
+    pub fn inquiry(id: CutId, node: NodeId) -> Self {
+        Self { id, group: GroupId(0), slot: Slot(0), nodes: vec![node], from: Position::first(), to: None }
+    }
+
+    pub(crate) fn is_inquiry(&self) -> bool {
+        (self.group, self.slot) == (GroupId(0), Slot(0))
+    }
+
     /// Returns the cursor after `page`, or `None` if that was the part's last page.
     #[must_use]
     pub fn after(&self, page: &Page) -> Option<Self> {

@@ -6,7 +6,7 @@
 use super::descendants::{self, Process};
 use crate::signals;
 use libc::{c_int, pid_t};
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 use std::os::unix::process::ExitStatusExt as _;
 use std::process::ExitStatus;
 use std::time::Instant;
@@ -19,10 +19,8 @@ pub(super) struct Job {
     /// The command's exit code and the time of its exit.
     exit: Option<(u8, Instant)>,
     has_reported_wait: bool,
-    /// The latest signal, the process group that got it directly, and the orphans that have it.
-    signal: c_int,
-    signalled_group: Option<pid_t>,
-    signalled: HashSet<pid_t>,
+    /// The latest delivery of each signal. A process can die of one signal after the next has arrived.
+    deliveries: BTreeMap<c_int, Delivery>,
 }
 
 impl Job {
@@ -35,28 +33,30 @@ impl Job {
     }
 
     pub(super) fn on_signal(&mut self, number: c_int, reached_group: bool) {
-        (self.signal, self.signalled_group) = (number, reached_group.then_some(self.group));
-        self.signalled.clear();
+        let mut delivery = Delivery { number, group: reached_group.then_some(self.group), orphans: HashSet::new() };
         if self.exit.is_some() {
             // Shells make their background processes ignore SIGINT, but Ctrl-C must be able to end the wait for them.
             let ignores = |orphan: &Process| orphan.ignores_interrupt;
             if number == libc::SIGINT && self.has_reported_wait && descendants::children().iter().all(ignores) {
-                (self.signal, self.signalled_group) = (libc::SIGTERM, None);
+                (delivery.number, delivery.group) = (libc::SIGTERM, None);
             }
-            self.signal_orphans();
-        } else if let Some(command) = Process::read(self.command).filter(|command| self.has_missed_signal(command)) {
+            delivery.signal_orphans();
+        } else if let Some(command) = Process::read(self.command).filter(|command| delivery.has_missed(command)) {
             command.signal(number);
         }
+        self.deliveries.insert(delivery.number, delivery);
     }
 
     pub(super) fn on_exit(&mut self, pid: pid_t, status: ExitStatus) {
-        let mut was_signalled = self.signalled.remove(&pid);
-        if pid == self.command && self.exit.is_none() {
+        let is_command = pid == self.command && self.exit.is_none();
+        if is_command {
             let code = status.code().or(status.signal().map(signals::exit_code));
-            (self.exit, was_signalled) = (code.map(|code| (code as u8, Instant::now())), true);
+            self.exit = code.map(|code| (code as u8, Instant::now()));
         }
-        if was_signalled && status.signal() == Some(self.signal) {
-            self.signal_orphans();
+        for delivery in self.deliveries.values_mut() {
+            if (delivery.orphans.remove(&pid) || is_command) && status.signal() == Some(delivery.number) {
+                delivery.signal_orphans();
+            }
         }
     }
 
@@ -67,15 +67,24 @@ impl Job {
             descendants::report("the command has exited; still holding the lock for", &descendants::all(&[]));
         }
     }
+}
 
-    fn has_missed_signal(&self, process: &Process) -> bool {
-        self.signalled_group != Some(process.group)
+/// A signal, the process group that got it directly, and the orphans that have it.
+struct Delivery {
+    number: c_int,
+    group: Option<pid_t>,
+    orphans: HashSet<pid_t>,
+}
+
+impl Delivery {
+    fn has_missed(&self, process: &Process) -> bool {
+        self.group != Some(process.group)
     }
 
     fn signal_orphans(&mut self) {
         let (missed, reached): (_, Vec<_>) =
-            descendants::children().into_iter().partition(|orphan| self.has_missed_signal(orphan));
-        self.signalled.extend(reached.iter().map(|orphan| orphan.pid));
-        descendants::signal_once(missed, self.signal, &mut self.signalled);
+            descendants::children().into_iter().partition(|orphan| self.has_missed(orphan));
+        self.orphans.extend(reached.iter().map(|orphan| orphan.pid));
+        descendants::signal_once(missed, self.number, &mut self.orphans);
     }
 }

@@ -102,6 +102,7 @@ fn contents_survive_writes_reshaping_and_failures_between_pages() {
     for node in &cluster.nodes[..new] {
         wait::until_true("the replica is removed", || node.status()["replicas"] == json!([]));
     }
+    expect_status(204, gateway, "PUT", &unread.path());
     read_on(cluster.nodes[new].http);
 
     // A new gateway has never seen the old members in a route.
