@@ -788,6 +788,10 @@ bugs! {
     RelapseWithoutBackoff => "relapse-without-backoff",
     /// A delay that the workload causes evicts one leader after another.
     InheritedDelayEvicts => "inherited-delay-evicts",
+    /// An `Expire` entry skips an overdue key whose version an `add` has changed.
+    AddsExtendTtl => "adds-extend-ttl",
+    /// A read-only transaction reports the TTL that remained at the group's last entry.
+    TtlCountsFromLastEntry => "ttl-counts-from-last-entry",
 }
 
 /// Plants a bug in a value or a condition.

@@ -8,6 +8,7 @@ mod coordination;
 mod cuts;
 mod degraded;
 mod faults;
+mod integrity;
 mod transactions;
 
 pub use coordination::CoordinationPlan;
@@ -364,7 +365,7 @@ impl Plan {
             }
         }
         if is_current {
-            plan.releases = plan.releases.with_integrity();
+            plan = integrity::raise(plan);
         }
         let fits = plan.profile == Profile::Membership && plan.policies.is_none();
         Self { counts_absences: true, scenario: plan.scenario.or(fits.then_some(Scenario::OnlyLeftover)), ..plan }
@@ -385,8 +386,7 @@ impl Plan {
             return degraded::draw(seed);
         }
         if profile == Profile::Integrity {
-            let plan = coordination::draw(seed);
-            return Self { profile, releases: plan.releases.with_integrity(), ..plan };
+            return Self { profile, ..integrity::raise(coordination::draw(seed)) };
         }
         if profile == Profile::Coordination {
             return coordination::draw(seed);

@@ -232,6 +232,8 @@ pub enum Scenario {
     LockedSessionKey,
     /// A keep-alive is decided after the deadline, and permits are used before, during and after the cleanup.
     LateSessionCalls,
+    /// A counter expires while clients keep adding to it, and a remaining TTL is read in a quiet group.
+    Deadlines,
 }
 
 impl World {
@@ -321,6 +323,7 @@ impl World {
             Some(Scenario::SessionOnFullDisks) => self.with_session_keys(Self::renew_on_full_disks),
             Some(Scenario::LockedSessionKey) => self.with_session_keys(Self::lock_session_key),
             Some(Scenario::LateSessionCalls) => self.with_session_keys(Self::delay_session_calls),
+            Some(Scenario::Deadlines) => self.with_session_keys(Self::check_deadlines),
             Some(Scenario::Leftovers) => self.with_trio(Self::miss_both_outcomes),
             Some(Scenario::TwoUnflushedTransfers) => self.with_trio(Self::crash_after_two_transfers),
         }

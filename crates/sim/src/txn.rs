@@ -8,6 +8,7 @@ mod calls;
 mod clients;
 mod coordination;
 mod cuts;
+mod deadlines;
 mod delayed_calls;
 mod generator;
 mod oracle;

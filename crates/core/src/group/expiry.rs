@@ -4,10 +4,11 @@
 //!  leader                                every replica
 //!  log time reaches next_expiry
 //!  expired() lists the due items
-//!  proposes Expire(key, version ...) --> decided --> deletes each key that is due and still has that version
+//!  proposes Expire(key, version ...) --> decided --> deletes each key that is still due
 //! ```
 //!
-//! A write between the listing and the `Expire` entry changes the key's version, so the new value is not deleted.
+//! A key that was written between the listing and the `Expire` entry is judged by its current deadline: a put replaces
+//! the deadline, but an `add` keeps it. Below feature level 7, any such write keeps the key until it is listed again.
 //!
 //! A tablet's deadline index is ordered by time. If replicas share the tablet, the index mixes their entries, and it
 //! keeps the entries of ranges that were released. A scan skips a bounded number of such foreign entries. Occasional
@@ -47,8 +48,12 @@ const SWEEP_BATCH: usize = 500;
 const MAX_SWEEP_BACKOFF: u32 = 1 << 12;
 
 impl<S: Store> ApplyContext<'_, S> {
-    /// Applies an `Expire` entry. Skips an item if it was overwritten, is locked by a transaction, is not due yet, or
-    /// has left this group.
+    /// Returns true if the deadline of a key or session has passed, including its grace period.
+    pub(super) fn has_passed(&self, deadline: LogTime) -> bool {
+        deadline.after_micros(EXPIRY_GRACE_MICROS) <= self.state.log_time
+    }
+
+    /// Applies an `Expire` entry. Skips an item if it is locked by a transaction, is not due, or has left this group.
     pub(super) fn expire(&mut self, body: Bytes) -> Result<(), StoreError> {
         let Ok(due) = Vec::<Expiry>::from_all(body) else { return Ok(()) };
         self.expired = true;
@@ -60,8 +65,15 @@ impl<S: Store> ApplyContext<'_, S> {
                         continue;
                     }
                     let Some(current) = self.current(&key)? else { continue };
-                    let is_due = current.deadline.is_some_and(|deadline| deadline <= self.state.log_time);
-                    if (current.version == version && is_due).or_bug(Bug::ExpiryUnchecked, || true) {
+                    let is_due = current.deadline.is_some_and(|deadline| {
+                        if current.version == version {
+                            deadline <= self.state.log_time
+                        } else {
+                            self.state.has_integrity_level().or_bug(Bug::AddsExtendTtl, || false)
+                                && self.has_passed(deadline)
+                        }
+                    });
+                    if is_due.or_bug(Bug::ExpiryUnchecked, || true) {
                         if !planted::on(Bug::ExpiryKeepsRevision) {
                             self.next_version();
                         }

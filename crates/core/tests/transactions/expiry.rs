@@ -1,13 +1,13 @@
 //! A key does not expire while it is locked, and locks do not keep it alive.
 
-use crate::fixtures::{commit, each, id, key, lock, prepare, release};
+use crate::fixtures::{add, commit, each, id, key, lock, prepare, release};
 use crate::ring::{FIRST, Ring, SECOND};
 use bytes::Bytes;
 use scatter_core::Input;
 use scatter_core::effects::ApplierTask;
 use scatter_core::entry::EntryKind;
 use scatter_core::txn::{Action, OpResult, Routes, TxnOutcome};
-use scatter_core::types::GroupId;
+use scatter_core::types::{FeatureLevel, GroupId};
 
 /// Returns a ring in which key 1 has the value 5 and a TTL of one second.
 fn with_ttl() -> Ring {
@@ -68,6 +68,23 @@ fn proposed_expiry_skips_a_key_that_was_locked_meanwhile() {
     assert_eq!(ring.values(&[1]), ["6"]);
     expire(&mut ring);
     assert_eq!(ring.values(&[1]), ["-"], "an add keeps the deadline");
+}
+
+#[test]
+fn proposed_expiry_judges_a_rewritten_key_by_its_current_deadline() {
+    for (level, write, left) in [
+        (FeatureLevel::INTEGRITY, add(1), "-"),
+        (FeatureLevel::INTEGRITY, Action::Put { value: "7".into(), ttl_ms: Some(1) }, "7"),
+        (FeatureLevel::SESSIONS, add(1), "6"),
+    ] {
+        let mut ring = with_ttl();
+        ring.append(FIRST, EntryKind::FeatureLevel, &level);
+        advance(&mut ring, 1_250);
+        let body = due(&mut ring, FIRST);
+        ring.run(each(&[1], write)).unwrap();
+        ring.try_append(FIRST, EntryKind::Expire, 100_000, body).unwrap();
+        assert_eq!(ring.values(&[1]), [left]);
+    }
 }
 
 #[test]

@@ -161,7 +161,7 @@ impl Ring {
             }
             TxnRequest::Read { read } => {
                 let pinned = PinnedPart::pin(&self.store, self.table(group).locked_keys(), read);
-                pinned.read(group, &self.applier.readable_tablets(group).unwrap(), read).unwrap().unwrap()
+                pinned.read(group, &self.applier.readable_tablets(group).unwrap(), read, LogTime(0)).unwrap().unwrap()
             }
         }
     }

@@ -163,7 +163,7 @@ impl ServingState {
             replica.gate.permit_without_lease().filter(|_| self.is_current(&replica)).ok_or(ReadError::NotPermitted)?;
         let pinned = PinnedPart::pin(&self.store, &replica.locked, &read);
         Ok(move || {
-            let outcome = pinned.read(replica.group, &replica.tablets, &read);
+            let outcome = pinned.read(replica.group, &replica.tablets, &read, replica.stats.log_time());
             let outcome = if replica.gate.confirms(permit) { outcome? } else { None };
             outcome.ok_or(ReadError::NotPermitted)
         })

@@ -14,7 +14,7 @@ use scatter_core::ring::Key;
 use scatter_core::scan::{Page, Scan};
 use scatter_core::session::{Binding, Permit};
 use scatter_core::time::{Instant, nanos};
-use scatter_core::txn::{Coordinator, Delivery, INTENT_TIMEOUT, Routes, TxnFailure, TxnId, TxnOutcome};
+use scatter_core::txn::{Coordinator, Delivery, INTENT_TIMEOUT, OpResult, Routes, TxnFailure, TxnId, TxnOutcome};
 use scatter_core::types::{ClientId, GroupId, Version};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -78,6 +78,8 @@ pub(super) struct Client {
     routes: RoutingCache,
     /// The permit that a lock request has obtained while it waited.
     pub(super) permit: Option<Permit>,
+    /// The remaining TTL of the last row that a page or a transaction has returned.
+    pub(super) last_ttl_ms: Option<u64>,
     task: Option<Task>,
     deadline: Time,
 }
@@ -92,7 +94,16 @@ impl World {
     /// Starts a new client, and returns its index.
     pub(super) fn add_txn_client(&mut self, script: Script) -> usize {
         let (client, lane, routes) = (self.txn.clients.len(), self.new_lane(), RoutingCache::default());
-        self.txn.clients.push(Client { script, successes: 0, lane, routes, permit: None, task: None, deadline: 0 });
+        self.txn.clients.push(Client {
+            script,
+            successes: 0,
+            lane,
+            routes,
+            permit: None,
+            last_ttl_ms: None,
+            task: None,
+            deadline: 0,
+        });
         self.refresh_routes(client);
         self.at(self.now, Event::Txn(TxnEvent::Client(client)));
         client
@@ -221,6 +232,7 @@ impl World {
             }
             (Task::Read(Request::Page(scan, limits), since), Some(Response::Page(page))) => {
                 self.check_txn_page(&scan, &page, since)?;
+                page.rows.iter().for_each(|row| self.txn.clients[client].last_ttl_ms = row.ttl_ms);
                 if let Some(rest) = page.rest {
                     self.continue_with(client, Job::Read(rest.edge(), Request::Page(rest, limits)));
                     return Ok(());
@@ -265,6 +277,9 @@ impl World {
             return Ok(());
         };
         self.note([54, client as u64, 1], || format!("Client({client}) ends with {ending:?}"));
+        if let Some(OpResult::Got { row: Some(row) }) = ending.as_ref().ok().and_then(|it| it.results.last()) {
+            self.txn.clients[client].last_ttl_ms = row.ttl_ms;
+        }
         self.end_operation(client, ending.is_ok());
         self.on_lock_attempt_ended(client, &ending);
         self.txn.oracle.check_ending(invocation, ending)

@@ -42,8 +42,7 @@ impl World {
         if !self.is_upgraded() || self.plan.coordination.is_some() {
             return Ok(());
         }
-        // Simulated nodes have no backpressure, so clients without think time would swamp a slow applier.
-        self.plan.speed.apply_jitter = self.plan.speed.apply_jitter.min(MILLISECOND);
+        self.limit_apply_jitter();
         let first = self.txn.clients.len();
         for _ in 0..RIVALS {
             // Small limits reject large transactions, and reject competing transactions in no particular order.
@@ -147,6 +146,15 @@ impl World {
 
     fn is_upgraded(&self) -> bool {
         self.groups().into_iter().filter_map(|group| self.observer.newest(group)).all(GroupState::has_transactions)
+    }
+
+    pub(super) fn is_at_integrity_level(&self) -> bool {
+        self.groups().into_iter().filter_map(|group| self.observer.newest(group)).all(GroupState::has_integrity_level)
+    }
+
+    /// Simulated nodes have no backpressure, so clients without think time would swamp a slow applier.
+    pub(super) fn limit_apply_jitter(&mut self) {
+        self.plan.speed.apply_jitter = self.plan.speed.apply_jitter.min(MILLISECOND);
     }
 
     fn has_small_limits(&self) -> bool {

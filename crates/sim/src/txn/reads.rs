@@ -84,13 +84,17 @@ impl World {
     pub(crate) fn run_txn_read(&mut self, host: usize, attempt: u64) -> CheckResult {
         let target = &mut self.hosts[host];
         let Some(process) = &mut target.process else { return Ok(()) };
+        let Some(&OpenRequest { group, .. }) = process.txn.open.get(&attempt) else { return Ok(()) };
+        let now = process.txn.log_time(group, target.clock.instant(self.now));
         let Some(open) = process.txn.open.get_mut(&attempt) else { return Ok(()) };
         let tablets = process.served.get(&open.group).map(|current| &current.tablets);
         let allowed = open.read.allowed.as_ref();
         let allowed = allowed.filter(|(it, permit)| Some(&it.tablets) == tablets && it.gate.confirms(*permit));
         let step = match open.read.listing.take() {
             Some(listing) => listing.read().map(|reply| Step::Done(Some(Response::Watched(Box::new(reply))))),
-            None => allowed.map_or(Ok(Step::Done(None)), |(served, _)| read_step(&target.disk.store, served, open)),
+            None => {
+                allowed.map_or(Ok(Step::Done(None)), |(served, _)| read_step(&target.disk.store, served, open, now))
+            }
         };
         match step {
             Ok(Step::Confirmed(poll)) => self.queue_work(host, Work::Txn(TxnWork::Watch(attempt, poll))),
@@ -109,7 +113,7 @@ impl World {
     }
 }
 
-fn read_step(store: &HostStore, served: &ReplicaView, open: &OpenRequest) -> Result<Step, StoreError> {
+fn read_step(store: &HostStore, served: &ReplicaView, open: &OpenRequest, now: LogTime) -> Result<Step, StoreError> {
     let (ReplicaView { tablets, locked, .. }, ReadState { cleared, fresh, .. }) = (served, &open.read);
     Ok(match &open.request {
         Request::Get(key) | Request::BoundedGet(key) if cleared.is_some() => {
@@ -121,11 +125,11 @@ fn read_step(store: &HostStore, served: &ReplicaView, open: &OpenRequest) -> Res
         }
         Request::Get(key) | Request::BoundedGet(key) => Step::Unlocked(key.clone()),
         Request::Part(part) => {
-            let outcome = PinnedPart::pin(store, locked, part).read(open.group, tablets, part)?;
+            let outcome = PinnedPart::pin(store, locked, part).read(open.group, tablets, part, now)?;
             Step::Done(outcome.map(|outcome| Response::Txn(open.group, outcome)))
         }
         Request::Page(scan, limits) => {
-            match PinnedPage::pin(store, locked, scan).read(tablets, scan, *limits, LogTime(0), cleared.as_ref())? {
+            match PinnedPage::pin(store, locked, scan).read(tablets, scan, *limits, now, cleared.as_ref())? {
                 Some((page, Some(key))) if page.rest.as_ref() == Some(scan) => Step::Locked(key),
                 page => Step::Done(page.map(|(page, _)| Response::Page(page))),
             }

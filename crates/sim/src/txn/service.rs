@@ -22,7 +22,7 @@ use scatter_core::input::Input;
 use scatter_core::node::Node;
 use scatter_core::ring::{Key, Position};
 use scatter_core::store::map::MapView;
-use scatter_core::time::{Instant, nanos};
+use scatter_core::time::{Instant, LogTime, nanos};
 use scatter_core::txn::{LockQueues, MAX_LOCK_WAIT, Resolver, TxnCommand, TxnOutcome, Wake};
 use scatter_core::types::GroupId;
 use scatter_core::watch::{Poll, Subscription, WatchServer};
@@ -73,6 +73,8 @@ pub struct TxnService {
     pub(super) watches: Option<WatchServer<u64, MapView>>,
     pub(super) pinned: PinnedViews,
     pub(super) open: BTreeMap<u64, OpenRequest>,
+    /// The log time of each group's last entry, and the time at which it was applied.
+    clocks: BTreeMap<GroupId, (LogTime, Instant)>,
     /// The time of the next tick, if one is scheduled.
     timer: Option<Time>,
 }
@@ -85,8 +87,14 @@ impl TxnService {
             watches: plan.coordination.map(|plan| WatchServer::new(applier, plan.watch_limits, now)),
             pinned: PinnedViews::default(),
             open: BTreeMap::new(),
+            clocks: BTreeMap::new(),
             timer: None,
         }
+    }
+
+    /// Estimates a group's current log time, as a node does.
+    pub(super) fn log_time(&self, group: GroupId, now: Instant) -> LogTime {
+        self.clocks.get(&group).map_or(LogTime(0), |(time, at)| time.after_micros(nanos(now.since(*at)) / 1_000))
     }
 }
 
@@ -195,6 +203,8 @@ impl World {
         self.feed_watches(host, output)?;
         let clock = self.hosts[host].clock.instant(self.now);
         let Some(process) = &mut self.hosts[host].process else { return Ok(()) };
+        let states = output.entries.iter().filter_map(|entry| process.applier.state(entry.group));
+        process.txn.clocks.extend(states.map(|state| (state.group, (state.log_time, clock))));
         process.txn.locks.on_applied(&process.applier, output, clock);
         process.txn.resolver.on_applied(&process.applier, output, |group| leads(&process.node, group), clock);
         self.flush_txn_service(host)

@@ -1,7 +1,6 @@
 //! Applies commands to the sessions that a group stores.
 
 use super::{BindingRecord, SessionRecord};
-use crate::group::EXPIRY_GRACE_MICROS;
 use crate::group::apply::ApplyContext;
 use crate::group::txn::TxnRecord;
 use crate::planted::{self, Bug, OrBug};
@@ -133,7 +132,7 @@ impl<S: Store> ApplyContext<'_, S> {
     }
 
     fn is_overdue(&self, record: &SessionRecord) -> bool {
-        !record.has_ended && record.deadline.after_micros(EXPIRY_GRACE_MICROS) <= self.state.log_time
+        !record.has_ended && self.has_passed(record.deadline)
     }
 
     fn renew(&mut self, record: SessionRecord) {

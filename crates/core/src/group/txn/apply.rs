@@ -4,7 +4,6 @@ use super::{CommitRecord, Intent, TxnRecord};
 use crate::codec::{Decode, Encode};
 use crate::command::{CommandOutcome, Operation, Outcome};
 use crate::group::apply::ApplyContext;
-use crate::group::expiry::EXPIRY_GRACE_MICROS;
 use crate::planted::{self, Bug, OrBug};
 use crate::ring::Key;
 use crate::session::SessionCommand;
@@ -101,8 +100,7 @@ impl<S: Store> ApplyContext<'_, S> {
     /// Returns the reason to delete a key whose TTL has passed or whose session has ended.
     fn overdue_cause(&mut self, key: &Key) -> Result<Option<DeleteCause>, StoreError> {
         let Some(current) = self.locate_current(key)? else { return Ok(None) };
-        let end = current.deadline.map(|at| at.after_micros(EXPIRY_GRACE_MICROS));
-        if end.is_some_and(|end| end <= self.state.log_time).or_bug(Bug::LocksExtendTtl, || false) {
+        if current.deadline.is_some_and(|deadline| self.has_passed(deadline)).or_bug(Bug::LocksExtendTtl, || false) {
             return Ok(Some(DeleteCause::Expired));
         }
         Ok(self.is_orphaned(key, current)?.then_some(DeleteCause::Session))

@@ -40,12 +40,14 @@ impl<V: Read> PinnedPart<V> {
         Self { view: store.view(), is_locked: is_locked.or_bug(Bug::PartReadIgnoresIntent, || false) }
     }
 
-    /// Evaluates the part. Returns `None` if the request's routing key is outside `tablets`.
+    /// Evaluates the part. Returns `None` if the request's routing key is outside `tablets`. Remaining TTLs count from
+    /// `now`, the caller's estimate of the current log time.
     pub fn read(
         &self,
         group: GroupId,
         tablets: &TabletMap,
         request: &ReadPart,
+        now: LogTime,
     ) -> Result<Option<TxnOutcome>, StoreError> {
         let serves = |key: &Key| tablets.find(&key.position().0).is_some();
         let Some(state) = read_apply_state(&self.view, group)?.filter(|_| serves(&request.key)) else {
@@ -60,8 +62,8 @@ impl<V: Read> PinnedPart<V> {
             return Ok(Some(TxnOutcome::Blocked));
         }
         let (keys, heads) = (request.part.keys().collect(), self.view.get_heads(&store_keys, SMALL_VALUE_BYTES)?);
-        let mut source =
-            ViewSource { view: &self.view, now: state.log_time, keys, store_keys, locations, heads, at: 0 };
+        let now = now.max(state.log_time).or_bug(Bug::TtlCountsFromLastEntry, || state.log_time);
+        let mut source = ViewSource { view: &self.view, now, keys, store_keys, locations, heads, at: 0 };
         let mut digest = Xxh3::new();
         for key in request.part.keys() {
             // An absent key may have been created and deleted between two reads. Only an unchanged revision of the

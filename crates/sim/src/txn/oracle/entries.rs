@@ -33,7 +33,8 @@ impl World {
             oracle.seen.insert(*group, *slot);
             advanced.insert(*group);
             if entry.kind == EntryKind::Expire {
-                oracle.expire(Vec::from_all(entry.body.clone()).unwrap_or_default(), self.now)?;
+                let due = Vec::from_all(entry.body.clone()).unwrap_or_default();
+                oracle.expire(due, self.plan.has_integrity_level(), self.now)?;
             } else if entry.kind == EntryKind::Commands {
                 let commands = Vec::<Bytes>::from_all(entry.body.clone()).unwrap_or_default();
                 for (command, outcome) in commands.into_iter().zip(outcomes) {
@@ -148,14 +149,14 @@ impl Oracle {
         Ok(())
     }
 
-    fn expire(&mut self, due: Vec<Expiry>, now: Time) -> CheckResult {
+    fn expire(&mut self, due: Vec<Expiry>, covers_rewrites: bool, now: Time) -> CheckResult {
         for expiry in due {
             let Expiry::Key { key, version } = expiry else { continue };
             if self.is_locked(&key) {
                 let count = self.futile_expiries.entry(key.clone()).or_default();
                 *count += 1;
                 require(85, *count <= MAX_FUTILE_EXPIRIES, || format!("{key:?} is proposed for expiry without end"))?;
-            } else if self.rows().get(&key).is_some_and(|row| row.version == version) {
+            } else if covers_rewrites || self.rows().get(&key).is_some_and(|row| row.version == version) {
                 self.allow_expiry(&key, now);
             }
         }

@@ -1,0 +1,26 @@
+//! The plans that reach the feature level `INTEGRITY`.
+
+use super::{Fault, Plan};
+use crate::random::Random;
+use crate::scenarios::Scenario;
+use scatter_core::types::FeatureLevel;
+
+/// The salt of this module's random stream.
+const SALT: u64 = 0x1a7e_6217;
+
+/// Moves a plan with sessions to the level. Some plans get one of the level's scenarios.
+pub(super) fn raise(mut plan: Plan) -> Plan {
+    let mut random = Random::new(plan.seed ^ SALT);
+    plan.releases = plan.releases.with_integrity();
+    if plan.coordination.is_some() && !plan.faults.contains(&Fault::Disaster) && random.permille(300) {
+        plan.scenario = Some(*random.pick(&[Scenario::Deadlines]));
+    }
+    plan
+}
+
+impl Plan {
+    /// Returns true if the newest release of the run has the level.
+    pub(crate) fn has_integrity_level(&self) -> bool {
+        self.releases.newest >= FeatureLevel::INTEGRITY
+    }
+}
