@@ -36,6 +36,7 @@ mod handle;
 mod keep_alive;
 mod list;
 mod lock;
+mod placement;
 mod requests;
 
 pub use bound_put::BoundPut;

@@ -55,7 +55,7 @@ impl Sessions {
         let (_permit, deadline) = (self.admit()?, self.client.deadline(timeout));
         loop {
             let (owner, ttl_ms) = (self.checked_owner().map_err(SessionError::refused)?, ttl_ms(ttl) as u32);
-            let create = SessionCommand::Create { nonce: rand::random(), owner, ttl_ms };
+            let create = SessionCommand::Create { nonce: self.draw_nonce(deadline).await?, owner, ttl_ms };
             match self.client.session_command(create, deadline).await?.0 {
                 SessionOutcome::Alive { info } => return Ok(info.id),
                 SessionOutcome::NotFound => {}

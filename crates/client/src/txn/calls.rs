@@ -9,32 +9,38 @@ use crate::work::{AttemptResult, Failure, NextStep, Work};
 use crate::write_windows::SMALL_WRITE_BYTES;
 use bytes::Bytes;
 use parking_lot::RwLock;
-use scatter_core::txn::{Call, Delivery, TxnOutcome, TxnRequest};
+use scatter_core::txn::{Call, Delivery, RESPONSIVE_FOR, TxnOutcome, TxnRequest};
 use scatter_core::types::GroupId;
 use scatter_wire::{ClientBody, ReplyBody};
-use std::collections::HashSet;
+use std::collections::HashMap;
 use std::time::Duration;
 use tokio::time::Instant;
 
 /// The maximum number of groups in [`SupportingGroups`].
 const MAX_SUPPORTING_GROUPS: usize = 1 << 17;
 
-/// The groups that are known to support transactions. A group's feature level never falls.
+/// The groups that are known to support transactions, each with the time of a recent reply. A group's feature level
+/// never falls.
 #[derive(Default, Debug)]
-pub(crate) struct SupportingGroups(RwLock<HashSet<GroupId>>);
+pub(crate) struct SupportingGroups(RwLock<HashMap<GroupId, Instant>>);
 
 impl SupportingGroups {
     pub(super) fn contains(&self, group: GroupId) -> bool {
-        self.0.read().contains(&group)
+        self.0.read().contains_key(&group)
+    }
+
+    pub(crate) fn has_replied_within(&self, group: GroupId, time: Duration) -> bool {
+        self.0.read().get(&group).is_some_and(|at| at.elapsed() < time)
     }
 
     pub(crate) fn insert(&self, group: GroupId) {
-        if !self.contains(group) {
+        // Most replies of a busy group need no write lock.
+        if !self.has_replied_within(group, RESPONSIVE_FOR / 10) {
             let mut groups = self.0.write();
             if groups.len() >= MAX_SUPPORTING_GROUPS {
                 groups.clear();
             }
-            groups.insert(group);
+            groups.insert(group, Instant::now());
         }
     }
 }

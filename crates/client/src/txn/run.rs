@@ -13,7 +13,9 @@ use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use scatter_core::ring::Key;
 use scatter_core::session::{Binding, Permit};
-use scatter_core::txn::{Coordinator, Delivery, INTENT_TIMEOUT, OpError, Routes, Transaction, TxnFailure, TxnResult};
+use scatter_core::txn::{
+    Coordinator, Delivery, INTENT_TIMEOUT, OpError, RESPONSIVE_FOR, Routes, Transaction, TxnFailure, TxnResult,
+};
 use scatter_core::types::{GroupId, Version};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -40,6 +42,10 @@ impl Routes for CachedRoutes<'_> {
 
     fn supports_transactions(&self, group: GroupId) -> bool {
         self.1.contains(group)
+    }
+
+    fn is_responsive(&self, key: &Key) -> bool {
+        self.owner(key).is_some_and(|group| self.1.has_replied_within(group, RESPONSIVE_FOR))
     }
 }
 

@@ -200,6 +200,10 @@ impl State {
                     other => panic!("unexpected outcome: {other:?}"),
                 }
             }
+            ClientBody::Txn { request: TxnRequest::Read { read } } if read.part.steps.is_empty() => {
+                let outcome = TxnOutcome::Read { revision: stamp, digest: 0, vote: Box::default() };
+                ReplyBody::Txn { outcome, group, epoch, stamp }
+            }
             ClientBody::Wait { ask } => {
                 return self.waits.poll(&self.applier, group, ask, reply, Now { instant: now, wall: Wall(0) });
             }
@@ -283,6 +287,7 @@ fn position(body: &ClientBody) -> Position {
     match body {
         ClientBody::Read { key, .. } => key.position(),
         ClientBody::Write { command } => Command::from_all(command.clone()).unwrap().operation.keys()[0].position(),
+        ClientBody::Txn { request: TxnRequest::Read { read } } => read.key.position(),
         ClientBody::Txn { .. } => txn_command(body).unwrap().routing_key().unwrap().position(),
         ClientBody::Wait { ask } => ask.key.position(),
         ClientBody::Watch { poll } => poll.position(),

@@ -7,6 +7,7 @@ use futures::future::{join_all, try_join_all};
 use scatter_client::session::{BoundPut, SessionError, SessionId, Sessions};
 use scatter_client::txn::{Op, Txn, TxnError};
 use scatter_client::{Condition, Outcome, Reason};
+use scatter_core::ring::Position;
 use scatter_core::session::{KeptAlive, MIN_TTL, SessionCommand, SessionOutcome};
 use scatter_core::txn::{TxnCommand, TxnOutcome};
 use scatter_wire::ClientBody;
@@ -209,4 +210,35 @@ async fn put_without_a_permit_keeps_waiting_and_can_be_stopped() {
     assert_eq!(within(12, &mut waiting).await, None);
     client.delete(key("lock"), scatter_client::WriteOptions::default()).await.unwrap();
     assert!(matches!(waiting.await.unwrap().outcome, Outcome::Written { .. }));
+}
+
+#[tokio::test(start_paused = true)]
+async fn new_sessions_avoid_a_lost_group() {
+    let (node, _) = start().await;
+    let lost = node.split(Position(vec![0xa0; 8].into()));
+    let sessions = node.new_client().await.sessions("");
+    node.inject(move |group, _| (group == lost).then_some(Fault::LoseReply));
+    for _ in 0..40 {
+        sessions.create(HOUR, Some(Duration::from_secs(1))).await.unwrap();
+        pass(2).await;
+    }
+    node.heal();
+    assert_eq!(sessions.list(None, 99, None).await.unwrap().sessions.len(), 40, "no unused session is left");
+}
+
+#[tokio::test(start_paused = true)]
+async fn transaction_locks_nothing_while_one_of_its_groups_is_lost() {
+    let ((node, _), keys) = (start().await, ["bank/a", "bank/m", "bank/z"].map(key));
+    let groups = keys.each_ref().map(|key| node.split(key.position()));
+    let (client, transfer) = (node.new_client().await, Txn::new().then(keys.iter().map(|key| Op::add(key, 1))));
+    let is_prepare = |body: &ClientBody| matches!(txn_command(body), Some(TxnCommand::Prepare { .. }));
+    for lost in groups {
+        node.heal();
+        client.commit(transfer.clone()).await.unwrap();
+        assert_eq!(node.take_count(is_prepare), 2);
+        pass(2).await;
+        node.inject(move |group, _| (group == lost).then_some(Fault::Hang));
+        assert!(matches!(client.commit(transfer.clone()).await, Err(TxnError::NotApplied { .. })));
+        assert_eq!(node.take_count(is_prepare), 0);
+    }
 }

@@ -39,12 +39,18 @@ const MAX_PARALLEL: usize = 16;
 /// The delay before a request is repeated after its wait for a lock has ended, or after a group was full.
 const RETRY_DELAY: Duration = Duration::from_millis(10);
 
+/// How long after its last reply a group is assumed to be available. After that, a client probes the group before it
+/// locks keys in other groups.
+pub const RESPONSIVE_FOR: Duration = Duration::from_secs(1);
+
 /// The client's routing cache. Wrong answers cost time, but do not affect the result of a transaction.
 pub trait Routes {
     /// Returns the group that probably owns `key`.
     fn owner(&self, key: &Key) -> Option<GroupId>;
     /// Returns true if `group` has returned any [`TxnOutcome`] other than `Unsupported` to this client.
     fn supports_transactions(&self, group: GroupId) -> bool;
+    /// Returns true if the owner of `key` has returned such an outcome within [`RESPONSIVE_FOR`].
+    fn is_responsive(&self, key: &Key) -> bool;
 }
 
 /// The result of a [`Call`].
@@ -101,7 +107,8 @@ enum Phase {
     Validate,
     /// Records the bound keys at their session.
     Bind,
-    /// Checks that the anchor's group supports transactions. Otherwise nobody could abort abandoned intents.
+    /// Checks that the groups are available, and that the anchor's group supports transactions. Otherwise the attempt
+    /// would hold its locks in vain, and nobody could abort it.
     Probe,
     Prepare,
     Commit,
@@ -122,13 +129,15 @@ struct Participant {
     progress: Progress,
     /// True if the current attempt may have left intents on the part's keys.
     may_be_locked: bool,
+    /// True if the part's group has replied recently.
+    is_responsive: bool,
     /// The digest from the first round of a read-only transaction.
     digest: u128,
 }
 
 impl Participant {
-    const fn new(steps: Range<usize>) -> Self {
-        Self { steps, progress: Progress::Idle, may_be_locked: false, digest: 0 }
+    const fn new(steps: Range<usize>, is_responsive: bool) -> Self {
+        Self { steps, progress: Progress::Idle, may_be_locked: false, is_responsive, digest: 0 }
     }
 }
 
@@ -196,7 +205,9 @@ impl Coordinator {
             let (owner, start) = (routes.owner(&steps[0].key), participants.last().map_or(0, |last| last.steps.end));
             match participants.last_mut() {
                 Some(last) if owner == last_owner => last.steps.end += steps.len(),
-                Some(_) | None => participants.push(Participant::new(start..start + steps.len())),
+                Some(_) | None => {
+                    participants.push(Participant::new(start..start + steps.len(), routes.is_responsive(&steps[0].key)))
+                }
             }
             last_owner = owner;
         }
@@ -276,8 +287,11 @@ impl Coordinator {
                 self.participants[at].progress = Progress::Done;
             }
             (Phase::Probe, TxnOutcome::Read { revision, .. }) => {
-                self.anchor_is_supported = true;
-                self.id.revision = revision;
+                self.participants[at].is_responsive = true;
+                if at + 1 == self.parts() {
+                    self.anchor_is_supported = true;
+                    self.id.revision = revision;
+                }
             }
             (Phase::Prepare, TxnOutcome::Prepared { revision, vote }) => {
                 self.prepared_revision = self.prepared_revision.max(revision);
@@ -389,21 +403,22 @@ impl Coordinator {
         if self.phase == Phase::Bind {
             self.skip_bind(now);
         }
-        if self.phase == Phase::Probe && (last == 0 || self.anchor_is_supported) {
+        if self.phase == Phase::Probe && (last == 0 || !(0..=last).any(|at| self.needs_probe(at))) {
             self.phase = Phase::Prepare;
         }
         if self.phase == Phase::Prepare && self.count(Progress::Done) == last {
             self.phase = Phase::Commit;
         }
         let (candidates, parallel) = match self.phase {
-            Phase::Read | Phase::Validate => (0..last + 1, MAX_PARALLEL),
+            Phase::Read | Phase::Validate | Phase::Probe => (0..last + 1, MAX_PARALLEL),
             Phase::Prepare => (0..last, if self.is_ordered { 1 } else { MAX_PARALLEL }),
-            Phase::Bind | Phase::Probe | Phase::Commit => (last..last + 1, 1),
+            Phase::Bind | Phase::Commit => (last..last + 1, 1),
         };
         let wait = self.wait_until.since(now).min(MAX_LOCK_WAIT);
         let mut in_flight = self.count(Progress::Sent);
         for at in candidates {
-            if in_flight >= parallel || self.participants[at].progress != Progress::Idle {
+            let is_skipped = self.phase == Phase::Probe && !self.needs_probe(at);
+            if is_skipped || in_flight >= parallel || self.participants[at].progress != Progress::Idle {
                 continue;
             }
             in_flight += 1;
@@ -417,9 +432,15 @@ impl Coordinator {
         }
     }
 
+    fn needs_probe(&self, at: usize) -> bool {
+        let may_hold_locks = at > 0 || !self.is_ordered;
+        may_hold_locks && !self.participants[at].is_responsive || at + 1 == self.parts() && !self.anchor_is_supported
+    }
+
     fn read(&mut self, at: usize, purpose: ReadPurpose) {
         let part = if self.phase == Phase::Probe { Part::default() } else { self.part(at) };
-        let key = part.keys().next().unwrap_or(&self.anchor).clone();
+        let last_key = &self.whole.steps[self.participants[at].steps.end - 1].key;
+        let key = part.keys().next().unwrap_or(last_key).clone();
         let request = TxnRequest::Read { read: ReadPart { key: key.clone(), part, purpose } };
         self.send(at, Call { token: None, key, request, delay: Duration::ZERO });
     }

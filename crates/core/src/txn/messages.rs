@@ -268,7 +268,7 @@ codec_enum!(ReadPurpose { 1 => Optimistic, 2 => Validate, 3 => Prepared });
 pub struct ReadPart {
     /// The key whose owner serves the read: the part's first key, if it has any.
     pub key: Key,
-    /// The steps to evaluate. An empty part only checks that the group supports transactions.
+    /// The steps to evaluate. An empty part only checks that the group is available and supports transactions.
     pub part: Part,
     /// The reason for the read.
     pub purpose: ReadPurpose,

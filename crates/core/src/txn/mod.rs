@@ -31,7 +31,7 @@ mod resolver;
 mod transaction;
 mod vote;
 
-pub use coordinator::{Coordinator, Delivery, Routes, TxnFailure, TxnResult};
+pub use coordinator::{Coordinator, Delivery, RESPONSIVE_FOR, Routes, TxnFailure, TxnResult};
 pub use lock_queues::{LockQueues, MAX_LOCK_WAIT, MAX_LOCK_WAITER_BYTES, MAX_LOCK_WAITERS, Wake};
 pub use messages::{
     Call, Commit, Decision, INTENT_TIMEOUT, MAX_INTENT_TIMEOUT, Prepare, ReadPart, ReadPurpose, TxnCommand, TxnId,

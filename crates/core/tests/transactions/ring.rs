@@ -52,6 +52,10 @@ impl Routes for Ring {
     fn supports_transactions(&self, group: GroupId) -> bool {
         self.state(group).has_transactions()
     }
+
+    fn is_responsive(&self, _: &Key) -> bool {
+        true
+    }
 }
 
 impl Ring {

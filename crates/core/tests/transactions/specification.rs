@@ -122,6 +122,10 @@ impl Routes for Request {
     fn supports_transactions(&self, group: GroupId) -> bool {
         group.0 > 0
     }
+
+    fn is_responsive(&self, key: &Key) -> bool {
+        self.owner(key).is_some_and(|group| group.0 != 1)
+    }
 }
 
 fn value() -> impl Strategy<Value = Bytes> {

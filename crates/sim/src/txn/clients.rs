@@ -14,7 +14,9 @@ use scatter_core::ring::Key;
 use scatter_core::scan::{Page, Scan};
 use scatter_core::session::{Binding, Permit};
 use scatter_core::time::{Instant, nanos};
-use scatter_core::txn::{Coordinator, Delivery, INTENT_TIMEOUT, OpResult, Routes, TxnFailure, TxnId, TxnOutcome};
+use scatter_core::txn::{
+    Coordinator, Delivery, INTENT_TIMEOUT, OpResult, RESPONSIVE_FOR, Routes, TxnFailure, TxnId, TxnOutcome,
+};
 use scatter_core::types::{ClientId, GroupId, Version};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -47,6 +49,9 @@ pub(super) enum Script {
 struct RoutingCache {
     owners: BTreeMap<Key, GroupId>,
     supporting: BTreeSet<GroupId>,
+    /// The groups that have replied recently, with the time of the reply. `None` models a client of an older release,
+    /// which assumes that all groups are available.
+    responsive: Option<BTreeMap<GroupId, Time>>,
 }
 
 impl Routes for RoutingCache {
@@ -56,6 +61,10 @@ impl Routes for RoutingCache {
 
     fn supports_transactions(&self, group: GroupId) -> bool {
         self.supporting.contains(&group)
+    }
+
+    fn is_responsive(&self, key: &Key) -> bool {
+        self.responsive.as_ref().is_none_or(|groups| self.owner(key).is_some_and(|group| groups.contains_key(&group)))
     }
 }
 
@@ -154,6 +163,9 @@ impl World {
         self.txn.started += 1;
         state.lane.sequence += 1;
         state.deadline = deadline;
+        if self.plan.has_integrity_level() && !matches!(state.script, Script::Hold) {
+            state.routes.responsive.get_or_insert_default().retain(|_, at| self.now - *at < nanos(RESPONSIVE_FOR));
+        }
         let id = TxnId { revision: Version(state.lane.revision.0 + ahead * 1_000_000), ..state.lane };
         let (task, position, request) = match job {
             Job::Txn(transaction, original) => {
@@ -297,9 +309,11 @@ impl World {
         };
         if let Response::Txn(group, outcome) = response
             && !matches!(outcome, TxnOutcome::Unsupported | TxnOutcome::Blocked)
-            && state.routes.supporting.insert(*group)
         {
-            self.refresh_routes(client);
+            state.routes.responsive.iter_mut().for_each(|groups| _ = groups.insert(*group, self.now));
+            if state.routes.supporting.insert(*group) {
+                self.refresh_routes(client);
+            }
         }
     }
 
