@@ -26,6 +26,8 @@ pub struct ApplyReport {
     pub log_time: LogTime,
     /// The earliest TTL deadline.
     pub next_expiry: Option<LogTime>,
+    /// The earliest deadline of a session, if the feature level lets sessions outlast an outage.
+    pub session_deadline: Option<LogTime>,
     /// The group's feature level.
     pub feature_level: FeatureLevel,
     /// The group state as of the last change to its configuration, range, neighbour links, pending operation or outbox.

@@ -792,6 +792,12 @@ bugs! {
     AddsExtendTtl => "adds-extend-ttl",
     /// A read-only transaction reports the TTL that remained at the group's last entry.
     TtlCountsFromLastEntry => "ttl-counts-from-last-entry",
+    /// An outage of its group counts towards the TTL of a session.
+    OutageEndsSessions => "outage-ends-sessions",
+    /// Every outage gives a session its whole grace period again.
+    OutageRestartsGrace => "outage-restarts-grace",
+    /// An idle leader logs nothing while a session is about to expire.
+    IdleTimeCountsAsOutage => "idle-time-counts-as-outage",
 }
 
 /// Plants a bug in a value or a condition.

@@ -234,6 +234,8 @@ pub enum Scenario {
     LateSessionCalls,
     /// A counter expires while clients keep adding to it, and a remaining TTL is read in a quiet group.
     Deadlines,
+    /// Live and dead holders of sessions meet a long outage, quick leader changes and repeated outages.
+    SessionOutage,
 }
 
 impl World {
@@ -324,6 +326,7 @@ impl World {
             Some(Scenario::LockedSessionKey) => self.with_session_keys(Self::lock_session_key),
             Some(Scenario::LateSessionCalls) => self.with_session_keys(Self::delay_session_calls),
             Some(Scenario::Deadlines) => self.with_session_keys(Self::check_deadlines),
+            Some(Scenario::SessionOutage) => self.with_session_keys(Self::interrupt_sessions),
             Some(Scenario::Leftovers) => self.with_trio(Self::miss_both_outcomes),
             Some(Scenario::TwoUnflushedTransfers) => self.with_trio(Self::crash_after_two_transfers),
         }

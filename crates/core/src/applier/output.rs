@@ -64,12 +64,14 @@ impl ApplyOutput {
 
 pub(super) fn report<S: Store>(machine: &StateMachine<S>) -> ApplyReport {
     let state = machine.state();
+    let session = machine.transactions().sessions().deadlines().next().filter(|_| state.has_integrity_level());
     ApplyReport {
         incarnation: machine.name().incarnation,
         applied: state.applied,
         revision: state.revision,
         log_time: state.log_time,
         next_expiry: machine.next_expiry(),
+        session_deadline: session.map(|(deadline, _)| deadline),
         feature_level: state.feature_level,
         state: machine.shared_state().clone(),
         has_exact_counts: state.has_exact_counts,

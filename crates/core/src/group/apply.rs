@@ -112,6 +112,7 @@ impl<S: Store> ApplyContext<'_, S> {
         assert_eq!(slot, self.state.applied.next(), "entries must be applied in slot order without gaps");
         self.state.log_time = self.state.log_time.after_micros(entry.clock.advance_micros);
         self.clock = entry.clock.revision.min(MAX_CLOCK);
+        self.extend_sessions(entry.clock.advance_micros)?;
         let mut outcomes = Vec::new();
         match entry.kind {
             EntryKind::Noop => {}

@@ -407,7 +407,7 @@ impl Leading<'_> {
     fn replicate(&mut self, cx: &mut Context<'_>) {
         let due = cx.now.instant >= self.leader.heartbeat_at;
         if due {
-            self.leader.heartbeat_at = cx.now.instant.after(cx.config.heartbeat);
+            self.leader.heartbeat_at = cx.now.instant.after(self.heartbeat_interval(cx));
         }
         let widens = self.leader.rounds.widens_at.take_if(|at| *at <= cx.now.instant).is_some();
         if cx.disk_stalled {

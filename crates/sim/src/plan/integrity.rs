@@ -13,7 +13,7 @@ pub(super) fn raise(mut plan: Plan) -> Plan {
     let mut random = Random::new(plan.seed ^ SALT);
     plan.releases = plan.releases.with_integrity();
     if plan.coordination.is_some() && !plan.faults.contains(&Fault::Disaster) && random.permille(300) {
-        plan.scenario = Some(*random.pick(&[Scenario::Deadlines]));
+        plan.scenario = Some(*random.pick(&[Scenario::Deadlines, Scenario::SessionOutage]));
     }
     plan
 }

@@ -200,7 +200,7 @@ impl World {
         require(41, !is_early, || format!("{key:?} expired too early"))
     }
 
-    fn cut_all(&mut self) {
+    pub(crate) fn cut_all(&mut self) {
         let hosts = self.hosts.len();
         for from in 0..hosts {
             (0..hosts).filter(|to| *to != from).for_each(|to| self.network.cut(from, to, Cut::Drop));

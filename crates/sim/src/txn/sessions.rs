@@ -1,6 +1,7 @@
 //! Clients that create, renew, abandon and end sessions. The transaction clients bind their keys to these sessions.
 
 mod locks;
+mod outages;
 mod scenarios;
 
 use super::calls::{OpenCall, Response, Sender};

@@ -141,7 +141,7 @@ impl<S: Store> ApplyContext<'_, S> {
     }
 
     /// Writes the located session, or deletes it if it has ended and has no bindings.
-    fn store_session(&mut self, mut session: SessionRecord) {
+    pub(super) fn store_session(&mut self, mut session: SessionRecord) {
         let (table, location) = (&mut self.transactions.sessions, self.scratch.location);
         if session.has_ended && table.get(session.id).is_some_and(|session| session.bindings.is_empty()) {
             table.remove(session.id);

@@ -2,6 +2,7 @@
 
 mod apply;
 mod bound_keys;
+pub(crate) mod grace;
 mod table;
 
 pub use table::{BindingRecord, Session, SessionRecord, SessionTable};

@@ -148,7 +148,7 @@ impl SessionTable {
     }
 
     /// Iterates over the live sessions in order of deadline.
-    pub(in crate::group) fn deadlines(&self) -> impl Iterator<Item = (LogTime, SessionId)> {
+    pub(crate) fn deadlines(&self) -> impl Iterator<Item = (LogTime, SessionId)> {
         self.deadlines.iter().copied()
     }
 

@@ -4,6 +4,7 @@
 use super::{COMMAND_OVERHEAD, Leader};
 use crate::effects::ApplierTask;
 use crate::entry::{DiskSpace, EntryClock, EntryKind};
+use crate::group::session::grace;
 use crate::group::{EXPIRY_GRACE_MICROS, GroupState};
 use crate::paxos::leader::Leading;
 use crate::planted::{Bug, OrBug};
@@ -97,6 +98,7 @@ impl Leading<'_> {
     pub(super) fn propose_clock_entry(&mut self, cx: &Context<'_>) {
         let expires = self.state.report.as_ref().is_some_and(|report| report.next_expiry.is_some());
         let every = if expires { CLOCK_ENTRY_INTERVAL } else { IDLE_CLOCK_ENTRY_INTERVAL };
+        let every = if self.is_session_ending(cx) { grace::TICK } else { every };
         let late = self.leader.unrecorded_time(cx) >= every;
         // If no key in the group has a TTL, skip the no-op as long as any member's disk is full. The no-ops of many
         // idle groups would use up the disk reserve.
@@ -107,6 +109,22 @@ impl Leading<'_> {
         if late && (expires || fits()) && self.leader.queue.is_empty() && self.leader.internal_queue.is_empty() {
             self.leader.queue_internal(EntryKind::Noop, Bytes::new());
         }
+    }
+
+    /// Returns true if a session is in its [`grace`] period, and the disks would accept a keep-alive.
+    fn is_session_ending(&self, cx: &Context<'_>) -> bool {
+        let Some(deadline) = self.state.report.as_ref().and_then(|report| report.session_deadline) else {
+            return false;
+        };
+        let is_near = |now: LogTime| Duration::from_micros(deadline.0.saturating_sub(now.0)) <= grace::GRACE;
+        self.log_time_now(cx).is_some_and(is_near).or_bug(Bug::IdleTimeCountsAsOutage, || false)
+            && self.leader.disk_space.min(cx.disk_space) > DiskSpace::Reserve
+    }
+
+    /// Returns the heartbeat interval. The leader's timer also drives the ticks of sessions, which must not be late.
+    pub(super) fn heartbeat_interval(&self, cx: &Context<'_>) -> Duration {
+        let has_sessions = self.state.report.as_ref().is_some_and(|report| report.session_deadline.is_some());
+        if has_sessions { cx.config.heartbeat.min(grace::TICK) } else { cx.config.heartbeat }
     }
 
     /// Records the elapsed time for a member that has restarted. That member does not know when the last entry was

@@ -112,6 +112,27 @@ fn session_keeps_its_remaining_time_in_a_group_with_another_clock() {
 }
 
 #[test]
+fn outage_pauses_only_the_end_of_a_session() {
+    for (level, gaps, remaining) in [
+        (FeatureLevel::SESSIONS, &[60_000][..], None),
+        (FeatureLevel::INTEGRITY, &[60_000], Some(8_000)),
+        (FeatureLevel::INTEGRITY, &[8_500], Some(6_500)),
+        (FeatureLevel::INTEGRITY, &[7_000, 1_900, 1_900], Some(4_200)),
+        (FeatureLevel::INTEGRITY, &[7_000, 1_900, 1_900, 60_000], Some(3_700)),
+        (FeatureLevel::INTEGRITY, &[60_000; 18], None),
+    ] {
+        let mut ring = Ring::with(&[], Limits::default(), level);
+        let create = SessionCommand::Create { nonce: 1, owner: Bytes::new(), ttl_ms: 15_000 };
+        let SessionOutcome::Alive { info } = send(&mut ring, create) else { panic!() };
+        gaps.iter().for_each(|gap| pass(&mut ring, info.id, *gap));
+        ring.restart();
+        let outcome = send(&mut ring, SessionCommand::Inspect { session: named(info.id) });
+        let found = if let SessionOutcome::Alive { info } = outcome { Some(info.remaining_ms) } else { None };
+        assert_eq!(found, remaining, "after {gaps:?}");
+    }
+}
+
+#[test]
 fn sealed_session_does_not_hold_up_other_keep_alives() {
     let (mut ring, first) = setup(Limits::default());
     let mut ids = [first, try_create(&mut ring, 2, "").unwrap()];

@@ -20,7 +20,7 @@ use scatter_core::types::FeatureLevel;
 const SHORT_TTL: Time = 3 * SECOND;
 
 /// The time to live of a session that must survive lost messages and elections.
-const LONG_TTL: Time = 15 * SECOND;
+pub(super) const LONG_TTL: Time = 15 * SECOND;
 
 /// How long a key may outlive the TTL of its session in a healed cluster, which still loses some messages.
 const CLEANUP_BOUND: Time = 8 * SECOND;
@@ -144,7 +144,7 @@ impl World {
         Ok(())
     }
 
-    fn open_session(&mut self, ttl: Time) -> Result<SessionRef, InvariantViolation> {
+    pub(super) fn open_session(&mut self, ttl: Time) -> Result<SessionRef, InvariantViolation> {
         let (index, end) = (self.txn.sessions.holders.len(), self.now + TIMEOUT);
         while self.txn.sessions.holders.len() == index {
             require(97, self.now < end, || "no session can be created".to_owned())?;
@@ -165,7 +165,7 @@ impl World {
         require(98, is_gone, || format!("{key:?} outlives {session:?}"))
     }
 
-    fn hold_lock(&mut self, key: &Key, ttl: Time) -> Result<SessionRef, InvariantViolation> {
+    pub(super) fn hold_lock(&mut self, key: &Key, ttl: Time) -> Result<SessionRef, InvariantViolation> {
         let session = self.open_session(ttl)?;
         let waiter = self.request_lock(key, &session, 2 * TIMEOUT);
         self.await_lock(waiter, key, &session)?;
