@@ -798,6 +798,10 @@ bugs! {
     OutageRestartsGrace => "outage-restarts-grace",
     /// An idle leader logs nothing while a session is about to expire.
     IdleTimeCountsAsOutage => "idle-time-counts-as-outage",
+    /// After an unsafe recovery, a key stays although its session is gone.
+    OrphansKept => "orphans-kept",
+    /// After an unsafe recovery, a live session does not get its lost bindings back.
+    LostBindingsIgnored => "lost-bindings-ignored",
 }
 
 /// Plants a bug in a value or a condition.

@@ -162,6 +162,8 @@ pub struct Driver {
     dials: peers::Dials,
     leadership: BTreeMap<GroupId, Leadership>,
     leader_changes: u64,
+    /// The number of fenced nodes that was last reported to the apply thread.
+    fenced: usize,
     resources: Resources,
     read_probe: Option<ReadProbe>,
     gossip_settings: scatter_gossip::Settings,
@@ -239,6 +241,7 @@ impl Driver {
             dials: peers::Dials::default(),
             leadership: BTreeMap::new(),
             leader_changes: 0,
+            fenced: 0,
             resources: Resources::new(parts.policies.cpu_millicores),
             gossip_settings: parts.gossip,
             gossip: None,

@@ -61,6 +61,12 @@ impl Node {
         self.peers.get(&node).is_some_and(|peer| peer.fenced).or_bug(Bug::FencingIgnored, || false)
     }
 
+    /// Returns the number of nodes that unsafe recoveries have fenced.
+    #[must_use]
+    pub fn fenced_count(&self) -> usize {
+        self.fenced_nodes().len()
+    }
+
     /// Returns all fenced nodes.
     pub(super) fn fenced_nodes(&self) -> BTreeSet<NodeId> {
         self.peers.values().filter(|peer| peer.fenced).map(|peer| peer.node).collect()

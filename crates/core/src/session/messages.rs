@@ -71,6 +71,8 @@ pub enum SessionCommand {
         keys: Vec<Key>,
     },
     /// Removes the bindings that a `Revoke` has released. Only nodes may send this.
+    ///
+    /// From feature level 7, the outcome is `Alive` for a live session, and `NotFound` if no record of it is left.
     Unbind {
         /// The session.
         id: SessionId,
@@ -198,7 +200,7 @@ codec_enum!(SessionLimit {
 /// The outcome of a [`SessionCommand`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum SessionOutcome {
-    /// A `Create` or `Inspect` has found a live session.
+    /// A `Create`, `Inspect` or `Unbind` has found a live session.
     Alive {
         /// The session.
         info: Box<SessionInfo>,

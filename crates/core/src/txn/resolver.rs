@@ -14,7 +14,7 @@ use crate::applier::{Applier, ApplyOutput};
 use crate::group::txn::{CommitRecord, TxnTable};
 use crate::planted::{self, Bug, OrBug};
 use crate::ring::Key;
-use crate::session::{Reaper, SessionBacklog};
+use crate::session::{OrphanScan, Reaper, SessionBacklog};
 use crate::store::Store;
 use crate::time::Instant;
 use crate::types::GroupId;
@@ -84,6 +84,7 @@ pub struct Resolver {
     next_sweep: Option<Instant>,
     backlog: Backlog,
     reaper: Reaper,
+    orphans: OrphanScan,
     calls: Vec<Call>,
 }
 
@@ -94,13 +95,27 @@ impl Resolver {
         let has_records = applier.transaction_tables().next().is_some() || applier.session_groups().next().is_some();
         let next_sweep = has_records.then_some(now);
         let (jobs, in_flight, reaper) = (BTreeMap::new(), BTreeMap::new(), Reaper::default());
-        Self { jobs, in_flight, next_token: 0, next_sweep, backlog: Backlog::default(), reaper, calls: Vec::new() }
+        Self {
+            jobs,
+            in_flight,
+            next_token: 0,
+            next_sweep,
+            backlog: Backlog::default(),
+            reaper,
+            orphans: OrphanScan::default(),
+            calls: Vec::new(),
+        }
     }
 
     /// Returns the time at which [`Self::tick`] must be called next.
     #[must_use]
-    pub const fn deadline(&self) -> Option<Instant> {
-        self.next_sweep
+    pub fn deadline(&self) -> Option<Instant> {
+        self.next_sweep.into_iter().chain(self.orphans.next_tick).min()
+    }
+
+    /// Reports [`crate::node::Node::fenced_count`]. A change starts a scan for keys that have lost their session.
+    pub fn set_fenced(&mut self, fenced: usize, now: Instant) {
+        self.orphans.set_fenced(fenced, now);
     }
 
     /// Returns the backlog that the last sweep found.
@@ -112,6 +127,7 @@ impl Resolver {
     /// Removes and returns the calls to send.
     pub fn take_calls(&mut self) -> Vec<Call> {
         self.calls.append(&mut self.reaper.calls);
+        self.calls.append(&mut self.orphans.calls);
         std::mem::take(&mut self.calls)
     }
 
@@ -142,6 +158,7 @@ impl Resolver {
 
     /// Sweeps over the records if a sweep is due.
     pub fn tick<S: Store>(&mut self, applier: &Applier<S>, leads: impl Fn(GroupId) -> bool, now: Instant) {
+        self.orphans.tick(applier, &leads, now);
         if self.next_sweep.take_if(|due| *due <= now).is_none() {
             return;
         }
@@ -186,6 +203,7 @@ impl Resolver {
     /// Handles the result of a call. `None` means that the I/O layer gave up.
     pub fn on_delivery(&mut self, token: u64, outcome: Option<TxnOutcome>, now: Instant) {
         let Some((id, keys)) = self.in_flight.remove(&token) else {
+            self.orphans.on_delivery(token, outcome.as_ref());
             return self.reaper.on_delivery(token, outcome, now);
         };
         let Some(job) = self.jobs.get_mut(&id) else { return };

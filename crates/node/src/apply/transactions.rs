@@ -25,6 +25,8 @@ pub enum TxnJob {
     AwaitKey(GroupId, Key, Duration, oneshot::Sender<()>),
     /// Reports the results of the resolver's calls by token.
     Delivered(Vec<(u64, Option<TxnOutcome>)>),
+    /// Reports the number of fenced nodes to the resolver.
+    Fenced(usize),
     /// Reads a page of sessions at a confirmed leader. The result is `None` if the replica does not serve the page.
     ListSessions(Arc<ReplicaView>, ListSessions, oneshot::Sender<Option<SessionPage>>),
 }
@@ -64,6 +66,7 @@ impl Worker {
                     list.read(machine, Duration::from_micros(elapsed))
                 })));
             }
+            TxnJob::Fenced(count) => self.resolver.set_fenced(count, now),
             TxnJob::Delivered(results) => {
                 results.into_iter().for_each(|(token, outcome)| self.resolver.on_delivery(token, outcome, now));
             }

@@ -1,6 +1,7 @@
 //! Periodically publishes the driver's state as a [`NodeView`], for status pages, readiness and metrics.
 
 use super::{Driver, PendingRequest};
+use crate::apply::{Job, TxnJob};
 use crate::gossip::GossipState;
 use crate::serving::{NodeView, Queues};
 use crate::timeouts::ShortTimeouts;
@@ -61,6 +62,10 @@ impl Driver {
     pub(super) fn publish_view(&mut self) {
         self.measure(crate::clock::instant());
         self.refresh_far_links();
+        let fenced = self.node.fenced_count();
+        if std::mem::replace(&mut self.fenced, fenced) != fenced {
+            self.apply.push(Job::Txn(Box::new(TxnJob::Fenced(fenced))));
+        }
         let replicas = self.node.status(crate::clock::now());
         let problem = self.problem(&replicas);
         let nodes = self.gossip.as_ref().map(GossipState::nodes).unwrap_or_default();

@@ -108,7 +108,7 @@ impl World {
     }
 
     /// Returns whether `key` exists at the leader of its group, or `None` if no leader serves the key.
-    pub(super) fn key_exists(&self, key: &Key) -> Option<bool> {
+    pub(crate) fn key_exists(&self, key: &Key) -> Option<bool> {
         let group = self.server_of(&key.position())?;
         let process = self.hosts[self.leader_of(group)?].process.as_ref()?;
         process.applier.read(group, key).ok().map(|found| found.is_some())

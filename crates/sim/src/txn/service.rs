@@ -206,6 +206,9 @@ impl World {
         let states = output.entries.iter().filter_map(|entry| process.applier.state(entry.group));
         process.txn.clocks.extend(states.map(|state| (state.group, (state.log_time, clock))));
         process.txn.locks.on_applied(&process.applier, output, clock);
+        if self.plan.has_integrity_level() {
+            process.txn.resolver.set_fenced(process.node.fenced_count(), clock);
+        }
         process.txn.resolver.on_applied(&process.applier, output, |group| leads(&process.node, group), clock);
         self.flush_txn_service(host)
     }

@@ -2,6 +2,7 @@
 
 mod locks;
 mod outages;
+mod recovery;
 mod scenarios;
 
 use super::calls::{OpenCall, Response, Sender};

@@ -28,7 +28,15 @@ impl<S: Store> ApplyContext<'_, S> {
             SessionCommand::Inspect { session } => self.inspect_session(&session),
             SessionCommand::Bind { session, keys, above: _ } => self.bind(&session, keys, version),
             SessionCommand::Revoke { id, through, has_ended, keys } => self.revoke(id, through, has_ended, keys)?,
-            SessionCommand::Unbind { id, through, keys } => self.unbind(id, through, keys),
+            SessionCommand::Unbind { id, through, keys } => {
+                self.unbind(id, through, keys);
+                match self.transactions.sessions.get(id) {
+                    _ if !self.state.has_integrity_level() => SessionOutcome::Unbound,
+                    Some(session) if session.record.has_ended => SessionOutcome::Unbound,
+                    Some(session) => SessionOutcome::Alive { info: Box::new(session.info(self.state.log_time)) },
+                    None => SessionOutcome::NotFound,
+                }
+            }
         })
     }
 
@@ -98,10 +106,8 @@ impl<S: Store> ApplyContext<'_, S> {
         SessionOutcome::Bound { permit, remaining_ms }
     }
 
-    fn unbind(&mut self, id: SessionId, through: Version, keys: Vec<Key>) -> SessionOutcome {
-        let Some(record) = self.transactions.sessions.get(id).map(|session| session.record.clone()) else {
-            return SessionOutcome::Unbound;
-        };
+    fn unbind(&mut self, id: SessionId, through: Version, keys: Vec<Key>) {
+        let Some(record) = self.transactions.sessions.get(id).map(|session| session.record.clone()) else { return };
         let through = through.or_bug(Bug::UnbindIgnoresNewPermit, || Version(u64::MAX));
         for key in keys {
             if self.transactions.sessions.unbind(id, &key, through) {
@@ -112,7 +118,6 @@ impl<S: Store> ApplyContext<'_, S> {
         if record.has_ended {
             self.store_session(record);
         }
-        SessionOutcome::Unbound
     }
 
     fn owned_session(&self, session: &SessionRef) -> Option<SessionRecord> {

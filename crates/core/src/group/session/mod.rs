@@ -3,6 +3,7 @@
 mod apply;
 mod bound_keys;
 pub(crate) mod grace;
+mod scan;
 mod table;
 
 pub use table::{BindingRecord, Session, SessionRecord, SessionTable};

@@ -290,3 +290,31 @@ fn commands_are_malformed_below_their_feature_level() {
     assert_eq!(ring.apply(FIRST, &end), Outcome::Malformed);
     assert_eq!(ring.apply(FIRST, &prepare(1, bound(&[1], session))), Outcome::Malformed);
 }
+
+#[test]
+fn scan_after_a_recovery_deletes_orphans_and_restores_bindings() {
+    let mut ring = Ring::with(&[5], Limits::default(), FeatureLevel::INTEGRITY);
+    let [gone, live] = [1, 2].map(|nonce| try_create(&mut ring, nonce, "").unwrap());
+    ring.run(each(&[0, 6], put(vec![0; 1 << 20]))).unwrap();
+    for (id, indexes) in [(gone, [1, 8]), (live, [2, 9])] {
+        ring.run(bound(&indexes, id)).unwrap();
+        let through = ring.state(SECOND).revision;
+        send(&mut ring, SessionCommand::Unbind { id, through, keys: keys(&indexes) });
+    }
+    end(&mut ring, gone);
+    prune(&mut ring);
+    ring.resolver.set_fenced(1, ring.now);
+    for _ in 0..10 {
+        ring.tick(1_000);
+        let tokens = ring.resolver.take_calls().into_iter().filter_map(|call| call.token);
+        tokens.for_each(|token| ring.resolver.on_delivery(token, None, ring.now));
+    }
+    assert_eq!(ring.values(&[1, 8, 2, 9]), ["s"; 4], "the sessions' group is still down");
+    (0..10).for_each(|_| prune(&mut ring));
+    assert_eq!(ring.values(&[1, 8, 2, 9]), ["-", "-", "s", "s"]);
+    let applied = ring.state(SECOND).applied;
+    (0..10).for_each(|_| prune(&mut ring));
+    assert_eq!(ring.state(SECOND).applied, applied, "the scan has ended");
+    end(&mut ring, live);
+    assert_eq!(ring.values(&[2, 9]), ["-", "-"]);
+}

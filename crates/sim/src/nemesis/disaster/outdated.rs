@@ -132,6 +132,7 @@ impl World {
     pub(crate) fn recover_during_transactions(&mut self) -> CheckResult {
         let Some(roles) = self.prepare_roles()? else { return Ok(()) };
         let Some(survivor) = self.host_of(roles.survivor) else { return Ok(()) };
+        let locks = self.lock_before_loss(roles.group)?;
         self.start_unchecked_txn_clients(self.now + 2 * SECOND);
         let before = self.random.below(2 * SECOND);
         self.idle_for(before)?;
@@ -139,12 +140,14 @@ impl World {
         // Other groups may lose their majority too. Let them become idle, so that the survivor has all their entries.
         self.idle_for(2 * SECOND)?;
         self.finish_transactions(Some(survivor))?;
+        let locks = locks.map(|locks| self.change_locks_during_loss(locks)).transpose()?;
         self.idle_for(4 * SECOND)?;
         if self.destroy_majority(roles, vec![roles.leader, roles.other], true)? {
             self.await_recovery(roles.group)?;
         }
         self.nemesis.drop_group_until = None;
         crate::run::progress(self)?;
+        locks.map_or(Ok(()), |locks| self.check_locks_after_recovery(&locks))?;
         self.finish_transactions(None)
     }
 
