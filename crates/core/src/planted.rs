@@ -792,6 +792,20 @@ bugs! {
     RelapseWithoutBackoff => "relapse-without-backoff",
     /// A delay that the workload causes evicts one leader after another.
     InheritedDelayEvicts => "inherited-delay-evicts",
+    /// An `Expire` entry skips an overdue key whose version an `add` has changed.
+    AddsExtendTtl => "adds-extend-ttl",
+    /// A read-only transaction reports the TTL that remained at the group's last entry.
+    TtlCountsFromLastEntry => "ttl-counts-from-last-entry",
+    /// An outage of its group counts towards the TTL of a session.
+    OutageEndsSessions => "outage-ends-sessions",
+    /// Every outage gives a session its whole grace period again.
+    OutageRestartsGrace => "outage-restarts-grace",
+    /// An idle leader logs nothing while a session is about to expire.
+    IdleTimeCountsAsOutage => "idle-time-counts-as-outage",
+    /// After an unsafe recovery, a key stays although its session is gone.
+    OrphansKept => "orphans-kept",
+    /// After an unsafe recovery, a live session does not get its lost bindings back.
+    LostBindingsIgnored => "lost-bindings-ignored",
 }
 
 /// Plants a bug in a value or a condition.

@@ -52,6 +52,10 @@ impl Routes for Ring {
     fn supports_transactions(&self, group: GroupId) -> bool {
         self.state(group).has_transactions()
     }
+
+    fn is_responsive(&self, _: &Key) -> bool {
+        true
+    }
 }
 
 impl Ring {
@@ -161,7 +165,7 @@ impl Ring {
             }
             TxnRequest::Read { read } => {
                 let pinned = PinnedPart::pin(&self.store, self.table(group).locked_keys(), read);
-                pinned.read(group, &self.applier.readable_tablets(group).unwrap(), read).unwrap().unwrap()
+                pinned.read(group, &self.applier.readable_tablets(group).unwrap(), read, LogTime(0)).unwrap().unwrap()
             }
         }
     }

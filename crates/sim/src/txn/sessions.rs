@@ -1,6 +1,8 @@
 //! Clients that create, renew, abandon and end sessions. The transaction clients bind their keys to these sessions.
 
 mod locks;
+mod outages;
+mod recovery;
 mod scenarios;
 
 use super::calls::{OpenCall, Response, Sender};

@@ -1,7 +1,6 @@
 //! Applies commands to the sessions that a group stores.
 
 use super::{BindingRecord, SessionRecord};
-use crate::group::EXPIRY_GRACE_MICROS;
 use crate::group::apply::ApplyContext;
 use crate::group::txn::TxnRecord;
 use crate::planted::{self, Bug, OrBug};
@@ -29,7 +28,15 @@ impl<S: Store> ApplyContext<'_, S> {
             SessionCommand::Inspect { session } => self.inspect_session(&session),
             SessionCommand::Bind { session, keys, above: _ } => self.bind(&session, keys, version),
             SessionCommand::Revoke { id, through, has_ended, keys } => self.revoke(id, through, has_ended, keys)?,
-            SessionCommand::Unbind { id, through, keys } => self.unbind(id, through, keys),
+            SessionCommand::Unbind { id, through, keys } => {
+                self.unbind(id, through, keys);
+                match self.transactions.sessions.get(id) {
+                    _ if !self.state.has_integrity_level() => SessionOutcome::Unbound,
+                    Some(session) if session.record.has_ended => SessionOutcome::Unbound,
+                    Some(session) => SessionOutcome::Alive { info: Box::new(session.info(self.state.log_time)) },
+                    None => SessionOutcome::NotFound,
+                }
+            }
         })
     }
 
@@ -99,10 +106,8 @@ impl<S: Store> ApplyContext<'_, S> {
         SessionOutcome::Bound { permit, remaining_ms }
     }
 
-    fn unbind(&mut self, id: SessionId, through: Version, keys: Vec<Key>) -> SessionOutcome {
-        let Some(record) = self.transactions.sessions.get(id).map(|session| session.record.clone()) else {
-            return SessionOutcome::Unbound;
-        };
+    fn unbind(&mut self, id: SessionId, through: Version, keys: Vec<Key>) {
+        let Some(record) = self.transactions.sessions.get(id).map(|session| session.record.clone()) else { return };
         let through = through.or_bug(Bug::UnbindIgnoresNewPermit, || Version(u64::MAX));
         for key in keys {
             if self.transactions.sessions.unbind(id, &key, through) {
@@ -113,7 +118,6 @@ impl<S: Store> ApplyContext<'_, S> {
         if record.has_ended {
             self.store_session(record);
         }
-        SessionOutcome::Unbound
     }
 
     fn owned_session(&self, session: &SessionRef) -> Option<SessionRecord> {
@@ -133,7 +137,7 @@ impl<S: Store> ApplyContext<'_, S> {
     }
 
     fn is_overdue(&self, record: &SessionRecord) -> bool {
-        !record.has_ended && record.deadline.after_micros(EXPIRY_GRACE_MICROS) <= self.state.log_time
+        !record.has_ended && self.has_passed(record.deadline)
     }
 
     fn renew(&mut self, record: SessionRecord) {
@@ -142,7 +146,7 @@ impl<S: Store> ApplyContext<'_, S> {
     }
 
     /// Writes the located session, or deletes it if it has ended and has no bindings.
-    fn store_session(&mut self, mut session: SessionRecord) {
+    pub(super) fn store_session(&mut self, mut session: SessionRecord) {
         let (table, location) = (&mut self.transactions.sessions, self.scratch.location);
         if session.has_ended && table.get(session.id).is_some_and(|session| session.bindings.is_empty()) {
             table.remove(session.id);

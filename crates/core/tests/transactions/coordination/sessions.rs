@@ -112,6 +112,27 @@ fn session_keeps_its_remaining_time_in_a_group_with_another_clock() {
 }
 
 #[test]
+fn outage_pauses_only_the_end_of_a_session() {
+    for (level, gaps, remaining) in [
+        (FeatureLevel::SESSIONS, &[60_000][..], None),
+        (FeatureLevel::INTEGRITY, &[60_000], Some(8_000)),
+        (FeatureLevel::INTEGRITY, &[8_500], Some(6_500)),
+        (FeatureLevel::INTEGRITY, &[7_000, 1_900, 1_900], Some(4_200)),
+        (FeatureLevel::INTEGRITY, &[7_000, 1_900, 1_900, 60_000], Some(3_700)),
+        (FeatureLevel::INTEGRITY, &[60_000; 18], None),
+    ] {
+        let mut ring = Ring::with(&[], Limits::default(), level);
+        let create = SessionCommand::Create { nonce: 1, owner: Bytes::new(), ttl_ms: 15_000 };
+        let SessionOutcome::Alive { info } = send(&mut ring, create) else { panic!() };
+        gaps.iter().for_each(|gap| pass(&mut ring, info.id, *gap));
+        ring.restart();
+        let outcome = send(&mut ring, SessionCommand::Inspect { session: named(info.id) });
+        let found = if let SessionOutcome::Alive { info } = outcome { Some(info.remaining_ms) } else { None };
+        assert_eq!(found, remaining, "after {gaps:?}");
+    }
+}
+
+#[test]
 fn sealed_session_does_not_hold_up_other_keep_alives() {
     let (mut ring, first) = setup(Limits::default());
     let mut ids = [first, try_create(&mut ring, 2, "").unwrap()];
@@ -268,4 +289,32 @@ fn commands_are_malformed_below_their_feature_level() {
     let end = TxnCommand::Session { command: SessionCommand::End { session: named(session) } };
     assert_eq!(ring.apply(FIRST, &end), Outcome::Malformed);
     assert_eq!(ring.apply(FIRST, &prepare(1, bound(&[1], session))), Outcome::Malformed);
+}
+
+#[test]
+fn scan_after_a_recovery_deletes_orphans_and_restores_bindings() {
+    let mut ring = Ring::with(&[5], Limits::default(), FeatureLevel::INTEGRITY);
+    let [gone, live] = [1, 2].map(|nonce| try_create(&mut ring, nonce, "").unwrap());
+    ring.run(each(&[0, 6], put(vec![0; 1 << 20]))).unwrap();
+    for (id, indexes) in [(gone, [1, 8]), (live, [2, 9])] {
+        ring.run(bound(&indexes, id)).unwrap();
+        let through = ring.state(SECOND).revision;
+        send(&mut ring, SessionCommand::Unbind { id, through, keys: keys(&indexes) });
+    }
+    end(&mut ring, gone);
+    prune(&mut ring);
+    ring.resolver.set_fenced(1, ring.now);
+    for _ in 0..10 {
+        ring.tick(1_000);
+        let tokens = ring.resolver.take_calls().into_iter().filter_map(|call| call.token);
+        tokens.for_each(|token| ring.resolver.on_delivery(token, None, ring.now));
+    }
+    assert_eq!(ring.values(&[1, 8, 2, 9]), ["s"; 4], "the sessions' group is still down");
+    (0..10).for_each(|_| prune(&mut ring));
+    assert_eq!(ring.values(&[1, 8, 2, 9]), ["-", "-", "s", "s"]);
+    let applied = ring.state(SECOND).applied;
+    (0..10).for_each(|_| prune(&mut ring));
+    assert_eq!(ring.state(SECOND).applied, applied, "the scan has ended");
+    end(&mut ring, live);
+    assert_eq!(ring.values(&[2, 9]), ["-", "-"]);
 }
