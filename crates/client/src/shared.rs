@@ -198,6 +198,7 @@ impl Shared {
                 | ReplyBody::Cut { .. }
                 | ReplyBody::NoView { .. }
                 | ReplyBody::Watched { .. }
+                | ReplyBody::WatchHistory { .. }
                 | ReplyBody::Sessions { .. }
                 | ReplyBody::Description { .. } => {
                     Err(NodeError::Failed(format!("node {node} sent an unexpected reply")))
@@ -242,6 +243,7 @@ impl Shared {
             | ReplyBody::Cut { .. }
             | ReplyBody::NoView { .. }
             | ReplyBody::Watched { .. }
+            | ReplyBody::WatchHistory { .. }
             | ReplyBody::Sessions { .. }
             | ReplyBody::Located { .. } => {
                 Err(failed(format!("node {} sent an unexpected reply", connection.identity().node)))

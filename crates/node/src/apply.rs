@@ -5,6 +5,7 @@
 //! that write are blocked meanwhile. To avoid this, the node starts rejecting client writes while the disk still has
 //! space for all unapplied entries.
 
+mod backfills;
 mod cuts;
 mod disk_space;
 mod flusher;
@@ -28,6 +29,8 @@ use crate::events::{Event, Inbox, Waiter};
 use crate::serving::{PendingOperation, ReplicaStats, ServingState};
 use crate::storage::rocks::{RocksStore, RocksView};
 use crate::thread_pool::ThreadPool;
+use backfills::Backfills;
+use disk_space::Compaction;
 use lookahead::Lookahead;
 use progress::Progress;
 use scatter_core::Input;
@@ -58,6 +61,9 @@ use watches::PollSender;
 /// The delay before a failed store operation is retried.
 const STORE_RETRY_DELAY: Duration = Duration::from_millis(if cfg!(test) { 1 } else { 100 });
 
+/// How long clients wait for the outcomes of decided writes that do not fit into the store.
+const FULL_STORE_WAIT: Duration = Duration::from_secs(1);
+
 /// The number of attempts to store a snapshot chunk before the snapshot is abandoned.
 const MAX_CHUNK_ATTEMPTS: u32 = 10;
 
@@ -84,7 +90,7 @@ pub enum Job {
     Txn(Box<TxnJob>),
     /// Looks up the view of a cut.
     CutView(Box<ViewRequest>),
-    /// Serves a poll or a subscription of a watch.
+    /// Runs the watch server.
     Watch(Box<WatchJob>),
     /// Ends a group's long polls and lock waits, because this node is no longer its leader.
     Deposed(GroupId),
@@ -109,6 +115,7 @@ pub struct ApplyHandle {
     /// cannot apply them until the range's data arrives.
     stalled_bytes: Arc<AtomicUsize>,
     progress: Arc<Progress>,
+    backfills: Arc<Backfills>,
 }
 
 impl ApplyHandle {
@@ -223,11 +230,13 @@ pub fn start(
         unapplied: worker.unapplied.clone(),
         stalled_bytes: worker.stalled_bytes.clone(),
         progress: worker.progress.clone(),
+        backfills: worker.backfills.clone(),
     };
     worker.handle = Some(handle.clone());
     let loaded = handle.clone();
     store.on_ingested(move || loaded.push(Job::Ingested));
     worker.publish();
+    worker.answer_polls();
     worker.check_disk_space();
     let thread = std::thread::Builder::new().name("apply".to_owned()).spawn(move || worker.run(&work))?;
     Ok((handle, thread))
@@ -271,13 +280,15 @@ struct Worker {
     /// cannot apply them until the range's data arrives.
     stalled_bytes: Arc<AtomicUsize>,
     progress: Arc<Progress>,
+    backfills: Arc<Backfills>,
     failing: bool,
     /// The disk space level last reported to the driver.
     reported_space: DiskSpace,
-    /// True if keys were deleted while disk space was low, and no compaction has started since.
+    /// True if disk space has become low or cuts were dropped, and no compaction has started since.
     has_uncompacted_deletes: bool,
-    /// The start time and thread of the last manual compaction.
-    compacting: Option<(Instant, JoinHandle<()>)>,
+    /// The size of the keys and values that were deleted on a low disk since the last manual compaction began.
+    deleted_bytes: u64,
+    compacting: Option<Compaction>,
     /// The time of the next check of free disk space.
     next_space_check: Instant,
 }
@@ -313,9 +324,11 @@ impl Worker {
             unapplied: Arc::default(),
             stalled_bytes: Arc::default(),
             progress: Arc::default(),
+            backfills: Arc::default(),
             failing: false,
             reported_space: DiskSpace::Enough,
             has_uncompacted_deletes: false,
+            deleted_bytes: 0,
             compacting: None,
             next_space_check: Instant::now(),
         })
@@ -497,6 +510,7 @@ impl Worker {
         mut attempt: impl FnMut(&mut Applier<RocksStore>) -> Result<ApplyOutput, StoreError>,
     ) -> ApplyOutput {
         self.progress.begin_step();
+        let mut full_since = None;
         loop {
             match attempt(&mut self.applier) {
                 Ok(done) => {
@@ -529,6 +543,12 @@ impl Worker {
                         tracing::error!(%error, "cannot write to the data store; retrying");
                     }
                     self.check_disk_space();
+                    if error == StoreError::NoSpace
+                        && full_since.get_or_insert_with(Instant::now).elapsed() >= FULL_STORE_WAIT
+                    {
+                        // The clients' retries are rejected, which tells them the cause.
+                        self.waiters.drain().for_each(|(_, (_, waiter))| waiter.answer(refused(Refusal::Unknown)));
+                    }
                     std::thread::park_timeout(STORE_RETRY_DELAY);
                 }
             }
@@ -542,10 +562,9 @@ impl Worker {
         let batches = |(index, apply)| split_into_batches(apply).into_iter().map(move |batch| (index, batch));
         for (index, run) in applies.iter().enumerate().flat_map(batches) {
             let begun = Instant::now();
+            let stored = self.applier.state(run.group).map(|state| state.bytes);
             let done = self.apply_batch(&run, &applies[index + 1..]);
-            // While disk space is low, the node accepts only deletes, so assume that any applied entry has deleted
-            // keys.
-            self.has_uncompacted_deletes |= self.reported_space < DiskSpace::Enough && !done.entries.is_empty();
+            self.count_deleted(run.group, stored);
             if let Some(stats) = self.stats.get(&run.group) {
                 run.entries.iter().for_each(|(_, entry)| stats.on_applied(entry));
             }

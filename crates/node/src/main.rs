@@ -134,6 +134,7 @@ async fn run(mut settings: NodeSettings, process: Process) -> Result<(), Failure
     let client = start_client()?;
     metrics::register_transport(&registry, transport)?;
     register_client(&registry, &client)?;
+    tokio::spawn(apply.clone().run_backfills(client.clone()));
     tokio::spawn({
         let (sending, inbox) = (resolver_calls::run(calls, apply.clone(), start_client), inbox.clone());
         async move {
@@ -252,7 +253,9 @@ fn identity(settings: &NodeSettings, booted: &BootedNode) -> Identity {
 }
 
 fn readiness(serving: Arc<ServingState>, apply: apply::ApplyHandle) -> Readiness {
-    Arc::new(move || apply.ready(Instant::now()).and_then(|()| status::ready(&serving)))
+    Arc::new(move || {
+        apply.ready(Instant::now()).and_then(|()| status::ready(&serving)).and_then(|()| apply.has_watch_history())
+    })
 }
 
 type ConsensusHandles = (

@@ -46,7 +46,7 @@ impl TracedWaiter {
             ClientBody::Wait { .. } | ClientBody::Leave { .. } => "wait",
             ClientBody::Txn { .. } => "txn",
             ClientBody::Cut { .. } | ClientBody::CutPage { .. } => "cut",
-            ClientBody::Watch { .. } | ClientBody::Subscribe { .. } => "watch",
+            ClientBody::Watch { .. } | ClientBody::Subscribe { .. } | ClientBody::WatchHistory { .. } => "watch",
             ClientBody::Sessions { .. } => "sessions",
             ClientBody::Traced { .. } => "request",
         };
@@ -113,7 +113,7 @@ fn answer(body: &ReplyBody) -> &'static str {
         ReplyBody::NoView { .. } | ReplyBody::Refused { .. } => "refused",
         ReplyBody::Description { .. } | ReplyBody::Located { .. } => "description",
         ReplyBody::Page { .. } | ReplyBody::Sessions { .. } => "page",
-        ReplyBody::Watched { .. } => "changes",
+        ReplyBody::Watched { .. } | ReplyBody::WatchHistory { .. } => "changes",
         ReplyBody::Administered { .. } | ReplyBody::Woken { .. } | ReplyBody::Left => "done",
         ReplyBody::Timed { .. } => "times",
     }

@@ -149,6 +149,9 @@ impl NodeService {
             ClientBody::Subscribe { subscription } => {
                 self.inbox.push(Event::Watch(Box::new(WatchJob::Subscribe(*subscription, waiter))))
             }
+            ClientBody::WatchHistory { request } => {
+                self.inbox.push(Event::Watch(Box::new(WatchJob::History(*request, waiter))))
+            }
             ClientBody::Sessions { list } => self.list_sessions(*list, waiter),
             ClientBody::Traced { request } => {
                 let Traced { trace, body } = *request;

@@ -24,6 +24,7 @@ use scatter_core::ring::{Key, KeyRange, Position};
 use scatter_core::store::map::MapView;
 use scatter_core::time::Instant;
 use scatter_core::types::{Ballot, ConfigurationVersion, GroupId, NodeId, RangeVersion, RequestId, Slot};
+use scatter_core::watch::{Fetch, HistoryPage};
 use scatter_gossip::Gossip;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -44,8 +45,19 @@ pub enum Work {
     Wait(WaitWork),
     /// Run the lock queues or the resolver.
     Txn(TxnWork),
+    /// Handle a message from the watch server of this host.
+    Backfill(usize, Box<BackfillMessage>),
     /// Tell readers which tablets now hold the data of these groups, and then send these inputs to the event loop.
     Publish(Vec<GroupId>, Vec<Input>),
+}
+
+/// A message between two watch servers. The number is the epoch of the process that asks.
+#[derive(Clone, Debug)]
+pub enum BackfillMessage {
+    /// A request for history.
+    Request(u64, Fetch),
+    /// The reply to that request.
+    Reply(u64, Fetch, Option<HistoryPage>),
 }
 
 /// The view of a replica that is published to readers outside the event loop.

@@ -364,10 +364,16 @@ impl Plan {
             }
         }
         if is_current {
-            plan.releases = plan.releases.with_integrity();
+            plan = plan.with_integrity();
         }
         let fits = plan.profile == Profile::Membership && plan.policies.is_none();
         Self { counts_absences: true, scenario: plan.scenario.or(fits.then_some(Scenario::OnlyLeftover)), ..plan }
+    }
+
+    /// Moves the plan to the release that has the feature level `INTEGRITY`.
+    fn with_integrity(mut self) -> Self {
+        self.coordination.iter_mut().for_each(|plan| plan.watch_limits.backfills = true);
+        Self { releases: self.releases.with_integrity(), ..self }
     }
 
     /// Returns the plan used to search for planted bugs. Unlike [`Self::draw`], this function adds neither absence
@@ -385,8 +391,7 @@ impl Plan {
             return degraded::draw(seed);
         }
         if profile == Profile::Integrity {
-            let plan = coordination::draw(seed);
-            return Self { profile, releases: plan.releases.with_integrity(), ..plan };
+            return Self { profile, ..coordination::draw(seed).with_integrity() };
         }
         if profile == Profile::Coordination {
             return coordination::draw(seed);

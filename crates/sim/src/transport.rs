@@ -4,7 +4,7 @@
 //! hello. Unlike TCP, a connection may lose, duplicate and reorder packets.
 
 use crate::history::Time;
-use crate::host::Connection;
+use crate::host::{BackfillMessage, Connection, Work};
 use crate::invariants::{CheckResult, require};
 use crate::network::Delivery;
 use crate::plan::MILLISECOND;
@@ -128,6 +128,8 @@ pub enum Packet {
         /// The request.
         request: Request,
     },
+    /// A message between two watch servers.
+    Backfill(Box<BackfillMessage>),
     /// The reply to a transaction client or to a resolver.
     TxnResponse {
         /// The attempt's number.
@@ -298,6 +300,10 @@ impl World {
                 self.on_txn_request(from, to, attempt, &position, request)
             }
             Packet::TxnResponse { attempt, response } => self.on_txn_response(attempt, response),
+            Packet::Backfill(message) => {
+                self.queue_work(to, Work::Backfill(from, message));
+                Ok(())
+            }
             Packet::Reply { .. } | Packet::ScanReply { .. } => Ok(()),
         }
     }

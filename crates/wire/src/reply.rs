@@ -13,7 +13,7 @@ use scatter_core::types::{
     Ballot, ClusterId, ConfigurationVersion, GroupId, Incarnation, NodeId, RangeVersion, RequestId, Slot, Version,
 };
 use scatter_core::wait::Wakeup;
-use scatter_core::watch::PollReply;
+use scatter_core::watch::{HistoryPage, PollReply};
 use scatter_core::{codec_enum, codec_struct};
 use std::fmt;
 
@@ -236,6 +236,11 @@ pub enum ReplyBody {
         /// The sessions, and the start of the next page.
         page: SessionPage,
     },
+    /// The reply to [`crate::request::ClientBody::WatchHistory`].
+    WatchHistory {
+        /// The changes and subscriptions.
+        page: Box<HistoryPage>,
+    },
 }
 
 codec_enum!(ReplyBody {
@@ -254,6 +259,7 @@ codec_enum!(ReplyBody {
     13 => NoView { missing },
     14 => Watched { reply },
     15 => Sessions { page },
+    16 => WatchHistory { page },
 });
 
 /// The text prefix that marks a [`Refusal::Malformed`] as an authorization failure: the client's certificate does not
@@ -284,6 +290,7 @@ impl ReplyBody {
             | Self::Cut { .. }
             | Self::NoView { .. }
             | Self::Watched { .. }
+            | Self::WatchHistory { .. }
             | Self::Sessions { .. } => {}
         }
     }

@@ -13,7 +13,7 @@ use scatter_core::session::ListSessions;
 use scatter_core::txn::{TxnCommand, TxnRequest};
 use scatter_core::types::{ConfigurationVersion, FeatureLevel, GroupId, NodeId, RangeVersion, RequestId};
 use scatter_core::wait::Ask;
-use scatter_core::watch::{Poll, Subscription};
+use scatter_core::watch::{HistoryRequest, Poll, Subscription};
 use scatter_core::{codec_enum, codec_struct};
 
 /// A client request. One frame may carry several requests.
@@ -129,6 +129,11 @@ pub enum ClientBody {
         /// The start, the filter and the size of the page.
         list: Box<ListSessions>,
     },
+    /// Reads a page of a replica's watch history, for another replica of its group.
+    WatchHistory {
+        /// The group, and the changes that the sender lacks.
+        request: Box<HistoryRequest>,
+    },
 }
 
 codec_enum!(ClientBody {
@@ -149,6 +154,7 @@ codec_enum!(ClientBody {
     15 => Watch { poll },
     16 => Subscribe { subscription },
     17 => Sessions { list },
+    18 => WatchHistory { request },
 });
 
 impl ClientBody {
@@ -177,6 +183,7 @@ impl ClientBody {
             | Self::CutPage { .. }
             | Self::Watch { .. }
             | Self::Subscribe { .. }
+            | Self::WatchHistory { .. }
             | Self::Sessions { .. } => None,
         }
     }
@@ -197,6 +204,7 @@ impl ClientBody {
             Self::Txn { .. } => 5,
             Self::Cut { .. } | Self::CutPage { .. } => 6,
             Self::Watch { .. } | Self::Subscribe { .. } | Self::Sessions { .. } => 7,
+            Self::WatchHistory { .. } => 8,
         }
     }
 }

@@ -102,6 +102,7 @@ fn text(body: &ClientBody) -> String {
         | ClientBody::CutPage { .. }
         | ClientBody::Watch { .. }
         | ClientBody::Subscribe { .. }
+        | ClientBody::WatchHistory { .. }
         | ClientBody::Sessions { .. }
         | ClientBody::Traced { .. } => panic!("not a write"),
     }

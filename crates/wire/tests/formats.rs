@@ -22,7 +22,7 @@ use scatter_core::types::{
     Version,
 };
 use scatter_core::wait::{Ask, Until, Wakeup};
-use scatter_core::watch::{Batch, Poll, PollReply, Query, Subscription};
+use scatter_core::watch::{Batch, HistoryRequest, Poll, PollReply, Query, Subscription};
 use scatter_wire::frame::decode_batch;
 use scatter_wire::{
     AdminRequest, Boundary, Channel, ClientBody, ClientReply, ClientRequest, Consistency, Description, Epoch, Hello,
@@ -569,6 +569,15 @@ fn version_7_has_fixed_tags() {
         assert_eq!(reply.to_bytes()[0], tag);
         (0..reply.to_bytes().len()).try_for_each(|cut| check(&reply, cut)).expect("a round trip");
     }
+}
+
+#[test]
+fn watch_history_has_fixed_tags_in_version_8() {
+    let floors = vec![((Position::first(), None), Version(2))];
+    let request = ClientBody::WatchHistory { request: Box::new(HistoryRequest { group: GroupId(1), floors }) };
+    assert_eq!((request.to_bytes()[0], request.since()), (18, 8));
+    (0..request.to_bytes().len()).try_for_each(|cut| check(&request, cut)).expect("a round trip");
+    assert_eq!(ReplyBody::WatchHistory { page: Box::default() }.to_bytes()[..], [16, 0, 0, 0, 0, 0, 0, 0, 0, 0]);
 }
 
 #[test]

@@ -2,12 +2,16 @@
 
 use super::WatchFailure;
 use crate::attempts::Certainty;
+use crate::client::Client;
 use crate::retry::{ReplicaChoice, RetryLoop, RoutingKey};
 use crate::shared::{DESCRIBE_TIMEOUT, NO_FORWARDING, Shared};
 use crate::work::{AttemptResult, Failure, NextStep, Work, unexpected_reply};
 use scatter_core::codec::{Decode as _, Encode as _};
+use scatter_core::group::Member;
 use scatter_core::txn::TxnOutcome;
-use scatter_core::watch::{Poll, PollReply, Query, Subscription, WatchLimits};
+use scatter_core::watch::{
+    FETCH_TIMEOUT, HistoryPage, HistoryRequest, Poll, PollReply, Query, Subscription, WatchLimits,
+};
 use scatter_wire::{ClientBody, ReplyBody};
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +20,7 @@ use tokio::time::Instant;
 /// The maximum number of polls that one client has in flight. They count towards no other limit.
 pub(crate) const MAX_POLLS: usize = 32_768;
 
-/// The timeout of a poll, beyond the time that the leader may hold it, and the timeout of a subscription.
+/// The timeout of a poll, beyond the time that the leader may hold it, and the timeout of the other requests.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The share of a window that a poll takes if its reply has no keys.
@@ -75,6 +79,26 @@ impl Shared {
             });
             futures::future::join_all(sends).await;
         }));
+    }
+}
+
+impl Client {
+    /// Sends a node's request for watch history once. This method is not part of the stable interface.
+    #[doc(hidden)]
+    pub async fn fetch_history(&self, voter: &Member, request: HistoryRequest) -> Option<HistoryPage> {
+        let (nodes, body) = (&self.shared.nodes, ClientBody::WatchHistory { request: Box::new(request) });
+        nodes.learn_address(voter.node, &voter.address);
+        let fetch = async {
+            let connection = nodes.connect(voter.node).await.ok()?;
+            if !connection.supports(&body) {
+                return Some(HistoryPage::default());
+            }
+            match connection.request(body, FETCH_TIMEOUT.as_millis() as u32, NO_FORWARDING).await {
+                Ok(ReplyBody::WatchHistory { page }) => Some(*page),
+                _ => None,
+            }
+        };
+        tokio::time::timeout(TIMEOUT, fetch).await.ok()?
     }
 }
 

@@ -57,6 +57,8 @@ pub(super) struct TabletChange<S: Store> {
     pub(super) tablets: TabletMap,
     /// The range whose feed moves to the child or comes from the source. A recovered group starts a new feed.
     feed_range: Option<KeyRange>,
+    /// The amount by which this group's log time is ahead of the source's.
+    offset_micros: i64,
     retained: Option<RetainedRange>,
     created: Option<StateMachine<S>>,
     /// True if a merge removes the source.
@@ -167,6 +169,7 @@ impl<S: Store> StateMachine<S> {
         Ok(TabletChange {
             tablets: outside,
             feed_range,
+            offset_micros: 0,
             retained: None,
             created,
             removes_source: false,
@@ -241,6 +244,7 @@ impl<S: Store> StateMachine<S> {
         Ok(TabletChange {
             tablets,
             feed_range: Some(transfer.moving.clone()),
+            offset_micros,
             retained: None,
             created: None,
             removes_source: transfer.merge,
@@ -275,6 +279,7 @@ impl<S: Store> StateMachine<S> {
         Ok(TabletChange {
             tablets: outside,
             feed_range: None,
+            offset_micros: 0,
             retained,
             created: None,
             removes_source: false,
@@ -335,7 +340,9 @@ impl<S: Store> StateMachine<S> {
         let revision = self.state().revision;
         match (change.feed_range.or_bug(Bug::FeedNotMoved, || None), &mut colocated.created, &mut colocated.source) {
             (Some(range), Some(child), _) => child.feed = self.feed.split_off(&range),
-            (Some(range), None, Some(source)) => self.feed.import(&mut source.feed, &range, revision),
+            (Some(range), None, Some(source)) => {
+                self.feed.import(&mut source.feed, &range, revision, change.offset_micros)
+            }
             (Some(_) | None, ..) => {}
         }
     }

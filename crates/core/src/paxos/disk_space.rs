@@ -3,7 +3,7 @@
 //! Each acknowledgement reports the member's free space. The leader rejects a write with `DiskFull` if no quorum has
 //! space for it. A write that was already proposed stays in the log, where it can block an entry that is still allowed,
 //! such as a delete. The leader then instructs members with full disks to write both entries into their disk reserve,
-//! which is log space preallocated for emergencies.
+//! which is log space preallocated for emergencies. While the disks are merely low, it does so for the write alone.
 
 use crate::effects::{Refused, Reply};
 use crate::entry::{DiskSpace, Entry};
@@ -13,7 +13,7 @@ use crate::paxos::membership::MembershipChange;
 use crate::paxos::quorum::Quorum;
 use crate::planted::{Bug, OrBug};
 use crate::replica::Context;
-use crate::types::{NodeId, Slot};
+use crate::types::{FeatureLevel, NodeId, Slot};
 use std::time::Duration;
 
 /// The largest backlog of decided entries that a member may write into its disk reserve, in bytes.
@@ -31,6 +31,9 @@ const MAX_RESERVE_ENTRY_BYTES: usize = 7 << 18;
 /// decided until a quorum accepts that entry.
 const REJECTED_ENTRY_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// How long a client waits for a proposed write that does not fit, before it is told that the outcome is unknown.
+const BLOCKED_WRITE_WAIT: Duration = Duration::from_secs(1);
+
 /// Returns true if outstanding writes of this size may use the disk reserve.
 pub(crate) const fn fits_reserve(bytes: usize) -> bool {
     bytes <= MAX_RESERVE_BYTES
@@ -45,6 +48,11 @@ pub(super) fn backlog_fits_reserve(peer: &Peer, log: &Log, decided: Slot) -> boo
 }
 
 impl Context<'_> {
+    /// Returns false for the earlier releases that the simulator runs. They let a write that meets full disks time out.
+    fn answers_blocked_writes(&self) -> bool {
+        self.config.feature_level >= FeatureLevel::INTEGRITY
+    }
+
     /// Charges an entry to the disk reserve. Returns false if it does not fit.
     pub(super) fn charge_reserve(&mut self, entry: &Entry) -> bool {
         let bytes = *self.reserve_used + entry.weight();
@@ -100,8 +108,9 @@ impl Leading<'_> {
     /// for none.
     ///
     /// A full disk allows only some entries, such as deletes. The reserve is used only if such an entry waits behind an
-    /// entry that is not allowed. The reserve is not used for a large backlog. If a quorum has more free space than
-    /// this member, the member uses its reserve only for a change of the members or the key range.
+    /// entry that is not allowed, or if [`Self::completes_proposed_writes`]. The reserve is not used for a large
+    /// backlog. If a quorum has more free space than this member, the member uses its reserve only for a change of the
+    /// members or the key range.
     pub(super) fn reserve_slot_for(&self, node: NodeId, cx: &Context<'_>) -> Slot {
         self.reserve_slot_with(node, Slot(0), &[], cx)
     }
@@ -149,7 +158,32 @@ impl Leading<'_> {
         }
         let change_waits = is_awaited || self.leader.change.as_ref().is_some_and(MembershipChange::waits_for_decisions);
         let waits = change_waits || !(self.leader.internal_queue.is_empty() && self.leader.queue.is_empty());
-        if is_blocked && waits { self.state.cursor.through } else { use_reserve_through }
+        if is_blocked && (waits || self.completes_proposed_writes(cx)) {
+            self.state.cursor.through
+        } else {
+            use_reserve_through
+        }
+    }
+
+    /// Returns true if members must accept the writes that were proposed before their disks became low. Such writes can
+    /// no longer be rejected, and a low disk still has space for them.
+    pub(super) fn completes_proposed_writes(&self, cx: &Context<'_>) -> bool {
+        self.leader.disk_space == DiskSpace::Removals
+            && cx.answers_blocked_writes()
+            && (1..=MAX_RESERVE_ENTRY_BYTES).contains(&self.state.log.bytes_above(self.state.decided))
+    }
+
+    /// Reports an unknown outcome for the proposed writes that wait for free space. The clients' retries are rejected,
+    /// which tells them the cause. A mere backlog ends by itself, so its writes keep waiting.
+    pub(super) fn release_blocked_clients(&mut self, cx: &mut Context<'_>) {
+        let (disk_space, first) = (self.leader.disk_space, self.state.decided.next());
+        if (disk_space == DiskSpace::Reserve || cx.low_disk_space)
+            && cx.answers_blocked_writes()
+            && cx.now.instant.since(self.state.last_entry_at) >= BLOCKED_WRITE_WAIT
+            && self.state.log.get(first).is_some_and(|(_, entry)| !disk_space.admits(entry))
+        {
+            self.leader.waiting.split_off(&first).into_values().flatten().for_each(|it| cx.reply(it, Reply::Lost));
+        }
     }
 
     /// Nominates another member as the next leader if an entry cannot be decided because it is too large for the

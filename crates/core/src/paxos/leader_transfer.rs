@@ -93,6 +93,7 @@ impl Leading<'_> {
     /// Checks whether this leader can still serve its group, and returns how to step down if not.
     #[must_use]
     pub(super) fn check_health(&mut self, cx: &mut Context<'_>) -> Option<StepDown> {
+        self.release_blocked_clients(cx);
         if !self.leader.has_active_quorum(self.state, self.state.quorum_timeout(cx), cx)
             || self.nominate_if_disks_full(cx)
         {
@@ -175,7 +176,9 @@ impl Leading<'_> {
         let peer = self.leader.peers.get(&transfer.to).filter(ready)?;
         // Wait until all entries are decided. If full disks prevent that, transfer leadership anyway, because the new
         // leader may reach other members that have space.
-        if decided != through && self.leader.disk_space == DiskSpace::Enough {
+        let has_time = cx.now.instant.after(cx.config.election_max * 2) < transfer.deadline;
+        let may_decide = self.leader.disk_space == DiskSpace::Enough || has_time && self.completes_proposed_writes(cx);
+        if decided != through && may_decide {
             return None;
         }
         let (name, next) = (peer.name, peer.next);

@@ -44,7 +44,7 @@ pub enum ChangeKind {
         bytes: u32,
         /// The group's log time at the write.
         modified: LogTime,
-        /// The time to live in milliseconds that remained when the key was written or listed.
+        /// The time to live in milliseconds that remained when the leader sent this change.
         ttl_ms: Option<u64>,
     },
     /// The key no longer exists.

@@ -4,11 +4,15 @@
 //! feed holds every change above the segment's *floor*. Evicting a change raises only the floor of its own segment, so
 //! a busy range does not invalidate the cursors of a quiet one.
 
+mod history;
+
+pub use history::{HistoryPage, HistoryRequest};
+
 use super::{Change, ChangeKind, Span};
 use crate::planted::{self, Bug, OrBug};
 use crate::ring::{HASH_BYTES, Key, KeyRange, Position};
 use crate::time::Instant;
-use crate::types::Version;
+use crate::types::{Slot, Version};
 use bytes::Bytes;
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;
@@ -45,6 +49,15 @@ impl Record {
     }
 }
 
+/// The progress of copying a segment's older changes from the other voters.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub(super) enum Fill {
+    New,
+    Running,
+    #[default]
+    Done,
+}
+
 #[derive(Clone, Copy, Default, Debug)]
 struct Segment {
     /// The revision above which all changes are kept, or `None` if the segment is not subscribed.
@@ -53,6 +66,15 @@ struct Segment {
     until: Instant,
     /// The end of the last subscription that needs the boundary at the segment's start.
     boundary_until: Instant,
+    /// The time until which the segment is presumed to be watched, because the replica has lost its subscriptions.
+    presumed_until: Instant,
+    fill: Fill,
+}
+
+impl Segment {
+    fn end(&self) -> Instant {
+        self.until.max(self.presumed_until)
+    }
 }
 
 /// The recent changes of one replica.
@@ -66,6 +88,10 @@ pub(crate) struct Feed {
     bytes: usize,
     /// False if the replica was loaded from the store or a snapshot, and may have lost subscriptions.
     pub(crate) is_started: bool,
+    /// True if a segment is [`Fill::New`].
+    pub(super) has_new_segments: bool,
+    /// The slot of the last range change, and whether a range was sealed, when the last backfill began.
+    pub(super) served: Option<(Slot, bool)>,
 }
 
 impl Feed {
@@ -101,7 +127,7 @@ impl Feed {
     }
 
     /// Records the changes of a non-empty span from the group's current `revision` on.
-    pub(super) fn subscribe(&mut self, (from, to): &Span, revision: Version, until: Instant) {
+    pub(super) fn subscribe(&mut self, (from, to): &Span, revision: Version, until: Instant, fill: Fill) {
         for at in to.iter().chain([from]) {
             if self.boundary_bytes < MAX_BOUNDARY_BYTES || self.segments.contains_key(&at.0) {
                 self.cut(at, until);
@@ -109,12 +135,21 @@ impl Feed {
         }
         self.cut(&Position::first(), Instant(0));
         for (start, segment) in self.segments.range_mut::<[u8], _>((Bound::Unbounded, upper(to))).rev() {
-            segment.floor.get_or_insert(revision);
+            if segment.floor.is_none() {
+                (segment.floor, segment.fill) = (Some(revision), fill);
+                self.has_new_segments |= fill == Fill::New;
+            }
             segment.until = segment.until.max(until);
             if *start <= from.0 {
                 break;
             }
         }
+    }
+
+    /// Records all changes from the group's current `revision` on, until another voter tells which keys are watched.
+    pub(super) fn presume_watched(&mut self, revision: Version, until: Instant) {
+        self.subscribe(&(Position::first(), None), revision, Instant(0), Fill::Done);
+        self.segments.values_mut().for_each(|segment| segment.presumed_until = until);
     }
 
     /// Evicts the oldest changes until at most `bytes` remain.
@@ -139,12 +174,15 @@ impl Feed {
     pub(super) fn expire(&mut self, now: Instant) {
         let (mut kept, mut has_ended) = (Vec::<(Bytes, Segment)>::new(), false);
         for (start, mut segment) in std::mem::take(&mut self.segments) {
-            has_ended |= segment.until <= now && segment.floor.take().is_some();
+            has_ended |= segment.fill == Fill::Done && segment.end() <= now && segment.floor.take().is_some();
             let last = kept.last_mut().map(|(_, last)| last).filter(|last| last.floor.is_some());
             match (last, segment.floor) {
                 (None, None) => {}
-                (Some(last), Some(_)) if segment.boundary_until <= now => {
+                (Some(last), Some(_))
+                    if segment.boundary_until <= now && [last.fill, segment.fill] == [Fill::Done; 2] =>
+                {
                     (last.floor, last.until) = (last.floor.max(segment.floor), last.until.max(segment.until));
+                    last.presumed_until = last.presumed_until.max(segment.presumed_until);
                 }
                 _ => kept.push((start, segment)),
             }
@@ -162,18 +200,19 @@ impl Feed {
     pub(crate) fn split_off(&mut self, range: &KeyRange) -> Self {
         let (inside, outside) = self.records.drain(..).partition(|record| range.contains(&record.position));
         self.set_records(outside);
-        let mut moved = Self { segments: self.segments.clone(), records: VecDeque::new(), ..*self };
+        let mut moved = Self { segments: self.segments.clone(), records: VecDeque::new(), served: None, ..*self };
         moved.set_records(inside.or_bug(Bug::FeedMovesWithoutChanges, Vec::new));
         moved
     }
 
-    /// Takes over the history of `range` from the feed of its previous owner. `revision` is that of the new owner.
-    pub(crate) fn import(&mut self, source: &mut Self, range: &KeyRange, revision: Version) {
+    /// Takes over the history of `range` from the feed of its previous owner. `revision` is that of the new owner,
+    /// whose log time is `offset_micros` ahead.
+    pub(crate) fn import(&mut self, source: &mut Self, range: &KeyRange, revision: Version, offset_micros: i64) {
         if !self.is_subscribed() && !source.is_subscribed() {
             return;
         }
         let mut moved = source.split_off(range);
-        let until = self.segments.values().chain(moved.segments.values()).map(|it| it.until).max().unwrap_or_default();
+        let until = self.segments.values().chain(moved.segments.values()).map(Segment::end).max().unwrap_or_default();
         for at in [&Position::first(), &range.start, &range.end] {
             self.cut(at, until);
             moved.cut(at, until);
@@ -184,6 +223,11 @@ impl Feed {
             let floor = segment.floor.map(|floor| floor.min(revision));
             let floor = floor.or_bug(Bug::ImportedRangeCountsAsComplete, || Some(Version(0)));
             self.segments.insert(start, Segment { floor, ..segment });
+        }
+        for record in &mut moved.records {
+            if let ChangeKind::Put { modified, .. } = &mut record.change.kind {
+                modified.0 = modified.0.wrapping_add_signed(offset_micros);
+            }
         }
         let own = self.records.drain(..).filter(|record| !range.contains(&record.position));
         let mut records: Vec<Record> = own.chain(moved.records).collect();

@@ -7,11 +7,13 @@
 //! | --- | --- | --- |
 //! | keeps the recent changes of watched spans | `Feed` | every replica |
 //! | answers [`Poll`]s, and bounds the feeds | [`WatchServer`] | every node |
+//! | copies older changes from the other voters | `Backfills` | every node |
 //! | polls the leaders, and produces [`Event`]s | [`Watcher`] | the client library |
 //! | passes one watcher's events to many readers | [`SharedFeed`] | the client library |
 //!
 //! `docs/internals/watches.md` gives the reasons and the proofs.
 
+mod backfill;
 mod cursor;
 mod event;
 mod feed;
@@ -22,9 +24,11 @@ mod server;
 mod shared;
 mod watcher;
 
+pub use backfill::{FETCH_TIMEOUT, Fetch};
 pub use cursor::{Cursor, MAX_CURSOR_BYTES};
 pub use event::{Change, ChangeKind, DeleteCause, Event, EventKind};
 pub(crate) use feed::{Feed, Record};
+pub use feed::{HistoryPage, HistoryRequest};
 pub use messages::{Batch, MAX_POLL_WAIT, Poll, PollReply, Query, Subscription, WatchError, WatchSpec};
 pub use serve::{Listing, PollError, Served};
 pub use server::{MAX_PARKED_BYTES, MIN_RETENTION, WatchLimits, WatchServer};

@@ -1,5 +1,6 @@
 //! Answers one poll from a replica's current state.
 
+use super::backfill::initial_fill;
 use super::messages::SHORT_WAIT;
 use super::{Batch, Change, ChangeKind, Cursor, Feed, Poll, PollReply, Query, WatchLimits};
 use crate::group::{StateMachine, TabletMap, read_page};
@@ -12,13 +13,15 @@ use crate::types::Version;
 use bytes::Bytes;
 
 /// The number of changes that one poll examines, including those of other keys. It bounds the pause of the applier.
-const MAX_EXAMINED: usize = 20_000;
+pub(super) const MAX_EXAMINED: usize = 20_000;
 
 /// The reason why a node does not answer a poll.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum PollError {
     /// The poll's first position is sealed or belongs to another group, or the group's feature level is too low.
     NotServed,
+    /// The replica is still copying changes that the poll may need from the other voters.
+    Backfilling,
     /// The node holds [`super::MAX_PARKED_BYTES`] of polls.
     Full,
     /// The poll's range is empty or reversed.
@@ -32,6 +35,25 @@ pub enum Served<V> {
     Reply(PollReply),
     /// The reply must be read from the store, which any thread may do.
     Listing(Listing<V>),
+}
+
+impl<V> Served<V> {
+    /// Makes the answer report the TTLs that remain at the log time `now`. The state machine knows only the time of its
+    /// last entry, and a feed holds the TTL that a key had when it was written.
+    #[must_use]
+    pub fn with_ttls_at(mut self, now: LogTime) -> Self {
+        match &mut self {
+            Self::Listing(listing) => listing.log_time = listing.log_time.max(now),
+            Self::Reply(reply) => {
+                for change in reply.batch.iter_mut().flat_map(|batch| &mut batch.changes) {
+                    if let ChangeKind::Put { modified, ttl_ms: Some(ttl_ms), .. } = &mut change.kind {
+                        *ttl_ms = ttl_ms.saturating_sub(now.0.saturating_sub(modified.0) / 1_000).max(1);
+                    }
+                }
+            }
+        }
+        self
+    }
 }
 
 /// A view of the store that was pinned together with the group's revision.
@@ -77,7 +99,8 @@ pub(super) fn serve<S: Store>(
     let (group, head, log_time) = (state.group, state.revision, state.log_time);
     let group_end = state.served_until(&from).filter(|_| state.has_sessions()).ok_or(PollError::NotServed)?;
     let scan = poll.scan.clipped((from, group_end.clone().or_bug(Bug::PollPassesGroupEnd, || None)));
-    machine.feed.subscribe(&scan.span(), head, now.after(limits.retention));
+    let fill = initial_fill(machine, limits);
+    machine.feed.subscribe(&scan.span(), head, now.after(limits.retention), fill);
     let is_short = u128::from(poll.wait_ms) <= SHORT_WAIT.as_millis();
     let oldest_intent = if is_short { machine.transactions().oldest_exclusive_intent(&scan) } else { Some(Version(0)) };
     let reply = PollReply { group, group_end, head, oldest_intent, batch: None };
@@ -90,6 +113,9 @@ pub(super) fn serve<S: Store>(
             return Ok(Served::Listing(Listing { view, tablets, scan, limits, log_time, reply }));
         }
     };
+    if batch.is_none() && machine.feed.is_filling(&scan.span()) {
+        return Err(PollError::Backfilling);
+    }
     Ok(Served::Reply(PollReply { batch, ..reply }))
 }
 

@@ -2,13 +2,15 @@
 //!
 //! The server runs on the thread of the [`Applier`], so no entry is applied between checking a poll and parking it.
 
+use super::backfill::{Backfills, initial_fill};
 use super::parked::ParkedPolls;
 use super::serve::serve;
-use super::{Cursor, MAX_POLL_WAIT, Poll, PollError, PollReply, Query, Served, Subscription};
+use super::{
+    Cursor, Fetch, HistoryPage, HistoryRequest, MAX_POLL_WAIT, Poll, PollError, PollReply, Query, Served, Subscription,
+};
 use crate::applier::{Applier, ApplyOutput};
 use crate::codec::{Decode, Encode};
 use crate::planted::{Bug, OrBug};
-use crate::ring::Position;
 use crate::store::Store;
 use crate::time::Instant;
 use crate::types::{GroupId, Version};
@@ -19,7 +21,7 @@ use std::time::Duration;
 pub const MAX_PARKED_BYTES: usize = 128 << 20;
 
 /// The minimum of [`WatchLimits::retention`]. Watchers renew their subscriptions three times in this period. A replica
-/// also records all changes for this long after a restart or a snapshot, because it does not know the watched keys yet.
+/// also records all changes for this long after a restart or a snapshot, unless a voter tells it the watched keys.
 pub const MIN_RETENTION: Duration = Duration::from_secs(30);
 
 /// The approximate memory size of a parked poll, excluding its positions.
@@ -31,6 +33,9 @@ const MAX_WOKEN_BYTES: usize = 16 << 20;
 
 /// The cost of examining one change, as a share of [`MAX_WOKEN_BYTES`].
 const EXAMINED_BYTES: usize = 32;
+
+/// The size of a [`HistoryPage`], as a multiple of [`WatchLimits::reply_bytes`].
+const REPLIES_PER_PAGE: usize = 4;
 
 /// The interval at which expired subscriptions are removed.
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(5);
@@ -44,11 +49,13 @@ pub struct WatchLimits {
     pub retention: Duration,
     /// The size at which a reply ends. The command or key that reaches this size is still included.
     pub reply_bytes: u32,
+    /// True if replicas copy older changes from each other. The simulator turns this off for earlier releases.
+    pub backfills: bool,
 }
 
 impl Default for WatchLimits {
     fn default() -> Self {
-        Self { history_bytes: 64 << 20, retention: Duration::from_secs(600), reply_bytes: 256 << 10 }
+        Self { history_bytes: 64 << 20, retention: Duration::from_secs(600), reply_bytes: 256 << 10, backfills: true }
     }
 }
 
@@ -69,6 +76,7 @@ pub struct WatchServer<W, V> {
     feeds: BTreeMap<GroupId, usize>,
     history_bytes: usize,
     next_expiry: Option<Instant>,
+    backfills: Backfills,
     waiters: BTreeMap<u64, Waiter<W>>,
     parked: BTreeMap<GroupId, ParkedPolls>,
     parked_bytes: usize,
@@ -85,6 +93,7 @@ impl<W, V> WatchServer<W, V> {
             feeds: BTreeMap::new(),
             history_bytes: 0,
             next_expiry: None,
+            backfills: Backfills::default(),
             waiters: BTreeMap::new(),
             parked: BTreeMap::new(),
             parked_bytes: 0,
@@ -111,12 +120,56 @@ impl<W, V> WatchServer<W, V> {
     /// Returns the time at which [`Self::tick`] must be called next.
     #[must_use]
     pub fn deadline(&self) -> Option<Instant> {
-        self.deadlines.first().map(|(at, _)| *at).into_iter().chain(self.next_expiry).min()
+        self.deadlines
+            .first()
+            .map(|(at, _)| *at)
+            .into_iter()
+            .chain(self.next_expiry)
+            .chain(self.backfills.next_retry)
+            .min()
     }
 
     /// Removes and returns the answers that are ready.
     pub fn take_replies(&mut self) -> Vec<(W, Result<Served<V>, PollError>)> {
         std::mem::take(&mut self.replies)
+    }
+
+    /// Removes and returns the requests to send to other nodes.
+    pub fn take_fetches(&mut self) -> Vec<Fetch> {
+        std::mem::take(&mut self.backfills.fetches)
+    }
+
+    /// Iterates in order over the groups that are copying their history after a restart or a snapshot.
+    pub fn restoring(&self) -> impl Iterator<Item = GroupId> {
+        self.backfills.restoring()
+    }
+
+    /// Answers another node's [`Fetch`]. Returns `None` if this node cannot, at least for now.
+    #[must_use]
+    pub fn history<S: Store>(
+        &self,
+        applier: &Applier<S>,
+        request: &HistoryRequest,
+        now: Instant,
+    ) -> Option<HistoryPage> {
+        let machine = applier.machine(request.group).filter(|machine| machine.feed.is_started)?;
+        machine.feed.page(machine.state(), &request.floors, REPLIES_PER_PAGE * self.limits.reply_bytes as usize, now)
+    }
+
+    /// Handles the reply to a [`Fetch`], or `None` after a failure.
+    pub fn on_fetched<S: Store<View = V>>(
+        &mut self,
+        applier: &mut Applier<S>,
+        group: GroupId,
+        token: u64,
+        page: Option<HistoryPage>,
+        now: Instant,
+    ) {
+        if let Some(machine) = applier.machine_mut(group) {
+            self.backfills.on_fetched(machine, token, page, now);
+        }
+        self.track(applier, group, now);
+        self.evict(applier, now);
     }
 
     /// Handles a poll for a group that this node leads. The caller has made the check of [`Poll::confirm`].
@@ -153,8 +206,8 @@ impl<W, V> WatchServer<W, V> {
     pub fn subscribe<S: Store<View = V>>(&mut self, applier: &mut Applier<S>, request: &Subscription, now: Instant) {
         let is_wanted = (!request.scan.is_empty()).or_bug(Bug::FollowersKeepNoFeed, || false);
         if let Some(machine) = applier.machine_mut(request.group).filter(|_| is_wanted) {
-            let revision = machine.state().revision;
-            machine.feed.subscribe(&request.scan.span(), revision, now.after(self.limits.retention));
+            let (revision, fill) = (machine.state().revision, initial_fill(machine, &self.limits));
+            machine.feed.subscribe(&request.scan.span(), revision, now.after(self.limits.retention), fill);
             self.track(applier, request.group, now);
         }
     }
@@ -170,14 +223,7 @@ impl<W, V> WatchServer<W, V> {
             self.wake(applier, group, now);
             self.track(applier, group, now);
         }
-        while let Some(excess @ 1..) = self.history_bytes.checked_sub(self.limits.history_bytes)
-            && let Some((&group, &bytes)) = self.feeds.iter().max_by_key(|(_, bytes)| **bytes)
-        {
-            if let Some(machine) = applier.machine_mut(group) {
-                machine.feed.shrink_to(bytes.saturating_sub(excess));
-            }
-            self.track(applier, group, now);
-        }
+        self.evict(applier, now);
     }
 
     /// Answers all polls of a group that this node no longer leads. The replies advance the cursors, which improves the
@@ -187,16 +233,33 @@ impl<W, V> WatchServer<W, V> {
         self.answer(applier, group, numbers, now);
     }
 
-    /// Answers the polls that have timed out, and ends the subscriptions that have expired.
+    /// Answers the polls that have timed out, retries backfills, and ends the subscriptions that have expired.
     pub fn tick<S: Store<View = V>>(&mut self, applier: &mut Applier<S>, now: Instant) {
         while let Some(&(_, number)) = self.deadlines.first().filter(|(at, _)| *at <= now) {
             self.answer(applier, self.waiters[&number].group, [number], now);
+        }
+        if self.backfills.next_retry.take_if(|at| *at <= now).is_some() {
+            for group in self.backfills.groups() {
+                applier.machine_mut(group).into_iter().for_each(|machine| self.backfills.advance(machine, now));
+                self.track(applier, group, now);
+            }
         }
         if self.next_expiry.take_if(|at| *at <= now).is_some() {
             for group in self.feeds.keys().copied().collect::<Vec<_>>() {
                 applier.machine_mut(group).into_iter().for_each(|machine| machine.feed.expire(now));
                 self.track(applier, group, now);
             }
+        }
+    }
+
+    fn evict<S: Store<View = V>>(&mut self, applier: &mut Applier<S>, now: Instant) {
+        while let Some(excess @ 1..) = self.history_bytes.checked_sub(self.limits.history_bytes)
+            && let Some((&group, &bytes)) = self.feeds.iter().max_by_key(|(_, bytes)| **bytes)
+        {
+            if let Some(machine) = applier.machine_mut(group) {
+                machine.feed.shrink_to(bytes.saturating_sub(excess));
+            }
+            self.track(applier, group, now);
         }
     }
 
@@ -253,13 +316,16 @@ impl<W, V> WatchServer<W, V> {
         served
     }
 
-    /// Starts the feed of a newly loaded replica, and updates the recorded size of the group's feed.
+    /// Starts the feed of a newly loaded replica and any due backfill, and updates the recorded size of the feed.
     fn track<S: Store<View = V>>(&mut self, applier: &mut Applier<S>, group: GroupId, now: Instant) {
         self.history_bytes -= self.feeds.remove(&group).unwrap_or(0);
-        let Some(machine) = applier.machine_mut(group) else { return };
+        let Some(machine) = applier.machine_mut(group) else { return self.backfills.remove(group) };
         if !std::mem::replace(&mut machine.feed.is_started, true) {
             let floor = machine.state().revision.or_bug(Bug::FeedCompleteAfterSnapshot, || Version(0));
-            machine.feed.subscribe(&(Position::first(), None), floor, now.after(MIN_RETENTION));
+            machine.feed.presume_watched(floor, now.after(MIN_RETENTION));
+        }
+        if self.limits.backfills {
+            self.backfills.start(machine, now);
         }
         if machine.feed.is_subscribed() {
             self.history_bytes += machine.feed.bytes();

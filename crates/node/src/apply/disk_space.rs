@@ -3,6 +3,9 @@
 use super::Worker;
 use crate::events::Event;
 use scatter_core::entry::DiskSpace;
+use scatter_core::types::GroupId;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
@@ -10,10 +13,22 @@ use std::time::{Duration, Instant};
 /// of the space that the store keeps free.
 const SPACE_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
-/// The interval between manual compactions while disk space is low. The longer `COMPACT_RETRY_INTERVAL` applies if
-/// nothing was deleted since the last compaction.
+/// The minimum interval between manual compactions.
 const COMPACT_INTERVAL: Duration = Duration::from_secs(2);
+
+/// The delay before a compaction is repeated without new deletes.
 const COMPACT_RETRY_INTERVAL: Duration = Duration::from_secs(30);
+
+/// A compaction rewrites the whole store, so it waits until the deletes amount to the needed free space divided by this.
+const DELETED_BYTES_DIVISOR: u64 = 16;
+
+/// The last manual compaction.
+pub(super) struct Compaction {
+    begun: Instant,
+    thread: JoinHandle<()>,
+    /// True if the compaction has failed, or was for deletes whose data a reader may still have pinned.
+    repeats: Arc<AtomicBool>,
+}
 
 impl Worker {
     /// Checks free disk space, and notifies the driver if the level has changed.
@@ -32,6 +47,7 @@ impl Worker {
             DiskSpace::Enough
         };
         if room < self.reported_space {
+            self.has_uncompacted_deletes |= !was_low;
             self.drop_cuts();
         }
         if room != self.reported_space {
@@ -41,28 +57,45 @@ impl Worker {
         }
         if room < DiskSpace::Enough {
             self.store.unthrottle_trash();
-            self.compact_removed();
+            self.compact_removed(needed);
+        }
+    }
+
+    /// Counts the bytes by which a batch has shrunk a group from its size `before`.
+    pub(super) fn count_deleted(&mut self, group: GroupId, before: Option<u64>) {
+        if self.reported_space < DiskSpace::Enough
+            && let Some((before, state)) = before.zip(self.applier.state(group))
+        {
+            // An estimated size can wrap below zero.
+            self.deleted_bytes += u64::try_from(before.wrapping_sub(state.bytes).cast_signed()).unwrap_or(0);
         }
     }
 
     /// Starts a manual compaction if one is due, to reclaim the disk space of keys that clients have deleted. At most
     /// one compaction runs at a time.
-    fn compact_removed(&mut self) {
-        // Retry even without new deletes: files that were in use last time may be compactable now.
-        let interval = if self.has_uncompacted_deletes { COMPACT_INTERVAL } else { COMPACT_RETRY_INTERVAL };
-        let is_due = |(begun, thread): &(Instant, JoinHandle<()>)| thread.is_finished() && begun.elapsed() >= interval;
-        if !self.compacting.as_ref().map_or(self.has_uncompacted_deletes, is_due) {
+    fn compact_removed(&mut self, needed: u64) {
+        let has_deletes = self.deleted_bytes >= needed / DELETED_BYTES_DIVISOR;
+        let is_wanted = has_deletes || self.has_uncompacted_deletes;
+        let interval = if is_wanted { COMPACT_INTERVAL } else { COMPACT_RETRY_INTERVAL };
+        let is_due = |last: &Compaction| {
+            last.thread.is_finished()
+                && last.begun.elapsed() >= interval
+                && (is_wanted || last.repeats.load(Ordering::Relaxed))
+        };
+        if !self.compacting.as_ref().map_or(is_wanted, is_due) {
             return;
         }
-        let store = self.store.clone();
+        let repeats = Arc::new(AtomicBool::new(has_deletes));
+        let (store, has_failed) = (self.store.clone(), repeats.clone());
         let compact = move || {
             crate::priority::lower_thread_priority();
             if let Err(error) = store.compact_removed() {
                 tracing::warn!(%error, "cannot compact deleted keys");
+                has_failed.store(true, Ordering::Relaxed);
             }
         };
         let thread = std::thread::Builder::new().name("compact".to_owned()).spawn(compact);
-        self.has_uncompacted_deletes = thread.is_err();
-        self.compacting = thread.ok().map(|thread| (Instant::now(), thread));
+        (self.has_uncompacted_deletes, self.deleted_bytes) = (thread.is_err(), 0);
+        self.compacting = thread.ok().map(|thread| Compaction { begun: Instant::now(), thread, repeats });
     }
 }

@@ -5,7 +5,8 @@ use crate::events::Waiter;
 use crate::serving::ReplicaView;
 use crate::storage::rocks::RocksView;
 use scatter_core::applier::ApplyOutput;
-use scatter_core::watch::{Poll, PollError, Served, Subscription, WatchError};
+use scatter_core::types::GroupId;
+use scatter_core::watch::{HistoryPage, HistoryRequest, Poll, PollError, Served, Subscription, WatchError};
 use scatter_wire::{Refusal, ReplyBody};
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,6 +22,10 @@ pub enum WatchJob {
     Poll(Arc<ReplicaView>, Poll, PollSender),
     /// Makes a replica record the changes of some keys.
     Subscribe(Subscription, Waiter),
+    /// Sends a page of a replica's history to another node.
+    History(HistoryRequest, Waiter),
+    /// Reports the result of this node's request with this token.
+    Fetched(GroupId, u64, Option<HistoryPage>),
 }
 
 impl Worker {
@@ -38,6 +43,13 @@ impl Worker {
             WatchJob::Subscribe(subscription, waiter) => {
                 self.watches.subscribe(&mut self.applier, &subscription, now);
                 waiter.answer(ReplyBody::Left);
+            }
+            WatchJob::History(request, waiter) => {
+                let page = self.watches.history(&self.applier, &request, now).map(Box::new);
+                waiter.answer(page.map_or(refused(Refusal::NotOwner), |page| ReplyBody::WatchHistory { page }));
+            }
+            WatchJob::Fetched(group, token, page) => {
+                self.watches.on_fetched(&mut self.applier, group, token, page, now)
             }
         }
         self.answer_polls();
@@ -63,11 +75,12 @@ impl Worker {
         for (reply, served) in self.watches.take_replies() {
             drop(reply.send(served.map_err(|error| match error {
                 // If the keys have moved to another group, the client's retry is redirected there.
-                PollError::NotServed => refused(Refusal::Sealed),
+                PollError::NotServed | PollError::Backfilling => refused(Refusal::Sealed),
                 PollError::Full => refused(Refusal::Overloaded),
                 PollError::Malformed => refused(Refusal::Malformed { text: WatchError::Range.to_string() }),
             })));
         }
+        self.backfills.publish(self.watches.take_fetches(), self.watches.restoring());
         self.serving.counts.watches.set(self.watches.polls(), self.watches.history_bytes());
     }
 }

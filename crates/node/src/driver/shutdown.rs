@@ -60,11 +60,15 @@ impl Driver {
     /// requests that other members can serve.
     pub(super) fn transfer_if_unhealthy(&mut self) {
         let now = crate::clock::instant();
-        let is_unhealthy =
-            self.disk_space() < DiskSpace::Enough || self.serving.store.failed_to_read(UNHEALTHY_TRANSFER_INTERVAL);
+        let cannot_read = self.serving.store.failed_to_read(UNHEALTHY_TRANSFER_INTERVAL);
+        let is_unhealthy = self.disk_space() < DiskSpace::Enough || cannot_read;
         if is_unhealthy && self.phase == Phase::Running && self.next_unhealthy_transfer.is_none_or(|at| at <= now) {
             self.transfers.clear();
-            self.transfer_leaderships();
+            // A leader whose disk is full too would reject the same writes.
+            self.transfer_leaderships_if(|driver, to| {
+                cannot_read || driver.gossip.as_ref().is_none_or(|gossip| gossip.leader_rank(to).0)
+            });
+            self.next_unhealthy_transfer = Some(now.after(TRANSFER_RETRY_INTERVAL));
             if !self.transfers.is_empty() {
                 tracing::info!("transferring leaderships: disk space is low or disk reads are failing");
                 self.next_unhealthy_transfer = Some(now.after(UNHEALTHY_TRANSFER_INTERVAL));
@@ -91,6 +95,10 @@ impl Driver {
     /// A transfer can fail because the group is busy, or because the transferee has just restarted and may not vote
     /// yet. This node then remains or becomes leader, and a later call retries.
     pub(super) fn transfer_leaderships(&mut self) {
+        self.transfer_leaderships_if(|_, _| true);
+    }
+
+    fn transfer_leaderships_if(&mut self, suits: impl Fn(&Self, NodeId) -> bool) {
         let now = crate::clock::instant();
         // Count the retry interval from the end of a leadership transfer attempt. A group accepts no writes during an
         // attempt, so the whole interval between attempts must be left for serving writes.
@@ -107,6 +115,7 @@ impl Driver {
             .groups()
             .filter(|group| !is_recent(group))
             .filter_map(|group| Some((group, self.next_transferee(group)?, self.node.leadership(group)?.1)))
+            .filter(|(_, to, _)| suits(self, *to))
             .collect();
         for (group, to, ballot) in led {
             self.transfers.insert(group, LeadershipTransfer { ballot, at: now });

@@ -50,7 +50,8 @@ impl NodeService {
         loop {
             let (sender, served) = oneshot::channel();
             self.inbox.push(Event::Watch(Box::new(WatchJob::Poll(replica.clone(), poll.clone(), sender))));
-            let reply = match served.await.map_err(|_| ReplyBody::refused(Refusal::Draining))?? {
+            let served = served.await.map_err(|_| ReplyBody::refused(Refusal::Draining))??;
+            let reply = match served.with_ttls_at(replica.stats.log_time()) {
                 Served::Reply(reply) => reply,
                 // Boxing keeps the tasks of waiting polls small.
                 Served::Listing(listing) => Box::pin(self.read_listing(listing, waiter)).await?,

@@ -250,6 +250,7 @@ impl Client {
             | ReplyBody::Cut { .. }
             | ReplyBody::Page { .. }
             | ReplyBody::Watched { .. }
+            | ReplyBody::WatchHistory { .. }
             | ReplyBody::Sessions { .. }
             | ReplyBody::Description { .. }
             | ReplyBody::Located { .. } => {
@@ -386,6 +387,7 @@ fn weight(request: &ClientRequest) -> usize {
             }
             ClientBody::Locate { position } => position.position().0.len(),
             ClientBody::Cut { command } => command.to_bytes().len(),
+            ClientBody::WatchHistory { request } => request.to_bytes().len(),
             ClientBody::Wait { .. } | ClientBody::Watch { .. } => return 0,
             ClientBody::Describe
             | ClientBody::Administer { .. }

@@ -70,6 +70,7 @@ impl World {
             }
             Work::Read(reader) => self.read_in_applier(host, reader),
             Work::Wait(work) => self.wait_in_applier(host, work),
+            Work::Backfill(from, message) => self.run_backfill(from, host, *message),
             Work::Txn(work) => self.run_txn_work(host, work),
             Work::Publish(groups, inputs) => {
                 let Some(process) = &mut self.hosts[host].process else { return Ok(()) };

@@ -58,7 +58,7 @@ pub(super) fn draw(seed: u64) -> Plan {
     }
     plan.releases.newest = FeatureLevel::SESSIONS;
     plan.txn.moves_token = false;
-    let mut watch_limits = WatchLimits::default();
+    let mut watch_limits = WatchLimits { backfills: false, ..WatchLimits::default() };
     if random.permille(600) {
         watch_limits.reply_bytes = random.spread(1, 2_000) as u32;
     }

@@ -3,6 +3,7 @@
 //! The clients drive the shipped `Watcher` and `SharedFeed`, and each node runs the shipped `WatchServer`. Every event
 //! is checked against the oracle's journal, which comes from the outcomes of commands and not from the feeds.
 
+mod backfills;
 mod clients;
 mod mirror;
 mod scenarios;

@@ -1,5 +1,7 @@
 //! Watches through range changes, restarts and eviction.
 
+mod backfills;
+
 use super::reader::{Reader, describe};
 use crate::fixtures::{add, each, key, put};
 use crate::ring::{FIRST, Ring, SECOND};

@@ -5,8 +5,10 @@ use scatter_e2e::http::{self, Credentials, Request};
 use scatter_e2e::sessions::Session;
 use scatter_e2e::small_disk;
 use scatter_e2e::wait;
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::path::Path;
+use std::time::{Duration, Instant};
 
 const DISK_MEBIBYTES: u32 = 64;
 const VALUE_BYTES: usize = 32 << 10;
@@ -188,6 +190,32 @@ fn deleting_keys_frees_space() {
     expect_all(http, kept);
     assert_eq!(get_with_retries(http, "fill/0"), None);
     assert!(!fill(http, 20_000).is_empty(), "the freed space must be usable");
+}
+
+#[test]
+fn keep_alives_and_small_deletes_do_not_rewrite_a_store_on_a_low_disk() {
+    let name = "full_disk::keep_alives_and_small_deletes_do_not_rewrite_a_store_on_a_low_disk";
+    let Some(disk) = small_disk::enter(name, 2 * DISK_MEBIBYTES) else { return };
+    let mut cluster =
+        Cluster::prepare(1, &[("storage.memtable_bytes", "4194304"), ("storage.flush_interval_ms", "600000")]);
+    let node = &mut cluster.nodes[0];
+    node.set("node.data_dir", &disk.join("data").display().to_string());
+    node.start();
+    node.wait_ready();
+    let session = Session::create(node.http, "10m");
+    (0..10).for_each(|number| _ = put_with_retries(node.http, &number.to_string(), b"small"));
+    std::fs::write(disk.join("ballast"), vec![1; 80 << 20]).expect("the disk is still empty");
+    fill(node.http, 0);
+    // The shortage itself causes one flush and one compaction. Any further ones would come every 2 s.
+    let (begun, mut tables) = (Instant::now(), BTreeSet::new());
+    wait::until_true("four intervals have passed", || {
+        session.expect_status(200, "PUT");
+        http::delete(node.http, &begun.elapsed().as_secs().to_string()).expect("a reply");
+        let files = std::fs::read_dir(disk.join("data/store")).expect("a store").flatten().map(|file| file.path());
+        tables.extend(files.filter(|path| path.extension().is_some_and(|extension| extension == "sst")));
+        begun.elapsed() > Duration::from_secs(8)
+    });
+    assert!(tables.len() <= 3, "{tables:?}");
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! Watches over server-sent events, while groups, leaders and gateways change.
 
 mod limits;
+mod rollouts;
 
 use crate::scans::{fill, split_at};
 use scatter_e2e::cluster::{Cluster, NO_POLICIES, put_with_retries};
@@ -17,7 +18,7 @@ const KEYS: [&str; 4] = ["k/0", "k/1", "k/2", "k/3"];
 
 /// Writes a key exactly once, even if the first attempts have an unknown outcome.
 fn put_once(server: SocketAddr, key: &str, value: &str) {
-    let (path, once) = (format!("/v1/kv/{key}"), format!("Idempotency-Key: {key}-{value}"));
+    let (path, once) = (format!("/v1/kv/{key}"), format!("Idempotency-Key: {key}-{value:.16}"));
     wait::until_true(&format!("a write of {key}"), || {
         let reply = Request::new("PUT", &path).with_headers(&[&once]).with_body(value.as_bytes()).call(server);
         reply.is_ok_and(|reply| reply.status < 300)
@@ -102,6 +103,23 @@ fn watch_resumes_at_another_server_after_its_gateway_stops_or_crashes() {
         put_with_retries(node, &format!("{key}?ttl=1s"), b"brief");
         watch.read_change(key, "expired");
         assert_eq!(watch.history[key][3..], ["brief", "expired"]);
+    }
+}
+
+#[test]
+fn listings_and_missed_changes_report_the_remaining_ttl() {
+    let cluster = Cluster::start(1);
+    let node = cluster.nodes[0].http;
+    let cursor = Watch::live(node, "prefix=k/").cursor;
+    put_with_retries(node, "k/0?ttl=1h", b"value");
+    let scanned = wait::until("a scan reports that time has passed", || {
+        let page = Request::new("GET", "/v1/kv?prefix=k/").call(node).ok()?.json();
+        page["keys"][0]["ttl_ms"].as_u64().filter(|ttl_ms| *ttl_ms < 3_599_000)
+    });
+    for start in ["from=state".to_owned(), format!("cursor={cursor}")] {
+        let mut watch = Watch::open(node, Request::new("GET", &format!("/v1/watch?prefix=k/&{start}")));
+        let ttl_ms = watch.read_until("changes")["changes"][0]["ttl_ms"].as_u64().expect("a TTL");
+        assert!((3_000_000..3_599_900).contains(&ttl_ms), "{ttl_ms} ms with {start}, after {scanned} ms in a scan");
     }
 }
 

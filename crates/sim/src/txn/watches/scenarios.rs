@@ -24,7 +24,8 @@ impl World {
         Ok(())
     }
 
-    /// I95: a leader change, a split, a repartition and a merge reset neither a connected nor an absent reader.
+    /// I95: a leader change, a split, a repartition, a merge and a rolling restart reset neither a connected nor an
+    /// absent reader.
     pub(crate) fn watch_steadily(&mut self) -> CheckResult {
         // A restarted replica records all changes at first, even without a subscription.
         self.idle_for((self.txn.watches.history_lost_at + nanos(MIN_RETENTION) + 6 * SECOND).saturating_sub(self.now))?;
@@ -44,6 +45,29 @@ impl World {
                 world.await_settled()?;
                 world.run_job(write.clone())
             })?;
+        }
+        if self.plan.coordination.is_some_and(|plan| plan.watch_limits.backfills) {
+            self.expect_no_reset(&Scan::all(), |world| world.restart_in_turn(&write))?;
+        }
+        Ok(())
+    }
+
+    /// Restarts each host as soon as the previous one has its history again, unless a group has only one voter.
+    fn restart_in_turn(&mut self, write: &Job) -> CheckResult {
+        for host in 0..self.hosts.len() {
+            let has_peers = |group| self.observer.configuration(group).is_some_and(|it| it.voters().count() > 1);
+            if self.hosts[host].process.is_none() || !self.groups().into_iter().all(has_peers) {
+                continue;
+            }
+            let lost_at = self.txn.watches.history_lost_at;
+            self.run_job(write.clone())?;
+            self.crash(host);
+            self.start(host)?;
+            self.await_settled()?;
+            self.expect_soon(95, "a restarted host does not get its history", |world| world.has_watch_history(host))?;
+            self.txn.counts.count("watched restarts", 1);
+            // This restart excuses no reset.
+            self.txn.watches.history_lost_at = lost_at;
         }
         Ok(())
     }

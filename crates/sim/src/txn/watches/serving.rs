@@ -25,6 +25,7 @@ impl World {
     }
 
     pub(in crate::txn) fn answer_watches(&mut self, host: usize) {
+        self.send_fetches(host);
         let server = self.hosts[host].process.as_mut().and_then(|process| process.txn.watches.as_mut());
         for (attempt, served) in server.map(|server| server.take_replies()).unwrap_or_default() {
             match served {

@@ -13,7 +13,7 @@ use scatter_core::txn::{
 };
 use scatter_core::types::{ClientId, GroupId, NodeId, Slot, Version};
 use scatter_core::wait::{Ask, Until};
-use scatter_core::watch::{Poll, Query, Subscription};
+use scatter_core::watch::{HistoryRequest, Poll, Query, Subscription};
 use scatter_e2e::cluster::{Cluster, get_with_retries, put_with_retries};
 use scatter_e2e::http::{self, Credentials, Request};
 use scatter_e2e::secure::{CLUSTER, Security};
@@ -165,6 +165,7 @@ fn requests_for_nodes_only() -> Vec<ClientBody> {
         txn_body(&TxnCommand::Abort { id: ATTEMPT, anchor: key.clone() }),
         txn_body(&TxnCommand::Resolve { id: ATTEMPT, decision, keys: vec![key.clone()] }),
         txn_body(&TxnCommand::Forget { records: vec![(key, ATTEMPT)] }),
+        ClientBody::WatchHistory { request: Box::new(HistoryRequest { group: GroupId(1), floors: Vec::new() }) },
     ]
 }
 
