@@ -12,6 +12,7 @@ const SALT: u64 = 0x1a7e_6217;
 pub(super) fn raise(mut plan: Plan) -> Plan {
     let mut random = Random::new(plan.seed ^ SALT);
     plan.releases = plan.releases.with_integrity();
+    plan.coordination.iter_mut().for_each(|plan| plan.watch_limits.backfills = true);
     if plan.coordination.is_some() && !plan.faults.contains(&Fault::Disaster) && random.permille(300) {
         plan.scenario = Some(*random.pick(&[Scenario::Deadlines, Scenario::SessionOutage]));
     }
