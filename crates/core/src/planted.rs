@@ -802,6 +802,8 @@ bugs! {
     OrphansKept => "orphans-kept",
     /// After an unsafe recovery, a live session does not get its lost bindings back.
     LostBindingsIgnored => "lost-bindings-ignored",
+    /// A transaction with many parts is aborted while it waits for locks.
+    WaitersTimeOut => "waiters-time-out",
 }
 
 /// Plants a bug in a value or a condition.

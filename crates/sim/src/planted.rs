@@ -75,6 +75,7 @@ fn profile_for(bug: Bug) -> Option<Profile> {
         | Bug::ExpirySkipsWaiters
         | Bug::TicketForgotten
         | Bug::DeposedKeepsWaiters => Some(Profile::Listing),
+        Bug::WaitersTimeOut => Some(Profile::Transactions),
         Bug::NoElectionBackoff => Some(Profile::Slow),
         Bug::ExpiryOnlyWhenIdle
         | Bug::ReadsDelayTimer
@@ -160,7 +161,9 @@ fn plan(bug: Bug, seed: u64) -> Plan {
         | Bug::ReadRoundIgnoresPromise => Reads::AtVoters,
         _ => Reads::AtLeader,
     };
-    Plan::draw_with(seed, profile_for(bug), reads)
+    let mut plan = Plan::draw_with(seed, profile_for(bug), reads);
+    plan.txn.has_current_clients |= bug == Bug::WaitersTimeOut;
+    plan
 }
 
 /// The seed that caught each bug, by bug name. The file has one line per bug.

@@ -25,6 +25,7 @@ pub use cuts::CutCounts;
 pub(crate) use service::POLLING_CLIENT;
 pub use service::{TxnService, TxnWork};
 
+use crate::history::Time;
 use crate::invariants::CheckResult;
 use crate::plan::Plan;
 use crate::random::Random;
@@ -65,6 +66,8 @@ pub struct Transactions {
     /// True while a scenario keeps committed transactions from being resolved.
     withholds_decisions: bool,
     last_attempt: u64,
+    /// The timeout of clients that compete without think time.
+    rival_timeout: Time,
     oracle: oracle::Oracle,
     pub(crate) cuts: cuts::Cuts,
     watches: watches::Watches,
@@ -91,6 +94,7 @@ impl Transactions {
             held: Vec::new(),
             withholds_decisions: false,
             last_attempt: 0,
+            rival_timeout: clients::RIVAL_TIMEOUT,
             oracle: oracle::Oracle::default(),
             cuts: cuts::Cuts::default(),
             watches: watches::Watches::default(),

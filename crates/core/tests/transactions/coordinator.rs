@@ -73,6 +73,22 @@ fn aborted_attempt_is_repeated_with_a_longer_timeout() {
 }
 
 #[test]
+fn wide_transaction_keeps_its_locks_while_it_waits() {
+    let mut ring = Ring::new(&[3, 6]);
+    ring.send(&lock(1, &[4]));
+    let coordinator = ring.begin(each(&[1, 4, 9], add(1)));
+    let ending = ring.drive(coordinator, |ring, call| {
+        if call.key == key(4) && matches!(call.request, TxnRequest::Command { wait_ms: 1.., .. }) {
+            ring.tick(100);
+            ring.tick(2_500);
+            ring.resolve();
+        }
+        ring.deliver(call)
+    });
+    assert_eq!(ending.map(drop), Ok(()));
+}
+
+#[test]
 fn lasting_conflict_ends_in_time_and_leaves_no_intents() {
     for (locked, action) in [(1, add(1)), (4, add(1)), (9, add(1)), (4, Action::Get)] {
         let mut ring = Ring::new(&[3, 6]);

@@ -8,10 +8,11 @@ use scatter_core::types::FeatureLevel;
 /// The salt of this module's random stream.
 const SALT: u64 = 0x1a7e_6217;
 
-/// Moves a plan with sessions to the level. Some plans get one of the level's scenarios.
+/// Selects the current clients, and moves a plan with sessions to the level. Some plans get a new scenario.
 pub(super) fn raise(mut plan: Plan) -> Plan {
     let mut random = Random::new(plan.seed ^ SALT);
     plan.releases = plan.releases.with_integrity();
+    plan.txn.has_current_clients = true;
     if plan.coordination.is_some() && !plan.faults.contains(&Fault::Disaster) && random.permille(300) {
         plan.scenario = Some(*random.pick(&[Scenario::Deadlines, Scenario::SessionOutage]));
     }

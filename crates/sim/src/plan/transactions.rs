@@ -34,6 +34,9 @@ pub struct TxnPlan {
     pub ahead_permille: u32,
     /// A small limit on the size of a group's intents, or `None` for the shipped limit.
     pub max_intent_bytes: Option<usize>,
+    /// True if the clients behave as shipped. Older clients neither probe silent groups nor lengthen their intent
+    /// timeout before they wait.
+    pub has_current_clients: bool,
 }
 
 /// Returns true if `seed` selects the `transactions` profile.
@@ -85,6 +88,7 @@ pub(super) fn draw(seed: u64) -> Plan {
         think_time: random.spread(60 * MILLISECOND, 400 * MILLISECOND),
         moves_token: random.permille(120),
         max_intent_bytes: random.permille(200).then(|| random.spread(1_000, 6_000) as usize),
+        has_current_clients: false,
     };
     plan
 }

@@ -24,9 +24,8 @@ use std::time::Duration;
 /// The longest timeout of an ordinary operation.
 const MAX_TIMEOUT: Time = 8 * SECOND;
 
-/// The timeout of clients that compete without think time. An attempt that waits for locks beyond its intent timeout is
-/// aborted, and its retry doubles the intent timeout. A client could starve if it gave up before the intent timeout had
-/// grown to cover the wait.
+/// The timeout of clients that compete without think time. It lets an older client double its intent timeout until that
+/// covers the wait for locks.
 pub(super) const RIVAL_TIMEOUT: Time = 60 * SECOND;
 
 /// The next activity of a simulated client.
@@ -157,13 +156,13 @@ impl World {
         self.note([53, client as u64, 0], || format!("Client({client}) starts {job:?}"));
         let timeout = if self.txn_fault(1_000) { self.txn.random.spread(SECOND, MAX_TIMEOUT) } else { MAX_TIMEOUT };
         let is_rival = matches!(self.txn.clients[client].script, Script::Repeat(_, 0));
-        let timeout = if is_rival { RIVAL_TIMEOUT } else { timeout };
+        let timeout = if is_rival { self.txn.rival_timeout } else { timeout };
         let ahead = if self.txn_fault(self.plan.txn.ahead_permille) { self.txn.random.spread(1, 8_000) } else { 0 };
         let (deadline, state) = (self.now + timeout, &mut self.txn.clients[client]);
         self.txn.started += 1;
         state.lane.sequence += 1;
         state.deadline = deadline;
-        if self.plan.has_integrity_level() && !matches!(state.script, Script::Hold) {
+        if self.plan.txn.has_current_clients && !matches!(state.script, Script::Hold) {
             state.routes.responsive.get_or_insert_default().retain(|_, at| self.now - *at < nanos(RESPONSIVE_FOR));
         }
         let id = TxnId { revision: Version(state.lane.revision.0 + ahead * 1_000_000), ..state.lane };
@@ -175,6 +174,9 @@ impl World {
                 let mut coordinator =
                     Coordinator::bound(transaction, key, binding, id, &state.routes, Instant(self.now), timeout)
                         .expect("generated transactions are valid");
+                if !self.plan.txn.has_current_clients {
+                    coordinator.keep_short_intents();
+                }
                 self.send_calls(client, &mut coordinator, invocation, 0);
                 self.txn.clients[client].task = Some(Task::Txn(coordinator, invocation));
                 return;

@@ -18,6 +18,9 @@ use scatter_core::types::GroupId;
 /// The time within which each liveness check must succeed. It covers the longest intent timeout twice.
 pub(super) const TIMEOUT: Time = 45 * SECOND;
 
+/// The timeout that a user's request has by default.
+const DEFAULT_TIMEOUT: Time = 5 * SECOND;
+
 /// How long random operations continue after the fault phase. Pending upgrades complete during this time.
 pub(super) const OVERTIME: Time = 3 * SECOND;
 
@@ -56,7 +59,20 @@ impl World {
         let is_fair = |world: &Self| world.txn.clients[first..].iter().all(|client| client.successes >= wanted);
         let is_fair = self.idle_until(Time::from(wanted) * RIVAL_TIMEOUT, is_fair)?;
         require(83, is_fair, || format!("a client starves\n{}", describe(self)))?;
+        if self.plan.txn.has_current_clients && !self.has_small_limits() {
+            self.compete_with_default_timeout(first)?;
+        }
         self.finish_transactions(None)
+    }
+
+    /// I83: each of the clients from `first` on completes six transactions in the time of eight timeouts.
+    fn compete_with_default_timeout(&mut self, first: usize) -> CheckResult {
+        self.txn.rival_timeout = DEFAULT_TIMEOUT;
+        self.txn.clients[first..].iter_mut().for_each(|client| client.successes = 0);
+        let is_fair = |world: &Self| world.txn.clients[first..].iter().all(|client| client.successes >= 6);
+        let is_fair = self.idle_until(8 * DEFAULT_TIMEOUT, is_fair)?;
+        self.txn.rival_timeout = RIVAL_TIMEOUT;
+        require(83, is_fair, || format!("a client with the default timeout starves\n{}", describe(self)))
     }
 
     /// I83: overlapping shared locks neither keep a key from expiring nor starve a writer.
