@@ -62,8 +62,11 @@ impl NodeStatus {
 
     /// Returns the latest checks of the groups whose replicas differed.
     pub(crate) fn failed_checks(&self) -> Vec<serde_json::Value> {
-        let checks = self.replicas.iter().map(|replica| &replica.check);
-        checks.filter(|check| matches!(check["result"].as_str(), Some("diverged" | "disputed"))).cloned().collect()
+        let failed = |replica: &ReplicaStatus| match replica.check["result"].as_str() {
+            Some("diverged" | "disputed") => Some(replica.check.clone()),
+            _ => replica.quarantined.then(|| serde_json::json!({ "group": replica.group, "result": "quarantined" })),
+        };
+        self.replicas.iter().filter_map(failed).collect()
     }
 
     /// Returns the ranges of all the node's replicas.
@@ -95,6 +98,8 @@ pub(crate) struct ReplicaStatus {
     pub(crate) check: serde_json::Value,
     #[serde(default)]
     pub(crate) checking: bool,
+    #[serde(default)]
+    quarantined: bool,
     group: String,
     range: Option<Range>,
     range_version: Option<u64>,

@@ -5,7 +5,7 @@ mod rebuild;
 
 use crate::serving::ServingState;
 use crate::settings::NodeSettings;
-use crate::storage::rocks::{RocksView, scrubbing};
+use crate::storage::rocks::{RocksView, is_unreadable, scrubbing};
 use crate::thread_pool::ThreadPool;
 use parking_lot::Mutex;
 use scatter_client::Client;
@@ -125,8 +125,10 @@ impl Checker {
                 let may_start = replica.level >= FeatureLevel::INTEGRITY
                     && replica.pending.is_none()
                     && self.serving.leads(self.node, replica.group);
-                let is_unrepaired =
-                    |it: &Check| it.configuration == replica.configuration.version && it.diverged().next().is_some();
+                let is_unrepaired = |check: &Check| {
+                    let mut members = check.diverged().filter_map(|node| replica.configuration.member(node));
+                    members.any(|member| member.incarnation.0 <= check.configuration.0)
+                };
                 let is_due = check::is_due(replica.group, interval, *last, now)
                     || (now > *last + RECHECK_AFTER && replica.check.as_ref().is_some_and(is_unrepaired));
                 (may_start && is_due).then_some((*last, replica))
@@ -170,7 +172,7 @@ impl Checker {
             if let Err(error) = &read {
                 tracing::error!(group = %reader.id().0, %error, "a replica check cannot read the data store");
             }
-            if let Err(StoreError::Corrupt(_)) = read {
+            if read.as_ref().is_err_and(|error| matches!(error, StoreError::Corrupt(_)) || is_unreadable(error)) {
                 reader.mark_unreadable();
                 break;
             }

@@ -126,7 +126,7 @@ impl Host for LocalHost<'_> {
     }
 
     fn group(&self, group: GroupId) -> Option<LedGroup> {
-        let replica = self.serving.group(group).filter(|_| self.leads(group))?;
+        let replica = self.serving.group(group).filter(|replica| self.leads(group) && !replica.is_quarantined)?;
         Some(LedGroup {
             descriptor: self.serving.descriptor(&replica),
             links: replica.links.clone(),

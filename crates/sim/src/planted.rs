@@ -76,6 +76,7 @@ fn profile_for(bug: Bug) -> Option<Profile> {
         | Bug::TicketForgotten
         | Bug::DeposedKeepsWaiters => Some(Profile::Listing),
         Bug::DigestIncludesSealedRange | Bug::DigestIncludesForeignDeadlines => Some(Profile::Integrity),
+        Bug::WaitersTimeOut => Some(Profile::Transactions),
         Bug::NoElectionBackoff => Some(Profile::Slow),
         Bug::ExpiryOnlyWhenIdle
         | Bug::ReadsDelayTimer
@@ -161,7 +162,9 @@ fn plan(bug: Bug, seed: u64) -> Plan {
         | Bug::ReadRoundIgnoresPromise => Reads::AtVoters,
         _ => Reads::AtLeader,
     };
-    Plan::draw_with(seed, profile_for(bug), reads)
+    let mut plan = Plan::draw_with(seed, profile_for(bug), reads);
+    plan.txn.has_current_clients |= bug == Bug::WaitersTimeOut;
+    plan
 }
 
 /// The seed that caught each bug, by bug name. The file has one line per bug.

@@ -87,6 +87,7 @@ pub(crate) fn describe(check: &Value) -> String {
     let text = match check["result"].as_str() {
         Some("agreed") => format!("all replicas agree at slot {slot}"),
         Some("diverged") => format!("node {diverged} differed from the majority at slot {slot}"),
+        Some("quarantined") => "a replica failed an earlier check, and has not been rebuilt yet".to_owned(),
         Some("disputed") => format!("replicas differ at slot {slot}, and no majority agrees"),
         _ if check["error"].is_string() => format!("not checked: {}", cell(&check["error"])),
         _ => format!("incomplete: no digest from node {}", unreported(check).join(", ")),

@@ -50,6 +50,12 @@ impl<V> Checks<V> {
         entry: &Entry,
         outcomes: &[CommandOutcome],
     ) {
+        // A group's only voter, as after an unsafe recovery, has the best copy that is left.
+        let mut voters = machine.state().configuration.voters();
+        if self.quarantine.overlaps(machine.tablets()) && voters.all(|voter| voter.node == machine.name().node) {
+            self.quarantine.remove(&machine.state().range);
+            self.work.get_or_insert_default();
+        }
         self.quarantine.save(machine.store());
         let [CommandOutcome::Cut(_)] = outcomes else { return };
         let Some(CutCommand { action: CutAction::Check { step }, .. }) = CutCommand::of(entry) else { return };
@@ -99,13 +105,9 @@ impl<S: Store> Applier<S> {
         self.checks.latest.get(&group).filter(|local| local.replica == name).map(|local| &local.check)
     }
 
-    /// Returns true if a local replica holds data that has failed a check. A group's only voter is exempt, as
-    /// after an unsafe recovery, because no better copy is left.
+    /// Returns true if a local replica holds data that has failed a check.
     #[must_use]
     pub fn is_quarantined(&self, group: GroupId) -> bool {
-        self.machines.get(&group).is_some_and(|machine| {
-            self.checks.quarantine.overlaps(machine.tablets())
-                && machine.state().configuration.voters().any(|voter| voter.node != machine.name().node)
-        })
+        self.tablets(group).is_some_and(|tablets| self.checks.quarantine.overlaps(tablets))
     }
 }

@@ -6,6 +6,7 @@
 use super::layout::{self, undecodable, unversioned, versioned};
 use super::{Piece, TabletMap};
 use crate::codec::Decode;
+use crate::ring::KeyRange;
 use crate::store::{Batch, Read, Store, StoreError};
 
 /// The format byte of the record.
@@ -30,6 +31,11 @@ impl Quarantine {
     pub(crate) fn add(&mut self, tablets: TabletMap) {
         self.pieces.drain(..self.pieces.len().saturating_sub(MAX_PIECES));
         self.pieces.extend(tablets.0);
+        self.is_unsaved = true;
+    }
+
+    pub(crate) fn remove(&mut self, range: &KeyRange) {
+        self.pieces = self.pieces.drain(..).flat_map(|piece| TabletMap(vec![piece]).cut(range).1.0).collect();
         self.is_unsaved = true;
     }
 

@@ -153,6 +153,9 @@ impl<W, V> WatchServer<W, V> {
         now: Instant,
     ) -> Option<HistoryPage> {
         let machine = applier.machine(request.group).filter(|machine| machine.feed.is_started)?;
+        if applier.is_quarantined(request.group) {
+            return None;
+        }
         machine.feed.page(machine.state(), &request.floors, REPLIES_PER_PAGE * self.limits.reply_bytes as usize, now)
     }
 

@@ -28,7 +28,8 @@ pub(super) fn save(
     let mut older: Vec<_> = fs::read_dir(directory)?.flatten().filter_map(dated).collect();
     older.retain(|(_, path)| path.extension().is_some_and(|extension| extension == "records"));
     older.sort();
-    older.iter().rev().skip(MAX_FILES - 1).try_for_each(|(_, path)| fs::remove_file(path))?;
+    // The oldest file shows the first damage.
+    older.iter().skip(1).rev().skip(MAX_FILES - 2).try_for_each(|(_, path)| fs::remove_file(path))?;
 
     let (group, slot) = reader.id();
     let path = directory.join(format!("{group}-{}.records", slot.0));

@@ -35,6 +35,7 @@ mod write_throttle;
 
 pub(crate) use corruption::scrubbing;
 pub use disk_waits::ReadWaits;
+pub(crate) use failed_reads::is_unreadable;
 pub use format::{check_format, is_unsupported_format, too_new};
 pub use memory::{CacheReader, DiskReader};
 pub use sizing::Memtables;

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 pub(super) fn check(nodes: &[Value], findings: &mut Findings) {
     let failed = nodes.iter().flat_map(|node| list(node, "failed_checks"));
     for (group, check) in failed.map(|check| (cell(&check["group"]), check)).collect::<BTreeMap<_, _>>() {
-        let kind = if check["result"] == "diverged" { "replica_diverged" } else { "replicas_disputed" };
+        let kind = if check["result"] == "disputed" { "replicas_disputed" } else { "replica_diverged" };
         findings.add(kind, crate::check::describe(check), Some(&group), check["diverged"][0].as_str());
     }
 }

@@ -14,6 +14,11 @@ const RESET_AFTER: Duration = Duration::from_secs(600);
 /// The text of `EIO` in RocksDB's error messages.
 const UNREADABLE: &str = "Input/output error";
 
+/// Returns true for an I/O error, such as that of a bad sector.
+pub(crate) fn is_unreadable(error: &StoreError) -> bool {
+    matches!(error, StoreError::Failed(text) if text.contains(UNREADABLE))
+}
+
 /// The times of the first and the last read error in the current series.
 #[derive(Default)]
 pub(super) struct FailedReads(Mutex<Option<(Instant, Instant)>>);
@@ -21,7 +26,7 @@ pub(super) struct FailedReads(Mutex<Option<(Instant, Instant)>>);
 impl FailedReads {
     /// Records a failed read if it was caused by an I/O error.
     pub(super) fn record(&self, error: &StoreError, now: Instant) {
-        if !matches!(error, StoreError::Failed(text) if text.contains(UNREADABLE)) {
+        if !is_unreadable(error) {
             return;
         }
         let mut failed = self.0.lock();

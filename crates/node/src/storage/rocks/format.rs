@@ -163,7 +163,7 @@ mod tests {
         std::fs::remove_file(&note).unwrap();
         assert_eq!(open(directory.path()).unwrap().get(b"key").unwrap().unwrap(), "value");
 
-        for newer in ["4 of scatter-node 7.8.9\n", "an unparsable future format"] {
+        for newer in ["5 of scatter-node 7.8.9\n", "an unparsable future format"] {
             std::fs::write(&note, newer).unwrap();
             let before = names(directory.path());
             let Err(StoreError::Failed(why)) = open(directory.path()) else { panic!("{newer} was opened") };
