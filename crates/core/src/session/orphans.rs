@@ -15,7 +15,7 @@ use crate::planted::{self, Bug};
 use crate::ring::Key;
 use crate::store::Store;
 use crate::time::Instant;
-use crate::txn::{Call, TxnOutcome};
+use crate::txn::{Call, MAX_STEPS, TxnOutcome};
 use crate::types::{GroupId, RangeVersion, Version};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -32,6 +32,9 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 /// The delay before a pass. It also lets a new leader apply its log.
 const PASS_DELAY: Duration = Duration::from_secs(3);
 
+/// The delay doubles after each failed pass, up to this many times.
+const MAX_DOUBLINGS: u32 = 8;
+
 /// A group, and the version of the range to scan.
 type PassId = (GroupId, RangeVersion);
 
@@ -43,6 +46,7 @@ struct Pass {
     cursor: Option<Vec<u8>>,
     /// True if a key could not be checked or repaired, so another pass must follow.
     has_failed: bool,
+    doublings: u32,
 }
 
 /// The part of a node's [`crate::txn::Resolver`] that looks for keys without a session.
@@ -74,13 +78,16 @@ impl OrphanScan {
             return;
         }
         self.passes.retain(|(group, version), pass| {
-            let is_current = applier.state(*group).is_some_and(|state| state.range_version == *version);
-            is_current && (pass.due.is_some() || !pass.has_failed)
+            if pass.due.is_none() && std::mem::take(&mut pass.has_failed) {
+                pass.due = Some(now.after(PASS_DELAY * (1 << pass.doublings)));
+                pass.doublings = MAX_DOUBLINGS.min(pass.doublings + 1);
+            }
+            applier.state(*group).is_some_and(|state| state.range_version == *version)
         });
         let due = applier.applied_slots().into_iter().filter_map(|(group, _)| {
             let machine = applier.machine(group).filter(|it| it.state().has_integrity_level() && leads(group))?;
             let id = (group, machine.state().range_version);
-            let new = Pass { due: Some(now.after(PASS_DELAY)), cursor: None, has_failed: false };
+            let new = Pass { due: Some(now.after(PASS_DELAY)), cursor: None, has_failed: false, doublings: 0 };
             Some((self.passes.entry(id).or_insert(new).due.filter(|due| *due <= now)?, id, machine))
         });
         let Some((_, id, machine)) = due.min_by_key(|(due, ..)| *due) else {
@@ -91,7 +98,8 @@ impl OrphanScan {
         let found =
             machine.bound_keys(pass.cursor.as_deref()).inspect_err(|_| pass.has_failed = true).unwrap_or_default();
         (pass.due, pass.cursor) = (found.next.is_some().then_some(now), found.next);
-        for (session, keys) in found.by_session {
+        let sessions = found.by_session.iter();
+        for (session, keys) in sessions.flat_map(|(id, keys)| keys.chunks(MAX_STEPS).map(|keys| (*id, keys.to_vec()))) {
             // No permit is 0, so this removes nothing. Unlike an `Inspect`, it does not need the session's owner.
             let ask = SessionCommand::Unbind { id: session, through: Version(0), keys: keys[..1].to_vec() };
             self.call(ask, (id, session, keys));

@@ -6,7 +6,7 @@ use crate::group::layout::{self, Keyspace};
 use crate::ring::{Key, Position};
 use crate::session::SessionId;
 use crate::store::{Store, StoreError, Visit};
-use crate::txn::MAX_STEPS;
+use crate::txn::{Action, MAX_STEPS};
 use bytes::Bytes;
 use std::collections::BTreeMap;
 
@@ -35,6 +35,13 @@ impl<S: Store> StateMachine<S> {
             found.next = (records >= MAX_STEPS || bytes >= SLICE_BYTES).then(|| position.to_vec());
             if found.next.is_some() { Visit::Stop } else { Visit::Continue }
         })?;
+        // A transaction that is resolved later can bind a key behind the cursor.
+        for intent in self.transactions().intents().filter(|_| cursor.is_none()) {
+            for id in intent.then.iter().chain(&intent.otherwise).filter_map(Action::session) {
+                let keys = found.by_session.entry(id).or_default();
+                keys.extend(Some(&intent.key).filter(|key| !keys.contains(key)).cloned());
+            }
+        }
         Ok(found)
     }
 }

@@ -67,7 +67,9 @@ impl Feed {
             if is_presumed || segment.fill == Fill::New {
                 segment.fill = Fill::Running;
             }
-            has_presumed |= is_presumed;
+            // A round that starts again continues the restore, although its first page has ended the presumption.
+            has_presumed |=
+                is_presumed || with_presumed && segment.fill == Fill::Running && segment.presumed_until > Instant(0);
         }
         has_presumed
     }
