@@ -87,6 +87,7 @@ fn needs<E>(body: &ClientBody, need: &mut impl FnMut(Permission<'_>) -> Result<(
         }
         // A listing reveals session IDs, and an ID suffices to end its session and so to delete that session's keys.
         ClientBody::Sessions { list: _ } => need(Permission::WriteRange(Keys::All)),
+        ClientBody::WatchHistory { request: _ } => need(Permission::Node),
         ClientBody::Wait { ask: Ask { waiter: _, key, until, ticket: _, patience_ms: _ } } => match until {
             Until::Differs { seen: _ } => need(Permission::Read(key.bytes())),
             Until::Holds { condition: _, idempotency: _ } => need(Permission::Write(key.bytes())),
