@@ -776,6 +776,8 @@ bugs! {
     RepeatedLockWaits => "repeated-lock-waits",
     /// A slow node counts as degraded although its peers are equally slow.
     DegradedIgnoresPeers => "degraded-ignores-peers",
+    /// A page of watch history claims the changes that only later pages hold.
+    HistoryPageKeepsFloor => "history-page-keeps-floor",
     /// A digest covers a sealed range, which its next owner may have changed.
     DigestIncludesSealedRange => "digest-includes-sealed-range",
     /// A digest covers the deadlines of other groups in a shared tablet.

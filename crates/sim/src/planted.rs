@@ -75,7 +75,9 @@ fn profile_for(bug: Bug) -> Option<Profile> {
         | Bug::ExpirySkipsWaiters
         | Bug::TicketForgotten
         | Bug::DeposedKeepsWaiters => Some(Profile::Listing),
-        Bug::DigestIncludesSealedRange | Bug::DigestIncludesForeignDeadlines => Some(Profile::Integrity),
+        Bug::HistoryPageKeepsFloor | Bug::DigestIncludesSealedRange | Bug::DigestIncludesForeignDeadlines => {
+            Some(Profile::Integrity)
+        }
         Bug::WaitersTimeOut => Some(Profile::Transactions),
         Bug::NoElectionBackoff => Some(Profile::Slow),
         Bug::ExpiryOnlyWhenIdle

@@ -5,7 +5,7 @@ use parking_lot::Mutex;
 use scatter_client::Client;
 use scatter_core::readiness::Membership;
 use scatter_core::types::GroupId;
-use scatter_core::watch::Fetch;
+use scatter_core::watch::{Fetch, HistoryPage};
 use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::Notify;
 
@@ -15,6 +15,8 @@ pub(super) struct Backfills {
     /// The unsent requests. Each group has one request in flight.
     fetches: Mutex<Vec<Fetch>>,
     has_fetches: Notify,
+    /// The results bypass the job queue, where they could time out behind a backlog of entries.
+    pub(super) results: Mutex<Vec<(GroupId, u64, Option<HistoryPage>)>>,
     restoring: Mutex<Vec<GroupId>>,
     was_ready: AtomicBool,
 }
@@ -41,7 +43,8 @@ impl ApplyHandle {
                 let (apply, client, group) = (self.clone(), client.clone(), request.group);
                 tokio::spawn(async move {
                     let page = client.fetch_history(&voter, request).await;
-                    apply.push(Job::Watch(Box::new(WatchJob::Fetched(group, token, page))));
+                    apply.backfills.results.lock().push((group, token, page));
+                    apply.push(Job::Watch(Box::new(WatchJob::Fetched)));
                 });
             }
         }

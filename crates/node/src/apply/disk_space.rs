@@ -22,6 +22,9 @@ const COMPACT_RETRY_INTERVAL: Duration = Duration::from_secs(30);
 /// A compaction rewrites the whole store, so it waits until deletes amount to the needed free space divided by this.
 const DELETED_BYTES_DIVISOR: u64 = 16;
 
+/// After this time, any deleted byte justifies a compaction.
+const SMALL_DELETES_INTERVAL: Duration = Duration::from_secs(600);
+
 /// The last manual compaction.
 pub(super) struct Compaction {
     begun: Instant,
@@ -75,7 +78,8 @@ impl Worker {
     /// Starts a manual compaction if one is due, to reclaim the disk space of keys that clients have deleted. At most
     /// one compaction runs at a time.
     fn compact_removed(&mut self, needed: u64) {
-        let has_deletes = self.deleted_bytes >= needed / DELETED_BYTES_DIVISOR;
+        let has_waited = self.compacting.as_ref().is_some_and(|last| last.begun.elapsed() >= SMALL_DELETES_INTERVAL);
+        let has_deletes = self.deleted_bytes > if has_waited { 0 } else { needed / DELETED_BYTES_DIVISOR };
         let is_wanted = has_deletes || self.has_uncompacted_deletes;
         let interval = if is_wanted { COMPACT_INTERVAL } else { COMPACT_RETRY_INTERVAL };
         let is_due = |last: &Compaction| {

@@ -5,8 +5,7 @@ use crate::events::Waiter;
 use crate::serving::ReplicaView;
 use crate::storage::rocks::RocksView;
 use scatter_core::applier::ApplyOutput;
-use scatter_core::types::GroupId;
-use scatter_core::watch::{HistoryPage, HistoryRequest, Poll, PollError, Served, Subscription, WatchError};
+use scatter_core::watch::{HistoryRequest, Poll, PollError, Served, Subscription, WatchError};
 use scatter_wire::{Refusal, ReplyBody};
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,8 +23,8 @@ pub enum WatchJob {
     Subscribe(Subscription, Waiter),
     /// Sends a page of a replica's history to another node.
     History(HistoryRequest, Waiter),
-    /// Reports the result of this node's request with this token.
-    Fetched(GroupId, u64, Option<HistoryPage>),
+    /// Wakes the thread, because a request of this node has a result.
+    Fetched,
 }
 
 impl Worker {
@@ -48,9 +47,7 @@ impl Worker {
                 let page = self.watches.history(&self.applier, &request, now).map(Box::new);
                 waiter.answer(page.map_or(refused(Refusal::NotOwner), |page| ReplyBody::WatchHistory { page }));
             }
-            WatchJob::Fetched(group, token, page) => {
-                self.watches.on_fetched(&mut self.applier, group, token, page, now)
-            }
+            WatchJob::Fetched => self.take_pages(),
         }
         self.answer_polls();
     }
@@ -65,10 +62,18 @@ impl Worker {
     pub(super) fn run_watch_timers(&mut self) -> Option<Duration> {
         let (due, now) = (self.watches.deadline()?, crate::clock::instant());
         if due <= now {
+            self.take_pages();
             self.watches.tick(&mut self.applier, now);
             self.answer_polls();
         }
         self.watches.deadline().map(|due| due.since(now))
+    }
+
+    fn take_pages(&mut self) {
+        let results = std::mem::take(&mut *self.backfills.results.lock());
+        for (group, token, page) in results {
+            self.watches.on_fetched(&mut self.applier, group, token, page, crate::clock::instant());
+        }
     }
 
     pub(super) fn answer_polls(&mut self) {

@@ -6,6 +6,7 @@
 use super::{Feed, Fill, MAX_BOUNDARY_BYTES, Record, Segment, upper};
 use crate::codec_struct;
 use crate::group::GroupState;
+use crate::planted::{Bug, OrBug};
 use crate::ring::Position;
 use crate::time::{Instant, nanos};
 use crate::types::{GroupId, Version};
@@ -116,7 +117,8 @@ impl Feed {
         for (examined, record) in self.records.range(self.indexes(&page.pieces)).rev().enumerate() {
             let revision = record.change.revision;
             if last.is_some_and(|last| revision < last) && (bytes >= max_bytes || examined >= MAX_EXAMINED) {
-                page.pieces.iter_mut().for_each(|piece| piece.floor = piece.floor.max(revision));
+                let floor = revision.or_bug(Bug::HistoryPageKeepsFloor, || Version(0));
+                page.pieces.iter_mut().for_each(|piece| piece.floor = piece.floor.max(floor));
                 page.rest = Some(revision);
                 break;
             }
