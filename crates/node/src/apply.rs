@@ -564,7 +564,7 @@ impl Worker {
             let begun = Instant::now();
             let stored = self.applier.state(run.group).map(|state| state.bytes);
             let done = self.apply_batch(&run, &applies[index + 1..]);
-            self.count_deleted(run.group, stored);
+            self.count_deleted(&run, stored);
             if let Some(stats) = self.stats.get(&run.group) {
                 run.entries.iter().for_each(|(_, entry)| stats.on_applied(entry));
             }

@@ -2,8 +2,8 @@
 
 use super::Worker;
 use crate::events::Event;
-use scatter_core::entry::DiskSpace;
-use scatter_core::types::GroupId;
+use scatter_core::effects::Apply;
+use scatter_core::entry::{DiskSpace, EntryKind};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
@@ -19,7 +19,7 @@ const COMPACT_INTERVAL: Duration = Duration::from_secs(2);
 /// The delay before a compaction is repeated without new deletes.
 const COMPACT_RETRY_INTERVAL: Duration = Duration::from_secs(30);
 
-/// A compaction rewrites the whole store, so it waits until the deletes amount to the needed free space divided by this.
+/// A compaction rewrites the whole store, so it waits until deletes amount to the needed free space divided by this.
 const DELETED_BYTES_DIVISOR: u64 = 16;
 
 /// The last manual compaction.
@@ -61,10 +61,11 @@ impl Worker {
         }
     }
 
-    /// Counts the bytes by which a batch has shrunk a group from its size `before`.
-    pub(super) fn count_deleted(&mut self, group: GroupId, before: Option<u64>) {
+    /// Counts the bytes by which a batch has shrunk a group from its size `before`. A split or recount deletes nothing.
+    pub(super) fn count_deleted(&mut self, batch: &Apply, before: Option<u64>) {
         if self.reported_space < DiskSpace::Enough
-            && let Some((before, state)) = before.zip(self.applier.state(group))
+            && let Some((before, state)) = before.zip(self.applier.state(batch.group))
+            && batch.entries.iter().any(|(_, entry)| matches!(entry.kind, EntryKind::Commands | EntryKind::Expire))
         {
             // An estimated size can wrap below zero.
             self.deleted_bytes += u64::try_from(before.wrapping_sub(state.bytes).cast_signed()).unwrap_or(0);

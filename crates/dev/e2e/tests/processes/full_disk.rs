@@ -204,6 +204,11 @@ fn keep_alives_and_small_deletes_do_not_rewrite_a_store_on_a_low_disk() {
     node.wait_ready();
     let session = Session::create(node.http, "10m");
     (0..10).for_each(|number| _ = put_with_retries(node.http, &number.to_string(), b"small"));
+    let list_tables = || {
+        let files = std::fs::read_dir(disk.join("data/store")).expect("a store").flatten().map(|file| file.path());
+        files.filter(|path| path.extension().is_some_and(|extension| extension == "sst"))
+    };
+    let earlier = Vec::from_iter(list_tables());
     std::fs::write(disk.join("ballast"), vec![1; 80 << 20]).expect("the disk is still empty");
     fill(node.http, 0);
     // The shortage itself causes one flush and one compaction. Any further ones would come every 2 s.
@@ -211,8 +216,7 @@ fn keep_alives_and_small_deletes_do_not_rewrite_a_store_on_a_low_disk() {
     wait::until_true("four intervals have passed", || {
         session.expect_status(200, "PUT");
         http::delete(node.http, &begun.elapsed().as_secs().to_string()).expect("a reply");
-        let files = std::fs::read_dir(disk.join("data/store")).expect("a store").flatten().map(|file| file.path());
-        tables.extend(files.filter(|path| path.extension().is_some_and(|extension| extension == "sst")));
+        tables.extend(list_tables().filter(|table| !earlier.contains(table)));
         begun.elapsed() > Duration::from_secs(8)
     });
     assert!(tables.len() <= 3, "{tables:?}");
