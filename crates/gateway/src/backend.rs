@@ -175,6 +175,9 @@ fn write_result(reply: Result<scatter_client::WriteReply, WriteError>) -> Result
         Err(WriteError::Unknown { reason: ClientReason::Deadline }) => {
             Err(Failure::unknown(Reason::Deadline, "the request timed out, and an attempt may have been applied"))
         }
+        Err(error @ WriteError::Unknown { reason: ClientReason::DiskFull }) => {
+            Err(Failure::unknown(Reason::Deadline, error.to_string()))
+        }
         Err(WriteError::Unknown { reason }) => {
             tracing::debug!(%reason, "write outcome is unknown");
             // The API turns `Outcome::Unknown` into an error reply. The group and epoch are not known.
