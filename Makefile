@@ -24,7 +24,7 @@ MODEL ?=
 .PHONY: monitor dashboards settings sim compare processes planted model loom openapi scale churn clean browser
 .PHONY: bench bench-full bench-scans bench-security bench-neighbours bench-groups bench-scale paper
 .PHONY: bench-transactions bench-coordination bench-backup bench-field recipes external-test deps-test
-.PHONY: images containers package package-test chirp chirp-test
+.PHONY: images containers package package-test chirp chirp-test fuzz
 .PHONY: build-tests verify-all lint script-test released upgrade-test interface-test interface-list pods
 
 # The steps of `verify` run in sequence, because each of them uses every core.
@@ -128,7 +128,7 @@ shellcheck: deps-lint
 
 clippy: deps-lint
 	$(CARGO) clippy --workspace --all-targets -- -D warnings
-	$(CARGO) clippy --workspace --test upgrade --test external -- -D warnings
+	$(CARGO) clippy --workspace --test upgrade --test external --bins --features scatter-fuzz/fuzz -- -D warnings
 	$(CARGO) clippy -p scatter-sim -p scatter-core --all-targets --features scatter-sim/planted -- -D warnings
 
 doc: deps
@@ -197,6 +197,9 @@ processes: build-tests ## Runs only the tests that start real processes: kills, 
 
 planted: deps ## Checks that the simulator catches every planted bug
 	@exec cargo run -q --target-dir "$(TARGET)/planted" -p scatter-sim --features planted -- planted $(ARGS)
+
+fuzz: deps ## Fuzzes each parser for ten minutes; ARGS selects parsers
+	@exec crates/dev/fuzz/run.sh $(ARGS)
 
 model: deps ## Model-checks group operations exhaustively (takes minutes); MODEL=planted checks the planted bugs
 	@exec cargo run -q --release -p scatter-model -- $(MODEL) $(ARGS)

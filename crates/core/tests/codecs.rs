@@ -322,6 +322,10 @@ fn hello() -> impl Strategy<Value = Hello> {
 /// Checks that a value round-trips, and that decoding rejects truncated input and trailing bytes.
 fn check_round_trip<T: Encode + Decode + PartialEq + Debug>(value: &T) -> Result<(), TestCaseError> {
     let bytes = value.to_bytes();
+    if let Some(corpus) = std::env::var_os("SCATTER_FUZZ_CORPUS") {
+        let name = format!("{}-{}", std::any::type_name::<T>(), bytes.len());
+        std::fs::write(std::path::Path::new(&corpus).join(name), &bytes)?;
+    }
     prop_assert_eq!(&T::from_all(bytes.clone()), &Ok(T::decode(&mut bytes.clone()).unwrap()));
     prop_assert_eq!(&T::from_all(bytes.clone()).unwrap(), value);
     for length in 0..bytes.len() {

@@ -445,6 +445,10 @@ fn reply() -> impl Strategy<Value = ClientReply> {
 /// Checks that `value` round-trips, and that its encoding is rejected when truncated at `cut`.
 fn check<T: Encode + Decode + PartialEq + std::fmt::Debug>(value: &T, cut: usize) -> Result<(), TestCaseError> {
     let bytes = value.to_bytes();
+    if let Some(corpus) = std::env::var_os("SCATTER_FUZZ_CORPUS") {
+        let name = format!("{}-{}", std::any::type_name::<T>(), bytes.len());
+        std::fs::write(std::path::Path::new(&corpus).join(name), &bytes)?;
+    }
     prop_assert_eq!(&T::from_all(bytes.clone()).expect("the value decodes"), value);
     prop_assert!(T::from_all(bytes.slice(..cut % bytes.len())).is_err());
     Ok(())

@@ -17,6 +17,8 @@ mod signals;
 mod store;
 
 pub(crate) use arguments::{BackupCommand, Restore};
+#[cfg(feature = "fuzz")]
+pub(crate) use manifest::fuzz_manifest;
 pub(crate) use restore::restore;
 
 use crate::connections::Connections;

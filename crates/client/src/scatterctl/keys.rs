@@ -14,6 +14,8 @@ mod writer;
 
 pub(crate) use delete::delete_all;
 pub(crate) use export::export;
+#[cfg(feature = "fuzz")]
+pub(crate) use import::fuzz_import;
 pub(crate) use import::import;
 pub(crate) use pacer::Pacer;
 pub(crate) use scan::scan;

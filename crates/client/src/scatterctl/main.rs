@@ -2,6 +2,9 @@
 //!
 //! Results go to standard output and all other messages to standard error. [`Exit`] lists the exit codes.
 
+// `crates/dev/fuzz` compiles this program with libFuzzer's `main`.
+#![cfg_attr(feature = "fuzz", no_main, allow(dead_code))]
+
 mod address;
 mod admin_api;
 mod arguments;
@@ -43,6 +46,12 @@ use clap::{CommandFactory as _, Parser as _};
 use error::{Exit, Failure};
 use output::Output;
 use std::process::ExitCode;
+
+#[cfg(feature = "fuzz")]
+libfuzzer_sys::fuzz_target!(|input: &[u8]| {
+    keys::fuzz_import(input);
+    backup::fuzz_manifest(input);
+});
 
 fn main() -> ExitCode {
     if let Some(result) = lock::run_if_helper() {

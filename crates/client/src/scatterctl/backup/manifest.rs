@@ -177,6 +177,16 @@ fn seal(fields: &[u8]) -> String {
     format!("{{\n  \"sha256\": \"{}\",\n", sha256(fields))
 }
 
+/// Decodes `input` as it is, and with a valid checksum. A manifest that decodes must survive a round trip.
+#[cfg(feature = "fuzz")]
+pub(crate) fn fuzz_manifest(input: &[u8]) {
+    drop(Manifest::decode(input));
+    let Some(fields) = input.splitn(3, |byte| *byte == b'\n').nth(2) else { return };
+    if let Ok(manifest) = Manifest::decode(&[seal(fields).as_bytes(), fields].concat()) {
+        assert!(manifest.encode().is_ok_and(|bytes| Manifest::decode(&bytes).is_ok()));
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -236,3 +236,20 @@ impl Importer<'_> {
         })
     }
 }
+
+/// Reads `input` as an import does. Every put must consume input.
+#[cfg(feature = "fuzz")]
+pub(crate) fn fuzz_import(input: &[u8]) {
+    use clap::{Args as _, FromArgMatches as _};
+    static OPTIONS: std::sync::LazyLock<Import> = std::sync::LazyLock::new(|| {
+        let matches = Import::augment_args(clap::Command::new("import")).get_matches_from(["import", "input"]);
+        Import::from_arg_matches(&matches).expect("the arguments are valid")
+    });
+    let Ok(stream) = Source::Memory(input.to_vec().into()).open() else { return };
+    let Ok(mut reader) = Reader::new(stream, &OPTIONS) else { return };
+    let mut offset = 0;
+    while let Ok(Some(put)) = reader.next_put() {
+        assert!(put.end > offset, "a resumed import would repeat or skip this put");
+        offset = put.end;
+    }
+}
