@@ -297,6 +297,7 @@ fn handle(worker: &Worker) -> (ApplyHandle, Receiver<(Instant, Job)>) {
             unapplied,
             stalled_bytes,
             progress: worker.progress.clone(),
+            backfills: worker.backfills.clone(),
         },
         work,
     )
