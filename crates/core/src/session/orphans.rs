@@ -33,7 +33,7 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 const PASS_DELAY: Duration = Duration::from_secs(3);
 
 /// The delay doubles after each failed pass, up to this many times.
-const MAX_DOUBLINGS: u32 = 8;
+const MAX_DOUBLINGS: u32 = 5;
 
 /// A group, and the version of the range to scan.
 type PassId = (GroupId, RangeVersion);

@@ -117,7 +117,11 @@ impl Watcher {
             }
             Start::After(cursor) if cursor != Cursor::default() && cursor.fits(&watcher.spec) => {
                 // The cursor's boundaries are probably those of groups. An unreachable group then hides no later ones.
-                let listed = cursor.spans().filter(|(_, revision)| revision.is_some()).take(MAX_GROUPS / 2);
+                // A step down by one revision marks a divided command (see `Parts`), whose sides share a group.
+                let mut last = None;
+                let mut starts_group = move |revision: u64| last.replace(revision) != Some(revision.saturating_add(1));
+                let listed = cursor.spans().filter(move |(_, revision)| revision.is_some_and(|it| starts_group(it.0)));
+                let listed = listed.take(MAX_GROUPS / 2);
                 watcher.stripes = listed.map(|((from, _), _)| Stripe { from, ..Stripe::default() }).collect();
                 (watcher.cursor, watcher.phase) = (Arc::new(cursor), Phase::CatchingUp);
             }

@@ -243,3 +243,15 @@ fn follower_gets_only_the_changes_after_its_cursor() {
     assert!(matches!((feed.next(&mut late), feed.next(&mut slow)), (Next::Pending, Next::Behind)));
     assert!(feed.join(slow.cursor()).is_none());
 }
+
+#[test]
+fn resuming_inside_a_divided_command_keeps_later_commands_whole() {
+    let mut ring = limited(&[8], WatchLimits::default());
+    let mut reader = Reader::live(&mut ring, Scan::all());
+    ring.run(each(&[1, 2, 3], add(1))).unwrap();
+    assert_eq!(reader.read(&mut ring), ["1 1 1"]);
+    reader.truncate(1);
+    ring.run(each(&[1, 3], add(1))).unwrap();
+    reader.resume(&mut ring);
+    assert_eq!(reader.read(&mut ring), ["1 1 2 2", "live"]);
+}
