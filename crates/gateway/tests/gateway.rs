@@ -123,6 +123,7 @@ async fn errors_report_write_outcome() {
     gateway.cluster.inject(Fault::Reject(Refusal::DiskFull));
     let (status, problem) = gateway.put("/v1/kv/a", "one").await;
     assert_eq!((status, &problem["outcome"]), (StatusCode::GATEWAY_TIMEOUT, &"unknown".into()), "{problem}");
+    assert!(problem["detail"].to_string().contains("disk"), "{problem}");
 
     gateway.cluster.freeze(1, true);
     let request = gateway.http.put(gateway.url("/v1/kv/a")).header("Request-Timeout", "200ms").body("one");

@@ -270,7 +270,9 @@ impl Upgrade {
 /// Increments the counters with `prefix` in one transaction, which is retried until it commits.
 fn increment_counters(server: SocketAddr, prefix: &str, idempotency_key: &str) {
     let add = |number| json!({ "op": "add", "key": format!("{prefix}{number}"), "by": 1 });
-    let body = json!({ "then": Vec::from_iter((0..COUNTERS).map(add)) }).to_string();
+    // This counter expires while it is being incremented, which both releases must apply alike.
+    let window = json!({ "op": "add", "key": "window", "by": 1, "ttl_ms": 300 });
+    let body = json!({ "then": Vec::from_iter((0..COUNTERS).map(add).chain([window])) }).to_string();
     let headers = ["Content-Type: application/json", &format!("Idempotency-Key: {idempotency_key}")];
     let request = Request::new("POST", "/v1/txn").with_headers(&headers).with_body(body.as_bytes());
     wait::until_true("a transaction commits", || request.call(server).is_ok_and(|reply| reply.status == 200));

@@ -82,7 +82,7 @@ pub(super) fn run(options: &Options, events: &Events, sites: &Sites, mut random:
         (is_whole && (chirp.reads.answered == 0 || chirp.writes.answered == 0), "no fetch or no post succeeded"),
     ];
     errors.extend(problems.iter().filter(|(holds, _)| *holds).map(|(_, text)| (*text).to_owned()));
-    fleet.cluster.keep_dir(options.keep || !errors.is_empty());
+    fleet.cluster.keep_dir(options.keep || !is_whole || !errors.is_empty());
     let unrepaired = counts.dead_voters.open().count();
     let mut repairs = counts.dead_voters.replaced;
     repairs.sort_by(f64::total_cmp);
