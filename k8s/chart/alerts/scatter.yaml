@@ -186,7 +186,7 @@ groups:
 
       - alert: ScatterReplicasDiffer
         # The window bridges the time in which the next check is running.
-        expr: >-
+        expr: |-
           max by (scatter_cluster) (max_over_time(scatter_replica_checks{result=~"diverged|disputed"}[5m])) > 0
           or max by (scatter_cluster) (scatter_replicas_quarantined) > 0
         for: 1m

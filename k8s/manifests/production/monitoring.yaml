@@ -180,7 +180,9 @@ spec:
             description: Clients may have read wrong values. `scatterctl doctor` names the group.
             runbook_url: docs/runbooks.md#replicas-differ
             summary: '{{ $labels.scatter_cluster }}: the replicas of a group have different data'
-          expr: max by (scatter_cluster) (max_over_time(scatter_replica_checks{result=~"diverged|disputed"}[5m])) > 0 or max by (scatter_cluster) (scatter_replicas_quarantined) > 0
+          expr: |-
+            max by (scatter_cluster) (max_over_time(scatter_replica_checks{result=~"diverged|disputed"}[5m])) > 0
+            or max by (scatter_cluster) (scatter_replicas_quarantined) > 0
           for: 1m
           labels:
             severity: critical
