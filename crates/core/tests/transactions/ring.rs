@@ -227,7 +227,11 @@ impl Ring {
 
     /// Runs the resolver until it is idle, and checks that no record is left in memory or in the store.
     pub(crate) fn settle(&mut self) {
-        for _ in 0..30 {
+        // The intents of a wide transaction outlast its wait for locks, which takes up to 5 s.
+        for round in 0..80 {
+            if round >= 30 && (self.records(), self.resolver.deadline()) == ((0, 0), None) {
+                break;
+            }
             self.resolve();
             self.tick(100);
         }

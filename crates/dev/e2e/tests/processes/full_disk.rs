@@ -132,8 +132,11 @@ fn node_survives_logging_to_full_disk() {
     node.start();
     node.wait_ready();
     put_with_retries(node.http, "kept", b"here");
+    // A running node could log its warnings before the last block is full.
+    node.process().pause();
     fill_remaining_space(&disk);
     fill_last_block(&log);
+    node.process().resume();
     // The node tries to log warnings about the full disk, but cannot write them.
     let mut number = 0;
     wait::until_true("the node reports a full disk", || {
@@ -141,6 +144,7 @@ fn node_survives_logging_to_full_disk() {
         http::put(node.http, &format!("fill/{number}"), &value(number)).expect("a reply");
         node.status()["disk_full"] == true
     });
+    wait::until_true("a log line is lost", || http::metric(node.http, "scatter_log_lines_dropped_total") > Some(0));
     assert_eq!(get_with_retries(node.http, "kept").as_deref(), Some(&b"here"[..]));
     std::fs::remove_file(disk.join("ballast-2")).expect("the ballast file is removed");
     wait::until_true("the node has capacity again", || node.status()["disk_full"] == false);
