@@ -15,16 +15,14 @@ const PROGRAM: Program = Program { name: "scatter-fuzz", about: "A fuzz target."
 
 static RUNTIME: LazyLock<Runtime> =
     LazyLock::new(|| Builder::new_current_thread().enable_time().build().expect("the runtime starts"));
-static SHARED: LazyLock<(ApiMetrics, CommonHandler)> = LazyLock::new(|| {
-    let registry = prometheus::Registry::new();
-    let metrics = ApiMetrics::register(&registry).expect("the registry is empty");
-    (metrics, CommonHandler::new(&PROGRAM, registry, Arc::new(|| Ok(())), "{}", Shutdown::new()))
-});
+static METRICS: LazyLock<ApiMetrics> =
+    LazyLock::new(|| ApiMetrics::register(&prometheus::Registry::new()).expect("the registry is empty"));
 
 libfuzzer_sys::fuzz_target!(|input: &[u8]| RUNTIME.block_on(post(input)));
 
 async fn post(body: &[u8]) {
-    let (metrics, common) = SHARED.clone();
+    let (metrics, registry) = (METRICS.clone(), prometheus::Registry::new());
+    let common = CommonHandler::new(&PROGRAM, registry, Arc::new(|| Ok(())), "{}", Shutdown::new());
     let api = Api::new(MemoryBackend::new(), &ApiSettings::default(), &HttpSettings::default(), metrics, common);
     let request = http::Request::post("/v1/txn").header("content-type", "application/json");
     let request = request.body(Full::new(Bytes::copy_from_slice(body))).expect("the request is valid");
