@@ -22,46 +22,35 @@ MODEL ?=
 
 .PHONY: help deps deps-lint run test unified verify fmt-check fmt shellcheck clippy doc deny fix chart manifests
 .PHONY: monitor dashboards settings sim compare processes planted model loom openapi scale churn clean browser
-.PHONY: bench bench-full bench-scans bench-security bench-neighbours bench-groups bench-scale paper
-.PHONY: bench-transactions bench-coordination bench-backup bench-field recipes external-test deps-test
+.PHONY: bench bench-full paper recipes external-test deps-test
 .PHONY: images containers package package-test chirp chirp-test fuzz
 .PHONY: build-tests verify-all lint script-test released upgrade-test interface-test interface-list pods
 
 # The steps of `verify` run in sequence, because each of them uses every core.
 .NOTPARALLEL:
 
-help: ## Lists the targets
-	@echo "Scatter: targets"
-	@sed -n 's/^\([a-z-]*\):.*## \(.*\)$$/  \1|\2/p' $(MAKEFILE_LIST) | column -t -s '|' 2>/dev/null \
-	    || sed -n 's/^\([a-z-]*\):.*## \(.*\)$$/  \1  \2/p' $(MAKEFILE_LIST)
-
-deps: ## Installs missing build dependencies
-	@scripts/deps.sh
-
-deps-test:
-	@scripts/deps.sh test
-
-deps-lint:
-	@scripts/deps.sh lint
-
 # scatter-unify enables the dependency features that the tests use, so `make test` does not recompile dependencies.
 PROGRAMS := -p scatter-node -p scatter-gateway -p scatter-admin -p scatter-client -p scatter-unify
 
-run: deps ## Builds and runs three nodes, a gateway and the admin page locally; SECURE=1 adds TLS and tokens
-	@$(CARGO) build $(PROGRAMS)
-	@exec scripts/run.sh
-
-chirp: deps ## Runs Chirp, the example application, on the `make run` cluster or a new one
-	@$(CARGO) build -p chirp $(PROGRAMS)
-	@exec scripts/chirp.sh $(ARGS)
+# A first run does not wait for the optimiser. OPTIMISE=1 builds the faster programs that the tests use.
+QUICK := $(if $(filter 1,$(OPTIMISE)),,$(patsubst %,--config profile.%.opt-level=0, \
+    dev dev.package.scatter-core dev.package.scatter-protocol))
 
 # The scatter-e2e tests start the real programs, so those must be built first.
 BUILD_TESTS := $(CARGO) build --workspace --bins --tests --example transfer
 WITH_PROGRAMS := SCATTER_PROGRAMS="$(abspath $(TARGET))/debug"
 NEXTEST := cargo nextest --version >/dev/null 2>&1
 
-build-tests: deps-test
-	@$(BUILD_TESTS)
+INTERFACE := python3 -B crates/dev/e2e/interface/interface.py
+
+help:
+	@awk -F ':.*## ' '/^##@/ {print "\n" substr($$0, 5)} /^[a-z%-]+:.*## / {printf "  %-16s%s\n", $$1, $$2}' Makefile
+
+##@ Everyday
+
+run: deps ## Runs three nodes, a gateway and the admin page; SECURE=1 adds TLS and tokens, OPTIMISE=1 adds speed
+	@$(CARGO) build $(QUICK) $(PROGRAMS)
+	@exec scripts/run.sh
 
 test: build-tests ## Runs the tests; ARGS goes to the test runner
 	@$(CARGO) test --workspace --doc --quiet
@@ -72,21 +61,101 @@ test: build-tests ## Runs the tests; ARGS goes to the test runner
 	    $(MAKE) processes; \
 	fi
 
-unified: build-tests ## Checks that `make run` and `make test` compile nothing twice
-	@if $(CARGO) build $(PROGRAMS) 2>&1 | grep Compiling | grep -v scatter-unify; then \
-	    echo "unified: the above were compiled twice; crates/dev/unify/Cargo.toml lacks a feature"; exit 1; \
-	fi
+fix: deps-lint ## Formats, and applies clippy's suggestions
+	cargo fmt --all
+	$(CARGO) clippy --fix --allow-dirty --allow-staged --workspace --all-targets
+	cargo fmt --all
 
 verify: fmt-check shellcheck clippy doc deny test ## Runs the checks that every change must pass
 	@$(MAKE) loom
 	@$(MAKE) sim SEEDS=$(SEEDS)
 	@echo "verify: everything passed"
 
-verify-all: ## Runs every step of CI, including chart, images, containers, package and Kubernetes (as root)
-	@exec bash .ci/run --all
+sim: deps ## Simulates SEEDS=200 fault schedules, or replays SEED=n with its trace
+	@exec cargo run -q -p scatter-sim -- run $(if $(SEED),--seed $(SEED) --trace,--seeds $(SEEDS)) $(ARGS)
+
+bench: deps ## Measures Scatter against etcd and updates docs/reference/benchmarks.md
+	@exec scripts/bench.sh $(ARGS)
+
+##@ Local tools
+
+chirp: deps ## Runs Chirp, the example application, on the `make run` cluster or a new one
+	@$(CARGO) build $(QUICK) -p chirp $(PROGRAMS)
+	@exec scripts/chirp.sh $(ARGS)
+
+monitor: ## Runs a local Prometheus with the alert rules for the `make run` cluster
+	@exec scripts/monitor.sh
+
+deps: ## Installs missing build dependencies
+	@scripts/deps.sh
+
+deps-test:
+	@scripts/deps.sh test
+
+deps-lint:
+	@scripts/deps.sh lint
+
+fmt: deps-lint ## Formats the code
+	cargo fmt --all
+
+clean: ## Removes build output but keeps data/
+	cargo clean
+
+##@ Artefacts and generated files
+
+images: deps ## Builds and checks the images; FROM_SOURCE=1 compiles in a container, ARGS=--debug uses the debug build
+	@exec scripts/images.sh $(ARGS)
+
+package: deps ## Writes the Debian package into dist/
+	@exec scripts/package.sh $(ARGS)
+
+settings: deps ## Generates the settings reference and the chart's schema from the sample settings
+	WRITE_SETTINGS=1 cargo test -q -p scatter-service --test settings_reference
+
+manifests: ## Generates k8s/manifests and the values table from the Helm chart
+	@exec scripts/chart.sh write
+
+interface-list: deps ## Writes the lists for interface-test from the commit RELEASE
+	@programs=$$(scripts/release.sh $(RELEASE)); doc=$$(scripts/release.sh $(RELEASE) doc); \
+	    exec $(INTERFACE) record $(RELEASE) "$$programs" "$$doc"
 
 released: deps
 	@scripts/release.sh $(RELEASE)
+
+##@ Protocol checks
+
+planted: deps ## Checks that the simulator catches every planted bug
+	@exec cargo run -q --target-dir "$(TARGET)/planted" -p scatter-sim --features planted -- planted $(ARGS)
+
+compare: deps ## Checks that the simulator behaves as at commit BASE (default HEAD)
+	@exec python3 -B scripts/compare.py $(or $(BASE),HEAD) $(ARGS)
+
+model: deps ## Model-checks group operations exhaustively (takes minutes); MODEL=planted checks the planted bugs
+	@exec cargo run -q --release -p scatter-model -- $(MODEL) $(ARGS)
+
+loom: deps ## Checks the read gate under every interleaving of threads
+	CARGO_PROFILE_RELEASE_LTO=off CARGO_PROFILE_RELEASE_CODEGEN_UNITS=16 RUSTFLAGS="--cfg loom" \
+	    cargo test --release --target-dir "$(TARGET)/loom" -p scatter-core --test loom_read_gate $(ARGS)
+
+fuzz: deps ## Fuzzes each parser for ten minutes; ARGS selects parsers
+	@exec crates/dev/fuzz/run.sh $(ARGS)
+
+##@ Tests with real processes
+
+build-tests: deps-test
+	@$(BUILD_TESTS)
+
+processes: build-tests ## Runs only the tests that start real processes: kills, pauses, corruption, full disks
+	@if $(NEXTEST); then \
+	    $(WITH_PROGRAMS) exec $(CARGO) nextest run --workspace \
+	        --filterset 'package(scatter-e2e) + (package(scatter-churn) & kind(test))' $(ARGS); \
+	else \
+	    $(WITH_PROGRAMS) RUST_TEST_THREADS=1 exec $(CARGO) test --workspace --test processes $(ARGS); \
+	fi
+
+churn: deps ## Kills and replaces real nodes under load for two minutes; ARGS="--duration 1h --median-lifetime 10m"
+	@$(BUILD) -p scatter-churn $(PROGRAMS)
+	@exec "$(TARGET)/debug/scatter-churn" --out "$(TARGET)/churn" $(ARGS)
 
 upgrade-test: deps ## Upgrades a cluster of the last release under load, with kills, and checks the histories
 	@$(BUILD) $(PROGRAMS)
@@ -99,55 +168,6 @@ external-test: deps ## Tests backups to an S3 server, and imports from etcd and 
 	    mkdir -p "$(TARGET)/tools"; xargs -d '\n' ln -sf -t "$(TARGET)/tools" <<<"$$tools"
 	@PATH="$(abspath $(TARGET))/tools:$$PATH" $(WITH_PROGRAMS) \
 	    exec $(CARGO) test --workspace --test external -- --test-threads=1 $(ARGS)
-
-INTERFACE := python3 -B crates/dev/e2e/interface/interface.py
-
-interface-test: $(if $(PREBUILT),,doc) ## Checks that the public interface is compatible with the last release
-	@$(BUILD) $(PROGRAMS)
-	@exec $(INTERFACE) check $(RELEASE) "$(TARGET)/debug" "$(TARGET)/doc/scatter_client"
-
-interface-list: deps ## Writes the lists for interface-test from the commit RELEASE
-	@programs=$$(scripts/release.sh $(RELEASE)); doc=$$(scripts/release.sh $(RELEASE) doc); \
-	    exec $(INTERFACE) record $(RELEASE) "$$programs" "$$doc"
-
-lint: ## Lints Python, JavaScript and YAML, and checks types
-	@exec scripts/lint.sh
-
-script-test: deps ## Tests the CI runner, the build scripts and the Compose file; ARGS goes to pytest
-	@python=$$(scripts/python.sh k8s/tests/requirements.txt); \
-	    exec "$$python/python" -B -m pytest -q -p no:cacheprovider scripts/tests $(ARGS)
-
-fmt-check: deps-lint
-	cargo fmt --all --check
-
-fmt: deps-lint ## Formats the code
-	cargo fmt --all
-
-shellcheck: deps-lint
-	git ls-files '*.sh' .ci/run | xargs shellcheck
-
-clippy: deps-lint
-	$(CARGO) clippy --workspace --all-targets -- -D warnings
-	$(CARGO) clippy --workspace --test upgrade --test external --bins --features scatter-fuzz/fuzz -- -D warnings
-	$(CARGO) clippy -p scatter-sim -p scatter-core --all-targets --features scatter-sim/planted -- -D warnings
-
-doc: deps
-	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --workspace --no-deps
-
-deny:
-	@if cargo deny --version >/dev/null 2>&1; then \
-	    cargo deny check bans licenses sources; \
-	else \
-	    echo "deny: cargo-deny is not installed; licences and sources of dependencies were not checked"; \
-	fi
-
-fix: deps-lint ## Formats, and applies clippy's suggestions
-	cargo fmt --all
-	$(CARGO) clippy --fix --allow-dirty --allow-staged --workspace --all-targets
-	cargo fmt --all
-
-chart: ## Tests the Helm chart and the manifests with the real Helm 3 and 4; ARGS goes to pytest
-	@$(WITH_PROGRAMS) exec scripts/chart.sh test $(ARGS)
 
 browser: deps ## Tests the admin page in Chromium and saves screenshots in target/browser; ARGS goes to pytest
 	@$(BUILD) $(PROGRAMS)
@@ -168,95 +188,14 @@ openapi: deps ## Tests a Python client generated from /openapi.json, and the exa
 	@python=$$(scripts/python.sh crates/api/clients/requirements.txt); \
 	    exec "$$python/python" -B crates/api/clients/python.py "$(TARGET)/debug/scatterctl"
 
-manifests: ## Generates k8s/manifests and the values table from the Helm chart
-	@exec scripts/chart.sh write
-
-monitor: ## Runs a local Prometheus with the alert rules for the `make run` cluster
-	@exec scripts/monitor.sh
-
 dashboards: deps ## Tests dashboards and alerts with a cluster under load and a Prometheus; ARGS goes to pytest
 	@$(BUILD) $(PROGRAMS)
 	@$(WITH_PROGRAMS) exec scripts/chart.sh dashboards $(ARGS)
 
-settings: deps ## Generates the settings reference and the chart's schema from the sample settings
-	WRITE_SETTINGS=1 cargo test -q -p scatter-service --test settings_reference
+##@ Deployment tests
 
-sim: deps ## Simulates SEEDS=200 fault schedules, or replays SEED=n with its trace
-	@exec cargo run -q -p scatter-sim -- run $(if $(SEED),--seed $(SEED) --trace,--seeds $(SEEDS)) $(ARGS)
-
-compare: deps ## Checks that the simulator behaves as at commit BASE (default HEAD)
-	@exec python3 -B scripts/compare.py $(or $(BASE),HEAD) $(ARGS)
-
-processes: build-tests ## Runs only the tests that start real processes: kills, pauses, corruption, full disks
-	@if $(NEXTEST); then \
-	    $(WITH_PROGRAMS) exec $(CARGO) nextest run --workspace \
-	        --filterset 'package(scatter-e2e) + (package(scatter-churn) & kind(test))' $(ARGS); \
-	else \
-	    $(WITH_PROGRAMS) RUST_TEST_THREADS=1 exec $(CARGO) test --workspace --test processes $(ARGS); \
-	fi
-
-planted: deps ## Checks that the simulator catches every planted bug
-	@exec cargo run -q --target-dir "$(TARGET)/planted" -p scatter-sim --features planted -- planted $(ARGS)
-
-fuzz: deps ## Fuzzes each parser for ten minutes; ARGS selects parsers
-	@exec crates/dev/fuzz/run.sh $(ARGS)
-
-model: deps ## Model-checks group operations exhaustively (takes minutes); MODEL=planted checks the planted bugs
-	@exec cargo run -q --release -p scatter-model -- $(MODEL) $(ARGS)
-
-loom: deps ## Checks the read gate under every interleaving of threads
-	CARGO_PROFILE_RELEASE_LTO=off CARGO_PROFILE_RELEASE_CODEGEN_UNITS=16 RUSTFLAGS="--cfg loom" \
-	    cargo test --release --target-dir "$(TARGET)/loom" -p scatter-core --test loom_read_gate $(ARGS)
-
-# The benchmark targets rewrite their own sections of docs/reference/benchmarks.md.
-bench: deps ## Measures Scatter against etcd and updates docs/reference/benchmarks.md
-	@exec scripts/bench.sh $(ARGS)
-
-bench-full: deps ## Measures 10 million keys, then larger values, against etcd; updates benchmarks.md
-	@scripts/bench.sh full --apart $(ARGS)
-	@exec scripts/bench.sh full --keys 2500000 --value-bytes 1024 $(ARGS)
-
-bench-scans: deps ## Measures scans against etcd, and a scan of 10 million keys; updates benchmarks.md
-	@exec scripts/bench.sh scans $(ARGS)
-
-bench-transactions: deps ## Measures transactions, batches and counters against etcd; updates benchmarks.md
-	@exec scripts/bench.sh transactions $(ARGS)
-
-bench-coordination: deps ## Measures watches, sessions and locks against etcd; updates benchmarks.md
-	@exec scripts/bench.sh coordination $(ARGS)
-
-bench-backup: deps ## Measures backup and restore against etcd's snapshots; updates benchmarks.md
-	@exec scripts/bench.sh backup $(ARGS)
-
-bench-security: deps ## Measures the cost of TLS, authentication and connection floods; updates benchmarks.md
-	@exec scripts/bench.sh security $(ARGS)
-
-bench-neighbours: deps ## Measures a light client beside noisy neighbours; updates benchmarks.md
-	@exec scripts/bench.sh neighbours $(ARGS)
-
-bench-field: deps ## Measures slow disks, a degraded node and a work queue (as root); updates benchmarks.md
-	@exec scripts/bench.sh field $(ARGS)
-
-bench-groups: deps ## Measures the cost of groups, splits, merges and replica replacement; updates benchmarks.md
-	@$(CARGO) build --release -p scatter-node -p scatter-gateway -p scatter-admin -p scatter-bench
-	@exec "$(TARGET)/release/scatter-bench" groups --made-by 'make bench-groups$(if $(ARGS), ARGS="$(ARGS)")' \
-	    --json "$(TARGET)/release/groups.json" --write docs/reference/benchmarks.md $(ARGS)
-
-bench-scale: deps ## Measures throughput as nodes are added under CPU quotas (as root); updates benchmarks.md
-	@exec scripts/bench.sh scale $(ARGS)
-
-paper: deps ## Reproduces the experiments of the Scatter paper (as root); updates docs/reference/evaluation.md
-	@exec scripts/paper.sh $(ARGS)
-
-scale: deps ## Models a ring of 100,000 groups; updates benchmarks.md
-	@exec cargo run --release -p scatter-scale -- --write $(ARGS)
-
-churn: deps ## Kills and replaces real nodes under load for two minutes; ARGS="--duration 1h --median-lifetime 10m"
-	@$(BUILD) -p scatter-churn $(PROGRAMS)
-	@exec "$(TARGET)/debug/scatter-churn" --out "$(TARGET)/churn" $(ARGS)
-
-images: deps ## Builds and checks the images; FROM_SOURCE=1 compiles in a container, ARGS=--debug uses the debug build
-	@exec scripts/images.sh $(ARGS)
+chart: ## Tests the Helm chart and the manifests with the real Helm 3 and 4; ARGS goes to pytest
+	@$(WITH_PROGRAMS) exec scripts/chart.sh test $(ARGS)
 
 containers: deps ## Runs docker/compose.yaml under load, with faults, and checks the histories
 	@$(BUILD) -p scatter-churn $(PROGRAMS)
@@ -266,11 +205,62 @@ pods: deps ## Tests the chart and the manifests on a single-host Kubernetes (as 
 	@$(BUILD) -p scatter-churn $(PROGRAMS)
 	@exec scripts/pods.sh $(ARGS)
 
-package: deps ## Writes the Debian package into dist/
-	@exec scripts/package.sh $(ARGS)
-
 package-test: deps ## Installs, upgrades and removes the Debian package in three systemd containers
 	@exec packaging/test.sh --debug $(ARGS)
 
-clean: ## Removes build output but keeps data/
-	cargo clean
+##@ Other checks
+
+verify-all: ## Runs every step of CI, including chart, images, containers, package and Kubernetes (as root)
+	@exec bash .ci/run --all
+
+interface-test: $(if $(PREBUILT),,doc) ## Checks that the public interface is compatible with the last release
+	@$(BUILD) $(PROGRAMS)
+	@exec $(INTERFACE) check $(RELEASE) "$(TARGET)/debug" "$(TARGET)/doc/scatter_client"
+
+lint: ## Lints Python, JavaScript and YAML, and checks types
+	@exec scripts/lint.sh
+
+script-test: deps ## Tests the CI runner, the build scripts and the Compose file; ARGS goes to pytest
+	@python=$$(scripts/python.sh k8s/tests/requirements.txt); \
+	    exec "$$python/python" -B -m pytest -q -p no:cacheprovider scripts/tests $(ARGS)
+
+unified: build-tests ## Checks that `make run` and `make test` compile nothing twice
+	@if $(CARGO) build $(PROGRAMS) 2>&1 | grep Compiling | grep -v scatter-unify; then \
+	    echo "unified: the above were compiled twice; crates/dev/unify/Cargo.toml lacks a feature"; exit 1; \
+	fi
+
+fmt-check: deps-lint
+	cargo fmt --all --check
+
+shellcheck: deps-lint
+	git ls-files '*.sh' .ci/run | xargs shellcheck
+
+clippy: deps-lint
+	$(CARGO) clippy --workspace --all-targets -- -D warnings
+	$(CARGO) clippy --workspace --test upgrade --test external --bins --features scatter-fuzz/fuzz -- -D warnings
+	$(CARGO) clippy -p scatter-sim -p scatter-core --all-targets --features scatter-sim/planted -- -D warnings
+
+doc: deps
+	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --workspace --no-deps
+
+deny:
+	@if cargo deny --version >/dev/null 2>&1; then \
+	    cargo deny check bans licenses sources; \
+	else \
+	    echo "deny: cargo-deny is not installed; licences and sources of dependencies were not checked"; \
+	fi
+
+##@ Benchmarks, which rewrite their sections in docs/reference
+
+bench-%: deps ## scans, transactions, coordination, backup, security, neighbours, groups; as root: field, scale
+	@exec scripts/bench.sh $* $(ARGS)
+
+bench-full: deps ## Measures 10 million keys, then larger values, against etcd; updates benchmarks.md
+	@scripts/bench.sh full --apart $(ARGS)
+	@exec scripts/bench.sh full --keys 2500000 --value-bytes 1024 $(ARGS)
+
+scale: deps ## Models a ring of 100,000 groups; updates benchmarks.md
+	@exec cargo run --release -p scatter-scale -- --write $(ARGS)
+
+paper: deps ## Reproduces the experiments of the Scatter paper (as root); updates docs/reference/evaluation.md
+	@exec scripts/paper.sh $(ARGS)

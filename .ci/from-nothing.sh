@@ -64,7 +64,7 @@ SH
 # as_new_user COMMAND...: runs the command with empty home, cache and target directories, but the installed toolchains.
 as_new_user() {
     local compiler=()
-    [ "$mode" = full ] || compiler=("CXX=$scratch/bin/stand-in-c++")
+    [ "$mode" = full ] || compiler=("CXX=$scratch/bin/stand-in-c++" ROCKSDB_PREBUILT=0)
     env -u XDG_CACHE_HOME -u ROCKSDB_LIB_DIR -u ROCKSDB_STATIC -u CARGO_TERM_COLOR -u MAKEFLAGS -u MAKELEVEL \
         -u PREBUILT RUSTUP_HOME="${RUSTUP_HOME:-$HOME/.rustup}" HOME="$scratch/home" CARGO_HOME="$scratch/cargo" \
         SCATTER_CACHE="$scratch/cache" CARGO_TARGET_DIR="$scratch/target" PATH="$scratch/bin:$PATH" \

@@ -3,24 +3,36 @@
 #
 # Builds the release binaries, gets etcd through scripts/etcd.sh, and runs `scatter-bench compare`.
 # Arguments are passed on and override the defaults below: `scripts/bench.sh --rounds 1 --connections 64,256`.
-# A subcommand may come first: scans, transactions, coordination, backup, security, neighbours, field, full or scale.
+# Another subcommand may come first; `make help` lists them.
 #   ETCD   path of the etcd binary (default: Debian 13's)
 set -euo pipefail
 top=$(cd "$(dirname "$0")/.." && pwd)
 cd "$top"
-if [ "${1:-}" = scale ] && [ "$(id -u)" != 0 ] && [[ " $* " != *" --render-only "* ]]; then
+made_by="scripts/bench.sh${*:+ $*}"
+benchmark=compare
+if [[ ${1:--} != -* ]]; then
+    benchmark=$1
+    shift
+fi
+binaries=${CARGO_TARGET_DIR:-target}/release
+options=(--made-by "$made_by" --write docs/reference/benchmarks.md)
+case $benchmark in
+    compare) options+=(--gap-trials 5 --json "$binaries/benchmarks.json") ;;
+    groups) options+=(--json "$binaries/groups.json") ;;
+    scale) options+=(--json "$binaries/growth.json") ;;
+    scans | full | transactions | coordination | backup | security | neighbours | field) ;;
+    *) echo "bench.sh: there is no benchmark $benchmark; see \`make help\`" >&2 && exit 2 ;;
+esac
+if [ "$benchmark" = scale ] && [ "$(id -u)" != 0 ] && [[ " $* " != *" --render-only "* ]]; then
     echo "bench.sh: this benchmark sets CPU quotas with cgroups, which needs root" >&2
     exit 1
 fi
-[[ ${1:-} =~ ^(security|neighbours|field)$ ]] || etcd=$(scripts/etcd.sh)
-ROCKSDB_LIB_DIR=$(scripts/rocksdb.sh)
-export ROCKSDB_LIB_DIR ROCKSDB_STATIC=1
+[[ $benchmark =~ ^(security|neighbours|field|groups)$ ]] || options+=(--etcd "$(scripts/etcd.sh)")
 echo "bench.sh: building the release binaries" >&2
 packages=(-p scatter-node -p scatter-gateway -p scatter-bench)
-[[ ! ${1:-} =~ ^(transactions|field)$ ]] || packages+=(-p scatter-admin)
-[ "${1:-}" != backup ] || packages+=(-p scatter-admin -p scatter-client)
-cargo build --release "${packages[@]}"
-binaries=${CARGO_TARGET_DIR:-target}/release
+[[ ! $benchmark =~ ^(transactions|field|groups)$ ]] || packages+=(-p scatter-admin)
+[ "$benchmark" != backup ] || packages+=(-p scatter-admin -p scatter-client)
+scripts/cargo.sh build --release "${packages[@]}"
 echo "bench.sh: measuring; run nothing else on this host" >&2
 # A container engine's packet filters cost as much CPU as a bare HTTP server. A new network namespace has no filters.
 isolate=()
@@ -28,18 +40,4 @@ if [ "$(id -u)" = 0 ] && command -v ip unshare >/dev/null; then
     # shellcheck disable=SC2016  # the inner shell expands "$@"
     isolate=(unshare --net sh -c 'ip link set lo up && exec "$@"' sh)
 fi
-if [ -z "${etcd:-}" ]; then
-    exec "${isolate[@]}" "$binaries/scatter-bench" "$@" --made-by "scripts/bench.sh $*" \
-        --write docs/reference/benchmarks.md
-fi
-if [ "${1:-}" = scale ]; then
-    exec "${isolate[@]}" "$binaries/scatter-bench" scale --etcd "$etcd" --made-by "scripts/bench.sh $*" \
-        --json "$binaries/growth.json" --write docs/reference/benchmarks.md "${@:2}"
-fi
-if [[ ${1:-} =~ ^(scans|full|transactions|coordination|backup)$ ]]; then
-    exec "${isolate[@]}" "$binaries/scatter-bench" "$@" --etcd "$etcd" --made-by "scripts/bench.sh $*" \
-        --write docs/reference/benchmarks.md
-fi
-exec "${isolate[@]}" "$binaries/scatter-bench" compare --etcd "$etcd" --gap-trials 5 \
-    --made-by "scripts/bench.sh${*:+ $*}" --json "$binaries/benchmarks.json" \
-    --write docs/reference/benchmarks.md "$@"
+exec "${isolate[@]}" "$binaries/scatter-bench" "$benchmark" "${options[@]}" "$@"

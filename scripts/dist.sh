@@ -39,12 +39,16 @@ if [ -n "${SCATTER_PROGRAMS:-}" ]; then
 elif [ "$profile" = release ]; then
     build_release
 else
+    # Debug builds use the tuned static RocksDB once it is cached.
+    scripts/rocksdb.sh >/dev/null
     scripts/cargo.sh build --locked "${packages[@]}" -p scatter-unify
 fi
 # This empty directory becomes the data directory of the node image.
 mkdir -p dist/data
 for program in "${programs[@]}"; do
     [ -x "$from/$program" ] || fail "$from/$program is missing"
+    [[ $(readelf --dynamic "$from/$program") != *librocksdb* ]] \
+        || fail "$from/$program needs this host's RocksDB; run scripts/rocksdb.sh and build it again"
     # Replace the file by renaming, because the old program may be running.
     strip -o "dist/$program.new" "$from/$program"
     mv "dist/$program.new" "dist/$program"

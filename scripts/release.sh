@@ -16,9 +16,10 @@ fail() { echo "release: $*" >&2; exit 1; }
 # Runs cargo on the release's sources. Intermediate files go to this checkout's target directory, where third-party
 # crates are already compiled; final ones go to $work. Cargo names intermediate files by a hash that covers the profile
 # but not the checkout's path, so the release's crates get a profile that no other build uses. Otherwise they would
-# replace this checkout's crates.
+# replace this checkout's crates. Third-party crates get this checkout's profile.
 release_cargo() {
-    local package setting profile=()
+    local package setting profile=(--config "$work/profile.toml")
+    sed -n '/^\[profile\./,$p' Cargo.toml >"$work/profile.toml"
     while read -r package; do
         for setting in opt-level=0 debug=false incremental=false codegen-units=7; do
             profile+=(--config "profile.dev.package.$package.$setting")

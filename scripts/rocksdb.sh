@@ -1,18 +1,24 @@
 #!/usr/bin/env bash
-# Compiles RocksDB once per machine and prints the directory that holds librocksdb.a.
+# Provides RocksDB once per machine and prints the directory that holds the library.
+#
+#   scripts/rocksdb.sh        the tuned static library, for packages, images and benchmarks
+#   scripts/rocksdb.sh quick  the tuned library if it is cached; otherwise an installed library of the same version,
+#                             conda-forge's if micromamba is installed, or an unoptimised build from source
 #
 # Cargo would compile RocksDB file by file for each profile and target directory, mostly re-parsing the same headers.
 # This script uses a unity build of a few equal parts, which takes a fifth of the time. The workspace links the cached
 # library through ROCKSDB_LIB_DIR. The cache key includes the crate version and the CPU architecture. Concurrent runs
 # wait for the first one. An interrupted build resumes from the finished parts.
-#   SCATTER_CACHE   the cache directory (default: $XDG_CACHE_HOME/scatter or ~/.cache/scatter)
-#   CXX             the C++ compiler (default: c++)
+#   ROCKSDB_PREBUILT  0 uses neither an installed library nor conda-forge's
+#   SCATTER_CACHE     the cache directory (default: $XDG_CACHE_HOME/scatter or ~/.cache/scatter)
+#   CXX               the C++ compiler (default: c++)
 set -euo pipefail
 top=$(cd "$(dirname "$0")/.." && pwd)
 cache=${SCATTER_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/scatter}
 version=$(awk '/^name = "librocksdb-sys"$/ {getline; gsub(/[",]/, ""); print $3}' "$top/Cargo.lock")
 [ -n "$version" ] || { echo "rocksdb: librocksdb-sys is not in Cargo.lock" >&2; exit 1; }
 lib_dir="$cache/rocksdb-$version-lz4-$(uname -m)"
+optimisation=-O2
 parts=8
 # `part_mib` is the memory needed to compile one part. GCC collects no garbage until its heap reaches `heap_kib`, which
 # saves a tenth of the time.
@@ -45,7 +51,8 @@ find_sources() {
 # - PERF_CONTEXT is off, because nothing reads its per-call counters.
 flags() {
     cat <<FLAGS
--std=c++20 -O2 -fPIE -ffunction-sections -fdata-sections -w -include cstdint --param ggc-min-heapsize=$heap_kib
+-std=c++20 $optimisation -fPIE -ffunction-sections -fdata-sections -w -include cstdint
+--param ggc-min-heapsize=$heap_kib
 -DNDEBUG=1 -DNPERF_CONTEXT -DLZ4=1 -DHAVE_ALIGNED_NEW -DHAVE_UINT128_EXTENSION -DOS_LINUX -DROCKSDB_PLATFORM_POSIX
 -DROCKSDB_LIB_IO_POSIX -DROCKSDB_SCHED_GETCPU_PRESENT -DROCKSDB_AUXV_GETAUXVAL_PRESENT
 -DROCKSDB_FALLOCATE_PRESENT -DROCKSDB_RANGESYNC_PRESENT
@@ -103,28 +110,32 @@ jobs() {
     echo $((processors < max_jobs ? processors : max_jobs))
 }
 
-# Shows the build's progress: every second on a terminal, otherwise one line per part.
+# Reports each finished part, with the remaining time at the pace so far. The two small parts are not counted.
 show_progress() {
-    local build=$1 folder=$2 started=$SECONDS ready reported=-1 all
-    all=$(find "$folder" -name 'part-*.cc' | wc -l)
-    while kill -0 "$build" 2>/dev/null; do
-        ready=$(find "$folder" -name 'part-*.o' | wc -l)
-        if [ -t 2 ]; then
-            printf '\rrocksdb: %d of %d parts compiled, %d s ' "$ready" "$all" $((SECONDS - started)) >&2
-        elif [ "$ready" != "$reported" ]; then
-            say "$ready of $all parts compiled, $((SECONDS - started)) s"
+    local make_pid=$1 folder=$2 started=$SECONDS ready resumed='' reported='' width estimate
+    width=$(jobs)
+    while kill -0 "$make_pid" 2>/dev/null; do
+        ready=$(find "$folder" -name 'part-0[1-9].o' | wc -l)
+        : "${resumed:=$ready}"
+        if [ "$ready" != "$reported" ]; then
+            # Parts finish in rounds of `width`.
+            local finished=$(((ready - resumed + width - 1) / width)) all=$(((parts - resumed + width - 1) / width))
+            estimate=
+            if ((0 < finished && finished < all)); then
+                estimate=", about $(((SECONDS - started) * (all - finished) / finished)) s left"
+            fi
+            say "$ready of $parts parts compiled in $((SECONDS - started)) s$estimate"
             reported=$ready
         fi
         sleep 1
     done
-    [ ! -t 2 ] || printf '\n' >&2
 }
 
 compile() {
     local build="$lib_dir/build" make_pid
     find_sources
     write_parts "$build"
-    say "compiling RocksDB ${version#*+} once for this machine (about 4 minutes on two cores) into $lib_dir"
+    say "compiling RocksDB ${version#*+} once for this machine into $lib_dir"
     # Close the lock's descriptor, so that a compiler that outlives this script does not hold the lock.
     env -u MAKEFLAGS -u MAKELEVEL make -C "$build" -j "$(jobs)" CXX="${CXX:-c++}" >"$lib_dir/build.log" 2>&1 9>&- &
     make_pid=$!
@@ -139,10 +150,40 @@ compile() {
     say "done"
 }
 
+# Prints the directory of an installed library that matches the bindings and can read stores, which use LZ4.
+installed() {
+    local folder
+    pkg-config --exact-version="${version#*+}" rocksdb 2>/dev/null \
+        && folder=$(pkg-config --variable=libdir rocksdb) \
+        && grep -qs LZ4_decompress "$folder/librocksdb.so" && echo "$folder"
+}
+
+# Prints the directory of conda-forge's library. The "default" variant leaves the allocator to the program.
+from_conda() {
+    local prefix=$lib_dir/conda
+    if [ ! -e "$prefix/complete" ]; then
+        command -v micromamba >/dev/null || return 1
+        say "fetching RocksDB ${version#*+} from conda-forge; ROCKSDB_PREBUILT=0 compiles it instead"
+        rm -rf "$prefix"
+        if micromamba create -q -y -r "$lib_dir/downloads" -p "$prefix" --override-channels -c conda-forge \
+            "rocksdb=${version#*+}=*default" >&2 9>&-; then
+            touch "$prefix/complete"
+        fi
+        rm -rf "$lib_dir/downloads"
+    fi
+    [ -e "$prefix/complete" ] && echo "$prefix/lib"
+}
+
+kind=${1:-tuned}
+[[ $kind =~ ^(tuned|quick)$ ]] || fail "usage: scripts/rocksdb.sh [quick]"
+if [ "$kind" = quick ] && [ ! -f "$lib_dir/librocksdb.a" ]; then
+    lib_dir+=-quick optimisation=-O0
+fi
 if [ ! -f "$lib_dir/librocksdb.a" ]; then
     mkdir -p "$lib_dir"
     exec 9>"$lib_dir/lock"
     flock -n 9 || { say "waiting for another build"; flock 9; }
+    if [ "$kind" = quick ] && [ "${ROCKSDB_PREBUILT:-1}" != 0 ] && { installed || from_conda; }; then exit 0; fi
     [ -f "$lib_dir/librocksdb.a" ] || compile
 fi
 echo "$lib_dir"
