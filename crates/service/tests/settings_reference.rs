@@ -11,6 +11,29 @@ const SAMPLES: [(&str, &str); 3] = [
     ("scatter-gateway", "crates/gateway/scatter-gateway.sample.toml"),
     ("scatter-admin", "crates/admin/scatter-admin.sample.toml"),
 ];
+/// The settings that a deployment needs. They form the first table of the reference.
+const ESSENTIAL: [&str; 12] = [
+    "node.data_dir",
+    "node.zone",
+    "node.memory_bytes",
+    "peer.listen",
+    "peer.advertise",
+    "http.listen",
+    "cluster.name",
+    "cluster.founders",
+    "cluster.seeds",
+    "tls.peers",
+    "tls.http",
+    "auth.mode",
+];
+/// The heading of each further table, and the programs that have its settings.
+const TABLES: [(&str, &str); 5] = [
+    ("All programs", "node, gateway, admin"),
+    ("Nodes and gateways", "node, gateway"),
+    ("scatter-node", "node"),
+    ("scatter-gateway", "gateway"),
+    ("scatter-admin", "admin"),
+];
 const BEGIN: &str = "<!-- settings: begin";
 const END: &str = "<!-- settings: end -->";
 const SCHEMA: &str = "k8s/chart/values.schema.json";
@@ -53,14 +76,55 @@ fn settings(sample: &str) -> Vec<Setting<'_>> {
     out
 }
 
-/// Formats a sample file's keys as a Markdown table.
-fn table(program: &str, sample: &str) -> String {
-    let mut out = format!("\n## {program}\n\n| key | default | meaning |\n| --- | --- | --- |\n");
-    for Setting { section, key, default, description } in settings(sample) {
-        writeln!(out, "| `{section}.{key}` | `{default}` | {} |", description.replace('|', "\\|"))
-            .expect("writing to a string cannot fail");
+/// Collects the values of equal keys, in the order in which the keys first appear.
+fn grouped<T>(pairs: impl Iterator<Item = (String, T)>) -> Vec<(String, Vec<T>)> {
+    let mut groups: Vec<(String, Vec<T>)> = Vec::new();
+    for (key, value) in pairs {
+        match groups.iter_mut().find(|(known, _)| *known == key) {
+            Some((_, values)) => values.push(value),
+            None => groups.push((key, vec![value])),
+        }
     }
-    out
+    groups
+}
+
+/// Formats one cell of a setting's row. If the programs have different texts, each text names its programs.
+fn cell(uses: &[(&str, Setting<'_>)], text_of: fn(&Setting<'_>) -> String) -> String {
+    let texts = grouped(uses.iter().map(|(program, setting)| (text_of(setting), *program)));
+    if let [(text, _)] = texts.as_slice() {
+        return text.clone();
+    }
+    let lines: Vec<String> =
+        texts.iter().map(|(text, programs)| format!("*{}:* {text}", programs.join(", "))).collect();
+    lines.join("<br>")
+}
+
+/// Formats the keys of all sample files as Markdown tables, with one row per key.
+fn tables() -> String {
+    let samples = SAMPLES.map(|(program, path)| (program.trim_start_matches("scatter-"), read(path)));
+    let keys = grouped(samples.iter().flat_map(|(program, sample)| {
+        settings(sample).into_iter().map(move |one| (format!("{}.{}", one.section, one.key), (*program, one)))
+    }));
+    assert!(ESSENTIAL.iter().all(|name| keys.iter().any(|(key, _)| key == name)), "ESSENTIAL has an unknown key");
+    let mut essential =
+        "\n## Essential settings\n\n| key | default | meaning | programs |\n| --- | --- | --- | --- |\n".to_owned();
+    let mut others =
+        TABLES.map(|(heading, _)| format!("\n## {heading}\n\n| key | default | meaning |\n| --- | --- | --- |\n"));
+    for (key, uses) in &keys {
+        let programs = uses.iter().map(|(program, _)| *program).collect::<Vec<_>>().join(", ");
+        let default = cell(uses, |setting| format!("`{}`", setting.default));
+        let meaning = cell(uses, |setting| setting.description.replace('|', "\\|"));
+        let row = format!("| `{key}` | {default} | {meaning} |");
+        let written = if ESSENTIAL.contains(&key.as_str()) {
+            writeln!(essential, "{row} {programs} |")
+        } else {
+            let table = TABLES.iter().position(|(_, listed)| *listed == programs);
+            let table = table.unwrap_or_else(|| panic!("{key} needs an entry for {programs} in TABLES"));
+            writeln!(others[table], "{row}")
+        };
+        written.expect("writing to a string cannot fail");
+    }
+    format!("{essential}{}\n", others.concat())
 }
 
 /// Formats a sample file's keys as a JSON schema that rejects unknown keys.
@@ -112,8 +176,7 @@ fn reference_lists_every_setting() {
     let document = read(DOCUMENT);
     let begin = document.find(BEGIN).and_then(|at| Some(at + document[at..].find('\n')? + 1)).expect("a start marker");
     let end = document.find(END).expect("an end marker");
-    let wanted: String = SAMPLES.iter().map(|(program, path)| table(program, &read(path))).collect::<String>() + "\n";
-    check_or_write(DOCUMENT, begin..end, &wanted);
+    check_or_write(DOCUMENT, begin..end, &tables());
 }
 
 #[test]
