@@ -93,9 +93,9 @@ class Terminal(ExitStack):
         gateway = f"http://127.0.0.1:{port or self.gateway_port}"
         return self.start(sys.executable, "-B", TOP / "recipes" / name, *arguments, SCATTER_GATEWAY=gateway)
 
-    def shell(self, heading: str, index: int = 0, page: str = GUIDE) -> Process:
+    def shell(self, heading: str, index: int = 0) -> Process:
         """Starts one of the shell examples under a heading."""
-        section = page.split(f"\n## {heading}\n")[1].split("\n## ")[0]
+        section = GUIDE.split(f"\n## {heading}\n")[1].split("\n## ")[0]
         script = re.findall(r"```sh\n(.*?)```", section, re.DOTALL)[index]
         gateway = f"127.0.0.1:{self.gateway_port}"
         return self.start("sh", "-ec", script.replace("127.0.0.1:8080", gateway), SCATTER_GATEWAY=gateway)

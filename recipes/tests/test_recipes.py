@@ -126,9 +126,9 @@ def test_captured_segments_equal_a_scan_after_a_crash(terminal: Terminal) -> Non
 
 
 def test_documented_locks_are_released_and_tokens_rise(terminal: Terminal) -> None:
-    page, tokens = (TOP / "docs/how-to/locks-and-polls.md").read_text(), []
+    tokens = []
     for index in range(2):
-        holder = terminal.shell("A lock with a session", index, page)
+        holder = terminal.shell("A lock with a session", index)
         assert holder.wait() == 0
         tokens.append(int(holder.output().removeprefix("working under ").strip('"\n')))
         assert not terminal.run("scan", "locks/", "--keys-only")

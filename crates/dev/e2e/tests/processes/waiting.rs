@@ -145,7 +145,7 @@ fn waits_are_limited_and_end_on_shutdown() {
 /// Runs the first shell script under `heading` in the docs.
 fn example(heading: &str, gateway: SocketAddr, cluster: &Cluster) -> Child {
     let pages = concat!(
-        include_str!("../../../../../docs/how-to/locks-and-polls.md"),
+        include_str!("../../../../../docs/how-to/coordination.md"),
         include_str!("../../../../../docs/reference/http-api.md")
     );
     let (_, section) = pages.split_once(&format!("# {heading}\n")).expect(heading);
