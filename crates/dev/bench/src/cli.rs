@@ -4,11 +4,9 @@ use std::net::SocketAddr;
 
 use clap::{Parser, Subcommand};
 
-use crate::options::{
-    CompareOptions, FullOptions, GapOptions, GroupsOptions, LoadOptions, ScansOptions, SecurityOptions,
-};
+use crate::options::{CompareOptions, FullOptions, GroupsOptions, LoadOptions, ScansOptions, SecurityOptions};
 
-/// Benchmarks Scatter against etcd and a bare HTTP server.
+/// Benchmarks Scatter against etcd.
 #[derive(Parser, Debug)]
 #[command(name = "scatter-bench", version)]
 pub struct Options {
@@ -24,8 +22,6 @@ pub enum Command {
     Load(LoadOptions),
     /// Start the systems and compare them in interleaved rounds.
     Compare(CompareOptions),
-    /// Measure how long writes are unavailable after the leader fails.
-    Gap(GapOptions),
     /// Measure the cost of groups, splits, merges and the replacement of a dead member.
     Groups(GroupsOptions),
     /// Compare scan pages with etcd, and measure the effect of one long scan on other requests.
@@ -50,7 +46,7 @@ pub enum Command {
     Chirp(crate::chirp::ChirpOptions),
     /// Reproduce an experiment of the Scatter paper. Needs root.
     Paper(crate::paper::PaperOptions),
-    /// Serve an in-memory map over HTTP, as a baseline for the cost of HTTP alone.
+    /// Serve an in-memory map over HTTP, for tests of the load generator.
     Floor {
         /// Address to listen on.
         #[arg(long, default_value = "127.0.0.1:7200")]

@@ -91,7 +91,7 @@ pub fn compare(settings: &Settings, programs: &Programs, dir: &Path) -> Result<M
 }
 
 /// Returns the cases of one round. Cases that differ only in system or route are adjacent.
-pub fn cases(systems: &[System], operations: &[Op], connections: &[usize], round: usize) -> Vec<Case> {
+fn cases(systems: &[System], operations: &[Op], connections: &[usize], round: usize) -> Vec<Case> {
     let mut cases = Vec::new();
     for &connections in connections {
         for &op in operations {
@@ -165,7 +165,7 @@ fn plan(settings: &Settings, target: Target, connections: usize, put_percent: u8
     }
 }
 
-pub(crate) fn fill(settings: &Settings, cluster: &Cluster) -> Result<(), BoxError> {
+fn fill(settings: &Settings, cluster: &Cluster) -> Result<(), BoxError> {
     let target = target(settings, cluster, Route::Leader)?;
     let tally = load::start(plan(settings, target, FILL_CONNECTIONS, 100, Length::EachOnce))?.finish()?;
     interrupt::check()?;
@@ -177,7 +177,7 @@ pub(crate) fn fill(settings: &Settings, cluster: &Cluster) -> Result<(), BoxErro
 }
 
 /// Runs one case, and samples CPU time at the start and the end of the measured window.
-pub(crate) fn measure(settings: &Settings, cluster: &Cluster, case: Case, round: usize) -> Result<Run, BoxError> {
+fn measure(settings: &Settings, cluster: &Cluster, case: Case, round: usize) -> Result<Run, BoxError> {
     let target = target(settings, cluster, case.route)?;
     let put_percent = if case.op == Op::Put { 100 } else { 0 };
     let length = Length::Timed { warm_up: settings.warm_up, duration: settings.duration };

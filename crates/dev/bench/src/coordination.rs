@@ -13,17 +13,13 @@ mod watcher;
 mod watches;
 
 use std::path::Path;
-use std::time::Duration;
 
 use clap::ValueEnum as _;
 
-use crate::baseline::{self, Comparison};
 use crate::cluster::{Cluster, Programs, System};
 use crate::error::BoxError;
 use crate::host::Provenance;
 use crate::interrupt;
-use crate::report::Route;
-use crate::workload::Op;
 pub use options::CoordinationOptions;
 use options::Part;
 use results::{Outcome, Results};
@@ -40,9 +36,6 @@ pub fn run(options: &CoordinationOptions, programs: &Programs, dir: &Path) -> Re
     let needed = options.fan_out.iter().max().map_or(0, |most| most.get() as u64).saturating_add(SPARE_FILES);
     if options.selects(Part::FanOut) && files < needed {
         return Err(format!("--fan-out needs {needed} open files, but the limit (ulimit -Hn) is {files}").into());
-    }
-    if options.only.contains(&Part::Puts) && options.baseline.is_none() {
-        return Err("--only puts needs --baseline".into());
     }
     let etcd = options.systems.contains(&System::Etcd).then_some(programs.etcd.as_path());
     let facts = Provenance::gather(options.tables.command(), options.describe(), etcd, dir)?;
@@ -83,7 +76,6 @@ impl Bench<'_> {
                 &format!("Events from {} writers to {} watchers", options.writers, options.watchers),
                 &self.in_turns(rounds, |cluster| watches::events(options, cluster)),
             ),
-            Part::Puts => results.add("PUTs while nobody watches", self.puts()),
             Part::Sessions => results.compare(
                 &format!("{} sessions of {} s kept alive", options.sessions, options.session_ttl.as_secs()),
                 &self.in_turns(1, |cluster| sessions::kept_alive(options, cluster)),
@@ -130,17 +122,5 @@ impl Bench<'_> {
             member.server.kill()?;
         }
         outcome
-    }
-
-    fn puts(&self) -> Result<String, BoxError> {
-        let Some(older) = &self.options.baseline else { return Ok("This part needs `--baseline`.\n".to_owned()) };
-        let comparison = Comparison {
-            operations: &[Op::Put],
-            routes: &[Route::Gateway],
-            rounds: self.options.baseline_rounds.get(),
-            warm_up: Duration::from_millis(60),
-            duration: Duration::from_millis(200),
-        };
-        baseline::measure(&comparison, older, self.programs, self.dir)
     }
 }

@@ -1,14 +1,13 @@
-//! Load generators and benchmarks for Scatter, etcd and a bare HTTP server.
+//! Load generators and benchmarks for Scatter and etcd.
 //!
 //! - A [`load::Plan`] describes a load, which [`http_load`], [`client_load`] or [`etcd`] generates. The generators draw
 //!   operations from a [`workload::OpSource`] and record results in a [`measure::Tally`].
 //! - [`cluster`] and [`process`] run the servers, optionally under a CPU [`quota`].
-//! - [`compare`], [`gap`], [`groups`], [`scans`], [`full`], [`security`], [`neighbours`], [`scale`], [`backup`],
+//! - [`compare`], [`groups`], [`scans`], [`full`], [`security`], [`neighbours`], [`scale`], [`backup`],
 //!   [`transactions`], [`coordination`], [`field`], [`chirp`] and [`paper`] implement the subcommands of those names.
 
 pub mod affinity;
 pub mod backup;
-mod baseline;
 pub mod batches;
 pub mod chirp;
 pub mod cli;

@@ -8,25 +8,22 @@ use std::time::{Duration, Instant};
 
 use clap::Parser;
 use scatter_bench::cli::{Command, Options};
-use scatter_bench::cluster::{Cluster, Programs, System};
+use scatter_bench::cluster::Programs;
 use scatter_bench::error::BoxError;
 use scatter_bench::load::{Length, LoadHandle, Target};
 use scatter_bench::measure::Summary;
-use scatter_bench::options::{
-    CompareOptions, FullOptions, GapOptions, GroupsOptions, LoadOptions, ScansOptions, SecurityOptions,
-};
+use scatter_bench::options::{CompareOptions, FullOptions, GroupsOptions, LoadOptions, ScansOptions, SecurityOptions};
 use scatter_bench::report::Report;
 use scatter_bench::workload::{Values, key_text};
 use scatter_bench::{
-    backup, batches, chirp, compare, coordination, field, floor, full, gap, groups, host, interrupt, load, neighbours,
-    options, paper, process, report, scale, scans, security, transactions,
+    backup, batches, chirp, compare, coordination, field, floor, full, groups, host, interrupt, load, neighbours,
+    options, paper, process, scale, scans, security, transactions,
 };
 
 fn main() -> ExitCode {
     let outcome = match Options::parse().command {
         Command::Load(options) => run_load(&options),
         Command::Compare(options) => run_compare(&options),
-        Command::Gap(options) => run_gap(&options),
         Command::Groups(options) => run_groups(&options),
         Command::Scans(options) => run_scans(&options),
         Command::Full(options) => run_full(&options),
@@ -165,25 +162,6 @@ fn run_compare(options: &CompareOptions) -> Result<(), BoxError> {
         serde_json::to_writer_pretty(File::create(path)?, &report)?;
     }
     options.tables.publish(compare::SECTION, &report.markdown())
-}
-
-fn run_gap(options: &GapOptions) -> Result<(), BoxError> {
-    interrupt::listen()?;
-    let (programs, dir) = prepare(&options.paths)?;
-    let mut found = Vec::new();
-    for &system in options.systems.iter().filter(|system| **system != System::Floor) {
-        let mut cluster = Cluster::start(system, &programs, &dir.path().join(system.to_string()))?;
-        for &loss in &options.signal {
-            found.extend(gap::trials(&mut cluster, loss, options.trials)?);
-        }
-    }
-    let mut out = std::io::stdout().lock();
-    if options.json {
-        writeln!(out, "{}", serde_json::to_string_pretty(&found)?)?;
-    } else {
-        out.write_all(report::gap_table(&found).as_bytes())?;
-    }
-    Ok(())
 }
 
 fn run_groups(options: &GroupsOptions) -> Result<(), BoxError> {

@@ -10,7 +10,6 @@ use scatter_figure::document::Section;
 use crate::cluster::System;
 use crate::compare::Settings;
 use crate::error::BoxError;
-use crate::gap::LeaderFault;
 use crate::groups::{self, Part};
 use crate::load::{Length, Plan, Target};
 use crate::workload::{MAX_KEYS, Op, Workload};
@@ -180,7 +179,7 @@ pub struct LoadOptions {
 #[command(args_override_self = true)]
 pub struct CompareOptions {
     /// Systems to measure.
-    #[arg(long, value_delimiter = ',', default_values = ["etcd", "scatter", "scatter-lease", "floor"])]
+    #[arg(long, value_delimiter = ',', default_values = ["etcd", "scatter", "scatter-lease"])]
     pub systems: Vec<System>,
     /// Operations to measure.
     #[arg(long, value_delimiter = ',', default_values = ["put", "get"])]
@@ -272,26 +271,6 @@ pub struct GroupsOptions {
     /// Parent directory for temporary data and logs [default: the directory of this program].
     #[arg(long)]
     pub work: Option<PathBuf>,
-}
-
-/// The options of `gap`.
-#[derive(Args, Debug)]
-pub struct GapOptions {
-    /// Systems to measure.
-    #[arg(long, value_delimiter = ',', default_values = ["etcd", "scatter"])]
-    pub systems: Vec<System>,
-    /// Signals to send to the leader.
-    #[arg(long, value_delimiter = ',', ignore_case = true, default_values = ["KILL", "STOP"])]
-    pub signal: Vec<LeaderFault>,
-    /// Number of failovers for each system and signal.
-    #[arg(long, default_value_t = 5)]
-    pub trials: usize,
-    /// Print JSON.
-    #[arg(long)]
-    pub json: bool,
-    /// Paths of the binaries and the data.
-    #[command(flatten)]
-    pub paths: PathOptions,
 }
 
 /// An invalid option.
@@ -479,7 +458,6 @@ mod tests {
             ["load", "--url=http://127.0.0.1:1", "--put-percent=101"],
             ["load", "--url=http://127.0.0.1:1", "--duration=5"],
             ["load", "--url=http://127.0.0.1:1", "--duration=99999999999999999999s"],
-            ["gap", "--signal=HUP", "--trials=1"],
             ["compare", "--systems=oracle", "--rounds=1"],
         ] {
             let all = std::iter::once("scatter-bench").chain(arguments);

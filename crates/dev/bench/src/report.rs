@@ -226,7 +226,7 @@ fn case_table(runs: &[Run]) -> String {
 }
 
 /// Renders the failover gaps as a Markdown table.
-pub fn gap_table(trials: &[Failover]) -> String {
+fn gap_table(trials: &[Failover]) -> String {
     let mut groups: BTreeMap<(System, LeaderFault), Vec<&Failover>> = BTreeMap::new();
     for trial in trials {
         groups.entry((trial.system, trial.loss)).or_default().push(trial);

@@ -3,7 +3,7 @@
 mod clients;
 mod layout;
 mod ledger;
-pub(crate) mod options;
+mod options;
 mod run;
 mod store;
 mod tables;
@@ -11,9 +11,9 @@ mod tables;
 use std::path::Path;
 
 use crate::cluster::{Cluster, LARGE_ETCD_QUOTA, Programs, System};
+use crate::compare;
 use crate::error::BoxError;
 use crate::report::Route;
-use crate::{baseline, compare};
 use layout::Layout;
 use options::Case;
 pub use options::TransactionOptions;
@@ -33,17 +33,10 @@ const BLOCKS: [&[Case]; 3] = [
 /// Starts, measures and stops the systems. Returns Markdown tables.
 pub fn measure(options: &TransactionOptions, programs: &Programs, dir: &Path) -> Result<String, BoxError> {
     let turns = schedule(options);
-    if turns.is_empty() && options.baseline.is_none() {
+    if turns.is_empty() {
         return Err("the options select nothing to measure".into());
     }
-    // The baseline comes first, so that a wrong directory is reported at once.
-    let single = options
-        .baseline
-        .as_ref()
-        .map(|older| baseline::measure(&options.comparison(), older, programs, dir))
-        .transpose()?;
-    let runs = if turns.is_empty() { Vec::new() } else { run_all(options, &turns, programs, dir)? };
-    Ok(tables::markdown(&runs, single.unwrap_or_default()))
+    Ok(tables::markdown(&run_all(options, &turns, programs, dir)?))
 }
 
 fn schedule(options: &TransactionOptions) -> Vec<Turn> {

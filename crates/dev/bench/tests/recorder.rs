@@ -26,7 +26,7 @@ fn stages_follow_each_other_and_an_exited_server_is_an_error() {
     let mut recorder = Recorder::start("floor".into(), 1, &clusters, vec![plan]).unwrap();
     recorder.stage(&mut clusters, Phase::Base, StageEnd::exactly(1)).unwrap();
     recorder.stop_load().unwrap();
-    recorder.stage(&mut clusters, Phase::Change, StageEnd::exactly(1)).unwrap();
+    recorder.stage(&mut clusters, Phase::Grow, StageEnd::exactly(1)).unwrap();
     clusters[0].nodes[0].server.kill().unwrap();
     let error = recorder.stage(&mut clusters, Phase::Hold, StageEnd::exactly(1)).unwrap_err();
     assert!(error.to_string().starts_with("floor exited"), "{error}");
@@ -34,6 +34,6 @@ fn stages_follow_each_other_and_an_exited_server_is_an_error() {
     let (stages, errors) = recorder.finish().unwrap();
     assert!(errors.is_empty(), "{errors:?}");
     let shapes: Vec<_> = stages.iter().map(|stage| (stage.phase, stage.samples.len(), stage.nodes())).collect();
-    assert_eq!(shapes, [(Phase::Base, 1, 1), (Phase::Change, 1, 1)]);
+    assert_eq!(shapes, [(Phase::Base, 1, 1), (Phase::Grow, 1, 1)]);
     assert_eq!(stages[1].samples[0].done, 0);
 }

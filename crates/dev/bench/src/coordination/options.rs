@@ -1,7 +1,6 @@
 //! The options of `scatter-bench coordination`.
 
 use std::num::{NonZeroU16, NonZeroU32, NonZeroUsize};
-use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::builder::{PossibleValuesParser, TypedValueParser as _};
@@ -52,12 +51,6 @@ pub struct CoordinationOptions {
     /// Number of clients that compete for the lock.
     #[arg(long, default_value = "100")]
     pub(super) waiters: NonZeroU16,
-    /// Directory with older binaries, with which the CPU cost of PUTs is compared.
-    #[arg(long, value_name = "DIR")]
-    pub(super) baseline: Option<PathBuf>,
-    /// Number of rounds against the baseline, each of about half a second.
-    #[arg(long, default_value = "60", requires = "baseline")]
-    pub(super) baseline_rounds: NonZeroU16,
     /// Paths of the binaries and the data.
     #[command(flatten)]
     pub paths: PathOptions,
@@ -91,8 +84,6 @@ pub(super) enum Part {
     FanOut,
     /// Events per second.
     Events,
-    /// The CPU cost of PUTs against --baseline.
-    Puts,
     /// The CPU cost of keep-alives, and the sessions lost in restarts.
     Sessions,
     /// The time until a dead holder's key is gone, during a rolling restart.

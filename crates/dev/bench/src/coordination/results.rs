@@ -18,14 +18,6 @@ pub(super) struct Results {
 }
 
 impl Results {
-    pub(super) fn add(&mut self, title: &str, table: Result<String, BoxError>) {
-        self.append(&format!("\n### {title}\n"));
-        match table {
-            Ok(table) => self.append(&format!("\n{table}")),
-            Err(error) => self.fail(System::Scatter, &error),
-        }
-    }
-
     /// Adds a table of the successful trials, and a line for each failed one.
     pub(super) fn compare(&mut self, title: &str, trials: &[(System, Outcome)]) {
         let figures =
@@ -43,7 +35,7 @@ impl Results {
             };
             table.row([name.to_owned(), cell(etcd), cell(scatter), ratio]);
         }
-        self.add(title, Ok(table.text_unless_empty()));
+        self.append(&format!("\n### {title}\n\n{}", table.text_unless_empty()));
         for (system, outcome) in trials {
             if let Err(error) = outcome {
                 self.fail(*system, error);

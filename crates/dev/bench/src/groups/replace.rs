@@ -1,7 +1,5 @@
 //! Measures the replacement of a permanently failed member by a new node, under load.
 
-use std::io::{self, Read, Write};
-use std::net::{Ipv4Addr, TcpListener, TcpStream};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -26,8 +24,6 @@ const REPLACE_TIMEOUT: Duration = Duration::from_secs(180);
 /// Pause after the bulk load, so that compactions can finish.
 const SETTLE: Duration = Duration::from_secs(15);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// Bytes transferred to measure disk and loopback throughput.
-const PROBED_BYTES: usize = 512 << 20;
 
 /// Results of one replacement.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -40,10 +36,6 @@ pub struct Replacement {
     pub started_s: f64,
     /// Time that the new replica needed to become a voter, in seconds.
     pub caught_up_s: f64,
-    /// Disk write throughput including fsync, in bytes per second.
-    pub disk_rate: f64,
-    /// Loopback throughput, in bytes per second.
-    pub loopback_rate: f64,
     /// p99 latency before the kill, in milliseconds.
     pub before_p99_ms: f64,
     /// p99 latency while the new replica catches up, in milliseconds.
@@ -70,7 +62,6 @@ pub fn replace(settings: &Settings, programs: &Programs, dir: &Path) -> Result<R
         format!("policy.replace_dead_after_ms={}", settings.replace_after.as_millis()),
     ];
     let (mut cluster, spare) = Cluster::start_with(&settings.setup(set, 1), programs, dir)?;
-    let (disk_rate, loopback_rate) = (disk_rate(dir)?, loopback_rate()?);
     let workload =
         Workload { keys: settings.data_bytes / VALUE_BYTES as u64, value_bytes: VALUE_BYTES, put_percent: 100 };
     fill(&cluster, workload)?;
@@ -119,8 +110,6 @@ pub fn replace(settings: &Settings, programs: &Programs, dir: &Path) -> Result<R
         set_s: settings.replace_after.as_secs_f64(),
         started_s: (started - died).as_secs_f64(),
         caught_up_s: (caught_up - started).as_secs_f64(),
-        disk_rate,
-        loopback_rate,
         before_p99_ms: p99(begun + Duration::from_secs(1), died),
         meanwhile_p99_ms: p99(started, caught_up),
         dead_p99_ms: p99(died, started),
@@ -128,37 +117,4 @@ pub fn replace(settings: &Settings, programs: &Programs, dir: &Path) -> Result<R
     };
     eprintln!("{found:?}");
     Ok(found)
-}
-
-/// Measures the write throughput of one file including fsync, in bytes per second.
-fn disk_rate(dir: &Path) -> io::Result<f64> {
-    let path = dir.join("written");
-    let mut file = std::fs::File::create(&path)?;
-    let piece = vec![7; 1 << 20];
-    let begun = Instant::now();
-    for _ in 0..PROBED_BYTES / piece.len() {
-        file.write_all(&piece)?;
-    }
-    file.sync_all()?;
-    let took = begun.elapsed();
-    std::fs::remove_file(path)?;
-    Ok(PROBED_BYTES as f64 / took.as_secs_f64())
-}
-
-/// Measures the throughput of one loopback connection, in bytes per second.
-fn loopback_rate() -> io::Result<f64> {
-    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
-    let address = listener.local_addr()?;
-    let writer = std::thread::spawn(move || -> io::Result<()> {
-        let mut stream = TcpStream::connect(address)?;
-        let piece = vec![7; 1 << 18];
-        (0..PROBED_BYTES / piece.len()).try_for_each(|_| stream.write_all(&piece))
-    });
-    let (mut stream, _) = listener.accept()?;
-    let mut piece = vec![0; 1 << 18];
-    let begun = Instant::now();
-    while stream.read(&mut piece)? > 0 {}
-    let took = begun.elapsed();
-    writer.join().map_err(|_| io::Error::other("the writer panicked"))??;
-    Ok(PROBED_BYTES as f64 / took.as_secs_f64())
 }

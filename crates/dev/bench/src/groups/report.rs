@@ -86,15 +86,13 @@ fn replacement_text(result: &replace::Replacement) -> String {
     format!(
         "\nReplacement of a dead member with {}, configured to start after {:.1} s:\n\n\
          - The new replica started {:.1} s after the kill and was a voter {:.1} s later.\n\
-         - The catch-up rate was {}/s. The disk can write {}/s, and loopback carries {}/s.\n\
+         - The catch-up rate was {}/s.\n\
          - The writers' p99 was {:.2} ms before the kill and {:.2} ms during catch-up. Failed requests: {}.\n",
         mebibytes(result.bytes as f64),
         result.set_s,
         result.started_s,
         result.caught_up_s,
         mebibytes(result.rate()),
-        mebibytes(result.disk_rate),
-        mebibytes(result.loopback_rate),
         result.before_p99_ms,
         result.meanwhile_p99_ms,
         result.requests.1,

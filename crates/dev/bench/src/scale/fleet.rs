@@ -27,7 +27,7 @@ const VOTERS_TIMEOUT: Duration = Duration::from_secs(120);
 pub(crate) struct Fleet {
     pub(crate) clusters: Vec<Cluster>,
     /// The configured but not yet started nodes of the most recently added cluster.
-    pub(super) spare: Vec<Spare>,
+    spare: Vec<Spare>,
     /// The time at which the latest cluster became ready.
     ready: Instant,
     dir: PathBuf,

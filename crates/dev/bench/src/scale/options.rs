@@ -41,13 +41,13 @@ pub struct ScaleOptions {
     /// Each node's CPU quota, in percent of a core [default: 10; 6 for get, 8 for mix].
     #[arg(long, value_parser = value_parser!(u32).range(2..=100))]
     pub quota: Option<u32>,
-    /// Load generator for Scatter. The `mixed` part always uses the gateway.
+    /// Load generator for Scatter.
     #[arg(long, default_value = "client")]
     pub generator: Generator,
     /// The window over which a rate is averaged.
     #[arg(long, default_value = "10s", value_parser = parse_duration)]
     pub window: Duration,
-    /// The age at which a new cluster is first measured. Older releases enable their features after 30 s.
+    /// The age at which a new cluster is first measured.
     #[arg(long, default_value = "35s", value_parser = parse_duration)]
     pub warm_up: Duration,
     /// The longest duration of a growth step.
@@ -59,12 +59,9 @@ pub struct ScaleOptions {
     /// Minimum duration of a step in which the layout has not changed yet.
     #[arg(long, default_value = "45s", value_parser = parse_duration)]
     pub first_move: Duration,
-    /// Duration of the load after the last step [default: 30s in scenarios, otherwise 0s].
-    #[arg(long, value_parser = parse_duration)]
-    pub hold: Option<Duration>,
-    /// Directory with the binaries of an earlier release, for the `mixed` part.
-    #[arg(long, value_name = "DIR")]
-    pub before: Option<PathBuf>,
+    /// Duration of the load after the last step.
+    #[arg(long, default_value = "0s", value_parser = parse_duration)]
+    pub hold: Duration,
     /// An additional node setting; may be repeated.
     #[arg(long = "set", value_name = "KEY=VALUE")]
     pub set: Vec<String>,
@@ -106,14 +103,7 @@ impl ScaleOptions {
             [self.window, self.calm, self.step].iter().all(|time| time.as_secs() >= 2),
             "--window, --calm and --step must be at least 2s",
         )?;
-        require(self.set.iter().all(|setting| setting.contains('=')), "--set takes KEY=VALUE")?;
-        match &self.before {
-            None => require(!self.parts.contains(&Part::Mixed), "--parts mixed needs --before DIR"),
-            Some(dir) => require(
-                ["scatter-node", "scatter-gateway"].iter().all(|program| dir.join(program).is_file()),
-                "the --before directory must contain scatter-node and scatter-gateway",
-            ),
-        }
+        require(self.set.iter().all(|setting| setting.contains('=')), "--set takes KEY=VALUE")
     }
 
     /// Returns `--quota`, or by default the largest CPU quota at which twelve nodes and the load generator fit on two
@@ -141,15 +131,7 @@ mod tests {
                 other => panic!("{other:?}"),
             };
         assert_eq!(check("--nodes=3,9"), Ok(()));
-        for bad in [
-            "--nodes=6,9",
-            "--nodes=3,5",
-            "--nodes=3,9,6",
-            "--direct-nodes=3",
-            "--window=1s",
-            "--set=x",
-            "--parts=mixed",
-        ] {
+        for bad in ["--nodes=6,9", "--nodes=3,5", "--nodes=3,9,6", "--direct-nodes=3", "--window=1s", "--set=x"] {
             assert!(check(bad).is_err(), "{bad}");
         }
     }

@@ -8,21 +8,17 @@ use super::fleet::{Fleet, plans, setup};
 use super::read_back::Writer;
 use super::recorder::{Recorder, StageEnd};
 use super::results::{Case, Generator, Load, Part, Phase, Results, Run, Work, name};
-use crate::cluster::{Cluster, NODES, Programs, Setup};
+use crate::cluster::{Cluster, NODES, Programs};
 use crate::error::BoxError;
 use crate::host::Provenance;
 use crate::interrupt;
 use crate::quota::Quota;
 
-const SCENARIO_NODES: usize = 6;
-const SCENARIO_HOLD: Duration = Duration::from_secs(30);
 /// The time in seconds that a newly started workload has to open its connections before its request rate is measured.
 const RAMP: usize = 2;
 const SMALL_CLIENTS: usize = 256;
 const OPEN_FILES: u64 = 65_536;
 const NO_SPLITS: &str = "policy.split=false";
-/// Settings that make groups merge sooner. With the defaults, the first merge would take ten minutes.
-const QUICK_MERGES: [&str; 2] = ["policy.merge_damping_ms=10000", "policy.cool_down_ms=5000"];
 
 /// Runs the requested parts of the benchmark, and saves `results` after every run.
 pub(super) fn measure(
@@ -50,10 +46,6 @@ pub(super) fn measure(
             Part::Control => bench.control()?,
             Part::Etcd => bench.etcd()?,
             Part::Hot => bench.hot()?,
-            Part::OneKey => bench.growth(part, Work::HotMix, &[NODES, SCENARIO_NODES])?,
-            Part::Unequal | Part::Requota | Part::Mixed | Part::Stop => {
-                bench.growth(part, Work::Put, &[NODES, SCENARIO_NODES])?
-            }
         }
     }
     Ok(())
@@ -72,44 +64,27 @@ fn seconds(time: Duration) -> usize {
 }
 
 impl Bench<'_> {
-    /// Saturates three nodes, then starts more nodes under the same load. If `part` is a scenario, the run also
-    /// includes one disturbance, such as a halved CPU quota.
+    /// Saturates three nodes, then starts more nodes under the same load.
     fn growth(&mut self, part: Part, work: Work, counts: &[usize]) -> Result<(), BoxError> {
         let options = self.options;
         let case = self.case(part, work, counts.last().copied().unwrap_or(NODES));
-        let settings = self.settings(if part == Part::Stop { &QUICK_MERGES } else { &[] });
-        let older = options.before.clone().filter(|_| part == Part::Mixed);
+        let settings = self.settings(&[]);
         let mut fleet = self.fleet(&case.to_string());
-        fleet.add_scatter(
-            self.programs,
-            Setup { older, ..setup(case.nodes, case.load.quota, &settings) },
-            options.keys,
-        )?;
-        let halve = |quota: Option<&Quota>| quota.map_or(Ok(()), |quota| quota.set(case.load.quota / 2));
-        if part == Part::Unequal {
-            halve(fleet.spare[0].quota())?;
-        }
+        fleet.add_scatter(self.programs, setup(case.nodes, case.load.quota, &settings), options.keys)?;
         // The extra writer's keys are later read back to detect lost writes. Start this writer only if the workload has
         // writes. In a read-only run, even a few writes would use a noticeable part of a small CPU quota.
         let gateway = fleet.clusters[0].gateway.as_ref().filter(|_| work.put_percent() > 0);
         let writer = gateway.map(|gateway| Writer::start(gateway.endpoint));
         let mut recorder = self.recorder(case, &fleet.clusters)?;
-        // The initial rate is measured after the warm-up. Scenarios, which test a disturbance rather than throughput,
-        // do not depend on that rate, so they skip the warm-up.
-        let warm_up = if part.is_scenario() { Duration::ZERO } else { fleet.time_until(options.warm_up) };
+        let warm_up = fleet.time_until(options.warm_up);
         recorder.stage(&mut fleet.clusters, Phase::Base, self.until_steady(seconds(warm_up)))?;
         for &nodes in &counts[1..] {
             fleet.grow(nodes)?;
             recorder.stage(&mut fleet.clusters, Phase::Grow, self.until_settled())?;
         }
-        if part == Part::Requota {
-            halve(fleet.clusters[0].nodes[0].quota())?;
-            recorder.stage(&mut fleet.clusters, Phase::Change, self.until_settled())?;
-        } else if part == Part::Stop {
-            recorder.stop_load()?;
-            recorder.stage(&mut fleet.clusters, Phase::Change, StageEnd { groups: 1, ..self.until_settled() })?;
+        if let length @ 1.. = seconds(options.hold) {
+            recorder.stage(&mut fleet.clusters, Phase::Hold, StageEnd::exactly(length))?;
         }
-        self.hold(&mut recorder, &mut fleet.clusters, part)?;
         let mut run = self.finish(case, &settings, recorder)?;
         if let Some(writer) = writer {
             let (read_back, failed) = writer.verify(&fleet.clusters[0].seeds, options.keys)?;
@@ -194,28 +169,15 @@ impl Bench<'_> {
         self.keep(run)
     }
 
-    fn hold(&self, recorder: &mut Recorder, clusters: &mut [Cluster], part: Part) -> Result<(), BoxError> {
-        match self.options.hold.or(part.is_scenario().then_some(SCENARIO_HOLD)).map_or(0, seconds) {
-            0 => Ok(()),
-            length => recorder.stage(clusters, Phase::Hold, StageEnd::exactly(length)),
-        }
-    }
-
     fn until_steady(&self, warm_up: usize) -> StageEnd {
         let window = seconds(self.options.window);
         let min = warm_up.max(RAMP) + window;
-        StageEnd { min, first_move: 0, calm: window, groups: usize::MAX, max: min + 2 * window }
+        StageEnd { min, first_move: 0, calm: window, max: min + 2 * window }
     }
 
     fn until_settled(&self) -> StageEnd {
         let ScaleOptions { window, first_move, calm, step, .. } = *self.options;
-        StageEnd {
-            min: seconds(window),
-            first_move: seconds(first_move),
-            calm: seconds(calm),
-            groups: usize::MAX,
-            max: seconds(step),
-        }
+        StageEnd { min: seconds(window), first_move: seconds(first_move), calm: seconds(calm), max: seconds(step) }
     }
 
     fn settings(&self, own: &[&str]) -> Vec<String> {
@@ -223,9 +185,8 @@ impl Bench<'_> {
     }
 
     fn case(&self, part: Part, work: Work, nodes: usize) -> Case {
-        let ScaleOptions { connections, keys, .. } = *self.options;
+        let ScaleOptions { connections, keys, generator, .. } = *self.options;
         let quota = self.options.quota_for(work);
-        let generator = if part == Part::Mixed { Generator::Gateway } else { self.options.generator };
         Case { part, load: Load { work, connections, quota, keys, generator, clients: 1 }, nodes }
     }
 

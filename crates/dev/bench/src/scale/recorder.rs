@@ -28,8 +28,6 @@ pub struct StageEnd {
     /// The stage ends once the request rate and the layout (groups, members and leaders) have been steady for this
     /// long.
     pub calm: usize,
-    /// The stage does not end early while there are more groups than this.
-    pub groups: usize,
     /// Maximum duration.
     pub max: usize,
 }
@@ -37,13 +35,12 @@ pub struct StageEnd {
 impl StageEnd {
     /// Returns a stage of a fixed length.
     pub fn exactly(seconds: usize) -> Self {
-        Self { min: seconds, first_move: 0, calm: seconds, groups: usize::MAX, max: seconds }
+        Self { min: seconds, first_move: 0, calm: seconds, max: seconds }
     }
 
     fn is_reached(self, samples: &[Sample]) -> bool {
         let early = samples.len() >= self.min
             && (samples.len() >= self.first_move || analysis::moves(samples).total() > 0)
-            && samples.last().is_some_and(|sample| sample.groups <= self.groups)
             && analysis::is_steady(samples, self.calm);
         early || samples.len() >= self.max
     }
@@ -259,7 +256,7 @@ mod tests {
 
     #[test]
     fn step_ends_when_steady_after_the_first_move() {
-        let until = StageEnd { min: 0, first_move: 45, calm: 20, groups: usize::MAX, max: 90 };
+        let until = StageEnd { min: 0, first_move: 45, calm: 20, max: 90 };
         let end = |until: StageEnd, moves: &[usize]| {
             let mut samples = stage(Phase::Grow, 3, &[(100, 100)]).samples;
             moves.iter().for_each(|at| samples[*at].moves.splits = 1);
@@ -268,7 +265,6 @@ mod tests {
         assert_eq!(end(until, &[]), Some(45));
         assert_eq!(end(until, &[4]), Some(25));
         assert_eq!(end(until, &[4, 20, 39, 58, 77]), Some(90));
-        assert_eq!(end(StageEnd { groups: 0, ..until }, &[4]), Some(90));
     }
 
     #[test]

@@ -25,28 +25,10 @@ pub enum Part {
     Etcd,
     /// Reads of one key, with 3 and 5 voters.
     Hot,
-    /// Scenario: one of six nodes has half the quota.
-    Unequal,
-    /// Scenario: the quota of one of six nodes is halved under load.
-    Requota,
-    /// Scenario: one of six nodes and the gateway come from --before.
-    Mixed,
-    /// Scenario: all load is on one key.
-    OneKey,
-    /// Scenario: the load stops, and the groups merge again.
-    Stop,
 }
 
 /// The experiments that measure the throughput of a growing cluster.
 pub(super) const GROWTH: [Part; 2] = [Part::Steps, Part::Direct];
-
-impl Part {
-    /// Returns true if the experiment checks stability and correctness under a disturbance instead of measuring
-    /// throughput.
-    pub fn is_scenario(self) -> bool {
-        matches!(self, Self::Unequal | Self::Requota | Self::Mixed | Self::OneKey | Self::Stop)
-    }
-}
 
 /// A workload.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize, ValueEnum)]
@@ -173,8 +155,6 @@ pub enum Phase {
     Base,
     /// Nodes have just started.
     Grow,
-    /// A node's CPU quota has just changed, or the load has just stopped.
-    Change,
     /// The load continues, and the groups, their members and their leaders should not change.
     Hold,
 }

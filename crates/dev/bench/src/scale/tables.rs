@@ -14,7 +14,7 @@ const NONE: &str = "–";
 pub(super) fn markdown(results: &Results, plots: &[Plot]) -> String {
     let images =
         plots.iter().map(|plot| format!("\n![{}]({})\n", plot.description, Section { name: plot.name }.figure()));
-    let tables = [growth, holds, hot, scenarios].map(|table| table(results));
+    let tables = [growth, holds, hot].map(|table| table(results));
     [provenance(results)].into_iter().chain(images).chain(tables).chain([invalid(results)]).collect()
 }
 
@@ -147,32 +147,6 @@ fn hot(results: &Results) -> String {
     };
     let columns = "load | voters | clients | ops/s | failed";
     table("One hot key", columns, results.of(&[Part::Hot]).filter_map(row))
-}
-
-fn scenarios(results: &Results) -> String {
-    let row = |run: &Run| {
-        let title = match run.case.part {
-            Part::Unequal => "one node has half the quota",
-            Part::Requota => "one node's quota is halved under load",
-            Part::Mixed => "one node and the gateway run an earlier release",
-            Part::OneKey => "all load is on one key",
-            Part::Stop => "the load stops",
-            Part::Steps | Part::Direct | Part::Control | Part::Etcd | Part::Hot => return None,
-        };
-        let each = |show: fn(&Stage) -> String| run.steps().iter().map(show).collect::<Vec<_>>().join(" → ");
-        let hold = run.hold().filter(|_| run.problem().is_none());
-        Some(vec![
-            title.to_owned(),
-            each(final_rate),
-            each(|stage| stage.groups().to_string()),
-            time(hold.map(|hold| analysis::seconds(&hold.samples))),
-            rate(hold.map(|hold| analysis::moves(&hold.samples).total() as f64)),
-            run.failed().to_string(),
-            read_back(run),
-        ])
-    };
-    let columns = "scenario | ops/s | groups | hold | moves during hold | failed | wrong on read-back";
-    table("Disturbances while three nodes grow to six", columns, results.runs.iter().filter_map(row))
 }
 
 fn invalid(results: &Results) -> String {

@@ -1,25 +1,21 @@
 //! The options and cases of `scatter-bench transactions`.
 
 use std::fmt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 use clap::builder::{PossibleValuesParser, TypedValueParser as _};
 use clap::{Args, ValueEnum};
 
-use crate::baseline::Comparison;
 use crate::cluster::System;
 use crate::options::{PathOptions, TableOptions, parse_duration};
 use crate::report::Route;
-use crate::workload::Op;
 
-pub(crate) const CONNECTIONS: usize = 64;
-pub(crate) const VALUE_BYTES: usize = 256;
+pub(super) const CONNECTIONS: usize = 64;
+pub(super) const VALUE_BYTES: usize = 256;
 pub(super) const BATCH_KEYS: usize = 100;
 /// Request timeout. It exceeds the servers' own timeouts, so that their errors reach the clients.
-pub(crate) const DEADLINE: Duration = Duration::from_secs(30);
-/// Baseline runs divide the configured duration and warm-up by this number.
-const SHORTER: u32 = 5;
+pub(super) const DEADLINE: Duration = Duration::from_secs(30);
 
 /// The options of `transactions`.
 #[derive(Args, Debug)]
@@ -35,7 +31,7 @@ pub struct TransactionOptions {
     /// Entry points of the requests.
     #[arg(long, value_delimiter = ',', default_values = ["leader", "all", "gateway"])]
     pub(super) routes: Vec<Route>,
-    /// Number of times that each case is measured; 0 leaves only the baseline.
+    /// Number of times that each case is measured.
     #[arg(long, default_value_t = 3)]
     pub(super) rounds: u16,
     /// Measured duration of each run; doubled for batch puts and tripled for transfers.
@@ -44,12 +40,6 @@ pub struct TransactionOptions {
     /// Duration of the unmeasured load before each run.
     #[arg(long, default_value = "300ms", value_parser = parse_duration)]
     pub(super) warm_up: Duration,
-    /// Directory with older binaries, with which the CPU cost of single PUTs and GETs is compared.
-    #[arg(long, value_name = "DIR")]
-    pub(super) baseline: Option<PathBuf>,
-    /// Number of rounds against the baseline. Their runs and warm-ups are a fifth as long as the others.
-    #[arg(long, default_value_t = 50, requires = "baseline", value_parser = clap::value_parser!(u16).range(1..))]
-    pub(super) baseline_rounds: u16,
     /// Paths of the binaries and the data.
     #[command(flatten)]
     pub paths: PathOptions,
@@ -61,17 +51,7 @@ pub struct TransactionOptions {
 impl TransactionOptions {
     /// Returns the path of etcd if it is measured.
     pub fn peer(&self) -> Option<&Path> {
-        (self.rounds > 0 && self.systems.contains(&System::Etcd)).then_some(&self.paths.etcd)
-    }
-
-    pub(super) fn comparison(&self) -> Comparison<'_> {
-        Comparison {
-            operations: &[Op::Put, Op::Get],
-            routes: &self.routes,
-            rounds: self.baseline_rounds,
-            warm_up: self.warm_up / SHORTER,
-            duration: self.duration / SHORTER,
-        }
+        self.systems.contains(&System::Etcd).then_some(&self.paths.etcd)
     }
 
     /// Describes the load in one sentence.

@@ -17,14 +17,13 @@ const P50: Metric = |run| run.p50_us;
 const P99: Metric = |run| run.p99_us;
 const CPU: Metric = |run| run.server_cpu_us;
 
-/// Renders all tables that have rows. `baseline` is the table of single requests.
-pub(super) fn markdown(runs: &[Run], baseline: String) -> String {
+/// Renders all tables that have rows.
+pub(super) fn markdown(runs: &[Run]) -> String {
     let tables = [
         ("Transactions as ratios to etcd", ratio_table(runs)),
         ("Two groups against a PUT, with one connection", latency_table(runs)),
         ("Contention", contention_table(runs)),
         ("Every transaction case", case_table(runs)),
-        ("Single requests against the baseline", baseline),
     ];
     let tables = tables.into_iter().filter(|(_, table)| !table.is_empty());
     tables.map(|(title, table)| format!("\n### {title}\n\n{table}")).collect()
