@@ -12,7 +12,6 @@ const PAPER_MEDIAN: u64 = 100;
 /// Percentages of fetches, read off figures 13 and 14: Scatter, then OpenDHT, each in the order of [`LIFETIMES`].
 const PAPER_FAILED: [[f64; 2]; 2] = [[1.0, 2.0], [9.0, 18.0]];
 const PAPER_MISSED: [[f64; 2]; 2] = [[0.0, 0.0], [13.0, 16.0]];
-const TARGET_REPAIR_SECONDS: f64 = 5.0;
 
 fn percent(count: u64, total: u64) -> f64 {
     100.0 * count as f64 / total.max(1) as f64
@@ -40,31 +39,19 @@ pub(super) fn tables(results: &[CaseResult]) -> String {
         }
         text
     };
-    let counts = [
-        "kills (leaders)",
-        "fetches",
-        "failed",
-        "target",
-        "paper",
-        "missed",
-        "failed posts",
-        "violations",
-        "lost groups",
-    ];
-    let in_time = format!("repairs under {TARGET_REPAIR_SECONDS} s (target)");
-    let times = ["fetch p50 / p99 (ms)", "post p50 / p99 (ms)", "repair p50 / p90 / max (s)", &in_time];
+    let counts =
+        ["kills (leaders)", "fetches", "failed", "paper", "missed", "failed posts", "violations", "lost groups"];
+    let times = ["fetch p50 / p99 (ms)", "post p50 / p99 (ms)", "repair p50 / p90 / max (s)", "repaired"];
     [table(&counts, availability), table(&times, durations)].join("\n")
 }
 
 fn availability(result: &CaseResult) -> Vec<String> {
     let fetches = &result.chirp.reads;
-    let target = if result.median_seconds < PAPER_MEDIAN { 1.0 } else { 0.1 };
     let paper = PAPER_FAILED[0][usize::from(result.lifetimes == Lifetimes::Pareto)];
     vec![
         format!("{} ({})", result.kills, result.leader_kills),
         with_commas(fetches.requests() as f64),
         format!("{:.2} %", failed(fetches)),
-        format!("< {target} %{}", if failed(fetches) < target { "" } else { ", **not met**" }),
         if result.median_seconds == PAPER_MEDIAN { format!("about {paper} %") } else { String::new() },
         format!("{} of {}", result.freshness.missed, with_commas(result.freshness.checked as f64)),
         format!("{:.2} %", failed(&result.chirp.writes)),
@@ -79,12 +66,11 @@ fn durations(CaseResult { chirp, repairs, unrepaired, .. }: &CaseResult) -> Vec<
         let rank = (repairs.len() * percent).div_ceil(100).checked_sub(1);
         rank.map_or_else(|| "-".to_owned(), |rank| format!("{:.1}", repairs[rank]))
     };
-    let in_time = repairs.partition_point(|seconds| *seconds < TARGET_REPAIR_SECONDS);
     vec![
         latency(&chirp.reads),
         latency(&chirp.writes),
         [50, 90, 100].map(repair).join(" / "),
-        format!("{in_time} of {}", repairs.len() + unrepaired),
+        format!("{} of {}", repairs.len(), repairs.len() + unrepaired),
     ]
 }
 

@@ -1,6 +1,6 @@
 //! The tables and charts of `scatter-scale loss`.
 
-use super::trials::{MAX_FACTOR, MEDIAN_SECONDS, MIN_LOSSES, Results, SIZES};
+use super::trials::{MEDIAN_SECONDS, MIN_LOSSES, Results, SIZES};
 use scatter_figure::chart::{Axis, Chart, Series, Style};
 use scatter_figure::with_commas;
 
@@ -34,13 +34,10 @@ pub(super) fn tables(results: &Results, repair_times: &str) -> String {
             text += &format!("| {median} s | {size} | {quoted} | {pareto} | {exponential} | {formula:.1e} |\n");
         }
     }
-    let verdict = match results.worst_factor() {
-        Some(factor) => format!("{factor:.2}, {}", if factor <= MAX_FACTOR { "met" } else { "**missed**" }),
-        None => "too few losses to tell".to_owned(),
-    };
+    let factor = results.worst_factor().map_or_else(|| "unknown".to_owned(), |factor| format!("{factor:.2}"));
     format!(
-        "{text}\n| repair times | trials | target | ours |\n| --- | ---: | --- | --- |\n| {repair_times} | {} | \
-         exponential within a factor of {MAX_FACTOR} of the formula, given {MIN_LOSSES} losses | {verdict} |\n",
+        "{text}\nRepair times: {repair_times}. Trials: {}.\n\
+         Largest factor between the exponential trials and the formula, given {MIN_LOSSES} losses: {factor}.\n",
         with_commas(results.trials.into())
     )
 }

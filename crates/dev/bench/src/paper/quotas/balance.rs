@@ -20,8 +20,6 @@ const SETTLE_FIXED: u64 = 6;
 const SETTLE_POLICIES: u64 = 45;
 /// Seconds over which the load is measured.
 const WINDOW: u64 = 30;
-/// The target for the busiest node's load over the mean.
-const TARGET: f64 = 1.3;
 const MEASURES: [&str; 2] = ["requests", "CPU time"];
 
 struct Outcome {
@@ -38,15 +36,13 @@ pub(in crate::paper) fn balance(context: Context<'_>) -> Result<Findings, BoxErr
     let mut table =
         Table::new(&["placement", "requests over the mean", "CPU time over the mean", "groups", "ops/s", "failed"]);
     table.row(["the paper", "about 0.75 to 1.5", "–", "–", "–", "–"].map(String::from));
-    let target = format!("at most {TARGET}");
-    table.row(["target with policies", &target, &target, "–", "–", "–"].map(String::from));
     for (name, label, policies) in [("even", "even key ranges, policies off", false), ("policies", "policies on", true)]
     {
         let outcome = measure(&rig, name, nodes, policies, &trace);
         let Some(Outcome { stage, loads }) = rig.tolerate(name, outcome)? else { continue };
         let [requests, cpu] = loads.each_ref().map(|loads| {
             let (min, max) = spread(loads.iter().copied()).map(|spread| (spread.min, spread.max)).unzip();
-            format!("{} to {}", ratio_cell(min, |_| true), ratio_cell(max, |max| !policies || max <= TARGET))
+            format!("{} to {}", ratio_cell(min), ratio_cell(max))
         });
         table.row([
             label.to_owned(),

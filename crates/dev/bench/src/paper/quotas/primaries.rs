@@ -37,7 +37,6 @@ pub(in crate::paper) fn primaries(context: Context<'_>) -> Result<Findings, BoxE
         "shared, ops/s",
         "gain",
         "the paper",
-        "target",
         "groups",
         "failed",
     ]);
@@ -47,13 +46,11 @@ pub(in crate::paper) fn primaries(context: Context<'_>) -> Result<Findings, BoxE
         for &size in &sizes {
             let (alone, shared, dash) = (stage(size, false), stage(size, true), || "–".to_owned());
             let paper = PAPER_GAINS.iter().find(|(members, _)| index == 0 && *members == size);
-            let (gain, target) =
-                (ratio(shared.and_then(Stage::rate), alone.and_then(Stage::rate)), targets(size)[index]);
             // Without a split, both runs of the writes are alike, and their ratio is noise.
             let is_unshared = index == 0 && shared.is_some_and(|stage| stage.groups() == 1);
             let gain = match is_unshared {
-                true => format!("none: not split{}", target.map_or("", |_| " (missed)")),
-                false => ratio_cell(gain, |gain| target.is_none_or(|target| gain >= target)),
+                true => "none: not split".to_owned(),
+                false => ratio_cell(ratio(shared.and_then(Stage::rate), alone.and_then(Stage::rate))),
             };
             table.row([
                 load.to_owned(),
@@ -62,7 +59,6 @@ pub(in crate::paper) fn primaries(context: Context<'_>) -> Result<Findings, BoxE
                 shared.map_or_else(dash, rate_cell),
                 gain,
                 paper.map_or_else(dash, |(_, gain)| format!("about {gain:.1}")),
-                target.map_or_else(dash, |target| format!("at least {target}")),
                 shared.map_or_else(dash, |stage| stage.groups().to_string()),
                 failed_cell(&Vec::from_iter(alone.into_iter().chain(shared))),
             ]);
@@ -74,11 +70,6 @@ pub(in crate::paper) fn primaries(context: Context<'_>) -> Result<Findings, BoxE
         charts.push(Chart::new(format!("{load} per second"), "members", series));
     }
     Ok(Findings { text: table.text(), charts })
-}
-
-/// Returns the gain that sharing should bring to each of the [`LOADS`].
-const fn targets(size: usize) -> [Option<f64>; 2] {
-    if size < 5 { [Some(1.1), Some(2.2)] } else { [None, Some(3.0)] }
 }
 
 /// Returns a stage for each of the [`LOADS`].

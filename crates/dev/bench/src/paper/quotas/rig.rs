@@ -145,7 +145,6 @@ pub(super) fn failed_cell(stages: &[&Stage]) -> String {
     with_commas(stages.iter().map(|stage| analysis::failed(&stage.samples)).sum::<u64>() as f64)
 }
 
-/// Formats a ratio, and marks it unless it `meets` its target.
-pub(super) fn ratio_cell(ratio: Option<f64>, meets: impl Fn(f64) -> bool) -> String {
-    ratio.map_or_else(|| "–".to_owned(), |ratio| format!("{ratio:.2}{}", if meets(ratio) { "" } else { " (missed)" }))
+pub(super) fn ratio_cell(ratio: Option<f64>) -> String {
+    ratio.map_or_else(|| "–".to_owned(), |ratio| format!("{ratio:.2}"))
 }

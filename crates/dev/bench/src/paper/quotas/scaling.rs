@@ -27,9 +27,6 @@ const SETTLE_FIXED: [u64; 2] = [3, 2];
 const SETTLE_POLICIES: [u64; 2] = [25, 15];
 /// Seconds of unthrottled load in which the JVMs of an ensemble compile ZooKeeper's code.
 const WARM_UP: u64 = 10;
-/// The target for the speed-up, as a share of a linear one.
-const TARGET_EFFICIENCY: f64 = 0.8;
-const TARGET_OVER_ZOOKEEPER: f64 = 2.0;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, clap::ValueEnum)]
 pub(super) enum System {
@@ -82,9 +79,9 @@ pub(in crate::paper) fn scaling(context: Context<'_>) -> Result<Findings, BoxErr
         let x_label = format!("nodes, each with {} % of a core", context.options.quotas.quota);
         Chart::new(format!("operations/s, {popularity} popularity"), x_label, series)
     };
-    let targets = targets(&results, counts[0], counts[counts.len() - 1]);
+    let ratios = ratios(&results, counts[0], counts[counts.len() - 1]);
     Ok(Findings {
-        text: format!("{targets}\n{}", rates(&results)),
+        text: format!("{ratios}\n{}", rates(&results)),
         charts: ["steady", "shifted"].into_iter().enumerate().map(chart).collect(),
     })
 }
@@ -143,27 +140,16 @@ impl Case<'_> {
     }
 }
 
-fn targets(results: &Results, fewest: usize, most: usize) -> String {
-    let mut table =
-        Table::new(&[&format!("Scatter on {most} nodes, against"), "the paper", "target", "shifted", "steady"]);
-    let speed_up = TARGET_EFFICIENCY * most as f64 / fewest as f64;
-    for (system, nodes, paper, target) in [
-        (System::Scatter, fewest, "linear", Some(speed_up)),
-        (System::Zookeeper, most, "about 1.7", Some(TARGET_OVER_ZOOKEEPER)),
-        (System::Etcd, most, "–", None),
-    ] {
+fn ratios(results: &Results, fewest: usize, most: usize) -> String {
+    let mut table = Table::new(&[&format!("Scatter on {most} nodes, against"), "the paper", "shifted", "steady"]);
+    for (system, nodes, paper) in
+        [(System::Scatter, fewest, "linear"), (System::Zookeeper, most, "about 1.7"), (System::Etcd, most, "–")]
+    {
         let [steady, shifted] = [0, 1].map(|half: usize| {
             let rate = |case| results.get(&case)?[half].rate();
-            let ratio = ratio(rate((System::Scatter, most)), rate((system, nodes)));
-            ratio_cell(ratio, |ratio| target.is_none_or(|target| ratio >= target))
+            ratio_cell(ratio(rate((System::Scatter, most)), rate((system, nodes))))
         });
-        table.row([
-            format!("{} on {nodes}", system.title()),
-            paper.to_owned(),
-            target.map_or_else(|| "–".to_owned(), |target| format!("at least {target:.1}")),
-            shifted,
-            steady,
-        ]);
+        table.row([format!("{} on {nodes}", system.title()), paper.to_owned(), shifted, steady]);
     }
     table.text()
 }

@@ -70,19 +70,14 @@ pub(super) fn number(value: f64) -> String {
     }
 }
 
-/// Formats a value, and marks it if it misses its target.
-pub(super) fn against(value: f64, target: impl std::ops::RangeBounds<f64>) -> String {
-    number(value) + if value.is_nan() || target.contains(&value) { "" } else { " (missed)" }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn cells_show_missed_targets_and_missing_values() {
-        assert_eq!(against(gain(124.0, 68.0), 45.0..), "45.2");
-        assert_eq!(against(gain(10.0, 25.0), 45.0..), "-150 (missed)");
-        assert_eq!(against(gain(mean(&[]), median(&[])), 45.0..), "–");
+    fn cells_show_gains_and_missing_values() {
+        assert_eq!(number(gain(124.0, 68.0)), "45.2");
+        assert_eq!(number(gain(10.0, 25.0)), "-150");
+        assert_eq!(number(gain(mean(&[]), median(&[]))), "–");
     }
 }

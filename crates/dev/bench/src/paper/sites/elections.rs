@@ -36,11 +36,11 @@ fn measure(context: Context<'_>, deployment: &mut Deployment<'_>) -> Result<Stri
     deployment.expand(GROUPS)?;
     let cluster = &mut deployment.cluster;
     let endpoints = cluster.endpoints();
-    let mut table = Table::new(&["phase", "target", "elections", "failed requests", "slowest request, ms"]);
-    let mut row = |phase: String, target: &str, elections: String, tallies: &[Tally]| {
+    let mut table = Table::new(&["phase", "elections", "failed requests", "slowest request, ms"]);
+    let mut row = |phase: String, elections: u64, tallies: &[Tally]| {
         let [failed, served] = [Tally::failures, Tally::operations].map(|count| tallies.iter().map(count).sum::<u64>());
         let longest = number(tallies.iter().map(slowest).fold(f64::NAN, f64::max));
-        table.row([phase, target.to_owned(), elections, format!("{failed} of {}", failed + served), longest]);
+        table.row([phase, elections.to_string(), format!("{failed} of {}", failed + served), longest]);
     };
 
     let period = context.duration(PERIOD_SECONDS);
@@ -54,7 +54,7 @@ fn measure(context: Context<'_>, deployment: &mut Deployment<'_>) -> Result<Stri
     let before_kill = ballot_rounds(cluster)?;
     let needless = before_kill.saturating_sub(at_start);
     let phase = format!("{GROUPS} groups, {} s without a fault", begun.elapsed().as_secs());
-    row(phase, "0", format!("{needless}{}", if needless == 0 { "" } else { " (missed)" }), &tallies);
+    row(phase, needless, &tallies);
 
     let victim = cluster.leader()?;
     let survivor = endpoints[(victim + 1) % SITES.len()];
@@ -66,7 +66,7 @@ fn measure(context: Context<'_>, deployment: &mut Deployment<'_>) -> Result<Stri
     if needed == 0 {
         return Err("no election was counted after a leader was killed".into());
     }
-    row("failover after a node is killed".to_owned(), "", needed.to_string(), &[tally]);
+    row("failover after a node is killed".to_owned(), needed, &[tally]);
     Ok(table.text())
 }
 

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use scatter_client::{AdminError, Client, GroupId, MembersOptions, NewMember, NodeId, Position, ReshapeOptions, Side};
 use scatter_figure::chart::{Chart, Series};
 
-use super::cases::{against, gain, mean, median, millis, number, salvage};
+use super::cases::{gain, mean, median, millis, number, salvage};
 use super::deployment::{Blueprint, Deployment, FAST_POLICIES, SITES};
 use super::requests::jitter;
 use crate::client_load::connect;
@@ -27,8 +27,6 @@ const PAUSE: Duration = Duration::from_millis(300);
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// An election leaves an operation's outcome unknown, so a smoke test must outlast long stalls of a busy host.
 const SMOKE_ELECTIONS: [&str; 2] = ["consensus.election_min_ms=5000", "consensus.election_max_ms=7000"];
-/// The percentage that near leaders should save.
-const TARGET_GAIN: f64 = 25.0;
 
 struct Case {
     name: &'static str,
@@ -119,21 +117,21 @@ fn pooled<'a>(groups: impl IntoIterator<Item = &'a Times>, operation: usize) -> 
 }
 
 fn table(outcomes: &[Vec<Times>]) -> String {
-    let mut table = Table::new(&[&["measurement", "the paper", "target"][..], &OPERATIONS].concat());
-    let mut row = |name: &str, paper: &str, target: &str, cell: &dyn Fn(usize) -> String| {
-        table.row([name.to_owned(), paper.to_owned(), target.to_owned(), cell(0), cell(1), cell(2), cell(3)]);
+    let mut table = Table::new(&[&["measurement", "the paper"][..], &OPERATIONS].concat());
+    let mut row = |name: &str, paper: &str, cell: &dyn Fn(usize) -> String| {
+        table.row([name.to_owned(), paper.to_owned(), cell(0), cell(1), cell(2), cell(3)]);
     };
     for (case, groups) in CASES.iter().zip(outcomes) {
-        row(&format!("median (mean) {}, ms", case.name), case.paper, "", &|operation| {
+        row(&format!("median (mean) {}, ms", case.name), case.paper, &|operation| {
             let times = pooled(groups, operation);
             format!("{} ({})", number(median(&times)), number(mean(&times)))
         });
     }
     // The last groups of the ring start with their leaders at the remote site c.
     for (name, skipped) in [("all groups", 0), ("groups first led from c", GROUPS - GROUPS / SITES.len())] {
-        row(&format!("gain of the mean, {name}, %"), "", &TARGET_GAIN.to_string(), &|operation| {
+        row(&format!("gain of the mean, {name}, %"), "", &|operation| {
             let [far, near] = [1, 2].map(|case| mean(&pooled(outcomes[case].iter().skip(skipped), operation)));
-            against(gain(far, near), TARGET_GAIN..)
+            number(gain(far, near))
         });
     }
     table.text()

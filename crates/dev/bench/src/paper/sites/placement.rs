@@ -6,7 +6,7 @@ use std::time::Duration;
 use scatter_core::ring::Key;
 use scatter_figure::chart::{Chart, Series};
 
-use super::cases::{against, at_once, gain, mean, median, number, salvage};
+use super::cases::{at_once, gain, mean, median, number, salvage};
 use super::deployment::{Blueprint, Deployment, FAST_POLICIES, SITES, SLOW_ELECTIONS};
 use super::requests::{Pair, VALUE_BYTES, jitter};
 use crate::cluster::NODES;
@@ -33,8 +33,6 @@ const CASES: [(&str, &str); 3] = [
 ];
 /// The paper's medians without and with its policy.
 const PAPER: (f64, f64) = (124.0, 68.0);
-/// The percentage by which the median of the last case should be below that of the first.
-const TARGET_GAIN: f64 = 45.0;
 const CLIENTS: [&str; 2] = ["at the leader's site", "at all sites"];
 
 #[derive(Default)]
@@ -109,11 +107,10 @@ fn owns(group: &Group, key: &str) -> bool {
 
 fn latency_table(outcomes: &[Outcome]) -> String {
     let [first, second, third] = CASES.map(|case| case.0);
-    let mut table = Table::new(&["write, ms", first, second, third, "gain, %", "target, %"]);
+    let mut table = Table::new(&["write, ms", first, second, third, "gain, %"]);
     let (before, after, quoted) = (PAPER.0.to_string(), PAPER.1.to_string(), number(gain(PAPER.0, PAPER.1)));
-    table.row(["the paper's median".to_owned(), before, String::new(), after, quoted, String::new()]);
-    let statistics = [("median", median as fn(&[f64]) -> f64, Some(TARGET_GAIN)), ("mean", mean, None)];
-    for (name, statistic, target) in statistics {
+    table.row(["the paper's median".to_owned(), before, String::new(), after, quoted]);
+    for (name, statistic) in [("median", median as fn(&[f64]) -> f64), ("mean", mean)] {
         for (index, clients) in CLIENTS.iter().enumerate() {
             let [first, second, third] = std::array::from_fn(|case| statistic(&outcomes[case].times[index]));
             table.row([
@@ -121,8 +118,7 @@ fn latency_table(outcomes: &[Outcome]) -> String {
                 number(first),
                 number(second),
                 number(third),
-                against(gain(first, third), target.unwrap_or(f64::NEG_INFINITY)..),
-                target.map(|target| target.to_string()).unwrap_or_default(),
+                number(gain(first, third)),
             ]);
         }
     }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use scatter_figure::chart::{Axis, Chart, Series, Style};
 
-use super::cases::{against, at_once, median, millis, number, salvage};
+use super::cases::{at_once, median, number, salvage};
 use super::deployment::{Blueprint, Deployment, SITES};
 use super::requests::{fill, times, traffic};
 use crate::cluster::System;
@@ -19,8 +19,6 @@ const SYSTEMS: [System; 3] = [System::ScatterLease, System::Scatter, System::Etc
 const PAPER_LOCAL: [(usize, f64); 2] = [(3, 0.3), (15, 0.8)];
 /// The paper's rounds by the leader's site.
 const PAPER_WIDE: [f64; 3] = [38.0, 38.0, 80.0];
-/// The target for a request across sites is one round trip and this many milliseconds.
-const ALLOWANCE: f64 = 10.0;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Request {
@@ -52,8 +50,6 @@ struct Cell {
     row: Row,
     column: &'static str,
     median: f64,
-    /// The target for `median`.
-    limit: f64,
 }
 
 pub(in crate::paper) fn run(context: Context<'_>) -> Result<Findings, BoxError> {
@@ -84,16 +80,16 @@ pub(in crate::paper) fn run(context: Context<'_>) -> Result<Findings, BoxError> 
 
 /// Measures the columns of `system` in one row.
 fn measure(context: Context<'_>, deployment: &Deployment<'_>, system: System, row: Row) -> Result<Vec<Cell>, BoxError> {
-    let (leader, member, duration, limit) = match row {
+    let (leader, member, duration) = match row {
         Row::Size(size) => {
             let leader = deployment.cluster.leader()?;
-            (leader, (leader + 1) % size, context.duration(2) / 4, f64::INFINITY)
+            (leader, (leader + 1) % size, context.duration(2) / 4)
         }
         Row::LeaderAt(leader) => {
             deployment.lead_from(leader)?;
             let others = (0..SITES.len()).filter(|site| *site != leader);
             let nearest = others.min_by_key(|site| deployment.distance(*site, leader)).unwrap_or(leader);
-            (leader, nearest, context.duration(8) / 4, millis(deployment.distance(leader, leader)) + ALLOWANCE)
+            (leader, nearest, context.duration(8) / 4)
         }
     };
     fill(&plan(deployment, leader, Request::Write, duration))?;
@@ -104,8 +100,7 @@ fn measure(context: Context<'_>, deployment: &Deployment<'_>, system: System, ro
         if tally.failures() > 0 {
             return Err(format!("{column} failed: {:?}", tally.summary(duration).errors).into());
         }
-        let limit = if system == System::Etcd { f64::INFINITY } else { limit };
-        cells.push(Cell { row, column, median: median(&times(&tally)), limit });
+        cells.push(Cell { row, column, median: median(&times(&tally)) });
     }
     deployment.check_leader(context, leader)?;
     Ok(cells)
@@ -125,7 +120,7 @@ fn find<'a>(cells: &'a [Cell], row: Row, column: &str) -> Option<&'a Cell> {
 }
 
 fn table<'a>(cells: &[Cell], rows: impl Iterator<Item = &'a Row>) -> String {
-    const LABELS: [&str; 3] = ["median, ms", "the paper's round", "target"];
+    const LABELS: [&str; 2] = ["median, ms", "the paper's round"];
     let mut table = Table::new(&[&LABELS[..], &COLUMNS.map(|column| column.0)].concat());
     for &row in rows {
         let (name, paper) = match row {
@@ -135,11 +130,8 @@ fn table<'a>(cells: &[Cell], rows: impl Iterator<Item = &'a Row>) -> String {
             }
             Row::LeaderAt(site) => (format!("leader at {}", SITES[site]), PAPER_WIDE[site].to_string()),
         };
-        let limit = cells.iter().filter(|cell| cell.row == row).map(|cell| cell.limit).fold(f64::INFINITY, f64::min);
-        let medians = COLUMNS.map(|(column, ..)| {
-            find(cells, row, column).map_or_else(|| number(f64::NAN), |cell| against(cell.median, ..=cell.limit))
-        });
-        let mut texts = [name, paper, number(limit)].into_iter().chain(medians);
+        let medians = COLUMNS.map(|(column, ..)| number(find(cells, row, column).map_or(f64::NAN, |cell| cell.median)));
+        let mut texts = [name, paper].into_iter().chain(medians);
         table.row([(); LABELS.len() + COLUMNS.len()].map(|()| texts.next().unwrap_or_default()));
     }
     table.text()

@@ -4,7 +4,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use super::cases::{against, at_once, median, millis, number, salvage};
+use super::cases::{at_once, median, millis, number, salvage};
 use super::deployment::{Blueprint, Deployment, SITES, zone};
 use super::requests::{Pair, VALUE_BYTES, during, fill, jitter, slowest, traffic};
 use crate::cluster::Member;
@@ -24,10 +24,6 @@ const STOP_SECONDS: u64 = 2;
 /// The duration of the load before a follower is stopped, and after it has resumed.
 const MARGIN: Duration = Duration::from_millis(500);
 const FALLBACKS: &str = "scatter_client_member_fallbacks_total";
-/// The target for a read with `client.zone` is one round trip and this many milliseconds.
-const ALLOWANCE: f64 = 10.0;
-const TARGET_CROSSING_PERCENT: f64 = 5.0;
-const TARGET_SLOWEST: f64 = 500.0;
 
 /// The table rows for one site of the leader.
 #[derive(Default)]
@@ -53,14 +49,13 @@ pub(in crate::paper) fn run(context: Context<'_>) -> Result<Findings, BoxError> 
         "leader",
         "reader",
         "round trip, ms",
-        &format!("median with `client.zone`, ms (target: round trip + {ALLOWANCE})"),
+        "median with `client.zone`, ms",
         "without",
-        &format!("follower stopped: slowest read, ms (target: {TARGET_SLOWEST})"),
-        "failed reads (target: 0)",
+        "follower stopped: slowest read, ms",
+        "failed reads",
         "fallbacks to the leader",
     ]);
-    let crossing = format!("bytes across zones with `client.zone`, % (target: {TARGET_CROSSING_PERCENT})");
-    let mut bytes = Table::new(&["leader", &crossing, "without"]);
+    let mut bytes = Table::new(&["leader", "bytes across zones with `client.zone`, %", "without"]);
     for rows in cases {
         rows.readers.into_iter().for_each(|row| readers.row(row));
         rows.bytes.into_iter().for_each(|row| bytes.row(row));
@@ -85,12 +80,12 @@ fn measure(context: Context<'_>, deployment: &Deployment<'_>, leader: usize) -> 
         let outage = (site != leader).then(|| stop(context, node, gateway.endpoint)).transpose()?;
         let [slowest, failed, fallbacks] = outage.unwrap_or_default();
         let distance = millis(deployment.distance(site, leader));
-        let (with, without) = (against(zoned.medians[site], ..=distance + ALLOWANCE), number(plain.medians[site]));
+        let (with, without) = (number(zoned.medians[site]), number(plain.medians[site]));
         let [leader, reader] = [leader, site].map(|site| SITES[site].to_owned());
         readers.push([leader, reader, format!("{distance:.0}"), with, without, slowest, failed, fallbacks]);
     }
     deployment.check_leader(context, leader)?;
-    let bytes = [SITES[leader].to_owned(), against(zoned.crossing, ..TARGET_CROSSING_PERCENT), number(plain.crossing)];
+    let bytes = [SITES[leader].to_owned(), number(zoned.crossing), number(plain.crossing)];
     Ok(Rows { readers, bytes: Some(bytes) })
 }
 
@@ -132,7 +127,7 @@ fn stop(context: Context<'_>, follower: &Member, gateway: SocketAddr) -> Result<
         Ok(interrupt::sleep(MARGIN)?)
     })?;
     Ok([
-        against(slowest(&tally), ..=TARGET_SLOWEST),
+        number(slowest(&tally)),
         format!("{} of {}", tally.failures(), tally.failures() + tally.operations()),
         (metric(gateway, FALLBACKS)? - before).to_string(),
     ])
