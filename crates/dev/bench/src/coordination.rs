@@ -81,7 +81,7 @@ impl Bench<'_> {
                 &self.in_turns(1, |cluster| sessions::kept_alive(options, cluster)),
             ),
             Part::Expiry => results.compare(
-                &format!("Keys of dead holders with a TTL of {} s, in a rolling restart", options.expiry_ttl.as_secs()),
+                &format!("Expiry after {} s in a rolling restart", options.expiry_ttl.as_secs()),
                 &self.together(|cluster| sessions::expiry(options, cluster)),
             ),
             Part::Locks => results.compare(

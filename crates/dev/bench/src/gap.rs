@@ -22,9 +22,8 @@ const AFTER: Duration = Duration::from_secs(6);
 const RECOVERY_PAUSE: Duration = Duration::from_secs(3);
 
 /// A kind of leader failure.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize, clap::ValueEnum)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "UPPERCASE")]
-#[value(rename_all = "UPPER")]
 pub enum LeaderFault {
     /// SIGKILL: the leader's connections close immediately.
     Kill,

@@ -31,7 +31,7 @@ pub struct PathOptions {
 /// Output options for the result tables.
 #[derive(Args, Debug)]
 pub struct TableOptions {
-    /// Also write the tables to their section of this Markdown file.
+    /// Also write the results to their section of this Markdown file, and their data files to ../data.
     #[arg(long)]
     write: Option<PathBuf>,
     /// Command to record with the tables [default: this command line].

@@ -27,7 +27,7 @@ pub struct PaperOptions {
     /// Run a tiny version, which only shows that the experiment works.
     #[arg(long)]
     smoke: bool,
-    /// Also write the results to their section of this Markdown file, and the plot to ../figures.
+    /// Also write the results to their section of this Markdown file, tables to ../data and the plot to ../figures.
     #[arg(long, value_name = "FILE")]
     write: Option<PathBuf>,
     /// Paths of the binaries and the data.

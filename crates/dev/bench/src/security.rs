@@ -65,7 +65,8 @@ pub fn measure(programs: &Programs, dir: &Path, rounds: usize, duration: Duratio
     for (name, tls) in [("plain", None), ("TLS", Some(files.tls.clone()))] {
         connections.push((name, floods::connections(&start(name, &[HTTP_TLS])?, &Credentials { tls, token: None })?));
     }
-    text += "\n| gateway connection | CPU to connect and serve a request, µs | 10,000 idle connections, MiB |\n\
+    text += "\n### Connections\n\n\
+             | gateway connection | CPU to connect and serve a request, µs | 10,000 idle connections, MiB |\n\
              | --- | ---: | ---: |\n";
     text.extend(connections.iter().map(|(name, (cpu, memory))| format!("| {name} | {cpu:.0} | {memory:.0} |\n")));
     Ok(text + &floods::handshake_flood(&mut start("handshakes", &[PEER_TLS])?, &files)?)

@@ -1,4 +1,6 @@
-//! Replaces generated sections and plots in the benchmarks page.
+//! Replaces generated sections, data files and plots in the documentation.
+
+mod data;
 
 use std::io;
 use std::path::Path;
@@ -6,7 +8,7 @@ use std::path::Path;
 const DOCUMENT: &str = "reference/benchmarks.md";
 
 /// A generated section of a document. It consists of the text between `<!-- name:begin -->` and `<!-- name:end -->`,
-/// and of the plot `docs/figures/name.svg`.
+/// of the data files in `docs/data/name`, and of the plot `docs/figures/name.svg`.
 #[derive(Clone, Copy, Debug)]
 pub struct Section<'a> {
     /// The name in the section's begin and end markers. It is also the name of the plot's file.
@@ -38,12 +40,15 @@ impl Section<'_> {
         Ok(self.write_figure(&document, svg)?)
     }
 
-    /// Atomically replaces the section's text in `document`.
+    /// Atomically replaces the section's text in `document`. The tables and the conditions of the run in `text` go to
+    /// data files, which the section links to.
     pub fn write_text(self, document: &Path, text: &str) -> Result<(), WriteError> {
         // Concurrent writers lock the directory, because the rename replaces the file.
         let directory = std::fs::File::open(document.with_file_name("."))?;
         directory.lock()?;
-        let updated = self.replaced(&std::fs::read_to_string(document)?, text)?;
+        let (text, files) = data::extract(self.name, text);
+        let updated = self.replaced(&std::fs::read_to_string(document)?, &text)?;
+        write_data(&document.with_file_name(data::directory(self.name)), &files)?;
         let temporary = document.with_extension("md.new");
         std::fs::write(&temporary, updated)?;
         Ok(std::fs::rename(temporary, document)?)
@@ -68,6 +73,18 @@ impl Section<'_> {
         }
         Err(WriteError::Markers(self.name.to_owned()))
     }
+}
+
+/// Writes `files` into `directory`, and removes the tables of earlier runs.
+fn write_data(directory: &Path, files: &[(String, String)]) -> io::Result<()> {
+    std::fs::create_dir_all(directory)?;
+    for entry in std::fs::read_dir(directory)? {
+        let path = entry?.path();
+        if path.extension().is_some_and(|extension| extension == "csv") {
+            std::fs::remove_file(path)?;
+        }
+    }
+    files.iter().try_for_each(|(name, content)| std::fs::write(directory.join(name), content))
 }
 
 #[cfg(test)]
@@ -101,10 +118,13 @@ mod tests {
         std::fs::write(docs.join(DOCUMENT), "words\n").unwrap();
         assert!(SECTION.write(&docs, "new", "<svg/>").is_err());
         assert_eq!(read(DOCUMENT), "words\n");
-        assert!(!docs.join("figures").exists());
+        assert!(!docs.join("figures").exists() && !docs.join("data").exists());
 
         std::fs::write(docs.join(DOCUMENT), format!("{BEGIN}{END}")).unwrap();
+        SECTION.write(&docs, "| old |", "<svg/>").unwrap();
+        assert_eq!(read("data/x/results.csv"), "old\n");
         SECTION.write(&docs, "new", "<svg/>").unwrap();
+        assert!(!docs.join("data/x/results.csv").exists());
         assert!(read(DOCUMENT).contains("new"));
         assert_eq!(read("figures/x.svg"), "<svg/>");
         assert_eq!(std::fs::read_dir(docs.join("reference")).unwrap().count(), 1);

@@ -62,6 +62,7 @@ fn lookups(out: &mut String, lookups: &Lookups) {
          Each lookup starts with an empty routing cache, and a reply suggests at most {HINTS} groups to ask next.\n\
          Nodes know their far links (shortcuts to distant groups), but learn no routes from gossip.\n\
          In the last column, one group in ten has just split.\n\n\
+         ### Hops\n\n\
          | groups | far links per group | from a new client | from a node | from a node, stale links |\n\
          | ---: | ---: | ---: | ---: | ---: |"
     );
@@ -79,6 +80,7 @@ fn lookups(out: &mut String, lookups: &Lookups) {
     let _ = writeln!(
         out,
         "\nWith a routing cache of at most {} groups:\n\n\
+         ### Hops with a cache\n\n\
          | case | hit rate | hops |\n| --- | ---: | ---: |",
         with_commas(TABLE)
     );
@@ -95,6 +97,7 @@ fn traffic(out: &mut String, found: &Traffic) {
          Groups probe their links every {} s and change every {} s.\n\
          Nodes are probed every {} s and report their load every {} s.\n\
          Each node retransmits a report 4 log10(n + 1) times. Descriptors are not gossiped on a large ring.\n\n\
+         ### Traffic\n\n\
          | traffic | messages/s | bytes/s |\n| --- | ---: | ---: |",
         found.descriptor_bytes,
         traffic::ENVELOPE_BYTES,
@@ -114,7 +117,7 @@ fn traffic(out: &mut String, found: &Traffic) {
 }
 
 fn memory(out: &mut String, parts: &[Part]) {
-    let _ = writeln!(out, "\n| memory | KiB |\n| --- | ---: |");
+    let _ = writeln!(out, "\n### Memory\n\n| memory | KiB |\n| --- | ---: |");
     for part in parts {
         let _ = writeln!(out, "| {} | {} |", part.name, with_commas(part.bytes / 1024));
     }
@@ -132,6 +135,7 @@ fn repair(out: &mut String, results: &Results) {
          Leaders run the policies every {} s, with hints up to {} s old, and replace a dead member after {} s.\n\
          A node starts at most {} operations in {} s and receives at most {} replicas at once.\n\
          Failure detection takes {} s, a group holds {} MiB, and a node receives {} MiB/s.\n\n\
+         ### Repair\n\n\
          | result | value |\n| --- | ---: |\n\
          | under-replicated groups with a majority | {} |\n\
          | earliest possible replacement | {:.0} s |\n\
@@ -167,7 +171,8 @@ fn repair(out: &mut String, results: &Results) {
     operations(out, repair);
     let _ = writeln!(
         out,
-        "\n| group size | majority lost in a random sample | predicted by the policies |\n| ---: | ---: | ---: |"
+        "\n### Loss\n\n\
+         | group size | majority lost in a random sample | predicted by the policies |\n| ---: | ---: | ---: |"
     );
     for lost in &repair.losses {
         let _ = writeln!(out, "| {} | {:.3} % | {:.3} % |", lost.size, lost.found * 100.0, lost.expected * 100.0);
@@ -177,7 +182,8 @@ fn repair(out: &mut String, results: &Results) {
 fn operations(out: &mut String, repair: &Repair) {
     let _ = writeln!(
         out,
-        "\n| operations by reason | before the failure | during repair | next {} s |\n\
+        "\n### Operations\n\n\
+         | operations by reason | before the failure | during repair | next {} s |\n\
              | --- | ---: | ---: | ---: |",
         repair::AFTERMATH.as_secs()
     );

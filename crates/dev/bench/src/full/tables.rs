@@ -45,7 +45,7 @@ pub(super) fn cases(compared: &[Comparison]) -> Result<String, BoxError> {
             scatter.iter().chain(etcd).map(|run| run.failures).sum::<u64>().to_string(),
         ]);
     }
-    Ok(format!("\n{}", table.text()))
+    Ok(format!("\n### Rates and latencies\n\n{}", table.text()))
 }
 
 /// Describes the results of the sustained write load. That load runs long enough for the results to include the cost of
@@ -110,7 +110,7 @@ pub(super) fn costs_table(rows: [[String; 6]; 2]) -> String {
         "final disk, MiB/node",
     ]);
     rows.into_iter().for_each(|row| table.row(row));
-    format!("\n{}", table.text())
+    format!("\n### Fill, memory and disk\n\n{}", table.text())
 }
 
 #[cfg(test)]

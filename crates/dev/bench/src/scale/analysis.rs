@@ -167,11 +167,6 @@ impl Run {
     pub fn steps(&self) -> &[Stage] {
         &self.stages[..self.stages.iter().take_while(|stage| stage.phase != Phase::Hold).count()]
     }
-
-    /// Returns the reason why a stage of the run is invalid, if any.
-    pub fn problem(&self) -> Option<String> {
-        self.stages.iter().find_map(Stage::problem)
-    }
 }
 
 /// Returns the quotient of two valid rates.

@@ -99,7 +99,7 @@ fn growth(results: &Results) -> String {
             let against = |part| ratio(stage.rate(), results.rate(Case { part, nodes: stage.nodes(), ..run.case }));
             let previous = run.steps()[..index].last();
             rows.push(vec![
-                if index == 0 { describe_growth(run) } else { String::new() },
+                describe_growth(run),
                 stage.nodes().to_string(),
                 final_rate(stage),
                 times(ratio(stage.rate(), run.stages[0].rate())),

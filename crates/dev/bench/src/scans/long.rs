@@ -57,7 +57,7 @@ pub fn measure(programs: &Programs, dir: &Path, keys: u64) -> Result<String, Box
         with_commas(keys as f64),
         took.as_secs_f64()
     );
-    text += "| single-key requests | p99 alone, ms | p99 during the scan, ms |\n| --- | --- | --- |\n";
+    text += "### Latency\n\n| single-key requests | p99 alone, ms | p99 during the scan, ms |\n| --- | --- | --- |\n";
     for op in [Op::Get, Op::Put] {
         let [without, with] =
             [&alone, &beside].map(|runs| spread(runs.iter().filter_map(|run| Some(run.of(op)?.p99_us / 1e3))));
@@ -84,7 +84,7 @@ fn watch_memory(cluster: &Cluster, gateway: SocketAddr, keys: u64) -> Result<Str
     }
     let took = scanning.join().map_err(|_| "the scan panicked")??;
     let mut text = format!("Without other load, the scan took {:.0} s.\n\n", took.as_secs_f64());
-    text += "| resident MiB | before the scan | peak |\n| --- | --- | --- |\n";
+    text += "### Memory\n\n| resident MiB | before the scan | peak |\n| --- | --- | --- |\n";
     for (index, member) in members.iter().enumerate() {
         let before = samples[0][index];
         let max = samples.iter().map(|sample| sample[index]).max().unwrap_or_default();

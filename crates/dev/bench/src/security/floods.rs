@@ -75,7 +75,9 @@ pub(super) fn competing_user(
             latencies.push(put.p99_us / 1000.0);
         }
     }
-    let mut text = "\n| competing user | PUT/s | p99, ms | failed |\n| --- | ---: | ---: | ---: |\n".to_owned();
+    let mut text =
+        "\n### Competing users\n\n| competing user | PUT/s | p99, ms | failed |\n| --- | ---: | ---: | ---: |\n"
+            .to_owned();
     for ((name, _), (rates, latencies, failed)) in others.iter().zip(results) {
         text += &format!("| {name} | {:.0} | {:.1} | {failed} |\n", median(rates), median(latencies));
     }

@@ -78,7 +78,10 @@ pub(super) fn measure(
 
 fn table(plain: &Case, cases: &[Case], found: &[(usize, Costs)]) -> String {
     let row = |name: &str, cells: [String; COLUMNS.len()]| format!("| {name} | {} |\n", cells.join(" | "));
-    let mut text = format!("\n{}", row("server CPU per request", COLUMNS.map(|(name, ..)| name.to_owned())));
+    let mut text = format!(
+        "\n### CPU per request\n\n{}",
+        row("server CPU per request", COLUMNS.map(|(name, ..)| name.to_owned()))
+    );
     text += &row("---", COLUMNS.map(|_| "---:".to_owned()));
     let of_plain = |column: usize| found.iter().map(|(_, costs)| costs[column][0]).collect();
     text += &row(&plain.name, std::array::from_fn(|column| format!("{:.1} µs", median(of_plain(column)))));

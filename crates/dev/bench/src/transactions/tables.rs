@@ -20,10 +20,10 @@ const CPU: Metric = |run| run.server_cpu_us;
 /// Renders all tables that have rows.
 pub(super) fn markdown(runs: &[Run]) -> String {
     let tables = [
-        ("Transactions as ratios to etcd", ratio_table(runs)),
-        ("Two groups against a PUT, with one connection", latency_table(runs)),
+        ("Ratios to etcd", ratio_table(runs)),
+        ("Lone transaction against lone PUT", latency_table(runs)),
         ("Contention", contention_table(runs)),
-        ("Every transaction case", case_table(runs)),
+        ("Every case", case_table(runs)),
     ];
     let tables = tables.into_iter().filter(|(_, table)| !table.is_empty());
     tables.map(|(title, table)| format!("\n### {title}\n\n{table}")).collect()

@@ -42,7 +42,7 @@ pub(super) fn tables(results: &[CaseResult]) -> String {
     let counts =
         ["kills (leaders)", "fetches", "failed", "paper", "missed", "failed posts", "violations", "lost groups"];
     let times = ["fetch p50 / p99 (ms)", "post p50 / p99 (ms)", "repair p50 / p90 / max (s)", "repaired"];
-    [table(&counts, availability), table(&times, durations)].join("\n")
+    [table(&counts, availability), table(&times, durations)].join("\n### Latencies and repairs\n\n")
 }
 
 fn availability(result: &CaseResult) -> Vec<String> {

@@ -81,7 +81,7 @@ pub(in crate::paper) fn scaling(context: Context<'_>) -> Result<Findings, BoxErr
     };
     let ratios = ratios(&results, counts[0], counts[counts.len() - 1]);
     Ok(Findings {
-        text: format!("{ratios}\n{}", rates(&results)),
+        text: format!("{ratios}\n### Rates\n\n{}", rates(&results)),
         charts: ["steady", "shifted"].into_iter().enumerate().map(chart).collect(),
     })
 }

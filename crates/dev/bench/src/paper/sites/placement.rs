@@ -63,7 +63,7 @@ pub(in crate::paper) fn run(context: Context<'_>) -> Result<Findings, BoxError> 
         let series = series.map(|(case, outcome)| Series::distribution(case.0, outcome.times[index].clone()));
         Chart::new(format!("% of writes, clients {clients}"), "latency, ms", series)
     });
-    let text = format!("{}\n{}", latency_table(&outcomes), layout_table(&outcomes, size));
+    let text = format!("### Latency\n\n{}\n### Layout\n\n{}", latency_table(&outcomes), layout_table(&outcomes, size));
     Ok(Findings { text, charts: charts.collect() })
 }
 

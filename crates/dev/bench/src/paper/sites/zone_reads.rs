@@ -60,7 +60,10 @@ pub(in crate::paper) fn run(context: Context<'_>) -> Result<Findings, BoxError> 
         rows.readers.into_iter().for_each(|row| readers.row(row));
         rows.bytes.into_iter().for_each(|row| bytes.row(row));
     }
-    Ok(Findings { text: format!("{}\n{}", readers.text(), bytes.text()), charts: Vec::new() })
+    Ok(Findings {
+        text: format!("### Latency\n\n{}\n### Traffic\n\n{}", readers.text(), bytes.text()),
+        charts: Vec::new(),
+    })
 }
 
 fn measure(context: Context<'_>, deployment: &Deployment<'_>, leader: usize) -> Result<Rows, BoxError> {
