@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Measures Scatter against etcd and a bare HTTP server on this host, and updates docs/reference/benchmarks.md.
+# Measures Scatter against etcd on this host, and updates docs/reference/benchmarks.md.
 #
 # Builds the release binaries, gets etcd through scripts/etcd.sh, and runs `scatter-bench compare`.
 # Arguments are passed on and override the defaults below: `scripts/bench.sh --rounds 1 --connections 64,256`.
