@@ -107,7 +107,7 @@ fn start_filled(options: &BackupOptions, programs: &Programs, dir: &Path, keys: 
     let (mut cluster, _) = Cluster::start_with(&setup, programs, dir)?;
     operator(&cluster)?.split_evenly(options.groups.into(), &node_ids(&cluster)?)?;
     cluster.admin = None;
-    batches::fill(cluster.nodes[0].endpoint, keys, data::pair)?;
+    batches::fill(cluster.nodes[0].http, keys, data::pair)?;
     settle(&cluster, options.settle)?;
     Ok(cluster)
 }
@@ -116,7 +116,7 @@ fn measure_etcd(options: &BackupOptions, programs: &Programs, dir: &Path, steps:
     let (keys, backups) = (options.etcd_keys, tempfile::tempdir_in(dir)?);
     eprintln!("writing {keys} keys to etcd");
     let cluster = Cluster::start_large_etcd(programs, dir)?;
-    let leader = cluster.nodes[cluster.leader()?].endpoint;
+    let leader = cluster.nodes[cluster.leader()?].http;
     etcd::fill(leader, (0..keys).map(data::pair))?;
     settle(&cluster, options.settle)?;
     let mut run = |program: &str, verb: &str, option: String, cluster: Option<&Cluster>| {
@@ -137,7 +137,7 @@ fn settle(cluster: &Cluster, limit: Duration) -> Result<(), BoxError> {
 }
 
 fn gateway(cluster: &Cluster) -> Result<SocketAddr, BoxError> {
-    Ok(cluster.gateway.as_ref().ok_or("there is no gateway")?.endpoint)
+    Ok(cluster.gateway.as_ref().ok_or("there is no gateway")?.http)
 }
 
 fn scatterctl(programs: &Programs, gateway: SocketAddr, words: &str, backups: &Path) -> Command {

@@ -6,7 +6,7 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use crate::cluster::{Cluster, ClusterError, Programs, System};
+use crate::cluster::{Cluster, Programs, System};
 use crate::error::BoxError;
 use crate::gap::{self, Failover, LeaderFault};
 use crate::interrupt;
@@ -140,11 +140,11 @@ fn rounds(settings: &Settings, clusters: &[Cluster]) -> Result<Vec<Run>, BoxErro
     Ok(runs)
 }
 
-fn target(settings: &Settings, cluster: &Cluster, route: Route) -> Result<Target, ClusterError> {
+fn target(settings: &Settings, cluster: &Cluster, route: Route) -> Result<Target, BoxError> {
     let endpoints = match (route, &cluster.gateway) {
         (Route::All, _) => cluster.endpoints(),
-        (Route::Gateway, Some(gateway)) => vec![gateway.endpoint],
-        (Route::Leader | Route::Gateway, _) => vec![cluster.nodes[cluster.leader()?].endpoint],
+        (Route::Gateway, Some(gateway)) => vec![gateway.http],
+        (Route::Leader | Route::Gateway, _) => vec![cluster.nodes[cluster.leader()?].http],
     };
     Ok(match cluster.system {
         System::Etcd => Target::Etcd { endpoints, channels: settings.channels },
@@ -213,10 +213,10 @@ fn idle_memory(clusters: &[Cluster]) -> Result<Vec<MemoryUsage>, BoxError> {
     let mut usages = Vec::new();
     for cluster in clusters {
         for member in cluster.nodes.iter().chain(&cluster.gateway) {
-            let resident = process::memory(member.server.pid())?.resident;
+            let resident = process::memory(member.pid())?.resident;
             usages.push(MemoryUsage {
                 system: cluster.system,
-                process: member.server.name().to_owned(),
+                process: member.name.clone(),
                 idle_bytes: resident,
                 peak_bytes: resident,
             });
@@ -228,8 +228,8 @@ fn idle_memory(clusters: &[Cluster]) -> Result<Vec<MemoryUsage>, BoxError> {
 fn record_peaks(usages: &mut [MemoryUsage], clusters: &[Cluster]) -> Result<(), BoxError> {
     for cluster in clusters {
         for member in cluster.nodes.iter().chain(&cluster.gateway) {
-            let peak = process::memory(member.server.pid())?.peak;
-            let name = member.server.name();
+            let peak = process::memory(member.pid())?.peak;
+            let name = member.name.as_str();
             if let Some(usage) = usages.iter_mut().find(|usage| usage.system == cluster.system && usage.process == name)
             {
                 usage.peak_bytes = peak;

@@ -114,12 +114,10 @@ impl Bench<'_> {
         let dir = tempfile::tempdir_in(self.dir)?;
         let mut cluster = Cluster::start(system, self.programs, dir.path())?;
         let outcome = measure(&mut cluster);
-        for member in cluster.gateway.iter_mut().chain(&mut cluster.nodes) {
+        for member in cluster.gateway.iter().chain(&cluster.nodes) {
             if outcome.is_err() && !interrupt::requested() {
-                eprintln!("the log of {} ends with:\n{}", member.server.name(), member.server.log_tail());
+                eprintln!("the log of {} ends with:\n{}", member.name, member.log_tail());
             }
-            // An orderly shutdown takes seconds, and the data is not needed again.
-            member.server.kill()?;
         }
         outcome
     }

@@ -9,7 +9,6 @@ use crate::error::BoxError;
 use crate::interrupt;
 use crate::load::{self, Length, Plan, Target};
 use crate::measure::longest_gap;
-use crate::process::Signal;
 use crate::workload::Workload;
 
 /// Number of concurrent writers.
@@ -65,14 +64,14 @@ fn trial(cluster: &mut Cluster, loss: LeaderFault) -> Result<Failover, BoxError>
     interrupt::sleep(BEFORE)?;
     let event = Instant::now();
     match loss {
-        LeaderFault::Kill => cluster.nodes[leader].server.kill()?,
-        LeaderFault::Stop => cluster.nodes[leader].server.signal(Signal::Stop)?,
+        LeaderFault::Kill => cluster.nodes[leader].process().kill()?,
+        LeaderFault::Stop => cluster.nodes[leader].process_ref().signal(libc::SIGSTOP)?,
     }
     let end = running.window().until;
     let tally = running.finish()?;
     match loss {
-        LeaderFault::Kill => cluster.nodes[leader].restart()?,
-        LeaderFault::Stop => cluster.nodes[leader].server.signal(Signal::Continue)?,
+        LeaderFault::Kill => cluster.nodes[leader].launch()?,
+        LeaderFault::Stop => cluster.nodes[leader].process_ref().signal(libc::SIGCONT)?,
     }
     interrupt::check()?;
     cluster.wait_ready()?;

@@ -2,7 +2,7 @@
 //!
 //! - A [`load::Plan`] describes a load, which [`http_load`], [`client_load`] or [`etcd`] generates. The generators draw
 //!   operations from a [`workload::OpSource`] and record results in a [`measure::Tally`].
-//! - [`cluster`] and [`process`] run the servers, optionally under a CPU [`quota`].
+//! - [`cluster`] runs the servers, and [`process`] reads their resource usage.
 //! - [`compare`], [`groups`], [`scans`], [`full`], [`security`], [`neighbours`], [`scale`], [`backup`],
 //!   [`transactions`], [`coordination`], [`field`], [`chirp`] and [`paper`] implement the subcommands of those names.
 
@@ -34,7 +34,6 @@ pub mod options;
 pub mod paper;
 pub mod probe;
 pub mod process;
-pub mod quota;
 pub mod report;
 pub mod response;
 pub mod scale;

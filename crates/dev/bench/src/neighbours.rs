@@ -62,16 +62,16 @@ pub fn measure(options: &NeighbourOptions, programs: &Programs, dir: &Path) -> R
 fn row(cluster: &Cluster, neighbour: Neighbour, duration: Duration) -> Result<String, BoxError> {
     let gateway = cluster.gateway.as_ref().ok_or("there is no gateway")?;
     let own = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    own.block_on(neighbour.prepare(gateway.endpoint))?;
+    own.block_on(neighbour.prepare(gateway.http))?;
     // This run is not measured. It gives the nodes time to flush and compact the values that `prepare` wrote for the
     // noisy neighbour.
-    own.block_on(steady(gateway.endpoint, duration / 2))?;
-    let (alone, failed_alone) = own.block_on(steady(gateway.endpoint, duration))?;
+    own.block_on(steady(gateway.http, duration / 2))?;
+    let (alone, failed_alone) = own.block_on(steady(gateway.http, duration))?;
     let ballots =
         || highest(cluster, "scatter_ballots_total")?.ok_or(BoxError::from("no node exports scatter_ballots_total"));
     let (ballots_before, counts) = (ballots()?, Arc::default());
-    let running = neighbour.start(gateway.endpoint, &counts)?;
-    let (beside, failed) = own.block_on(steady(gateway.endpoint, duration))?;
+    let running = neighbour.start(gateway.http, &counts)?;
+    let (beside, failed) = own.block_on(steady(gateway.http, duration))?;
     let [served, refused] = [&counts.served, &counts.failed].map(|count| count.load(Ordering::Relaxed));
     drop(running);
     let turn = highest(cluster, "scatter_consensus_longest_turn_seconds")?;
@@ -81,7 +81,7 @@ fn row(cluster: &Cluster, neighbour: Neighbour, duration: Duration) -> Result<St
         failed_alone + failed,
         ballots()? - ballots_before,
         turn.map_or("–".to_owned(), |seconds| format!("{:.0}", seconds * 1e3)),
-        process::memory(gateway.server.pid())?.peak >> 20,
+        process::memory(gateway.pid())?.peak >> 20,
     ))
 }
 

@@ -1,14 +1,13 @@
 //! Blocking one-off HTTP requests, for readiness checks, status and metrics.
 
-use std::io::{self, Read, Write};
-use std::net::{SocketAddr, TcpStream};
+use std::io;
+use std::net::SocketAddr;
 use std::time::Duration;
 
-use crate::error::BoxError;
-use crate::response::parse_head;
+use scatter_testbed::http::Request;
 
-/// Maximum response size, in bytes. This is enough for `/v1/ring` with several thousand groups.
-const MAX_RESPONSE_BYTES: u64 = 64 << 20;
+use crate::error::BoxError;
+
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Sends a GET on a new connection. Returns the status and the body.
@@ -34,25 +33,9 @@ pub(crate) fn send(
     body: &str,
     timeout: Duration,
 ) -> io::Result<(u16, Vec<u8>)> {
-    let mut stream = TcpStream::connect_timeout(&endpoint, timeout)?;
-    stream.set_read_timeout(Some(timeout))?;
-    stream.set_write_timeout(Some(timeout))?;
-    let mut request = format!("{method} {path} HTTP/1.1\r\nhost: {endpoint}\r\nconnection: close\r\n");
-    if !body.is_empty() {
-        request += &format!("content-type: application/json\r\ncontent-length: {}\r\n", body.len());
-    }
-    request += "\r\n";
-    request += body;
-    stream.write_all(request.as_bytes())?;
-    let mut response = Vec::new();
-    stream.take(MAX_RESPONSE_BYTES).read_to_end(&mut response)?;
-    let head = parse_head(&response).map_err(io::Error::other)?.ok_or(io::ErrorKind::UnexpectedEof)?;
-    let body = response.split_off(head.head_bytes);
-    if body.len() as u64 == head.body_bytes {
-        Ok((head.status, body))
-    } else {
-        Err(io::ErrorKind::UnexpectedEof.into())
-    }
+    let headers: &[&str] = if body.is_empty() { &[] } else { &["Content-Type: application/json"] };
+    let reply = Request { timeout, headers, body: body.as_bytes(), ..Request::new(method, path) }.call(endpoint)?;
+    Ok((reply.status, reply.body))
 }
 
 /// Fetches a node's `/v1/status`.
@@ -73,6 +56,7 @@ pub(crate) fn metric(endpoint: SocketAddr, name: &str) -> Result<f64, BoxError> 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::io::{Read, Write};
     use std::net::TcpListener;
 
     fn get_with_response(response: &'static [u8]) -> io::Result<(u16, Vec<u8>)> {

@@ -1,10 +1,7 @@
-//! Starts and stops server processes, and reads their resource usage. Only child processes are ever signalled.
+//! Reads the resource usage of processes.
 
-use std::fs::File;
 use std::io;
-use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
 use crate::error::BoxError;
@@ -13,127 +10,6 @@ use crate::interrupt;
 /// The nodes count as idle if they use less than this much CPU time per second. They are then assumed to have finished
 /// applying, flushing and compacting.
 const MAX_IDLE_CPU: Duration = Duration::from_millis(150);
-/// Time between SIGTERM and SIGKILL.
-const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
-const POLL_INTERVAL: Duration = Duration::from_millis(10);
-
-/// A signal for a server process.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Signal {
-    /// SIGKILL.
-    Kill,
-    /// SIGSTOP. To its peers, a stopped process looks like a failed host.
-    Stop,
-    /// SIGCONT.
-    Continue,
-    /// SIGTERM.
-    Terminate,
-}
-
-/// A server process that is terminated on drop.
-pub struct Server {
-    name: String,
-    child: Child,
-    log: PathBuf,
-}
-
-impl Server {
-    /// Starts `command` and appends its output to `log`.
-    ///
-    /// The kernel kills the server when the calling thread exits, including when this program crashes. That thread must
-    /// therefore outlive the server.
-    pub fn start(name: &str, mut command: Command, log: &Path) -> io::Result<Self> {
-        let output = File::options().create(true).append(true).open(log)?;
-        command.stdin(Stdio::null()).stdout(output.try_clone()?).stderr(output);
-        // With a separate process group, Ctrl-C reaches only this program, which then shuts the server down cleanly.
-        command.process_group(0);
-        let me = std::process::id();
-        // SAFETY: between fork and exec only two async-signal-safe calls are made, and no memory is allocated.
-        unsafe {
-            command.pre_exec(move || {
-                if libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL) != 0 {
-                    return Err(io::Error::last_os_error());
-                }
-                // The parent may have exited before `prctl` took effect.
-                if libc::getppid() as u32 != me {
-                    return Err(io::ErrorKind::NotConnected.into());
-                }
-                Ok(())
-            });
-        }
-        Ok(Self { name: name.to_owned(), child: command.spawn()?, log: log.to_owned() })
-    }
-
-    /// Returns the server's name in reports.
-    pub fn name(&self) -> &str {
-        &self.name
-    }
-
-    /// Returns the process ID.
-    pub fn pid(&self) -> u32 {
-        self.child.id()
-    }
-
-    /// Returns the exit status, or `None` if the process is still running.
-    pub fn exit_status(&mut self) -> Option<ExitStatus> {
-        self.child.try_wait().ok().flatten()
-    }
-
-    /// Returns the last lines of the server's log, for error messages.
-    pub fn log_tail(&self) -> String {
-        let text = std::fs::read(&self.log).unwrap_or_default();
-        let text = String::from_utf8_lossy(&text);
-        let lines: Vec<&str> = text.lines().collect();
-        lines[lines.len().saturating_sub(12)..].join("\n")
-    }
-
-    /// Sends a signal.
-    pub fn signal(&self, signal: Signal) -> io::Result<()> {
-        let number = match signal {
-            Signal::Kill => libc::SIGKILL,
-            Signal::Stop => libc::SIGSTOP,
-            Signal::Continue => libc::SIGCONT,
-            Signal::Terminate => libc::SIGTERM,
-        };
-        let pid = libc::pid_t::try_from(self.pid()).map_err(io::Error::other)?;
-        // SAFETY: `kill` takes no pointers. The child has not been reaped, so its pid cannot have been reused.
-        if unsafe { libc::kill(pid, number) } == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
-    }
-
-    /// Kills the process and waits for it to exit.
-    pub fn kill(&mut self) -> io::Result<()> {
-        if self.exit_status().is_none() {
-            self.signal(Signal::Kill)?;
-            self.child.wait()?;
-        }
-        Ok(())
-    }
-
-    /// Sends SIGTERM and waits for the process to exit. Kills it after `patience`.
-    pub(crate) fn end(&mut self, patience: Duration) -> io::Result<()> {
-        if self.exit_status().is_some() {
-            return Ok(());
-        }
-        self.signal(Signal::Continue)?;
-        self.signal(Signal::Terminate)?;
-        let deadline = Instant::now() + patience;
-        while Instant::now() < deadline {
-            if self.exit_status().is_some() {
-                return Ok(());
-            }
-            std::thread::sleep(POLL_INTERVAL);
-        }
-        self.kill()
-    }
-}
-
-impl Drop for Server {
-    fn drop(&mut self) {
-        if let Err(error) = self.end(SHUTDOWN_TIMEOUT) {
-            eprintln!("{} (pid {}) could not be terminated: {error}", self.name, self.pid());
-        }
-    }
-}
 
 /// Returns the user and system CPU time of a process, including threads that have exited.
 pub fn cpu_time(pid: u32) -> io::Result<Duration> {
@@ -264,29 +140,5 @@ mod tests {
             (has_run, time("spin"))
         };
         assert_eq!(spinning.spawn(spins).unwrap().join().unwrap(), (true, Duration::ZERO));
-    }
-
-    #[test]
-    fn drop_terminates_a_stopped_server() {
-        let dir = tempfile::tempdir().unwrap();
-        let mut command = Command::new("sleep");
-        command.arg("600");
-        let server = Server::start("sleep", command, &dir.path().join("log")).unwrap();
-        let pid = server.pid();
-        server.signal(Signal::Stop).unwrap();
-        drop(server);
-        assert!(cpu_time(pid).is_err(), "pid {pid} is still running");
-    }
-
-    #[test]
-    fn log_tail_is_available_after_exit() {
-        let dir = tempfile::tempdir().unwrap();
-        let mut command = Command::new("sh");
-        command.args(["-c", "echo one; echo two >&2; exit 3"]);
-        let mut server = Server::start("sh", command, &dir.path().join("log")).unwrap();
-        let status = server.child.wait().unwrap();
-        assert_eq!(status.code(), Some(3));
-        assert_eq!(server.log_tail(), "one\ntwo");
-        server.kill().unwrap();
     }
 }

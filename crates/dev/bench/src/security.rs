@@ -92,7 +92,7 @@ fn plan(
 }
 
 fn gateway(cluster: &Cluster) -> Vec<SocketAddr> {
-    cluster.gateway.iter().map(|gateway| gateway.endpoint).collect()
+    cluster.gateway.iter().map(|gateway| gateway.http).collect()
 }
 
 fn median(mut values: Vec<f64>) -> f64 {

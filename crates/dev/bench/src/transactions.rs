@@ -78,8 +78,8 @@ fn run_all(
         };
         let endpoints = match (turn.route, &cluster.gateway) {
             (Route::All, _) => cluster.endpoints(),
-            (Route::Gateway, Some(gateway)) => vec![gateway.endpoint],
-            (Route::Leader | Route::Gateway, _) => vec![cluster.nodes[leader].endpoint],
+            (Route::Gateway, Some(gateway)) => vec![gateway.http],
+            (Route::Leader | Route::Gateway, _) => vec![cluster.nodes[leader].http],
         };
         let pids = cluster.pids(turn.route == Route::Gateway);
         let run =

@@ -1,6 +1,5 @@
 //! Tests the load generator against the bare HTTP server.
 
-use std::net::TcpListener;
 use std::time::Duration;
 
 use scatter_bench::load::{self, Length, Plan, Target};
@@ -9,7 +8,8 @@ use scatter_bench::{floor, probe};
 
 #[test]
 fn only_filled_keys_are_readable() {
-    let listen = TcpListener::bind("127.0.0.1:0").and_then(|listener| listener.local_addr()).unwrap();
+    let port = scatter_testbed::ports::reserve().unwrap();
+    let listen = port.address;
     std::thread::spawn(move || floor::serve(listen));
     while !probe::get(listen, "/readyz", Duration::from_secs(1)).is_ok_and(|(status, _)| status == 200) {
         std::thread::yield_now();

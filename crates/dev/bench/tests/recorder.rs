@@ -27,7 +27,7 @@ fn stages_follow_each_other_and_an_exited_server_is_an_error() {
     recorder.stage(&mut clusters, Phase::Base, StageEnd::exactly(1)).unwrap();
     recorder.stop_load().unwrap();
     recorder.stage(&mut clusters, Phase::Grow, StageEnd::exactly(1)).unwrap();
-    clusters[0].nodes[0].server.kill().unwrap();
+    clusters[0].nodes[0].process().kill().unwrap();
     let error = recorder.stage(&mut clusters, Phase::Hold, StageEnd::exactly(1)).unwrap_err();
     assert!(error.to_string().starts_with("floor exited"), "{error}");
 

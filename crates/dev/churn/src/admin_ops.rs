@@ -5,11 +5,11 @@ use crate::events::Events;
 use crate::interrupt;
 use crate::lifetime;
 use crate::options::Options;
-use crate::ring::{Group, RING_SIZE, Ring, position};
 use crate::timeline::{Mark, Timeline};
-use scatter_e2e::http::Reply;
-use scatter_e2e::operator::Operator;
 use scatter_sim::random::Random;
+use scatter_testbed::http::Reply;
+use scatter_testbed::operator::Operator;
+use scatter_testbed::ring::{Group, RING_SIZE, Ring, position};
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -88,7 +88,7 @@ impl<'a> AdminOps<'a> {
     }
 
     fn ring(&self) -> Option<Ring> {
-        self.operator.try_ring(RING_TIMEOUT).map(|document| Ring::parse(&document))
+        self.operator.try_ring(RING_TIMEOUT).ok()
     }
 
     /// Runs one admin operation. Returns true if it succeeded.
@@ -118,9 +118,9 @@ impl<'a> AdminOps<'a> {
             while !is_done && !interrupt::requested() {
                 assert!(began.elapsed() < SETUP_TIMEOUT, "the ring was not split into {wanted} groups in time");
                 is_done = self.ring().filter(Ring::is_complete).is_some_and(|ring| {
-                    let Some(group) = ring.groups.iter().rev().find(|group| group.span().0 <= at) else { return false };
+                    let Some(group) = ring.groups.iter().rev().find(|group| group.span.0 <= at) else { return false };
                     let body = json!({ "at": position(at) }).to_string();
-                    group.span().0 == at || self.run("first split", "split", group, &body)
+                    group.span.0 == at || self.run("first split", "split", group, &body)
                 });
             }
         }
@@ -141,12 +141,12 @@ impl<'a> AdminOps<'a> {
         let size = self.options.group_size;
         let wanted: Vec<&String> = (0..size).map(|step| &nodes[(number * size + step) % nodes.len()]).collect();
         let add: Vec<&&String> = wanted.iter().filter(|node| !group.voters.contains(node)).collect();
-        let remove: Vec<&String> = group.members().filter(|member| !wanted.contains(member)).collect();
+        let remove: Vec<&String> = group.members.iter().filter(|member| !wanted.contains(member)).collect();
         let leader = wanted[number % size];
         if !add.is_empty() {
             let body = json!({ "add": add, "remove": remove }).to_string();
             self.run("first spread", "members", group, &body);
-        } else if group.leader.as_ref() != Some(leader) {
+        } else if group.leader != *leader {
             self.run("first spread", "transfer-leader", group, &json!({ "to": leader }).to_string());
         } else {
             return true;
@@ -163,7 +163,7 @@ impl<'a> AdminOps<'a> {
             let Some(ring) = self.ring() else { continue };
             let alive = self.events.alive();
             let members =
-                |group: &Group| group.members().map(|node| (group.id.clone(), node.clone())).collect::<Vec<_>>();
+                |group: &Group| group.members.iter().map(|node| (group.id.clone(), node.clone())).collect::<Vec<_>>();
             let learners =
                 |group: &Group| group.learners.iter().map(|node| (group.id.clone(), node.clone())).collect::<Vec<_>>();
             missed.observe(ring.groups.iter().flat_map(members).filter(|(_, node)| !alive.contains(node)));
@@ -175,9 +175,9 @@ impl<'a> AdminOps<'a> {
                         missed.has_held_for(group, node, self.options.replace_dead_after)
                             || learning.has_held_for(group, node, LEARNER_TIMEOUT)
                     };
-                    let remove: Vec<&String> = group.members().filter(is_due).collect();
+                    let remove: Vec<&String> = group.members.iter().filter(is_due).collect();
                     let stays = |node: &&String| alive.contains(*node) && !remove.contains(node);
-                    let needed = self.options.group_size.saturating_sub(group.members().filter(stays).count());
+                    let needed = self.options.group_size.saturating_sub(group.members.iter().filter(stays).count());
                     let add: Vec<String> = ring.candidates(group, &alive).into_iter().take(needed).collect();
                     if remove.is_empty() || add.len() < needed {
                         continue;
@@ -211,7 +211,7 @@ impl<'a> AdminOps<'a> {
     fn run_one_random(&self, ring: &Ring, random: &mut Random) -> bool {
         let groups = &ring.groups;
         let group = random.pick(groups);
-        let (from, to) = group.span();
+        let (from, to) = group.span;
         let count = groups.len();
         let (min, max) = (self.options.groups.div_ceil(2), self.options.groups * 2);
         match random.below(6) {
@@ -226,18 +226,17 @@ impl<'a> AdminOps<'a> {
                 self.run("merge", "merge", group, &json!({ "side": side }).to_string())
             }
             2 => {
-                let Some(next) = groups.iter().find(|next| next.span().0 == to % RING_SIZE && next.id != group.id)
-                else {
+                let Some(next) = groups.iter().find(|next| next.span.0 == to % RING_SIZE && next.id != group.id) else {
                     return false;
                 };
-                let next = next.span();
+                let next = next.span;
                 let (low, high) = (from + (to - from) / 2, to + (next.1 - next.0) / 2);
                 let boundary = low + u128::from(random.below(u64::try_from(high - low).unwrap_or(u64::MAX)));
                 self.run("repartition", "repartition", group, &json!({ "boundary": position(boundary) }).to_string())
             }
             3 | 4 => {
                 let alive = self.events.alive();
-                let leaves = group.members().find(|member| alive.contains(*member) && random.permille(400));
+                let leaves = group.members.iter().find(|member| alive.contains(*member) && random.permille(400));
                 let comes = ring.candidates(group, &alive).into_iter().next();
                 let (Some(leaves), Some(comes)) = (leaves, comes) else { return false };
                 self.run("swap", "members", group, &json!({ "add": [comes], "remove": [leaves] }).to_string())

@@ -3,11 +3,11 @@
 use crate::histories::{Histories, Turn};
 use crate::options::Options;
 use crate::timeline::{Kind, Outcome, Timeline};
-use scatter_e2e::http::{Connection, Reply, Request, RequestError};
 use scatter_sim::history::{
     Change, End, Guard, KeyIndex, Operation, Request as HistoryRequest, Response, ValueId, VersionNumber,
 };
 use scatter_sim::random::Random;
+use scatter_testbed::http::{Connection, Reply, Request, RequestError};
 use std::net::SocketAddr;
 use std::sync::Mutex;
 use std::sync::PoisonError;

@@ -1,6 +1,6 @@
 //! Measures how long dead nodes remain voters of their groups.
 
-use crate::ring::Ring;
+use scatter_testbed::ring::Ring;
 use std::collections::BTreeMap;
 use std::time::Instant;
 
@@ -56,7 +56,7 @@ impl DeadVoters {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ring::Group;
+    use scatter_testbed::ring::Group;
 
     fn ring(groups: &[(&str, &[&str])]) -> Ring {
         let group = |(id, voters): &(&str, &[&str])| Group {

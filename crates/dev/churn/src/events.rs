@@ -1,6 +1,6 @@
 //! The event log of a run, and the set of live nodes.
 
-use crate::ring::Nodes;
+use scatter_testbed::ring::Nodes;
 use std::fs::File;
 use std::io::{self, Write};
 use std::path::Path;

@@ -8,12 +8,12 @@ use crate::events::Events;
 use crate::lifetime;
 use crate::member_reads;
 use crate::options::{Options, Replace};
-use crate::ring::Ring;
 use crate::timeline::{Mark, Timeline};
 use scatter_e2e::cluster::{Cluster, Member};
-use scatter_e2e::http::Request;
-use scatter_e2e::operator::Operator;
 use scatter_sim::random::Random;
+use scatter_testbed::http::Request;
+use scatter_testbed::operator::Operator;
+use scatter_testbed::ring::Ring;
 use scatter_testbed::sites::Site;
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -27,8 +27,6 @@ const PROBE_TIMEOUT: Duration = Duration::from_millis(300);
 const RING_TIMEOUT: Duration = Duration::from_secs(5);
 /// Number of dead nodes whose logs are kept and whose ports stay reserved.
 const MAX_DEAD: usize = 200;
-/// Number of log bytes reported for a process that exited unexpectedly.
-const LOG_TAIL_BYTES: usize = 3_000;
 
 /// The running cluster, and the schedule for killing and starting its nodes.
 pub(crate) struct Fleet<'a> {
@@ -140,7 +138,7 @@ impl<'a> Fleet<'a> {
 
     /// Fetches the ring from the admin server. Returns `None` on failure.
     pub(crate) fn ring(&self) -> Option<Ring> {
-        self.operator().try_ring(RING_TIMEOUT).map(|document| Ring::parse(&document))
+        self.operator().try_ring(RING_TIMEOUT).ok()
     }
 
     /// Fetches the ring. Records which voters were replaced, and whether any group lacks a live majority.
@@ -193,13 +191,13 @@ impl<'a> Fleet<'a> {
     /// gateway or admin server is restarted.
     pub(crate) fn detect_exits(&mut self) {
         for index in (0..self.states.len()).rev() {
-            let Some(exit_report) = exit_report(&mut self.cluster.nodes[index]) else { continue };
+            let Some(exit_report) = self.cluster.nodes[index].exit_report() else { continue };
             self.record_exit(exit_report);
             self.remove_node(index);
         }
         let mut ended = Vec::new();
         for member in self.cluster.gateway.iter_mut().chain(&mut self.cluster.admin).chain(&mut self.site_gateways) {
-            if let Some(exit_report) = exit_report(member) {
+            if let Some(exit_report) = member.exit_report() {
                 ended.push(exit_report);
                 member.restart();
             }
@@ -279,7 +277,7 @@ impl<'a> Fleet<'a> {
         let lived = state.began.elapsed().as_secs_f64();
         self.counts.lived.push(lived);
         let led = match (&state.id, &ring) {
-            (Some(id), Some(ring)) => ring.groups.iter().filter(|group| group.leader.as_ref() == Some(id)).count(),
+            (Some(id), Some(ring)) => ring.groups.iter().filter(|group| group.leader == *id).count(),
             _ => 0,
         };
         self.counts.leaders += u64::from(led > 0);
@@ -312,14 +310,6 @@ impl<'a> Fleet<'a> {
             let _ = std::fs::remove_file(self.cluster.dir().join(format!("{}.log", oldest.name)));
         }
     }
-}
-
-/// Returns the exit status and the end of the log, or `None` if the process is still running.
-fn exit_report(member: &mut Member) -> Option<String> {
-    let status = member.process().exit_status()?;
-    let log = member.output();
-    let last = String::from_utf8_lossy(&log.as_bytes()[log.len().saturating_sub(LOG_TAIL_BYTES)..]).into_owned();
-    Some(format!("{} exited unexpectedly: {status}; its log ends with:\n{last}", member.name))
 }
 
 /// Returns the node settings other than addresses.

@@ -35,7 +35,6 @@ mod options;
 mod paper;
 mod plot;
 mod report;
-mod ring;
 mod timeline;
 mod txn;
 
@@ -108,7 +107,7 @@ fn run(options: &Options) -> Result<bool, Error> {
     if let Some(problem) = options.problem() {
         return Err(Error::Options(problem));
     }
-    scatter_e2e::programs::set_dir(programs(options.programs.clone(), &["scatterctl"])?);
+    scatter_testbed::programs::set_dir(programs(options.programs.clone(), &["scatterctl"])?);
     std::fs::create_dir_all(&options.out).map_err(at(&options.out))?;
     let path = options.out.join("events.log");
     let events = Events::create(&path).map_err(at(&path))?;
@@ -152,8 +151,7 @@ fn run(options: &Options) -> Result<bool, Error> {
 
 /// Returns the directory with Scatter's servers and with `tools`.
 fn programs(chosen: Option<PathBuf>, tools: &[&str]) -> Result<PathBuf, Error> {
-    let own = || std::env::current_exe().ok()?.parent().map(Path::to_owned);
-    let folder = chosen.or_else(own).unwrap_or_default();
+    let folder = scatter_testbed::programs::dir_or_own(chosen.as_deref());
     match SERVERS.iter().chain(tools).map(|name| folder.join(name)).find(|path| !path.is_file()) {
         Some(missing) => Err(Error::Program(missing)),
         None => Ok(folder),

@@ -1,6 +1,6 @@
 //! Runs a short churn test with real processes.
 
-use scatter_e2e::programs;
+use scatter_testbed::programs;
 use std::process::Command;
 
 #[test]

@@ -1,17 +1,17 @@
 //! A cluster of real processes that keeps its data in a temporary directory.
 
-use crate::http::{self, Reply, Request, RequestError};
-use crate::ports::{self, Port};
-use crate::process::Process;
+use crate::http::{self, Reply, RequestError};
 use crate::{programs, wait};
 use scatter_testbed::disk::SlowDisk;
+pub use scatter_testbed::member::Member;
+use scatter_testbed::member::{peers, set_founders};
 use scatter_testbed::sites::Site;
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
-use std::process::{Command, ExitStatus, Stdio};
+use std::path::Path;
+use std::sync::Arc;
 use tempfile::TempDir;
 
 /// Default settings of test nodes. Small log segments keep the tests from spending their time on zero-filling files.
@@ -43,213 +43,6 @@ pub const RESILIENCE_ONLY: [(&str, &str); 9] = [
     ("policy.leaders", "false"),
     ("policy.latency", "false"),
 ];
-
-/// Number of lines that a failed test prints from the end of each log.
-const LOG_TAIL_LINES: usize = 30;
-
-/// A node, gateway or admin server: its settings, and its process if it is running.
-#[derive(Debug)]
-pub struct Member {
-    /// Name used in file names and failure messages.
-    pub name: String,
-    /// HTTP listen address.
-    pub http: SocketAddr,
-    /// Peer listen address. Only nodes use it.
-    pub peer: SocketAddr,
-    /// Data directory. Only nodes use it.
-    pub data: PathBuf,
-    program: PathBuf,
-    settings: Vec<(String, String)>,
-    environment: Vec<(String, String)>,
-    log: PathBuf,
-    process: Option<Process>,
-    site: Option<Site>,
-    _ports: [Port; 2],
-}
-
-impl Member {
-    fn new(program: &'static str, name: &str, dir: &Path) -> Self {
-        let ports = [ports::reserve(), ports::reserve()];
-        let mut member = Self {
-            name: name.to_owned(),
-            http: ports[0].address,
-            peer: ports[1].address,
-            data: dir.join(name),
-            program: programs::path(program),
-            settings: Vec::new(),
-            environment: Vec::new(),
-            log: dir.join(format!("{name}.log")),
-            process: None,
-            site: None,
-            _ports: ports,
-        };
-        // Reset the credentials, because an earlier cluster in this process may have used the same address.
-        http::set_default_credentials(member.http, http::Credentials::default());
-        member.set("http.listen", &member.http.to_string());
-        member
-    }
-
-    fn move_to(&mut self, site: &Site) {
-        self.http.set_ip(site.address.into());
-        self.peer.set_ip(site.address.into());
-        self.set("http.listen", &self.http.to_string());
-        self.site = Some(site.clone());
-    }
-
-    /// Changes a setting. Takes effect at the next start.
-    pub fn set(&mut self, key: &str, value: &str) {
-        self.settings.retain(|(known, _)| known != key);
-        self.settings.push((key.to_owned(), value.to_owned()));
-    }
-
-    /// Removes the settings whose keys start with one of `prefixes`. Takes effect at the next start.
-    pub fn unset(&mut self, prefixes: &[&str]) {
-        self.settings.retain(|(key, _)| !prefixes.iter().any(|prefix| key.starts_with(prefix)));
-    }
-
-    /// Replaces the executable. Takes effect at the next start.
-    pub fn set_executable(&mut self, program: PathBuf) {
-        self.program = program;
-    }
-
-    /// Sets an environment variable. Takes effect at the next start.
-    pub fn set_env(&mut self, name: &str, value: &str) {
-        self.environment.retain(|(known, _)| known != name);
-        self.environment.push((name.to_owned(), value.to_owned()));
-    }
-
-    /// Returns the command that starts the server.
-    #[must_use]
-    pub fn command(&self) -> Command {
-        let mut command = Command::new(&self.program);
-        for (key, value) in &self.settings {
-            command.arg("--set").arg(format!("{key}={value}"));
-        }
-        command.envs(self.environment.iter().map(|(name, value)| (name, value)));
-        if let Some(site) = &self.site {
-            site.confine(&mut command);
-        }
-        command
-    }
-
-    /// Starts the server.
-    ///
-    /// # Panics
-    /// If the server is already running.
-    pub fn start(&mut self) {
-        assert!(self.process.is_none(), "{} is already running", self.name);
-        self.process = Some(Process::start(&self.name, self.command(), &self.log));
-    }
-
-    /// Starts the server with its standard error redirected away from the log file.
-    ///
-    /// # Panics
-    /// If the server is already running.
-    pub fn start_with_stderr(&mut self, stderr: Stdio) {
-        assert!(self.process.is_none(), "{} is already running", self.name);
-        self.process = Some(Process::start_with(&self.name, self.command(), &self.log, stderr));
-    }
-
-    /// Changes the path of the log file. Takes effect at the next start.
-    pub fn log_to(&mut self, log: PathBuf) {
-        self.log = log;
-    }
-
-    /// Returns the server's process.
-    ///
-    /// # Panics
-    /// If the server is not running.
-    pub fn process(&mut self) -> &mut Process {
-        self.process.as_mut().unwrap_or_else(|| panic!("{} is not running", self.name))
-    }
-
-    /// True if the test has started the server and has not stopped it.
-    #[must_use]
-    pub fn is_running(&self) -> bool {
-        self.process.is_some()
-    }
-
-    /// Kills the server with SIGKILL.
-    pub fn kill(&mut self) {
-        self.process().kill();
-        self.process = None;
-    }
-
-    /// Sends SIGTERM and waits for the server to exit.
-    pub fn terminate(&mut self) -> ExitStatus {
-        self.process().terminate();
-        self.wait()
-    }
-
-    /// Waits for the server to exit.
-    pub fn wait(&mut self) -> ExitStatus {
-        let status = self.process().wait();
-        self.process = None;
-        status
-    }
-
-    /// Kills the server and starts it again.
-    pub fn restart(&mut self) {
-        self.kill();
-        self.start();
-    }
-
-    /// Returns the server's output since its first start.
-    #[must_use]
-    pub fn output(&self) -> String {
-        String::from_utf8_lossy(&std::fs::read(&self.log).unwrap_or_default()).into_owned()
-    }
-
-    /// Waits until the log contains `text`. Lines can appear late, because a background thread writes the log.
-    pub fn wait_for_log(&self, text: &str) {
-        wait::until_true(&format!("{} logs \"{text}\"", self.name), || self.output().contains(text));
-    }
-
-    /// Waits until `/readyz` returns 200.
-    ///
-    /// # Panics
-    /// If the server exits or the wait times out.
-    pub fn wait_ready(&mut self) {
-        let description = format!("{} is ready", self.name);
-        wait::until_true(&description, || {
-            if let Some(status) = self.process().exit_status() {
-                panic!("{} exited unexpectedly: {status}\n{}", self.name, last_lines(&self.output()));
-            }
-            http::get(self.http, "/readyz").is_ok_and(|reply| reply.status == 200)
-        });
-    }
-
-    /// Returns the node's `/v1/status`, retrying until the node replies.
-    #[must_use]
-    pub fn status(&self) -> Value {
-        let description = format!("{} returns its status", self.name);
-        wait::until(&description, || self.try_status())
-    }
-
-    /// Returns the node's `/v1/status`, or `None` if the request fails.
-    #[must_use]
-    pub fn try_status(&self) -> Option<Value> {
-        let reply = Request { timeout: std::time::Duration::from_secs(2), ..Request::new("GET", "/v1/status") };
-        reply.call(self.http).ok().filter(|reply| reply.status == 200).map(|reply| reply.json())
-    }
-
-    /// Returns the node's ID.
-    ///
-    /// # Panics
-    /// If the status contains no ID.
-    #[must_use]
-    pub fn id(&self) -> String {
-        text(&self.status()["node"]["id"])
-    }
-
-    /// Returns the role of the node's first replica. The result is empty if the node is unreachable or has no replica.
-    #[must_use]
-    pub fn role(&self) -> String {
-        self.try_status()
-            .and_then(|status| status["replicas"][0]["role"].as_str().map(str::to_owned))
-            .unwrap_or_default()
-    }
-}
 
 /// A set of nodes with an optional gateway and admin server.
 #[derive(Debug)]
@@ -300,30 +93,29 @@ impl Cluster {
         for _ in 0..node_count {
             cluster.push_node(settings);
         }
-        let list = cluster.peers();
-        for node in &mut cluster.nodes {
-            node.set("cluster.founders", &list);
-        }
+        set_founders(&mut cluster.nodes);
         cluster
     }
 
     /// Configures a node that will join the cluster, without starting it. Returns the node's index.
     pub fn push_node(&mut self, settings: &[(&str, &str)]) -> usize {
         self.nodes_created += 1;
-        let mut node = Member::new("scatter-node", &format!("node-{}", self.nodes_created), self.dir.path());
         let population = |site: &&Site| self.nodes.iter().filter(|node| node.peer.ip() == site.address).count();
-        if let Some(site) = self.sites.iter().min_by_key(population) {
-            node.move_to(site);
+        let site = self.sites.iter().min_by_key(population);
+        let mut node = self.member("scatter-node", &format!("node-{}", self.nodes_created), site);
+        if let Some(site) = site {
             node.set("node.zone", site.name);
         }
         for (key, value) in NODE_SETTINGS.iter().chain(settings) {
             node.set(key, value);
         }
-        node.set("node.data_dir", &node.data.display().to_string());
-        node.set("peer.listen", &node.peer.to_string());
-        node.set("cluster.seeds", &self.peers());
+        node.configure_node(&self.peers());
         self.nodes.push(node);
         self.nodes.len() - 1
+    }
+
+    fn member(&self, program: &str, name: &str, site: Option<&Site>) -> Member {
+        Member::new(programs::path(program), name, self.dir(), site).expect("free ports")
     }
 
     /// Kills a node if it is running, and deletes its data but not its log output. The node's ports stay reserved until
@@ -360,17 +152,16 @@ impl Cluster {
     /// Configures a gateway without starting it.
     pub fn prepare_gateway(&mut self) -> &mut Member {
         let seeds = self.peers();
-        let gateway = self.gateway.insert(Member::new("scatter-gateway", "gateway", self.dir.path()));
-        gateway.set("cluster.seeds", &seeds);
+        let gateway = self.gateway.insert(self.member("scatter-gateway", "gateway", None));
+        gateway.configure(&seeds);
         gateway
     }
 
     /// Starts a gateway that runs at `site` and prefers its zone. The caller owns the process.
     #[must_use]
     pub fn start_gateway_at(&self, site: &Site) -> Member {
-        let mut gateway = Member::new("scatter-gateway", &format!("gateway-{}", site.name), self.dir.path());
-        gateway.move_to(site);
-        gateway.set("cluster.seeds", &self.peers());
+        let mut gateway = self.member("scatter-gateway", &format!("gateway-{}", site.name), Some(site));
+        gateway.configure(&self.peers());
         gateway.set("client.zone", site.name);
         gateway.start();
         gateway.wait_ready();
@@ -396,10 +187,10 @@ impl Cluster {
     /// Configures an admin server without starting it.
     pub fn prepare_admin(&mut self) -> &mut Member {
         let seeds = self.peers();
-        let admin = self.admin.insert(Member::new("scatter-admin", "admin", self.dir.path()));
+        let admin = self.admin.insert(self.member("scatter-admin", "admin", None));
         // Disable the admin server's cache of the cluster's state, because tests query that state right after a change.
         admin.set("admin.keep_ms", "0");
-        admin.set("cluster.seeds", &seeds);
+        admin.configure(&seeds);
         admin
     }
 
@@ -419,13 +210,8 @@ impl Cluster {
     ///
     /// # Panics
     /// If the preload library cannot be compiled.
-    pub fn slow_disks(&mut self) -> Vec<SlowDisk> {
-        let attach = |node: &mut Member| {
-            let disk = SlowDisk::new(self.dir.path(), &node.name).expect("a slow disk");
-            disk.environment().for_each(|(name, value)| node.set_env(name, value));
-            disk
-        };
-        self.nodes.iter_mut().map(attach).collect()
+    pub fn slow_disks(&mut self) -> Vec<Arc<SlowDisk>> {
+        self.nodes.iter_mut().map(|node| node.attach_disk(self.dir.path()).expect("a slow disk")).collect()
     }
 
     /// Starts every node.
@@ -467,11 +253,6 @@ impl Cluster {
     }
 }
 
-fn peers(nodes: &[Member]) -> String {
-    let list: Vec<String> = nodes.iter().map(|node| node.peer.to_string()).collect();
-    list.join(",")
-}
-
 /// Writes a key, retrying until the write is acknowledged.
 pub fn put_with_retries(to: SocketAddr, key: &str, value: &[u8]) -> Reply {
     wait::until(&format!("a write of {key} through {to}"), || {
@@ -510,17 +291,12 @@ pub fn text(value: &Value) -> String {
     value.as_str().unwrap_or_else(|| panic!("not a string: {value}")).to_owned()
 }
 
-fn last_lines(log: &str) -> String {
-    let lines: Vec<&str> = log.lines().collect();
-    lines[lines.len().saturating_sub(LOG_TAIL_LINES)..].join("\n")
-}
-
 impl Drop for Cluster {
     fn drop(&mut self) {
         if std::thread::panicking() {
             let mut report = String::new();
             for member in self.nodes.iter().chain(&self.gateway).chain(&self.admin) {
-                let _ = writeln!(report, "--- {} at {}\n{}", member.name, member.http, last_lines(&member.output()));
+                let _ = writeln!(report, "--- {} at {}\n{}", member.name, member.http, member.log_tail());
             }
             eprintln!("{report}");
         }

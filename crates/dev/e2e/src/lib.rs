@@ -7,18 +7,14 @@
 pub mod clocks;
 pub mod cluster;
 pub mod cuts;
-pub mod http;
-pub mod operator;
-pub mod ports;
-pub mod process;
-pub mod programs;
 pub mod secure;
 pub mod sessions;
 pub mod small_disk;
 pub mod volume;
-pub mod wait;
 pub mod watches;
 pub mod workload;
+
+pub use scatter_testbed::{http, operator, ports, process, programs, wait};
 
 /// Reports that a test is skipped because it cannot run on this host.
 ///

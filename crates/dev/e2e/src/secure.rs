@@ -116,6 +116,8 @@ impl Cluster {
 
     /// Sends SIGHUP to all running servers, which makes them reload their security files.
     pub fn send_sighup(&mut self) {
-        self.members().filter(|member| member.is_running()).for_each(|member| member.process().signal(libc::SIGHUP));
+        self.members()
+            .filter(|member| member.is_running())
+            .for_each(|member| member.process().signal(libc::SIGHUP).expect("a running process"));
     }
 }

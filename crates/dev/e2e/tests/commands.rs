@@ -2,14 +2,12 @@
 
 use scatter_e2e::cluster::{Cluster, RESILIENCE_ONLY, get_with_retries, put_with_retries};
 use scatter_e2e::operator::Operator;
-use scatter_e2e::ports::{self, Port};
 use scatter_e2e::process::Process;
-use scatter_e2e::{http, programs, wait};
+use scatter_e2e::{http, ports, programs, wait};
 use serde_json::Value;
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::process::{Command, Output};
-use std::time::{Duration, Instant};
 
 fn scatterctl(admin: SocketAddr, line: &[&str]) -> Output {
     let mut command = Command::new(programs::path("scatterctl"));
@@ -60,32 +58,12 @@ fn drained_and_stopped_node_is_unlisted() {
     assert_eq!(operator.try_node_operation(&id, "remove").status, 200);
 }
 
-/// Returns an offset to add to the default ports of a two-node cluster, such that all the resulting ports are free.
-/// Also returns the ports that were reserved while searching for the offset.
-fn free_offset() -> (u16, Vec<Port>) {
-    let mut taken = Vec::new();
-    loop {
-        taken.push(ports::reserve());
-        let offset = taken[taken.len() - 1].address.port() - 8080;
-        let wanted = [7001, 7002, 7101, 7102, 8081].map(|port| (Ipv4Addr::LOCALHOST, port + offset));
-        if wanted.into_iter().all(|address| TcpListener::bind(address).is_ok()) {
-            return (offset, taken);
-        }
-    }
-}
-
 /// A running `scatterctl dev`. Dropping it stops its servers, even if the test has failed.
 struct Dev(Process);
 
 impl Drop for Dev {
     fn drop(&mut self) {
-        if self.0.exit_status().is_none() {
-            self.0.terminate();
-            let deadline = Instant::now() + wait::TIMEOUT;
-            while self.0.exit_status().is_none() && Instant::now() < deadline {
-                std::thread::sleep(Duration::from_millis(20));
-            }
-        }
+        self.0.end(wait::TIMEOUT);
     }
 }
 
@@ -116,7 +94,7 @@ fn kill(dir: &Path, name: &str) {
 fn dev_cluster_restarts_with_its_data() {
     let scratch = tempfile::tempdir().expect("a directory");
     let dir = scratch.path();
-    let (offset, _ports) = free_offset();
+    let (offset, _ports) = ports::reserve_shifted(&[7001, 7002, 7101, 7102, 8080, 8081]).expect("free ports");
     let gateway = SocketAddr::from((Ipv4Addr::LOCALHOST, 8080 + offset));
     let Dev(running) = &mut dev(dir, offset, 1, &["--nodes", "1"]);
     put_with_retries(gateway, "greeting", b"hello");
@@ -136,7 +114,7 @@ fn dev_cluster_restarts_with_its_data() {
     let Dev(running) = &mut dev(dir, offset, 2, &["--nodes", "2"]);
     assert_eq!(get_with_retries(gateway, "greeting"), Some(b"hello".to_vec()));
     // Under `nohup`, the supervision continues after a hangup.
-    running.signal(libc::SIGHUP);
+    running.signal(libc::SIGHUP).expect("a running process");
     kill(dir, "node-2");
     wait::until_true("the restart command is printed", || running.output().contains("dev --only 2"));
     let mut command = Command::new(programs::path("scatterctl"));

@@ -5,15 +5,18 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use scatter_figure::with_commas;
+use scatter_testbed::process::Process;
 
 use crate::cluster::Cluster;
 use crate::error::BoxError;
 use crate::interrupt;
 use crate::measure::Window;
-use crate::process::{self, Server};
+use crate::process;
 use crate::table::Table;
 
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(10);
+/// Time between SIGTERM and SIGKILL.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Runs `command` with its log in `dir`, and terminates it after `limit`. Returns the period in which it ran.
 ///
@@ -26,7 +29,7 @@ pub(super) fn execute(
     mut sample: impl FnMut(u32),
 ) -> Result<Window, BoxError> {
     let (log, from) = (tempfile::NamedTempFile::new_in(dir)?, Instant::now());
-    let mut tool = Server::start(name, command, log.path()).map_err(|error| format!("starting {name}: {error}"))?;
+    let mut tool = Process::spawn(name, command, log.path(), None)?;
     while from.elapsed() < limit {
         sample(tool.pid());
         match tool.exit_status() {
@@ -35,7 +38,9 @@ pub(super) fn execute(
             Some(status) => return Err(format!("{name} failed ({status}):\n{}", tool.log_tail()).into()),
         }
     }
-    Ok(Window { from, until: Instant::now() })
+    let until = Instant::now();
+    tool.end(SHUTDOWN_TIMEOUT);
+    Ok(Window { from, until })
 }
 
 /// The highest readings of one process.

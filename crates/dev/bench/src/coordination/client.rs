@@ -31,7 +31,7 @@ impl Target {
     pub(super) fn all(cluster: &Cluster) -> Result<Vec<Self>, BoxError> {
         let mut members = cluster.endpoints();
         members.rotate_left(cluster.leader()?);
-        let endpoints = cluster.gateway.as_ref().map_or(members, |gateway| vec![gateway.endpoint]);
+        let endpoints = cluster.gateway.as_ref().map_or(members, |gateway| vec![gateway.http]);
         Ok(endpoints.into_iter().map(|endpoint| Self { system: cluster.system, endpoint }).collect())
     }
 

@@ -99,10 +99,10 @@ impl Holders {
             ("sessions lost without a fault", self.take_lost()),
         ];
         let leader = cluster.leader()?;
-        cluster.nodes[leader].server.kill()?;
+        cluster.nodes[leader].process().kill()?;
         // Another node takes over before the killed one returns.
         cluster.leader()?;
-        cluster.nodes[leader].restart()?;
+        cluster.nodes[leader].launch()?;
         cluster.wait_ready()?;
         interrupt::sleep(period)?;
         figures.push(("sessions lost after the leader is killed", self.take_lost()));
@@ -184,8 +184,8 @@ fn rolling_restart(cluster: &mut Cluster, interval: Duration) -> Result<(), BoxE
         due = Instant::now() + interval;
         let leader = cluster.leader()?;
         let next = remaining.remove(remaining.iter().position(|node| *node == leader).unwrap_or(0));
-        cluster.nodes[next].server.end(PATIENCE)?;
-        cluster.nodes[next].restart()?;
+        cluster.nodes[next].process().end(PATIENCE);
+        cluster.nodes[next].launch()?;
         cluster.wait_ready()?;
     }
     Ok(())

@@ -102,7 +102,7 @@ fn cpu_per_event(cpu: Cpu, events: usize) -> [(&'static str, f64); 2] {
 
 /// Runs `load`, and adds the number of elections to its figures.
 fn trial(cluster: &Cluster, load: impl AsyncFnOnce(Target) -> Outcome) -> Outcome {
-    let leader = cluster.nodes[cluster.leader()?].endpoint;
+    let leader = cluster.nodes[cluster.leader()?].http;
     let elections = || match cluster.system {
         System::Etcd => Ok(etcd::status(leader, PATIENCE)?.raft_term as f64),
         _ => probe::metric(leader, "scatter_leader_changes_total"),

@@ -23,7 +23,7 @@ pub(super) fn measure(options: &FieldOptions, programs: &Programs, dir: &Path) -
     let setup = Setup { settings: vec!["policy.split=false".to_owned()], admin: true, ..Setup::default() };
     let mut rig = Rig::start(options, setup, programs, dir)?;
     rig.restart()?;
-    let address = rig.cluster.admin.as_ref().ok_or("there is no admin server")?.endpoint;
+    let address = rig.cluster.admin.as_ref().ok_or("there is no admin server")?.http;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let admin = |line: &str| -> Result<Value, BoxError> {
         runtime.block_on(async {

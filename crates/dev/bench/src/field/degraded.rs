@@ -78,7 +78,7 @@ fn row(
         Fault::Fsync => ("300 ms per fsync", node.disk()?.delay_fsyncs(Duration::from_millis(300))),
         Fault::Loss => ("5% packet loss", network.drop_packets(rig.cluster.seeds[index].port(), 5)),
         Fault::Cpu => {
-            let cores = (process::cpu_time(node.server.pid())? - cpu_before[index]).div_duration_f64(options.duration);
+            let cores = (process::cpu_time(node.pid())? - cpu_before[index]).div_duration_f64(options.duration);
             let percent = (cores * 100.0 / 5.0).ceil() as u32;
             ("a fifth of its CPU time", node.quota().ok_or("the node has no quota")?.set(percent))
         }
@@ -86,7 +86,7 @@ fn row(
     injected?;
     interrupt::sleep(options.after)?;
     let after = rate()?;
-    let status = probe::status(node.endpoint)?;
+    let status = probe::status(node.http)?;
     let leads = status["replicas"].as_array().into_iter().flatten().any(|replica| replica["role"] == "leader");
     load.cancel();
     Ok([

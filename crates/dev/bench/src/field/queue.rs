@@ -25,8 +25,8 @@ pub(super) fn measure(options: &FieldOptions, programs: &Programs, dir: &Path) -
     let (setup, dir) = (Setup { settings: options.set.clone(), ..Setup::default() }, tempfile::tempdir_in(dir)?);
     let (cluster, _) = Cluster::start_with(&setup, programs, dir.path())?;
     let job = |number| format!("jobs/{number:012}");
-    batches::fill(cluster.nodes[0].endpoint, BACKLOG, |number| (job(number), Values::Text.value(VALUE_BYTES)))?;
-    let reader = Clients::light(cluster.gateway.as_ref().ok_or("there is no gateway")?.endpoint, options.interval);
+    batches::fill(cluster.nodes[0].http, BACKLOG, |number| (job(number), Values::Text.value(VALUE_BYTES)))?;
+    let reader = Clients::light(cluster.gateway.as_ref().ok_or("there is no gateway")?.http, options.interval);
     let writer = Clients { period: Duration::from_secs(BATCH) / options.jobs_per_second, ..reader };
     let head = Cell::new(0);
     let advance = async |connection: &mut Connection, ()| {

@@ -39,8 +39,8 @@ impl Rig {
             0 => (key_text(number / 2), Values::Binary.value(VALUE_BYTES)),
             _ => (key_text(number / 2) + COUNTER, "1".into()),
         };
-        batches::fill(cluster.nodes[0].endpoint, options.keys * 2, pair)?;
-        Ok(Self { gateway: cluster.gateway.as_ref().ok_or("there is no gateway")?.endpoint, cluster, _dir: dir })
+        batches::fill(cluster.nodes[0].http, options.keys * 2, pair)?;
+        Ok(Self { gateway: cluster.gateway.as_ref().ok_or("there is no gateway")?.http, cluster, _dir: dir })
     }
 
     /// Empties the caches, memtables and key indexes. The nodes flush first, because log replay would fill them again.
@@ -57,7 +57,7 @@ impl Rig {
             }
         }
         for member in self.cluster.nodes.iter_mut().chain(&mut self.cluster.gateway) {
-            member.restart()?;
+            member.launch()?;
         }
         self.cluster.wait_ready()?;
         process::wait_idle(&self.cluster.pids(false), SETTLE_TIMEOUT)?.ok_or("the nodes stay busy after a restart")?;

@@ -10,7 +10,6 @@ use crate::cluster::{Cluster, NODES, System};
 use crate::error::BoxError;
 use crate::load::{self, Length, Plan, Target};
 use crate::measure::Latency;
-use crate::process::Signal;
 use crate::workload::{Op, Values, Workload, key_text};
 use crate::{batches, etcd, interrupt, probe, process};
 
@@ -97,16 +96,16 @@ impl Contender {
         eprintln!("filled in {:.0} s; keys per second: {seconds:?}", took.as_secs_f64());
         this.settle()?;
         this.filled = Fill { took, seconds, used: this.used()?.since(before) };
-        this.signal(Signal::Stop)?;
+        this.signal(libc::SIGSTOP)?;
         Ok(this)
     }
 
     /// Lets the suspended cluster run until it has finished its background work, such as recounting keys after a split.
     pub(super) fn finish_background_work(&mut self) -> Result<(), BoxError> {
-        self.signal(Signal::Continue)?;
+        self.signal(libc::SIGCONT)?;
         interrupt::sleep(ELECTION_WAIT)?;
         eprintln!("{} is idle after {:.0?}", self.cluster.system, self.settle()?);
-        Ok(self.signal(Signal::Stop)?)
+        Ok(self.signal(libc::SIGSTOP)?)
     }
 
     /// Waits until the nodes have been idle for one second. Returns the time waited, excluding that second.
@@ -122,7 +121,7 @@ impl Contender {
 
     /// Resumes the cluster, runs a load against its leader, and suspends the cluster again.
     pub(super) fn run(&mut self, op: Op, key_set: Option<Arc<[u64]>>, duration: Duration) -> Result<Run, BoxError> {
-        self.signal(Signal::Continue)?;
+        self.signal(libc::SIGCONT)?;
         interrupt::sleep(ELECTION_WAIT)?;
         self.cluster.wait_ready()?;
         let (endpoints, is_etcd) = (vec![self.leader()?], self.cluster.system == System::Etcd);
@@ -146,8 +145,8 @@ impl Contender {
         interrupt::sleep_until(window.until)?;
         let used = self.used()?.since(before);
         let summary = running.finish()?.summary(duration);
-        let groups = if is_etcd { 1.0 } else { probe::metric(self.cluster.nodes[0].endpoint, "scatter_replicas")? };
-        self.signal(Signal::Stop)?;
+        let groups = if is_etcd { 1.0 } else { probe::metric(self.cluster.nodes[0].http, "scatter_replicas")? };
+        self.signal(libc::SIGSTOP)?;
         let latency = summary.of(op).cloned().ok_or_else(|| format!("no {op} succeeded: {:?}", summary.errors))?;
         eprintln!("{}, {} keys, {op}: {:.0}/s", self.cluster.system, self.workload.keys, latency.operations_per_second);
         let seconds: Vec<u64> = marks.windows(2).map(|pair| pair[1] - pair[0]).collect();
@@ -156,20 +155,20 @@ impl Contender {
     }
 
     fn leader(&self) -> Result<SocketAddr, BoxError> {
-        Ok(self.cluster.nodes[self.cluster.leader()?].endpoint)
+        Ok(self.cluster.nodes[self.cluster.leader()?].http)
     }
 
-    fn signal(&self, signal: Signal) -> std::io::Result<()> {
-        self.cluster.nodes.iter().try_for_each(|node| node.server.signal(signal))
+    fn signal(&self, signal: libc::c_int) -> std::io::Result<()> {
+        self.cluster.nodes.iter().try_for_each(|node| node.process_ref().signal(signal))
     }
 
     fn used(&self) -> Result<Usage, BoxError> {
         let pids = self.cluster.pids(false);
         let mut used = Usage { cpu_seconds: process::cpu_time_of(&pids)?.as_secs_f64(), ..Usage::default() };
         for node in &self.cluster.nodes {
-            used.written += process::written_bytes(node.server.pid())? as f64;
+            used.written += process::written_bytes(node.pid())? as f64;
             for name in STORE_WRITES.into_iter().filter(|_| self.cluster.system != System::Etcd) {
-                used.stored += probe::metric(node.endpoint, name)?;
+                used.stored += probe::metric(node.http, name)?;
             }
         }
         Ok(used)

@@ -204,7 +204,7 @@ fn run(settings: &Settings, cluster: &Cluster, case: (usize, usize, usize, Op)) 
     let (round, groups, connections, op) = case;
     let workload = Workload { put_percent: if op == Op::Put { 100 } else { 0 }, ..KEYS };
     let length = Length::Timed { warm_up: Duration::from_secs(1), duration: settings.duration };
-    let gateway = cluster.gateway.iter().map(|gateway| gateway.endpoint).collect();
+    let gateway = cluster.gateway.iter().map(|gateway| gateway.http).collect();
     let decided_before = decided(cluster)?;
     let running = load::start(plan(gateway, connections, workload, length))?;
     let pids = cluster.pids(true);
@@ -238,7 +238,7 @@ fn decided(cluster: &Cluster) -> Result<LogTotals, BoxError> {
 
 fn routing(cluster: &Cluster) -> Result<Routing, BoxError> {
     let gateway = cluster.gateway.as_ref().ok_or("there is no gateway")?;
-    let read = |name: &str| metric(gateway.endpoint, &format!("scatter_client_{name}"));
+    let read = |name: &str| metric(gateway.http, &format!("scatter_client_{name}"));
     Ok(Routing {
         hits: read("cache_hits_total")?,
         misses: read("cache_misses_total")?,

@@ -134,7 +134,7 @@ fn run_operation(operator: &AdminClient, group: &Group, kind: Move) -> Result<()
 fn measure_under_load(cluster: &Cluster, operator: &AdminClient, kind: Move) -> Result<MoveResult, BoxError> {
     let workload = Workload { keys: 1, value_bytes: 256, put_percent: 100 };
     let length = Length::Timed { warm_up: Duration::ZERO, duration: OPERATION_TIMEOUT + LOAD_MARGIN * 2 };
-    let gateway = cluster.gateway.iter().map(|gateway| gateway.endpoint).collect();
+    let gateway = cluster.gateway.iter().map(|gateway| gateway.http).collect();
     let mut plan = plan(gateway, WRITERS, workload, length);
     plan.keep_timings = true;
     plan.key_set = Some(keys_in_upper_half(WRITTEN_KEYS)?);
@@ -174,7 +174,7 @@ fn measure_disks(cluster: &Cluster, operator: &AdminClient, dir: &Path, kind: Mo
 }
 
 fn stores(cluster: &Cluster, dir: &Path) -> Result<u64, BoxError> {
-    let store = |node: &crate::cluster::Member| disk_bytes(&dir.join(node.server.name()).join("store"));
+    let store = |node: &crate::cluster::Member| disk_bytes(&dir.join(&node.name).join("store"));
     Ok(cluster.nodes.iter().map(store).sum::<Result<u64, _>>()?)
 }
 

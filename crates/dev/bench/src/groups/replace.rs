@@ -72,7 +72,7 @@ pub fn replace(settings: &Settings, programs: &Programs, dir: &Path) -> Result<R
 
     let duration = BASELINE + settings.replace_after + REPLACE_TIMEOUT;
     let length = Length::Timed { warm_up: Duration::ZERO, duration };
-    let gateway = cluster.gateway.iter().map(|gateway| gateway.endpoint).collect();
+    let gateway = cluster.gateway.iter().map(|gateway| gateway.http).collect();
     // Write small values to separate keys, so that the amount of data that the new replica must copy stays nearly
     // constant.
     let small = Workload { keys: 10_000, value_bytes: 256, put_percent: 100 };
@@ -82,15 +82,15 @@ pub fn replace(settings: &Settings, programs: &Programs, dir: &Path) -> Result<R
     let running = load::start(plan)?;
     let begun = Instant::now();
     interrupt::sleep(BASELINE)?;
-    cluster.nodes[victim].server.kill()?;
+    cluster.nodes[victim].process().kill()?;
     let died = Instant::now();
-    let spare = spare.into_iter().next().ok_or("there is no spare node")?;
-    let fresh = spare.start()?;
+    let mut fresh = spare.into_iter().next().ok_or("there is no spare node")?;
+    fresh.launch()?;
     let deadline = died + settings.replace_after + REPLACE_TIMEOUT;
     let wait = |wanted: &[&str]| -> Result<Instant, BoxError> {
         loop {
             let role =
-                status(fresh.endpoint).ok().and_then(|status| Some(status["replicas"][0]["role"].as_str()?.to_owned()));
+                status(fresh.http).ok().and_then(|status| Some(status["replicas"][0]["role"].as_str()?.to_owned()));
             if role.is_some_and(|role| wanted.contains(&role.as_str())) {
                 return Ok(Instant::now());
             }

@@ -113,7 +113,7 @@ pub(super) fn keys_in_upper_half(count: usize) -> Result<Arc<[u64]>, BoxError> {
 /// Returns a client for the cluster's admin server.
 pub(crate) fn operator(cluster: &Cluster) -> Result<AdminClient, BoxError> {
     let admin = cluster.admin.as_ref().ok_or("there is no admin server")?;
-    Ok(AdminClient { admin: admin.endpoint })
+    Ok(AdminClient { admin: admin.http })
 }
 
 /// Returns the IDs of the cluster's nodes.

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use super::layout;
 use super::results::{Generator, Load, Work};
-use crate::cluster::{Cluster, Member, NODES, Programs, Setup, Spare, System};
+use crate::cluster::{Cluster, Member, NODES, Programs, Setup, System};
 use crate::error::BoxError;
 use crate::load::{self, Length, Plan, Target};
 use crate::workload::{Values, Workload, key_text, zipf};
@@ -27,7 +27,7 @@ const VOTERS_TIMEOUT: Duration = Duration::from_secs(120);
 pub(crate) struct Fleet {
     pub(crate) clusters: Vec<Cluster>,
     /// The configured but not yet started nodes of the most recently added cluster.
-    spare: Vec<Spare>,
+    spare: Vec<Member>,
     /// The time at which the latest cluster became ready.
     ready: Instant,
     dir: PathBuf,
@@ -57,8 +57,9 @@ impl Fleet {
 
     /// Starts an etcd cluster and writes `keys` keys. Each member has a full core's quota during both steps.
     pub(crate) fn add_etcd(&mut self, programs: &Programs, members: usize, keys: u64) -> Result<(), BoxError> {
-        let cluster = Cluster::start_etcd_under_quota(programs, &self.next_dir(), members, UNTHROTTLED)?;
-        let leader = cluster.nodes[cluster.leader()?].endpoint;
+        let setup = Setup { founders: Some(members), quota: Some(UNTHROTTLED), ..Setup::default() };
+        let cluster = Cluster::start_etcd_as(&setup, programs, &self.next_dir())?;
+        let leader = cluster.nodes[cluster.leader()?].http;
         self.clusters.push(cluster);
         etcd::fill(leader, (0..keys).map(|key| (key_text(key), Values::Binary.value(VALUE_BYTES))))
     }
@@ -67,8 +68,9 @@ impl Fleet {
     /// operation.
     pub(crate) fn grow(&mut self, nodes: usize) -> Result<(), BoxError> {
         let cluster = self.clusters.last_mut().ok_or("there is no cluster to grow")?;
-        for spare in self.spare.drain(..nodes - cluster.nodes.len()) {
-            cluster.nodes.push(spare.start()?);
+        for mut spare in self.spare.drain(..nodes - cluster.nodes.len()) {
+            spare.launch()?;
+            cluster.nodes.push(spare);
         }
         Ok(())
     }
@@ -82,7 +84,7 @@ impl Fleet {
         };
         let deadline = Instant::now() + VOTERS_TIMEOUT;
         while Instant::now() < deadline {
-            let status = layout::status(nodes[0].endpoint).unwrap_or_default();
+            let status = layout::status(nodes[0].http).unwrap_or_default();
             if status["replicas"].as_array().is_some_and(|all| !all.is_empty() && all.iter().all(all_vote)) {
                 return Ok(());
             }
@@ -122,13 +124,9 @@ impl Drop for Fleet {
         if let Some(Err(error)) = self.keep_logs.as_ref().map(|into| self.copy_logs(into)) {
             eprintln!("the logs could not be kept: {error}");
         }
-        // A throttled process exits slowly, so raise the quota and kill the servers to save time. Errors can be ignored
-        // here: dropping a server terminates it anyway, and reports errors.
+        // A throttled process exits slowly. An error here only costs time.
         let _ = self.set_quota(UNTHROTTLED);
-        for member in self.clusters.iter_mut().flat_map(|cluster| cluster.nodes.iter_mut().chain(&mut cluster.gateway))
-        {
-            let _ = member.server.kill();
-        }
+        self.clusters.clear();
         // Anything left here is removed with the work directory.
         let _ = std::fs::remove_dir_all(&self.dir);
     }
@@ -140,7 +138,7 @@ pub(crate) fn setup(nodes: usize, quota: u32, settings: &[String]) -> Setup {
 }
 
 fn gateway(cluster: &Cluster) -> Target {
-    Target::Http(cluster.gateway.iter().map(|gateway| gateway.endpoint).collect())
+    Target::Http(cluster.gateway.iter().map(|gateway| gateway.http).collect())
 }
 
 /// Returns the plan of a load that runs until a `Recorder` stops it.

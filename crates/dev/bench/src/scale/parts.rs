@@ -3,6 +3,8 @@
 use std::path::Path;
 use std::time::Duration;
 
+use scatter_testbed::quota::Quota;
+
 use super::ScaleOptions;
 use super::fleet::{Fleet, plans, setup};
 use super::read_back::Writer;
@@ -12,7 +14,6 @@ use crate::cluster::{Cluster, NODES, Programs};
 use crate::error::BoxError;
 use crate::host::Provenance;
 use crate::interrupt;
-use crate::quota::Quota;
 
 /// The time in seconds that a newly started workload has to open its connections before its request rate is measured.
 const RAMP: usize = 2;
@@ -74,7 +75,7 @@ impl Bench<'_> {
         // The extra writer's keys are later read back to detect lost writes. Start this writer only if the workload has
         // writes. In a read-only run, even a few writes would use a noticeable part of a small CPU quota.
         let gateway = fleet.clusters[0].gateway.as_ref().filter(|_| work.put_percent() > 0);
-        let writer = gateway.map(|gateway| Writer::start(gateway.endpoint));
+        let writer = gateway.map(|gateway| Writer::start(gateway.http));
         let mut recorder = self.recorder(case, &fleet.clusters)?;
         let warm_up = fleet.time_until(options.warm_up);
         recorder.stage(&mut fleet.clusters, Phase::Base, self.until_steady(seconds(warm_up)))?;

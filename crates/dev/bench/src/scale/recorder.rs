@@ -4,14 +4,15 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
+use scatter_testbed::process::Process;
+use scatter_testbed::quota::Quota;
+
 use super::analysis::{self, Headroom, tail};
 use super::layout::Watcher;
 use super::results::{Phase, Sample, Stage};
 use crate::cluster::{Cluster, System};
 use crate::error::BoxError;
 use crate::load::{self, LoadHandle, Plan};
-use crate::process::Server;
-use crate::quota::Quota;
 use crate::{interrupt, process};
 
 /// Samples between two progress lines.
@@ -49,13 +50,13 @@ impl StageEnd {
 /// A cluster whose servers a [`Recorder`] samples.
 pub trait Recorded {
     /// Returns the servers that store data.
-    fn nodes(&mut self) -> impl Iterator<Item = &mut Server>;
+    fn nodes(&mut self) -> impl Iterator<Item = &mut Process>;
 
     /// Returns the CPU quota of each node.
     fn quotas(&self) -> impl Iterator<Item = Option<&Quota>>;
 
     /// Returns the gateway, if any.
-    fn gateway(&mut self) -> Option<&mut Server> {
+    fn gateway(&mut self) -> Option<&mut Process> {
         None
     }
 
@@ -66,16 +67,16 @@ pub trait Recorded {
 }
 
 impl Recorded for Cluster {
-    fn nodes(&mut self) -> impl Iterator<Item = &mut Server> {
-        self.nodes.iter_mut().map(|node| &mut node.server)
+    fn nodes(&mut self) -> impl Iterator<Item = &mut Process> {
+        self.nodes.iter_mut().map(|node| node.process())
     }
 
     fn quotas(&self) -> impl Iterator<Item = Option<&Quota>> {
         self.nodes.iter().map(|node| node.quota())
     }
 
-    fn gateway(&mut self) -> Option<&mut Server> {
-        self.gateway.as_mut().map(|gateway| &mut gateway.server)
+    fn gateway(&mut self) -> Option<&mut Process> {
+        self.gateway.as_mut().map(|gateway| gateway.process())
     }
 
     fn status_endpoints(&self) -> Option<Vec<SocketAddr>> {
@@ -176,7 +177,7 @@ impl Recorder {
     }
 
     fn read(&self, clusters: &mut [impl Recorded]) -> Result<Reading, BoxError> {
-        let cpu_time = |server: &mut Server| -> Result<Duration, BoxError> {
+        let cpu_time = |server: &mut Process| -> Result<Duration, BoxError> {
             match server.exit_status() {
                 Some(status) => Err(format!("{} exited ({status}):\n{}", server.name(), server.log_tail()).into()),
                 None => Ok(process::cpu_time(server.pid())?),

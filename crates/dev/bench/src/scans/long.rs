@@ -30,10 +30,10 @@ const SETTLE: Duration = Duration::from_secs(20);
 /// Starts Scatter, writes `keys` keys and scans them. Returns Markdown tables.
 pub fn measure(programs: &Programs, dir: &Path, keys: u64) -> Result<String, BoxError> {
     let cluster = Cluster::start(System::Scatter, programs, &dir.join("long"))?;
-    let gateway = cluster.gateway.as_ref().ok_or("there is no gateway")?.endpoint;
+    let gateway = cluster.gateway.as_ref().ok_or("there is no gateway")?.http;
     eprintln!("writing {keys} keys");
     let pair = |number| (Values::Text.key(number), Values::Text.value(VALUE_BYTES));
-    batches::fill(cluster.nodes[0].endpoint, keys, pair)?;
+    batches::fill(cluster.nodes[0].http, keys, pair)?;
     load::start(plan(gateway, Length::EachOnce))?.finish()?;
     interrupt::sleep(SETTLE)?;
     let memory = watch_memory(&cluster, gateway, keys)?;
@@ -74,7 +74,7 @@ pub fn measure(programs: &Programs, dir: &Path, keys: u64) -> Result<String, Box
 fn watch_memory(cluster: &Cluster, gateway: SocketAddr, keys: u64) -> Result<String, BoxError> {
     let members: Vec<_> = cluster.nodes.iter().chain(&cluster.gateway).collect();
     let sample = || -> Result<Vec<u64>, BoxError> {
-        members.iter().map(|member| Ok(process::memory(member.server.pid())?.resident >> 20)).collect()
+        members.iter().map(|member| Ok(process::memory(member.pid())?.resident >> 20)).collect()
     };
     let mut samples = vec![sample()?];
     let scanning = std::thread::spawn(move || stream(gateway, QUERY, keys));
@@ -88,7 +88,7 @@ fn watch_memory(cluster: &Cluster, gateway: SocketAddr, keys: u64) -> Result<Str
     for (index, member) in members.iter().enumerate() {
         let before = samples[0][index];
         let max = samples.iter().map(|sample| sample[index]).max().unwrap_or_default();
-        writeln!(text, "| {} | {before} | {max} |", member.server.name())?;
+        writeln!(text, "| {} | {before} | {max} |", member.name)?;
     }
     Ok(text)
 }

@@ -59,8 +59,8 @@ pub fn measure(options: &ScansOptions, programs: &Programs, dir: &Path) -> Resul
     for values in [Values::Text, Values::Binary] {
         eprintln!("writing {KEYS} keys of {} to both", values.name());
         let pair = |number| (values.key(number), values.value(VALUE_BYTES));
-        batches::fill(scatter.nodes[0].endpoint, KEYS, pair)?;
-        etcd::fill(peer.nodes[peer.leader()?].endpoint, (0..KEYS).map(pair))?;
+        batches::fill(scatter.nodes[0].http, KEYS, pair)?;
+        etcd::fill(peer.nodes[peer.leader()?].http, (0..KEYS).map(pair))?;
         table += &compare(options, (&peer, &scatter), values)?;
     }
     Ok(table)
@@ -76,7 +76,7 @@ fn compare(options: &ScansOptions, (peer, scatter): (&Cluster, &Cluster), values
         let route = ROUTES[index].0;
         let cluster = if route == Route::Etcd { peer } else { scatter };
         let gateway = cluster.gateway.as_ref().filter(|_| matches!(route, Route::Gateway(_)));
-        let endpoint = gateway.unwrap_or(&cluster.nodes[cluster.leader()?]).endpoint;
+        let endpoint = gateway.unwrap_or(&cluster.nodes[cluster.leader()?]).http;
         let pids = cluster.pids(gateway.is_some());
         read_for(route, endpoint, values, connections, duration / 5)?;
         let (before, begun) = (process::cpu_time_of(&pids)?, Instant::now());

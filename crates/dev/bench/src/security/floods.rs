@@ -29,7 +29,7 @@ const PAUSE: Duration = Duration::from_millis(2500);
 /// connection in microseconds, and its memory for all the connections in MiB.
 pub(super) fn connections(cluster: &Cluster, credentials: &Credentials) -> Result<(f64, f64), BoxError> {
     let gateway = cluster.gateway.as_ref().ok_or("there is no gateway")?;
-    let (to, pid) = (gateway.endpoint, gateway.server.pid());
+    let (to, pid) = (gateway.http, gateway.pid());
     rlimit::increase_nofile_limit(u64::MAX)?;
     let (memory, mut used, mut open) = (process::memory(pid)?.resident, Duration::ZERO, Vec::new());
     while open.len() < IDLE {

@@ -117,7 +117,7 @@ fn compare(both: [(&Cluster, &Credentials); 2], duration: Duration) -> Result<Co
         costs.copy_from_slice(&in_parallel(both, |(cluster, credentials)| {
             let leader = cluster.leader();
             begin.wait();
-            let endpoints = if through_gateway { gateway(cluster) } else { vec![cluster.nodes[leader?].endpoint] };
+            let endpoints = if through_gateway { gateway(cluster) } else { vec![cluster.nodes[leader?].http] };
             let length = Length::Timed { warm_up: WARM_UP, duration };
             cost(
                 few_keys(plan(endpoints, credentials, CONNECTIONS, put_percent, length)),

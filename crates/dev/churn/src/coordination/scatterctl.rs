@@ -1,7 +1,7 @@
 //! Runs `scatterctl` and reads its output line by line.
 
-use scatter_e2e::process::Process;
-use scatter_e2e::programs;
+use scatter_testbed::process::Process;
+use scatter_testbed::programs;
 use std::io::{BufRead as _, BufReader};
 use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
@@ -41,8 +41,8 @@ impl Scatterctl {
         let mut command = Command::new("sh");
         command.current_dir(dir).args(["-c", SWAP_STREAMS]).arg(program);
         command.args(["--gateway", &gateway.to_string()]).args(arguments);
-        let process =
-            Process::start_with("scatterctl", command, &dir.join("scatterctl.log"), OwnedFd::from(other_end).into());
+        let (log, stderr) = (dir.join("scatterctl.log"), OwnedFd::from(other_end).into());
+        let process = Process::spawn("scatterctl", command, &log, Some(stderr)).expect("the program starts");
         Self { process, output: BufReader::new(output), line: Vec::new() }
     }
 

@@ -2,7 +2,7 @@
 
 use crate::client::GRACE;
 use crate::options::Plant;
-use scatter_e2e::http::{Connection, Reply, Request, RequestError};
+use scatter_testbed::http::{Connection, Reply, Request, RequestError};
 use serde_json::{Value, json};
 use std::net::SocketAddr;
 use std::time::Duration;

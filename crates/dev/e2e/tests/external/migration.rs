@@ -102,7 +102,7 @@ fn encoded(key: &[u8]) -> String {
 
 #[test]
 fn imports_from_etcd() {
-    let ports = [ports::reserve(), ports::reserve()];
+    let ports = [ports::reserve().expect("a free port"), ports::reserve().expect("a free port")];
     let [client, peer] = ports.each_ref().map(|port| format!("http://{}", port.address));
     let (migration, mut etcd) = (Migration::new(ports[0].address), isolated("etcd"));
     etcd.args(["--listen-client-urls", &client, "--advertise-client-urls", &client]);
@@ -154,7 +154,7 @@ fn imports_from_etcd() {
 
 #[test]
 fn imports_from_consul() {
-    let ports = [(); 3].map(|()| ports::reserve());
+    let ports = [(); 3].map(|()| ports::reserve().expect("a free port"));
     let [http, server, serf] = ports.each_ref().map(|port| port.address.port());
     let (migration, mut consul) = (Migration::new(ports[0].address), isolated("consul"));
     consul.args(["agent", "-dev", "-bind=127.0.0.1", "-node=test", "-hcl=disable_update_check=true"]);

@@ -34,7 +34,7 @@ impl S3 {
         let mut ports = Vec::new();
         for service in ["s3", "master", "volume", "filer"] {
             for flag in ["port", "port.grpc"] {
-                let port = ports::reserve();
+                let port = ports::reserve().expect("a free port");
                 command.arg(format!("-{service}.{flag}={}", port.address.port()));
                 ports.push(port);
             }

@@ -8,6 +8,7 @@ use scatter_e2e::wait;
 use scatter_testbed::disk::SlowDisk;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// The number of keys in each set. Only one kind of operation uses a set, and each key has its own block.
@@ -147,7 +148,7 @@ struct Reads {
 
 struct Rig {
     ring: ThreeGroups,
-    disks: Vec<SlowDisk>,
+    disks: Vec<Arc<SlowDisk>>,
     reads: Vec<Reads>,
 }
 
@@ -197,8 +198,9 @@ impl Rig {
 
     /// Records the reads from the start of `action` until all nodes have applied its writes.
     fn count(&mut self, kind: &'static str, action: impl FnOnce(&mut Self)) {
-        let counts =
-            |disk: &SlowDisk| (disk.apply_reads().expect("the control file"), disk.reads().expect("the control file"));
+        let counts = |disk: &Arc<SlowDisk>| {
+            (disk.apply_reads().expect("the control file"), disk.reads().expect("the control file"))
+        };
         let before: Vec<_> = self.disks.iter().map(counts).collect();
         action(self);
         self.wait_for("applied");

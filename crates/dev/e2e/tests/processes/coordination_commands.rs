@@ -67,7 +67,7 @@ fn killed_holder_passes_the_lock_on() {
     let mut first = setup.lock("first", "8s");
     let old = Holder::wait_for(&first);
     let mut second = setup.lock("second", "1h");
-    first.kill();
+    first.kill().expect("SIGKILL ends the process");
     old.wait_until_ended();
     assert!(Holder::wait_for(&second).token > old.token);
     for limit in ["--no-wait", "--wait=200ms"] {

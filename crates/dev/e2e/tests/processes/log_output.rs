@@ -87,7 +87,7 @@ fn servers_survive_hangup_and_log_rotation_signals() {
     cluster.start_admin();
     for member in cluster.members() {
         for signal in [libc::SIGHUP, libc::SIGUSR1, libc::SIGUSR2, libc::SIGPIPE] {
-            member.process().signal(signal);
+            member.process().signal(signal).expect("a running process");
             member.wait_ready();
         }
     }

@@ -2,9 +2,10 @@
 
 use scatter_e2e::cluster::{Cluster, NO_POLICIES, text};
 use scatter_e2e::http;
-use scatter_e2e::operator::{Group, Operator};
+use scatter_e2e::operator::Operator;
 use scatter_e2e::wait;
 use scatter_e2e::workload::Workload;
+use scatter_testbed::ring::Group;
 use std::net::SocketAddr;
 use std::time::Duration;
 

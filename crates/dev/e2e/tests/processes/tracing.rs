@@ -165,7 +165,7 @@ fn unresponsive_collector_does_not_block_requests() {
 #[test]
 fn absent_collector_does_not_block_requests() {
     // Reserve a port without listening on it, so that connections are refused.
-    let port = scatter_e2e::ports::reserve();
+    let port = scatter_e2e::ports::reserve().expect("a free port");
     expect_dropped_spans(port.address);
 }
 

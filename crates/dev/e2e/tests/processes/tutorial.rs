@@ -9,7 +9,6 @@ use scatter_e2e::ports::{self, Port};
 use scatter_e2e::process::Process;
 use scatter_e2e::{programs, wait};
 use std::collections::BTreeMap;
-use std::net::{Ipv4Addr, TcpListener};
 use std::path::Path;
 use std::process::{Command, Output};
 use tempfile::TempDir;
@@ -102,21 +101,6 @@ fn default_ports() -> impl Iterator<Item = u16> {
     (1..=MAX_NODES).flat_map(|node| [7000 + node, 7100 + node]).chain([GATEWAY_PORT, ADMIN_PORT])
 }
 
-/// Returns an offset to add to the cluster's default ports, such that all the resulting ports are free. Also returns
-/// port reservations, which include the gateway's and the admin server's ports.
-fn free_offset() -> (u16, Vec<Port>) {
-    let mut locks = Vec::new();
-    loop {
-        let (gateway, admin) = (ports::reserve(), ports::reserve());
-        let offset = gateway.address.port() - GATEWAY_PORT;
-        let is_adjacent = admin.address.port() == ADMIN_PORT + offset;
-        locks.extend([gateway, admin]);
-        if is_adjacent && default_ports().all(|port| TcpListener::bind((Ipv4Addr::LOCALHOST, port + offset)).is_ok()) {
-            return (offset, locks);
-        }
-    }
-}
-
 /// Returns a shell command that runs in `dir`, without the developer's proxies, logins and Scatter settings.
 fn shell(dir: &Path, script: &str) -> Command {
     let mut path = programs::path("scatterctl").parent().expect("the program directory").as_os_str().to_owned();
@@ -142,7 +126,7 @@ struct DevCluster {
 impl DevCluster {
     fn start() -> Self {
         let dir = tempfile::tempdir().expect("a temporary directory");
-        let (offset, locks) = free_offset();
+        let (offset, locks) = ports::reserve_shifted(&Vec::from_iter(default_ports())).expect("free ports");
         let mut command = shell(dir.path(), &format!("exec scatterctl dev --ports {offset}"));
         // On a slow host, the test's polling could otherwise make the nodes busy and trigger an automatic split.
         command.env("SCATTER_NODE__CPU_MILLICORES", "64000").env("SCATTER_POLICY__SPLIT", "false");

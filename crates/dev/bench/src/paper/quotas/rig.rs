@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use scatter_figure::with_commas;
+use scatter_testbed::quota::Quota;
 use scatter_testbed::social::USERS;
 
 use crate::cluster::{NODES, Setup};
@@ -11,7 +12,6 @@ use crate::interrupt;
 use crate::load::{self, Target};
 use crate::measure::Failure;
 use crate::paper::Context;
-use crate::quota::Quota;
 use crate::scale::analysis;
 use crate::scale::fleet::{self, Fleet, UNTHROTTLED};
 use crate::scale::recorder::{Recorded, Recorder, StageEnd};

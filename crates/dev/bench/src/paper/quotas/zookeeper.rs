@@ -2,17 +2,18 @@
 
 use std::fs;
 use std::io::{self, Read as _, Write as _};
-use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
+use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use scatter_testbed::ports::{self, Port};
+use scatter_testbed::process::Process;
+use scatter_testbed::quota::Quota;
 use tempfile::TempDir;
 
 use crate::error::BoxError;
 use crate::interrupt;
-use crate::process::Server;
-use crate::quota::Quota;
 use crate::scale::fleet::UNTHROTTLED;
 use crate::scale::recorder::Recorded;
 
@@ -34,10 +35,11 @@ const JAVA_OPTIONS: &[&str] = &[
 
 /// A running ensemble. Dropping it kills the servers, and removes their cgroups and data.
 pub(super) struct Ensemble {
-    servers: Vec<(Server, Quota)>,
+    servers: Vec<(Process, Quota)>,
     /// The client addresses.
     pub(super) endpoints: Vec<SocketAddr>,
     dir: TempDir,
+    _ports: Vec<Port>,
 }
 
 impl Ensemble {
@@ -46,13 +48,13 @@ impl Ensemble {
         if !jar.is_file() {
             return Err(format!("{} is missing; run `scripts/tools.sh zookeeper`", jar.display()).into());
         }
-        let listeners = (0..3 * size).map(|_| TcpListener::bind((Ipv4Addr::LOCALHOST, 0))).collect::<Vec<_>>();
-        let ports = listeners.into_iter().map(|listener| listener?.local_addr()).collect::<io::Result<Vec<_>>>()?;
+        let reserved = (0..3 * size).map(|_| ports::reserve()).collect::<io::Result<Vec<_>>>()?;
+        let ports = Vec::from_iter(reserved.iter().map(|port| port.address));
         let member =
             |(id, own): (usize, &[SocketAddr])| format!("server.{id}={}:{};{}\n", own[1], own[2].port(), own[0]);
         let members: String = (1..).zip(ports.chunks(3)).map(member).collect();
         let endpoints = ports.into_iter().step_by(3).collect();
-        let mut ensemble = Self { servers: Vec::new(), endpoints, dir: tempfile::tempdir_in(dir)? };
+        let mut ensemble = Self { servers: Vec::new(), endpoints, dir: tempfile::tempdir_in(dir)?, _ports: reserved };
         for id in 1..=size {
             let name = format!("zookeeper-{id}");
             let data = ensemble.dir.path().join(&name);
@@ -63,8 +65,7 @@ impl Ensemble {
             command.args(JAVA_OPTIONS).arg("-cp").arg(jar);
             command.arg("org.apache.zookeeper.server.quorum.QuorumPeerMain").arg(data.join("zoo.cfg"));
             quota.confine(&mut command)?;
-            let server = Server::start(&name, command, &data.with_extension("log"));
-            ensemble.servers.push((server.map_err(|error| format!("starting java: {error}"))?, quota));
+            ensemble.servers.push((Process::spawn(&name, command, &data.with_extension("log"), None)?, quota));
         }
         ensemble.wait_ready()?;
         Ok(ensemble)
@@ -93,7 +94,7 @@ fn status(server: SocketAddr) -> io::Result<String> {
 }
 
 impl Recorded for Ensemble {
-    fn nodes(&mut self) -> impl Iterator<Item = &mut Server> {
+    fn nodes(&mut self) -> impl Iterator<Item = &mut Process> {
         self.servers.iter_mut().map(|(server, _)| server)
     }
 
@@ -104,9 +105,9 @@ impl Recorded for Ensemble {
 
 impl Drop for Ensemble {
     fn drop(&mut self) {
-        // A throttled process exits slowly. Dropping a server terminates it anyway, and reports errors.
-        for (server, quota) in &mut self.servers {
-            let _ = quota.set(UNTHROTTLED).and_then(|()| server.kill());
+        // A throttled process exits slowly. An error here only costs time.
+        for (_, quota) in &self.servers {
+            let _ = quota.set(UNTHROTTLED);
         }
     }
 }

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use scatter_testbed::sites::{PAPER_ROUND_TRIPS, Sites};
 use serde_json::json;
 
-use crate::cluster::{Cluster, LEASE_READS, NODES, Setup, Spare, System};
+use crate::cluster::{Cluster, LEASE_READS, Member, NODES, Setup, System};
 use crate::error::BoxError;
 use crate::groups::setup::{node_ids, operator, policies_off};
 use crate::operator::Group;
@@ -99,7 +99,7 @@ pub(super) struct Deployment<'a> {
     pub(super) sites: &'a Sites,
     pub(super) cluster: Cluster,
     pub(super) dir: PathBuf,
-    spare: Vec<Spare>,
+    spare: Vec<Member>,
 }
 
 impl Deployment<'_> {
@@ -107,10 +107,11 @@ impl Deployment<'_> {
     /// nodes.
     pub(super) fn expand(&mut self, groups: usize) -> Result<(), BoxError> {
         operator(&self.cluster)?.split_evenly(groups, &node_ids(&self.cluster)?)?;
-        for spare in self.spare.drain(..) {
-            self.cluster.nodes.push(spare.start()?);
+        for mut spare in self.spare.drain(..) {
+            spare.launch()?;
+            self.cluster.nodes.push(spare);
         }
-        Ok(self.cluster.wait_ready()?)
+        self.cluster.wait_ready()
     }
 
     /// Waits until the policies stop changing the groups. Returns the groups, and the time until the last change unless
@@ -156,16 +157,5 @@ impl Deployment<'_> {
     pub(super) fn distance(&self, site: usize, leader: usize) -> Duration {
         let partners = (0..SITES.len()).filter(|other| *other != leader && (site == leader || *other == site));
         partners.map(|other| self.sites.round_trip(leader, other)).min().unwrap_or_default()
-    }
-}
-
-impl Drop for Deployment<'_> {
-    /// Kills the servers, because a clean shutdown would pass the leaderships from node to node.
-    fn drop(&mut self) {
-        let Cluster { nodes, gateway, admin, .. } = &mut self.cluster;
-        for member in nodes.iter_mut().chain(gateway).chain(admin) {
-            // The server's own destructor tries again, and reports a failure.
-            let _ = member.server.kill();
-        }
     }
 }

@@ -60,7 +60,7 @@ fn measure(context: Context<'_>, deployment: &mut Deployment<'_>) -> Result<Stri
     let survivor = endpoints[(victim + 1) % SITES.len()];
     let mut writes = Plan { connections: FAILOVER_WRITES, length: Length::EachOnce, ..light(survivor) };
     writes.workload.keys = FAILOVER_WRITES as u64;
-    cluster.nodes[victim].server.kill()?;
+    cluster.nodes[victim].process().kill()?;
     let tally = load::start(writes)?.finish()?;
     let needed = ballot_rounds(cluster)?.saturating_sub(before_kill);
     if needed == 0 {

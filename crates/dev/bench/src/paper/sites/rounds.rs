@@ -107,7 +107,7 @@ fn measure(context: Context<'_>, deployment: &Deployment<'_>, system: System, ro
 }
 
 fn plan(deployment: &Deployment<'_>, node: usize, request: Request, duration: Duration) -> Plan {
-    let endpoint = deployment.cluster.nodes[node].endpoint;
+    let endpoint = deployment.cluster.nodes[node].http;
     let mut plan = traffic(endpoint, 1, if request == Request::Write { 100 } else { 0 }, duration);
     if deployment.cluster.system == System::Etcd {
         plan.target = Target::Etcd { endpoints: vec![endpoint], channels: 1 };

@@ -12,7 +12,6 @@ use crate::error::BoxError;
 use crate::interrupt;
 use crate::paper::{Context, Findings};
 use crate::probe::metric;
-use crate::process::Signal;
 use crate::table::Table;
 
 const LARGE_VALUE_BYTES: usize = 16 << 10;
@@ -80,7 +79,7 @@ fn measure(context: Context<'_>, deployment: &Deployment<'_>, leader: usize) -> 
     let zoned = read(context, deployment, &gateways)?;
     let mut readers = Vec::new();
     for (site, (gateway, node)) in gateways.iter().zip(&deployment.cluster.nodes).enumerate() {
-        let outage = (site != leader).then(|| stop(context, node, gateway.endpoint)).transpose()?;
+        let outage = (site != leader).then(|| stop(context, node, gateway.http)).transpose()?;
         let [slowest, failed, fallbacks] = outage.unwrap_or_default();
         let distance = millis(deployment.distance(site, leader));
         let (with, without) = (number(zoned.medians[site]), number(plain.medians[site]));
@@ -97,18 +96,18 @@ fn read(context: Context<'_>, deployment: &Deployment<'_>, gateways: &[Member]) 
     let small = Pair::new("small", VALUE_BYTES);
     // Each reader has its own key, because a gateway combines concurrent reads of one large value.
     let large: Vec<_> = (0..READERS).map(|reader| Pair::new(&format!("large-{reader}"), LARGE_VALUE_BYTES)).collect();
-    at_once(large.iter().chain([&small]), |pair| pair.put(gateways[0].endpoint)).collect::<Result<Vec<_>, _>>()?;
+    at_once(large.iter().chain([&small]), |pair| pair.put(gateways[0].http)).collect::<Result<Vec<_>, _>>()?;
     let reads = context.samples(READS) as usize;
     let medians = at_once(gateways, |gateway| {
         let read = |_| {
             interrupt::sleep(jitter())?;
-            small.get(gateway.endpoint)
+            small.get(gateway.http)
         };
         Ok(median(&(0..reads).map(read).collect::<Result<Vec<_>, _>>()?))
     });
     let medians = medians.collect::<Result<_, _>>()?;
     let before = deployment.sites.bytes_between_sites();
-    let readers = gateways.iter().flat_map(|gateway| large.iter().map(|pair| (gateway.endpoint, pair)));
+    let readers = gateways.iter().flat_map(|gateway| large.iter().map(|pair| (gateway.http, pair)));
     at_once(readers, |(endpoint, pair)| (0..reads).try_for_each(|_| pair.get(endpoint).map(drop)))
         .collect::<Result<(), _>>()?;
     let crossed = deployment.sites.bytes_between_sites() - before;
@@ -124,9 +123,9 @@ fn stop(context: Context<'_>, follower: &Member, gateway: SocketAddr) -> Result<
     let before = metric(gateway, FALLBACKS)?;
     let tally = during(plan, || {
         interrupt::sleep(MARGIN)?;
-        follower.server.signal(Signal::Stop)?;
+        follower.process_ref().signal(libc::SIGSTOP)?;
         interrupt::sleep(outage)?;
-        follower.server.signal(Signal::Continue)?;
+        follower.process_ref().signal(libc::SIGCONT)?;
         Ok(interrupt::sleep(MARGIN)?)
     })?;
     Ok([

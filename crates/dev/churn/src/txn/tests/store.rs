@@ -1,7 +1,7 @@
 //! An in-process store that speaks the REST API, with planted anomalies.
 
-use scatter_e2e::http::{Reply, Request, RequestError};
 use scatter_sim::random::Random;
+use scatter_testbed::http::{Reply, Request, RequestError};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 

@@ -71,7 +71,7 @@ fn server_with_expired_certificate_waits_for_renewal() {
     );
     gateway(&mut cluster).wait_for_log("finds this side's certificate expired");
     sign(Program::Gateway, issue::validity(now, issue::DEFAULT_LIFETIME_DAYS));
-    gateway(&mut cluster).process().signal(libc::SIGHUP);
+    gateway(&mut cluster).process().signal(libc::SIGHUP).expect("a running process");
     put_with_retries(data, "a", b"1");
     admin(&mut cluster).wait_ready();
     assert!(problems(admin(&mut cluster).http, "certificate").concat().contains("last quarter"));

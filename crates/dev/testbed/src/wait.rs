@@ -11,13 +11,19 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 ///
 /// # Panics
 /// If the wait times out.
-pub fn until<T>(description: &str, mut poll: impl FnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + TIMEOUT;
+pub fn until<T>(description: &str, poll: impl FnMut() -> Option<T>) -> T {
+    within(TIMEOUT, poll)
+        .unwrap_or_else(|| panic!("timed out after {} s waiting for: {description}", TIMEOUT.as_secs()))
+}
+
+/// Calls `poll` until it returns a value. Returns `None` after `limit`.
+pub fn within<T>(limit: Duration, mut poll: impl FnMut() -> Option<T>) -> Option<T> {
+    let deadline = Instant::now() + limit;
     loop {
-        if let Some(value) = poll() {
+        let value = poll();
+        if value.is_some() || Instant::now() >= deadline {
             return value;
         }
-        assert!(Instant::now() < deadline, "timed out after {} s waiting for: {description}", TIMEOUT.as_secs());
         std::thread::sleep(POLL_INTERVAL);
     }
 }

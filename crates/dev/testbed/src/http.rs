@@ -66,6 +66,12 @@ pub enum RequestError {
     Lost(io::Error),
 }
 
+impl From<RequestError> for io::Error {
+    fn from((RequestError::NotSent(error) | RequestError::Lost(error)): RequestError) -> Self {
+        error
+    }
+}
+
 impl Reply {
     /// Returns the value of a header. `name` must be in lower case.
     #[must_use]
@@ -83,6 +89,12 @@ impl Reply {
     #[must_use]
     pub fn json(&self) -> serde_json::Value {
         serde_json::from_slice(&self.body).unwrap_or_default()
+    }
+
+    /// Returns the JSON body of a 200 response. Any other response is an error that starts with `what`.
+    pub fn document(&self, what: &str) -> io::Result<serde_json::Value> {
+        let document = serde_json::from_slice(&self.body).ok().filter(|_| self.status == 200);
+        document.ok_or_else(|| io::Error::other(format!("{what}: status {}: {:.400}", self.status, self.text())))
     }
 
     /// Returns the version in the `ETag` header.

@@ -1,28 +1,15 @@
 //! A client of the admin API: inspects the ring and runs admin operations.
 
 use crate::http::{self, Reply, Request, RequestError};
+use crate::ring::{Group, Ring};
 use crate::wait;
 use serde_json::Value;
+use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
 /// Timeout for an admin operation. It exceeds the admin server's own timeout.
-const OPERATION_TIMEOUT: Duration = Duration::from_secs(90);
-
-/// A group as listed by `/v1/ring`.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Group {
-    /// The group's ID.
-    pub id: String,
-    /// Start of the key range, in hexadecimal.
-    pub start: String,
-    /// End of the key range. Equals `start` if the group owns the whole ring.
-    pub end: String,
-    /// Version of the key range.
-    pub range_version: u64,
-    /// The leader's node ID. Empty if the group has no leader.
-    pub leader: String,
-}
+pub const OPERATION_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// A client of one admin server.
 #[derive(Clone, Copy, Debug)]
@@ -62,43 +49,27 @@ impl Operator {
         })
     }
 
-    /// Returns `/v1/ring`, or `None` if the request fails or times out.
-    #[must_use]
-    pub fn try_ring(&self, timeout: Duration) -> Option<Value> {
-        let reply = Request { timeout, ..Request::new("GET", "/v1/ring") }.call(self.admin).ok()?;
-        (reply.status == 200).then(|| reply.json())
+    /// Requests `/v1/ring` once.
+    pub fn try_ring(&self, timeout: Duration) -> io::Result<Ring> {
+        let reply = Request { timeout, ..Request::new("GET", "/v1/ring") }.call(self.admin)?;
+        reply.document("the ring").map(|document| Ring::parse(&document))
     }
 
     /// Returns the groups in ring order.
     #[must_use]
     pub fn groups(&self) -> Vec<Group> {
-        let ring = self.ring();
-        let groups = ring["groups"].as_array().cloned().unwrap_or_default();
-        let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-        let group = |group: &Value| Group {
-            id: text(&group["id"]),
-            start: text(&group["range"]["start"]),
-            end: text(&group["range"]["end"]),
-            range_version: group["epoch"]["range"].as_u64().unwrap_or(0),
-            leader: text(&group["leader"]),
-        };
-        groups.iter().map(group).collect()
+        Ring::parse(&self.ring()).groups
     }
 
     /// Waits until the ring has no problems and no pending operations. Returns the groups.
     #[must_use]
     pub fn settled(&self) -> Vec<Group> {
-        let mut last = Value::Null;
         let started = std::time::Instant::now();
         loop {
-            let ring = self.ring();
-            let pending =
-                ring["groups"].as_array().is_some_and(|groups| groups.iter().any(|group| !group["pending"].is_null()));
-            if !pending && ring["problems"].as_array().is_some_and(Vec::is_empty) {
+            let last = self.ring();
+            let ring = Ring::parse(&last);
+            if ring.problems.is_empty() && !ring.groups.iter().any(|group| group.pending) {
                 return self.groups();
-            }
-            if ring != last {
-                last = ring;
             }
             assert!(started.elapsed() < wait::TIMEOUT, "the ring did not settle: {last:#}");
             std::thread::sleep(Duration::from_millis(50));
@@ -194,16 +165,8 @@ impl Operator {
     /// Returns the sorted voter IDs of each group, with the groups in ring order.
     #[must_use]
     pub fn voters(&self) -> Vec<Vec<String>> {
-        let ring = self.ring();
-        let groups = ring["groups"].as_array().cloned().unwrap_or_default();
-        let voters = |group: &Value| {
-            let members = group["members"].as_array().cloned().unwrap_or_default();
-            let voters = members.iter().filter(|member| member["role"] != "learner");
-            let mut voters: Vec<String> =
-                voters.map(|member| member["node"].as_str().unwrap_or_default().to_owned()).collect();
-            voters.sort();
-            voters
-        };
-        groups.iter().map(voters).collect()
+        let mut voters: Vec<_> = self.groups().into_iter().map(|group| group.voters).collect();
+        voters.iter_mut().for_each(|voters| voters.sort());
+        voters
     }
 }

@@ -4,28 +4,41 @@ use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Number of distinct 8-byte position prefixes.
-pub(crate) const RING_SIZE: u128 = 1 << 64;
+pub const RING_SIZE: u128 = 1 << 64;
 
 /// A set of node IDs, in the admin API's format.
-pub(crate) type Nodes = BTreeSet<String>;
+pub type Nodes = BTreeSet<String>;
 
 /// A parsed response of `/v1/ring`.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
-pub(crate) struct Ring {
+pub struct Ring {
     /// The groups, in ring order.
     pub groups: Vec<Group>,
-    /// The kinds of reported problems, except `unreachable`.
+    /// The kinds of reported problems.
     pub problems: Vec<String>,
 }
 
+/// A group as listed by `/v1/ring`.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
-pub(crate) struct Group {
+pub struct Group {
+    /// The group's ID.
     pub id: String,
     /// Start of the key range, in hexadecimal.
     pub start: String,
+    /// End of the key range. Equals `start` if the group owns the whole ring.
     pub end: String,
-    pub leader: Option<String>,
+    /// Start and end of the key range, each as the first 8 bytes of its ring position. If the range wraps around, 2^64
+    /// is added to the end.
+    pub span: (u128, u128),
+    /// Version of the key range.
+    pub range_version: u64,
+    /// The leader's node ID. Empty if the group has no leader.
+    pub leader: String,
+    /// Node IDs of the voters and the learners.
+    pub members: Vec<String>,
+    /// Node IDs of the voters.
     pub voters: Vec<String>,
+    /// Node IDs of the learners.
     pub learners: Vec<String>,
     /// True if the group has a pending operation, such as an unfinished merge.
     pub pending: bool,
@@ -33,40 +46,39 @@ pub(crate) struct Group {
 
 impl Ring {
     /// Parses the response of `/v1/ring`.
-    pub(crate) fn parse(document: &Value) -> Self {
+    pub fn parse(document: &Value) -> Self {
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
         let list = |value: &Value| value.as_array().cloned().unwrap_or_default();
         let group = |group: &Value| {
             let members = list(&group["members"]);
             let (learners, voters) = members.iter().partition::<Vec<_>, _>(|member| member["role"] == "learner");
             let ids = |members: Vec<&Value>| members.into_iter().map(|member| text(&member["node"])).collect();
+            let (start, end) = (text(&group["range"]["start"]), text(&group["range"]["end"]));
             Group {
                 id: text(&group["id"]),
-                start: text(&group["range"]["start"]),
-                end: text(&group["range"]["end"]),
-                leader: group["leader"].as_str().map(str::to_owned),
+                span: span(&start, &end),
+                start,
+                end,
+                range_version: group["epoch"]["range"].as_u64().unwrap_or(0),
+                leader: text(&group["leader"]),
+                members: ids(members.iter().collect()),
                 voters: ids(voters),
                 learners: ids(learners),
                 pending: !group["pending"].is_null(),
             }
         };
-        let problems = list(&document["problems"]).iter().map(|problem| text(&problem["kind"])).collect::<Vec<_>>();
-        Self {
-            groups: list(&document["groups"]).iter().map(group).collect(),
-            // Ignore problems of the kind `unreachable`, because the admin server keeps reporting killed nodes as
-            // unreachable for a long time.
-            problems: problems.into_iter().filter(|kind| kind != "unreachable").collect(),
-        }
+        let problems = list(&document["problems"]).iter().map(|problem| text(&problem["kind"])).collect();
+        Self { groups: list(&document["groups"]).iter().map(group).collect(), problems }
     }
 
     /// Returns true if every position has exactly one owner, so that no group is missing from the view.
-    pub(crate) fn is_complete(&self) -> bool {
+    pub fn is_complete(&self) -> bool {
         let holes = ["gap", "overlap", "no_ring", "incomplete"];
         !self.groups.is_empty() && !self.problems.iter().any(|kind| holes.contains(&kind.as_str()))
     }
 
     /// Returns true if every group keeps a majority of live voters without `node`.
-    pub(crate) fn survives_loss_of(&self, node: &str, alive: &Nodes) -> bool {
+    pub fn survives_loss_of(&self, node: &str, alive: &Nodes) -> bool {
         self.is_complete()
             && self.groups.iter().all(|group| {
                 let left = group.voters.iter().filter(|voter| *voter != node && alive.contains(*voter)).count();
@@ -75,7 +87,7 @@ impl Ring {
     }
 
     /// Returns the IDs of the groups without a majority of live voters.
-    pub(crate) fn without_majority(&self, alive: &Nodes) -> Vec<String> {
+    pub fn without_majority(&self, alive: &Nodes) -> Vec<String> {
         let is_broken = |group: &&Group| {
             let living = group.voters.iter().filter(|voter| alive.contains(*voter)).count();
             living <= group.voters.len() / 2
@@ -84,15 +96,16 @@ impl Ring {
     }
 
     /// Returns a reason why the ring is not stable yet, if any.
-    pub(crate) fn instability(&self, alive: &Nodes, size: usize) -> Option<String> {
-        if !self.is_complete() || !self.problems.is_empty() {
+    pub fn instability(&self, alive: &Nodes, size: usize) -> Option<String> {
+        // The admin server keeps reporting killed nodes as unreachable for a long time.
+        if !self.is_complete() || self.problems.iter().any(|kind| kind != "unreachable") {
             return Some(format!("problems: {:?}", self.problems));
         }
         self.groups.iter().find_map(|group| {
-            let dead = group.members().find(|member| !alive.contains(*member));
+            let dead = group.members.iter().find(|member| !alive.contains(*member));
             dead.map(|dead| format!("group {} has the dead member {dead}", group.id))
                 .or_else(|| group.pending.then(|| format!("group {} has a pending operation", group.id)))
-                .or_else(|| group.leader.is_none().then(|| format!("group {} has no leader", group.id)))
+                .or_else(|| group.leader.is_empty().then(|| format!("group {} has no leader", group.id)))
                 .or_else(|| (!group.learners.is_empty()).then(|| format!("group {} has learners", group.id)))
                 .or_else(|| {
                     let voters = group.voters.len();
@@ -102,9 +115,9 @@ impl Ring {
     }
 
     /// Returns the live nodes that are not members of `group`, starting with the node that hosts the fewest replicas.
-    pub(crate) fn candidates(&self, group: &Group, alive: &Nodes) -> Vec<String> {
+    pub fn candidates(&self, group: &Group, alive: &Nodes) -> Vec<String> {
         let mut replicas: BTreeMap<&str, usize> = BTreeMap::new();
-        for member in self.groups.iter().flat_map(Group::members) {
+        for member in self.groups.iter().flat_map(|group| &group.members) {
             *replicas.entry(member).or_default() += 1;
         }
         let mut found: Vec<String> = alive.iter().filter(|node| !group.has(node)).cloned().collect();
@@ -114,22 +127,15 @@ impl Ring {
 }
 
 impl Group {
-    /// Returns the voters and the learners.
-    pub(crate) fn members(&self) -> impl Iterator<Item = &String> {
-        self.voters.iter().chain(&self.learners)
-    }
-
     /// Returns true if `node` is a member.
-    pub(crate) fn has(&self, node: &str) -> bool {
-        self.members().any(|member| member == node)
+    pub fn has(&self, node: &str) -> bool {
+        self.members.iter().any(|member| member == node)
     }
+}
 
-    /// Returns the start and end of the key range, each as the first 8 bytes of its ring position. If the range wraps
-    /// around, 2^64 is added to the end.
-    pub(crate) fn span(&self) -> (u128, u128) {
-        let (start, end) = (number(&self.start), number(&self.end));
-        (start, if end > start { end } else { end + RING_SIZE })
-    }
+fn span(start: &str, end: &str) -> (u128, u128) {
+    let (start, end) = (number(start), number(end));
+    (start, if end > start { end } else { end + RING_SIZE })
 }
 
 /// Parses the first eight bytes of a hexadecimal position.
@@ -140,7 +146,7 @@ fn number(position: &str) -> u128 {
 
 /// Formats `number`, modulo 2^64, as a hexadecimal ring position. Trailing zero bytes are removed, because a range
 /// boundary must not end in a zero byte.
-pub(crate) fn position(number: u128) -> String {
+pub fn position(number: u128) -> String {
     let digits = format!("{:016x}", number % RING_SIZE);
     let mut digits = digits.as_str();
     while let Some(shorter) = digits.strip_suffix("00") {
@@ -200,6 +206,7 @@ mod tests {
         document["members"][2]["role"] = json!("learner");
         let ring = ring(vec![document], &[]);
         assert_eq!(ring.groups[0].voters, ["a", "b"]);
+        assert_eq!((ring.groups[0].leader.as_str(), ring.groups[0].members.len()), ("a", 3));
         assert!(!ring.survives_loss_of("a", &nodes(&["a", "b", "c"])), "the learner does not count");
         assert!(!ring.survives_loss_of("c", &nodes(&["a", "c"])), "one of two voters is not a majority");
         assert!(ring.survives_loss_of("c", &nodes(&["a", "b", "c"])));
@@ -212,10 +219,9 @@ mod tests {
             assert_eq!(position(value), text);
         }
         assert_eq!(number("0123456789abcdef6162"), 0x0123_4567_89ab_cdef);
-        let group = |start: &str, end: &str| Group { start: start.into(), end: end.into(), ..Group::default() };
-        assert_eq!(group("c0", "").span(), (3 << 62, RING_SIZE));
-        assert_eq!(group("c0", "40").span(), (3 << 62, RING_SIZE + (1 << 62)));
-        assert_eq!(group("", "").span(), (0, RING_SIZE));
+        assert_eq!(span("c0", ""), (3 << 62, RING_SIZE));
+        assert_eq!(span("c0", "40"), (3 << 62, RING_SIZE + (1 << 62)));
+        assert_eq!(span("", ""), (0, RING_SIZE));
         assert_eq!(position(RING_SIZE + (1 << 62)), "40");
     }
 }

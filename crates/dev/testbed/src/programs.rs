@@ -18,6 +18,13 @@ pub fn set_dir(dir: PathBuf) -> bool {
     PROGRAM_DIR.set(dir).is_ok()
 }
 
+/// Returns `chosen`, or else the directory of the running program.
+#[must_use]
+pub fn dir_or_own(chosen: Option<&Path>) -> PathBuf {
+    let own = || std::env::current_exe().ok()?.parent().map(Path::to_owned);
+    chosen.map(Path::to_owned).or_else(own).unwrap_or_default()
+}
+
 /// Returns the path of an executable, building it first if necessary.
 ///
 /// # Panics
