@@ -45,15 +45,20 @@ programs=$target/$profile
 out=$target/paper/$profile
 page=docs/reference/evaluation.md
 commit=$(git rev-parse --short HEAD)$(git diff --quiet HEAD -- crates Cargo.* || echo -dirty)
-mkdir -p "$out/reference"
+mkdir -p "$out/reference" "$out/data"
 if [ $profile = debug ]; then
     cp $page "$out/reference"
+    cp docs/data/paper-runs.csv "$out/data"
     page=$out/reference/evaluation.md
 fi
+data=$(dirname "$page")/../data
 
-section() { flock "$(dirname "$page")" sed -n "/^<!-- paper-$1:begin/,/^<!-- paper-$1:end/p" "$page"; }
+section() {
+    flock "$(dirname "$page")" sed -n "/^<!-- paper-$1:begin/,/^<!-- paper-$1:end/p" "$page"
+    cat "$data/paper-$1"/* 2>/dev/null || true
+}
 
-# Runs one part in its own network namespace, links its plot, and records the run in the page's last table.
+# Runs one part in its own network namespace, links its plot, and records the run in paper-runs.csv.
 run() {
     local part=$1 started=$SECONDS status=0 program before
     case $part in
@@ -74,9 +79,8 @@ run() {
     fi
     local build=$commit${CARGO_PROFILE_RELEASE_LTO:+, LTO $CARGO_PROFILE_RELEASE_LTO} cpu row
     cpu=$(lscpu | sed -n 's/^Model name: *//p' | head -n 1)
-    row="| \`$part\` | \`$command\` | $(date -u +%F) | $build | $(nproc) × $cpu | $((SECONDS - started)) s |"
-    flock "$(dirname "$page")" sed -i "/^## Runs/,\$ { /^| \`$part\` |/c\\$row
-    }" "$page"
+    row="$part,\"${command//\"/\"\"}\",$(date -u +%F),\"$build\",\"$(nproc) × $cpu\",$((SECONDS - started)) s"
+    flock "$(dirname "$page")" sed -i "/^$part,/c\\$row" "$data/paper-runs.csv"
     local plot=../figures/paper-$part.svg
     [ ! -f "$(dirname "$page")/$plot" ] \
         || flock "$(dirname "$page")" sed -i "s#^<!-- paper-$part:begin -->#&\n\n![Plot of $part]($plot)#" "$page"

@@ -253,7 +253,7 @@ pub(crate) fn section(options: &Options, results: &Results) -> String {
     let _ = writeln!(
         out,
         "```sh\n{}\n```\n\nAll processes ran on one host with {cores} cores; build: {build}.\n\n\
-         ![availability, latencies, rate, nodes and groups over time]({})\n\n| | |\n| --- | --- |",
+         ![availability, latencies, rate, nodes and groups over time]({})\n\n| figure | value |\n| --- | --- |",
         command(options),
         SECTION.figure()
     );
