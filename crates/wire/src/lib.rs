@@ -36,12 +36,14 @@
 //! * [`trace`]: request tracing.
 //! * [`dial`]: DNS resolution and connection setup.
 //! * [`connection`] and [`pool`]: client connections, used by gateways, `scatterctl` and nodes that forward requests.
+//! * [`platform`]: the system calls that differ between Linux and other Unix systems.
 
 pub mod connection;
 pub mod dial;
 pub mod frame;
 pub mod handshake;
 pub mod hello;
+pub mod platform;
 pub mod pool;
 mod replies;
 pub mod reply;

@@ -34,7 +34,8 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 pub(crate) const LOCK_HELP: &str = "\
 The command's environment has SCATTER_FENCING_TOKEN, SCATTER_LOCK_KEY and SCATTER_SESSION.
 
-The lock is held until the command and all its background processes have exited.
+The lock is held until the command and all its background processes have exited. On systems other than Linux, a \
+process whose parent has exited is neither awaited nor ended.
 
 The exit code is that of the command. It is 4 if another client still holds the lock when the wait ends, and 9 if the \
 lock is lost while the command runs.";
@@ -333,6 +334,5 @@ fn is_wait_too_long(failure: &Failure) -> bool {
 }
 
 fn host_and_pid() -> OsString {
-    let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
-    format!("{}:{}", host.trim(), std::process::id()).into()
+    format!("{}:{}", system::host_name(), std::process::id()).into()
 }

@@ -2,7 +2,8 @@
 
 mod keep_alive;
 
-pub(crate) use keep_alive::{Session, uptime};
+pub(crate) use keep_alive::Session;
+pub(crate) use scatter_wire::platform::uptime;
 
 use crate::data::milliseconds;
 use crate::duration::duration;

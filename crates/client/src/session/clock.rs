@@ -1,5 +1,6 @@
 //! The clock by which a session decides that it is lost.
 
+use scatter_wire::platform::uptime;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -27,18 +28,4 @@ impl Clock {
             tokio::time::sleep(left.min(CHECK_INTERVAL)).await;
         }
     }
-}
-
-/// Reads a monotonic clock that keeps counting while the host is suspended.
-#[cfg(target_os = "linux")]
-fn uptime() -> Duration {
-    let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
-    // SAFETY: `time` is a valid timespec for the call to fill.
-    assert_eq!(unsafe { libc::clock_gettime(libc::CLOCK_BOOTTIME, &raw mut time) }, 0, "clock_gettime failed");
-    Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
-}
-
-#[cfg(not(target_os = "linux"))]
-fn uptime() -> Duration {
-    Duration::ZERO
 }

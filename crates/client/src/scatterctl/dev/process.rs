@@ -3,6 +3,7 @@
 use super::cluster_dir::ClusterDir;
 use super::layout::Member;
 use crate::error::{Exit, Failure};
+use scatter_wire::platform;
 use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
 use std::process::{Child, ExitStatus, Stdio};
 use std::time::Duration;
@@ -12,9 +13,6 @@ use tokio::net::TcpStream;
 /// The timeout and the maximum response size of a readiness probe.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 const MAX_PROBE_BYTES: u64 = 4096;
-
-/// The index of the thread count in `/proc/PID/stat`, counted from the field after the command name.
-const THREADS_FIELD: usize = 17;
 
 /// The common prefix of the names of Scatter's server binaries.
 const PROGRAM_PREFIX: &str = "scatter-";
@@ -58,13 +56,8 @@ fn describe(status: ExitStatus) -> String {
 /// other programs do not count.
 pub(super) fn running_pid(dir: &ClusterDir, name: &str) -> Option<u32> {
     let pid = dir.pid(name)?;
-    // Read `/proc/PID/stat` rather than `/proc/PID/exe`. An exiting process loses its `exe` link early, but must count
-    // as running until its last thread exits, because it keeps its files open until then.
-    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    let (program, rest) = stat.split_once('(')?.1.rsplit_once(") ")?;
-    let threads: u32 = rest.split(' ').nth(THREADS_FIELD)?.parse().ok()?;
-    let ended = rest.starts_with(['Z', 'X']) && threads <= 1;
-    (program.starts_with(PROGRAM_PREFIX) && !ended).then_some(pid)
+    let process = platform::process(pid.try_into().ok()?)?;
+    (process.name.starts_with(PROGRAM_PREFIX) && !process.has_exited).then_some(pid)
 }
 
 /// Sends a signal to the named process if it is running.

@@ -3,9 +3,10 @@
 //! A signal goes to the command, and after the command's exit to the orphans that it has left. A process that dies of
 //! the signal, as a shell does, cannot pass it on, so its orphans get the signal too. No process gets a signal twice.
 
-use super::descendants::{self, Process};
+use super::descendants;
 use crate::signals;
 use libc::{c_int, pid_t};
+use scatter_wire::platform::{self, Process};
 use std::collections::{BTreeMap, HashSet};
 use std::os::unix::process::ExitStatusExt as _;
 use std::process::ExitStatus;
@@ -41,7 +42,7 @@ impl Job {
                 (delivery.number, delivery.group) = (libc::SIGTERM, None);
             }
             delivery.signal_orphans();
-        } else if let Some(command) = Process::read(self.command).filter(|command| delivery.has_missed(command)) {
+        } else if let Some(command) = platform::process(self.command).filter(|command| delivery.has_missed(command)) {
             command.signal(number);
         }
         self.deliveries.insert(delivery.number, delivery);

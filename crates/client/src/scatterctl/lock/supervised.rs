@@ -35,7 +35,7 @@ impl Supervised {
         let unrelated = descendants::all(&[]).iter().map(|process| process.pid).collect();
         let ((socket, supervisor_end), (relay_socket, relay_end)) = (socket_pair()?, socket_pair()?);
         let setup = Setup { socket: supervisor_end.as_raw_fd(), deadline, grace };
-        let (mut supervisor, mut relay) = (helper(supervisor::NAME), helper(relay::NAME));
+        let (mut supervisor, mut relay) = (helper(supervisor::NAME)?, helper(relay::NAME)?);
         supervisor.arg(serde_json::json!(setup).to_string()).args(words).envs(variables.iter().copied());
         // SAFETY: between fork and exec, the closure makes only async-signal-safe calls.
         unsafe { supervisor.pre_exec(move || system::check(libc::fcntl(setup.socket, libc::F_SETFD, 0))) };
@@ -99,10 +99,9 @@ fn socket_pair() -> io::Result<(UnixStream, OwnedFd)> {
 }
 
 /// Returns a command that runs this binary under another name, with all signals blocked.
-fn helper(name: &str) -> Command {
-    // This path works even if the binary was replaced during the wait.
-    let mut command = Command::new("/proc/self/exe");
+fn helper(name: &str) -> io::Result<Command> {
+    let mut command = Command::new(system::own_program()?);
     // SAFETY: between fork and exec, the closure makes only async-signal-safe calls.
     unsafe { command.arg0(name).pre_exec(|| system::mask_all_signals(libc::SIG_BLOCK)) };
-    command
+    Ok(command)
 }

@@ -1,24 +1,10 @@
 //! The system calls that `scatterctl lock` and its helper processes share.
 
+pub(super) use scatter_wire::platform::{adopt_orphans, check, die_with_parent, own_program};
+
 use libc::c_int;
+use std::ffi::CStr;
 use std::io;
-
-/// Converts the result of a system call.
-pub(super) fn check(result: c_int) -> io::Result<()> {
-    if result < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
-}
-
-/// Makes this process the parent of its orphaned descendants, so that daemons remain descendants.
-pub(super) fn adopt_orphans() -> io::Result<()> {
-    // SAFETY: the call takes only integers.
-    check(unsafe { libc::prctl(libc::PR_SET_CHILD_SUBREAPER, 1) })
-}
-
-/// Has this process killed when the thread that started it exits. The function is async-signal-safe.
-pub(super) fn die_with_parent() -> io::Result<()> {
-    // SAFETY: the call takes only integers.
-    check(unsafe { libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL) })
-}
 
 /// Blocks or unblocks all signals. The function is async-signal-safe.
 pub(super) fn mask_all_signals(how: c_int) -> io::Result<()> {
@@ -32,10 +18,19 @@ pub(super) fn mask_all_signals(how: c_int) -> io::Result<()> {
 
 /// Returns true if a blocked signal has arrived since the previous call.
 pub(super) fn take_pending(signal: c_int) -> bool {
-    // SAFETY: all zeros are an empty signal set and a timeout of zero, and the pointers are valid.
+    // SAFETY: all zeros are an empty signal set, and the pointers are valid.
     unsafe {
-        let (mut set, timeout) = (std::mem::zeroed(), std::mem::zeroed());
-        libc::sigaddset(&raw mut set, signal);
-        libc::sigtimedwait(&raw const set, std::ptr::null_mut(), &raw const timeout) == signal
+        let (mut pending, mut wanted) = (std::mem::zeroed(), std::mem::zeroed());
+        libc::sigpending(&raw mut pending);
+        libc::sigaddset(&raw mut wanted, signal);
+        // `sigwait` returns at once, because no other thread takes signals.
+        libc::sigismember(&raw const pending, signal) == 1 && libc::sigwait(&raw const wanted, &mut 0) == 0
     }
+}
+
+pub(super) fn host_name() -> String {
+    let mut name = [0_u8; 256];
+    // SAFETY: the call writes at most `name.len()` bytes.
+    unsafe { libc::gethostname(name.as_mut_ptr().cast(), name.len()) };
+    CStr::from_bytes_until_nul(&name).unwrap_or_default().to_string_lossy().into_owned()
 }

@@ -6,6 +6,7 @@ use crate::remote::Remote;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use reqwest::StatusCode;
+use scatter_wire::platform::uptime;
 use std::time::Duration;
 use tokio::sync::watch;
 
@@ -65,14 +66,6 @@ impl Session {
             }
         }
     }
-}
-
-/// Returns the time since boot. Unlike `Instant`, it can be sent to another process and includes a suspend of the host.
-pub(crate) fn uptime() -> Duration {
-    let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
-    // SAFETY: the pointer is valid, and Linux always has this clock.
-    unsafe { libc::clock_gettime(libc::CLOCK_BOOTTIME, &raw mut time) };
-    Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
 }
 
 #[cfg(test)]

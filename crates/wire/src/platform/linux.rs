@@ -1,0 +1,103 @@
+//! The calls for Linux.
+
+use super::{Process, check, read_clock};
+use crate::socket::RoundTrip;
+use libc::pid_t;
+use socket2::SockRef;
+use std::io;
+use std::os::fd::AsRawFd as _;
+use std::path::PathBuf;
+use std::time::Duration;
+use tokio::net::TcpStream;
+
+/// Returns the time since boot. Unlike `Instant`, it can be sent to another process and includes a suspend of the host.
+#[must_use]
+pub fn uptime() -> Duration {
+    read_clock(libc::CLOCK_BOOTTIME)
+}
+
+/// Returns a path that runs this program, even if its file has been replaced.
+pub fn own_program() -> io::Result<PathBuf> {
+    Ok("/proc/self/exe".into())
+}
+
+/// Makes this process the parent of its orphaned descendants, so that daemons remain descendants.
+pub fn adopt_orphans() -> io::Result<()> {
+    // SAFETY: the call takes only integers.
+    check(unsafe { libc::prctl(libc::PR_SET_CHILD_SUBREAPER, 1) })
+}
+
+/// Has this process killed when the thread that started it exits. The function is async-signal-safe.
+pub fn die_with_parent() -> io::Result<()> {
+    // SAFETY: the call takes only integers.
+    check(unsafe { libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL) })
+}
+
+/// Returns the process with this ID.
+#[must_use]
+pub fn process(pid: pid_t) -> Option<Process> {
+    // The format is `PID (NAME) STATE …`, and the name can contain any byte. proc(5) numbers the fields from 1.
+    let stat = std::fs::read(format!("/proc/{pid}/stat")).ok()?;
+    let stat = String::from_utf8_lossy(&stat);
+    let (name, rest) = stat.split_once('(')?.1.rsplit_once(") ")?;
+    let field = |number: usize| rest.split(' ').nth(number - 3)?.parse::<i32>().ok();
+    let (parent, group, threads, ignored) = (field(4)?, field(5)?, field(20)?, field(33).unwrap_or(0));
+    let ignores_interrupt = ignored & (1 << (libc::SIGINT - 1)) != 0;
+    // A process keeps its files open until its last thread exits.
+    let has_exited = rest.starts_with(['Z', 'X']) && threads <= 1;
+    Some(Process { pid, group, ignores_interrupt, parent, name: name.to_owned(), has_exited })
+}
+
+/// Returns all processes.
+#[must_use]
+pub fn processes() -> Vec<Process> {
+    let entries = std::fs::read_dir("/proc").into_iter().flatten().flatten();
+    entries.filter_map(|entry| process(entry.file_name().to_str()?.parse().ok()?)).collect()
+}
+
+/// Makes the connection fail when data stays unacknowledged for `timeout`.
+pub fn set_user_timeout(stream: &TcpStream, timeout: Duration) -> io::Result<()> {
+    SockRef::from(stream).set_tcp_user_timeout(Some(timeout))
+}
+
+/// Returns the round-trip time of a connection, if available.
+#[must_use]
+pub fn round_trip(stream: &TcpStream) -> Option<RoundTrip> {
+    // SAFETY: `tcp_info` contains only integers, so all zeroes is a valid value.
+    let mut info: libc::tcp_info = unsafe { std::mem::zeroed() };
+    let mut length = libc::socklen_t::try_from(size_of::<libc::tcp_info>()).ok()?;
+    // SAFETY: the descriptor is open as long as `stream` is borrowed, and the kernel writes at most `length` bytes.
+    let result = unsafe {
+        libc::getsockopt(stream.as_raw_fd(), libc::IPPROTO_TCP, libc::TCP_INFO, (&raw mut info).cast(), &raw mut length)
+    };
+    // A kernel without a minimum reports 0 or `u32::MAX`.
+    let minimum = if info.tcpi_min_rtt == 0 { info.tcpi_rtt } else { info.tcpi_min_rtt.min(info.tcpi_rtt) };
+    let [smoothed, minimum] = [info.tcpi_rtt, minimum].map(|micros| Duration::from_micros(micros.into()));
+    let (packets, lost_packets) =
+        (info.tcpi_data_segs_out, info.tcpi_total_retrans.saturating_sub(info.tcpi_dsack_dups));
+    (result == 0 && info.tcpi_rtt > 0).then_some(RoundTrip { smoothed, minimum, packets, lost_packets })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+    #[tokio::test]
+    async fn a_slow_peer_raises_only_the_smoothed_round_trip() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let (mut server, _) = listener.accept().await.unwrap();
+        let at_start = round_trip(&client).unwrap().minimum;
+        for _ in 0..30 {
+            SockRef::from(&server).set_tcp_quickack(false).unwrap();
+            client.write_u8(1).await.unwrap();
+            tokio::time::sleep(Duration::from_millis(5)).await;
+            let byte = server.read_u8().await.unwrap();
+            server.write_u8(byte).await.unwrap();
+            client.read_u8().await.unwrap();
+        }
+        let RoundTrip { smoothed, minimum, .. } = round_trip(&client).unwrap();
+        assert!(minimum <= at_start && minimum < smoothed, "{at_start:?}, then {minimum:?} and {smoothed:?}");
+    }
+}
