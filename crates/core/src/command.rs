@@ -269,7 +269,7 @@ pub enum CommandOutcome {
     /// The outcome of a `CutCommand`.
     Cut(Box<CutOutcome>),
     /// A transaction has locked a key, so nothing was applied or recorded. The variant holds the encoded command, which
-    /// the leader may propose again ([`crate::txn::LockQueues`]).
+    /// the leader may propose again ([`crate::serving::LockQueues`]).
     Blocked(Bytes),
 }
 

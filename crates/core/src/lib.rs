@@ -77,6 +77,7 @@ pub mod replica;
 pub mod ring;
 pub mod rng;
 pub mod scan;
+pub mod serving;
 pub mod session;
 pub mod store;
 pub mod time;

@@ -810,6 +810,8 @@ bugs! {
     LostBindingsIgnored => "lost-bindings-ignored",
     /// A transaction with many parts is aborted while it waits for locks.
     WaitersTimeOut => "waiters-time-out",
+    /// A request stays in its lock queue after its client has disconnected.
+    AbandonedWaiterKept => "abandoned-waiter-kept",
 }
 
 /// Plants a bug in a value or a condition.

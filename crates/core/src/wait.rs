@@ -14,10 +14,6 @@
 //! A [`Wakeup`] is only a hint. The result of a long poll always comes from an ordinary linearizable read or write,
 //! even after a timeout. The client sends that request itself, so nothing is written for a client that has gone away.
 
-mod queues;
-
-pub use queues::{MAX_WAITERS, WaitError, WaitQueues};
-
 use crate::command::{Condition, Idempotency};
 use crate::ring::Key;
 use crate::time::Instant;

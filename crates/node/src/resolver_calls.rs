@@ -1,4 +1,4 @@
-//! Sends the calls of the node's [`scatter_core::txn::Resolver`], and reports their results to the apply thread.
+//! Sends the calls of the node's [`scatter_core::serving::Resolver`], and reports their results to the apply thread.
 
 use crate::apply::{ApplyHandle, Job, TxnJob};
 use futures::stream::FuturesUnordered;

@@ -30,8 +30,9 @@ use pages::PageReaders;
 use scatter_core::codec::Decode;
 use scatter_core::command::Command;
 use scatter_core::ring::{Key, Position};
+use scatter_core::serving::MAX_WAITERS;
 use scatter_core::types::{GroupId, NodeId, RangeVersion};
-use scatter_core::wait::{Ask, MAX_WAITERS};
+use scatter_core::wait::Ask;
 use scatter_wire::{
     ClientBody, Consistency, Description, Identity, LocalNode, LocalReply, NodeInfo, NodeState, Refusal, ReplicaInfo,
     ReplicaRole, ReplyBody, Traced,

@@ -12,15 +12,15 @@ use scatter_core::entry::{Entry, EntryClock, EntryKind};
 use scatter_core::group::{Configuration, Descriptor, GroupState, Limits, Member, Role};
 use scatter_core::ops::Split;
 use scatter_core::ring::Position;
+use scatter_core::serving::{Resolver, Served, WaitQueues, WatchServer, list_sessions};
 use scatter_core::store::Store;
 use scatter_core::store::map::MapStore;
 use scatter_core::time::{Instant, LogTime, Now, Wall, nanos};
-use scatter_core::txn::{Resolver, TxnCommand, TxnOutcome, TxnRequest};
+use scatter_core::txn::{TxnCommand, TxnOutcome, TxnRequest};
 use scatter_core::types::{
     Ballot, ClusterId, ConfigurationVersion, FeatureLevel, GroupId, Incarnation, NodeId, ReplicaName, Version,
 };
-use scatter_core::wait::WaitQueues;
-use scatter_core::watch::{Served, WatchLimits, WatchServer};
+use scatter_core::watch::WatchLimits;
 use scatter_wire::{
     ClientBody, Description, Epoch, Identity, LocalNode, LocalReply, NodeInfo, NodeState, ReadSource, Refusal,
     ReplyBody,
@@ -210,9 +210,9 @@ impl State {
             ClientBody::Leave { waiter } => return self.waits.leave(waiter, now),
             ClientBody::Watch { poll } => return self.watches.poll(&mut self.applier, group, *poll, reply, now),
             ClientBody::Subscribe { .. } => ReplyBody::Left,
-            ClientBody::Sessions { list } => {
-                ReplyBody::Sessions { page: list.read(self.applier.machine(group).unwrap(), Duration::ZERO).unwrap() }
-            }
+            ClientBody::Sessions { list } => ReplyBody::Sessions {
+                page: list_sessions(&list, self.applier.machine(group).unwrap(), Duration::ZERO).unwrap(),
+            },
             other => panic!("unexpected request: {other:?}"),
         };
         drop(reply.send(Ok(answer)));

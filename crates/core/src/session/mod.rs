@@ -19,17 +19,12 @@
 mod id;
 mod list;
 mod messages;
-mod orphans;
 mod permit;
-mod reaper;
 
 pub use id::{InvalidSessionId, SessionId};
 pub use list::{ListSessions, SessionInfo, SessionPage};
 pub use messages::{KeptAlive, SessionCommand, SessionLimit, SessionOutcome, SessionRef};
-pub(crate) use orphans::OrphanScan;
 pub use permit::{Binding, Permit, trusted_for};
-pub(crate) use reaper::Reaper;
-pub use reaper::SessionBacklog;
 
 use std::time::Duration;
 

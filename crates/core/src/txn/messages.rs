@@ -17,6 +17,9 @@ pub const INTENT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The limit for [`Prepare::timeout_ms`], which doubles after each aborted attempt.
 pub const MAX_INTENT_TIMEOUT: Duration = Duration::from_secs(16);
 
+/// The maximum time that a request waits in a lock queue.
+pub const MAX_LOCK_WAIT: Duration = Duration::from_secs(5);
+
 /// The typical encoded sizes of a command without its steps, and of a step without its key and value.
 const COMMAND_BYTES: usize = 256;
 const STEP_BYTES: usize = 32;

@@ -20,25 +20,21 @@
 //! | --- | --- | --- |
 //! | sends the requests of one transaction | [`Coordinator`] | the client library |
 //! | applies [`TxnCommand`]s | `group/txn/` | every replica |
-//! | makes requests wait for locked keys | [`LockQueues`] | the leader |
-//! | delivers decisions and aborts abandoned transactions | [`Resolver`] | the leader |
+//! | makes requests wait for locked keys | `serving::LockQueues` | the leader |
+//! | delivers decisions and aborts abandoned transactions | `serving::Resolver` | the leader |
 
 mod coordinator;
-mod lock_queues;
 mod messages;
 mod part;
-mod resolver;
 mod transaction;
 mod vote;
 
 pub use coordinator::{Coordinator, Delivery, RESPONSIVE_FOR, Routes, TxnFailure, TxnResult};
-pub use lock_queues::{LockQueues, MAX_LOCK_WAIT, MAX_LOCK_WAITER_BYTES, MAX_LOCK_WAITERS, Wake};
 pub use messages::{
-    Call, Commit, Decision, INTENT_TIMEOUT, MAX_INTENT_TIMEOUT, Prepare, ReadPart, ReadPurpose, TxnCommand, TxnId,
-    TxnOutcome, TxnRequest, Verdict,
+    Call, Commit, Decision, INTENT_TIMEOUT, MAX_INTENT_TIMEOUT, MAX_LOCK_WAIT, Prepare, ReadPart, ReadPurpose,
+    TxnCommand, TxnId, TxnOutcome, TxnRequest, Verdict,
 };
 pub use part::{KeySteps, Part, Step, StepKind};
-pub use resolver::{Backlog, Resolver};
 pub use transaction::{
     Action, Branch, InvalidTransaction, MAX_ADDS, MAX_STEPS, MAX_TRANSACTION_BYTES, Test, Transaction,
 };

@@ -80,13 +80,13 @@ impl Cursor {
     }
 
     /// Returns a cursor that agrees with this one within `span`, and has no boundaries outside it.
-    pub(super) fn within(&self, (from, to): &Span) -> Self {
+    pub(crate) fn within(&self, (from, to): &Span) -> Self {
         let inside = self.marks.iter().filter(|(at, _)| at > from && is_before(at, to.as_ref())).cloned();
         Self { marks: std::iter::once((Position::first(), self.at(from))).chain(inside).collect() }
     }
 
     /// Iterates over the spans that have one revision each.
-    pub(super) fn spans(&self) -> impl Iterator<Item = (Span, Option<Version>)> {
+    pub(crate) fn spans(&self) -> impl Iterator<Item = (Span, Option<Version>)> {
         let ends = self.marks[1..].iter().map(|(at, _)| Some(at.clone())).chain([None]);
         self.marks.iter().zip(ends).map(|((from, revision), to)| ((from.clone(), to), *revision))
     }

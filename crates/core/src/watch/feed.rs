@@ -26,7 +26,7 @@ const OVERHEAD_BYTES: usize = 96;
 /// A change with the position of its key.
 #[derive(Clone, Debug)]
 pub(crate) struct Record {
-    pub(super) position: Position,
+    pub(crate) position: Position,
     pub(crate) change: Change,
 }
 
@@ -51,7 +51,7 @@ impl Record {
 
 /// The progress of copying a segment's older changes from the other voters.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub(super) enum Fill {
+pub(crate) enum Fill {
     New,
     Running,
     #[default]
@@ -89,18 +89,18 @@ pub(crate) struct Feed {
     /// False if the replica was loaded from the store or a snapshot, and may have lost subscriptions.
     pub(crate) is_started: bool,
     /// True if a segment is [`Fill::New`].
-    pub(super) has_new_segments: bool,
+    pub(crate) has_new_segments: bool,
     /// The slot of the last range change, and whether a range was sealed, when the last backfill began.
-    pub(super) served: Option<(Slot, bool)>,
+    pub(crate) served: Option<(Slot, bool)>,
 }
 
 impl Feed {
-    pub(super) fn is_subscribed(&self) -> bool {
+    pub(crate) fn is_subscribed(&self) -> bool {
         !self.segments.is_empty()
     }
 
     /// Returns the memory size of the changes.
-    pub(super) const fn bytes(&self) -> usize {
+    pub(crate) const fn bytes(&self) -> usize {
         self.bytes
     }
 
@@ -116,18 +116,18 @@ impl Feed {
     }
 
     /// Iterates over the changes above `revision`.
-    pub(super) fn after(&self, revision: Version) -> impl ExactSizeIterator<Item = &Record> {
+    pub(crate) fn after(&self, revision: Version) -> impl ExactSizeIterator<Item = &Record> {
         self.records.range(self.records.partition_point(|record| record.change.revision <= revision)..)
     }
 
     /// Returns true if the feed holds all changes of a non-empty span above `revision`.
-    pub(super) fn is_complete(&self, (from, to): &Span, revision: Version) -> bool {
+    pub(crate) fn is_complete(&self, (from, to): &Span, revision: Version) -> bool {
         let later = self.segments.range::<[u8], _>((Bound::Excluded(&from.0[..]), upper(to))).map(|(_, it)| *it);
         later.chain([self.segment(&from.0)]).all(|segment| segment.floor.is_some_and(|floor| floor <= revision))
     }
 
     /// Records the changes of a non-empty span from the group's current `revision` on.
-    pub(super) fn subscribe(&mut self, (from, to): &Span, revision: Version, until: Instant, fill: Fill) {
+    pub(crate) fn subscribe(&mut self, (from, to): &Span, revision: Version, until: Instant, fill: Fill) {
         for at in to.iter().chain([from]) {
             if self.boundary_bytes < MAX_BOUNDARY_BYTES || self.segments.contains_key(&at.0) {
                 self.cut(at, until);
@@ -147,13 +147,13 @@ impl Feed {
     }
 
     /// Records all changes from the group's current `revision` on, until another voter tells which keys are watched.
-    pub(super) fn presume_watched(&mut self, revision: Version, until: Instant) {
+    pub(crate) fn presume_watched(&mut self, revision: Version, until: Instant) {
         self.subscribe(&(Position::first(), None), revision, Instant(0), Fill::Done);
         self.segments.values_mut().for_each(|segment| segment.presumed_until = until);
     }
 
     /// Evicts the oldest changes until at most `bytes` remain.
-    pub(super) fn shrink_to(&mut self, bytes: usize) {
+    pub(crate) fn shrink_to(&mut self, bytes: usize) {
         while self.bytes > bytes
             && let Some(record) = self.records.pop_front()
         {
@@ -171,7 +171,7 @@ impl Feed {
     }
 
     /// Ends the subscriptions that were not renewed, and drops their changes and boundaries.
-    pub(super) fn expire(&mut self, now: Instant) {
+    pub(crate) fn expire(&mut self, now: Instant) {
         let (mut kept, mut has_ended) = (Vec::<(Bytes, Segment)>::new(), false);
         for (start, mut segment) in std::mem::take(&mut self.segments) {
             has_ended |= segment.fill == Fill::Done && segment.end() <= now && segment.floor.take().is_some();

@@ -12,7 +12,7 @@ pub const MAX_POLL_WAIT: Duration = crate::wait::MAX_POLL_TIMEOUT;
 
 /// The timeout of a poll that waits for something other than a change: the end of an intent, or a revision above the
 /// floors of the members that have just subscribed.
-pub(super) const SHORT_WAIT: Duration = Duration::from_millis(200);
+pub(crate) const SHORT_WAIT: Duration = Duration::from_millis(200);
 
 /// The reason why a watch cannot start or continue.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]

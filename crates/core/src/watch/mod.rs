@@ -6,34 +6,30 @@
 //! | role | type | runs in |
 //! | --- | --- | --- |
 //! | keeps the recent changes of watched spans | `Feed` | every replica |
-//! | answers [`Poll`]s, and bounds the feeds | [`WatchServer`] | every node |
+//! | answers [`Poll`]s, and bounds the feeds | `serving::WatchServer` | every node |
 //! | copies older changes from the other voters | `Backfills` | every node |
 //! | polls the leaders, and produces [`Event`]s | [`Watcher`] | the client library |
 //! | passes one watcher's events to many readers | [`SharedFeed`] | the client library |
 //!
 //! `docs/internals/watches.md` gives the reasons and the proofs.
 
-mod backfill;
 mod cursor;
 mod event;
 mod feed;
+mod limits;
 mod messages;
-mod parked;
 mod parts;
-mod serve;
-mod server;
 mod shared;
 mod watcher;
 
-pub use backfill::{FETCH_TIMEOUT, Fetch};
 pub use cursor::{Cursor, MAX_CURSOR_BYTES};
 pub use event::{Change, ChangeKind, DeleteCause, Event, EventKind};
-pub(crate) use feed::{Feed, Record};
+pub(crate) use feed::{Feed, Fill, Record};
 pub use feed::{HistoryPage, HistoryRequest};
+pub use limits::{FETCH_TIMEOUT, MIN_RETENTION, WatchLimits};
+pub(crate) use messages::SHORT_WAIT;
 pub use messages::{Batch, MAX_POLL_WAIT, Poll, PollReply, Query, Subscription, WatchError, WatchSpec};
 pub use parts::Parts;
-pub use serve::{Listing, PollError, Served};
-pub use server::{MAX_PARKED_BYTES, MIN_RETENTION, WatchLimits, WatchServer};
 pub use shared::{Follower, Next, SharedFeed};
 pub use watcher::{MAX_GROUPS, PROGRESS_INTERVAL, Start, WatchCall, Watcher};
 

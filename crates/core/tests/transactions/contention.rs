@@ -7,8 +7,9 @@ use scatter_core::codec::Decode;
 use scatter_core::command::CommandOutcome;
 use scatter_core::entry::EntryKind;
 use scatter_core::rng::Rng;
+use scatter_core::serving::Wake;
 use scatter_core::txn::{
-    Action, Call, Coordinator, Delivery, OpResult, Routes, Transaction, TxnCommand, TxnOutcome, TxnRequest, Wake,
+    Action, Call, Coordinator, Delivery, OpResult, Routes, Transaction, TxnCommand, TxnOutcome, TxnRequest,
 };
 use scatter_core::types::GroupId;
 use std::collections::BTreeMap;

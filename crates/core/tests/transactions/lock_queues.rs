@@ -5,7 +5,8 @@ use crate::ring::{FIRST, Ring, SECOND};
 use scatter_core::codec::Encode;
 use scatter_core::command::CommandOutcome;
 use scatter_core::entry::EntryKind;
-use scatter_core::txn::{Action, MAX_LOCK_WAIT, MAX_LOCK_WAITER_BYTES, MAX_LOCK_WAITERS, TxnCommand, Wake};
+use scatter_core::serving::{MAX_LOCK_WAITER_BYTES, MAX_LOCK_WAITERS, Wake};
+use scatter_core::txn::{Action, MAX_LOCK_WAIT, TxnCommand};
 use std::time::Duration;
 
 const WAIT: Duration = Duration::from_secs(1);

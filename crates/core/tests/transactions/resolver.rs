@@ -2,7 +2,8 @@
 
 use crate::fixtures::{commit, each, id, key, lock, prepare};
 use crate::ring::{FIRST, Ring};
-use scatter_core::txn::{Action, Backlog, TxnCommand, TxnOutcome};
+use scatter_core::serving::Backlog;
+use scatter_core::txn::{Action, TxnCommand, TxnOutcome};
 use std::time::Duration;
 
 fn committed() -> Ring {

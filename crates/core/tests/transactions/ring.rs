@@ -11,17 +11,17 @@ use scatter_core::group::txn::{PinnedPart, TxnTable};
 use scatter_core::group::{Configuration, GroupState, Limits, Member, Role, StateMachine};
 use scatter_core::ops::{Begin, Decide, OperationId, Pending, Prepare, RangeTransfer, Resolve, Split};
 use scatter_core::ring::{Key, KeyRange};
+use scatter_core::serving::{LockQueues, Resolver, WatchServer};
 use scatter_core::store::map::MapStore;
 use scatter_core::store::{Store, StoreError};
 use scatter_core::time::{Instant, LogTime};
 use scatter_core::txn::{
-    Call, Coordinator, Delivery, LockQueues, Resolver, Routes, Transaction, TxnCommand, TxnFailure, TxnOutcome,
-    TxnRequest, TxnResult,
+    Call, Coordinator, Delivery, Routes, Transaction, TxnCommand, TxnFailure, TxnOutcome, TxnRequest, TxnResult,
 };
 use scatter_core::types::{
     ClusterId, ConfigurationVersion, FeatureLevel, GroupId, Incarnation, NodeId, ReplicaName, Version,
 };
-use scatter_core::watch::{WatchLimits, WatchServer};
+use scatter_core::watch::WatchLimits;
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 

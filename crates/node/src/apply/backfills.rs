@@ -4,8 +4,9 @@ use super::{ApplyHandle, Job, WatchJob};
 use parking_lot::Mutex;
 use scatter_client::Client;
 use scatter_core::readiness::Membership;
+use scatter_core::serving::Fetch;
 use scatter_core::types::GroupId;
-use scatter_core::watch::{Fetch, HistoryPage};
+use scatter_core::watch::HistoryPage;
 use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::Notify;
 

@@ -2,8 +2,9 @@
 
 use super::{Worker, refused};
 use crate::events::{Waiter, store_error_reply};
+use scatter_core::serving::WaitError;
 use scatter_core::types::GroupId;
-use scatter_core::wait::{Ask, WaitError};
+use scatter_core::wait::Ask;
 use scatter_wire::{Refusal, ReplyBody};
 use std::time::Duration;
 use tokio::sync::OwnedSemaphorePermit;

@@ -8,8 +8,9 @@ use bytes::Bytes;
 use scatter_core::applier::ApplyOutput;
 use scatter_core::group::read_gate::ReadGate;
 use scatter_core::ring::Key;
+use scatter_core::serving::Wake;
 use scatter_core::session::{ListSessions, SessionPage};
-use scatter_core::txn::{TxnCommand, TxnOutcome, Wake};
+use scatter_core::txn::{TxnCommand, TxnOutcome};
 use scatter_core::types::GroupId;
 use scatter_wire::Refusal;
 use std::sync::Arc;
@@ -63,7 +64,7 @@ impl Worker {
                     self.applier.machine(replica.group).filter(|_| self.is_same_replica(replica.group, &replica.gate));
                 drop(reply.send(machine.and_then(|machine| {
                     let elapsed = replica.stats.log_time().0.saturating_sub(machine.state().log_time.0);
-                    list.read(machine, Duration::from_micros(elapsed))
+                    scatter_core::serving::list_sessions(&list, machine, Duration::from_micros(elapsed))
                 })));
             }
             TxnJob::Fenced(count) => self.resolver.set_fenced(count, now),

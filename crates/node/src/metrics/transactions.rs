@@ -1,7 +1,8 @@
 //! The metrics of the transaction protocol, and of the sessions that share it.
 
 use prometheus::{Gauge, IntGauge, Registry};
-use scatter_core::txn::{Backlog, TxnOutcome};
+use scatter_core::serving::Backlog;
+use scatter_core::txn::TxnOutcome;
 use scatter_service::metrics::Counters;
 
 /// The values of the label `outcome`, in the order of [`TxnCounts::on_outcome`].

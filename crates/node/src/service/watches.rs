@@ -6,8 +6,9 @@ use crate::events::{Event, Waiter, store_error_reply};
 use crate::request_trace::Step;
 use crate::storage::rocks::RocksView;
 use scatter_core::codec::{Decode as _, Encode as _};
+use scatter_core::serving::{Listing, Served};
 use scatter_core::types::FeatureLevel;
-use scatter_core::watch::{Listing, Poll, PollReply, Served};
+use scatter_core::watch::{Poll, PollReply};
 use scatter_wire::{Refusal, ReplyBody};
 use tokio::sync::oneshot;
 

@@ -204,7 +204,7 @@ impl Client {
             windows: [WINDOW_BYTES; 2].map(Semaphore::new).map(Arc::new),
             large_waiters: Semaphore::new(config.max_client_requests / 2),
             pages: Arc::new(Semaphore::new(crate::service::MAX_PAGES / 2)),
-            waits: Arc::new(Semaphore::new(scatter_core::wait::MAX_WAITERS / 2)),
+            waits: Arc::new(Semaphore::new(scatter_core::serving::MAX_WAITERS / 2)),
             watches: Arc::new(Semaphore::new(crate::service::MAX_WATCH_POLLS / 2)),
             watch_turns: [1; 2].map(Semaphore::new),
             version,

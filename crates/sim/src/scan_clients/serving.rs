@@ -18,10 +18,11 @@ use scatter_core::group::read_page;
 use scatter_core::input::Input;
 use scatter_core::ring::Key;
 use scatter_core::scan::{PageLimits, Scan};
+use scatter_core::serving::WaitQueues;
 use scatter_core::store::Store;
 use scatter_core::time::LogTime;
 use scatter_core::types::GroupId;
-use scatter_core::wait::{Ask, Until, WaitQueues};
+use scatter_core::wait::{Ask, Until};
 use std::collections::BTreeMap;
 
 /// The interval at which a host with open long polls checks for timeouts and lost leadership.

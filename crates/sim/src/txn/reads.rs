@@ -13,10 +13,11 @@ use scatter_core::group::read_served;
 use scatter_core::group::txn::{PinnedPage, PinnedPart};
 use scatter_core::planted::{Bug, OrBug};
 use scatter_core::ring::Key;
+use scatter_core::serving::Listing;
 use scatter_core::store::map::MapView;
 use scatter_core::store::{Store, StoreError};
 use scatter_core::time::LogTime;
-use scatter_core::watch::{Listing, Poll};
+use scatter_core::watch::Poll;
 
 /// The progress of a read.
 #[derive(Default, Debug)]

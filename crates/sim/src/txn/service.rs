@@ -21,11 +21,12 @@ use scatter_core::group::GroupState;
 use scatter_core::input::Input;
 use scatter_core::node::Node;
 use scatter_core::ring::{Key, Position};
+use scatter_core::serving::{LockQueues, Resolver, Wake, WatchServer};
 use scatter_core::store::map::MapView;
 use scatter_core::time::{Instant, LogTime, nanos};
-use scatter_core::txn::{LockQueues, MAX_LOCK_WAIT, Resolver, TxnCommand, TxnOutcome, Wake};
+use scatter_core::txn::{MAX_LOCK_WAIT, TxnCommand, TxnOutcome};
 use scatter_core::types::GroupId;
-use scatter_core::watch::{Poll, Subscription, WatchServer};
+use scatter_core::watch::{Poll, Subscription};
 use std::collections::BTreeMap;
 use std::time::Duration;
 

@@ -156,8 +156,8 @@ impl<V: RangeScan> PinnedPage<V> {
     /// Like [`read_page`], but also returns the locked key that ended the page early. If the scan begins at that key,
     /// the page is empty and its `rest` equals `scan`.
     ///
-    /// `awaited` is a key for which this request has received [`crate::txn::Wake::Read`] before pinning the view. If
-    /// the scan begins at that key and finds it locked again, the page consists of that key alone.
+    /// `awaited` is a key for which this request has received [`crate::serving::Wake::Read`] before pinning the view.
+    /// If the scan begins at that key and finds it locked again, the page consists of that key alone.
     pub fn read(
         &self,
         tablets: &TabletMap,

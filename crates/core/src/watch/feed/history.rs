@@ -8,9 +8,9 @@ use crate::codec_struct;
 use crate::group::GroupState;
 use crate::planted::{Bug, OrBug};
 use crate::ring::Position;
+use crate::serving::MAX_EXAMINED;
 use crate::time::{Instant, nanos};
 use crate::types::{GroupId, Version};
-use crate::watch::serve::MAX_EXAMINED;
 use crate::watch::{Change, Span, is_before};
 use std::ops::Bound;
 use std::time::Duration;
@@ -33,7 +33,7 @@ pub struct HistoryPage {
     /// The changes in order of revision.
     changes: Vec<Change>,
     /// The revision at which the next page begins, if there is one.
-    pub(in crate::watch) rest: Option<Version>,
+    pub(crate) rest: Option<Version>,
 }
 
 codec_struct!(HistoryPage { pieces, changes, rest });
@@ -54,13 +54,13 @@ codec_struct!(Piece { span, floor, through, subscribed_nanos, presumed_nanos });
 
 impl Feed {
     /// Returns true if a backfill may still lower a floor in a non-empty span.
-    pub(in crate::watch) fn is_filling(&self, span: &Span) -> bool {
+    pub(crate) fn is_filling(&self, span: &Span) -> bool {
         self.parts(span).any(|(_, segment)| segment.fill != Fill::Done)
     }
 
     /// Selects the segments of a round: the new ones, and optionally the presumed ones. Returns true if it has selected
     /// a presumed one.
-    pub(in crate::watch) fn begin_round(&mut self, with_presumed: bool, now: Instant) -> bool {
+    pub(crate) fn begin_round(&mut self, with_presumed: bool, now: Instant) -> bool {
         self.has_new_segments = false;
         let mut has_presumed = false;
         for segment in self.segments.values_mut() {
@@ -75,12 +75,12 @@ impl Feed {
         has_presumed
     }
 
-    pub(in crate::watch) fn end_round(&mut self) {
+    pub(crate) fn end_round(&mut self) {
         self.segments.values_mut().filter(|it| it.fill == Fill::Running).for_each(|it| it.fill = Fill::Done);
     }
 
     /// Returns the served spans of the round whose floors are at most `through`.
-    pub(in crate::watch) fn wanted(&self, state: &GroupState, through: Version) -> Vec<(Span, Version)> {
+    pub(crate) fn wanted(&self, state: &GroupState, through: Version) -> Vec<(Span, Version)> {
         let served = served_spans(state);
         let running = served.iter().flat_map(|span| self.parts(span)).filter(|(_, it)| it.fill == Fill::Running);
         running.filter_map(|(span, segment)| Some((span, segment.floor.filter(|floor| *floor <= through)?))).collect()
@@ -88,7 +88,7 @@ impl Feed {
 
     /// Returns the newest of the requested changes. Returns `None` if the request is malformed, or if this replica does
     /// not serve all spans or has not reached their floors.
-    pub(in crate::watch) fn page(
+    pub(crate) fn page(
         &self,
         state: &GroupState,
         floors: &[(Span, Version)],
@@ -133,7 +133,7 @@ impl Feed {
     }
 
     /// Adds a page's changes and subscriptions. The replica must serve the same positions as at the request.
-    pub(in crate::watch) fn prepend(&mut self, page: HistoryPage, now: Instant) {
+    pub(crate) fn prepend(&mut self, page: HistoryPage, now: Instant) {
         if !are_ordered(page.pieces.iter().map(|piece| &piece.span)) {
             return;
         }

@@ -2,7 +2,8 @@
 
 use crate::ring::Ring;
 use scatter_core::scan::Scan;
-use scatter_core::watch::{Change, ChangeKind, Event, EventKind, Parts, Served, Start, WatchError, WatchSpec, Watcher};
+use scatter_core::serving::Served;
+use scatter_core::watch::{Change, ChangeKind, Event, EventKind, Parts, Start, WatchError, WatchSpec, Watcher};
 
 pub(super) struct Reader {
     pub(super) spec: WatchSpec,

@@ -10,6 +10,7 @@ use scatter_core::entry::EntryKind;
 use scatter_core::group::{Expiry, Limits};
 use scatter_core::ring::{Key, KeyRange, Position};
 use scatter_core::scan::Scan;
+use scatter_core::serving::list_sessions;
 use scatter_core::session::{
     Binding, KeptAlive, ListSessions, MAX_BINDINGS, Permit, SessionCommand, SessionId, SessionLimit, SessionOutcome,
     SessionRef,
@@ -275,8 +276,9 @@ fn user_has_a_share_of_the_sessions_and_sees_no_others() {
     assert!(!is_kept_alive(&mut ring, foreign));
     assert_eq!(ring.run(bound(&[1], foreign)), Err(TxnFailure::SessionNotFound));
     end(&mut ring, foreign);
-    let page =
-        |from| ListSessions { from, owner: Some("a".into()), limit: 1 }.read(ring.machine(FIRST), Duration::ZERO);
+    let page = |from| {
+        list_sessions(&ListSessions { from, owner: Some("a".into()), limit: 1 }, ring.machine(FIRST), Duration::ZERO)
+    };
     let pages = std::iter::successors(page(Position::first()), |last| page(last.next.clone()?));
     let mut nonces: Vec<u64> = pages.flat_map(|page| page.sessions).map(|info| info.id.nonce).collect();
     nonces.sort_unstable();

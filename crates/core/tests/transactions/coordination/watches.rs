@@ -12,11 +12,11 @@ use scatter_core::entry::EntryKind;
 use scatter_core::group::Limits;
 use scatter_core::ring::KeyRange;
 use scatter_core::scan::Scan;
+use scatter_core::serving::{Served, WatchServer};
 use scatter_core::txn::{Action, Routes};
 use scatter_core::types::{ClusterId, FeatureLevel, Version};
 use scatter_core::watch::{
-    Cursor, EventKind, MAX_GROUPS, Next, Poll, PollReply, Query, Served, SharedFeed, Start, WatchError, WatchLimits,
-    WatchServer, WatchSpec,
+    Cursor, EventKind, MAX_GROUPS, Next, Poll, PollReply, Query, SharedFeed, Start, WatchError, WatchLimits, WatchSpec,
 };
 use std::collections::BTreeMap;
 

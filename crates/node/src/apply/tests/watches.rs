@@ -2,8 +2,9 @@
 
 use super::*;
 use scatter_core::scan::Scan;
+use scatter_core::serving::Served;
 use scatter_core::types::FeatureLevel;
-use scatter_core::watch::{Cursor, Poll, Query, Served};
+use scatter_core::watch::{Cursor, Poll, Query};
 
 fn leader() -> Fixture {
     let mut fixture = Fixture::new();

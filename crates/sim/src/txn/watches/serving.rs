@@ -6,7 +6,8 @@ use crate::txn::{Response, TxnWork};
 use crate::world::World;
 use scatter_core::applier::ApplyOutput;
 use scatter_core::input::Input;
-use scatter_core::watch::{Served, Subscription};
+use scatter_core::serving::Served;
+use scatter_core::watch::Subscription;
 
 impl World {
     /// Passes an output of the applier to the watch server. I96: the feeds stay within their limit.

@@ -1,8 +1,6 @@
 //! Answers one poll from a replica's current state.
 
 use super::backfill::initial_fill;
-use super::messages::SHORT_WAIT;
-use super::{Batch, Change, ChangeKind, Cursor, Feed, Poll, PollReply, Query, WatchLimits};
 use crate::group::{StateMachine, TabletMap, read_page};
 use crate::planted::{Bug, OrBug};
 use crate::ring::Key;
@@ -10,10 +8,11 @@ use crate::scan::{Page, PageLimits, Row, Scan};
 use crate::store::{RangeScan, Store, StoreError};
 use crate::time::{Instant, LogTime};
 use crate::types::Version;
+use crate::watch::{Batch, Change, ChangeKind, Cursor, Feed, Poll, PollReply, Query, SHORT_WAIT, WatchLimits};
 use bytes::Bytes;
 
 /// The number of changes that one poll examines, including those of other keys. It bounds the pause of the applier.
-pub(super) const MAX_EXAMINED: usize = 20_000;
+pub(crate) const MAX_EXAMINED: usize = 20_000;
 
 /// The reason why a node does not answer a poll.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -3,7 +3,6 @@
 //! The queues run on the thread of the [`Applier`], so no entry is applied between checking a key and enqueuing a
 //! waiter.
 
-use super::{Ask, MAX_POLL_TIMEOUT, Until, Wakeup};
 use crate::applier::{AppliedEntry, Applier, ApplyOutput};
 use crate::codec::Decode;
 use crate::command::{Command, CommandOutcome, Outcome};
@@ -15,6 +14,7 @@ use crate::store::{Store, StoreError};
 use crate::time::{Instant, Now};
 use crate::txn::{TxnCommand, TxnId};
 use crate::types::{GroupId, Version};
+use crate::wait::{Ask, MAX_POLL_TIMEOUT, Until, Wakeup};
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -3,17 +3,13 @@
 //! A *round* covers the segments of a feed that were new when it began. It reads each other voter's history in turn,
 //! from the newest changes to the oldest, with one request in flight.
 
-use super::feed::Fill;
-use super::{HistoryPage, HistoryRequest, WatchLimits};
 use crate::group::{Member, StateMachine};
 use crate::store::Store;
 use crate::time::Instant;
 use crate::types::{GroupId, Version};
+use crate::watch::{FETCH_TIMEOUT, Fill, HistoryPage, HistoryRequest, WatchLimits};
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
-
-/// The time after which a [`Fetch`] counts as failed.
-pub const FETCH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A round ends after this long without a page.
 const ROUND_TIMEOUT: Duration = Duration::from_secs(10);

@@ -3,11 +3,11 @@
 //! One *round* sends `Revoke` for the bindings of a session, and then `Unbind` for the keys that were released. The
 //! reaper keeps no durable state, and every command is safe, whoever sends it and however late it arrives.
 
-use super::{SessionCommand, SessionId, SessionOutcome};
 use crate::applier::Applier;
 use crate::group::session::Session;
 use crate::planted::{self, Bug, OrBug};
 use crate::ring::Key;
+use crate::session::{SessionCommand, SessionId, SessionOutcome};
 use crate::store::Store;
 use crate::time::Instant;
 use crate::txn::{Call, MAX_STEPS, TxnOutcome};
@@ -59,7 +59,7 @@ struct Job {
     is_present: bool,
 }
 
-/// The part of a node's [`crate::txn::Resolver`] that handles sessions.
+/// The part of a node's [`crate::serving::Resolver`] that handles sessions.
 #[derive(Default, Debug)]
 pub(crate) struct Reaper {
     jobs: BTreeMap<JobId, Job>,

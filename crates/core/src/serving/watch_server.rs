@@ -2,27 +2,32 @@
 //!
 //! The server runs on the thread of the [`Applier`], so no entry is applied between checking a poll and parking it.
 
-use super::backfill::{Backfills, initial_fill};
-use super::parked::ParkedPolls;
-use super::serve::serve;
-use super::{
-    Cursor, Fetch, HistoryPage, HistoryRequest, MAX_POLL_WAIT, Poll, PollError, PollReply, Query, Served, Subscription,
-};
+mod backfill;
+mod parked;
+mod serve;
+
+pub use backfill::Fetch;
+pub(crate) use serve::MAX_EXAMINED;
+pub use serve::{Listing, PollError, Served};
+
 use crate::applier::{Applier, ApplyOutput};
 use crate::codec::{Decode, Encode};
 use crate::planted::{Bug, OrBug};
 use crate::store::Store;
 use crate::time::Instant;
 use crate::types::{GroupId, Version};
+use crate::watch::{
+    Cursor, HistoryPage, HistoryRequest, MAX_POLL_WAIT, MIN_RETENTION, Poll, PollReply, Query, Subscription,
+    WatchLimits,
+};
+use backfill::{Backfills, initial_fill};
+use parked::ParkedPolls;
+use serve::serve;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// The maximum memory size of the polls that wait on one node.
 pub const MAX_PARKED_BYTES: usize = 128 << 20;
-
-/// The minimum of [`WatchLimits::retention`]. Watchers renew their subscriptions three times in this period. A replica
-/// also records all changes for this long after a restart or a snapshot, unless a voter tells it the watched keys.
-pub const MIN_RETENTION: Duration = Duration::from_secs(30);
 
 /// The approximate memory size of a parked poll, excluding its positions.
 const POLL_BYTES: usize = 2 << 10;
@@ -39,25 +44,6 @@ const REPLIES_PER_PAGE: usize = 4;
 
 /// The interval at which expired subscriptions are removed.
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(5);
-
-/// The limits of a node's feeds.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct WatchLimits {
-    /// The memory size of all feeds together. The largest feed is shortened first.
-    pub history_bytes: usize,
-    /// How long a replica keeps recording changes after the last poll or subscription.
-    pub retention: Duration,
-    /// The size at which a reply ends. The command or key that reaches this size is still included.
-    pub reply_bytes: u32,
-    /// True if replicas copy older changes from each other. The simulator turns this off for earlier releases.
-    pub backfills: bool,
-}
-
-impl Default for WatchLimits {
-    fn default() -> Self {
-        Self { history_bytes: 64 << 20, retention: Duration::from_secs(600), reply_bytes: 256 << 10, backfills: true }
-    }
-}
 
 #[derive(Debug)]
 struct Waiter<W> {

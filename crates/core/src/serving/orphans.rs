@@ -9,10 +9,10 @@
 //!
 //! The scan keeps no durable state, so it starts over after a restart. Its commands are safe at any time.
 
-use super::{SessionCommand, SessionId, SessionOutcome, SessionRef};
 use crate::applier::Applier;
 use crate::planted::{self, Bug};
 use crate::ring::Key;
+use crate::session::{SessionCommand, SessionId, SessionOutcome, SessionRef};
 use crate::store::Store;
 use crate::time::Instant;
 use crate::txn::{Call, MAX_STEPS, TxnOutcome};
@@ -49,7 +49,7 @@ struct Pass {
     doublings: u32,
 }
 
-/// The part of a node's [`crate::txn::Resolver`] that looks for keys without a session.
+/// The part of a node's [`crate::serving::Resolver`] that looks for keys without a session.
 #[derive(Default, Debug)]
 pub(crate) struct OrphanScan {
     fenced: usize,

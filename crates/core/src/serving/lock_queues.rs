@@ -8,7 +8,6 @@
 //! A read reserves nothing, and waits only for the intent that first blocked it. A later intent belongs to a
 //! transaction that was undecided when the read began, so the read may ignore it.
 
-use super::{TxnCommand, TxnId};
 use crate::applier::{Applier, ApplyOutput};
 use crate::codec::Decode;
 use crate::command::Command;
@@ -17,13 +16,11 @@ use crate::planted::{Bug, OrBug};
 use crate::ring::Key;
 use crate::store::Store;
 use crate::time::Instant;
+use crate::txn::{MAX_LOCK_WAIT, TxnCommand, TxnId};
 use crate::types::GroupId;
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
-
-/// The maximum time that a request waits in a queue.
-pub const MAX_LOCK_WAIT: Duration = Duration::from_secs(5);
 
 /// The maximum number of waiting requests in one group.
 pub const MAX_LOCK_WAITERS: usize = 4_096;

@@ -9,14 +9,15 @@
 //! The resolver keeps no durable state. A new leader finds the same records and starts over. Leadership and timeouts
 //! affect only progress: every command is safe, whoever sends it and however late it arrives.
 
-use super::{Call, Decision, MAX_INTENT_TIMEOUT, MAX_STEPS, TxnCommand, TxnId, TxnOutcome};
+use super::orphans::OrphanScan;
+use super::reaper::{Reaper, SessionBacklog};
 use crate::applier::{Applier, ApplyOutput};
 use crate::group::txn::{CommitRecord, TxnTable};
 use crate::planted::{self, Bug, OrBug};
 use crate::ring::Key;
-use crate::session::{OrphanScan, Reaper, SessionBacklog};
 use crate::store::Store;
 use crate::time::Instant;
+use crate::txn::{Call, Decision, MAX_INTENT_TIMEOUT, MAX_STEPS, TxnCommand, TxnId, TxnOutcome};
 use crate::types::GroupId;
 use std::collections::BTreeMap;
 use std::time::Duration;
