@@ -11,8 +11,8 @@ use crate::cluster_view::json::{
 use crate::load::NodeLoad;
 use scatter_client::Survey;
 use scatter_client::cache::{RingCache, RingView};
-use scatter_core::group::{Descriptor, Role};
-use scatter_core::types::{GroupId, NodeId};
+use scatter_protocol::group::{Descriptor, Role};
+use scatter_protocol::types::{GroupId, NodeId};
 use scatter_wire::{NodeInfo, NodeState, ReplicaInfo, ReplicaRole};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -271,7 +271,7 @@ impl ClusterView {
         let statistics = leader.or_else(|| self.replicas(descriptor.group).max_by_key(|(_, replica)| replica.applied));
         let statistics = statistics.map(|(_, replica)| replica);
         let leader = leader.map(|(node, _)| node);
-        let member = |member: &scatter_core::group::Member| Member {
+        let member = |member: &scatter_protocol::group::Member| Member {
             node: member.node.to_string(),
             role: match member.role {
                 Role::Learner => "learner",

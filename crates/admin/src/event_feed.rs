@@ -4,8 +4,8 @@
 
 use crate::cluster_view::ClusterView;
 use crate::history::{Entry, History, now_ms};
-use scatter_core::group::Descriptor;
-use scatter_core::types::GroupId;
+use scatter_protocol::group::Descriptor;
+use scatter_protocol::types::GroupId;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;

@@ -5,7 +5,7 @@ use crate::history::now_ms;
 use crate::node_status::{Disk, LastBackup, NodeStatus, POLL_CONCURRENCY};
 use futures::StreamExt as _;
 use scatter_client::Client;
-use scatter_core::types::NodeId;
+use scatter_protocol::types::NodeId;
 use serde::Serialize;
 use std::time::Duration;
 

@@ -4,7 +4,7 @@
 //! pending group operations observed while polling. The history is only informational and is kept in memory.
 
 use crate::cluster_view::ClusterView;
-use scatter_core::types::{GroupId, NodeId};
+use scatter_protocol::types::{GroupId, NodeId};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

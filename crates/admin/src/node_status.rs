@@ -4,8 +4,8 @@ use crate::cluster_view::json::Range;
 use crate::load::{Degraded, Load, NodeLoad, ReplicaLoad};
 use crate::request::parse_position;
 use scatter_client::Client;
-use scatter_core::ring::KeyRange;
-use scatter_core::types::{GroupId, NodeId, RangeVersion};
+use scatter_protocol::ring::KeyRange;
+use scatter_protocol::types::{GroupId, NodeId, RangeVersion};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 

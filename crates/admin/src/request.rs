@@ -5,7 +5,7 @@ use axum::body::Bytes;
 use axum::extract::{FromRequest, Request};
 use axum::response::{IntoResponse, Response};
 use scatter_client::{Boundary, Key, Position};
-use scatter_core::types::{GroupId, NodeId};
+use scatter_protocol::types::{GroupId, NodeId};
 use scatter_service::Problem;
 use serde::de::DeserializeOwned;
 

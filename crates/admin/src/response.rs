@@ -3,7 +3,7 @@
 use axum::response::{IntoResponse, Response};
 use http::header;
 use scatter_client::{AdminError, Reason};
-use scatter_core::types::{GroupId, NodeId};
+use scatter_protocol::types::{GroupId, NodeId};
 use scatter_service::problem::Kind;
 use scatter_service::{Problem, WriteOutcome};
 use std::time::Duration;

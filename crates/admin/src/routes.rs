@@ -12,7 +12,7 @@ use axum::response::Response;
 use axum::routing::{get, post};
 use scatter_auth::{AdminOperation, Caller, Permission};
 use scatter_client::Key;
-use scatter_core::types::NodeId;
+use scatter_protocol::types::NodeId;
 use scatter_service::Problem;
 use scatter_service::http::Routes;
 use serde_json::json;

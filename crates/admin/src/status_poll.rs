@@ -6,7 +6,7 @@ use crate::load::NodeLoad;
 use crate::node_status::{NodeStatus, POLL_CONCURRENCY};
 use futures::StreamExt as _;
 use scatter_client::Client;
-use scatter_core::types::NodeId;
+use scatter_protocol::types::NodeId;
 use scatter_service::security::{SECURITY_PROBLEM_KINDS, SecurityProblem};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

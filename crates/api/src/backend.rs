@@ -6,14 +6,14 @@ pub use coordination::{SessionAction, SessionReply, SessionRequest, WatchEvents,
 
 use bytes::Bytes;
 use scatter_auth::Authorized;
-use scatter_core::command::{Found, Idempotency, Operation, Outcome};
-use scatter_core::cut::{Cut, CutAction, CutCursor};
-use scatter_core::ring::Key;
-use scatter_core::scan::{Page, Rows, Scan};
-use scatter_core::session::SessionRef;
-use scatter_core::txn::{Transaction, TxnResult};
-use scatter_core::types::{ClusterId, ConfigurationVersion, GroupId, RangeVersion, Version};
-use scatter_core::watch::WatchSpec;
+use scatter_protocol::command::{Found, Idempotency, Operation, Outcome};
+use scatter_protocol::cut::{Cut, CutAction, CutCursor};
+use scatter_protocol::ring::Key;
+use scatter_protocol::scan::{Page, Rows, Scan};
+use scatter_protocol::session::SessionRef;
+use scatter_protocol::txn::{Transaction, TxnResult};
+use scatter_protocol::types::{ClusterId, ConfigurationVersion, GroupId, RangeVersion, Version};
+use scatter_protocol::watch::WatchSpec;
 use scatter_service::WriteOutcome;
 use std::borrow::Cow;
 use std::future::Future;

@@ -15,7 +15,7 @@ use audit::AuditGuard;
 use http::request::Parts;
 use http::{Method, Response};
 use scatter_auth::{Caller, Permission};
-use scatter_core::cut::{CutAction, CutPart};
+use scatter_protocol::cut::{CutAction, CutPart};
 use scatter_service::Problem;
 use scatter_service::http::Body;
 use serde_json::{Value, json};

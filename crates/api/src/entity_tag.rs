@@ -1,6 +1,6 @@
 //! Parses and compares the entity tags (ETags) in `If-Match` and `If-None-Match`. A tag is a quoted key version.
 
-use scatter_core::types::Version;
+use scatter_protocol::types::Version;
 
 /// One entity tag.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -17,10 +17,10 @@ use http::request::Parts;
 use http::{Method, Request, Response};
 use http_body::Body as HttpBody;
 use scatter_auth::{Caller, Permission};
-use scatter_core::command::{Condition, Found, Operation, Outcome};
-use scatter_core::ring::Key;
-use scatter_core::session::SessionRef;
-use scatter_core::types::Version;
+use scatter_protocol::command::{Condition, Found, Operation, Outcome};
+use scatter_protocol::ring::Key;
+use scatter_protocol::session::SessionRef;
+use scatter_protocol::types::Version;
 use scatter_service::http::{
     Body, BodyLimits, Budget, CommonHandler, Handler, HttpSettings, Lease, RequestBody, SMALL_REPLY_BYTES, WATCH_PATH,
     read_body, reject_content_encoding,

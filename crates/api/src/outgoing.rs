@@ -4,8 +4,8 @@
 use bytes::Bytes;
 use parking_lot::Mutex;
 use scatter_auth::Caller;
-use scatter_core::command::Found;
-use scatter_core::types::Version;
+use scatter_protocol::command::Found;
+use scatter_protocol::types::Version;
 use scatter_service::http::{Budget, Lease};
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
@@ -82,7 +82,7 @@ impl Drop for Value {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use scatter_core::time::LogTime;
+    use scatter_protocol::time::LogTime;
 
     #[test]
     fn only_equal_values_share_memory() {

@@ -6,12 +6,12 @@ use crate::backend::{
     WatchRequest, WriteRequest,
 };
 use scatter_auth::{Keys, Permission, RequiresPermissions};
-use scatter_core::command::{Condition, Operation, Write};
-use scatter_core::cut::CutAction;
-use scatter_core::ring::Key;
-use scatter_core::scan::Scan;
-use scatter_core::txn::{Action, Step, StepKind, Test, Transaction};
-use scatter_core::watch::WatchSpec;
+use scatter_protocol::command::{Condition, Operation, Write};
+use scatter_protocol::cut::CutAction;
+use scatter_protocol::ring::Key;
+use scatter_protocol::scan::Scan;
+use scatter_protocol::txn::{Action, Step, StepKind, Test, Transaction};
+use scatter_protocol::watch::WatchSpec;
 
 impl RequiresPermissions for ReadRequest {
     fn check_permissions<E>(&self, mut check: impl FnMut(Permission<'_>) -> Result<(), E>) -> Result<(), E> {

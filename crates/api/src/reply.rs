@@ -4,9 +4,9 @@ use crate::backend::{Consistency, Epoch, Failure, ReadReply, Reason, WriteReply}
 use crate::request::Headers;
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use http::{Response, StatusCode};
-use scatter_core::command::{Found, Outcome};
-use scatter_core::time::LogTime;
-use scatter_core::types::{GroupId, Version};
+use scatter_protocol::command::{Found, Outcome};
+use scatter_protocol::time::LogTime;
+use scatter_protocol::types::{GroupId, Version};
 use scatter_service::http::{Body, short_value};
 use scatter_service::{Kind, Problem, WriteOutcome};
 use std::cell::RefCell;

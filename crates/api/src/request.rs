@@ -6,12 +6,12 @@ use crate::entity_tag::{TagError, Tags};
 use crate::settings::ApiSettings;
 use bytes::{BufMut as _, Bytes, BytesMut};
 use http::{HeaderMap, HeaderValue};
-use scatter_core::codec::Encode as _;
-use scatter_core::command::{Condition, Idempotency, MAX_IDEMPOTENCY_KEY_BYTES};
-use scatter_core::ring::Key;
-use scatter_core::scan::MAX_PAGE_ROWS;
-use scatter_core::session::SessionId;
-use scatter_core::types::Version;
+use scatter_protocol::codec::Encode as _;
+use scatter_protocol::command::{Condition, Idempotency, MAX_IDEMPOTENCY_KEY_BYTES};
+use scatter_protocol::ring::Key;
+use scatter_protocol::scan::MAX_PAGE_ROWS;
+use scatter_protocol::session::SessionId;
+use scatter_protocol::types::Version;
 use scatter_service::{Kind, Problem};
 use smallvec::SmallVec;
 use std::time::Duration;
@@ -398,7 +398,7 @@ pub(crate) fn idempotency(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use scatter_core::types::Version;
+    use scatter_protocol::types::Version;
 
     fn consistency(query: Option<&str>) -> Result<Consistency, Problem> {
         read_query(query).map(|(consistency, _)| consistency)

@@ -17,7 +17,7 @@ use http::Response;
 use http::header::{self, HeaderMap, HeaderValue};
 use query::ScanQuery;
 use scatter_auth::{Caller, Permission};
-use scatter_core::scan::{Rows, Scan};
+use scatter_protocol::scan::{Rows, Scan};
 use scatter_service::http::{Body, Budget, HttpSettings, Lease, SMALL_REPLY_BYTES};
 use scatter_service::{Kind, Problem, Shutdown};
 use std::convert::Infallible;

@@ -16,7 +16,7 @@ use http::{Response, header};
 use http_body::Body as HttpBody;
 use render::ReplyShape;
 use scatter_auth::{Authorized, Caller, Permission};
-use scatter_core::txn::{Action, MAX_TRANSACTION_BYTES, OpResult, Transaction, TxnResult};
+use scatter_protocol::txn::{Action, MAX_TRANSACTION_BYTES, OpResult, Transaction, TxnResult};
 use scatter_service::http::{
     Body, BodyLimits, Budget, HttpSettings, Lease, SMALL_REPLY_BYTES, read_body, reject_content_encoding,
 };

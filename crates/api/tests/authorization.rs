@@ -13,7 +13,7 @@ use proptest::sample::select;
 use scatter_api::testing::MemoryBackend;
 use scatter_api::{Api, ApiMetrics, ApiSettings, openapi};
 use scatter_auth::{Auth, AuthSettings, Caller, Credentials, Mode, token};
-use scatter_core::command::Operation;
+use scatter_protocol::command::Operation;
 use scatter_service::http::{CommonHandler, HttpSettings};
 use scatter_service::{Program, Shutdown};
 use serde_json::Value;

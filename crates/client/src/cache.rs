@@ -1,16 +1,16 @@
 //! The routing cache: the key range, members and leader of each known group.
 //!
 //! All entries are hints. A node rejects a request for a position that it does not own, and includes newer descriptors
-//! in the rejection. [`scatter_core::ring::routing`] defines which of two conflicting descriptors wins.
+//! in the rejection. [`scatter_protocol::ring::routing`] defines which of two conflicting descriptors wins.
 //!
 //! Reads are wait-free, because views are immutable and replaced atomically.
 
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use rand::seq::IndexedRandom as _;
-use scatter_core::group::{Descriptor, Member, Role};
-use scatter_core::ring::{Position, routing};
-use scatter_core::types::{Ballot, GroupId, NodeId};
+use scatter_protocol::group::{Descriptor, Member, Role};
+use scatter_protocol::ring::{Position, routing};
+use scatter_protocol::types::{Ballot, GroupId, NodeId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use tokio::sync::watch;
@@ -241,9 +241,9 @@ mod tests {
     use super::*;
     use bytes::Bytes;
     use proptest::prelude::*;
-    use scatter_core::group::Configuration;
-    use scatter_core::ring::KeyRange;
-    use scatter_core::types::{ConfigurationVersion, Incarnation, RangeVersion};
+    use scatter_protocol::group::Configuration;
+    use scatter_protocol::ring::KeyRange;
+    use scatter_protocol::types::{ConfigurationVersion, Incarnation, RangeVersion};
 
     fn position(byte: u8) -> Position {
         if byte == 0 { Position::first() } else { Position(Bytes::copy_from_slice(&[byte])) }

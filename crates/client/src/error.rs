@@ -1,6 +1,6 @@
 //! The client's error types.
 
-use scatter_core::types::{GroupId, Version};
+use scatter_protocol::types::{GroupId, Version};
 use std::time::Duration;
 
 /// The cause of a failure, according to the last attempt.

@@ -3,8 +3,8 @@
 //! Free lanes are reused in LIFO order, so a lightly loaded client uses few lanes and groups store few records.
 
 use parking_lot::Mutex;
-use scatter_core::command::LaneUse;
-use scatter_core::types::{ClientId, Version};
+use scatter_protocol::command::LaneUse;
+use scatter_protocol::types::{ClientId, Version};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{SystemTime, UNIX_EPOCH};

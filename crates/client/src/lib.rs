@@ -75,12 +75,12 @@ pub use requests::{BatchWritten, Deleted, ReadOptions, ReadReply, Served, WriteO
 pub use reshape::{MembersOptions, ReshapeOptions};
 pub use scan::{PageReply, ScanInterrupted, ScanOptions};
 #[doc(inline)]
-pub use scatter_core::attempts;
-pub use scatter_core::command::{Condition, Found, Idempotency, Operation, Outcome, Write};
-pub use scatter_core::ops::claims::{Claim, RecoveryOrder};
-pub use scatter_core::ring::{Key, Position};
-pub use scatter_core::scan::{MAX_PAGE_ROWS, Row, Rows, Scan, ScanError};
-pub use scatter_core::types::{ClusterId, GroupId, NodeId, RangeVersion, Version};
+pub use scatter_protocol::attempts;
+pub use scatter_protocol::command::{Condition, Found, Idempotency, Operation, Outcome, Write};
+pub use scatter_protocol::ops::{Claim, RecoveryOrder};
+pub use scatter_protocol::ring::{Key, Position};
+pub use scatter_protocol::scan::{MAX_PAGE_ROWS, Row, Rows, Scan, ScanError};
+pub use scatter_protocol::types::{ClusterId, GroupId, NodeId, RangeVersion, Version};
 pub use scatter_tls::{Mode as TlsMode, Tls, TlsSettings};
 pub use scatter_wire::{
     Boundary, ConnectionMetrics, Consistency, Description, Epoch, NewMember, NodeInfo, ReadPath, Side, SpanContext,

@@ -2,7 +2,7 @@
 //! so that their requests can be shed before they starve other requests.
 
 use parking_lot::Mutex;
-use scatter_core::types::GroupId;
+use scatter_protocol::types::GroupId;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize, Ordering};

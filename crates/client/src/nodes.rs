@@ -8,7 +8,7 @@ use arc_swap::ArcSwap;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use parking_lot::Mutex;
-use scatter_core::types::{ClusterId, NodeId};
+use scatter_protocol::types::{ClusterId, NodeId};
 use scatter_wire::{Connection, ConnectionOptions, Pool};
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;

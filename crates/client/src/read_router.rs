@@ -18,9 +18,9 @@
 //! The router is pure: the caller supplies the time and the randomness.
 
 use rand::Rng;
-use scatter_core::group::{Descriptor, Role};
-use scatter_core::policy::is_leader_sample;
-use scatter_core::types::{GroupId, NodeId};
+use scatter_protocol::group::{Descriptor, Role};
+use scatter_protocol::ring::routing::is_leader_sample;
+use scatter_protocol::types::{GroupId, NodeId};
 use scatter_wire::ReadSource;
 use smallvec::SmallVec;
 use std::collections::{BTreeMap, BTreeSet};
@@ -188,9 +188,9 @@ mod tests {
     use super::*;
     use rand::SeedableRng as _;
     use rand::rngs::SmallRng;
-    use scatter_core::group::{Configuration, Member};
-    use scatter_core::ring::KeyRange;
-    use scatter_core::types::{Ballot, ConfigurationVersion, Incarnation, RangeVersion};
+    use scatter_protocol::group::{Configuration, Member};
+    use scatter_protocol::ring::KeyRange;
+    use scatter_protocol::types::{Ballot, ConfigurationVersion, Incarnation, RangeVersion};
 
     const GROUP: GroupId = GroupId(7);
 

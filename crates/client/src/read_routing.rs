@@ -3,8 +3,8 @@
 
 use crate::read_router::ReadRouter;
 use parking_lot::Mutex;
-use scatter_core::group::Descriptor;
-use scatter_core::types::{GroupId, NodeId};
+use scatter_protocol::group::Descriptor;
+use scatter_protocol::types::{GroupId, NodeId};
 use scatter_wire::{Description, ReadSource};
 use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::time::Instant;

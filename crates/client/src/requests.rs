@@ -2,9 +2,9 @@
 
 use crate::error::{Reason, WriteError};
 use bytes::Bytes;
-use scatter_core::command::{Condition, Found, Idempotency, Operation, Outcome};
-use scatter_core::ring::Key;
-use scatter_core::types::{GroupId, Version};
+use scatter_protocol::command::{Condition, Found, Idempotency, Operation, Outcome};
+use scatter_protocol::ring::Key;
+use scatter_protocol::types::{GroupId, Version};
 use scatter_wire::{Consistency, Epoch, ReadPath};
 use std::time::Duration;
 
@@ -153,7 +153,8 @@ pub(crate) fn first_key(operation: &Operation) -> Option<&Key> {
         Operation::Put { key, .. } | Operation::Delete { key, .. } => Some(key),
         Operation::Batch { conditions, writes } => {
             let written = writes.first().map(|write| match write {
-                scatter_core::command::Write::Put { key, .. } | scatter_core::command::Write::Delete { key } => key,
+                scatter_protocol::command::Write::Put { key, .. }
+                | scatter_protocol::command::Write::Delete { key } => key,
             });
             conditions.first().map(|(key, _)| key).or(written)
         }

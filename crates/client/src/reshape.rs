@@ -2,10 +2,10 @@
 
 use crate::cache::RingView;
 use crate::error::Reason;
-use scatter_core::group::Descriptor;
-use scatter_core::ops::admin::Side;
-use scatter_core::ring::Position;
-use scatter_core::types::{ConfigurationVersion, GroupId, RangeVersion};
+use scatter_protocol::group::Descriptor;
+use scatter_protocol::ops::Side;
+use scatter_protocol::ring::Position;
+use scatter_protocol::types::{ConfigurationVersion, GroupId, RangeVersion};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -99,9 +99,9 @@ mod tests {
     use super::*;
     use crate::cache::RingCache;
     use bytes::Bytes;
-    use scatter_core::group::{Configuration, Member, Role};
-    use scatter_core::ring::KeyRange;
-    use scatter_core::types::{Ballot, ConfigurationVersion, Incarnation, NodeId};
+    use scatter_protocol::group::{Configuration, Member, Role};
+    use scatter_protocol::ring::KeyRange;
+    use scatter_protocol::types::{Ballot, ConfigurationVersion, Incarnation, NodeId};
 
     fn position(byte: u8) -> Position {
         if byte == 0 { Position::first() } else { Position(Bytes::copy_from_slice(&[byte])) }

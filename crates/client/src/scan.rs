@@ -7,7 +7,7 @@ use crate::requests::Served;
 use crate::retry::{ReplicaChoice, RetryLoop, RoutingKey};
 use crate::work::{AttemptResult, NextStep, Work, unexpected_reply};
 use futures::Stream;
-use scatter_core::scan::{PageLimits, Rows, Scan};
+use scatter_protocol::scan::{PageLimits, Rows, Scan};
 use scatter_wire::{ClientBody, Consistency, ReadPath, ReplyBody};
 use std::time::Duration;
 

@@ -14,8 +14,8 @@ use crate::shared_reads::SharedReads;
 use crate::txn::{Admission, ReadBudget, SupportingGroups};
 use crate::watch::{Hub, MAX_POLLS};
 use crate::write_windows::WriteWindows;
-use scatter_core::group::Descriptor;
-use scatter_core::types::{ClientId, GroupId, NodeId, Version};
+use scatter_protocol::group::Descriptor;
+use scatter_protocol::types::{ClientId, GroupId, NodeId, Version};
 use scatter_wire::{
     Boundary, ClientBody, Connection, ConnectionMetrics, ConnectionOptions, Description, Epoch, ReplicaRole, ReplyBody,
 };

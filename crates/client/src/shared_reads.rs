@@ -8,7 +8,7 @@
 use crate::error::ReadError;
 use crate::requests::ReadReply;
 use parking_lot::Mutex;
-use scatter_core::ring::Key;
+use scatter_protocol::ring::Key;
 use std::collections::HashMap;
 use std::hash::{BuildHasher as _, RandomState};
 use std::sync::Arc;

@@ -4,7 +4,7 @@ use crate::nodes::NodeError;
 use crate::shared::Shared;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
-use scatter_core::types::NodeId;
+use scatter_protocol::types::NodeId;
 use scatter_wire::{Description, NodeInfo, NodeState};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;

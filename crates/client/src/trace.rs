@@ -1,7 +1,7 @@
 //! Request tracing: sends a trace context to nodes and records each attempt.
 
 use parking_lot::Mutex;
-use scatter_core::types::{GroupId, NodeId};
+use scatter_protocol::types::{GroupId, NodeId};
 use scatter_wire::{ClientBody, ReplyBody, SpanContext, Times, TraceId, Traced};
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -1,4 +1,4 @@
-//! Long polls: reads and writes that wait for a condition on a key ([`scatter_core::wait`]).
+//! Long polls: reads and writes that wait for a condition on a key ([`scatter_protocol::wait`]).
 //!
 //! The leader notifies the client when the condition might hold, and the client then sends an ordinary read or write.
 //! Dropping a long poll's future removes the long poll from the leader's wait queue. A write that is cancelled in this
@@ -13,11 +13,11 @@ use crate::retry::{ReplicaChoice, RetryLoop, RoutingKey};
 use crate::shared::NO_FORWARDING;
 use crate::work::{AttemptResult, Failure, NextStep, Work, unexpected_reply};
 use bytes::Bytes;
-use scatter_core::command::{Idempotency, Operation, Outcome};
-use scatter_core::ring::Key;
-use scatter_core::time::{self, nanos};
-use scatter_core::types::Version;
-use scatter_core::wait::{Ask, LongPoll, Until, Wakeup};
+use scatter_protocol::command::{Idempotency, Operation, Outcome};
+use scatter_protocol::ring::Key;
+use scatter_protocol::time::{self, nanos};
+use scatter_protocol::types::Version;
+use scatter_protocol::wait::{Ask, LongPoll, Until, Wakeup};
 use scatter_wire::{ClientBody, Connection, ReplyBody};
 use std::time::Duration;
 use tokio::time::Instant;

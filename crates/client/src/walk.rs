@@ -12,8 +12,8 @@
 
 use crate::cache::RingView;
 use crate::shared::Shared;
-use scatter_core::ring::routing::Search;
-use scatter_core::types::NodeId;
+use scatter_protocol::ring::routing::Search;
+use scatter_protocol::types::NodeId;
 use scatter_wire::Boundary;
 use std::sync::Arc;
 use std::time::Duration;
@@ -55,9 +55,9 @@ mod tests {
     use super::*;
     use crate::cache::RingCache;
     use bytes::Bytes;
-    use scatter_core::group::{Configuration, Descriptor, Member, Role};
-    use scatter_core::ring::{KeyRange, Position};
-    use scatter_core::types::{Ballot, ConfigurationVersion, GroupId, Incarnation, RangeVersion};
+    use scatter_protocol::group::{Configuration, Descriptor, Member, Role};
+    use scatter_protocol::ring::{KeyRange, Position};
+    use scatter_protocol::types::{Ballot, ConfigurationVersion, GroupId, Incarnation, RangeVersion};
 
     fn position(byte: u8) -> Position {
         if byte == 0 { Position::first() } else { Position(Bytes::copy_from_slice(&[byte])) }

@@ -5,8 +5,8 @@
 //! overtake them.
 
 use parking_lot::Mutex;
-use scatter_core::command::{Operation, Write};
-use scatter_core::types::GroupId;
+use scatter_protocol::command::{Operation, Write};
+use scatter_protocol::types::GroupId;
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};

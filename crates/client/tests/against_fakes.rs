@@ -16,8 +16,8 @@ use scatter_client::{
     AdminError, Boundary, Client, ClientConfig, Condition, Consistency, Key, NodeId, Position, RangeVersion,
     ReadOptions, Reason, ReshapeOptions, Side, StartError, Trace, TraceId, Version, WriteError, WriteOptions,
 };
-use scatter_core::command::Outcome;
-use scatter_core::types::GroupId;
+use scatter_protocol::command::Outcome;
+use scatter_protocol::types::GroupId;
 use scatter_wire::{AdminRequest, Refusal};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

@@ -8,33 +8,14 @@
 //!
 //! The steps are [cut commands](crate::cut::CutAction::Check), and change no replicated state.
 
-use crate::codec_enum;
+pub use scatter_protocol::check::CheckStep;
+
 use crate::types::{ConfigurationVersion, GroupId, NodeId, Slot};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// The digest of a replica whose data is damaged. It agrees with no other digest, not even with itself.
 pub const UNREADABLE: u128 = 0;
-
-/// A logged step of a check.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum CheckStep {
-    /// Begins a check at this entry's slot. It replaces the group's previous check.
-    Start,
-    /// Publishes a voter's digest.
-    Report {
-        /// The checked group. After a range change, the report can be in the log of a neighbour.
-        group: GroupId,
-        /// The slot of the `Start`.
-        slot: Slot,
-        /// The voter.
-        node: NodeId,
-        /// The digest of the voter's state at `slot`.
-        digest: u128,
-    },
-}
-
-codec_enum!(CheckStep { 1 => Start, 2 => Report { group, slot, node, digest } });
 
 /// The result of the reports so far.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

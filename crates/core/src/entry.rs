@@ -177,6 +177,15 @@ impl Entry {
         self.body.len() + 32
     }
 
+    /// Returns the command of an entry that consists of one valid cut command.
+    #[must_use]
+    pub fn cut_command(&self) -> Option<CutCommand> {
+        // The body begins with the number of commands and the length of the first one.
+        let is_cut = self.kind == EntryKind::Commands
+            && matches!(&*self.body, [1, 0, 0, 0, _, _, _, _, command @ ..] if CutCommand::is_encoded_in(command));
+        is_cut.then(|| CutCommand::from_all(self.body.slice(8..)).ok()).flatten().filter(CutCommand::is_well_formed)
+    }
+
     /// Returns true if applying the entry can add a key or record with a TTL.
     #[must_use]
     pub fn may_set_deadline(&self) -> bool {

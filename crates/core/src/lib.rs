@@ -46,17 +46,14 @@
 //!
 //! # Changing the core
 //!
-//! Logic that decides an outcome belongs here as a pure type, so that the simulator runs the shipped code. [`txn`]
-//! and [`wait`] are examples from the client's side. `docs/internals/adding-a-request.md` lists the files that a new
-//! request touches, and `docs/internals/messages.md` lists all messages. Readers can skip every `.or_bug(…)` suffix: it
-//! injects a [`planted`] bug in simulator builds only.
+//! Logic that decides an outcome belongs here as a pure type, so that the simulator runs the shipped code. The types
+//! and logic that clients need are in [`scatter_protocol`], and this crate re-exports them.
+//! `docs/internals/adding-a-request.md` lists the files that a new request touches, and `docs/internals/messages.md`
+//! lists all messages. Readers can skip every `.or_bug(…)` suffix: it injects a [`planted`] bug in simulator builds.
 
 pub mod applier;
-pub mod attempts;
 pub mod bootstrap;
 pub mod check;
-pub mod codec;
-pub mod command;
 pub mod config;
 pub mod cut;
 pub mod degradation;
@@ -74,16 +71,9 @@ pub mod planted;
 pub mod policy;
 pub mod readiness;
 pub mod replica;
-pub mod ring;
-pub mod rng;
-pub mod scan;
 pub mod serving;
-pub mod session;
 pub mod store;
-pub mod time;
 pub mod txn;
-pub mod types;
-pub mod wait;
 pub mod watch;
 
 pub use bootstrap::BootstrapConfig;
@@ -91,3 +81,6 @@ pub use config::{Config, ReadMode};
 pub use effects::Effects;
 pub use input::Input;
 pub use node::{Boot, Node};
+pub use scatter_protocol::{
+    attempts, codec, codec_enum, codec_struct, command, ring, rng, scan, session, time, types, wait,
+};

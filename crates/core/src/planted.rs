@@ -17,15 +17,24 @@
 //!     replica.state.no_promise_before = now.after(term);
 //! }
 //! ```
+//!
+//! The bugs marked `in protocol` are defined in [`scatter_protocol::planted`]. The list below gives them a name and a
+//! position, from which the simulator chooses their profile.
+
+use scatter_protocol::planted as protocol;
 
 macro_rules! bugs {
-    ($($(#[$doc:meta])* $bug:ident => $name:literal,)*) => {
+    ($($(#[$doc:meta])* $bug:ident => $name:literal $(in $list:ident)?,)*) => {
         /// A planted bug. Each variant describes the wrong behaviour.
         ///
         /// *Source* and *target* are the two groups of a range transfer ([`crate::ops`]).
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
         pub enum Bug {
-            $($(#[$doc])* $bug,)*
+            $(
+                $(#[$doc])*
+                $(#[doc = concat!("See [`", stringify!($list), "::Bug::", stringify!($bug), "`].")])?
+                $bug,
+            )*
         }
 
         impl Bug {
@@ -46,7 +55,20 @@ macro_rules! bugs {
             pub const fn is_between_groups(self) -> bool {
                 self as usize >= Self::UnalignedTransfer as usize
             }
+
+            #[cfg(feature = "planted")]
+            const fn in_protocol(self) -> Option<protocol::Bug> {
+                match self {
+                    $($(Self::$bug => Some($list::Bug::$bug),)?)*
+                    _ => None,
+                }
+            }
         }
+
+        // This match fails to compile if the list omits a bug of `scatter-protocol`.
+        const _: fn(protocol::Bug) = |bug| match bug {
+            $($($list::Bug::$bug => {})?)*
+        };
     };
 }
 
@@ -159,8 +181,7 @@ bugs! {
     /// The first group is created when only a majority of the initial members, instead of all, have promised to
     /// bootstrap this cluster.
     BootstrapBeforeAllBound => "bootstrap-before-all-bound",
-    /// A client reports a write as not applied although an earlier attempt has an unknown outcome.
-    NotAppliedAfterTimeout => "not-applied-after-timeout",
+    NotAppliedAfterTimeout => "not-applied-after-timeout" in protocol,
     /// A node accepts a handshake that is addressed to another node.
     RecipientNotChecked => "recipient-not-checked",
     /// Requests for different keys share one namespace of idempotency keys.
@@ -254,9 +275,7 @@ bugs! {
     /// A leader proposes an entry that advances log time by a large amount while earlier entries are undecided. After a
     /// leader change, the same elapsed time can then be counted twice.
     TimeAdvancePipelined => "time-advance-pipelined",
-    /// A reverse scan requests its next page from the owner of the cursor instead of the owner of the preceding
-    /// position.
-    ReverseScanMisrouted => "reverse-scan-misrouted",
+    ReverseScanMisrouted => "reverse-scan-misrouted" in protocol,
     /// A group's key range wraps around the end of the ring, and a scan that reaches one of its two parts returns both.
     WrappedRangeListedWhole => "wrapped-range-listed-whole",
     /// A scan page does not stop at the end of the group's key range, and includes further keys from the same tablet.
@@ -407,8 +426,7 @@ bugs! {
     RecoveryWithoutFencing => "recovery-without-fencing",
     /// A paused group operation keeps its timer, which then fires in a busy loop.
     PausedTimerSpins => "paused-timer-spins",
-    /// An existing far link is not updated when the ring changes.
-    FarLinkKept => "far-link-kept",
+    FarLinkKept => "far-link-kept" in protocol,
     /// Before a transfer's source group has learned the outcome, the target group removes members that have applied the
     /// transfer's commit entry.
     WitnessRemovedEarly => "witness-removed-early",
@@ -554,18 +572,12 @@ bugs! {
     /// Lanes (write deduplication records) are left out of a repartition's commit entry without raising
     /// `evicted_revision`.
     OmittedLanesUntracked => "omitted-lanes-untracked",
-    /// A coordinator releases its intents although a `Commit` may still succeed.
-    IntentsReleasedInDoubt => "intents-released-in-doubt",
-    /// A coordinator starts a new attempt after `Stale`, although a lost `Commit` may have succeeded.
-    StaleCommitRepeated => "stale-commit-repeated",
-    /// After `Stale`, a coordinator commits under a new ID that has no intents.
-    CommitRenewedWithoutIntents => "commit-renewed-without-intents",
-    /// A transaction's version ignores the revisions of the prepared groups.
-    VersionBelowIntents => "version-below-intents",
-    /// A coordinator prepares keys although the anchor's group cannot abort transactions yet.
-    AnchorLevelUnchecked => "anchor-level-unchecked",
-    /// A read-only transaction reads several groups only once.
-    ReadsNotValidated => "reads-not-validated",
+    IntentsReleasedInDoubt => "intents-released-in-doubt" in protocol,
+    StaleCommitRepeated => "stale-commit-repeated" in protocol,
+    CommitRenewedWithoutIntents => "commit-renewed-without-intents" in protocol,
+    VersionBelowIntents => "version-below-intents" in protocol,
+    AnchorLevelUnchecked => "anchor-level-unchecked" in protocol,
+    ReadsNotValidated => "reads-not-validated" in protocol,
     /// A read-only transaction misses a key that was created and deleted between its two reads.
     AbsenceNotValidated => "absence-not-validated",
     /// A replica applies a transaction's command below the feature level.
@@ -600,8 +612,7 @@ bugs! {
     ResolveKeepsRevision => "resolve-keeps-revision",
     /// The reply to a `Resolve` also counts for the keys that the group no longer serves.
     ResolveCoversMovedKeys => "resolve-covers-moved-keys",
-    /// A `Resolve` does not wake long polls.
-    ResolveSkipsWaiters => "resolve-skips-waiters",
+    ResolveSkipsWaiters => "resolve-skips-waiters" in protocol,
     /// A leader never aborts the transactions of coordinators that have disappeared.
     IntentsNeverTimeOut => "intents-never-time-out",
     /// A transfer's target group ignores the intents and commit records of the transferred range.
@@ -612,8 +623,7 @@ bugs! {
     LockedKeyExpires => "locked-key-expires",
     /// A key never expires while transactions keep locking it.
     LocksExtendTtl => "locks-extend-ttl",
-    /// A group that is low on disk space rejects the commands that finish transactions.
-    FullDiskKeepsIntents => "full-disk-keeps-intents",
+    FullDiskKeepsIntents => "full-disk-keeps-intents" in protocol,
     /// New transactions overtake the requests that wait for a locked key.
     ReservationsIgnored => "reservations-ignored",
     /// A `Prepare` whose keys a split has separated locks only the first half, and its reply counts for both.
@@ -632,30 +642,25 @@ bugs! {
     RowsFillLanes => "rows-fill-lanes",
     /// A leader keeps proposing the expiry of a locked key.
     LockedExpiryRepeated => "locked-expiry-repeated",
-    /// A group that is low on disk space rejects a transaction that only deletes.
-    FullDiskRejectsDeletes => "full-disk-rejects-deletes",
+    FullDiskRejectsDeletes => "full-disk-rejects-deletes" in protocol,
     /// A `Pin` succeeds although the group has applied writes since the `Hold`.
     PinIgnoresRevision => "pin-ignores-revision",
     /// A `Pin` succeeds although the group's range has changed since the `Hold`.
     PinIgnoresRange => "pin-ignores-range",
     /// A group claims a sealed range for its part of a cut.
     CutIncludesSealedRange => "cut-includes-sealed-range",
-    /// A cut lacks the second span of the range that wraps around the end of the ring.
-    CutOmitsWrappedSpan => "cut-omits-wrapped-span",
-    /// A cut ignores the intents of committed transactions.
-    CutOmitsDecisions => "cut-omits-decisions",
+    CutOmitsWrappedSpan => "cut-omits-wrapped-span" in protocol,
+    CutOmitsDecisions => "cut-omits-decisions" in protocol,
     /// A cut lacks a committed key that exists only as an intent.
     CutOmitsNewKey => "cut-omits-new-key",
     /// A cut applies the intent of a late copy of a `Prepare`.
     CutAppliesLateIntent => "cut-applies-late-intent",
-    /// A cut reports the revision of one group instead of the highest.
-    CutVersionOfOneGroup => "cut-version-of-one-group",
+    CutVersionOfOneGroup => "cut-version-of-one-group" in protocol,
     /// A view is pinned after later entries of the same store batch.
     ViewAfterLaterEntries => "view-after-later-entries",
     /// A node stops serving a view when the group's replica is merged away or removed.
     ViewGoesWithReplica => "view-goes-with-replica",
-    /// A reader gives up on a cut when one member has no view.
-    CutLostWithOneMember => "cut-lost-with-one-member",
+    CutLostWithOneMember => "cut-lost-with-one-member" in protocol,
     /// A late `Free` of a failed attempt drops the views of the next attempt.
     FreeHitsLaterAttempt => "free-hits-later-attempt",
     /// A cut expires although it was renewed.
@@ -664,14 +669,12 @@ bugs! {
     CutNeverExpires => "cut-never-expires",
     /// A leader stays paused if the cut's coordinator disappears.
     HoldNeverLapses => "hold-never-lapses",
-    /// A sweep reaches only the groups that its caller knows of.
-    SweepTrustsRoutes => "sweep-trusts-routes",
+    SweepTrustsRoutes => "sweep-trusts-routes" in protocol,
     /// A group acknowledges a version floor without raising its revision.
     FloorIgnored => "floor-ignored",
     /// A key expires without raising the revision, so a `Pin` does not notice it.
     ExpiryKeepsRevision => "expiry-keeps-revision",
-    /// A coordinator pins each group as soon as that group has answered its `Hold`.
-    PinBeforeAllHeld => "pin-before-all-held",
+    PinBeforeAllHeld => "pin-before-all-held" in protocol,
     /// A view is read through the group's current tablet map.
     ViewUsesCurrentTablets => "view-uses-current-tablets",
     /// A replica that replays the `Pin` of an expired cut keeps the view for another TTL.
@@ -684,12 +687,9 @@ bugs! {
     HoldIgnored => "hold-ignored",
     /// A node keeps the views of a freed cut until they expire.
     FreeKeepsViews => "free-keeps-views",
-    /// A page of a listing advances the cursor of the earlier keys too, so their changes in between are lost.
-    PageAdvancesEarlierKeys => "page-advances-earlier-keys",
-    /// A watch reports `live` before its starting revisions are fixed.
-    LiveBeforeStart => "live-before-start",
-    /// A watch resets because an unconfirmed leader is behind its cursor.
-    LaggingLeaderResets => "lagging-leader-resets",
+    PageAdvancesEarlierKeys => "page-advances-earlier-keys" in protocol,
+    LiveBeforeStart => "live-before-start" in protocol,
+    LaggingLeaderResets => "lagging-leader-resets" in protocol,
     /// A feed claims to be complete after a restart or a snapshot.
     FeedCompleteAfterSnapshot => "feed-complete-after-snapshot",
     /// A feed claims to be complete for a range that came without its history.
@@ -706,10 +706,8 @@ bugs! {
     EvictionKeepsFloor => "eviction-keeps-floor",
     /// Evicting the changes of a busy range invalidates the cursors of quiet ranges.
     EvictionRaisesAllFloors => "eviction-raises-all-floors",
-    /// A watch reports `live` and `progress` from a leader that no quorum has confirmed.
-    ProgressUnconfirmed => "progress-unconfirmed",
-    /// A watch reports `live` and `progress` while an acknowledged write is still an intent.
-    ProgressIgnoresIntents => "progress-ignores-intents",
+    ProgressUnconfirmed => "progress-unconfirmed" in protocol,
+    ProgressIgnoresIntents => "progress-ignores-intents" in protocol,
     /// An unsafe recovery keeps its revision, so the cursors of the lost history look valid later.
     RecoveryReusesRevisions => "recovery-reuses-revisions",
     /// A recovered group continues the feed of the lost group.
@@ -722,12 +720,9 @@ bugs! {
     ReplyCutsCommand => "reply-cuts-command",
     /// A poll returns all changes after the cursor's lowest revision.
     LowestMarkUsed => "lowest-mark-used",
-    /// A reader joins a shared feed that lacks events after its cursor.
-    SharedFeedJoinedEarly => "shared-feed-joined-early",
-    /// A reader that joins a shared feed gets changes that it already has.
-    SharedFeedRepeatsChanges => "shared-feed-repeats-changes",
-    /// A reader that has fallen behind a shared feed continues at its oldest event.
-    SlowReaderSkipsEvents => "slow-reader-skips-events",
+    SharedFeedJoinedEarly => "shared-feed-joined-early" in protocol,
+    SharedFeedRepeatsChanges => "shared-feed-repeats-changes" in protocol,
+    SlowReaderSkipsEvents => "slow-reader-skips-events" in protocol,
     /// A keep-alive revives an ended session.
     KeepAliveRevives => "keep-alive-revives",
     /// A late copy of a `Create` revives an ended session.
@@ -738,12 +733,10 @@ bugs! {
     MovedSessionNotFound => "moved-session-not-found",
     /// A session's deadline is stored without the tablet's clock offset.
     SessionIgnoresClockOffset => "session-ignores-clock-offset",
-    /// A group that is low on disk space rejects keep-alives.
-    FullDiskRejectsKeepAlives => "full-disk-rejects-keep-alives",
+    FullDiskRejectsKeepAlives => "full-disk-rejects-keep-alives" in protocol,
     /// An ended session issues permits.
     EndedSessionBinds => "ended-session-binds",
-    /// A waiter uses a permit after its session may have expired.
-    ExpiredPermitUsed => "expired-permit-used",
+    ExpiredPermitUsed => "expired-permit-used" in protocol,
     /// A group accepts a session's permits after its cleanup.
     PermitsNotRevoked => "permits-not-revoked",
     /// A group accepts revoked permits once it has evicted the revocation.
@@ -756,8 +749,7 @@ bugs! {
     CleanupOverlooksIntent => "cleanup-overlooks-intent",
     /// The cleanup deletes a key that a transaction has locked.
     CleanupIgnoresLock => "cleanup-ignores-lock",
-    /// The cleanup does not wake the requests that wait for a key.
-    CleanupSkipsWaiters => "cleanup-skips-waiters",
+    CleanupSkipsWaiters => "cleanup-skips-waiters" in protocol,
     /// The cleanup gives up after its first round.
     CleanupNotRepeated => "cleanup-not-repeated",
     /// A stream of transactions keeps the key of an ended session locked.
@@ -808,52 +800,16 @@ bugs! {
     OrphansKept => "orphans-kept",
     /// After an unsafe recovery, a live session does not get its lost bindings back.
     LostBindingsIgnored => "lost-bindings-ignored",
-    /// A transaction with many parts is aborted while it waits for locks.
-    WaitersTimeOut => "waiters-time-out",
+    WaitersTimeOut => "waiters-time-out" in protocol,
     /// A request stays in its lock queue after its client has disconnected.
     AbandonedWaiterKept => "abandoned-waiter-kept",
 }
 
-/// Plants a bug in a value or a condition.
-pub trait OrBug: Sized {
-    /// Returns `self`, the correct value. Returns `wrong()` only while the simulator has enabled `bug`.
-    #[inline(always)]
-    #[must_use]
-    fn or_bug(self, bug: Bug, wrong: impl FnOnce() -> Self) -> Self {
-        if on(bug) { wrong() } else { self }
-    }
-}
+scatter_protocol::bug_switch!();
 
-impl<T> OrBug for T {}
-
+/// Enables one bug for the current thread. Passing `None` disables any enabled bug.
 #[cfg(feature = "planted")]
-mod switch {
-    use super::Bug;
-    use std::cell::Cell;
-
-    thread_local! {
-        static ON: Cell<Option<Bug>> = const { Cell::new(None) };
-    }
-
-    /// Enables one bug for the current thread. Passing `None` disables any enabled bug.
-    pub fn plant(bug: Option<Bug>) {
-        ON.set(bug);
-    }
-
-    /// Returns true if `bug` is enabled on the current thread.
-    #[must_use]
-    pub fn on(bug: Bug) -> bool {
-        ON.get() == Some(bug)
-    }
-}
-
-#[cfg(feature = "planted")]
-pub use switch::{on, plant};
-
-/// Returns false, because the `planted` feature is disabled.
-#[cfg(not(feature = "planted"))]
-#[inline(always)]
-#[must_use]
-pub const fn on(_bug: Bug) -> bool {
-    false
+pub fn plant(bug: Option<Bug>) {
+    ENABLED.set(bug);
+    protocol::ENABLED.set(bug.and_then(Bug::in_protocol));
 }

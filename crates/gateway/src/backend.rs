@@ -16,11 +16,11 @@ use scatter_client::{
     Client, CutError, GroupId, Outcome, PageReply, ReadError, ReadOptions, Reason as ClientReason, ScanOptions,
     Version, WriteError,
 };
-use scatter_core::ring::Position;
-use scatter_core::scan::Page;
-use scatter_core::txn::{OpErrorKind, TxnResult};
-use scatter_core::types::ClusterId;
-use scatter_core::watch::{MAX_GROUPS, WatchSpec};
+use scatter_protocol::ring::Position;
+use scatter_protocol::scan::Page;
+use scatter_protocol::txn::{OpErrorKind, TxnResult};
+use scatter_protocol::types::ClusterId;
+use scatter_protocol::watch::{MAX_GROUPS, WatchSpec};
 use std::time::{Duration, Instant};
 
 /// A backend that forwards data API requests to the cluster through a [`Client`].
@@ -320,7 +320,7 @@ fn refused(reason: ClientReason) -> Failure {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use scatter_core::scan::Scan;
+    use scatter_protocol::scan::Scan;
 
     #[test]
     fn only_boundaries_inside_a_range_add_parts() {

@@ -5,11 +5,11 @@ mod fake;
 
 use fake::{Cluster, Fault, TIMES};
 use reqwest::{Client, StatusCode};
-use scatter_core::codec::Encode as _;
-use scatter_core::cut::{CutId, CutOutcome, MissingView};
-use scatter_core::txn::{OpError, OpErrorKind, OpResult, TxnOutcome, Verdict};
-use scatter_core::types::{NodeId, Version};
 use scatter_gateway::{GatewaySettings, PROGRAM};
+use scatter_protocol::codec::Encode as _;
+use scatter_protocol::cut::{CutId, CutOutcome, MissingView};
+use scatter_protocol::txn::{OpError, OpErrorKind, OpResult, TxnOutcome, Verdict};
+use scatter_protocol::types::{NodeId, Version};
 use scatter_service::configuration::{Invocation, load};
 use scatter_service::{Process, Shutdown};
 use scatter_wire::Refusal;

@@ -61,7 +61,8 @@ thread_local! {
 pub fn catch_panics() {
     std::panic::set_hook(Box::new(|info| {
         let trace = std::backtrace::Backtrace::force_capture().to_string();
-        let ours = trace.lines().filter(|line| line.contains("/crates/core/")).take(8);
+        let ours =
+            trace.lines().filter(|line| line.contains("/crates/core/") || line.contains("/crates/protocol/")).take(8);
         let text = ours.fold(info.to_string(), |text, line| format!("{text}\n{line}"));
         PANIC.with_borrow_mut(|panic| *panic = Some(text));
     }));

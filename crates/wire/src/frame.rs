@@ -4,7 +4,7 @@
 //! bytes arrive, so a peer cannot exhaust memory by announcing large frames.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use scatter_core::codec::{Decode, DecodeError, Encode};
+use scatter_protocol::codec::{Decode, DecodeError, Encode};
 
 /// The default maximum size of a frame in bytes.
 pub const DEFAULT_FRAME_LIMIT: usize = 32 << 20;

@@ -3,7 +3,7 @@
 use crate::frame::{Frame, FrameBuffer, FrameError, HANDSHAKE_FRAME_LIMIT, Versions};
 use crate::hello::{Hello, HelloReply, Identity, Refused, RefusedReason, decode_extensible};
 use bytes::{Bytes, BytesMut};
-use scatter_core::codec::Encode;
+use scatter_protocol::codec::Encode;
 use std::io;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 

@@ -1,8 +1,8 @@
 //! The messages of the connection handshake.
 
-use scatter_core::codec::{Decode, DecodeError, Encode};
-use scatter_core::types::{ClusterId, NodeId};
-use scatter_core::{codec_enum, codec_struct};
+use scatter_protocol::codec::{Decode, DecodeError, Encode};
+use scatter_protocol::types::{ClusterId, NodeId};
+use scatter_protocol::{codec_enum, codec_struct};
 
 /// The identity that a node sends in every handshake.
 #[derive(Clone, PartialEq, Eq, Debug)]

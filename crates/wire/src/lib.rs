@@ -64,5 +64,5 @@ pub use reply::{
     ReplicaInfo, ReplicaRole, ReplyBody,
 };
 pub use request::{AdminRequest, Boundary, ClientBody, ClientRequest, Consistency, MAX_BOUNDARY_BYTES, NewMember};
-pub use scatter_core::ops::admin::Side;
+pub use scatter_protocol::ops::Side;
 pub use trace::{SpanContext, Timed, Times, Trace, TraceId, Traced};

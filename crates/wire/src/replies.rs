@@ -4,7 +4,7 @@
 use crate::frame::{FrameBatch, FrameError, HEADER_BYTES, LARGE_BYTES};
 use crate::reply::{ClientReply, ReplyBody};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use scatter_core::codec::Encode;
+use scatter_protocol::codec::Encode;
 use std::collections::VecDeque;
 use std::io::IoSlice;
 
@@ -123,10 +123,10 @@ mod tests {
     use crate::frame::{FrameBuffer, decode_batch};
     use crate::reply::{Epoch, ReadSource};
     use proptest::prelude::*;
-    use scatter_core::command::Found;
-    use scatter_core::scan::{Page, RowsBuilder, Scan};
-    use scatter_core::time::LogTime;
-    use scatter_core::types::{GroupId, RequestId, Version};
+    use scatter_protocol::command::Found;
+    use scatter_protocol::scan::{Page, RowsBuilder, Scan};
+    use scatter_protocol::time::LogTime;
+    use scatter_protocol::types::{GroupId, RequestId, Version};
 
     const LIMIT: usize = 300_000;
 

@@ -1,20 +1,20 @@
 //! The replies that a node sends to clients.
 
 use crate::trace::Timed;
-use scatter_core::command::{Found, Outcome};
-use scatter_core::cut::{CutOutcome, MissingView};
-use scatter_core::group::Descriptor;
-use scatter_core::ops::OperationId;
-use scatter_core::ring::KeyRange;
-use scatter_core::scan::Page;
-use scatter_core::session::SessionPage;
-use scatter_core::txn::TxnOutcome;
-use scatter_core::types::{
+use scatter_protocol::command::{Found, Outcome};
+use scatter_protocol::cut::{CutOutcome, MissingView};
+use scatter_protocol::group::Descriptor;
+use scatter_protocol::ops::OperationId;
+use scatter_protocol::ring::KeyRange;
+use scatter_protocol::scan::Page;
+use scatter_protocol::session::SessionPage;
+use scatter_protocol::txn::TxnOutcome;
+use scatter_protocol::types::{
     Ballot, ClusterId, ConfigurationVersion, GroupId, Incarnation, NodeId, RangeVersion, RequestId, Slot, Version,
 };
-use scatter_core::wait::Wakeup;
-use scatter_core::watch::{HistoryPage, PollReply};
-use scatter_core::{codec_enum, codec_struct};
+use scatter_protocol::wait::Wakeup;
+use scatter_protocol::watch::{HistoryPage, PollReply};
+use scatter_protocol::{codec_enum, codec_struct};
 use std::fmt;
 
 /// A reply to a client request. One frame may carry several replies, in any order.

@@ -2,19 +2,19 @@
 
 use crate::trace::Traced;
 use bytes::{Bytes, BytesMut};
-use scatter_core::codec::{Decode, DecodeError, Encode};
-use scatter_core::command::Command;
-use scatter_core::cut::{CutCommand, CutCursor};
-use scatter_core::ops::admin::Side;
-use scatter_core::ops::claims::RecoveryOrder;
-use scatter_core::ring::{Key, MAX_POSITION_BYTES, Position};
-use scatter_core::scan::{PageLimits, Scan};
-use scatter_core::session::ListSessions;
-use scatter_core::txn::{TxnCommand, TxnRequest};
-use scatter_core::types::{ConfigurationVersion, FeatureLevel, GroupId, NodeId, RangeVersion, RequestId};
-use scatter_core::wait::Ask;
-use scatter_core::watch::{HistoryRequest, Poll, Subscription};
-use scatter_core::{codec_enum, codec_struct};
+use scatter_protocol::codec::{Decode, DecodeError, Encode};
+use scatter_protocol::command::Command;
+use scatter_protocol::cut::{CutCommand, CutCursor};
+use scatter_protocol::ops::RecoveryOrder;
+use scatter_protocol::ops::Side;
+use scatter_protocol::ring::{Key, MAX_POSITION_BYTES, Position};
+use scatter_protocol::scan::{PageLimits, Scan};
+use scatter_protocol::session::ListSessions;
+use scatter_protocol::txn::{TxnCommand, TxnRequest};
+use scatter_protocol::types::{ConfigurationVersion, FeatureLevel, GroupId, NodeId, RangeVersion, RequestId};
+use scatter_protocol::wait::Ask;
+use scatter_protocol::watch::{HistoryRequest, Poll, Subscription};
+use scatter_protocol::{codec_enum, codec_struct};
 
 /// A client request. One frame may carry several requests.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -165,7 +165,7 @@ impl ClientBody {
     }
 
     /// Decodes the command of a write. Returns `None` for other requests.
-    pub fn command(&self) -> Option<Result<Command, scatter_core::codec::DecodeError>> {
+    pub fn command(&self) -> Option<Result<Command, scatter_protocol::codec::DecodeError>> {
         match self {
             Self::Write { command } => Some(Command::from_all(command.clone())),
             Self::Traced { request } => request.body.command(),

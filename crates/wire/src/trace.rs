@@ -6,8 +6,8 @@
 use crate::reply::ReplyBody;
 use crate::request::ClientBody;
 use bytes::{Bytes, BytesMut};
-use scatter_core::codec::{Decode, DecodeError, Encode};
-use scatter_core::codec_struct;
+use scatter_protocol::codec::{Decode, DecodeError, Encode};
+use scatter_protocol::codec_struct;
 use std::fmt;
 use std::time::Duration;
 

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use futures::future::join_all;
-use scatter_core::types::{NodeId, RequestId};
+use scatter_protocol::types::{NodeId, RequestId};
 use scatter_wire::frame::{Frame, Versions, decode_batch};
 use scatter_wire::handshake::{self, HandshakeError, IncomingHandshake};
 use scatter_wire::{

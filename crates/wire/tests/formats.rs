@@ -3,26 +3,26 @@
 use bytes::{Bytes, BytesMut};
 use proptest::option;
 use proptest::prelude::*;
-use scatter_core::codec::{Decode, Encode};
-use scatter_core::command::{Found, Outcome};
-use scatter_core::cut::{CutAction, CutCommand, CutCursor, CutId, CutOutcome, MissingView};
-use scatter_core::group::{Configuration, Descriptor, Member, Role};
-use scatter_core::ops::OperationId;
-use scatter_core::ops::claims::{Claim, RecoveryOrder};
-use scatter_core::ring::{Key, KeyRange, Position};
-use scatter_core::scan::{Page, PageLimits, RowsBuilder, Scan};
-use scatter_core::session::{ListSessions, SessionCommand, SessionId, SessionPage};
-use scatter_core::time::LogTime;
-use scatter_core::txn::{
+use scatter_protocol::codec::{Decode, Encode};
+use scatter_protocol::command::{Found, Outcome};
+use scatter_protocol::cut::{CutAction, CutCommand, CutCursor, CutId, CutOutcome, MissingView};
+use scatter_protocol::group::{Configuration, Descriptor, Member, Role};
+use scatter_protocol::ops::OperationId;
+use scatter_protocol::ops::{Claim, RecoveryOrder};
+use scatter_protocol::ring::{Key, KeyRange, Position};
+use scatter_protocol::scan::{Page, PageLimits, RowsBuilder, Scan};
+use scatter_protocol::session::{ListSessions, SessionCommand, SessionId, SessionPage};
+use scatter_protocol::time::LogTime;
+use scatter_protocol::txn::{
     Action, Part, Prepare, ReadPart, ReadPurpose, Step, StepKind, Test, Transaction, TxnCommand, TxnId, TxnOutcome,
     TxnRequest,
 };
-use scatter_core::types::{
+use scatter_protocol::types::{
     Ballot, ClientId, ClusterId, ConfigurationVersion, GroupId, Incarnation, NodeId, RangeVersion, RequestId, Slot,
     Version,
 };
-use scatter_core::wait::{Ask, Until, Wakeup};
-use scatter_core::watch::{Batch, HistoryRequest, Poll, PollReply, Query, Subscription};
+use scatter_protocol::wait::{Ask, Until, Wakeup};
+use scatter_protocol::watch::{Batch, HistoryRequest, Poll, PollReply, Query, Subscription};
 use scatter_wire::frame::decode_batch;
 use scatter_wire::{
     AdminRequest, Boundary, Channel, ClientBody, ClientReply, ClientRequest, Consistency, Description, Epoch, Hello,
@@ -236,7 +236,7 @@ fn request() -> impl Strategy<Value = ClientRequest> {
             }
         ),
         (key(), any::<(u64, Option<u64>, u32, bool)>()).prop_map(|(key, (waiter, version, patience_ms, writes))| {
-            let (ticket, condition) = (version.map(Version), scatter_core::command::Condition::Absent);
+            let (ticket, condition) = (version.map(Version), scatter_protocol::command::Condition::Absent);
             let until =
                 if writes { Until::Holds { condition, idempotency: None } } else { Until::Differs { seen: ticket } };
             ClientBody::Wait { ask: Ask { waiter, key, until, ticket, patience_ms } }

@@ -1,8 +1,8 @@
 //! The JSON response types that describe groups, nodes and problems.
 
 use crate::load::{Degraded, Load, NodeLoad, ReplicaLoad};
-use scatter_core::ring::KeyRange;
-use scatter_core::types::NodeId;
+use scatter_protocol::ring::KeyRange;
+use scatter_protocol::types::NodeId;
 use scatter_service::security::SECURITY_PROBLEM_KINDS;
 use scatter_wire::{NodeState, PendingInfo, ReplicaInfo, ReplicaRole};
 use serde::{Deserialize, Serialize};

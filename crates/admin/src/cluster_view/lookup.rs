@@ -3,10 +3,10 @@
 use crate::cluster_view::ClusterView;
 use crate::cluster_view::json::Lookup;
 use scatter_client::Key;
-use scatter_core::group::Descriptor;
-use scatter_core::ring::Position;
-use scatter_core::ring::routing::{Search, hint_rank};
-use scatter_core::types::NodeId;
+use scatter_protocol::group::Descriptor;
+use scatter_protocol::ring::Position;
+use scatter_protocol::ring::routing::{Search, hint_rank};
+use scatter_protocol::types::NodeId;
 use scatter_wire::Description;
 
 impl ClusterView {

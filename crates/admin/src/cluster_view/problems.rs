@@ -2,9 +2,9 @@
 
 use crate::cluster_view::ClusterView;
 use crate::cluster_view::json::{PROBLEM_KINDS, Problem};
-use scatter_core::group::Descriptor;
-use scatter_core::ring::Position;
-use scatter_core::types::GroupId;
+use scatter_protocol::group::Descriptor;
+use scatter_protocol::ring::Position;
+use scatter_protocol::types::GroupId;
 use scatter_wire::PendingInfo;
 use std::collections::BTreeMap;
 

@@ -2,10 +2,10 @@
 //! replicas, and other groups that have owned parts of its key range.
 
 use crate::cluster_view::ClusterView;
-use scatter_core::group::Descriptor;
-use scatter_core::ops::claims::Claim;
-use scatter_core::ring::KeyRange;
-use scatter_core::types::{GroupId, NodeId, RangeVersion, ReplicaName, Slot};
+use scatter_protocol::group::Descriptor;
+use scatter_protocol::ops::Claim;
+use scatter_protocol::ring::KeyRange;
+use scatter_protocol::types::{GroupId, NodeId, RangeVersion, ReplicaName, Slot};
 use scatter_wire::{ReplicaInfo, ReplicaRole};
 use std::sync::Arc;
 

@@ -3,9 +3,9 @@
 use super::*;
 use bytes::Bytes;
 use scatter_client::Key;
-use scatter_core::group::Configuration;
-use scatter_core::ring::{KeyRange, Position};
-use scatter_core::types::{Ballot, ConfigurationVersion, Incarnation, RangeVersion, Slot};
+use scatter_protocol::group::Configuration;
+use scatter_protocol::ring::{KeyRange, Position};
+use scatter_protocol::types::{Ballot, ConfigurationVersion, Incarnation, RangeVersion, Slot};
 use scatter_wire::Description;
 
 fn position(byte: u8) -> Position {
@@ -17,7 +17,7 @@ fn ballot() -> Ballot {
 }
 
 fn descriptor(group: u64, start: u8, end: u8, members: &[u64]) -> Descriptor {
-    let member = |node: &u64| scatter_core::group::Member {
+    let member = |node: &u64| scatter_protocol::group::Member {
         node: NodeId(*node),
         incarnation: Incarnation(1),
         role: Role::Voter,
@@ -54,7 +54,7 @@ fn description(id: u64, descriptors: &[Descriptor]) -> Description {
     });
     Description {
         cluster_name: "test".into(),
-        cluster: Some(scatter_core::types::ClusterId(5)),
+        cluster: Some(scatter_protocol::types::ClusterId(5)),
         node: NodeInfo {
             node: NodeId(id),
             peer_address: format!("127.0.0.1:{id}"),

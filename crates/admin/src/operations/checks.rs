@@ -3,8 +3,8 @@
 use crate::cluster_view::ClusterView;
 use crate::response::{unavailable, unknown_group};
 use crate::state::Admin;
-use scatter_core::group::Descriptor;
-use scatter_core::types::GroupId;
+use scatter_protocol::group::Descriptor;
+use scatter_protocol::types::GroupId;
 use scatter_service::Problem;
 use serde::Deserialize;
 use std::sync::Arc;

@@ -4,7 +4,7 @@ use crate::response::{json_response, to_problem};
 use crate::state::Admin;
 use axum::response::Response;
 use scatter_client::AdminError;
-use scatter_core::types::GroupId;
+use scatter_protocol::types::GroupId;
 use scatter_service::Problem;
 use scatter_service::problem::Kind;
 use serde_json::Value;

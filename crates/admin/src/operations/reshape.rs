@@ -10,7 +10,7 @@ use axum::extract::{Path, State};
 use axum::response::Response;
 use scatter_client::reshape::{neighbour, shift};
 use scatter_client::{AdminError, Client, Reason, ReshapeOptions, Side};
-use scatter_core::types::{GroupId, NodeId, RangeVersion};
+use scatter_protocol::types::{GroupId, NodeId, RangeVersion};
 use scatter_service::Problem;
 use scatter_wire::ReplicaRole;
 use serde::Deserialize;

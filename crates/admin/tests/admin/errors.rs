@@ -3,7 +3,7 @@
 use crate::fake::Neighbour;
 use crate::harness::{Admin, GROUP, id, urn};
 use reqwest::StatusCode;
-use scatter_core::types::NodeId;
+use scatter_protocol::types::NodeId;
 use scatter_wire::{NodeState, Refusal};
 use serde_json::json;
 
@@ -51,7 +51,7 @@ async fn permanent_conflicts_are_not_retryable() {
     }
 
     // The group is merged into another group before the split request reaches it.
-    admin.cluster.group.lock().merge_target = Some(scatter_core::types::GroupId(0xdef));
+    admin.cluster.group.lock().merge_target = Some(scatter_protocol::types::GroupId(0xdef));
     let (status, problem) = admin.post(&split, r#"{"at":"80"}"#).await;
     assert_eq!((status, &problem["retryable"]), (StatusCode::CONFLICT, &json!(false)), "{problem}");
     assert!(problem["detail"].as_str().is_some_and(|text| text.contains("0000000000000def")), "{problem}");

@@ -2,7 +2,7 @@
 
 use crate::harness::{Admin, GROUP, id, urn};
 use reqwest::StatusCode;
-use scatter_core::types::NodeId;
+use scatter_protocol::types::NodeId;
 use scatter_wire::{AdminRequest, NewMember, NodeState};
 use serde_json::{Value, json};
 

@@ -17,7 +17,8 @@ async fn split_and_merge_are_sent_and_recorded() {
     assert_eq!(admin.post(&split, r#"{"key":"users/42"}"#).await.0, StatusCode::OK);
     assert_eq!(admin.post(&format!("/v1/groups/{GROUP}/merge"), "{}").await.0, StatusCode::OK);
     let requests = admin.cluster.group.lock().admin_requests.clone();
-    let (group, range_version) = (scatter_core::types::GroupId(0xabc), Some(scatter_core::types::RangeVersion(2)));
+    let (group, range_version) =
+        (scatter_protocol::types::GroupId(0xabc), Some(scatter_protocol::types::RangeVersion(2)));
     let at = Boundary::of(&scatter_client::Key::new("users/42").expect("a key"));
     let expected = [
         AdminRequest::Split { group, at: None, range_version, dry_run: true },

@@ -2,7 +2,7 @@
 
 use crate::harness::{Admin, GROUP, id};
 use reqwest::StatusCode;
-use scatter_core::types::NodeId;
+use scatter_protocol::types::NodeId;
 use serde_json::{Value, json};
 
 #[tokio::test]

@@ -3,9 +3,9 @@
 use super::Failure;
 use bytes::Bytes;
 use futures::stream::BoxStream;
-use scatter_core::ring::Position;
-use scatter_core::session::{SessionId, SessionInfo, SessionPage};
-use scatter_core::watch::{Event, Start, WatchSpec};
+use scatter_protocol::ring::Position;
+use scatter_protocol::session::{SessionId, SessionInfo, SessionPage};
+use scatter_protocol::watch::{Event, Start, WatchSpec};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 

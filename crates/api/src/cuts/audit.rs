@@ -3,7 +3,7 @@
 use crate::backend::CutRequest;
 use http::Response;
 use scatter_auth::Caller;
-use scatter_core::cut::{CutAction, CutId};
+use scatter_protocol::cut::{CutAction, CutId};
 use scatter_service::http::Body;
 use scatter_service::{Problem, trace};
 use serde_json::{Value, json};

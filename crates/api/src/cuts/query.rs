@@ -5,9 +5,9 @@ use crate::duration::{self, DurationError};
 use crate::request::{flag, malformed, parameters, parse_duration, parse_limit, truncate};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use scatter_core::cut::{CutAction, CutCursor, CutId, MAX_CUT_TTL, MAX_FLOOR, MAX_HOLD};
-use scatter_core::scan::MAX_PAGE_ROWS;
-use scatter_core::types::Version;
+use scatter_protocol::cut::{CutAction, CutCursor, CutId, MAX_CUT_TTL, MAX_FLOOR, MAX_HOLD};
+use scatter_protocol::scan::MAX_PAGE_ROWS;
+use scatter_protocol::types::Version;
 use scatter_service::Problem;
 use std::time::{Duration, Instant, SystemTime};
 

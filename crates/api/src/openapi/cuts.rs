@@ -2,8 +2,8 @@
 
 use super::parts::{Reply, duration_schema, problem, replies, request_timeout, retryable_problem};
 use super::scan::page_content;
-use scatter_core::cut::MAX_CUTS;
-use scatter_core::scan::MAX_PAGE_ROWS;
+use scatter_protocol::cut::MAX_CUTS;
+use scatter_protocol::scan::MAX_PAGE_ROWS;
 use serde_json::{Value, json};
 
 const DONE: Reply = Reply {

@@ -5,8 +5,8 @@ use super::parts::{
     schema,
 };
 use super::sessions::NO_SESSION;
-use scatter_core::command::MAX_IDEMPOTENCY_KEY_BYTES;
-use scatter_core::ring::MAX_KEY_BYTES;
+use scatter_protocol::command::MAX_IDEMPOTENCY_KEY_BYTES;
+use scatter_protocol::ring::MAX_KEY_BYTES;
 use serde_json::{Value, json};
 
 /// Appends the error responses common to all single-key operations.

@@ -2,7 +2,7 @@
 
 use super::parts::{Reply, consistency_parameters, problem, replies, request_timeout, retryable_problem};
 use crate::scan::{Format, SCHEMA};
-use scatter_core::scan::{MAX_PAGE_BYTES, MAX_PAGE_RECORDS, MAX_PAGE_ROWS};
+use scatter_protocol::scan::{MAX_PAGE_BYTES, MAX_PAGE_RECORDS, MAX_PAGE_ROWS};
 use serde_json::{Value, json};
 
 /// Returns the OpenAPI path item for scans.

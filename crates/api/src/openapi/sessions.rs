@@ -4,7 +4,7 @@ use super::cuts::optional;
 use super::parts::{Reply, duration_schema, problem, replies, request_timeout, retryable_problem};
 use super::txn::{integer, reference, success, text};
 use crate::sessions::MAX_PAGE_SESSIONS;
-use scatter_core::scan::MAX_PAGE_ROWS;
+use scatter_protocol::scan::MAX_PAGE_ROWS;
 use serde_json::{Value, json};
 
 pub(super) const NO_SESSION: Reply = problem(404, "The session has ended, never existed, or belongs to another user.");

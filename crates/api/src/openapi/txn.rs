@@ -6,7 +6,7 @@ use super::scan::row_schema;
 use super::sessions::NO_SESSION;
 use crate::duration::MAX_MILLIS;
 use crate::txn::MAX_BODY_BYTES;
-use scatter_core::txn::{MAX_ADDS, MAX_STEPS, MAX_TRANSACTION_BYTES};
+use scatter_protocol::txn::{MAX_ADDS, MAX_STEPS, MAX_TRANSACTION_BYTES};
 use serde_json::{Value, json};
 
 const MISMATCH: Reply = problem(422, "The Idempotency-Key was used for another request.");

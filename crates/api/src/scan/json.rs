@@ -2,8 +2,8 @@
 
 use crate::reply::whole_seconds;
 use base64::Engine as _;
-use scatter_core::scan::{Row, Rows};
-use scatter_core::types::Version;
+use scatter_protocol::scan::{Row, Rows};
+use scatter_protocol::types::Version;
 use serde::Serialize as _;
 use serde_json::ser::{Formatter, Serializer};
 use std::fmt::Write as _;
@@ -206,9 +206,9 @@ mod tests {
     use super::*;
     use base64::engine::general_purpose::STANDARD;
     use proptest::prelude::*;
-    use scatter_core::scan::RowsBuilder;
-    use scatter_core::time::LogTime;
-    use scatter_core::types::Version;
+    use scatter_protocol::scan::RowsBuilder;
+    use scatter_protocol::time::LogTime;
+    use scatter_protocol::types::Version;
     use serde_json::{Value, json};
 
     fn any_bytes() -> impl Strategy<Value = Vec<u8>> {

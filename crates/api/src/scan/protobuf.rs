@@ -2,7 +2,7 @@
 //! so this module encodes directly.
 
 use crate::reply::seconds;
-use scatter_core::scan::{Row, Rows};
+use scatter_protocol::scan::{Row, Rows};
 
 /// The schema, which the OpenAPI document includes for client authors.
 pub(crate) const SCHEMA: &str = include_str!("../../page.proto");
@@ -93,9 +93,9 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
     use prost::Message as _;
-    use scatter_core::scan::RowsBuilder;
-    use scatter_core::time::LogTime;
-    use scatter_core::types::Version;
+    use scatter_protocol::scan::RowsBuilder;
+    use scatter_protocol::time::LogTime;
+    use scatter_protocol::types::Version;
 
     #[derive(Clone, PartialEq, prost::Message)]
     struct Page {

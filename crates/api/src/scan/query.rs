@@ -4,7 +4,7 @@ use crate::backend::Consistency;
 use crate::request::{self, flag, malformed, parse_limit};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use scatter_core::scan::{Scan, ScanError};
+use scatter_protocol::scan::{Scan, ScanError};
 use scatter_service::Problem;
 
 /// The page size if the query has no `limit`.

@@ -5,9 +5,9 @@ use super::{MemoryBackend, State};
 use crate::backend::{Failure, Reason, SessionAction, SessionReply, SessionRequest, WatchEvents};
 use bytes::Bytes;
 use futures::stream;
-use scatter_core::ring::Position;
-use scatter_core::session::{SessionId, SessionInfo, SessionPage};
-use scatter_core::watch::{Event, Start};
+use scatter_protocol::ring::Position;
+use scatter_protocol::session::{SessionId, SessionInfo, SessionPage};
+use scatter_protocol::watch::{Event, Start};
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -3,7 +3,7 @@
 use super::fields::{CONDITION_FIELDS, Field, OPERATION_FIELDS, Scalar, StepBuilder};
 use crate::request::{malformed, truncate};
 use bytes::Bytes;
-use scatter_core::txn::{Action, MAX_ADDS, MAX_STEPS, MAX_TRANSACTION_BYTES, Test, Transaction};
+use scatter_protocol::txn::{Action, MAX_ADDS, MAX_STEPS, MAX_TRANSACTION_BYTES, Test, Transaction};
 use scatter_service::{Kind, Problem};
 use serde::de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Unexpected, Visitor};
 use std::fmt;

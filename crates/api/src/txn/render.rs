@@ -1,9 +1,9 @@
 //! Encodes the result of a transaction as JSON.
 
 use crate::scan::{ROW_OVERHEAD_BYTES, Writer};
-use scatter_core::ring::Key;
-use scatter_core::scan::Row;
-use scatter_core::txn::{Action, KeyRow, OpResult, Transaction, TxnResult};
+use scatter_protocol::ring::Key;
+use scatter_protocol::scan::Row;
+use scatter_protocol::txn::{Action, KeyRow, OpResult, Transaction, TxnResult};
 use scatter_service::{Kind, Problem};
 
 /// The approximate size of a result that has no row.

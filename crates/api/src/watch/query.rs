@@ -5,10 +5,10 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use http::HeaderMap;
-use scatter_core::ring::Key;
-use scatter_core::scan::Scan;
-use scatter_core::types::ClusterId;
-use scatter_core::watch::{Cursor, Start, WatchSpec};
+use scatter_protocol::ring::Key;
+use scatter_protocol::scan::Scan;
+use scatter_protocol::types::ClusterId;
+use scatter_protocol::watch::{Cursor, Start, WatchSpec};
 use scatter_service::Problem;
 use scatter_service::http::events::LAST_EVENT_ID;
 

@@ -4,9 +4,9 @@ use crate::scan::{ROW_OVERHEAD_BYTES, Writer};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
-use scatter_core::scan::Row;
-use scatter_core::types::ClusterId;
-use scatter_core::watch::{Change, ChangeKind, Cursor, Event, EventKind, Parts, WatchSpec};
+use scatter_protocol::scan::Row;
+use scatter_protocol::types::ClusterId;
+use scatter_protocol::watch::{Change, ChangeKind, Cursor, Event, EventKind, Parts, WatchSpec};
 
 /// The size of a `data` line with several changes, because common line readers fail at 64 KiB. More changes become
 /// several events. Several lines in one event would break the clients that parse each line.

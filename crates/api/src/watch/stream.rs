@@ -8,7 +8,7 @@ use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
 use scatter_auth::Caller;
-use scatter_core::watch::{Cursor, Event, EventKind, Start};
+use scatter_protocol::watch::{Cursor, Event, EventKind, Start};
 use scatter_service::http::events::{self, EventSource, HEARTBEAT, HEARTBEAT_INTERVAL};
 use scatter_service::{Kind, Problem};
 use std::pin::Pin;

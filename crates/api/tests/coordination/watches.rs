@@ -6,7 +6,7 @@ use bytes::Bytes;
 use http_body_util::BodyExt as _;
 use scatter_api::{ApiSettings, Failure, Reason};
 use scatter_auth::Credentials;
-use scatter_core::watch::{ChangeKind, DeleteCause, EventKind};
+use scatter_protocol::watch::{ChangeKind, DeleteCause, EventKind};
 use scatter_service::http::Body;
 use std::time::Duration;
 use tokio::time::Instant;

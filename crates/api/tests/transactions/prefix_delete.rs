@@ -3,7 +3,7 @@
 use crate::{Server, assert_rejected};
 use scatter_api::testing::InjectedResult;
 use scatter_api::{Failure, Reason};
-use scatter_core::command::Outcome;
+use scatter_protocol::command::Outcome;
 use serde_json::{Value, json};
 use std::time::Duration;
 

@@ -1,7 +1,7 @@
 //! The replies to valid transactions and adds.
 
 use crate::{Server, TXN, add, assert_rejected, get, put};
-use scatter_core::command::Operation;
+use scatter_protocol::command::Operation;
 use serde_json::json;
 
 #[tokio::test]

@@ -9,7 +9,7 @@ use crate::shared::Shared;
 use crate::work::{AttemptResult, NextStep, Work};
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
-use scatter_core::cut::{CutAction, CutCall, CutCommand, CutFailure, CutOutcome, CutProtocol};
+use scatter_protocol::cut::{CutAction, CutCall, CutCommand, CutFailure, CutOutcome, CutProtocol};
 use scatter_wire::{ClientBody, ReplyBody};
 use std::collections::BTreeMap;
 use std::sync::Arc;

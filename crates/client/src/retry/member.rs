@@ -6,8 +6,8 @@
 
 use super::{RetryLoop, Target};
 use crate::work::Work;
-use scatter_core::group::Descriptor;
-use scatter_core::types::GroupId;
+use scatter_protocol::group::Descriptor;
+use scatter_protocol::types::GroupId;
 
 impl<W: Work> RetryLoop<'_, W> {
     /// Sends the first attempt to the follower that the router chooses. Returns false if the read should go to the

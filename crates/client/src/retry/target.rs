@@ -6,8 +6,8 @@ use crate::error::Reason;
 use crate::search::Suspect;
 use crate::work::Work;
 use rand::seq::IteratorRandom as _;
-use scatter_core::group::Descriptor;
-use scatter_core::types::GroupId;
+use scatter_protocol::group::Descriptor;
+use scatter_protocol::types::GroupId;
 use std::sync::Arc;
 
 /// After this many backoffs, a request stops assuming that the cached group still owns its key. The request then

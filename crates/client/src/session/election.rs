@@ -7,10 +7,10 @@ use crate::requests::ReadOptions;
 use crate::watch::{EventKind, Start, WatchFailure, WatchSpec, found};
 use bytes::Bytes;
 use futures::{Stream, TryStreamExt as _, stream};
-use scatter_core::command::Found;
-use scatter_core::ring::Key;
-use scatter_core::scan::Scan;
-use scatter_core::types::Version;
+use scatter_protocol::command::Found;
+use scatter_protocol::ring::Key;
+use scatter_protocol::scan::Scan;
+use scatter_protocol::types::Version;
 
 /// An election among the programs that use the same key.
 ///

@@ -5,7 +5,7 @@ use crate::client::SHED_RETRY_AFTER;
 use crate::error::Reason;
 use crate::txn::TxnError;
 use crate::work::{Failure, unexpected_reply};
-use scatter_core::session::{SessionLimit, SessionOutcome};
+use scatter_protocol::session::{SessionLimit, SessionOutcome};
 
 /// A request about a session or a lock failed.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]

@@ -46,7 +46,7 @@ pub use handle::Session;
 pub(crate) use keep_alive::KeepAliveQueues;
 pub use lock::Lock;
 pub use requests::Sessions;
-pub use scatter_core::session::{SessionId, SessionInfo, SessionLimit, SessionPage};
+pub use scatter_protocol::session::{SessionId, SessionInfo, SessionLimit, SessionPage};
 
 /// The pause before a session or a lock repeats a request that has failed.
 const RETRY_PAUSE: std::time::Duration = std::time::Duration::from_millis(100);

@@ -4,9 +4,9 @@ use super::{SessionError, SessionId, Sessions};
 use crate::error::Reason;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
-use scatter_core::session::SessionCommand;
-use scatter_core::txn::RESPONSIVE_FOR;
-use scatter_core::types::Version;
+use scatter_protocol::session::SessionCommand;
+use scatter_protocol::txn::RESPONSIVE_FOR;
+use scatter_protocol::types::Version;
 use std::collections::HashSet;
 use tokio::time::{Instant, timeout};
 

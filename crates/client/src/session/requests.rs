@@ -9,8 +9,8 @@ use crate::requests::ttl_ms;
 use crate::txn::{BindAs, TxnError};
 use crate::work::unexpected_reply;
 use bytes::Bytes;
-use scatter_core::session::{MAX_OWNER_BYTES, MAX_TTL, MIN_TTL, SessionCommand, SessionOutcome, SessionRef};
-use scatter_core::txn::{Transaction, TxnOutcome, TxnResult};
+use scatter_protocol::session::{MAX_OWNER_BYTES, MAX_TTL, MIN_TTL, SessionCommand, SessionOutcome, SessionRef};
+use scatter_protocol::txn::{Transaction, TxnOutcome, TxnResult};
 use std::time::Duration;
 use tokio::time::Instant;
 

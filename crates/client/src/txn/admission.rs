@@ -7,8 +7,8 @@
 //! - Once they use a quarter, at most a further sixteenth goes to transactions that name the same key.
 
 use parking_lot::Mutex;
-use scatter_core::ring::Key;
-use scatter_core::txn::{MAX_STEPS, Transaction};
+use scatter_protocol::ring::Key;
+use scatter_protocol::txn::{MAX_STEPS, Transaction};
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -87,7 +87,7 @@ fn sorted_keys(transaction: &Transaction) -> BTreeSet<&Key> {
 mod tests {
     use super::*;
     use futures::FutureExt as _;
-    use scatter_core::txn::Action;
+    use scatter_protocol::txn::Action;
 
     #[test]
     fn hot_key_leaves_lanes_for_other_transactions_and_writes() {

@@ -6,10 +6,10 @@ use crate::client::Client;
 use crate::requests::ttl_ms;
 use crate::work::unexpected_reply;
 use bytes::Bytes;
-use scatter_core::ring::Key;
-use scatter_core::session::SessionId;
-use scatter_core::txn::{Action, Test, Transaction};
-use scatter_core::types::Version;
+use scatter_protocol::ring::Key;
+use scatter_protocol::session::SessionId;
+use scatter_protocol::txn::{Action, Test, Transaction};
+use scatter_protocol::types::Version;
 use std::time::Duration;
 
 /// A condition of a [`Txn`].

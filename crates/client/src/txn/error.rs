@@ -1,8 +1,8 @@
 //! The errors of transactions.
 
 use crate::error::Reason;
-use scatter_core::session::SessionLimit;
-use scatter_core::txn::{Branch, InvalidTransaction, OpErrorKind};
+use scatter_protocol::session::SessionLimit;
+use scatter_protocol::txn::{Branch, InvalidTransaction, OpErrorKind};
 
 /// A transaction failed. Nothing was or will be written, except after [`TxnError::Unknown`].
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]

@@ -48,4 +48,4 @@ pub use error::TxnError;
 pub(crate) use read_budget::ReadBudget;
 pub use reply::{Entry, OpReply, TxnReply};
 pub(crate) use run::BindAs;
-pub use scatter_core::txn::{Branch, InvalidTransaction, MAX_ADDS, MAX_STEPS, MAX_TRANSACTION_BYTES, OpErrorKind};
+pub use scatter_protocol::txn::{Branch, InvalidTransaction, MAX_ADDS, MAX_STEPS, MAX_TRANSACTION_BYTES, OpErrorKind};

@@ -3,7 +3,7 @@
 //! A transaction keeps the values from one group while it waits for other groups. It fails rather than waits at the
 //! limit, because it already holds the values and possibly locks.
 
-use scatter_core::txn::{OpResult, TxnOutcome};
+use scatter_protocol::txn::{OpResult, TxnOutcome};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 /// The maximum size of the values that all transactions of a client hold, in bytes.

@@ -1,8 +1,8 @@
 //! The results of transactions.
 
 use bytes::Bytes;
-use scatter_core::txn::{KeyRow, OpResult, TxnResult};
-use scatter_core::types::Version;
+use scatter_protocol::txn::{KeyRow, OpResult, TxnResult};
+use scatter_protocol::types::Version;
 use std::time::{Duration, SystemTime};
 
 /// The result of a transaction that ran one of its branches.

@@ -11,17 +11,17 @@ use crate::requests::Served;
 use bytes::Bytes;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
-use scatter_core::ring::Key;
-use scatter_core::session::{Binding, Permit};
-use scatter_core::txn::{
+use scatter_protocol::ring::Key;
+use scatter_protocol::session::{Binding, Permit};
+use scatter_protocol::txn::{
     Coordinator, Delivery, INTENT_TIMEOUT, OpError, RESPONSIVE_FOR, Routes, Transaction, TxnFailure, TxnResult,
 };
-use scatter_core::types::{GroupId, Version};
+use scatter_protocol::types::{GroupId, Version};
 use std::time::Duration;
 use tokio::time::Instant;
 
 /// The coordinator's clock reading at the start of a transaction.
-const START: scatter_core::time::Instant = scatter_core::time::Instant(0);
+const START: scatter_protocol::time::Instant = scatter_protocol::time::Instant(0);
 
 /// The owner of a transaction's session, and a permit for its bound keys with the end of the permit's validity.
 #[derive(Default)]

@@ -6,8 +6,8 @@ use crate::limits::InFlight;
 use crate::shared::Shared;
 use crate::write_windows::WriteWindows;
 use parking_lot::Mutex;
-use scatter_core::types::ClusterId;
-use scatter_core::watch::{Follower, SharedFeed};
+use scatter_protocol::types::ClusterId;
+use scatter_protocol::watch::{Follower, SharedFeed};
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -179,7 +179,7 @@ mod tests {
     use super::*;
     use crate::watch::{Change, ChangeKind};
     use crate::{ClientConfig, Key, Scan, Tls, Version};
-    use scatter_core::time::LogTime;
+    use scatter_protocol::time::LogTime;
 
     const VALUE_BYTES: usize = 64 << 10;
 

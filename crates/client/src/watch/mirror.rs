@@ -4,9 +4,9 @@ use super::{Change, ChangeKind, EventKind, Start, Watch, WatchFailure, WatchSpec
 use crate::client::Client;
 use crate::error::Reason;
 use futures::TryStreamExt as _;
-use scatter_core::command::Found;
-use scatter_core::ring::Key;
-use scatter_core::scan::Scan;
+use scatter_protocol::command::Found;
+use scatter_protocol::ring::Key;
+use scatter_protocol::scan::Scan;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -37,7 +37,7 @@ pub(crate) use hub::Hub;
 pub use mirror::Mirror;
 pub(crate) use mirror::found;
 pub(crate) use polls::MAX_POLLS;
-pub use scatter_core::watch::{
+pub use scatter_protocol::watch::{
     Change, ChangeKind, Cursor, DeleteCause, Event, EventKind, Start, WatchError, WatchSpec,
 };
 pub use stream::Watch;

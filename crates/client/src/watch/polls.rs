@@ -6,10 +6,10 @@ use crate::client::Client;
 use crate::retry::{ReplicaChoice, RetryLoop, RoutingKey};
 use crate::shared::{DESCRIBE_TIMEOUT, NO_FORWARDING, Shared};
 use crate::work::{AttemptResult, Failure, NextStep, Work, unexpected_reply};
-use scatter_core::codec::{Decode as _, Encode as _};
-use scatter_core::group::Member;
-use scatter_core::txn::TxnOutcome;
-use scatter_core::watch::{
+use scatter_protocol::codec::{Decode as _, Encode as _};
+use scatter_protocol::group::Member;
+use scatter_protocol::txn::TxnOutcome;
+use scatter_protocol::watch::{
     FETCH_TIMEOUT, HistoryPage, HistoryRequest, Poll, PollReply, Query, Subscription, WatchLimits,
 };
 use scatter_wire::{ClientBody, ReplyBody};

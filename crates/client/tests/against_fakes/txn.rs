@@ -4,8 +4,8 @@ use super::fake::Cluster;
 use super::{config, key, put, start};
 use scatter_client::txn::{InvalidTransaction, Op, Txn, TxnError};
 use scatter_client::{Client, Reason, Version};
-use scatter_core::codec::{Decode as _, Encode as _};
-use scatter_core::txn::{
+use scatter_protocol::codec::{Decode as _, Encode as _};
+use scatter_protocol::txn::{
     Action, Commit, OpResult, Part, Test, Transaction, TxnCommand, TxnOutcome, TxnRequest, Verdict, Vote,
 };
 use std::sync::atomic::Ordering;

@@ -5,7 +5,7 @@ use super::{HOUR, key, pass, put, start, within};
 use futures::StreamExt as _;
 use scatter_client::WriteOptions;
 use scatter_client::session::SessionError;
-use scatter_core::txn::TxnCommand;
+use scatter_protocol::txn::TxnCommand;
 use scatter_wire::ClientBody;
 use std::time::Duration;
 use tokio::time::Instant;

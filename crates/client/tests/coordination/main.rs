@@ -17,7 +17,7 @@ use node::Node;
 use scatter_client::session::SessionError;
 use scatter_client::watch::{Start, WatchFailure, WatchSpec};
 use scatter_client::{Client, ClientConfig, Key, Scan, Version, WriteOptions};
-use scatter_core::watch::WatchLimits;
+use scatter_protocol::watch::WatchLimits;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;

@@ -2,7 +2,7 @@
 
 use super::node::Fault;
 use super::{HOUR, start};
-use scatter_core::ring::Position;
+use scatter_protocol::ring::Position;
 use scatter_wire::Refusal;
 use std::time::Duration;
 use tokio::time::Instant;

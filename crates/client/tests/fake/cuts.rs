@@ -1,10 +1,10 @@
 //! The fake cluster's answers to the requests of cuts.
 
 use super::{Cluster, GROUP};
-use scatter_core::cut::{CutAction, CutCommand, CutOutcome, GroupMark, MissingView};
-use scatter_core::scan::{Page, RowsBuilder};
-use scatter_core::time::LogTime;
-use scatter_core::types::{NodeId, Slot, Version};
+use scatter_protocol::cut::{CutAction, CutCommand, CutOutcome, GroupMark, MissingView};
+use scatter_protocol::scan::{Page, RowsBuilder};
+use scatter_protocol::time::LogTime;
+use scatter_protocol::types::{NodeId, Slot, Version};
 use scatter_wire::{Epoch, ReadSource, Refusal, ReplyBody};
 use std::collections::{BTreeMap, VecDeque};
 

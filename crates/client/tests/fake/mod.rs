@@ -8,15 +8,15 @@ mod watches;
 
 use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
-use scatter_core::codec::Decode as _;
-use scatter_core::command::{Command, Condition, Found, LaneUse, Operation, Outcome};
-use scatter_core::group::{Configuration, Descriptor, Member, Role};
-use scatter_core::ops::OperationId;
-use scatter_core::ring::{Key, KeyRange, Position};
-use scatter_core::scan::{Page, RowsBuilder};
-use scatter_core::time::LogTime;
-use scatter_core::txn::{ReadPart, TxnOutcome, TxnRequest};
-use scatter_core::types::{
+use scatter_protocol::codec::Decode as _;
+use scatter_protocol::command::{Command, Condition, Found, LaneUse, Operation, Outcome};
+use scatter_protocol::group::{Configuration, Descriptor, Member, Role};
+use scatter_protocol::ops::OperationId;
+use scatter_protocol::ring::{Key, KeyRange, Position};
+use scatter_protocol::scan::{Page, RowsBuilder};
+use scatter_protocol::time::LogTime;
+use scatter_protocol::txn::{ReadPart, TxnOutcome, TxnRequest};
+use scatter_protocol::types::{
     Ballot, ClientId, ClusterId, ConfigurationVersion, GroupId, Incarnation, NodeId, RangeVersion, RequestId, Slot,
     Version,
 };

@@ -1,10 +1,10 @@
 //! The fake cluster's answers to the polls of watches.
 
 use super::{Cluster, GROUP};
-use scatter_core::ring::Key;
-use scatter_core::time::LogTime;
-use scatter_core::types::Version;
-use scatter_core::watch::{Batch, Change, ChangeKind, Poll, PollReply, Query};
+use scatter_protocol::ring::Key;
+use scatter_protocol::time::LogTime;
+use scatter_protocol::types::Version;
+use scatter_protocol::watch::{Batch, Change, ChangeKind, Poll, PollReply, Query};
 use scatter_wire::ReplyBody;
 
 impl Cluster {

@@ -58,7 +58,7 @@ impl<V> Checks<V> {
         }
         self.quarantine.save(machine.store());
         let [CommandOutcome::Cut(_)] = outcomes else { return };
-        let Some(CutCommand { action: CutAction::Check { step }, .. }) = CutCommand::of(entry) else { return };
+        let Some(CutCommand { action: CutAction::Check { step }, .. }) = entry.cut_command() else { return };
         let work = self.work.get_or_insert_default();
         match step {
             CheckStep::Start => {

@@ -2,7 +2,7 @@
 
 use super::Applier;
 use crate::command::CommandOutcome;
-use crate::cut::{BackupRecord, CutAction, CutCommand, CutCursor, CutId, CutOutcome, CutView, MAX_CUTS, MissingView};
+use crate::cut::{BackupRecord, CutAction, CutCursor, CutId, CutOutcome, CutView, MAX_CUTS, MissingView};
 use crate::entry::Entry;
 use crate::group::{GroupState, StateMachine};
 use crate::planted::{self, Bug, OrBug};
@@ -71,7 +71,7 @@ impl<V> Cuts<V> {
             let views = self.open.values_mut().filter_map(|cut| cut.views.get_mut(&machine.state().group));
             views.filter_map(Arc::get_mut).for_each(|view| view.tablets = machine.readable_tablets());
         }
-        let action = CutCommand::of(entry)?.action;
+        let action = entry.cut_command()?.action;
         let is_done = matches!(outcomes, [CommandOutcome::Cut(it)] if matches!(**it, CutOutcome::Done { .. }));
         match action {
             CutAction::Free { id } => self.free(id),

@@ -4,7 +4,6 @@
 use super::Applier;
 use super::output::{AppliedEntry, ApplyOutput, RequestOutcome, report};
 use crate::command::{CommandOutcome, Outcome};
-use crate::cut::CutCommand;
 use crate::effects::Apply;
 use crate::entry::Entry;
 use crate::input::Input;
@@ -144,7 +143,7 @@ impl<S: Store> Applier<S> {
             if independent > 0 {
                 let run = &queue.entries.make_contiguous()[..independent];
                 // A cut command ends the store batch, so that a view pinned for it contains no later entry.
-                let cut = run.iter().position(|(_, entry)| CutCommand::of(entry).is_some());
+                let cut = run.iter().position(|(_, entry)| entry.cut_command().is_some());
                 let result =
                     machine.apply(cut.or_bug(Bug::ViewAfterLaterEntries, || None).map_or(run, |at| &run[..=at]))?;
                 self.report_outcomes(group, result.outcomes, output);

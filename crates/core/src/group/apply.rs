@@ -19,7 +19,6 @@ use crate::codec::{Decode, Encode};
 use crate::command::{
     Command, CommandOutcome, LaneUse, MAX_BATCH_OPERATIONS, MAX_IDEMPOTENCY_KEY_BYTES, Operation, Outcome,
 };
-use crate::cut::CutCommand;
 use crate::entry::{Entry, EntryKind};
 use crate::ops::transitions::RangeChange;
 use crate::ops::{Begin, Decide, OperationId, Prepare, Recover, Resolve, Split};
@@ -116,9 +115,7 @@ impl<S: Store> ApplyContext<'_, S> {
         let mut outcomes = Vec::new();
         match entry.kind {
             EntryKind::Noop => {}
-            EntryKind::Commands if let Some(command) = CutCommand::of(entry) => {
-                outcomes.push(self.cut_command(&command))
-            }
+            EntryKind::Commands if let Some(command) = entry.cut_command() => outcomes.push(self.cut_command(&command)),
             EntryKind::Commands => outcomes = self.commands(&entry.body)?,
             EntryKind::Configuration => self.configure(entry.body.clone()),
             EntryKind::Expire => self.expire(entry.body.clone())?,

@@ -9,10 +9,11 @@
 //! An admin operation exists only in the leader's memory, and fails if that leader steps down. The next leader still
 //! finishes a group operation that has reached the log.
 
+pub use scatter_protocol::ops::Side;
+
 use super::messages::GroupMessage;
 use super::{Begin, OperationId, OutboxItem, Pending, RangeTransfer, Split};
 use crate::codec::Encode;
-use crate::codec_enum;
 use crate::effects::{Refused, Reply};
 use crate::entry::{DiskSpace, EntryKind};
 use crate::group::{Configuration, GroupState, Link, Role as MemberRole};
@@ -23,17 +24,6 @@ use crate::ring::{KeyRange, Position};
 use crate::time::Instant;
 use crate::types::{GroupId, NodeId, OperationCounter, RangeVersion, RequestId, Slot};
 use std::time::Duration;
-
-/// One of the two neighbours of a group.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Side {
-    /// The group whose range ends where this group's range starts.
-    Predecessor,
-    /// The group whose range starts where this group's range ends.
-    Successor,
-}
-
-codec_enum!(Side { 1 => Predecessor, 2 => Successor });
 
 /// A requested change of a group's key range.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -9,62 +9,15 @@
 //! For any ring position, the range version of the owning group only increases. A claim whose version is at least the
 //! survivors' version is therefore newer than what the survivors know.
 
+pub use scatter_protocol::ops::{Claim, MAX_CLAIMS, RecoveryOrder};
+
 use crate::codec::{Decode, DecodeError, Encode};
 use crate::codec_struct;
-use crate::group::{Link, TabletMap};
+use crate::group::TabletMap;
 use crate::ring::routing::distance_from;
 use crate::ring::{KeyRange, Position};
-use crate::types::{ConfigurationVersion, GroupId, NodeId, RangeVersion, ReplicaName, Slot, TabletId};
+use crate::types::{GroupId, RangeVersion, TabletId};
 use bytes::{Bytes, BytesMut};
-
-/// The limit on claims in one recovery request.
-pub const MAX_CLAIMS: usize = 4096;
-
-/// A statement that a group owned a range at a given range version.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Claim {
-    /// The owner.
-    pub group: GroupId,
-    /// Version of `range`.
-    pub range_version: RangeVersion,
-    /// The claimed range.
-    pub range: KeyRange,
-    /// True if the group is believed to have a live majority. If false, this claim does not stop a recovery from taking
-    /// the claimed range.
-    pub lives: bool,
-}
-
-codec_struct!(Claim { group, range_version, range, lives });
-
-impl Claim {
-    /// Creates the claim that a link implies.
-    #[must_use]
-    pub fn of(Link { group, range_version, range, .. }: Link, lives: bool) -> Self {
-        Self { group, range_version, range, lives }
-    }
-}
-
-/// A request for the unsafe recovery of a group that has permanently lost its majority.
-#[derive(Clone, PartialEq, Eq, Default, Debug)]
-pub struct RecoveryOrder {
-    /// The nodes of the surviving voters, including the node that receives the request.
-    pub survivors: Vec<NodeId>,
-    /// The known statements of which group owned which range, at most [`MAX_CLAIMS`]. The recovery does not take a
-    /// range from a live group whose claim is newer than the survivors' state.
-    pub claims: Vec<Claim>,
-    /// The version of the group's newest known configuration.
-    pub configuration_version: ConfigurationVersion,
-    /// The voters of the configuration with version `configuration_version`, except nodes that report having left the
-    /// group. A former voter that is missing from this list counts as already removed, not as lost.
-    pub voters: Vec<NodeId>,
-    /// The reachable replica with the highest decided slot, and that slot. The replica can be a voter or a learner.
-    pub ahead: Option<(ReplicaName, Slot)>,
-    /// If set, the request is a dry run. It only asks whether the recovery could proceed if the listed nodes were
-    /// fenced.
-    pub asks_for: Option<Vec<NodeId>>,
-}
-
-codec_struct!(RecoveryOrder { survivors, claims, configuration_version, voters, ahead, asks_for });
 
 /// The part of a lost group's range that the recovered group keeps.
 #[derive(Clone, PartialEq, Eq, Debug)]

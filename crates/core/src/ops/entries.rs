@@ -1,5 +1,7 @@
 //! The bodies of group operation entries, and the records that they leave in a group's replicated state.
 
+pub use scatter_protocol::ops::OperationId;
+
 use super::claims::{self, KeptRange};
 use crate::codec::{Decode, DecodeError, Encode};
 use crate::group::Link;
@@ -10,7 +12,6 @@ use crate::types::{
 };
 use crate::{codec_enum, codec_struct};
 use bytes::{Bytes, BytesMut};
-use std::fmt;
 
 /// The number of recent children that a group remembers.
 pub const MAX_CHILDREN: usize = 16;
@@ -23,24 +24,6 @@ pub const MAX_ABSORBED: usize = 64;
 
 /// The number of recoveries that a group remembers.
 pub const MAX_RECOVERED: usize = 8;
-
-/// The id of a range transfer: the coordinating group and the slot of its `TransferBegin` entry. The id is unique,
-/// because it is used only after that entry is decided.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub struct OperationId {
-    /// The coordinating group.
-    pub coordinator: GroupId,
-    /// The slot of the `TransferBegin` entry.
-    pub slot: Slot,
-}
-
-codec_struct!(OperationId { coordinator, slot });
-
-impl fmt::Display for OperationId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}:{}", self.coordinator, self.slot)
-    }
-}
 
 /// Body of a `Split` entry.
 #[derive(Clone, PartialEq, Eq, Debug)]

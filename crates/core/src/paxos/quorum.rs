@@ -3,15 +3,11 @@
 //! This module evaluates the quorums for elections, the decided slot, leases, ReadIndex rounds and a group's disk space
 //! level.
 
+pub use scatter_protocol::group::majority_of;
+
 use crate::group::{Configuration, Member, Role};
 use crate::ops::recovery::Recovery;
 use crate::types::NodeId;
-
-/// Returns the size of a majority of `voters`.
-#[must_use]
-pub const fn majority_of(voters: usize) -> usize {
-    voters / 2 + 1
-}
 
 /// The rule that determines which sets of members may act for a group.
 #[derive(Clone, Copy, Debug)]

@@ -9,16 +9,6 @@ use bytes::Bytes;
 /// The sample size. A quantile is then off by about 1.5 % of the load (one standard deviation).
 pub const SAMPLES: usize = 1024;
 
-/// Returns true if a read that a follower could serve should go to the leader instead. `number` counts such reads, and
-/// one in 128 is selected. The leader chooses split points, so it needs a sample of the keys that are read.
-///
-/// The selection uses multiples of the golden ratio instead of every 128th read. A client that cycles through its keys
-/// is therefore sampled evenly.
-#[must_use]
-pub const fn is_leader_sample(number: u32) -> bool {
-    number.wrapping_mul(0x9e37_79b9) < u32::MAX / 128
-}
-
 /// The minimum number of samples needed to divide a range into subranges or to report a hot spot in the range.
 const MIN_SAMPLES: usize = 32;
 
@@ -272,15 +262,6 @@ mod tests {
         let (mut sampler, mut rng) = (Sampler::default(), Rng::new(5));
         keys.for_each(|key| sampler.record(&Key::new(key).unwrap().position(), &mut rng));
         sampler
-    }
-
-    #[test]
-    fn the_leader_sample_reaches_every_key_of_a_cycle() {
-        let sampled: Vec<u32> = (1..=128_000).filter(|number| is_leader_sample(*number)).collect();
-        assert!(sampled.len().abs_diff(1000) < 5);
-        for key in 0..16 {
-            assert!(sampled.iter().filter(|number| *number % 16 == key).count() > 40, "key {key}");
-        }
     }
 
     #[test]

@@ -6,8 +6,6 @@
 
 mod history;
 
-pub use history::{HistoryPage, HistoryRequest};
-
 use super::{Change, ChangeKind, Span};
 use crate::planted::{self, Bug, OrBug};
 use crate::ring::{HASH_BYTES, Key, KeyRange, Position};

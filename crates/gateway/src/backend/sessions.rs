@@ -5,7 +5,7 @@ use crate::request_client::RequestClient;
 use scatter_api::{Failure, Reason, SessionAction, SessionReply, SessionRequest, WriteReply, WriteRequest};
 use scatter_client::Client;
 use scatter_client::session::{BoundPut, SessionError, SessionLimit};
-use scatter_core::command::Operation;
+use scatter_protocol::command::Operation;
 use std::time::Instant;
 
 pub(super) async fn run(client: &Client, request: SessionRequest) -> Result<SessionReply, SessionError> {

@@ -2,7 +2,7 @@
 
 use crate::connection::CallError;
 use crate::reply::ReplyBody;
-use scatter_core::types::RequestId;
+use scatter_protocol::types::RequestId;
 use tokio::sync::oneshot::Sender;
 
 type Reply = Sender<Result<ReplyBody, CallError>>;

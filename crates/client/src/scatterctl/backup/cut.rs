@@ -32,7 +32,7 @@ const MAX_WAIT: Duration = Duration::from_secs(120);
 const WAIT_INTERVAL: Duration = Duration::from_secs(2);
 /// The holds that are tried in turn without `--hold`.
 const DEFAULT_HOLD: Duration = Duration::from_millis(250);
-const LONGER_HOLDS: [Duration; 2] = [Duration::from_secs(1), scatter_core::cut::MAX_HOLD];
+const LONGER_HOLDS: [Duration; 2] = [Duration::from_secs(1), scatter_protocol::cut::MAX_HOLD];
 /// The request timeout of a retry, as a multiple of its hold. A leader needs ten times the length of a pause to regain
 /// its pause budget.
 const TIMEOUT_IN_HOLDS: u32 = 25;

@@ -20,7 +20,7 @@ use std::cell::Cell;
 use tokio::sync::Semaphore;
 
 /// The maximum number of keys in a batch. It is halved if each key also has a condition.
-const MAX_BATCH_KEYS: usize = scatter_core::txn::MAX_STEPS;
+const MAX_BATCH_KEYS: usize = scatter_protocol::txn::MAX_STEPS;
 /// The maximum size of a batch's keys and values. The request stays below 1 MiB, a common limit of proxies.
 const MAX_BATCH_BYTES: usize = 256 << 10;
 /// The maximum number of partitions in a batch. Each partition can add a group to the transaction.

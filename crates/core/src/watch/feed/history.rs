@@ -4,53 +4,15 @@
 //! reaches up to the floor, so its feed never has a gap.
 
 use super::{Feed, Fill, MAX_BOUNDARY_BYTES, Record, Segment, upper};
-use crate::codec_struct;
 use crate::group::GroupState;
 use crate::planted::{Bug, OrBug};
 use crate::ring::Position;
 use crate::serving::MAX_EXAMINED;
 use crate::time::{Instant, nanos};
-use crate::types::{GroupId, Version};
-use crate::watch::{Change, Span, is_before};
+use crate::types::Version;
+use crate::watch::{Change, HistoryPage, Piece, Span, is_before};
 use std::ops::Bound;
 use std::time::Duration;
-
-/// A request to another replica of a group for the changes that precede this replica's feed.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct HistoryRequest {
-    /// The group.
-    pub group: GroupId,
-    /// Disjoint spans in ring order, each with the revision through which its changes are wanted.
-    pub floors: Vec<(Span, Version)>,
-}
-
-codec_struct!(HistoryRequest { group, floors });
-
-/// The reply to a [`HistoryRequest`]. The default page stands for a node that cannot send any history.
-#[derive(Clone, PartialEq, Eq, Default, Debug)]
-pub struct HistoryPage {
-    pieces: Vec<Piece>,
-    /// The changes in order of revision.
-    changes: Vec<Change>,
-    /// The revision at which the next page begins, if there is one.
-    pub(crate) rest: Option<Version>,
-}
-
-codec_struct!(HistoryPage { pieces, changes, rest });
-
-/// The part of a requested span that lies in one of the sender's segments.
-#[derive(Clone, PartialEq, Eq, Debug)]
-struct Piece {
-    span: Span,
-    /// The page has all changes of the span in `(floor, through]`.
-    floor: Version,
-    through: Version,
-    /// The times that remain until the deadlines of the [`Segment`].
-    subscribed_nanos: u64,
-    presumed_nanos: u64,
-}
-
-codec_struct!(Piece { span, floor, through, subscribed_nanos, presumed_nanos });
 
 impl Feed {
     /// Returns true if a backfill may still lower a floor in a non-empty span.

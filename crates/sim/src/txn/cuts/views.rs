@@ -8,7 +8,7 @@ use crate::txn::Response;
 use crate::world::World;
 use scatter_core::applier::{AppliedEntry, ApplyOutput};
 use scatter_core::command::CommandOutcome;
-use scatter_core::cut::{CutAction, CutCommand, CutCursor, CutId, CutOutcome, MAX_CUTS};
+use scatter_core::cut::{CutAction, CutCursor, CutId, CutOutcome, MAX_CUTS};
 use scatter_core::scan::PageLimits;
 use scatter_core::types::{FeatureLevel, GroupId, NodeId};
 use std::collections::BTreeMap;
@@ -61,7 +61,7 @@ impl World {
             self.txn.cuts.ttl_starts[&(id, ttl_ms)] + Time::from(ttl_ms) * MILLISECOND * MIN_TTL_PERCENT / 100
         };
         for &AppliedEntry { group, slot, ref entry, ref outcomes } in &output.entries {
-            let (Some(command), [CommandOutcome::Cut(outcome)]) = (CutCommand::of(entry), &outcomes[..]) else {
+            let (Some(command), [CommandOutcome::Cut(outcome)]) = (entry.cut_command(), &outcomes[..]) else {
                 continue;
             };
             let is_enabled = applier.state(group).is_none_or(|state| state.feature_level >= FeatureLevel::CUTS);

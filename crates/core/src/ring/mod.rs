@@ -1,9 +1,0 @@
-//! The ring: key positions, key ranges, and routing to the group that owns a position.
-
-pub mod key_range;
-pub mod position;
-pub mod routing;
-
-pub use key_range::KeyRange;
-pub(crate) use position::HASH_BYTES;
-pub use position::{Key, KeyError, MAX_KEY_BYTES, MAX_POSITION_BYTES, Position};

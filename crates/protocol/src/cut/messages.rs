@@ -1,0 +1,292 @@
+//! The commands of the cut protocol, and their outcomes.
+
+use crate::check::CheckStep;
+use crate::codec::{Decode, DecodeError, Encode};
+use crate::ring::{KeyRange, MAX_POSITION_BYTES, Position};
+use crate::txn::{Decision, TxnId};
+use crate::types::{FeatureLevel, GroupId, MAX_CLOCK, NodeId, RangeVersion, Slot, Version};
+use crate::{codec_enum, codec_struct};
+use bytes::{Bytes, BytesMut};
+use std::time::Duration;
+
+/// The maximum number of cuts for which a node keeps views.
+pub const MAX_CUTS: usize = 2;
+
+/// The longest pause of writes that a cut may request.
+pub const MAX_HOLD: Duration = Duration::from_secs(2);
+
+/// The longest time for which a cut is kept without a renewal.
+pub const MAX_CUT_TTL: Duration = Duration::from_secs(24 * 3600);
+
+/// The maximum number of unfinished transactions in one group during a cut. It limits the size of a `Pin`.
+pub const MAX_CUT_TRANSACTIONS: usize = 1 << 15;
+
+/// The highest version floor.
+pub const MAX_FLOOR: Version = MAX_CLOCK;
+
+/// The first byte of an encoded [`CutCommand`]. The other types of commands begin with lower bytes.
+const COMMAND_TAG: u8 = 64;
+
+/// The ID of a cut. Its text form has 18 hexadecimal digits.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+pub struct CutId {
+    /// A random number that all attempts of one request share.
+    pub request: u64,
+    /// The attempt. The views of a later attempt replace those of an earlier one.
+    pub attempt: u8,
+}
+
+codec_struct!(CutId { request, attempt });
+
+impl CutId {
+    /// Parses the text form.
+    #[must_use]
+    pub fn parse(text: &str) -> Option<Self> {
+        let number = u128::from_str_radix(text, 16).ok()?;
+        Some(Self { request: (number >> 8) as u64, attempt: number as u8 }).filter(|id| id.to_string() == text)
+    }
+
+    /// Returns true if `other` is this attempt, or an earlier attempt of the same request.
+    pub const fn covers(self, other: Self) -> bool {
+        self.request == other.request && self.attempt >= other.attempt
+    }
+}
+
+impl std::fmt::Display for CutId {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{:016x}{:02x}", self.request, self.attempt)
+    }
+}
+
+/// A group's state when it applied a [`CutCommand`].
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct GroupMark {
+    /// The group.
+    pub group: GroupId,
+    /// The command's slot.
+    pub slot: Slot,
+    /// The range that the group served. It excludes a range that was sealed for a transfer.
+    pub served: KeyRange,
+    /// The version of the group's range.
+    pub range_version: RangeVersion,
+    /// The group's revision, which rises with every change to a value, an intent or a commit record.
+    pub revision: Version,
+    /// The leader's wall clock, as a version.
+    pub clock: Version,
+    /// The nodes of the group's members.
+    pub members: Vec<NodeId>,
+    /// The estimated number of keys.
+    pub keys: u64,
+    /// The estimated size of the keys and values.
+    pub bytes: u64,
+}
+
+codec_struct!(GroupMark { group, slot, served, range_version, revision, clock, members, keys, bytes });
+
+/// The effect of a [`CutCommand`]. Every action is safe to apply more than once.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum CutAction {
+    /// Checks that the group can decide entries and would accept a cut.
+    Probe {
+        /// The cut.
+        id: CutId,
+    },
+    /// Makes the leader pause all writes after this command, until the cut is pinned or freed.
+    Hold {
+        /// The cut.
+        id: CutId,
+        /// The limit for the pause.
+        hold_ms: u32,
+    },
+    /// Ends the pause. If the group's data is unchanged since the `Hold`, every member pins a view of it.
+    Pin {
+        /// The cut.
+        id: CutId,
+        /// The mark that the `Hold` returned.
+        held: GroupMark,
+        /// The committed transactions that still have intents in this group.
+        decisions: Vec<(TxnId, Decision)>,
+        /// How long the nodes keep the views.
+        ttl_ms: u32,
+    },
+    /// Restarts the TTL of a cut. It affects all of a member node's views, including those of other groups.
+    Renew {
+        /// The cut.
+        id: CutId,
+        /// The new TTL.
+        ttl_ms: u32,
+    },
+    /// Ends the pause, and drops all views of a cut on the members' nodes.
+    Free {
+        /// The cut.
+        id: CutId,
+    },
+    /// Makes all later versions higher than `above`.
+    RaiseFloor {
+        /// The floor.
+        above: Version,
+    },
+    /// Tells the members' nodes that a backup is complete, for monitoring.
+    RecordBackup {
+        /// The time since the backup's cut was taken.
+        age_ms: u64,
+        /// The number of keys in the backup.
+        keys: u64,
+        /// The size of the backup's files.
+        bytes: u64,
+    },
+    /// Advances a [replica check](crate::check), which also pins views between two entries.
+    Check {
+        /// The step.
+        step: CheckStep,
+    },
+}
+
+codec_enum!(CutAction {
+    1 => Probe { id },
+    2 => Hold { id, hold_ms },
+    3 => Pin { id, held, decisions, ttl_ms },
+    4 => Renew { id, ttl_ms },
+    5 => Free { id },
+    6 => RaiseFloor { above },
+    7 => RecordBackup { age_ms, keys, bytes },
+    8 => Check { step },
+});
+
+impl CutAction {
+    /// Returns the feature level that the action needs.
+    #[must_use]
+    pub const fn level(&self) -> FeatureLevel {
+        if matches!(self, Self::Check { .. }) { FeatureLevel::INTEGRITY } else { FeatureLevel::CUTS }
+    }
+}
+
+/// A logged command of the cut protocol. It is always the only command of its entry.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct CutCommand {
+    /// The position whose owner must apply the command.
+    pub at: Position,
+    /// The effect.
+    pub action: CutAction,
+}
+
+impl CutCommand {
+    /// Returns true if an encoded command has this type.
+    #[must_use]
+    pub fn is_encoded_in(command: &[u8]) -> bool {
+        command.first() == Some(&COMMAND_TAG)
+    }
+
+    /// Returns true if the command respects all limits.
+    #[must_use]
+    pub fn is_well_formed(&self) -> bool {
+        let fits = |millis: u32, limit: Duration| u128::from(millis) <= limit.as_millis();
+        self.at.0.len() <= MAX_POSITION_BYTES
+            && match &self.action {
+                CutAction::Hold { hold_ms, .. } => fits(*hold_ms, MAX_HOLD),
+                CutAction::Pin { decisions, ttl_ms, .. } => {
+                    decisions.len() <= MAX_CUT_TRANSACTIONS && fits(*ttl_ms, MAX_CUT_TTL)
+                }
+                CutAction::Renew { ttl_ms, .. } => fits(*ttl_ms, MAX_CUT_TTL),
+                CutAction::RaiseFloor { above } => *above <= MAX_FLOOR,
+                CutAction::Probe { .. }
+                | CutAction::Free { .. }
+                | CutAction::RecordBackup { .. }
+                | CutAction::Check { .. } => true,
+            }
+    }
+}
+
+impl Encode for CutCommand {
+    fn encode(&self, out: &mut BytesMut) {
+        COMMAND_TAG.encode(out);
+        self.at.encode(out);
+        self.action.encode(out);
+    }
+}
+
+impl Decode for CutCommand {
+    fn decode(from: &mut Bytes) -> Result<Self, DecodeError> {
+        match u8::decode(from)? {
+            COMMAND_TAG => Ok(Self { at: Decode::decode(from)?, action: Decode::decode(from)? }),
+            tag => Err(DecodeError::Tag { what: "CutCommand", tag: tag.into() }),
+        }
+    }
+}
+
+/// An instruction to the I/O layer: send a command to the leader of the group that owns [`CutCommand::at`]. The I/O
+/// layer follows redirects, and repeats the command until it has a [`CutOutcome`] or the request's deadline passes.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct CutCall {
+    /// The command.
+    pub command: CutCommand,
+    /// How long to wait before sending.
+    pub delay: Duration,
+    /// False for a clean-up command. It is sent even after the deadline, and its outcome is not reported.
+    pub is_awaited: bool,
+}
+
+/// The outcome of a [`CutCommand`].
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum CutOutcome {
+    /// The command has succeeded.
+    Done {
+        /// The group's state.
+        mark: GroupMark,
+    },
+    /// A `Hold` has succeeded.
+    Held {
+        /// The group's state.
+        mark: GroupMark,
+        /// The group's commit records.
+        committed: Vec<(TxnId, Decision)>,
+        /// The transactions that have exclusive intents in the group.
+        writers: Vec<TxnId>,
+    },
+    /// This attempt cannot succeed, for example because the group has changed since the `Hold`.
+    Changed,
+    /// The leader's node already keeps [`MAX_CUTS`] other cuts.
+    TooManyCuts {
+        /// Those cuts.
+        open: Vec<CutId>,
+    },
+    /// The group's feature level does not allow cuts yet.
+    Unsupported,
+}
+
+// The tags do not overlap with those of `Outcome` and `TxnOutcome`.
+codec_enum!(CutOutcome {
+    64 => Done { mark },
+    65 => Held { mark, committed, writers },
+    66 => Changed,
+    67 => TooManyCuts { open },
+    68 => Unsupported,
+});
+
+impl CutOutcome {
+    pub(crate) fn is_encoded_in(outcome: &[u8]) -> bool {
+        outcome.first().is_some_and(|tag| *tag >= 64)
+    }
+}
+
+/// The reason why a node cannot serve a page of a cut.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum MissingView {
+    /// The node's replica has not applied the `Pin` yet.
+    Pending,
+    /// The node has dropped the view, or never had it.
+    Gone,
+}
+
+codec_enum!(MissingView { 1 => Pending, 2 => Gone });
+
+/// The summary of a complete backup.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct BackupRecord {
+    /// The time of the backup's cut in milliseconds since the Unix epoch, by a leader's clock.
+    pub time_ms: u64,
+    /// The number of keys.
+    pub keys: u64,
+    /// The size of the backup's files.
+    pub bytes: u64,
+}

@@ -1,0 +1,27 @@
+//! The part of Scatter's protocol that clients and nodes share, without I/O, clocks or threads.
+//!
+//! * [`ring`] places keys and finds the [`group`] that owns them.
+//! * [`command`] and [`scan`] define writes and scans, and [`codec`] defines their binary format.
+//! * [`attempts`], [`txn`], [`cut`], [`watch`], [`session`] and [`wait`] have the messages and the client's state
+//!   machines. The client library and the simulator both run these state machines.
+//!
+//! Consensus and all other server logic are in `scatter-core`, as are the paths under `applier`, `group`, `ops`,
+//! `paxos` and `serving` that these pages name. Applications use `scatter-client`, whose interface is stable.
+
+pub mod attempts;
+pub mod check;
+pub mod codec;
+pub mod command;
+pub mod cut;
+pub mod group;
+pub mod ops;
+pub mod planted;
+pub mod ring;
+pub mod rng;
+pub mod scan;
+pub mod session;
+pub mod time;
+pub mod txn;
+pub mod types;
+pub mod wait;
+pub mod watch;

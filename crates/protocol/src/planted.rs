@@ -1,0 +1,109 @@
+//! The planted bugs of this crate. `scatter_core::planted` explains planted bugs, and names them for the simulator.
+
+/// A planted bug. Each variant describes the wrong behaviour.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Bug {
+    /// A client reports a write as not applied although an earlier attempt has an unknown outcome.
+    NotAppliedAfterTimeout,
+    /// A reverse scan requests its next page from the owner of the cursor instead of the owner of the preceding
+    /// position.
+    ReverseScanMisrouted,
+    /// An existing far link is not updated when the ring changes.
+    FarLinkKept,
+    /// A coordinator releases its intents although a `Commit` may still succeed.
+    IntentsReleasedInDoubt,
+    /// A coordinator starts a new attempt after `Stale`, although a lost `Commit` may have succeeded.
+    StaleCommitRepeated,
+    /// After `Stale`, a coordinator commits under a new ID that has no intents.
+    CommitRenewedWithoutIntents,
+    /// A transaction's version ignores the revisions of the prepared groups.
+    VersionBelowIntents,
+    /// A coordinator prepares keys although the anchor's group cannot abort transactions yet.
+    AnchorLevelUnchecked,
+    /// A read-only transaction reads several groups only once.
+    ReadsNotValidated,
+    /// A `Resolve` does not wake long polls.
+    ResolveSkipsWaiters,
+    /// A group that is low on disk space rejects the commands that finish transactions.
+    FullDiskKeepsIntents,
+    /// A group that is low on disk space rejects a transaction that only deletes.
+    FullDiskRejectsDeletes,
+    /// A cut lacks the second span of the range that wraps around the end of the ring.
+    CutOmitsWrappedSpan,
+    /// A cut ignores the intents of committed transactions.
+    CutOmitsDecisions,
+    /// A cut reports the revision of one group instead of the highest.
+    CutVersionOfOneGroup,
+    /// A reader gives up on a cut when one member has no view.
+    CutLostWithOneMember,
+    /// A sweep reaches only the groups that its caller knows of.
+    SweepTrustsRoutes,
+    /// A coordinator pins each group as soon as that group has answered its `Hold`.
+    PinBeforeAllHeld,
+    /// A page of a listing advances the cursor of the earlier keys too, so their changes in between are lost.
+    PageAdvancesEarlierKeys,
+    /// A watch reports `live` before its starting revisions are fixed.
+    LiveBeforeStart,
+    /// A watch resets because an unconfirmed leader is behind its cursor.
+    LaggingLeaderResets,
+    /// A watch reports `live` and `progress` from a leader that no quorum has confirmed.
+    ProgressUnconfirmed,
+    /// A watch reports `live` and `progress` while an acknowledged write is still an intent.
+    ProgressIgnoresIntents,
+    /// A reader joins a shared feed that lacks events after its cursor.
+    SharedFeedJoinedEarly,
+    /// A reader that joins a shared feed gets changes that it already has.
+    SharedFeedRepeatsChanges,
+    /// A reader that has fallen behind a shared feed continues at its oldest event.
+    SlowReaderSkipsEvents,
+    /// A group that is low on disk space rejects keep-alives.
+    FullDiskRejectsKeepAlives,
+    /// A waiter uses a permit after its session may have expired.
+    ExpiredPermitUsed,
+    /// The cleanup does not wake the requests that wait for a key.
+    CleanupSkipsWaiters,
+    /// A transaction with many parts is aborted while it waits for locks.
+    WaitersTimeOut,
+}
+
+/// Defines `OrBug`, `on` and `ENABLED` for the calling module's `Bug` and the calling crate's `planted` feature.
+#[doc(hidden)]
+#[macro_export]
+macro_rules! bug_switch {
+    () => {
+        /// Plants a bug in a value or a condition.
+        pub trait OrBug: Sized {
+            /// Returns `self`, the correct value. Returns `wrong()` only while the simulator has enabled `bug`.
+            #[inline(always)]
+            #[must_use]
+            fn or_bug(self, bug: Bug, wrong: impl FnOnce() -> Self) -> Self {
+                if on(bug) { wrong() } else { self }
+            }
+        }
+
+        impl<T> OrBug for T {}
+
+        #[cfg(feature = "planted")]
+        thread_local! {
+            /// The bug of this list that is enabled on the current thread.
+            pub static ENABLED: std::cell::Cell<Option<Bug>> = const { std::cell::Cell::new(None) };
+        }
+
+        /// Returns true if `bug` is enabled on the current thread.
+        #[cfg(feature = "planted")]
+        #[must_use]
+        pub fn on(bug: Bug) -> bool {
+            ENABLED.get() == Some(bug)
+        }
+
+        /// Returns false, because the `planted` feature is disabled.
+        #[cfg(not(feature = "planted"))]
+        #[inline(always)]
+        #[must_use]
+        pub const fn on(_bug: Bug) -> bool {
+            false
+        }
+    };
+}
+
+bug_switch!();

@@ -1,0 +1,41 @@
+//! Strictly serializable transactions over any keys, without a central service or a clock.
+//!
+//! A transaction's keys are sorted by ring position and cut into [`Part`]s, each owned by one group. The last key is
+//! the *anchor*. The group that owns the anchor decides the transaction.
+//!
+//! ```text
+//! coordinator (client)        other groups                     anchor's group
+//!   | Prepare(part) ----------> | locks the keys with intents    |
+//!   | <------------------- vote |                                |
+//!   | Commit(last part, votes) --------------------------------> | chooses the branch, writes its own keys,
+//!   | <------------------------------------------------- verdict | stores a commit record
+//!   |                           | <------------ Resolve(decision)|
+//!   |                           | applies and removes intents    | Forget: removes the commit record
+//! ```
+//!
+//! A transaction with one part needs only the `Commit`. If a coordinator disappears, a leader that holds its intents
+//! sends `Abort` to the anchor's group. `docs/internals/transactions.md` gives the reasons and the proofs.
+//!
+//! | role | type | runs in |
+//! | --- | --- | --- |
+//! | sends the requests of one transaction | [`Coordinator`] | the client library |
+//! | applies [`TxnCommand`]s | `group/txn/` | every replica |
+//! | makes requests wait for locked keys | `serving::LockQueues` | the leader |
+//! | delivers decisions and aborts abandoned transactions | `serving::Resolver` | the leader |
+
+mod coordinator;
+mod messages;
+mod part;
+mod transaction;
+mod vote;
+
+pub use coordinator::{Coordinator, Delivery, RESPONSIVE_FOR, Routes, TxnFailure, TxnResult};
+pub use messages::{
+    Call, Commit, Decision, INTENT_TIMEOUT, MAX_INTENT_TIMEOUT, MAX_LOCK_WAIT, Prepare, ReadPart, ReadPurpose,
+    TxnCommand, TxnId, TxnOutcome, TxnRequest, Verdict,
+};
+pub use part::{KeySteps, Part, Step, StepKind};
+pub use transaction::{
+    Action, Branch, InvalidTransaction, MAX_ADDS, MAX_STEPS, MAX_TRANSACTION_BYTES, Test, Transaction,
+};
+pub use vote::{BranchVote, KeyRow, MAX_INLINE_BYTES, OpError, OpErrorKind, OpResult, Vote};

@@ -1,0 +1,146 @@
+//! The requests of the watch protocol, and their replies.
+
+use super::{Change, Cursor, MAX_GROUPS};
+use crate::ring::Position;
+use crate::scan::Scan;
+use crate::types::{GroupId, Version};
+use crate::{codec_enum, codec_struct};
+use std::time::Duration;
+
+/// The maximum time that a leader holds a [`Poll`].
+pub const MAX_POLL_WAIT: Duration = crate::wait::MAX_POLL_TIMEOUT;
+
+/// The timeout of a poll that waits for something other than a change: the end of an intent, or a revision above the
+/// floors of the members that have just subscribed.
+pub const SHORT_WAIT: Duration = Duration::from_millis(200);
+
+/// The reason why a watch cannot start or continue.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum WatchError {
+    /// The range is empty or reversed.
+    #[error("the range of a watch must not be empty or reversed")]
+    Range,
+    /// The cursor is corrupt, or belongs to another range or cluster.
+    #[error("the cursor is corrupt, or belongs to another range or another cluster")]
+    Cursor,
+    /// The range spans more than [`MAX_GROUPS`] groups.
+    #[error("a watch may span at most {MAX_GROUPS} groups; watch the range in several parts or segments")]
+    TooLarge,
+}
+
+/// The keys that a watch covers, and the form of its changes.
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+pub struct WatchSpec {
+    scan: Scan,
+    keys_only: bool,
+}
+
+impl WatchSpec {
+    /// Describes a watch of the keys of `scan`. With `keys_only`, changes carry no values.
+    pub fn new(scan: Scan, keys_only: bool) -> Result<Self, WatchError> {
+        if scan.is_empty() || scan.is_reverse() { Err(WatchError::Range) } else { Ok(Self { scan, keys_only }) }
+    }
+
+    /// Returns the watched keys.
+    #[must_use]
+    pub const fn scan(&self) -> &Scan {
+        &self.scan
+    }
+
+    /// Returns true if changes carry no values.
+    #[must_use]
+    pub const fn keys_only(&self) -> bool {
+        self.keys_only
+    }
+}
+
+/// The subject of a [`Poll`].
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Query {
+    /// The current revision, as the starting point of a watch.
+    Start,
+    /// One page of the existing keys.
+    List,
+    /// The changes after a cursor.
+    Changes {
+        /// The cursor.
+        after: Cursor,
+    },
+}
+
+codec_enum!(Query { 1 => Start, 2 => List, 3 => Changes { after } });
+
+/// A request to the leader of the group that owns [`Poll::position`]. It also subscribes that replica to the keys.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Poll {
+    /// The keys. The group answers for those that it serves, starting at the first.
+    pub scan: Scan,
+    /// True if values are omitted.
+    pub keys_only: bool,
+    /// The subject.
+    pub query: Query,
+    /// True if a lease or a ReadIndex round must confirm the leader first.
+    pub confirm: bool,
+    /// How long the leader may wait for a change. It is capped at [`MAX_POLL_WAIT`].
+    pub wait_ms: u32,
+}
+
+codec_struct!(Poll { scan, keys_only, query, confirm, wait_ms });
+
+impl Poll {
+    /// Returns the position whose owner serves the poll.
+    #[must_use]
+    pub fn position(&self) -> Position {
+        self.scan.span().0
+    }
+}
+
+/// Changes or existing keys that bring the span from [`Poll::position`] up to `to` to one revision.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Batch {
+    /// The exclusive end of the span, or `None` for the end of the ring.
+    pub to: Option<Position>,
+    /// The revision.
+    pub through: Version,
+    /// The changes or keys.
+    pub changes: Vec<Change>,
+}
+
+codec_struct!(Batch { to, through, changes });
+
+/// The reply to a [`Poll`].
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct PollReply {
+    /// The group that answered.
+    pub group: GroupId,
+    /// The first position after [`Poll::position`] that the group does not serve, or `None` for the end of the ring.
+    pub group_end: Option<Position>,
+    /// The group's revision.
+    pub head: Version,
+    /// The lowest revision of an exclusive intent on the keys. Its transaction may already have been acknowledged.
+    /// Only polls with a short wait pay for the search. The others get the lower bound 0.
+    pub oldest_intent: Option<Version>,
+    /// The result, or `None` if this replica cannot continue from the cursor.
+    pub batch: Option<Batch>,
+}
+
+codec_struct!(PollReply { group, group_end, head, oldest_intent, batch });
+
+impl PollReply {
+    /// Returns the approximate size of the changes in bytes.
+    #[must_use]
+    pub fn weight(&self) -> usize {
+        self.batch.iter().flat_map(|batch| &batch.changes).map(Change::weight).sum()
+    }
+}
+
+/// A request to a member of a group to keep the changes of some keys, so that it can serve their watches as the leader.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Subscription {
+    /// The group.
+    pub group: GroupId,
+    /// The keys.
+    pub scan: Scan,
+}
+
+codec_struct!(Subscription { group, scan });
