@@ -36,12 +36,14 @@
 //! * [`trace`]: request tracing.
 //! * [`dial`]: DNS resolution and connection setup.
 //! * [`connection`] and [`pool`]: client connections, used by gateways, `scatterctl` and nodes that forward requests.
+//! * [`platform`]: the system calls that differ between Linux and other Unix systems.
 
 pub mod connection;
 pub mod dial;
 pub mod frame;
 pub mod handshake;
 pub mod hello;
+pub mod platform;
 pub mod pool;
 mod replies;
 pub mod reply;
@@ -62,5 +64,5 @@ pub use reply::{
     ReplicaInfo, ReplicaRole, ReplyBody,
 };
 pub use request::{AdminRequest, Boundary, ClientBody, ClientRequest, Consistency, MAX_BOUNDARY_BYTES, NewMember};
-pub use scatter_core::ops::admin::Side;
+pub use scatter_protocol::ops::Side;
 pub use trace::{SpanContext, Timed, Times, Trace, TraceId, Traced};
