@@ -54,7 +54,8 @@ impl Until {
         }
     }
 
-    const fn writes(&self) -> bool {
+    /// Returns true if the waiter writes once its condition holds.
+    pub const fn writes(&self) -> bool {
         matches!(self, Self::Holds { .. })
     }
 }
