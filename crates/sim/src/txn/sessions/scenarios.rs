@@ -4,7 +4,7 @@ use super::CALL_TIMEOUT;
 use crate::history::Time;
 use crate::invariants::{CheckResult, InvariantViolation, require};
 use crate::plan::{MILLISECOND, SECOND};
-use crate::txn::calls::Sender;
+use crate::txn::calls::{OpenCall, Sender};
 use crate::txn::clients::Script;
 use crate::txn::delayed_calls::put;
 use crate::txn::generator::Job;
@@ -30,8 +30,12 @@ impl World {
     pub(in crate::txn) fn finish_sessions(&mut self) -> CheckResult {
         self.txn.sessions.cleanup_resumes_at = 0;
         self.stop_txn_clients();
+        // Later keep-alives can overlap for as long as the renewals continue. `finish_transactions` awaits those.
+        let begun = self.now;
+        let is_earlier =
+            |call: &OpenCall| call.sender == Sender::Holder && call.token.is_some_and(|sent| sent <= begun);
         self.expect_soon(99, "a session's request never ends", |world| {
-            world.txn.sessions.waiters.is_empty() && world.txn.calls.values().all(|call| call.sender != Sender::Holder)
+            world.txn.sessions.waiters.is_empty() && !world.txn.calls.values().any(is_earlier)
         })?;
         self.txn.sessions.holders.iter_mut().for_each(|holder| holder.renews_at = None);
         self.expect_soon(98, "sessions or their keys remain at rest", |world| {
