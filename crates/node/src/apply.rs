@@ -41,7 +41,7 @@ use scatter_core::entry::{DiskSpace, Entry};
 use scatter_core::group::read_gate::ReadGate;
 use scatter_core::group::read_set;
 use scatter_core::ring::Key;
-use scatter_core::serving::{LockQueues, Resolver, WaitQueues, WatchServer};
+use scatter_core::serving::{Scope, Services};
 use scatter_core::store::StoreError;
 use scatter_core::txn::Call;
 use scatter_core::types::{GroupId, RangeVersion, RequestId, Slot};
@@ -268,12 +268,7 @@ struct Worker {
     pending_operations: BTreeMap<GroupId, (PendingOperation, RangeVersion)>,
     /// The group and waiter of each command that was passed to the applier.
     waiters: HashMap<RequestId, (GroupId, Waiter)>,
-    /// The registered long polls.
-    waits: WaitQueues<LongPollWaiter>,
-    /// The requests that wait for locked keys.
-    locks: LockQueues<Parked>,
-    watches: WatchServer<PollSender, RocksView>,
-    resolver: Resolver,
+    services: Services<Parked, LongPollWaiter, PollSender, RocksView>,
     /// The channel to [`crate::resolver_calls`].
     resolver_calls: UnboundedSender<Vec<Call>>,
     /// The size of the queued entries; see [`backlog_bytes`].
@@ -310,9 +305,7 @@ impl Worker {
             count_thread: ThreadPool::new("count", 1)?,
             lookahead: Lookahead::default(),
             handle: None,
-            locks: LockQueues::default(),
-            watches: WatchServer::new(&mut applier, watch_limits, crate::clock::instant()),
-            resolver: Resolver::new(&applier, crate::clock::instant()),
+            services: Services::new(&mut applier, Some(watch_limits), crate::clock::instant()),
             resolver_calls,
             applier,
             store,
@@ -322,7 +315,6 @@ impl Worker {
             stats: BTreeMap::new(),
             pending_operations: BTreeMap::new(),
             waiters: HashMap::new(),
-            waits: WaitQueues::default(),
             unapplied: Arc::default(),
             stalled_bytes: Arc::default(),
             progress: Arc::default(),
@@ -338,15 +330,9 @@ impl Worker {
 
     fn run(mut self, work: &Receiver<(Instant, Job)>) {
         loop {
-            let next_txn_timer = self.run_txn_timers();
+            let next_timer = self.run_timers();
             let is_low = self.reported_space < DiskSpace::Enough;
-            let pauses = [
-                next_txn_timer,
-                self.maintain_cuts(),
-                self.run_watch_timers(),
-                self.next_long_poll_timeout(),
-                is_low.then_some(STORE_RETRY_DELAY),
-            ];
+            let pauses = [next_timer, self.maintain_cuts(), is_low.then_some(STORE_RETRY_DELAY)];
             let pause = pauses.into_iter().flatten().min();
             self.progress.idle();
             let (since, job) = if let Some(job) = self.lookahead.pop() {
@@ -359,7 +345,6 @@ impl Worker {
                         if is_low {
                             self.check_disk_space();
                         }
-                        self.wake_long_polls();
                         continue;
                     }
                     Err(RecvTimeoutError::Disconnected) => return,
@@ -414,12 +399,28 @@ impl Worker {
         }
     }
 
+    /// Runs the services' timers that are due, and returns the time until the next one.
+    fn run_timers(&mut self) -> Option<Duration> {
+        let (due, now) = (self.services.deadline(Scope::All)?, crate::clock::instant());
+        if due > now {
+            return Some(due.since(now));
+        }
+        self.take_pages();
+        self.services.tick(Scope::All, &mut self.applier, |applier, group| leads(&self.serving, applier, group), now);
+        self.serving.counts.transactions.set_backlog(self.services.resolver.backlog());
+        self.flush_services();
+        self.services.deadline(Scope::All).map(|due| due.since(now))
+    }
+
     fn on_deposed(&mut self, group: GroupId) {
-        self.waits.on_deposed(group);
+        self.services.on_deposed(Scope::All, &mut self.applier, group, crate::clock::instant());
+        self.flush_services();
+    }
+
+    /// Sends the replies and calls of all services.
+    fn flush_services(&mut self) {
         self.wake_long_polls();
-        self.watches.on_deposed(&mut self.applier, group, crate::clock::instant());
         self.answer_polls();
-        self.locks.on_deposed(group);
         self.dispatch_transactions();
     }
 

@@ -19,7 +19,7 @@ use crate::storage::rocks::{CacheReader, DiskReader, RocksStore};
 use arc_swap::ArcSwap;
 use parking_lot::{Mutex, RwLock};
 use scatter_core::command::Found;
-use scatter_core::group::read_gate::{ReadGate, ReadPermit};
+use scatter_core::group::read_gate::ReadGate;
 use scatter_core::group::txn::LockedKeys;
 use scatter_core::group::{Configuration, Descriptor, Links, TabletMap};
 use scatter_core::node::ReplicaStatus;
@@ -27,6 +27,7 @@ use scatter_core::ops::neighbour_probes::ProbeCounts;
 use scatter_core::ops::{OperationId, Pending, RecoveryRecord};
 use scatter_core::ring::routing::{MAX_NODE_ROUTES, RoutingTable};
 use scatter_core::ring::{Key, KeyRange, Position};
+use scatter_core::serving::{ReadBasis, ReadContext, ReadRejection, ReplicaLookup, ReplicaRead};
 use scatter_core::store::StoreError;
 use scatter_core::types::{Ballot, ClusterId, FeatureLevel, GroupId, NodeId, RangeVersion, Version};
 use scatter_gossip::Counters;
@@ -37,9 +38,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// The result of a stale read: the stored value (`None` if the key does not exist), and an upper bound on its staleness
+/// The result of a read: the stored value (`None` if the key does not exist), and an upper bound on its staleness
 /// (`None` if unknown).
-pub type StaleRead = (Option<Found>, Option<Duration>);
+pub type KeyRead = (Option<Found>, Option<Duration>);
 
 /// Whether a read may block on disk I/O.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -64,6 +65,12 @@ pub enum ReadError {
     /// The store failed.
     #[error(transparent)]
     Failed(#[from] StoreError),
+}
+
+impl From<ReadRejection> for ReadError {
+    fn from(_: ReadRejection) -> Self {
+        Self::NotPermitted
+    }
 }
 
 /// The published state of one local replica.
@@ -399,7 +406,7 @@ impl ServingState {
     /// Returns the local replica that owns `key`.
     #[must_use]
     pub fn find(&self, key: &Key) -> Option<Arc<ReplicaView>> {
-        self.groups.load().owner(key).cloned()
+        self.replica_for(key, None)
     }
 
     /// Returns the local replica of `group`.
@@ -408,23 +415,9 @@ impl ServingState {
         self.groups.load().group(group).cloned()
     }
 
-    /// Returns true if `replica` is still the latest published view of its group. Call this after obtaining a permit
-    /// from the `ReadGate`, because the replica's data might have moved between loading the view and obtaining the
-    /// permit.
-    pub(crate) fn is_current(&self, replica: &ReplicaView) -> bool {
-        self.groups.load().group(replica.group).is_some_and(|current| std::ptr::eq(&**current, replica))
-            && !replica.is_quarantined
-    }
-
-    /// Performs a linearizable read under the leader's lease.
-    pub fn read_with_lease(
-        &self,
-        replica: &ReplicaView,
-        key: &Key,
-        depth: ReadDepth,
-    ) -> Result<Option<Found>, ReadError> {
-        let permit = replica.gate.admit(crate::clock::instant).ok_or(ReadError::NotPermitted)?;
-        self.look_up_unlocked(replica, key, depth, permit)
+    /// Returns the context in which a [`ReplicaRead`] takes its steps.
+    pub(crate) fn context<'a>(&'a self, replica: &'a ReplicaView) -> impl ReadContext {
+        LoadedView { serving: self, replica }
     }
 
     /// Performs a linearizable read that the core has confirmed.
@@ -437,55 +430,18 @@ impl ServingState {
         key: &Key,
         depth: ReadDepth,
     ) -> Result<Option<Found>, ReadError> {
-        let permit = replica.gate.permit_without_lease().ok_or(ReadError::NotPermitted)?;
-        self.look_up_unlocked(replica, key, depth, permit)
+        self.read(replica, key, ReadBasis::Confirmed, depth).map(|(found, _)| found)
     }
 
-    /// Reads `key` from the locally applied state, and returns the result with an upper bound on its staleness. If
-    /// `max_age` is set, fails when that bound is unknown or exceeds `max_age`.
-    pub fn read_stale(
+    /// Reads `key` from the locally applied state, if `basis` permits it.
+    pub fn read(
         &self,
         replica: &ReplicaView,
         key: &Key,
-        max_age: Option<Duration>,
+        basis: ReadBasis,
         depth: ReadDepth,
-    ) -> Result<StaleRead, ReadError> {
-        let permit = replica.gate.permit_without_lease().ok_or(ReadError::NotPermitted)?;
-        // The staleness of a locked key is unknown, because its transaction may have committed at any time.
-        let fresh = replica.gate.fresh().filter(|_| !replica.locked.contains(key));
-        let found = self.look_up(replica, key, depth, permit)?;
-        let age = fresh.map(|at| crate::clock::instant().since(at));
-        if max_age.is_some_and(|max_age| age.is_none_or(|age| age > max_age)) {
-            return Err(ReadError::NotPermitted);
-        }
-        Ok((found, age))
-    }
-
-    /// Like [`Self::look_up`], but fails if a transaction has locked `key`.
-    fn look_up_unlocked(
-        &self,
-        replica: &ReplicaView,
-        key: &Key,
-        depth: ReadDepth,
-        permit: ReadPermit,
-    ) -> Result<Option<Found>, ReadError> {
-        if replica.locked.contains(key) {
-            return Err(ReadError::NotPermitted);
-        }
-        self.look_up(replica, key, depth, permit)
-    }
-
-    /// Reads `key`, and then verifies that the data has not moved since `permit` was issued.
-    fn look_up(
-        &self,
-        replica: &ReplicaView,
-        key: &Key,
-        depth: ReadDepth,
-        permit: ReadPermit,
-    ) -> Result<Option<Found>, ReadError> {
-        if !self.is_current(replica) {
-            return Err(ReadError::NotPermitted);
-        }
+    ) -> Result<KeyRead, ReadError> {
+        let read = ReplicaRead::begin(basis, &replica.gate)?.prepare(&self.context(replica), Some(key))?;
         let found = match depth {
             ReadDepth::Disk => scatter_core::group::read_served(&DiskReader(&self.store), &replica.tablets, key)?,
             ReadDepth::Memory => {
@@ -498,7 +454,7 @@ impl ServingState {
             }
         };
         // Fail if the key is frozen for a range transfer, or if the replica's data was moved during the read.
-        found.filter(|_| replica.gate.confirms(permit)).ok_or(ReadError::NotPermitted)
+        Ok((found.ok_or(ReadError::NotPermitted)?, read.finish(&replica.gate, crate::clock::instant)?))
     }
 
     /// Counts a served read.
@@ -524,6 +480,44 @@ impl ServingState {
     #[must_use]
     pub fn descriptor(&self, replica: &ReplicaView) -> Descriptor {
         descriptor(replica, self.leadership.load().get(&replica.group))
+    }
+}
+
+impl ReplicaLookup for ServingState {
+    type Replica = Arc<ReplicaView>;
+
+    fn replica_of(&self, group: GroupId) -> Option<Self::Replica> {
+        self.group(group)
+    }
+
+    fn owner_of(&self, key: &Key) -> Option<Self::Replica> {
+        self.groups.load().owner(key).cloned()
+    }
+}
+
+/// A view that a reader has loaded from the table of replicas.
+struct LoadedView<'a> {
+    serving: &'a ServingState,
+    replica: &'a ReplicaView,
+}
+
+impl ReadContext for LoadedView<'_> {
+    fn gate(&self) -> &ReadGate {
+        &self.replica.gate
+    }
+
+    fn locked_keys(&self) -> &LockedKeys {
+        &self.replica.locked
+    }
+
+    fn is_current(&self) -> bool {
+        let Self { serving, replica } = *self;
+        serving.groups.load().group(replica.group).is_some_and(|current| std::ptr::eq(&**current, replica))
+            && !replica.is_quarantined
+    }
+
+    fn now(&self) -> scatter_core::time::Instant {
+        crate::clock::instant()
     }
 }
 

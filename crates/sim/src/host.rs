@@ -14,14 +14,14 @@ use scatter_core::config::Config;
 use scatter_core::effects::{ApplierTask, Apply};
 use scatter_core::entry::DiskSpace;
 use scatter_core::group::TabletMap;
-use scatter_core::group::read_gate::{ReadGate, ReadPermit};
+use scatter_core::group::read_gate::ReadGate;
 use scatter_core::group::txn::LockedKeys;
 use scatter_core::input::Input;
 use scatter_core::message::PeerMessage;
 use scatter_core::node::Node;
 use scatter_core::readiness::CatchUpTracker;
 use scatter_core::ring::{Key, KeyRange, Position};
-use scatter_core::serving::Fetch;
+use scatter_core::serving::{Fetch, ReadBasis, ReadContext, ReplicaLookup, ReplicaRead, Services};
 use scatter_core::store::map::MapView;
 use scatter_core::time::Instant;
 use scatter_core::types::{Ballot, ConfigurationVersion, GroupId, NodeId, RangeVersion, RequestId, Slot};
@@ -74,6 +74,37 @@ pub struct ReplicaView {
     pub gate: Arc<ReadGate>,
     /// The keys that have an exclusive intent.
     pub locked: Arc<LockedKeys>,
+}
+
+impl ReplicaView {
+    /// Returns the context for a step of a read. `published` is the group's latest view.
+    pub(crate) fn context<'a>(&'a self, published: Option<&'a Self>, now: Instant) -> impl ReadContext {
+        LoadedView { view: self, published, now }
+    }
+}
+
+struct LoadedView<'a> {
+    view: &'a ReplicaView,
+    published: Option<&'a ReplicaView>,
+    now: Instant,
+}
+
+impl ReadContext for LoadedView<'_> {
+    fn gate(&self) -> &ReadGate {
+        &self.view.gate
+    }
+
+    fn locked_keys(&self) -> &LockedKeys {
+        &self.view.locked
+    }
+
+    fn is_current(&self) -> bool {
+        self.published.is_some_and(|published| published.tablets == self.view.tablets)
+    }
+
+    fn now(&self) -> Instant {
+        self.now
+    }
 }
 
 /// A request that waits for a reply from the event loop.
@@ -192,29 +223,14 @@ pub struct Reader {
 #[derive(Debug)]
 pub enum ReadStep {
     /// The read has not started.
-    New {
-        /// True if the read may return stale data.
-        stale: bool,
-    },
-    /// The reader has looked up the replica.
-    Found {
-        /// The view that was published at the time of the lookup.
-        served: ReplicaView,
-        /// True if the read may return stale data.
-        stale: bool,
-    },
-    /// The reader has loaded the generation counter and the lease deadline from the replica's read gate.
-    GateRead(ReplicaView, ReadPermit),
-    /// The reader has checked that the lease has not expired.
-    LeaseChecked(ReplicaView, ReadPermit),
-    /// The reader has checked that the replica has applied every slot that the read needs. For a stale read, the last
-    /// field instead holds the replica's freshness timestamp, which bounds how stale the result is.
-    CaughtUp(ReplicaView, ReadPermit, Option<Instant>),
-    /// The reader has checked that the replica's data has not moved to other tablets since the lookup.
-    LocationChecked(ReplicaView, ReadPermit, Option<Instant>),
+    New(ReadBasis),
+    /// The reader has looked up the replica's published view.
+    Found(ReplicaView, ReadBasis),
+    /// The reader is taking the steps that precede the read of the store.
+    Checking(ReplicaView, ReplicaRead),
     /// The reader has taken a point-in-time view of the store. The flag is true if the replica's data had already moved
     /// to other tablets by then.
-    Pinned(ReplicaView, ReadPermit, MapView, bool),
+    Pinned(ReplicaView, ReplicaRead, MapView, bool),
     /// The reader is waiting for the event loop.
     AwaitingLoop,
     /// The event loop has confirmed the read.
@@ -285,7 +301,9 @@ pub struct Process {
     pub next_reader: u64,
     /// The scan pages and long polls in progress.
     pub scans: ScanService,
-    /// The lock queues, the resolver and their requests.
+    /// The services beside the applier. Lock waits and watches are identified by their attempt numbers.
+    pub services: Services<u64, ReplyTo, u64, MapView>,
+    /// The requests of transaction clients and resolvers.
     pub txn: TxnService,
     /// The replicas that are queued for a snapshot from this host, or are fetching one.
     pub snapshot_requests: SnapshotRequests,
@@ -359,7 +377,7 @@ impl Process {
     /// version wins.
     #[must_use]
     pub fn find(&self, key: &Key) -> Option<GroupId> {
-        self.find_at(&key.position())
+        self.replica_for(key, None)
     }
 
     /// Like [`Self::find`], for a ring position.
@@ -367,6 +385,21 @@ impl Process {
     pub fn find_at(&self, position: &Position) -> Option<GroupId> {
         let owners = self.served.iter().filter(|(_, served)| served.range.contains(position));
         owners.max_by_key(|(group, served)| (served.range_version, **group)).map(|(group, _)| *group)
+    }
+
+    /// Begins a read of a group, and checks its lease if it relies on one.
+    pub(crate) fn admit_read(
+        &self,
+        group: GroupId,
+        basis: ReadBasis,
+        now: Instant,
+    ) -> Option<(ReplicaView, ReplicaRead)> {
+        let served = self.served.get(&group)?;
+        let read = match basis {
+            ReadBasis::Lease => ReplicaRead::with_lease(&served.gate, || now),
+            _ => ReplicaRead::begin(basis, &served.gate).ok(),
+        };
+        read.map(|read| (served.clone(), read))
     }
 
     /// Publishes the current view of every local replica to readers.
@@ -382,6 +415,23 @@ impl Process {
         });
         self.served = served.collect();
     }
+}
+
+impl ReplicaLookup for Process {
+    type Replica = GroupId;
+
+    fn replica_of(&self, group: GroupId) -> Option<GroupId> {
+        self.served.contains_key(&group).then_some(group)
+    }
+
+    fn owner_of(&self, key: &Key) -> Option<GroupId> {
+        self.find_at(&key.position())
+    }
+}
+
+/// Returns true if `node` considers itself the leader of `group`.
+pub(crate) fn leads(node: &Node, group: GroupId) -> bool {
+    node.leadership(group).is_some_and(|(leader, _)| leader == Some(node.id()))
 }
 
 impl Host {

@@ -131,7 +131,8 @@ fn run_phases(world: &mut World) -> CheckResult {
     world.check_reads_answered()?;
     check_final_state(world)?;
     world.check_final_transactions()?;
-    (0..world.hosts.len()).try_for_each(|host| world.check_ready(host))
+    (0..world.hosts.len()).try_for_each(|host| world.check_ready(host))?;
+    world.disconnect_lock_waiters()
 }
 
 fn begin(world: &mut World) -> CheckResult {

@@ -15,6 +15,7 @@ use scatter_core::command::{Command, CommandOutcome, Outcome};
 use scatter_core::effects::{Refused, Reply};
 use scatter_core::input::Input;
 use scatter_core::ring::Position;
+use scatter_core::serving::ReadBasis;
 use scatter_core::types::{GroupId, RequestId, Slot};
 
 /// The cluster size above which a client cannot find a leader by trying random hosts.
@@ -123,8 +124,8 @@ impl World {
                 process.next_reader += 1;
                 let position = key.position();
                 let since = (!stale).then_some(self.now);
-                let reader =
-                    Reader { worker, attempt, group, key, since, is_confirmed: false, step: ReadStep::New { stale } };
+                let step = ReadStep::New(if stale { ReadBasis::Stale(None) } else { ReadBasis::Lease });
+                let reader = Reader { worker, attempt, group, key, since, is_confirmed: false, step };
                 process.readers.insert(number, reader);
                 self.record_traffic(host, group, Some(position));
                 self.run_reader(host, number)

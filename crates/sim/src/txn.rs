@@ -1,8 +1,8 @@
 //! Transactions, and the plain reads and writes that compete with them.
 //!
 //! The clients in this module have their own keys, which lie between the keys of the [workload](crate::workload). They
-//! drive the shipped `Coordinator`, and each simulated node runs the shipped `LockQueues` and `Resolver`. An oracle
-//! executes every write on a reference map at its commit point, and checks all replies and stored values against it.
+//! drive the shipped `Coordinator`, and each simulated node runs the shipped `Services`. An oracle executes every write
+//! on a reference map at its commit point, and checks all replies and stored values against it.
 
 mod calls;
 mod clients;

@@ -74,7 +74,13 @@ pub struct WatchServer<W, V> {
 impl<W, V> WatchServer<W, V> {
     /// Creates the server of a node that has just started.
     pub fn new<S: Store<View = V>>(applier: &mut Applier<S>, limits: WatchLimits, now: Instant) -> Self {
-        let mut server = Self {
+        let mut server = Self::without_feeds(limits);
+        applier.applied_slots().into_iter().for_each(|(group, _)| server.track(applier, group, now));
+        server
+    }
+
+    pub(super) fn without_feeds(limits: WatchLimits) -> Self {
+        Self {
             limits: WatchLimits { retention: limits.retention.max(MIN_RETENTION), ..limits },
             feeds: BTreeMap::new(),
             history_bytes: 0,
@@ -86,9 +92,7 @@ impl<W, V> WatchServer<W, V> {
             deadlines: BTreeSet::new(),
             last_number: 0,
             replies: Vec::new(),
-        };
-        applier.applied_slots().into_iter().for_each(|(group, _)| server.track(applier, group, now));
-        server
+        }
     }
 
     /// Returns the number of waiting polls.

@@ -6,7 +6,6 @@ use scatter_core::serving::WaitError;
 use scatter_core::types::GroupId;
 use scatter_core::wait::Ask;
 use scatter_wire::{Refusal, ReplyBody};
-use std::time::Duration;
 use tokio::sync::OwnedSemaphorePermit;
 
 /// The reply handle of a long poll.
@@ -35,28 +34,20 @@ impl Worker {
             // Losing leadership right after this check is safe. The driver publishes a leader change first and queues a
             // `Deposed` job afterwards. `Deposed` therefore runs after this registration and ends the long poll.
             LongPollJob::Register(group, ask, poller) if self.leads(group) => {
-                self.waits.poll(&self.applier, group, ask, poller, now)
+                self.services.waits.poll(&self.applier, group, ask, poller, now)
             }
             LongPollJob::Register(group, _, poller) => poller.waiter.answer(self.serving.not_leader(group)),
             LongPollJob::Cancel(waiter, poller) => {
-                self.waits.leave(waiter, now.instant);
+                self.services.waits.leave(waiter, now.instant);
                 poller.answer(ReplyBody::Left);
             }
         }
         self.wake_long_polls();
     }
 
-    /// Returns the time until the next long poll times out.
-    pub(super) fn next_long_poll_timeout(&self) -> Option<Duration> {
-        self.waits.deadline().map(|at| at.since(crate::clock::instant()))
-    }
-
     /// Replies to the long polls whose key has changed or whose timeout has expired.
     pub(super) fn wake_long_polls(&mut self) {
-        if !self.waits.is_empty() {
-            self.waits.tick(crate::clock::instant());
-        }
-        for (poller, woken) in self.waits.take_replies() {
+        for (poller, woken) in self.services.waits.take_replies() {
             poller.waiter.answer(match woken {
                 Ok(woken) => ReplyBody::Woken { woken },
                 // If the key has moved to another group, the client's retry is redirected there.
@@ -65,6 +56,6 @@ impl Worker {
                 Err(WaitError::Failed(error)) => store_error_reply(&error),
             });
         }
-        self.serving.counts.set_waiters(self.waits.len());
+        self.serving.counts.set_waiters(self.services.waits.len());
     }
 }

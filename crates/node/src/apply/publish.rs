@@ -1,6 +1,6 @@
 //! Publishes the applied state to other threads: the replica table, statistics and operation metrics.
 
-use super::{JobResults, Worker};
+use super::{JobResults, Worker, leads};
 use crate::serving::{PendingOperation, ReplicaTable, ReplicaView};
 use scatter_core::Input;
 use scatter_core::applier::ApplyOutput;
@@ -27,16 +27,17 @@ impl Worker {
         for group in &done.moved {
             self.applier.on_tablets_published(*group);
         }
-        if !self.waits.is_empty() {
-            self.waits.on_applied(&self.applier, &done, crate::clock::instant());
+        let (had_long_polls, now) = (!self.services.waits.is_empty(), crate::clock::instant());
+        self.services.on_applied(&self.applier, &done, |applier, group| leads(&self.serving, applier, group), now);
+        if had_long_polls {
             self.wake_long_polls();
         }
-        self.track_transactions(&done);
         for answered in std::mem::take(&mut done.outcomes) {
             self.answer(answered);
         }
         self.dispatch_transactions();
-        self.track_watches(&done);
+        self.services.feed_watches(&mut self.applier, &done, crate::clock::instant());
+        self.answer_polls();
         for group in done.inputs.iter().filter_map(machine_report).map(|(group, _)| group) {
             self.refresh_stats(group);
         }

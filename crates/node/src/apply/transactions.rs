@@ -5,10 +5,9 @@ use crate::events::{Event, Waiter};
 use crate::serving::ReplicaView;
 use crate::transport::Responder;
 use bytes::Bytes;
-use scatter_core::applier::ApplyOutput;
 use scatter_core::group::read_gate::ReadGate;
 use scatter_core::ring::Key;
-use scatter_core::serving::Wake;
+use scatter_core::serving::{Wake, list_sessions};
 use scatter_core::session::{ListSessions, SessionPage};
 use scatter_core::txn::{TxnCommand, TxnOutcome};
 use scatter_core::types::GroupId;
@@ -54,22 +53,24 @@ impl Worker {
                 let wait = self.begin_wait(group, &mut waiter);
                 // The copy keeps the waiter from pinning the connection's receive buffer.
                 let command = Bytes::copy_from_slice(&command);
-                self.locks.admit(&self.applier, group, command, Parked::Txn(waiter), wait, now);
+                self.services.locks.admit(&self.applier, group, command, Parked::Txn(waiter), wait, now);
             }
             TxnJob::AwaitKey(group, key, wait, resolved) => {
-                self.locks.park_read(&self.applier, group, key, Parked::Page(resolved), wait, now);
+                self.services.locks.park_read(&self.applier, group, key, Parked::Page(resolved), wait, now);
             }
             TxnJob::ListSessions(replica, list, reply) => {
                 let machine =
                     self.applier.machine(replica.group).filter(|_| self.is_same_replica(replica.group, &replica.gate));
                 drop(reply.send(machine.and_then(|machine| {
                     let elapsed = replica.stats.log_time().0.saturating_sub(machine.state().log_time.0);
-                    scatter_core::serving::list_sessions(&list, machine, Duration::from_micros(elapsed))
+                    list_sessions(&list, machine, Duration::from_micros(elapsed))
                 })));
             }
-            TxnJob::Fenced(count) => self.resolver.set_fenced(count, now),
+            TxnJob::Fenced(count) => self.services.resolver.set_fenced(count, now),
             TxnJob::Delivered(results) => {
-                results.into_iter().for_each(|(token, outcome)| self.resolver.on_delivery(token, outcome, now));
+                results
+                    .into_iter()
+                    .for_each(|(token, outcome)| self.services.resolver.on_delivery(token, outcome, now));
             }
         }
         self.dispatch_transactions();
@@ -79,14 +80,14 @@ impl Worker {
     pub(super) fn park_command(&mut self, group: GroupId, command: &[u8], mut waiter: Waiter) {
         let wait = self.begin_wait(group, &mut waiter);
         let parked = if TxnCommand::is_encoded_in(command) { Parked::Txn(waiter) } else { Parked::Write(waiter) };
-        self.locks.park(&self.applier, group, command, parked, wait, crate::clock::instant());
+        self.services.locks.park(&self.applier, group, command, parked, wait, crate::clock::instant());
     }
 
     /// Queues a confirmed read that found its key locked.
     pub(super) fn park_read(&mut self, group: GroupId, gate: &Arc<ReadGate>, key: &Key, mut waiter: Waiter) {
         let wait = self.begin_wait(group, &mut waiter);
         let parked = Parked::Read(gate.clone(), key.clone(), waiter);
-        self.locks.park_read(&self.applier, group, key.clone(), parked, wait, crate::clock::instant());
+        self.services.locks.park_read(&self.applier, group, key.clone(), parked, wait, crate::clock::instant());
         self.dispatch_transactions();
     }
 
@@ -98,37 +99,15 @@ impl Worker {
         if self.leads(group) && !waiter.is_expired() { waiter.lock_wait() } else { Duration::ZERO }
     }
 
-    /// Passes an output of the applier to the lock queues and the resolver.
-    pub(super) fn track_transactions(&mut self, done: &ApplyOutput) {
-        let Self { applier, serving, locks, resolver, .. } = self;
-        let now = crate::clock::instant();
-        locks.on_applied(applier, done, now);
-        resolver.on_applied(applier, done, |group| super::leads(serving, applier, group), now);
-    }
-
-    /// Runs the timers that are due, and returns the time until the next one.
-    pub(super) fn run_txn_timers(&mut self) -> Option<Duration> {
-        let next = |worker: &Self| worker.locks.deadline().into_iter().chain(worker.resolver.deadline()).min();
-        let (due, now) = (next(self)?, crate::clock::instant());
-        if due <= now {
-            let Self { applier, serving, locks, resolver, .. } = self;
-            locks.tick(applier, now);
-            resolver.tick(applier, |group| super::leads(serving, applier, group), now);
-            serving.counts.transactions.set_backlog(resolver.backlog());
-            self.dispatch_transactions();
-        }
-        next(self).map(|due| due.since(now))
-    }
-
     /// Sends the resolver's calls, and resumes the requests whose wait has ended.
     pub(super) fn dispatch_transactions(&mut self) {
-        let calls = self.resolver.take_calls();
+        let calls = self.services.resolver.take_calls();
         if !calls.is_empty() {
             // The send fails only while the process exits.
             let _ = self.resolver_calls.send(calls);
         }
-        let woken = self.take_woken();
-        self.serving.counts.transactions.set_lock_waiters(self.locks.waiting());
+        let woken = self.services.take_woken(&self.applier, Parked::is_abandoned, crate::clock::instant);
+        self.serving.counts.transactions.set_lock_waiters(self.services.locks.waiting());
         let (mut proposals, mut reads) = (Vec::new(), Vec::new());
         for (group, parked, wake) in woken {
             match (parked, wake) {
@@ -157,27 +136,5 @@ impl Worker {
         for (group, gate, key, waiter) in reads {
             self.read_unlocked(group, &gate, &key, waiter, &mut last);
         }
-    }
-
-    /// Returns the requests whose wait has ended. A command whose caller has given up is rejected instead of proposed,
-    /// so that the next request in the queue can proceed at once.
-    fn take_woken(&mut self) -> Vec<(GroupId, Parked, Wake)> {
-        let mut woken = self.locks.take_woken();
-        let abandoned: Vec<_> = woken
-            .extract_if(.., |(_, parked, wake)| matches!(wake, Wake::Propose(_)) && parked.is_abandoned())
-            .collect();
-        if abandoned.is_empty() {
-            return woken;
-        }
-        let now = crate::clock::instant();
-        self.locks.reject_abandoned(&self.applier, Parked::is_abandoned, now);
-        for (group, parked, wake) in abandoned {
-            if let Wake::Propose(command) = wake {
-                // Parking without a wait rejects the command, and releases the reservations of a `Prepare`.
-                self.locks.park(&self.applier, group, &command, parked, Duration::ZERO, now);
-            }
-        }
-        woken.extend(self.locks.take_woken());
-        woken
     }
 }

@@ -4,12 +4,10 @@ use super::{Worker, refused};
 use crate::events::Waiter;
 use crate::serving::ReplicaView;
 use crate::storage::rocks::RocksView;
-use scatter_core::applier::ApplyOutput;
 use scatter_core::serving::{PollError, Served};
 use scatter_core::watch::{HistoryRequest, Poll, Subscription, WatchError};
 use scatter_wire::{Refusal, ReplyBody};
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::sync::oneshot;
 
 /// The channel for the answer to a poll, or for its rejection.
@@ -37,15 +35,15 @@ impl Worker {
             }
             // If the node loses its leadership after this check, a later `Deposed` job ends the poll.
             WatchJob::Poll(replica, poll, reply) if self.leads(replica.group) => {
-                self.watches.poll(&mut self.applier, replica.group, poll, reply, now)
+                self.services.watches.poll(&mut self.applier, replica.group, poll, reply, now)
             }
             WatchJob::Poll(replica, _, reply) => drop(reply.send(Err(self.serving.not_leader(replica.group)))),
             WatchJob::Subscribe(subscription, waiter) => {
-                self.watches.subscribe(&mut self.applier, &subscription, now);
+                self.services.watches.subscribe(&mut self.applier, &subscription, now);
                 waiter.answer(ReplyBody::Left);
             }
             WatchJob::History(request, waiter) => {
-                let page = self.watches.history(&self.applier, &request, now).map(Box::new);
+                let page = self.services.watches.history(&self.applier, &request, now).map(Box::new);
                 waiter.answer(page.map_or(refused(Refusal::NotOwner), |page| ReplyBody::WatchHistory { page }));
             }
             WatchJob::Fetched => self.take_pages(),
@@ -53,32 +51,15 @@ impl Worker {
         self.answer_polls();
     }
 
-    /// Passes an output of the applier to the watch server.
-    pub(super) fn track_watches(&mut self, done: &ApplyOutput) {
-        self.watches.on_applied(&mut self.applier, done, crate::clock::instant());
-        self.answer_polls();
-    }
-
-    /// Runs the timers that are due, and returns the time until the next one.
-    pub(super) fn run_watch_timers(&mut self) -> Option<Duration> {
-        let (due, now) = (self.watches.deadline()?, crate::clock::instant());
-        if due <= now {
-            self.take_pages();
-            self.watches.tick(&mut self.applier, now);
-            self.answer_polls();
-        }
-        self.watches.deadline().map(|due| due.since(now))
-    }
-
-    fn take_pages(&mut self) {
+    pub(super) fn take_pages(&mut self) {
         let results = std::mem::take(&mut *self.backfills.results.lock());
         for (group, token, page) in results {
-            self.watches.on_fetched(&mut self.applier, group, token, page, crate::clock::instant());
+            self.services.watches.on_fetched(&mut self.applier, group, token, page, crate::clock::instant());
         }
     }
 
     pub(super) fn answer_polls(&mut self) {
-        for (reply, served) in self.watches.take_replies() {
+        for (reply, served) in self.services.watches.take_replies() {
             drop(reply.send(served.map_err(|error| match error {
                 // If the keys have moved to another group, the client's retry is redirected there.
                 PollError::NotServed | PollError::Backfilling => refused(Refusal::Sealed),
@@ -86,7 +67,7 @@ impl Worker {
                 PollError::Malformed => refused(Refusal::Malformed { text: WatchError::Range.to_string() }),
             })));
         }
-        self.backfills.publish(self.watches.take_fetches(), self.watches.restoring());
-        self.serving.counts.watches.set(self.watches.polls(), self.watches.history_bytes());
+        self.backfills.publish(self.services.watches.take_fetches(), self.services.watches.restoring());
+        self.serving.counts.watches.set(self.services.watches.polls(), self.services.watches.history_bytes());
     }
 }

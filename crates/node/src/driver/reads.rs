@@ -26,6 +26,7 @@ use scatter_core::Input;
 use scatter_core::config::ReadMode;
 use scatter_core::group::read_gate::ReadGate;
 use scatter_core::ring::Key;
+use scatter_core::serving::ReplicaLookup;
 use scatter_core::types::GroupId;
 use scatter_wire::{ReadSource, Refusal, ReplyBody};
 use std::collections::BTreeMap;
@@ -91,7 +92,7 @@ impl Driver {
                 Reader::Task(reader) => local_tasks.push(reader),
                 Reader::Scan(sender) => drop(sender.send(Ok(source))),
                 Reader::Client(key, waiter) => {
-                    let replica = replica.get_or_insert_with(|| self.serving.group(group));
+                    let replica = replica.get_or_insert_with(|| self.serving.replica_for(&key, Some(group)));
                     let Some(gate) = gate.get_or_insert_with(|| self.node.read_gate(group)).clone() else {
                         waiter.answer(ReplyBody::refused(Refusal::NotOwner));
                         continue;
@@ -181,13 +182,14 @@ impl Permit {
         key: Key,
     ) -> impl FnOnce(Waiter) + use<> {
         let (serving, apply) = (serving.clone(), apply.clone());
-        move |waiter| _ = self.refreshed(&serving).read(&serving, &apply, depth, key, waiter)
+        move |waiter| _ = self.refreshed(&serving, &key).read(&serving, &apply, depth, key, waiter)
     }
 
     /// Returns this permit with the most recently published `ReplicaView` of its replica. The old view can be outdated
     /// even if this group is unchanged, because a change to any group replaces the views of all groups.
-    fn refreshed(self, serving: &ServingState) -> Self {
-        let current = serving.group(self.replica.group).filter(|replica| Arc::ptr_eq(&replica.gate, &self.gate));
+    fn refreshed(self, serving: &ServingState, key: &Key) -> Self {
+        let current =
+            serving.replica_for(key, Some(self.replica.group)).filter(|replica| Arc::ptr_eq(&replica.gate, &self.gate));
         Self { replica: current.unwrap_or(self.replica), ..self }
     }
 }

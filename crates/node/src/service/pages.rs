@@ -7,10 +7,10 @@ use crate::request_trace::Step;
 use crate::serving::{ReadError, ReplicaView, ServingState};
 use crate::storage::rocks::RocksStore;
 use crate::thread_pool::ThreadPool;
-use scatter_core::group::read_gate::ReadPermit;
 use scatter_core::group::txn::PinnedPage;
 use scatter_core::ring::Key;
 use scatter_core::scan::{Page, PageLimits, Scan};
+use scatter_core::serving::{ReadBasis, ReplicaRead};
 use scatter_core::types::GroupId;
 use scatter_wire::{Consistency, ReadSource, Refusal, ReplyBody};
 use std::sync::Arc;
@@ -71,9 +71,9 @@ impl PageReaders {
 
 /// The reason why a replica may serve a page.
 #[derive(Clone, Copy)]
-enum ReadBasis {
+enum PageBasis {
     /// The leader holds a valid lease.
-    Lease(ReadPermit),
+    Lease(ReplicaRead),
     /// A majority has confirmed the leader since the request arrived.
     Confirmed(ReadSource),
     /// The client accepts stale data up to this age, or of any age if `None`.
@@ -84,7 +84,7 @@ enum ReadBasis {
 struct LocalPage {
     page: Page,
     replica: Arc<ReplicaView>,
-    basis: ReadBasis,
+    basis: PageBasis,
     /// The maximum staleness, or `None` if unknown.
     age: Option<Duration>,
     /// The locked key that ended the page early.
@@ -142,13 +142,13 @@ impl NodeService {
         waiter: &mut Waiter,
     ) -> Result<LocalPage, ReplyBody> {
         let replica = self.owner_at(&scan.edge())?;
-        let lease = replica.gate.admit(crate::clock::instant).map(ReadBasis::Lease);
+        let lease = ReplicaRead::with_lease(&replica.gate, crate::clock::instant).map(PageBasis::Lease);
         let stale = match consistency {
             Consistency::Linearizable => None,
             Consistency::Bounded { max_staleness_ms } => {
-                Some(ReadBasis::Stale(Some(Duration::from_millis(max_staleness_ms))))
+                Some(PageBasis::Stale(Some(Duration::from_millis(max_staleness_ms))))
             }
-            Consistency::Any => Some(ReadBasis::Stale(None)),
+            Consistency::Any => Some(PageBasis::Stale(None)),
         };
         for basis in lease.into_iter().chain(stale) {
             if let Some(page) = self.read_page(basis, &replica, scan, limits, None, waiter).await?
@@ -157,7 +157,7 @@ impl NodeService {
                 return Ok(page);
             }
         }
-        let basis = ReadBasis::Confirmed(self.confirm(replica.group, at).await?);
+        let basis = PageBasis::Confirmed(self.confirm(replica.group, at).await?);
         waiter.record_step(Step::Decided);
         // `None` means that the page starts in a range that is being transferred to another group, or that the
         // replica's data was moved during the read. `Refusal::Sealed` makes the client retry shortly.
@@ -187,7 +187,7 @@ impl NodeService {
     /// Reads a page on a scan thread. Returns `None` if `basis` does not permit the read.
     async fn read_page(
         &self,
-        basis: ReadBasis,
+        basis: PageBasis,
         replica: &ReplicaView,
         scan: &Scan,
         limits: PageLimits,
@@ -236,9 +236,9 @@ impl NodeService {
     fn page_reply(&self, scan: &Scan, page: LocalPage) -> ReplyBody {
         let LocalPage { page, replica, basis, age, .. } = page;
         let path = replica.marked(match basis {
-            ReadBasis::Lease(_) => ReadSource::Lease,
-            ReadBasis::Confirmed(source) => source,
-            ReadBasis::Stale(_) => ReadSource::Stale,
+            PageBasis::Lease(_) => ReadSource::Lease,
+            PageBasis::Confirmed(source) => source,
+            PageBasis::Stale(_) => ReadSource::Stale,
         });
         replica.stats.on_page(&scan.edge(), page.rows.len());
         self.serving.counts.on_page(path.into(), page.rows.len());
@@ -255,37 +255,25 @@ impl ServingState {
         replica: Arc<ReplicaView>,
         scan: Scan,
         limits: PageLimits,
-        basis: ReadBasis,
+        basis: PageBasis,
         awaited: Option<Key>,
     ) -> Result<impl FnOnce() -> Result<LocalPage, ReadError> + use<>, ReadError> {
-        let permit = match basis {
-            ReadBasis::Lease(permit) => permit,
-            ReadBasis::Confirmed(_) | ReadBasis::Stale(_) => {
-                replica.gate.permit_without_lease().ok_or(ReadError::NotPermitted)?
-            }
+        let read = match basis {
+            PageBasis::Lease(read) => read,
+            PageBasis::Confirmed(_) => ReplicaRead::begin(ReadBasis::Confirmed, &replica.gate)?,
+            PageBasis::Stale(max_age) => ReplicaRead::begin(ReadBasis::Stale(max_age), &replica.gate)?,
         };
-        let fresh = replica.gate.fresh();
-        let age = move || match basis {
-            ReadBasis::Lease(_) | ReadBasis::Confirmed(_) => Ok(Some(Duration::ZERO)),
-            ReadBasis::Stale(max_age) => {
-                let age = fresh.map(|at| crate::clock::instant().since(at));
-                if max_age.is_some_and(|max_age| age.is_none_or(|age| age > max_age)) {
-                    Err(ReadError::NotPermitted)
-                } else {
-                    Ok(age)
-                }
-            }
-        };
-        if age().is_err() || !self.is_current(&replica) {
-            return Err(ReadError::NotPermitted);
-        }
+        // A page that is already too stale is not worth reading.
+        read.staleness(crate::clock::instant)?;
+        let read = read.prepare(&self.context(&replica), None)?;
         let mut pinned = PinnedPage::pin(&self.store, &replica.locked, &scan);
-        let ignores_locks = matches!(basis, ReadBasis::Stale(None)) && pinned.ignore_locks();
+        let ignores_locks = matches!(basis, PageBasis::Stale(None)) && pinned.ignore_locks();
         let log_time = replica.stats.log_time();
         Ok(move || {
             let page = pinned.read(&replica.tablets, &scan, limits, log_time, awaited.as_ref())?;
-            let (page, locked) = page.filter(|_| replica.gate.confirms(permit)).ok_or(ReadError::NotPermitted)?;
-            Ok(LocalPage { page, replica, basis, age: age()?.filter(|_| !ignores_locks), locked })
+            let (page, locked) = page.ok_or(ReadError::NotPermitted)?;
+            let age = read.finish(&replica.gate, crate::clock::instant)?.filter(|_| !ignores_locks);
+            Ok(LocalPage { page, replica, basis, age, locked })
         })
     }
 }

@@ -7,6 +7,7 @@ use crate::transport::Responder;
 use scatter_core::command::Found;
 use scatter_core::policy::is_leader_sample;
 use scatter_core::ring::{Key, Position};
+use scatter_core::serving::ReadBasis;
 use scatter_wire::{Consistency, ReadSource, ReplyBody};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -159,10 +160,9 @@ impl NodeService {
         consistency: Consistency,
         depth: ReadDepth,
     ) -> Result<LocalRead, ReadError> {
-        match self.serving.read_with_lease(replica, key, depth) {
-            Ok(found) => {
-                let (replica, staleness) = (replica.clone(), Some(Duration::ZERO));
-                return Ok(LocalRead { replica, found, path: ReadSource::Lease, staleness });
+        match self.serving.read(replica, key, ReadBasis::Lease, depth) {
+            Ok((found, staleness)) => {
+                return Ok(LocalRead { replica: replica.clone(), found, path: ReadSource::Lease, staleness });
             }
             Err(ReadError::NotPermitted) => {}
             Err(other) => return Err(other),
@@ -172,7 +172,7 @@ impl NodeService {
             Consistency::Bounded { max_staleness_ms } => Some(Duration::from_millis(max_staleness_ms)),
             Consistency::Any => None,
         };
-        let (found, staleness) = self.serving.read_stale(replica, key, max_age, depth)?;
+        let (found, staleness) = self.serving.read(replica, key, ReadBasis::Stale(max_age), depth)?;
         Ok(LocalRead { replica: replica.clone(), found, path: ReadSource::Stale, staleness })
     }
 

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use scatter_core::codec::Decode as _;
 use scatter_core::group::txn::PinnedPart;
 use scatter_core::ring::Position;
+use scatter_core::serving::{ReadBasis, ReplicaRead};
 use scatter_core::txn::{MAX_LOCK_WAIT, ReadPart, ReadPurpose, TxnCommand, TxnOutcome, TxnRequest};
 use scatter_core::types::FeatureLevel;
 use scatter_wire::{Refusal, ReplyBody};
@@ -159,13 +160,12 @@ impl ServingState {
         replica: Arc<ReplicaView>,
         read: Arc<ReadPart>,
     ) -> Result<impl FnOnce() -> Result<TxnOutcome, ReadError> + use<>, ReadError> {
-        let permit =
-            replica.gate.permit_without_lease().filter(|_| self.is_current(&replica)).ok_or(ReadError::NotPermitted)?;
+        let steps = ReplicaRead::begin(ReadBasis::Confirmed, &replica.gate)?.prepare(&self.context(&replica), None)?;
         let pinned = PinnedPart::pin(&self.store, &replica.locked, &read);
         Ok(move || {
             let outcome = pinned.read(replica.group, &replica.tablets, &read, replica.stats.log_time());
-            let outcome = if replica.gate.confirms(permit) { outcome? } else { None };
-            outcome.ok_or(ReadError::NotPermitted)
+            steps.finish(&replica.gate, crate::clock::instant)?;
+            outcome?.ok_or(ReadError::NotPermitted)
         })
     }
 }

@@ -190,10 +190,10 @@ impl World {
             }
         }
         self.observer.check_ring_coverage()?;
-        self.on_txn_applied(host, &done)?;
+        self.serve_applied(host, &done)?;
         self.watch_applied(host, &done);
         self.watch_machines(host, &done)?;
-        self.notify_waiters(host, &done)?;
+        self.notify_waiters(host)?;
         let takes_over =
             |applied: &AppliedEntry| applied.entry.kind == EntryKind::TransferDecide && self.leads(host, applied.group);
         if !self.late_writes.is_empty() && done.entries.iter().any(takes_over) {

@@ -11,6 +11,7 @@ use scatter_core::applier::Applier;
 use scatter_core::entry::DiskSpace;
 use scatter_core::node::{Boot, Node, RecoverError};
 use scatter_core::readiness::CatchUpTracker;
+use scatter_core::serving::Services;
 use scatter_core::types::{GroupId, NodeId, Slot};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -75,7 +76,8 @@ impl World {
         self.observer.on_start(host, id);
         target.process = Some(Process {
             catching_up: CatchUpTracker::new(node.groups()),
-            txn: TxnService::new(&mut applier, &self.plan, clocks.instant),
+            services: Services::new(&mut applier, self.plan.coordination.map(|it| it.watch_limits), clocks.instant),
+            txn: TxnService::default(),
             node,
             applier,
             served: BTreeMap::new(),

@@ -3,22 +3,20 @@
 
 use super::{ScanReply, ScanRequest};
 use crate::history::Time;
-use crate::host::{PendingRequest, ReplicaView, Work};
+use crate::host::{PendingRequest, Process, ReplicaView, Work, leads};
 use crate::invariants::{CheckResult, require};
 use crate::plan::{MICROSECOND, MILLISECOND, SECOND};
 use crate::transport::Packet;
 use crate::txn::{POLLING_CLIENT, Response};
 use crate::world::{Event, World};
-use scatter_core::applier::ApplyOutput;
 use scatter_core::codec::Encode;
 use scatter_core::command::{Command, Condition, Operation};
 use scatter_core::effects::Reply;
-use scatter_core::group::read_gate::ReadPermit;
 use scatter_core::group::read_page;
 use scatter_core::input::Input;
 use scatter_core::ring::Key;
 use scatter_core::scan::{PageLimits, Scan};
-use scatter_core::serving::WaitQueues;
+use scatter_core::serving::{ReadBasis, ReplicaRead, Scope};
 use scatter_core::store::Store;
 use scatter_core::time::LogTime;
 use scatter_core::types::GroupId;
@@ -48,16 +46,13 @@ struct PageRead {
     group: GroupId,
     scan: Scan,
     limits: PageLimits,
-    allowed: Option<(ReplicaView, ReadPermit)>,
+    allowed: Option<(ReplicaView, ReplicaRead)>,
 }
 
 /// The scan pages and long polls in progress in one process.
 #[derive(Default, Debug)]
 pub struct ScanService {
-    /// The wait queues.
-    pub waits: WaitQueues<ReplyTo>,
-    /// The unanswered long polls. The simulator tracks them separately from the real wait queues in `waits`, in order
-    /// to check those queues.
+    /// The unanswered long polls. The simulator tracks them separately from the wait queues, in order to check those.
     open: BTreeMap<ReplyTo, (GroupId, Key, Until)>,
     is_ticking: bool,
     pages: BTreeMap<u64, PageRead>,
@@ -88,8 +83,7 @@ impl World {
                 return self.input(host, Input::Propose { request, group, command });
             }
             (ScanRequest::Page(scan, limits), Some(group)) => {
-                let served = process.served.get(&group);
-                let allowed = served.and_then(|served| Some((served.clone(), served.gate.admit(|| clock)?)));
+                let allowed = process.admit_read(group, ReadBasis::Lease, clock);
                 let (number, is_leased) = (process.scans.next_page, allowed.is_some());
                 process.scans.next_page += 1;
                 process.scans.pages.insert(number, PageRead { reply_to, group, scan, limits, allowed });
@@ -115,10 +109,13 @@ impl World {
 
     /// Handles the event loop's confirmation or rejection of a page read.
     pub(crate) fn page_answered(&mut self, host: usize, number: u64, reply: &Reply) {
+        let clock = self.hosts[host].clock.instant(self.now);
         let Some(process) = &mut self.hosts[host].process else { return };
-        let Some(paging) = process.scans.pages.get_mut(&number) else { return };
-        let served = process.served.get(&paging.group).filter(|_| matches!(reply, Reply::ReadNow { .. }));
-        paging.allowed = served.and_then(|served| Some((served.clone(), served.gate.permit_without_lease()?)));
+        let Some(page) = process.scans.pages.remove(&number) else { return };
+        let allowed = process
+            .admit_read(page.group, ReadBasis::Confirmed, clock)
+            .filter(|_| matches!(reply, Reply::ReadNow { .. }));
+        process.scans.pages.insert(number, PageRead { allowed, ..page });
         self.read_page_later(host, number);
     }
 
@@ -127,21 +124,21 @@ impl World {
         self.at(self.now + pause, Event::Page(host, self.hosts[host].epoch, number));
     }
 
-    /// Checks that the group's data has not moved within the store, and reads a scan page. Then checks with the group's
-    /// read gate that the permission to read is still valid.
+    /// Takes the remaining steps of a page read.
     pub(crate) fn read_page(&mut self, host: usize, number: u64) -> CheckResult {
-        let view = self.hosts[host].disk.store.view();
+        let (view, clock) = (self.hosts[host].disk.store.view(), self.hosts[host].clock.instant(self.now));
         let Some(process) = &mut self.hosts[host].process else { return Ok(()) };
         let Some(PageRead { reply_to, group, scan, limits, allowed }) = process.scans.pages.remove(&number) else {
             return Ok(());
         };
-        let is_current =
-            |served: &ReplicaView| process.served.get(&group).is_some_and(|it| it.tablets == served.tablets);
         let mut reply = ScanReply::Refused;
-        if let Some((served, permit)) = allowed.filter(|(served, _)| is_current(served)) {
+        if let Some((served, read)) = allowed
+            && let Ok(read) = read.prepare(&served.context(process.served.get(&group), clock), None)
+        {
             let page = read_page(&view, &served.tablets, &scan, limits, LogTime(0));
             require(21, page.is_ok(), || format!("host {host} cannot read a page: {page:?}"))?;
-            reply = page.ok().flatten().filter(|_| served.gate.confirms(permit)).map_or(reply, ScanReply::Page);
+            let is_valid = read.finish(&served.gate, || clock).is_ok();
+            reply = page.ok().flatten().filter(|_| is_valid).map_or(reply, ScanReply::Page);
         }
         self.reply_to_scan_client(host, reply_to, reply);
         Ok(())
@@ -153,31 +150,25 @@ impl World {
         let leads = matches!(&work, WaitWork::Ask(group, ..) if self.believes_it_leads(host, *group));
         let Some(process) = &mut self.hosts[host].process else { return Ok(()) };
         match work {
-            WaitWork::Leave(waiter) => process.scans.waits.leave(waiter, clocks.instant),
+            WaitWork::Leave(waiter) => process.services.waits.leave(waiter, clocks.instant),
             WaitWork::Ask(_, _, reply_to) if !leads => self.reply_to_scan_client(host, reply_to, ScanReply::Refused),
             WaitWork::Ask(group, ask, reply_to) => {
                 process.scans.open.insert(reply_to, (group, ask.key.clone(), ask.until.clone()));
-                process.scans.waits.poll(&process.applier, group, ask, reply_to, clocks);
+                process.services.waits.poll(&process.applier, group, ask, reply_to, clocks);
             }
         }
         self.wake_waiters(host)
     }
 
     pub(crate) fn believes_it_leads(&self, host: usize, group: GroupId) -> bool {
-        let node = self.hosts[host].process.as_ref().map(|process| &process.node);
-        node.is_some_and(|node| node.leadership(group).is_some_and(|(leader, _)| leader == Some(node.id())))
+        self.hosts[host].process.as_ref().is_some_and(|process| leads(&process.node, group))
     }
 
     /// Wakes the long polls affected by the applier's results.
     ///
     /// # Errors
     /// I68: a poll keeps waiting although its key has changed.
-    pub(crate) fn notify_waiters(&mut self, host: usize, done: &ApplyOutput) -> CheckResult {
-        let clock = self.hosts[host].clock.instant(self.now);
-        let Some(process) = self.hosts[host].process.as_mut().filter(|it| !it.scans.waits.is_empty()) else {
-            return Ok(());
-        };
-        process.scans.waits.on_applied(&process.applier, done, clock);
+    pub(crate) fn notify_waiters(&mut self, host: usize) -> CheckResult {
         self.wake_waiters(host)?;
         let Some(process) = &self.hosts[host].process else { return Ok(()) };
         for (group, key, until) in process.scans.open.values().filter(|it| matches!(it.2, Until::Differs { .. })) {
@@ -201,8 +192,9 @@ impl World {
         let groups = deposed(self);
         let Some(process) = &mut self.hosts[host].process else { return Ok(()) };
         process.scans.is_ticking = false;
-        groups.into_iter().for_each(|group| process.scans.waits.on_deposed(group));
-        process.scans.waits.tick(clock);
+        let Process { node, applier, services, .. } = process;
+        groups.into_iter().for_each(|group| services.on_deposed(Scope::LongPolls, applier, group, clock));
+        services.tick(Scope::LongPolls, applier, |_, group| leads(node, group), clock);
         self.wake_waiters(host)?;
         let kept = deposed(self);
         require(68, kept.is_empty(), || format!("host {host} keeps waiters of {kept:?}, which it does not lead"))
@@ -215,10 +207,10 @@ impl World {
     fn wake_waiters(&mut self, host: usize) -> CheckResult {
         let epoch = self.hosts[host].epoch;
         let Some(process) = &mut self.hosts[host].process else { return Ok(()) };
-        let scans = &mut process.scans;
-        let answers = scans.waits.take_replies();
+        let Process { scans, services, .. } = process;
+        let answers = services.waits.take_replies();
         let were_open = answers.iter().all(|(reply_to, _)| scans.open.remove(reply_to).is_some());
-        if !scans.waits.is_empty() && !std::mem::replace(&mut scans.is_ticking, true) {
+        if !services.waits.is_empty() && !std::mem::replace(&mut scans.is_ticking, true) {
             self.at(self.now + TICK, Event::Waiters(host, epoch));
         }
         for (reply_to, woken) in answers {

@@ -1,6 +1,6 @@
-//! The read path as a sequence of steps, so that the simulator can pause a reader between any two.
+//! Drives the workload's reads through the steps of [`ReplicaRead`], and may pause a reader between any two.
 
-use crate::host::{PendingRequest, ReadStep, Work};
+use crate::host::{PendingRequest, ReadStep, ReplicaView, Work};
 use crate::invariants::{CheckResult, InvariantViolation, require};
 use crate::member_reads::Reads;
 use crate::plan::{MICROSECOND, SECOND};
@@ -8,8 +8,8 @@ use crate::workload::Answer;
 use crate::world::{Event, World};
 use scatter_core::command::Found;
 use scatter_core::effects::{Refused, Reply};
-use scatter_core::group::kv;
-use scatter_core::planted::{Bug, OrBug};
+use scatter_core::group::read_served;
+use scatter_core::serving::{ReadBasis, ReplicaLookup, ReplicaRead};
 use scatter_core::store::{Store, StoreError};
 
 /// Whether a reader can take its next step immediately.
@@ -76,45 +76,33 @@ impl World {
         let store = &target.disk.store;
         let Some(process) = &mut target.process else { return Ok(Progress::Stop) };
         let Some(reader) = process.readers.get(&number) else { return Ok(Progress::Stop) };
-        let group = reader.group.or_bug(Bug::ReadIndexServesOtherGroup, || {
-            process.find(&reader.key).filter(|_| matches!(reader.step, ReadStep::Confirmed)).unwrap_or(reader.group)
-        });
+        let group = match reader.step {
+            ReadStep::Confirmed => process.replica_for(&reader.key, Some(reader.group)).unwrap_or(reader.group),
+            _ => reader.group,
+        };
+        let begin = |served: ReplicaView, basis| {
+            ReplicaRead::begin(basis, &served.gate).ok().map(|read| ReadStep::Checking(served, read))
+        };
+        let published = process.served.get(&group);
         let Some(reader) = process.readers.get_mut(&number) else { return Ok(Progress::Stop) };
         reader.group = group;
         let next = match std::mem::replace(&mut reader.step, ReadStep::AwaitingLoop) {
             ReadStep::AwaitingLoop => return Ok(Progress::Stop),
-            ReadStep::Confirmed => process.served.get(&group).and_then(|served| {
-                served.gate.permit_without_lease().map(|permit| ReadStep::CaughtUp(served.clone(), permit, None))
-            }),
-            ReadStep::New { stale } => match process.served.get(&group).cloned() {
-                Some(served) => Some(ReadStep::Found { served, stale }),
+            ReadStep::Confirmed => published.and_then(|served| begin(served.clone(), ReadBasis::Confirmed)),
+            ReadStep::New(basis) => match published {
+                Some(served) => Some(ReadStep::Found(served.clone(), basis)),
                 None => {
                     self.reject_read(host, number, Refused::NoReplica)?;
                     return Ok(Progress::Stop);
                 }
             },
-            ReadStep::Found { served, stale: true } => {
-                let fresh = served.gate.fresh();
-                served.gate.permit_without_lease().map(|permit| ReadStep::CaughtUp(served, permit, fresh))
+            ReadStep::Found(served, basis) => begin(served, basis),
+            ReadStep::Checking(served, read) if !read.is_ready() => {
+                let read = read.step(&served.context(published, clock), Some(&reader.key));
+                read.ok().map(|read| ReadStep::Checking(served, read))
             }
-            ReadStep::Found { served, stale: false } => {
-                let permit = served.gate.permit();
-                Some(ReadStep::GateRead(served, permit))
-            }
-            ReadStep::GateRead(served, permit) => {
-                permit.is_lease_valid(clock).then_some(ReadStep::LeaseChecked(served, permit))
-            }
-            ReadStep::LeaseChecked(served, permit) => {
-                served.gate.has_applied_floor().then_some(ReadStep::CaughtUp(served, permit, None))
-            }
-            ReadStep::CaughtUp(served, permit, fresh) => {
-                let current = process.served.get(&group).is_some_and(|current| current.tablets == served.tablets);
-                current
-                    .or_bug(Bug::TabletsNotChecked, || true)
-                    .then_some(ReadStep::LocationChecked(served, permit, fresh))
-            }
-            ReadStep::LocationChecked(served, permit, fresh) => {
-                if let (Some(fresh), Some(machine)) = (fresh, process.applier.machine(group)) {
+            ReadStep::Checking(served, read) => {
+                if let (Some(fresh), Some(machine)) = (read.fresh(), process.applier.machine(group)) {
                     self.observer.check_freshness(
                         group,
                         machine.state().applied,
@@ -124,12 +112,11 @@ impl World {
                 // Record whether the group's data has moved within the store since the reader looked up its location.
                 // If so, the reader's permit must fail the check in the next step.
                 let moved = process.applier.readable_tablets(group).as_ref() != Some(&served.tablets);
-                Some(ReadStep::Pinned(served, permit, store.view(), moved))
+                Some(ReadStep::Pinned(served, read, store.view(), moved))
             }
-            ReadStep::Pinned(served, permit, view, moved) => {
-                let found = kv::read(&view, &served.tablets, &reader.key);
-                let owned = served.tablets.find(&reader.key.position().0).is_some();
-                if owned && served.gate.confirms(permit) {
+            ReadStep::Pinned(served, read, view, moved) => {
+                let found = read_served(&view, &served.tablets, &reader.key).transpose();
+                if let Some(found) = found.filter(|_| read.finish(&served.gate, || clock).is_ok()) {
                     require(27, !moved, || format!("host {host} reads group {group} from an outdated location"))?;
                     return self.read_done(host, number, found);
                 }

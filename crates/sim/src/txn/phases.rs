@@ -104,6 +104,28 @@ impl World {
         (0..self.hosts.len()).try_for_each(|host| self.set_disk_space(host, DiskSpace::Enough))
     }
 
+    /// I83: transactions complete although their connections break while they wait for a lock.
+    pub(crate) fn disconnect_lock_waiters(&mut self) -> CheckResult {
+        if !self.plan.has_integrity_level() || self.txn.oracle.is_suspended {
+            return Ok(());
+        }
+        let Some(keys) = self.keys_of_two_groups()? else { return Ok(()) };
+        self.limit_apply_jitter();
+        let job = Job::unconditional(keys.map(|key| (key, Action::Delete)));
+        self.run_script(83, "a transaction cannot lock its keys", Script::Abandon(job.clone()))?;
+        let clients = [(); 3].map(|()| self.add_txn_client(Script::Once(job.clone())));
+        self.idle_for(SECOND / 2)?;
+        for process in self.hosts.iter_mut().filter_map(|host| host.process.as_mut()) {
+            self.txn.counts.count("abandoned lock waits", process.services.locks.waiting());
+            process.txn.open.values_mut().for_each(|request| request.is_abandoned = true);
+        }
+        self.run_script(83, "abandoned requests block a lock queue", Script::Once(job))?;
+        self.expect_soon(83, "a transaction does not survive a broken connection", |world| {
+            clients.iter().all(|client| world.txn.clients[*client].successes > 0)
+        })?;
+        self.finish_transactions(None)
+    }
+
     /// Starts clients that run until `until`. Unsafe recovery may leave their transactions partly applied.
     pub(crate) fn start_unchecked_txn_clients(&mut self, until: Time) {
         self.txn.oracle.is_suspended = true;
@@ -155,7 +177,7 @@ impl World {
         self.hosts[host].process.as_ref().is_some_and(|process| {
             // The table leaves out the records of a sealed range.
             let machine = process.applier.machine(group);
-            process.txn.locks.waiting() == 0
+            process.services.locks.waiting() == 0
                 && machine.is_none_or(|it| it.transactions().is_empty() && it.state().sealed().is_none())
         })
     }

@@ -3,26 +3,25 @@
 use super::calls::{Request, Response};
 use super::service::{OpenRequest, TxnWork};
 use crate::history::Time;
-use crate::host::{PendingRequest, ReplicaView, Work};
+use crate::host::{Host, PendingRequest, ReplicaView, Work};
 use crate::invariants::{CheckResult, require};
 use crate::plan::{MICROSECOND, SECOND};
 use crate::store::HostStore;
 use crate::world::{Event, World};
-use scatter_core::group::read_gate::ReadPermit;
 use scatter_core::group::read_served;
 use scatter_core::group::txn::{PinnedPage, PinnedPart};
-use scatter_core::planted::{Bug, OrBug};
 use scatter_core::ring::Key;
-use scatter_core::serving::Listing;
+use scatter_core::serving::{Listing, ReadBasis, ReadRejection, ReplicaRead};
 use scatter_core::store::map::MapView;
 use scatter_core::store::{Store, StoreError};
 use scatter_core::time::LogTime;
 use scatter_core::watch::Poll;
+use std::time::Duration;
 
 /// The progress of a read.
 #[derive(Default, Debug)]
 pub(super) struct ReadState {
-    allowed: Option<(ReplicaView, ReadPermit)>,
+    allowed: Option<(ReplicaView, ReplicaRead)>,
     /// The key that the read has found unlocked or has waited for. The read ignores newer intents on this key.
     cleared: Option<Key>,
     /// For a bounded read, a time at which the replica was up to date.
@@ -43,15 +42,13 @@ enum Step {
 
 impl World {
     pub(super) fn begin_txn_read(&mut self, host: usize, attempt: u64) -> CheckResult {
-        let target = &mut self.hosts[host];
-        let Some(process) = &mut target.process else { return Ok(()) };
-        let Some(open) = process.txn.open.get_mut(&attempt) else { return Ok(()) };
-        let (group, served) = (open.group, &process.served[&open.group]);
-        if let (Request::BoundedGet(_), Some(fresh)) = (&open.request, served.gate.fresh()) {
-            open.read.fresh = Some(target.clock.freshness_time(fresh));
-            self.continue_without_lease(host, attempt);
-        } else if let Some(permit) = served.gate.admit(|| target.clock.instant(self.now)) {
-            open.read.allowed = Some((served.clone(), permit));
+        let Some(process) = &self.hosts[host].process else { return Ok(()) };
+        let Some(open) = process.txn.open.get(&attempt) else { return Ok(()) };
+        let group = open.group;
+        if matches!(open.request, Request::BoundedGet(_)) && process.served[&group].gate.fresh().is_some() {
+            // The oracle checks the result against the replica's freshness time, so the bound itself is irrelevant.
+            self.continue_read(host, attempt, ReadBasis::Stale(Some(Duration::MAX)));
+        } else if self.admit_txn_read(host, attempt, ReadBasis::Lease) == Some(true) {
             self.schedule_read_step(host, attempt);
         } else if let Some(request) = self.register_request(host, PendingRequest::Txn(attempt)) {
             return self.input(host, self.plan.reads.input(request, group));
@@ -60,12 +57,21 @@ impl World {
     }
 
     /// Continues a read that is bounded or already confirmed.
-    pub(super) fn continue_without_lease(&mut self, host: usize, attempt: u64) {
-        let Some(process) = &mut self.hosts[host].process else { return };
-        let Some(open) = process.txn.open.get_mut(&attempt) else { return };
-        let served = process.served.get(&open.group);
-        open.read.allowed = served.and_then(|served| Some((served.clone(), served.gate.permit_without_lease()?)));
-        self.schedule_read_step(host, attempt);
+    pub(super) fn continue_read(&mut self, host: usize, attempt: u64, basis: ReadBasis) {
+        if self.admit_txn_read(host, attempt, basis).is_some() {
+            self.schedule_read_step(host, attempt);
+        }
+    }
+
+    /// Returns whether the gate admits the read, or `None` if the request has ended.
+    fn admit_txn_read(&mut self, host: usize, attempt: u64, basis: ReadBasis) -> Option<bool> {
+        let Host { process, clock, .. } = &mut self.hosts[host];
+        let process = process.as_mut()?;
+        let allowed = process.admit_read(process.txn.open.get(&attempt)?.group, basis, clock.instant(self.now));
+        let state = &mut process.txn.open.get_mut(&attempt)?.read;
+        state.fresh = allowed.as_ref().and_then(|(_, read)| read.fresh()).map(|at| clock.freshness_time(at));
+        state.allowed = allowed;
+        Some(state.allowed.is_some())
     }
 
     pub(super) fn read_listing_later(&mut self, host: usize, attempt: u64, listing: Listing<MapView>) {
@@ -86,16 +92,25 @@ impl World {
         let target = &mut self.hosts[host];
         let Some(process) = &mut target.process else { return Ok(()) };
         let Some(&OpenRequest { group, .. }) = process.txn.open.get(&attempt) else { return Ok(()) };
-        let now = process.txn.log_time(group, target.clock.instant(self.now));
+        let clock = target.clock.instant(self.now);
+        let now = process.txn.log_time(group, clock);
         let Some(open) = process.txn.open.get_mut(&attempt) else { return Ok(()) };
-        let tablets = process.served.get(&open.group).map(|current| &current.tablets);
-        let allowed = open.read.allowed.as_ref();
-        let allowed = allowed.filter(|(it, permit)| Some(&it.tablets) == tablets && it.gate.confirms(*permit));
-        let step = match open.read.listing.take() {
-            Some(listing) => listing.read().map(|reply| Step::Done(Some(Response::Watched(Box::new(reply))))),
-            None => {
-                allowed.map_or(Ok(Step::Done(None)), |(served, _)| read_step(&target.disk.store, served, open, now))
+        let step = match (open.read.listing.take(), &open.read.allowed) {
+            (Some(listing), _) => listing.read().map(|reply| Step::Done(Some(Response::Watched(Box::new(reply))))),
+            (None, Some((served, read))) => {
+                let key = match &open.request {
+                    Request::Get(key) | Request::BoundedGet(key) if open.read.cleared.is_none() => Some(key),
+                    _ => None,
+                };
+                let step = match (read.prepare(&served.context(process.served.get(&group), clock), key), &open.request)
+                {
+                    (Ok(_), _) => read_step(&target.disk.store, served, open, now),
+                    (Err(ReadRejection::Locked), Request::Get(key)) => Ok(Step::Locked(key.clone())),
+                    (Err(_), _) => Ok(Step::Done(None)),
+                };
+                read.finish(&served.gate, || clock).map_or(Ok(Step::Done(None)), |_| step)
             }
+            (None, None) => Ok(Step::Done(None)),
         };
         match step {
             Ok(Step::Confirmed(poll)) => self.queue_work(host, Work::Txn(TxnWork::Watch(attempt, poll))),
@@ -119,10 +134,6 @@ fn read_step(store: &HostStore, served: &ReplicaView, open: &OpenRequest, now: L
     Ok(match &open.request {
         Request::Get(key) | Request::BoundedGet(key) if cleared.is_some() => {
             Step::Done(read_served(&store.view(), tablets, key)?.map(|found| Response::Found(found, *fresh)))
-        }
-        Request::Get(key) if locked.contains(key) => Step::Locked(key.clone()),
-        Request::BoundedGet(key) if locked.contains(key).or_bug(Bug::BoundedReadIgnoresIntent, || false) => {
-            Step::Done(None)
         }
         Request::Get(key) | Request::BoundedGet(key) => Step::Unlocked(key.clone()),
         Request::Part(part) => {

@@ -5,24 +5,21 @@ use super::calls::{OpenCall, Request, Response, Sender};
 use super::cuts::PinnedViews;
 use super::reads::ReadState;
 use crate::history::Time;
-use crate::host::{PendingRequest, Work};
-use crate::invariants::CheckResult;
-use crate::plan::{MILLISECOND, Plan, SECOND};
+use crate::host::{PendingRequest, Process, Work, leads};
+use crate::invariants::{CheckResult, require};
+use crate::plan::{MILLISECOND, SECOND};
 use crate::scan_clients::serving::WaitWork;
-use crate::store::HostStore;
 use crate::transport::Packet;
 use crate::world::{Event, World};
 use bytes::Bytes;
-use scatter_core::applier::{Applier, ApplyOutput};
+use scatter_core::applier::ApplyOutput;
 use scatter_core::codec::Decode;
 use scatter_core::command::{CommandOutcome, Outcome};
 use scatter_core::effects::Reply;
 use scatter_core::group::GroupState;
 use scatter_core::input::Input;
-use scatter_core::node::Node;
 use scatter_core::ring::{Key, Position};
-use scatter_core::serving::{LockQueues, Resolver, Wake, WatchServer};
-use scatter_core::store::map::MapView;
+use scatter_core::serving::{ReadBasis, Scope, Wake};
 use scatter_core::time::{Instant, LogTime, nanos};
 use scatter_core::txn::{MAX_LOCK_WAIT, TxnCommand, TxnOutcome};
 use scatter_core::types::GroupId;
@@ -63,15 +60,13 @@ pub(super) struct OpenRequest {
     /// The end of waiting for locks.
     wait_until: Instant,
     pub(super) read: ReadState,
+    /// True if the sender's connection has broken.
+    pub(super) is_abandoned: bool,
 }
 
 /// The transaction state of one process.
-#[derive(Debug)]
+#[derive(Default, Debug)]
 pub struct TxnService {
-    pub(super) locks: LockQueues<u64>,
-    resolver: Resolver,
-    /// `None` in runs without watches, whose schedules its timer would change.
-    pub(super) watches: Option<WatchServer<u64, MapView>>,
     pub(super) pinned: PinnedViews,
     pub(super) open: BTreeMap<u64, OpenRequest>,
     /// The log time of each group's last entry, and the time at which it was applied.
@@ -81,26 +76,10 @@ pub struct TxnService {
 }
 
 impl TxnService {
-    pub(crate) fn new(applier: &mut Applier<HostStore>, plan: &Plan, now: Instant) -> Self {
-        Self {
-            locks: LockQueues::default(),
-            resolver: Resolver::new(applier, now),
-            watches: plan.coordination.map(|plan| WatchServer::new(applier, plan.watch_limits, now)),
-            pinned: PinnedViews::default(),
-            open: BTreeMap::new(),
-            clocks: BTreeMap::new(),
-            timer: None,
-        }
-    }
-
     /// Estimates a group's current log time, as a node does.
     pub(super) fn log_time(&self, group: GroupId, now: Instant) -> LogTime {
         self.clocks.get(&group).map_or(LogTime(0), |(time, at)| time.after_micros(nanos(now.since(*at)) / 1_000))
     }
-}
-
-fn leads(node: &Node, group: GroupId) -> bool {
-    node.leadership(group).is_some_and(|(leader, _)| leader == Some(node.id()))
 }
 
 impl World {
@@ -132,10 +111,11 @@ impl World {
         };
         let wait = if let Request::Command(_, wait) = &request { Duration::from_nanos(*wait) } else { MAX_LOCK_WAIT };
         let (wait_until, read) = (clock.after(wait), ReadState::default());
-        process.txn.open.insert(attempt, OpenRequest { from, group, request: request.clone(), wait_until, read });
+        let open = OpenRequest { from, group, request: request.clone(), wait_until, read, is_abandoned: false };
+        process.txn.open.insert(attempt, open);
         let is_prepare = |it: &Bytes| matches!(TxnCommand::from_all(it.clone()), Ok(TxnCommand::Prepare { .. }));
         match request {
-            Request::Command(command, _) if process.txn.locks.waiting() > 0 && is_prepare(&command) => {
+            Request::Command(command, _) if process.services.locks.waiting() > 0 && is_prepare(&command) => {
                 self.queue_work(host, Work::Txn(TxnWork::Admit(attempt, command)));
             }
             // Unlike a real node, propose even below the feature level, to test the state machine's own check.
@@ -160,6 +140,7 @@ impl World {
     /// Answers an open request.
     pub(crate) fn respond(&mut self, host: usize, attempt: u64, response: Response) {
         if let Some(open) = self.hosts[host].process.as_mut().and_then(|process| process.txn.open.remove(&attempt)) {
+            let response = if open.is_abandoned { Response::Lost } else { response };
             self.send(host, open.from, Packet::TxnResponse { attempt, response }, false);
         }
     }
@@ -167,7 +148,7 @@ impl World {
     /// Handles a reply of the event loop.
     pub(crate) fn on_txn_reply(&mut self, host: usize, attempt: u64, reply: &Reply) {
         match reply {
-            Reply::ReadNow { .. } => self.continue_without_lease(host, attempt),
+            Reply::ReadNow { .. } => self.continue_read(host, attempt, ReadBasis::Confirmed),
             Reply::Refused(_) => self.respond(host, attempt, Response::Refused),
             _ => self.respond(host, attempt, Response::Lost),
         }
@@ -180,7 +161,7 @@ impl World {
         let Some(&OpenRequest { group, wait_until, .. }) = process.txn.open.get(&attempt) else { return Ok(()) };
         let response = match outcome {
             CommandOutcome::Blocked(command) => {
-                process.txn.locks.park(&process.applier, group, &command, attempt, wait_until.since(clock), clock);
+                process.services.locks.park(&process.applier, group, &command, attempt, wait_until.since(clock), clock);
                 return self.flush_txn_service(host);
             }
             CommandOutcome::Txn(outcome) => Response::Txn(group, outcome),
@@ -194,23 +175,23 @@ impl World {
         Ok(())
     }
 
-    /// Passes an output of the applier to the oracle, the lock queues and the resolver.
-    pub(crate) fn on_txn_applied(&mut self, host: usize, output: &ApplyOutput) -> CheckResult {
+    /// Passes an output of the applier to the services and the oracle.
+    pub(crate) fn serve_applied(&mut self, host: usize, output: &ApplyOutput) -> CheckResult {
+        let clock = self.hosts[host].clock.instant(self.now);
+        let Some(Process { node, applier, services, txn, .. }) = &mut self.hosts[host].process else { return Ok(()) };
+        if self.plan.has_integrity_level() {
+            services.resolver.set_fenced(node.fenced_count(), clock);
+        }
+        services.on_applied(applier, output, |_, group| leads(node, group), clock);
+        services.feed_watches(applier, output, clock);
         if !self.plan.has_transactions() {
             return Ok(());
         }
+        let states = output.entries.iter().filter_map(|entry| applier.state(entry.group));
+        txn.clocks.extend(states.map(|state| (state.group, (state.log_time, clock))));
         self.observe_entries(host, output)?;
         self.observe_cut_commands(host, output)?;
-        self.feed_watches(host, output)?;
-        let clock = self.hosts[host].clock.instant(self.now);
-        let Some(process) = &mut self.hosts[host].process else { return Ok(()) };
-        let states = output.entries.iter().filter_map(|entry| process.applier.state(entry.group));
-        process.txn.clocks.extend(states.map(|state| (state.group, (state.log_time, clock))));
-        process.txn.locks.on_applied(&process.applier, output, clock);
-        if self.plan.has_integrity_level() {
-            process.txn.resolver.set_fenced(process.node.fenced_count(), clock);
-        }
-        process.txn.resolver.on_applied(&process.applier, output, |group| leads(&process.node, group), clock);
+        self.observe_feeds(host, output)?;
         self.flush_txn_service(host)
     }
 
@@ -229,47 +210,44 @@ impl World {
     pub(crate) fn run_txn_work(&mut self, host: usize, work: TxnWork) -> CheckResult {
         let clock = self.hosts[host].clock.instant(self.now);
         let Some(process) = &mut self.hosts[host].process else { return Ok(()) };
-        let (TxnService { locks, resolver, watches, open, .. }, applier) = (&mut process.txn, &mut process.applier);
+        let Process { node, applier, services, txn: TxnService { open, .. }, .. } = process;
         match work {
             TxnWork::Admit(attempt, command) => {
                 let OpenRequest { group, wait_until, .. } = open[&attempt];
-                locks.admit(applier, group, command, attempt, wait_until.since(clock), clock);
+                services.locks.admit(applier, group, command, attempt, wait_until.since(clock), clock);
             }
             TxnWork::ParkRead(attempt, key) => {
                 let OpenRequest { group, wait_until, .. } = open[&attempt];
-                locks.park_read(applier, group, key, attempt, wait_until.since(clock), clock);
+                services.locks.park_read(applier, group, key, attempt, wait_until.since(clock), clock);
             }
-            TxnWork::Delivery(token, outcome) => resolver.on_delivery(token, outcome, clock),
+            TxnWork::Delivery(token, outcome) => services.resolver.on_delivery(token, outcome, clock),
             TxnWork::Watch(attempt, poll) => {
-                if let Some(server) = watches {
-                    server.poll(applier, open[&attempt].group, *poll, attempt, clock);
-                }
+                services.watches.poll(applier, open[&attempt].group, *poll, attempt, clock)
             }
-            TxnWork::Subscribe(request) => watches.iter_mut().for_each(|it| it.subscribe(applier, &request, clock)),
+            TxnWork::Subscribe(request) => services.watches.subscribe(applier, &request, clock),
             TxnWork::Tick => {
-                let groups = open.values().map(|request| request.group);
-                for group in groups.filter(|group| !leads(&process.node, *group)) {
-                    locks.on_deposed(group);
-                    watches.iter_mut().for_each(|server| server.on_deposed(applier, group, clock));
+                for group in open.values().map(|request| request.group).filter(|group| !leads(node, *group)) {
+                    services.on_deposed(Scope::Others, applier, group, clock);
                 }
-                watches.iter_mut().for_each(|server| server.tick(applier, clock));
-                locks.tick(applier, clock);
-                resolver.tick(applier, |group| leads(&process.node, group), clock);
+                services.tick(Scope::Others, applier, |_, group| leads(node, group), clock);
             }
         }
         self.flush_txn_service(host)
     }
 
     /// Sends the resolver's calls, continues the requests whose wait has ended, expires cuts, and sets the timer.
+    /// I83: the lock queues propose no command whose sender has disconnected.
     pub(crate) fn flush_txn_service(&mut self, host: usize) -> CheckResult {
         self.answer_watches(host);
         let target = &mut self.hosts[host];
         let Some(process) = &mut target.process else { return Ok(()) };
-        let (service, next_expiry) = (&mut process.txn, process.applier.expire_cuts(target.clock.instant(self.now)));
-        let (epoch, calls, woken) = (target.epoch, service.resolver.take_calls(), service.locks.take_woken());
-        let next_poll = service.watches.as_ref().and_then(WatchServer::deadline);
-        let deadline =
-            [service.locks.deadline(), service.resolver.deadline(), next_expiry, next_poll].into_iter().flatten().min();
+        let (Process { applier, services, txn: service, .. }, clock) = (process, target.clock.instant(self.now));
+        let is_abandoned = |attempt: &u64| service.open.get(attempt).is_some_and(|open| open.is_abandoned);
+        let woken = services.take_woken(applier, is_abandoned, || clock);
+        let wasted = woken.iter().find(|(_, attempt, wake)| matches!(wake, Wake::Propose(_)) && is_abandoned(attempt));
+        require(83, wasted.is_none(), || format!("host {host} gives its turn to an abandoned request: {wasted:?}"))?;
+        let (epoch, calls) = (target.epoch, services.resolver.take_calls());
+        let deadline = services.deadline(Scope::Others).into_iter().chain(applier.expire_cuts(clock)).min();
         let due = deadline.map(|deadline| target.clock.when(deadline, self.now).max(self.now + MILLISECOND));
         if let Some(due) = due.filter(|due| service.timer.is_none_or(|timer| *due < timer)) {
             service.timer = Some(due);
@@ -282,7 +260,7 @@ impl World {
         for (group, attempt, wake) in woken {
             match wake {
                 Wake::Propose(command) => self.propose_attempt(host, group, attempt, command)?,
-                Wake::Read => self.continue_without_lease(host, attempt),
+                Wake::Read => self.continue_read(host, attempt, ReadBasis::Confirmed),
                 Wake::Rejected => self.respond(host, attempt, Response::Txn(group, TxnOutcome::Blocked)),
             }
         }

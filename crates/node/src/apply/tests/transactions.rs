@@ -3,6 +3,7 @@
 use super::*;
 use crate::serving::{Leadership, ReadDepth, ReadError};
 use crate::storage::rocks::check_format;
+use scatter_core::serving::{ReadBasis, Resolver};
 use scatter_core::txn::{self, Action, Branch, Decision, Part, Step, StepKind, TxnCommand, TxnId, TxnOutcome};
 use scatter_core::types::{Ballot, ClientId, FeatureLevel};
 
@@ -85,10 +86,11 @@ fn only_unbounded_stale_read_passes_a_lock() {
     let replica = serving.group(TARGET).unwrap();
     replica.gate.publish(Slot(0), crate::clock::instant().after(HOUR));
     replica.gate.set_fresh(crate::clock::instant());
-    assert_eq!(serving.read_with_lease(&replica, &key(), ReadDepth::Disk), Err(ReadError::NotPermitted));
-    assert_eq!(serving.read_confirmed(&replica, &key(), ReadDepth::Disk), Err(ReadError::NotPermitted));
-    assert_eq!(serving.read_stale(&replica, &key(), Some(HOUR), ReadDepth::Disk), Err(ReadError::NotPermitted));
-    assert_eq!(serving.read_stale(&replica, &key(), None, ReadDepth::Disk), Ok((None, None)));
+    let read = |basis| serving.read(&replica, &key(), basis, ReadDepth::Disk);
+    for basis in [ReadBasis::Lease, ReadBasis::Confirmed, ReadBasis::Stale(Some(HOUR))] {
+        assert_eq!(read(basis), Err(ReadError::NotPermitted), "{basis:?}");
+    }
+    assert_eq!(read(ReadBasis::Stale(None)), Ok((None, None)));
 }
 
 #[test]
@@ -131,7 +133,8 @@ fn deposed_leader_redirects_waiting_and_new_requests() {
 fn resolver_runs_on_a_thread_that_is_never_idle() {
     let Fixture { mut worker, _directory } = Fixture::locked();
     let (sender, mut calls) = unbounded_channel();
-    (worker.resolver, worker.resolver_calls) = (Resolver::new(&worker.applier, crate::clock::instant()), sender);
+    (worker.services.resolver, worker.resolver_calls) =
+        (Resolver::new(&worker.applier, crate::clock::instant()), sender);
     let (jobs, work) = channel();
     jobs.send((Instant::now(), Job::Ingested)).unwrap();
     drop(jobs);
@@ -155,7 +158,7 @@ fn abandoned_prepares_do_not_delay_the_next_waiter() {
     let mut fixture = Fixture::locked();
     let [_, _, _answer] = [2, 3, 4].map(|sequence| fixture.submit(commands(vec![prepare(sequence)]), HOUR));
     fixture.apply(TARGET, commands(vec![fixture.resolution()]));
-    assert_eq!((fixture.take_proposals(), fixture.worker.locks.waiting()), (1, 0));
+    assert_eq!((fixture.take_proposals(), fixture.worker.services.locks.waiting()), (1, 0));
 }
 
 #[test]

@@ -27,7 +27,7 @@ fn poll(fixture: &mut Fixture) -> oneshot::Receiver<Result<Served<RocksView>, Re
 fn deposed_leader_answers_its_polls_and_redirects_new_ones() {
     let mut fixture = leader();
     let mut parked = poll(&mut fixture);
-    assert_eq!(fixture.worker.watches.polls(), 1);
+    assert_eq!(fixture.worker.services.watches.polls(), 1);
     fixture.set_leader(NodeId(2));
     fixture.worker.on_deposed(TARGET);
     assert!(parked.try_recv().unwrap().is_ok());

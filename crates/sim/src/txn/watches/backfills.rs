@@ -7,7 +7,7 @@ use crate::world::World;
 
 impl World {
     pub(super) fn send_fetches(&mut self, host: usize) {
-        let server = self.hosts[host].process.as_mut().and_then(|process| process.txn.watches.as_mut());
+        let server = self.hosts[host].process.as_mut().map(|process| &mut process.services.watches);
         for fetch in server.map(|server| server.take_fetches()).unwrap_or_default() {
             if let Some(&to) = self.directory.get(&fetch.voter.node) {
                 let request = BackfillMessage::Request(self.hosts[host].epoch, fetch);
@@ -20,7 +20,7 @@ impl World {
         self.note([57, host as u64, 2], || format!("host {host} handles {message:?} of host {from}"));
         let (clock, current) = (self.hosts[host].clock.instant(self.now), self.hosts[host].epoch);
         let Some(process) = &mut self.hosts[host].process else { return Ok(()) };
-        let Some(server) = &mut process.txn.watches else { return Ok(()) };
+        let server = &mut process.services.watches;
         match message {
             BackfillMessage::Request(epoch, fetch) => {
                 let page = server.history(&process.applier, &fetch.request, clock);
@@ -37,7 +37,7 @@ impl World {
 
     /// Returns true if a host runs, and has copied the history that it lost.
     pub(super) fn has_watch_history(&self, host: usize) -> bool {
-        let server = self.hosts[host].process.as_ref().and_then(|process| process.txn.watches.as_ref());
+        let server = self.hosts[host].process.as_ref().map(|process| &process.services.watches);
         server.is_some_and(|server| server.restoring().next().is_none())
     }
 }

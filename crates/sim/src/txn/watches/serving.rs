@@ -10,24 +10,19 @@ use scatter_core::serving::Served;
 use scatter_core::watch::Subscription;
 
 impl World {
-    /// Passes an output of the applier to the watch server. I96: the feeds stay within their limit.
-    pub(in crate::txn) fn feed_watches(&mut self, host: usize, output: &ApplyOutput) -> CheckResult {
-        let clock = self.hosts[host].clock.instant(self.now);
-        let (Some(process), Some(plan)) = (&mut self.hosts[host].process, self.plan.coordination) else {
-            return Ok(());
-        };
-        let Some(server) = &mut process.txn.watches else { return Ok(()) };
-        server.on_applied(&mut process.applier, output, clock);
+    /// Records a loss of history. I96: the feeds stay within their limit.
+    pub(in crate::txn) fn observe_feeds(&mut self, host: usize, output: &ApplyOutput) -> CheckResult {
+        let (Some(process), Some(plan)) = (&self.hosts[host].process, self.plan.coordination) else { return Ok(()) };
         if output.inputs.iter().any(|input| matches!(input, Input::Installed { .. })) {
             self.txn.watches.history_lost_at = self.now;
         }
-        let bytes = server.history_bytes();
+        let bytes = process.services.watches.history_bytes();
         require(96, bytes <= plan.watch_limits.history_bytes, || format!("host {host} keeps {bytes} bytes of changes"))
     }
 
     pub(in crate::txn) fn answer_watches(&mut self, host: usize) {
         self.send_fetches(host);
-        let server = self.hosts[host].process.as_mut().and_then(|process| process.txn.watches.as_mut());
+        let server = self.hosts[host].process.as_mut().map(|process| &mut process.services.watches);
         for (attempt, served) in server.map(|server| server.take_replies()).unwrap_or_default() {
             match served {
                 Ok(Served::Reply(reply)) => self.respond(host, attempt, Response::Watched(Box::new(reply))),
