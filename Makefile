@@ -40,6 +40,8 @@ QUICK := $(if $(filter 1,$(OPTIMISE)),,$(patsubst %,--config profile.%.opt-level
 BUILD_TESTS := $(CARGO) build --workspace --bins --tests --example transfer
 WITH_PROGRAMS := SCATTER_PROGRAMS="$(abspath $(TARGET))/debug"
 NEXTEST := cargo nextest --version >/dev/null 2>&1
+# Process tests mostly wait, so more tests run at once than there are cores.
+export NEXTEST_TEST_THREADS ?= $(shell echo $$(($$(getconf _NPROCESSORS_ONLN) + 2)))
 
 INTERFACE := python3 -B crates/dev/e2e/interface/interface.py
 
@@ -110,7 +112,7 @@ package: deps ## Writes the Debian package into dist/
 	@exec scripts/package.sh $(ARGS)
 
 settings: deps ## Generates the settings reference and the chart's schema from the sample settings
-	WRITE_SETTINGS=1 cargo test -q -p scatter-service --test settings_reference
+	WRITE_SETTINGS=1 cargo test -q -p scatter-service --test main settings_reference
 
 manifests: ## Generates k8s/manifests and the values table from the Helm chart
 	@exec scripts/chart.sh write
@@ -224,7 +226,7 @@ script-test: deps ## Tests the CI runner, the build scripts and the Compose file
 	@python=$$(scripts/python.sh k8s/tests/requirements.txt); \
 	    exec "$$python/python" -B -m pytest -q -p no:cacheprovider scripts/tests $(ARGS)
 
-unified: build-tests ## Checks that `make run` and `make test` compile nothing twice
+unified: build-tests ## Checks that `make run` and `make test` share their third-party crates
 	@if $(CARGO) build $(PROGRAMS) 2>&1 | grep Compiling | grep -v scatter-unify; then \
 	    echo "unified: the above were compiled twice; crates/dev/unify/Cargo.toml lacks a feature"; exit 1; \
 	fi
@@ -238,7 +240,8 @@ shellcheck: deps-lint
 clippy: deps-lint
 	$(CARGO) clippy --workspace --all-targets -- -D warnings
 	$(CARGO) clippy --workspace --test upgrade --test external --bins --features scatter-fuzz/fuzz -- -D warnings
-	$(CARGO) clippy -p scatter-sim -p scatter-core --all-targets --features scatter-sim/planted -- -D warnings
+	$(CARGO) clippy -p scatter-sim -p scatter-core -p scatter-protocol --all-targets \
+	    --features scatter-sim/planted -- -D warnings
 
 doc: deps
 	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --workspace --no-deps

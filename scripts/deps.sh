@@ -2,7 +2,7 @@
 # Checks the build dependencies, and installs missing ones from Debian.
 #
 #   scripts/deps.sh         for building: cargo, a C++ compiler, libclang, flock
-#   scripts/deps.sh test    zstd and jq as well, with which the tests read backups
+#   scripts/deps.sh test    zstd, jq and ps as well
 #   scripts/deps.sh lint    rustfmt, clippy and shellcheck as well
 #
 #   CXX             the C++ compiler (default: c++)
@@ -92,6 +92,7 @@ check_packages() {
 check_test() {
     local program missing=()
     for program in zstd jq; do command -v $program >/dev/null || missing+=("$program"); done
+    command -v ps >/dev/null || missing+=(procps)
     [ ${#missing[@]} = 0 ] || install_packages "${missing[@]}"
 }
 

@@ -1,15 +1,11 @@
 //! Tests the client against fake nodes: leader changes, rejections, crashes, frozen nodes, lost connections and reused
 //! addresses.
 
-#[path = "against_fakes/cuts.rs"]
 mod cuts;
-mod fake;
-#[path = "against_fakes/stalled.rs"]
 mod stalled;
-#[path = "against_fakes/txn.rs"]
 mod txn;
 
-use fake::{Cluster, Fault, GROUP, InProcessNode, TIMES};
+use crate::fake::{Cluster, Fault, GROUP, InProcessNode, TIMES};
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use scatter_client::{

@@ -1,18 +1,11 @@
 //! Tests the `scatterctl` binary against a mock HTTP server with scripted responses.
 
-#[path = "command_line/bulk.rs"]
 mod bulk;
-#[path = "command_line/coordination.rs"]
 mod coordination;
-#[path = "command_line/credentials.rs"]
 mod credentials;
-#[path = "command_line/import.rs"]
 mod import;
-#[path = "command_line/lock.rs"]
 mod lock;
-#[path = "command_line/txn.rs"]
 mod txn;
-#[path = "command_line/unix.rs"]
 mod unix;
 
 use axum::Router;

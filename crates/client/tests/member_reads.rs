@@ -1,8 +1,6 @@
 //! Tests the routing of linearizable reads with zones, hot groups, old nodes and failing followers.
 
-mod fake;
-
-use fake::{Cluster, GROUP};
+use crate::fake::{Cluster, GROUP};
 use scatter_client::{Client, ClientConfig, Key, NodeId, ReadOptions, ReadPath, Scan, ScanOptions, WriteOptions};
 use scatter_wire::ReadSource;
 use std::collections::BTreeSet;

@@ -1,4 +1,4 @@
-//! The messages between nodes. `docs/internals/messages.md` lists them with their senders and handlers.
+//! The messages between nodes. `docs/internals/messages.md` lists them by protocol.
 //!
 //! Messages may be lost, duplicated, delayed and reordered. Every message between replicas names the group, node and
 //! incarnation of both ends.

@@ -1,12 +1,9 @@
 //! Tests of a small cluster on a reliable network: elections, writes, membership changes and admin operations.
 
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
-
-mod harness;
 mod holds;
 
+use crate::harness::Cluster;
 use bytes::Bytes;
-use harness::Cluster;
 use scatter_core::command::Outcome;
 use scatter_core::effects::{Refused, Reply};
 use scatter_core::group::{GroupState, StateMachine};
@@ -71,7 +68,7 @@ fn former_leader_keeps_staleness_bound() {
     let group = cluster.group();
     let gate = cluster.process(leader).node.read_gate(group).unwrap();
     let fresh = gate.fresh().expect("a former leader has a staleness bound");
-    let lease = harness::config(leader).lease;
+    let lease = crate::harness::config(leader).lease;
     assert!(fresh.after(lease) >= left && fresh <= left.after(lease), "{fresh:?} {left:?}");
 }
 
@@ -88,7 +85,7 @@ fn change_with_stale_version_is_rejected() {
     let seen = members(&mut cluster).version;
     let order = |cluster: &mut Cluster, remove: char| {
         let request = cluster.request("membership change");
-        let remove = vec![harness::id(remove)];
+        let remove = vec![crate::harness::id(remove)];
         cluster.input(leader, Input::ChangeMembers { request, group, add: Vec::new(), remove, version: Some(seen) });
         cluster.run(300);
         cluster.replies.get(&request).cloned()
@@ -109,10 +106,10 @@ fn change_with_stale_version_is_rejected() {
 fn with_slow_snapshot() -> (Cluster, char) {
     let mut cluster = Cluster::empty();
     for letter in "ABCD".chars() {
-        let mut config = harness::config(letter);
+        let mut config = crate::harness::config(letter);
         (config.snapshot_chunk_bytes, config.log_retain_slots) = (256, 0);
         config.change_timeout = Duration::from_millis(250);
-        cluster.add(letter, harness::address(letter), if letter == 'D' { "" } else { "ABC" }, "ABC", config);
+        cluster.add(letter, crate::harness::address(letter), if letter == 'D' { "" } else { "ABC" }, "ABC", config);
         cluster.start(letter);
     }
     cluster.quiet = true;
@@ -159,8 +156,8 @@ fn change_times_out_on_stalled_learner() {
 fn unknown_operation_is_reported_aborted_after_quorum_check() {
     let mut cluster = Cluster::empty();
     for letter in "ABC".chars() {
-        let config = Config { read_mode: ReadMode::Quorum, ..harness::config(letter) };
-        cluster.add(letter, harness::address(letter), "ABC", "ABC", config);
+        let config = Config { read_mode: ReadMode::Quorum, ..crate::harness::config(letter) };
+        cluster.add(letter, crate::harness::address(letter), "ABC", "ABC", config);
     }
     "ABC".chars().for_each(|letter| cluster.start(letter));
     cluster.quiet = true;
@@ -171,7 +168,7 @@ fn unknown_operation_is_reported_aborted_after_quorum_check() {
     let other = if leader == 'A' { 'B' } else { 'A' };
     let answers = |cluster: &mut Cluster| {
         let envelope = GroupEnvelope { from: requester, to: own, message: GroupMessage::QueryOutcome { operation } };
-        let input = Input::Message { from: harness::id(other), message: PeerMessage::Group { envelope } };
+        let input = Input::Message { from: crate::harness::id(other), message: PeerMessage::Group { envelope } };
         cluster.quiet = false;
         cluster.input(leader, input);
         cluster.run(20);

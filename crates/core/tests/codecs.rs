@@ -1,7 +1,5 @@
 //! Property tests of the wire and disk formats: values round-trip, and invalid input never causes a panic.
 
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
-
 mod between_groups;
 
 use bytes::{BufMut, Bytes, BytesMut};

@@ -1,7 +1,5 @@
 //! Tests that the applier counts a group's keys and bytes incrementally, while it keeps applying entries.
 
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
-
 use bytes::Bytes;
 use scatter_core::Input;
 use scatter_core::applier::Applier;

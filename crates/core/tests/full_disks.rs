@@ -1,12 +1,8 @@
 //! Tests with full disks. An entry that blocks a delete or a membership change must either be written into the log's
 //! reserved disk space (the reserve) or be abandoned.
 
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
-
-mod harness;
-
+use crate::harness::Cluster;
 use bytes::Bytes;
-use harness::Cluster;
 use scatter_core::command::Outcome;
 use scatter_core::effects::{Refused, Reply};
 use scatter_core::entry::DiskSpace;
@@ -168,8 +164,8 @@ fn configuration_is_not_proposed_if_backlog_exceeds_reserve() {
 fn backlog_includes_evicted_entries() {
     let mut cluster = Cluster::empty();
     for letter in "ABC".chars() {
-        let config = Config { log_memory_bytes: 1 << 10, ..harness::config(letter) };
-        cluster.add(letter, harness::address(letter), "ABC", "ABC", config);
+        let config = Config { log_memory_bytes: 1 << 10, ..crate::harness::config(letter) };
+        cluster.add(letter, crate::harness::address(letter), "ABC", "ABC", config);
     }
     "ABC".chars().for_each(|letter| cluster.start(letter));
     cluster.quiet = true;

@@ -1,10 +1,6 @@
 //! Tests of a leader whose proposal queue is full.
 
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
-
-mod harness;
-
-use harness::Cluster;
+use crate::harness::Cluster;
 use scatter_core::codec::Encode;
 use scatter_core::effects::{Refused, Reply};
 use scatter_core::ring::Key;
@@ -16,8 +12,8 @@ use scatter_core::{Config, Input};
 fn commands_that_finish_transactions_have_bounded_headroom() {
     let mut cluster = Cluster::empty();
     cluster.quiet = true;
-    let config = Config { queue_commands: 3, pipeline_entries: 1, ..harness::config('A') };
-    cluster.add('A', harness::address('A'), "A", "A", config);
+    let config = Config { queue_commands: 3, pipeline_entries: 1, ..crate::harness::config('A') };
+    cluster.add('A', crate::harness::address('A'), "A", "A", config);
     cluster.start('A');
     cluster.run(1500);
     cluster.hold_fsync('A', true);

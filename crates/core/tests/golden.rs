@@ -62,13 +62,9 @@
 //! G is a group such as `g2`, and defaults to `g1`. SIDE is `before` or `after`. POSITION is hexadecimal, or `at:x` for
 //! the position of key x. In a network rule, `*` matches every node.
 
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
-
-mod harness;
-
-use harness::disk::{Disk, copy_store};
-use harness::network::{Fate, Rule};
-use harness::{Cluster, address, config, render};
+use crate::harness::disk::{Disk, copy_store};
+use crate::harness::network::{Fate, Rule};
+use crate::harness::{Cluster, address, config, render};
 use scatter_core::entry::DiskSpace;
 use scatter_core::ops::admin::{AdminOperation, Side};
 use scatter_core::policy::GroupLoad;
@@ -249,7 +245,7 @@ impl Runner {
                 nodes.iter().for_each(|node| cluster.process(node_letter(node)).node.seek_far_links(true))
             }
             ["degraded", node, slow] => {
-                cluster.process(node_letter(node)).node.note_degraded([harness::id(node_letter(slow))].into())
+                cluster.process(node_letter(node)).node.note_degraded([crate::harness::id(node_letter(slow))].into())
             }
             ["status"] => self.status(),
             ["fsync-latency", ms] => cluster.sync_ms = ms.parse().unwrap(),
@@ -260,7 +256,7 @@ impl Runner {
                 cluster.bounded_read(node_letter(node), group, key);
             }
             ["fence", node, fenced @ ..] => {
-                let nodes = fenced.iter().map(|letter| harness::id(node_letter(letter))).collect();
+                let nodes = fenced.iter().map(|letter| crate::harness::id(node_letter(letter))).collect();
                 cluster.fence(node_letter(node), "fence", nodes);
             }
             [
@@ -314,7 +310,7 @@ impl Runner {
                 cluster.reshape(node, group, &label(), AdminOperation::Transfer { from: side(from), boundary: None });
             }
             ("recover", survivors) => {
-                let survivors = survivors.iter().map(|letter| harness::id(node_letter(letter))).collect();
+                let survivors = survivors.iter().map(|letter| crate::harness::id(node_letter(letter))).collect();
                 cluster.recover(node, group, &label(), survivors);
             }
             ("repartition", [from, to]) => {

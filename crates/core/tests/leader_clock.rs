@@ -1,12 +1,8 @@
 //! Tests of the leader's timers and of log time: key expiry and step-down under load, outages and range transfers.
 
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
-
-mod harness;
-
+use crate::harness::Cluster;
+use crate::harness::network::{Fate, Rule};
 use bytes::Bytes;
-use harness::Cluster;
-use harness::network::{Fate, Rule};
 use scatter_core::codec::Encode;
 use scatter_core::command::{Command, Condition, Operation};
 use scatter_core::ops::admin::{AdminOperation, Side};
@@ -26,8 +22,8 @@ fn bootstrap_at(feature_level: FeatureLevel, read_mode: ReadMode) -> (Cluster, c
     let mut cluster = Cluster::empty();
     cluster.quiet = true;
     for letter in "ABC".chars() {
-        let config = Config { read_mode, feature_level, ..harness::config(letter) };
-        cluster.add(letter, harness::address(letter), "ABC", "ABC", config);
+        let config = Config { read_mode, feature_level, ..crate::harness::config(letter) };
+        cluster.add(letter, crate::harness::address(letter), "ABC", "ABC", config);
     }
     "ABC".chars().for_each(|letter| cluster.start(letter));
     cluster.run(1500);
@@ -194,8 +190,8 @@ fn ttl_keeps_running_during_undecided_transfer() {
 #[test]
 fn member_removal_waits_until_source_knows_outcome() {
     let (mut cluster, leader, source, _) = two_groups();
-    let config = Config { feature_level: FeatureLevel::APPLY_FIXES, ..harness::config('D') };
-    cluster.add('D', harness::address('D'), "", "ABC", config);
+    let config = Config { feature_level: FeatureLevel::APPLY_FIXES, ..crate::harness::config('D') };
+    cluster.add('D', crate::harness::address('D'), "", "ABC", config);
     cluster.start('D');
     let [down, other]: [char; 2] = "CBA".chars().filter(|node| *node != leader).collect::<Vec<_>>().try_into().unwrap();
     cluster.hold_apply(down, true);
@@ -205,7 +201,7 @@ fn member_removal_waits_until_source_knows_outcome() {
     let target = cluster.group();
     let votes = |cluster: &mut Cluster, node| {
         let members = cluster.process(leader).applier.state(target).unwrap().configuration.clone();
-        members.is_voter(ReplicaName { group: target, node: harness::id(node), incarnation: Incarnation(1) })
+        members.is_voter(ReplicaName { group: target, node: crate::harness::id(node), incarnation: Incarnation(1) })
     };
     cluster.run(1_000);
     let change = cluster.change_in(leader, target, "D", &other.to_string());
@@ -226,8 +222,8 @@ fn member_removal_waits_until_source_knows_outcome() {
 #[test]
 fn writes_continue_while_change_waits_for_source() {
     let (mut cluster, leader, _, _) = two_groups();
-    let config = Config { feature_level: FeatureLevel::APPLY_FIXES, ..harness::config('D') };
-    cluster.add('D', harness::address('D'), "", "ABC", config);
+    let config = Config { feature_level: FeatureLevel::APPLY_FIXES, ..crate::harness::config('D') };
+    cluster.add('D', crate::harness::address('D'), "", "ABC", config);
     cluster.start('D');
     let [down, other]: [char; 2] = "CBA".chars().filter(|node| *node != leader).collect::<Vec<_>>().try_into().unwrap();
     let target = cluster.group();
@@ -455,10 +451,10 @@ fn replaced_barrier_does_not_shorten_new_ttl() {
         "ABC".chars().filter(|node| *node != first).collect::<Vec<_>>().try_into().unwrap();
     cluster.add(
         'D',
-        harness::address('D'),
+        crate::harness::address('D'),
         "",
         "ABC",
-        Config { feature_level: FeatureLevel::APPLY_FIXES, ..harness::config('D') },
+        Config { feature_level: FeatureLevel::APPLY_FIXES, ..crate::harness::config('D') },
     );
     cluster.start('D');
     cluster.run(1_000);

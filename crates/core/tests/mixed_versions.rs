@@ -1,10 +1,6 @@
 //! Tests of a group whose members support different feature levels, as in a rolling upgrade.
 
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
-
-mod harness;
-
-use harness::{Cluster, address, config};
+use crate::harness::{Cluster, address, config};
 use scatter_core::command::Outcome;
 use scatter_core::effects::{Refused, Reply};
 use scatter_core::types::FeatureLevel;

@@ -3,12 +3,8 @@
 //! Groups split, merge and move while one node is down. The other initial members are then lost, and the outdated node
 //! recovers its groups alone. Healthy groups must survive, and no key ranges may overlap.
 
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
-
-mod harness;
-
+use crate::harness::Cluster;
 use bytes::Bytes;
-use harness::Cluster;
 use proptest::prelude::*;
 use scatter_core::group::GroupState;
 use scatter_core::ops::admin::{AdminOperation, Side};
@@ -46,7 +42,8 @@ fn serving_groups(cluster: &Cluster) -> BTreeMap<GroupId, GroupState> {
     let running = || cluster.hosts.iter().filter_map(|(letter, host)| Some((*letter, host.process.as_ref()?)));
     let has_majority = |state: &GroupState| {
         let voters = state.configuration.voters();
-        let left = voters.filter(|member| running().any(|(letter, _)| harness::id(letter) == member.node)).count();
+        let left =
+            voters.filter(|member| running().any(|(letter, _)| crate::harness::id(letter) == member.node)).count();
         left >= state.configuration.majority()
     };
     let states = running().flat_map(|(letter, process)| {
@@ -87,7 +84,7 @@ proptest! {
         let mut cluster = Cluster::bootstrap("ABC");
         cluster.quiet = true;
         for letter in "DEF".chars() {
-            cluster.add(letter, harness::address(letter), "", "ABC", harness::config(letter));
+            cluster.add(letter, crate::harness::address(letter), "", "ABC", crate::harness::config(letter));
             cluster.start(letter);
         }
         cluster.run(1500);
@@ -106,7 +103,7 @@ proptest! {
         cluster.start(outdated);
         cluster.run(3000);
         let healthy = serving_groups(&cluster);
-        let fenced: Vec<_> = lost.iter().map(|letter| harness::id(*letter)).collect();
+        let fenced: Vec<_> = lost.iter().map(|letter| crate::harness::id(*letter)).collect();
         for letter in [outdated, 'D', 'E', 'F'] {
             cluster.fence(letter, "fence", fenced.clone());
         }
@@ -120,7 +117,7 @@ proptest! {
         for _ in 0..3 {
             for status in cluster.statuses(outdated) {
                 if !serving_groups(&cluster).contains_key(&status.replica.group) {
-                    cluster.recover(outdated, status.replica.group, "recover", vec![harness::id(outdated)]);
+                    cluster.recover(outdated, status.replica.group, "recover", vec![crate::harness::id(outdated)]);
                     cluster.run(1500);
                 }
             }

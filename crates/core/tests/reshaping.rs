@@ -3,8 +3,6 @@
 //! A reference node applies every entry at once. A lagging node applies its groups in random order, with snapshots,
 //! crashes, store failures and lost replicas. Both nodes must have equal data at equal slots, and no records may leak.
 
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
-
 use bytes::Bytes;
 use proptest::prelude::*;
 use proptest::strategy::ValueTree;

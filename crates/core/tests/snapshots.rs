@@ -1,7 +1,5 @@
 //! Tests of snapshot transfer (abandoned, reordered and corrupt chunks), key expiry, and replicas that share a store.
 
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
-
 use bytes::Bytes;
 use proptest::prelude::*;
 use scatter_core::Input;

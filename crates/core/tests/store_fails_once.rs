@@ -3,8 +3,6 @@
 //! A reference node produces the entries and snapshots. Two other nodes receive identical work, and one of them has a
 //! flaky store. Their outputs and final states must be equal.
 
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
-
 use bytes::Bytes;
 use proptest::prelude::*;
 use scatter_core::Input;

@@ -3,8 +3,6 @@
 //! Messages are delayed, duplicated and lost, and groups act on stale views of their neighbours. The validation of the
 //! entries alone must preserve the ring's invariants.
 
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
-
 use bytes::Bytes;
 use proptest::prelude::*;
 use proptest::strategy::ValueTree;

@@ -8,7 +8,7 @@ work=$(realpath -m "${CARGO_TARGET_DIR:-target}/fuzz")
 
 if [ ! -d "$work/codec" ]; then
     mkdir -p "$work/codec.new"
-    SCATTER_FUZZ_CORPUS=$work/codec.new scripts/cargo.sh test -q --workspace --test codecs --test formats round_trip
+    SCATTER_FUZZ_CORPUS=$work/codec.new scripts/cargo.sh test -q --workspace --test main round_trip
     mv "$work/codec.new" "$work/codec"
 fi
 

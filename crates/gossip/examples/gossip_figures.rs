@@ -1,4 +1,4 @@
-//! Measures convergence time and traffic in simulated clusters, and prints the table in `docs/internals/gossip.md`.
+//! Measures convergence time and traffic in simulated clusters, and prints the data of `docs/internals/gossip.csv`.
 //!
 //! ```text
 //! cargo run --release -p scatter-gossip --example gossip_figures -- [NODES...]

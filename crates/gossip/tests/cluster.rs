@@ -1,13 +1,9 @@
 //! Tests of convergence, failure detection and traffic in simulated clusters.
 
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
-
-mod world;
-
+use crate::world::{Links, World};
 use scatter_core::types::RangeVersion;
 use scatter_gossip::{Flags, Gossip, Load, Profile, Settings, State};
 use std::time::Duration;
-use world::{Links, World};
 
 const SECOND: Duration = Duration::from_secs(1);
 const MINUTE: Duration = Duration::from_secs(60);

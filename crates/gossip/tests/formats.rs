@@ -1,16 +1,12 @@
 //! Tests that malformed, truncated and corrupt datagrams cause no panic and no lasting damage.
 
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
-
-mod world;
-
+use crate::world::World;
 use bytes::{BufMut, Bytes, BytesMut};
 use proptest::prelude::*;
 use scatter_core::time::Instant;
 use scatter_core::types::NodeId;
 use scatter_gossip::{Gossip, Identity, MAX_DATAGRAM_BYTES, Profile, Rejected, Settings, StartError};
 use std::time::Duration;
-use world::World;
 
 fn alone() -> Gossip {
     let identity = Identity::new(NodeId(1), 1, "n1:7000");

@@ -1,6 +1,6 @@
 //! Invalid requests apply nothing. Their errors name the position of the mistake, or the exceeded limit.
 
-use crate::{Server, TXN, add, assert_rejected, get, put};
+use crate::transactions::{Server, TXN, add, assert_rejected, get, put};
 use serde_json::json;
 
 #[tokio::test]

@@ -1,6 +1,6 @@
 //! Permissions, rate limits and memory budgets.
 
-use crate::{Server, TXN, add, assert_rejected, get, put};
+use crate::transactions::{Server, TXN, add, assert_rejected, get, put};
 use futures::poll;
 use scatter_api::ApiSettings;
 use serde_json::json;

@@ -1,6 +1,6 @@
 //! `DELETE /v1/kv?prefix=`.
 
-use crate::{Server, assert_rejected};
+use crate::transactions::{Server, assert_rejected};
 use scatter_api::testing::InjectedResult;
 use scatter_api::{Failure, Reason};
 use scatter_protocol::command::Outcome;

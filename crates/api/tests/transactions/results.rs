@@ -1,6 +1,6 @@
 //! The replies to valid transactions and adds.
 
-use crate::{Server, TXN, add, assert_rejected, get, put};
+use crate::transactions::{Server, TXN, add, assert_rejected, get, put};
 use scatter_protocol::command::Operation;
 use serde_json::json;
 

@@ -1,7 +1,7 @@
 //! `backup create`: faults and retention.
 
-use crate::mock::Fault::{Delay, Disconnect, Hang, Header, Problem, Proxy, ShortBody};
-use crate::{Setup, finish, sample, signal};
+use crate::backup::mock::Fault::{Delay, Disconnect, Hang, Header, Problem, Proxy, ShortBody};
+use crate::backup::{Setup, finish, sample, signal};
 use std::fs::{self, File};
 use std::os::unix::fs::MetadataExt as _;
 use std::time::{Duration, Instant, SystemTime};

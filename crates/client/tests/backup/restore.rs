@@ -1,8 +1,8 @@
 //! `restore` and `backup verify`.
 
-use crate::mock::Fault::{Disconnect, Hang, Problem, Proxy};
-use crate::mock::{Data, position};
-use crate::{Setup, finish, sample, signal};
+use crate::backup::mock::Fault::{Disconnect, Hang, Problem, Proxy};
+use crate::backup::mock::{Data, position};
+use crate::backup::{Setup, finish, sample, signal};
 use aws_lc_rs::digest::{SHA256, digest};
 use std::fs;
 use std::time::SystemTime;

@@ -1,7 +1,7 @@
 //! Backups in S3: outages, credentials and bucket configurations.
 
-use crate::mock::Fault::{Disconnect, Problem, Proxy, S3};
-use crate::{Setup, finish, sample};
+use crate::backup::mock::Fault::{Disconnect, Problem, Proxy, S3};
+use crate::backup::{Setup, finish, sample};
 use scatter_tls::issue::{Authority, validity};
 use scatter_tls::{Mode, Port, Tls, TlsSettings};
 use std::fs;

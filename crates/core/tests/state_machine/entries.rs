@@ -1,8 +1,8 @@
 //! Builds log entries from generated specs and the model's current state.
 
-use crate::fixtures::{CHILD, GROUP, OTHER, START, configuration, key};
-use crate::model::Model;
-use crate::strategies::{CommandSpec, ConditionSpec, EntrySpec, LinkSpec, OperationSpec, WriteSpec};
+use crate::state_machine::fixtures::{CHILD, GROUP, OTHER, START, configuration, key};
+use crate::state_machine::model::Model;
+use crate::state_machine::strategies::{CommandSpec, ConditionSpec, EntrySpec, LinkSpec, OperationSpec, WriteSpec};
 use bytes::Bytes;
 use scatter_core::codec::{Decode, Encode};
 use scatter_core::command::{Command, Condition, Idempotency, LaneUse, Operation, Write};

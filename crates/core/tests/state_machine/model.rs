@@ -1,6 +1,6 @@
 //! The reference model: a simple in-memory implementation of the state machine.
 
-use crate::fixtures::{CHILD, GROUP, START, configuration, limits, state};
+use crate::state_machine::fixtures::{CHILD, GROUP, START, configuration, limits, state};
 use bytes::Bytes;
 use scatter_core::codec::Decode;
 use scatter_core::command::{Command, Condition, Operation, Outcome, Write};

@@ -1,7 +1,7 @@
 //! Proptest strategies for test steps. A spec describes an entry, but omits the versions that depend on the group's
 //! state. Those versions are filled in when the entry is built.
 
-use crate::fixtures::{GROUP, KEYS, START, key};
+use crate::state_machine::fixtures::{GROUP, KEYS, START, key};
 use bytes::Bytes;
 use proptest::prelude::*;
 use scatter_core::ring::{KeyRange, Position};

@@ -1,7 +1,7 @@
 //! Tests of replica checks. The ring's node is voter 1, and the tests supply the reports of the others.
 
-use crate::fixtures::{key, lock, plain_put};
-use crate::ring::{FIRST, Ring, SECOND};
+use crate::transactions::fixtures::{key, lock, plain_put};
+use crate::transactions::ring::{FIRST, Ring, SECOND};
 use bytes::Bytes;
 use scatter_core::check::{Check, CheckResult, CheckStep, is_due};
 use scatter_core::command::{Command, Condition, Operation, Outcome};

@@ -1,7 +1,7 @@
 //! The rules by which a group applies single commands, including repeated and late ones.
 
-use crate::fixtures::{add, commit, each, id, key, keys, lock, plain_put, prepare, put, release};
-use crate::ring::{FIRST, Ring, SECOND};
+use crate::transactions::fixtures::{add, commit, each, id, key, keys, lock, plain_put, prepare, put, release};
+use crate::transactions::ring::{FIRST, Ring, SECOND};
 use scatter_core::codec::Encode;
 use scatter_core::command::{CommandOutcome, Outcome};
 use scatter_core::entry::{DiskSpace, EntryKind};

@@ -1,7 +1,7 @@
 //! Many coordinators compete for a few accounts. The clock stands still, so no timeout can hide a deadlock.
 
-use crate::fixtures::{add, each, key};
-use crate::ring::{Ring, txn_outcome};
+use crate::transactions::fixtures::{add, each, key};
+use crate::transactions::ring::{Ring, txn_outcome};
 use bytes::Bytes;
 use scatter_core::codec::Decode;
 use scatter_core::command::CommandOutcome;

@@ -1,7 +1,7 @@
 //! The coordinator's handling of lost replies, aborts, conflicts and concurrent writes.
 
-use crate::fixtures::{add, commit, each, id, key, lock, put};
-use crate::ring::{FIRST, Ring, TIMEOUT};
+use crate::transactions::fixtures::{add, commit, each, id, key, lock, put};
+use crate::transactions::ring::{FIRST, Ring, TIMEOUT};
 use scatter_core::codec::Decode;
 use scatter_core::entry::EntryKind;
 use scatter_core::group::Limits;

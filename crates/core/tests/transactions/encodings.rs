@@ -1,6 +1,6 @@
 //! The byte layouts that logs, stores and other releases depend on. An existing layout must never change.
 
-use crate::ring::{FIRST, Ring};
+use crate::transactions::ring::{FIRST, Ring};
 use bytes::Bytes;
 use proptest::collection::vec;
 use proptest::prelude::*;

@@ -1,7 +1,7 @@
 //! A key does not expire while it is locked, and locks do not keep it alive.
 
-use crate::fixtures::{add, commit, each, id, key, lock, prepare, release};
-use crate::ring::{FIRST, Ring, SECOND};
+use crate::transactions::fixtures::{add, commit, each, id, key, lock, prepare, release};
+use crate::transactions::ring::{FIRST, Ring, SECOND};
 use bytes::Bytes;
 use scatter_core::Input;
 use scatter_core::effects::ApplierTask;

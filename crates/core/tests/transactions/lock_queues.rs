@@ -1,7 +1,7 @@
 //! The order, timeouts and bounds of the leader's lock queues.
 
-use crate::fixtures::{commit, each, id, key, lock, plain_put, prepare, release};
-use crate::ring::{FIRST, Ring, SECOND};
+use crate::transactions::fixtures::{commit, each, id, key, lock, plain_put, prepare, release};
+use crate::transactions::ring::{FIRST, Ring, SECOND};
 use scatter_core::codec::Encode;
 use scatter_core::command::CommandOutcome;
 use scatter_core::entry::EntryKind;

@@ -1,7 +1,7 @@
 //! A scan stops at every exclusively locked key, and still lists each key once.
 
-use crate::fixtures::{prepare, put};
-use crate::ring::Ring;
+use crate::transactions::fixtures::{prepare, put};
+use crate::transactions::ring::Ring;
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::select;

@@ -1,7 +1,7 @@
 //! Intents and commit records follow their keys. `tests/reshaping.rs` checks the same on a lagging node.
 
-use crate::fixtures::{commit, each, id, key, lock, prepare, release};
-use crate::ring::{FIRST, Ring, SECOND};
+use crate::transactions::fixtures::{commit, each, id, key, lock, prepare, release};
+use crate::transactions::ring::{FIRST, Ring, SECOND};
 use scatter_core::codec::Encode;
 use scatter_core::command::Outcome;
 use scatter_core::entry::EntryKind;

@@ -1,7 +1,7 @@
 //! The resolver delivers decisions, and aborts abandoned transactions.
 
-use crate::fixtures::{commit, each, id, key, lock, prepare};
-use crate::ring::{FIRST, Ring};
+use crate::transactions::fixtures::{commit, each, id, key, lock, prepare};
+use crate::transactions::ring::{FIRST, Ring};
 use scatter_core::serving::Backlog;
 use scatter_core::txn::{Action, TxnCommand, TxnOutcome};
 use std::time::Duration;

@@ -1,6 +1,6 @@
 //! Simulates one node that leads every group of a ring. An entry is decided as soon as a test appends it.
 
-use crate::fixtures::{id, key};
+use crate::transactions::fixtures::{id, key};
 use bytes::Bytes;
 use scatter_core::applier::Applier;
 use scatter_core::codec::Encode;

@@ -1,7 +1,7 @@
 //! Transactions at their limits.
 
-use crate::fixtures::{add, each, key, put};
-use crate::ring::Ring;
+use crate::transactions::fixtures::{add, each, key, put};
+use crate::transactions::ring::Ring;
 use scatter_core::ring::{Key, MAX_KEY_BYTES};
 use scatter_core::txn::{
     Action, Branch, InvalidTransaction, MAX_ADDS, MAX_STEPS, MAX_TRANSACTION_BYTES, OpErrorKind, OpResult, Transaction,

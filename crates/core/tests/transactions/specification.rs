@@ -1,7 +1,7 @@
 //! Compares transactions with a sequential specification, under wrong routes, repeated requests and range changes.
 
-use crate::fixtures::{each, id, key};
-use crate::ring::{Ending, Ring, TIMEOUT};
+use crate::transactions::fixtures::{each, id, key};
+use crate::transactions::ring::{Ending, Ring, TIMEOUT};
 use bytes::Bytes;
 use proptest::collection::vec;
 use proptest::prelude::*;

@@ -1,6 +1,6 @@
 //! The byte layouts of sessions in logs and stores, and of the cursors that users keep.
 
-use crate::encodings::{layout, pin};
+use crate::transactions::encodings::{layout, pin};
 use scatter_core::group::Expiry;
 use scatter_core::group::session::{BindingRecord, SessionRecord};
 use scatter_core::ring::Key;

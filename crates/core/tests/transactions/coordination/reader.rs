@@ -1,6 +1,6 @@
 //! Drives one watcher against a [`Ring`].
 
-use crate::ring::Ring;
+use crate::transactions::ring::Ring;
 use scatter_core::scan::Scan;
 use scatter_core::serving::Served;
 use scatter_core::watch::{Change, ChangeKind, Event, EventKind, Parts, Start, WatchError, WatchSpec, Watcher};

@@ -1,8 +1,8 @@
 //! The life of sessions, and the races between bound writes and their cleanup.
 
 use super::reader::Reader;
-use crate::fixtures::{commit, each, id, key, keys, plain_put, prepare, put, release};
-use crate::ring::{Ending, FIRST, Ring, SECOND, TIMEOUT, txn_outcome};
+use crate::transactions::fixtures::{commit, each, id, key, keys, plain_put, prepare, put, release};
+use crate::transactions::ring::{Ending, FIRST, Ring, SECOND, TIMEOUT, txn_outcome};
 use bytes::Bytes;
 use scatter_core::codec::Encode;
 use scatter_core::command::{Command, Outcome};

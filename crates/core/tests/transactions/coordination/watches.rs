@@ -3,8 +3,8 @@
 mod backfills;
 
 use super::reader::{Reader, describe};
-use crate::fixtures::{add, each, key, put};
-use crate::ring::{FIRST, Ring, SECOND};
+use crate::transactions::fixtures::{add, each, key, put};
+use crate::transactions::ring::{FIRST, Ring, SECOND};
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::test_runner::FileFailurePersistence::WithSource;

@@ -1,8 +1,8 @@
 //! The outcomes of single cut commands.
 
 use super::{ID, at_start, coordinator};
-use crate::fixtures::{commit, each, id, key, lock, plain_put, prepare, put, release};
-use crate::ring::{FIRST, Ring, SECOND};
+use crate::transactions::fixtures::{commit, each, id, key, lock, plain_put, prepare, put, release};
+use crate::transactions::ring::{FIRST, Ring, SECOND};
 use scatter_core::codec::Encode;
 use scatter_core::command::{CommandOutcome, Outcome};
 use scatter_core::cut::{BackupRecord, CutAction, CutOutcome, MAX_CUT_TRANSACTIONS, MAX_FLOOR};

@@ -1,8 +1,8 @@
 //! The gateway's side of a cut: sweeps, retries and the choice of a node for a page.
 
 use super::{ID, coordinator, cursor};
-use crate::fixtures::{add, each, key, plain_put};
-use crate::ring::{FIRST, Ring, SECOND};
+use crate::transactions::fixtures::{add, each, key, plain_put};
+use crate::transactions::ring::{FIRST, Ring, SECOND};
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::Index;

@@ -1,7 +1,7 @@
 //! The byte layouts of cut commands, outcomes and cursors, and their limits. An existing layout must never change.
 
 use super::at_start;
-use crate::encodings::{ATTEMPT, DECISION, layout, pin};
+use crate::transactions::encodings::{ATTEMPT, DECISION, layout, pin};
 use scatter_core::command::CommandOutcome;
 use scatter_core::cut::{
     CutAction, CutCommand, CutCursor, CutId, CutOutcome, GroupMark, MAX_CUT_TRANSACTIONS, MAX_FLOOR, MissingView,

@@ -1,7 +1,7 @@
 //! A node keeps a bounded number of cuts, each for a bounded time.
 
 use super::{ID, TTL_MS, at_start, cursor};
-use crate::ring::{FIRST, Ring, SECOND};
+use crate::transactions::ring::{FIRST, Ring, SECOND};
 use scatter_core::cut::{CutAction, CutFailure, CutId, CutOutcome, MAX_CUTS, MissingView};
 use scatter_core::time::Instant;
 

@@ -6,7 +6,7 @@ mod encodings;
 mod lifetime;
 mod views;
 
-use crate::ring::Ring;
+use crate::transactions::ring::Ring;
 use bytes::Bytes;
 use scatter_core::codec::Encode;
 use scatter_core::command::CommandOutcome;

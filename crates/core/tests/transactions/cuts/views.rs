@@ -1,8 +1,8 @@
 //! The pages of a cut show the committed data of one moment.
 
 use super::{ID, cursor, rows};
-use crate::fixtures::{commit, each, id, key, keys, lock, plain_put, prepare, put};
-use crate::ring::{FIRST, Ring, SECOND};
+use crate::transactions::fixtures::{commit, each, id, key, keys, lock, plain_put, prepare, put};
+use crate::transactions::ring::{FIRST, Ring, SECOND};
 use proptest::collection::{btree_map, vec};
 use proptest::prelude::*;
 use proptest::test_runner::FileFailurePersistence::WithSource;

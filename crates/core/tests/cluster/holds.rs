@@ -1,7 +1,7 @@
 //! Tests of a leader that pauses writes for a cut. `A` is the first leader, and all times are virtual.
 
+use crate::cluster::written;
 use crate::harness::{self, Cluster};
-use crate::written;
 use bytes::Bytes;
 use scatter_core::codec::Encode;
 use scatter_core::cut::{CutAction, CutCommand, CutId, CutOutcome, GroupMark};

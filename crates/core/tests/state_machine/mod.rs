@@ -4,16 +4,14 @@
 //! between. After every step, the state machine is reopened and compared with the model. The test runs no state
 //! machines for neighbouring groups or for groups created by splits.
 
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
-
 mod entries;
 mod fixtures;
 mod model;
 mod strategies;
 
-use crate::fixtures::{GROUP, KEYS, START, assert_no_leaked_records, key, limits, name, state};
-use crate::model::Model;
-use crate::strategies::{EntrySpec, Step, ranges, step};
+use crate::state_machine::fixtures::{GROUP, KEYS, START, assert_no_leaked_records, key, limits, name, state};
+use crate::state_machine::model::Model;
+use crate::state_machine::strategies::{EntrySpec, Step, ranges, step};
 use bytes::Bytes;
 use proptest::prelude::*;
 use proptest::test_runner::FileFailurePersistence::WithSource;

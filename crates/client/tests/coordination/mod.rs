@@ -2,8 +2,6 @@
 
 #![allow(clippy::unwrap_used, reason = "a failed step fails the test")]
 
-#[path = "../fake/mod.rs"]
-mod fake;
 mod locks;
 mod node;
 mod permits;
@@ -45,14 +43,14 @@ async fn within<T>(seconds: u64, future: impl Future<Output = T>) -> Option<T> {
     timeout(Duration::from_secs(seconds), future).await.ok()
 }
 
-fn client_of(cluster: &fake::Cluster) -> Client {
+fn client_of(cluster: &crate::fake::Cluster) -> Client {
     let (cluster_name, seeds) = ("fake".into(), vec![cluster.address(1)]);
     Client::start(ClientConfig { cluster_name, seeds, timeout: HOUR, ..ClientConfig::default() }).unwrap()
 }
 
 #[tokio::test]
 async fn watch_subscribes_all_members_and_leaves_a_frozen_or_dead_leader() {
-    let cluster = fake::Cluster::start(3).await;
+    let cluster = crate::fake::Cluster::start(3).await;
     let mut mirror = client_of(&cluster).mirror(Scan::all()).await.unwrap();
     let scenario = async {
         while cluster.group.lock().subscribed.len() < 3 {
@@ -74,7 +72,7 @@ async fn watch_subscribes_all_members_and_leaves_a_frozen_or_dead_leader() {
 
 #[tokio::test]
 async fn old_nodes_support_neither_watches_nor_sessions() {
-    let cluster = fake::Cluster::start(1).await;
+    let cluster = crate::fake::Cluster::start(1).await;
     cluster.wire_version.store(6, Ordering::Relaxed);
     let client = client_of(&cluster);
     let watch = client.watch(WatchSpec::new(Scan::all(), false).unwrap(), Start::State);

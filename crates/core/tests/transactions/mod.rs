@@ -1,7 +1,5 @@
 //! Tests of the transaction, cut, watch and session protocols on real state machines, without consensus or a network.
 
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
-
 mod checks;
 mod commands;
 mod contention;

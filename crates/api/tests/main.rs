@@ -1,0 +1,9 @@
+//! The crate's integration tests, in one program.
+
+mod authorization;
+mod coordination;
+mod cuts;
+mod openapi;
+mod slow_requests;
+mod transactions;
+mod wire;

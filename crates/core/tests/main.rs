@@ -1,0 +1,20 @@
+//! The crate's integration tests, in one program.
+
+#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
+
+mod cluster;
+mod codecs;
+mod counting;
+mod full_disks;
+mod full_queue;
+mod golden;
+mod harness;
+mod leader_clock;
+mod mixed_versions;
+mod outdated_survivor;
+mod reshaping;
+mod snapshots;
+mod state_machine;
+mod store_fails_once;
+mod toy_ring;
+mod transactions;

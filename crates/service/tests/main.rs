@@ -1,0 +1,5 @@
+//! The crate's integration tests, in one program.
+
+mod links;
+mod server;
+mod settings_reference;
