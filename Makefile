@@ -204,6 +204,7 @@ containers: deps ## Runs docker/compose.yaml under load, with faults, and checks
 	@exec scripts/containers.sh $(or $(ARGS),--debug)
 
 pods: deps ## Tests the chart and the manifests on a single-host Kubernetes (as root); ARGS goes to scripts/pods.sh
+	@scripts/rocksdb.sh >/dev/null # Images need the static library.
 	@$(BUILD) -p scatter-churn $(PROGRAMS)
 	@exec scripts/pods.sh $(ARGS)
 

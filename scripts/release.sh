@@ -31,6 +31,8 @@ release_cargo() {
 
 build_programs() {
     local program
+    # The programs go into images, so they need the tuned static RocksDB.
+    "$work/scripts/rocksdb.sh"
     # Selecting the whole workspace gives third-party crates the features that they have in `make test`.
     release_cargo build --workspace --bin={scatter-{node,gateway,admin},scatterctl}
     mkdir "$work/result"

@@ -79,8 +79,12 @@ fn main() -> ExitCode {
     if std::env::var_os(CHILD).is_some() {
         return process::run(PROGRAM, child);
     }
-    // Do not run the tests when the test runner only lists them.
+    // nextest runs only what is listed here, and asks separately for ignored tests.
     if std::env::args().any(|argument| argument == "--list") {
+        #[expect(clippy::print_stdout, reason = "the test runner reads the list")]
+        if std::env::args().all(|argument| argument != "--ignored") {
+            println!("process: test");
+        }
         return ExitCode::SUCCESS;
     }
     bad_settings_exit_with_2();

@@ -726,6 +726,7 @@ fn epoch() -> Epoch {
 
 fn host() -> String {
     static NEXT: AtomicU32 = AtomicU32::new(1);
-    let process = std::process::id();
-    format!("127.{}.{}.{}", 1 + process % 250, process / 250 % 250, NEXT.fetch_add(1, Ordering::Relaxed))
+    let number = NEXT.fetch_add(1, Ordering::Relaxed);
+    let network = std::process::id() + number / 250;
+    format!("127.{}.{}.{}", 1 + network % 250, network / 250 % 250, 1 + number % 250)
 }
