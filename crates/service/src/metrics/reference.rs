@@ -24,7 +24,7 @@ impl Row {
 /// Compares a program's `/metrics` output with its rows in `document`. The error lists every Scatter metric that
 /// differs or is missing on one side.
 ///
-/// A row has the form ``| `name{label,…}` | type | help text | programs |``.
+/// A row has the form ``| `name{label,…}` | type | help text |``. A table's header names the programs.
 pub fn check_reference(document: &str, program: &str, exported: &str) -> Result<(), String> {
     let exported = exported_rows(exported);
     let documented = documented_rows(document, program);
@@ -44,9 +44,11 @@ pub fn check_reference(document: &str, program: &str, exported: &str) -> Result<
 
 fn documented_rows(document: &str, program: &str) -> BTreeMap<String, Row> {
     let mut rows = BTreeMap::new();
+    let mut programs = "";
     for line in document.lines() {
         let cells: Vec<&str> = line.split('|').map(str::trim).collect();
-        let ["", metric, kind, help, programs, ""] = cells[..] else { continue };
+        let ["", metric, kind, help, ""] = cells[..] else { continue };
+        programs = metric.strip_prefix("metric of ").unwrap_or(programs);
         let Some(metric) = metric.strip_prefix('`').and_then(|rest| rest.strip_suffix('`')) else { continue };
         if !metric.starts_with(PREFIX) || !programs.split(", ").any(|one| one == program) {
             continue;
@@ -90,9 +92,10 @@ mod tests {
 # HELP scatter_a_total As.\n# TYPE scatter_a_total counter\nscatter_a_total{by=\"x\",of=\"y\"} 1\n\
 # HELP scatter_b_seconds Bs.\n# TYPE scatter_b_seconds histogram\nscatter_b_seconds_bucket{le=\"1\"} 1\n";
 
-    const LIST: &str = "| `scatter_a_total{by,of}` | counter | As. | node, gateway |\n\
-        | `scatter_b_seconds` | histogram | Bs. | gateway |\n\
-        | `scatter_c` | gauge | Cs. | node |\n\
+    const LIST: &str = "\
+        | metric of node, gateway | type | meaning |\n| `scatter_a_total{by,of}` | counter | As. |\n\
+        | metric of gateway | type | meaning |\n| `scatter_b_seconds` | histogram | Bs. |\n\
+        | metric of node | type | meaning |\n| `scatter_c` | gauge | Cs. |\n\
         | `scatter.key` | `1` | A setting. |\n";
 
     #[test]
