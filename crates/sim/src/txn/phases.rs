@@ -106,7 +106,7 @@ impl World {
 
     /// I83: transactions complete although their connections break while they wait for a lock.
     pub(crate) fn disconnect_lock_waiters(&mut self) -> CheckResult {
-        if !self.plan.has_integrity_level() || self.txn.oracle.is_suspended {
+        if !self.plan.has_transactions() || !self.plan.has_integrity_level() || self.txn.oracle.is_suspended {
             return Ok(());
         }
         let Some(keys) = self.keys_of_two_groups()? else { return Ok(()) };
