@@ -1,7 +1,7 @@
 //! Tests cuts: retries, clean-up, limits, and the choice of nodes for pages.
 
-use super::fake::{Cluster, GROUP, NEIGHBOUR, Neighbour};
 use super::{LONG_TIMEOUT, config, start};
+use crate::fake::{Cluster, GROUP, NEIGHBOUR, Neighbour};
 use futures::FutureExt as _;
 use scatter_client::{Client, CutError, NodeId, Position, Reason};
 use scatter_protocol::cut::{Cut, CutAction, CutCursor, CutId, CutOutcome, MissingView};

@@ -1,8 +1,8 @@
 //! Tests that requests for a key that stays unavailable leave lanes, windows and memory for other requests.
 
-use super::fake::{Cluster, Fault};
 use super::txn::{decided, validated};
 use super::{LONG_TIMEOUT, config, key, put};
+use crate::fake::{Cluster, Fault};
 use futures::future::join_all;
 use scatter_client::txn::{Op, Txn, TxnError};
 use scatter_client::{Client, ClientConfig, ReadOptions, Reason, Version, WriteError, WriteOptions};

@@ -1,7 +1,7 @@
 //! Tests transactions against scripted outcomes: retries, unknown outcomes and old nodes.
 
-use super::fake::Cluster;
 use super::{config, key, put, start};
+use crate::fake::Cluster;
 use scatter_client::txn::{InvalidTransaction, Op, Txn, TxnError};
 use scatter_client::{Client, Reason, Version};
 use scatter_protocol::codec::{Decode as _, Encode as _};

@@ -85,7 +85,7 @@ impl Node {
         // The seed is a port of this test that never answers.
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let seed = listener.local_addr().unwrap().to_string();
-        let identity = Identity { cluster: Some(CLUSTER), ..super::fake::identity(String::new(), NODE, seed.clone()) };
+        let identity = Identity { cluster: Some(CLUSTER), ..crate::fake::identity(String::new(), NODE, seed.clone()) };
         let node = Arc::new(Self { identity, seed, state: Mutex::new(state) });
         let ticking = Arc::clone(&node);
         tokio::spawn(async move {
