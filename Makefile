@@ -74,7 +74,8 @@ verify: fmt-check shellcheck clippy doc deny test ## Runs the checks that every 
 	@echo "verify: everything passed"
 
 sim: deps ## Simulates SEEDS=200 fault schedules, or replays SEED=n with its trace
-	@exec cargo run -q -p scatter-sim -- run $(if $(SEED),--seed $(SEED) --trace,--seeds $(SEEDS)) $(ARGS)
+	@CARGO_PROFILE_DEV_LTO=thin \
+	    exec cargo run -q -p scatter-sim -- run $(if $(SEED),--seed $(SEED) --trace,--seeds $(SEEDS)) $(ARGS)
 
 bench: deps ## Measures Scatter against etcd and updates docs/reference/benchmarks.md
 	@exec scripts/bench.sh $(ARGS)
