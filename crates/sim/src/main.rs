@@ -15,6 +15,9 @@ use std::process::ExitCode;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 /// Deterministic simulator for Scatter's core. Each seed determines one fault schedule.
 #[derive(Parser)]
 #[command(version)]

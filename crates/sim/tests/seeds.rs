@@ -7,6 +7,9 @@ use scatter_sim::run::{catch_panics, run};
 use scatter_sim::scenarios::Scenario;
 use scatter_sim::txn::{CoordinationCounts, CutCounts};
 
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 /// Seeds that once failed, each with its profile and the bug it exposed.
 const REGRESSIONS: &str = include_str!("regressions.txt");
 
