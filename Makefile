@@ -32,9 +32,9 @@ MODEL ?=
 # scatter-unify enables the dependency features that the tests use, so `make test` does not recompile dependencies.
 PROGRAMS := -p scatter-node -p scatter-gateway -p scatter-admin -p scatter-client -p scatter-unify
 
-# A first run does not wait for the optimiser. OPTIMISE=1 builds the faster programs that the tests use.
-QUICK := $(if $(filter 1,$(OPTIMISE)),,$(patsubst %,--config profile.%.opt-level=0, \
-    dev dev.package.scatter-core dev.package.scatter-protocol))
+# `make run` builds as little as it can. OPTIMISE=1 builds the faster programs that the tests use.
+QUICK := $(if $(filter 1,$(OPTIMISE)),,$(addprefix --config profile.dev., \
+    opt-level=0 debug=false incremental=false package.scatter-core.opt-level=0 package.scatter-protocol.opt-level=0))
 
 # The scatter-e2e tests start the real programs, so those must be built first.
 BUILD_TESTS := $(CARGO) build --workspace --bins --tests --example transfer
