@@ -119,9 +119,9 @@ show_progress() {
         : "${resumed:=$ready}"
         if [ "$ready" != "$reported" ]; then
             # Parts finish in rounds of `width`.
-            local finished=$(((ready - resumed + width - 1) / width)) all=$(((parts - resumed + width - 1) / width))
+            local finished=$(((ready - resumed) / width)) all=$(((parts - resumed + width - 1) / width))
             estimate=
-            if ((0 < finished && finished < all)); then
+            if ((0 < finished && finished < all && (ready - resumed) % width == 0)); then
                 estimate=", about $(((SECONDS - started) * (all - finished) / finished)) s left"
             fi
             say "$ready of $parts parts compiled in $((SECONDS - started)) s$estimate"
