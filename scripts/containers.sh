@@ -29,8 +29,8 @@ else
     compose() { docker-compose --file docker/compose.yaml "$@"; }
 fi
 
-# Exports a free port in the named variable. As in crates/dev/testbed, the port is below the ephemeral range and reserved
-# with a lock file.
+# Exports a free port in the named variable. As in crates/dev/testbed, the port is below the ephemeral range and
+# reserved with a lock file.
 take_port() {
     local port lock folder=${TMPDIR:-/tmp}/scatter-e2e-ports
     mkdir -p "$folder"
