@@ -45,6 +45,7 @@ mod lanes;
 mod limits;
 mod metrics;
 mod nodes;
+pub mod range;
 mod read_router;
 mod read_routing;
 mod requests;

@@ -16,6 +16,7 @@ pub mod cut;
 pub mod group;
 pub mod ops;
 pub mod planted;
+pub mod range;
 pub mod ring;
 pub mod rng;
 pub mod scan;

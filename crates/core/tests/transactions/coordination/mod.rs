@@ -1,6 +1,7 @@
 //! Tests of watches and sessions.
 
 mod encodings;
+mod ranges;
 mod reader;
 mod sessions;
 mod watches;

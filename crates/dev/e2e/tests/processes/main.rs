@@ -1,11 +1,13 @@
 //! End-to-end tests of Scatter's guarantees, run against real processes.
 
 mod addresses;
+mod attributes;
 mod backpressure;
 mod bootstrap;
 mod catch_up;
 mod clock_skew;
 mod cold_store;
+mod consul;
 mod coordination_commands;
 mod corruption;
 mod crashes;
@@ -26,6 +28,7 @@ mod pauses;
 mod peer_garbage;
 mod power_cut;
 mod probes;
+mod ranges;
 mod readiness;
 mod recovery;
 mod replica_checks;
