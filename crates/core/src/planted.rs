@@ -803,6 +803,15 @@ bugs! {
     WaitersTimeOut => "waiters-time-out" in protocol,
     /// A request stays in its lock queue after its client has disconnected.
     AbandonedWaiterKept => "abandoned-waiter-kept",
+    /// A `Prepare` deletes the key of an ended session although the key should be kept.
+    KeptKeyDeletedByPrepare => "kept-key-deleted-by-prepare",
+    /// The end of a session unbinds a kept key without giving it a new version.
+    ReleaseKeepsVersion => "release-keeps-version",
+    /// A put that should retain the key's binding removes it.
+    RetainedPutUnbinds => "retained-put-unbinds",
+    RangeFloorSkipped => "range-floor-skipped" in protocol,
+    RangeIndexAfterScan => "range-index-after-scan" in protocol,
+    SnapshotUnchecked => "snapshot-unchecked" in protocol,
 }
 
 scatter_protocol::bug_switch!();

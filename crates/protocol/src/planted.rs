@@ -64,6 +64,12 @@ pub enum Bug {
     CleanupSkipsWaiters,
     /// A transaction with many parts is aborted while it waits for locks.
     WaitersTimeOut,
+    /// A range read does not raise the revisions of lagging groups to its index.
+    RangeFloorSkipped,
+    /// A range read takes its index after the scan.
+    RangeIndexAfterScan,
+    /// A range read returns several pages without checking for changes in between.
+    SnapshotUnchecked,
 }
 
 /// Defines `OrBug`, `on` and `ENABLED` for the calling module's `Bug` and the calling crate's `planted` feature.
