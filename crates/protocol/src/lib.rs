@@ -9,6 +9,7 @@
 //! `paxos` and `serving` that these pages name. Applications use `scatter-client`, whose interface is stable.
 
 pub mod attempts;
+pub mod attributes;
 pub mod check;
 pub mod codec;
 pub mod command;

@@ -123,6 +123,7 @@ mod tests {
     use crate::frame::{FrameBuffer, decode_batch};
     use crate::reply::{Epoch, ReadSource};
     use proptest::prelude::*;
+    use scatter_protocol::attributes::Attributes;
     use scatter_protocol::command::Found;
     use scatter_protocol::scan::{Page, RowsBuilder, Scan};
     use scatter_protocol::time::LogTime;
@@ -144,7 +145,8 @@ mod tests {
     fn value(id: usize, bytes: usize) -> ClientReply {
         let found = Some(Found { version: Version(1), modified: LogTime(2), value: vec![id as u8; bytes].into() });
         let (group, epoch, path) = (GroupId(3), Epoch::default(), ReadSource::Quorum);
-        let body = ReplyBody::Value { found, group, epoch, path, staleness_ms: Some(4), stamp: Version(5) };
+        let attributes = Attributes::new(None, vec![7; id % 3].into(), None);
+        let body = ReplyBody::Value { found, attributes, group, epoch, path, staleness_ms: Some(4), stamp: Version(5) };
         ClientReply { id: RequestId(id as u64), body }
     }
 

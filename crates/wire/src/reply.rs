@@ -1,6 +1,7 @@
 //! The replies that a node sends to clients.
 
 use crate::trace::Timed;
+use scatter_protocol::attributes::{AttributeList, Attributes};
 use scatter_protocol::command::{Found, Outcome};
 use scatter_protocol::cut::{CutOutcome, MissingView};
 use scatter_protocol::group::Descriptor;
@@ -129,6 +130,8 @@ pub enum ReplyBody {
     Value {
         /// The value and its metadata, or `None` if the key does not exist.
         found: Option<Found>,
+        /// The value's attributes.
+        attributes: Attributes,
         /// The group that served the read.
         group: GroupId,
         /// The group's configuration version and range version at the time of the read.
@@ -244,7 +247,7 @@ pub enum ReplyBody {
 }
 
 codec_enum!(ReplyBody {
-    1 => Value { found, group, epoch, path, staleness_ms, stamp },
+    1 => Value { found, group, epoch, path, attributes, staleness_ms, stamp },
     2 => Outcome { outcome, group, epoch, stamp },
     3 => Refused { refusal, retry_after_ms, descriptors, stamp },
     4 => Description { description },
@@ -267,17 +270,28 @@ codec_enum!(ReplyBody {
 pub const FORBIDDEN: &str = "forbidden: ";
 
 impl ReplyBody {
+    /// The first wire version whose replies carry [`Attributes`].
+    pub const ATTRIBUTES_SINCE: u16 = 8;
+
     /// Creates a rejection without a retry delay or hints.
     #[must_use]
     pub const fn refused(refusal: Refusal) -> Self {
         Self::Refused { refusal, retry_after_ms: 0, descriptors: Vec::new(), stamp: Version(0) }
     }
 
-    /// Removes the hints that a client of this wire version cannot decode.
+    /// Removes the hints and attributes that a client of this wire version cannot decode.
     pub fn downgrade(&mut self, version: u16) {
+        if version < ReadSource::HINTS_SINCE
+            && let Self::Value { path, .. } | Self::Page { path, .. } = self
+        {
+            *path = path.path().into();
+        }
         match self {
-            _ if version >= ReadSource::HINTS_SINCE => {}
-            Self::Value { path, .. } | Self::Page { path, .. } => *path = path.path().into(),
+            _ if version >= Self::ATTRIBUTES_SINCE => {}
+            Self::Value { attributes, .. } => *attributes = Attributes::default(),
+            Self::Page { page, .. } => page.rows.remove_attributes(),
+            Self::Txn { outcome, .. } => outcome.remove_attributes(),
+            Self::Watched { reply } => reply.batch.iter_mut().for_each(|it| it.attributes = AttributeList::EMPTY),
             Self::Timed { reply } => reply.body.downgrade(version),
             Self::Outcome { .. }
             | Self::Refused { .. }
@@ -286,10 +300,8 @@ impl ReplyBody {
             | Self::Located { .. }
             | Self::Woken { .. }
             | Self::Left
-            | Self::Txn { .. }
             | Self::Cut { .. }
             | Self::NoView { .. }
-            | Self::Watched { .. }
             | Self::WatchHistory { .. }
             | Self::Sessions { .. } => {}
         }

@@ -200,8 +200,11 @@ impl ClientBody {
             Self::Traced { request } => request.body.since().max(crate::trace::SINCE),
             Self::Scan { .. } | Self::Wait { .. } | Self::Leave { .. } => 3,
             Self::MemberRead { .. } | Self::MemberScan { .. } => crate::ReadSource::HINTS_SINCE,
-            Self::Txn { request: TxnRequest::Command { command, .. } } if uses_sessions(command) => 7,
-            Self::Txn { .. } => 5,
+            Self::Txn { request } => match level(request) {
+                Some(FeatureLevel::INTEGRITY) => 8,
+                Some(FeatureLevel::SESSIONS) => 7,
+                _ => 5,
+            },
             Self::Cut { command } if command.action.level() > FeatureLevel::CUTS => 8,
             Self::Cut { .. } | Self::CutPage { .. } => 6,
             Self::Watch { .. } | Self::Subscribe { .. } | Self::Sessions { .. } => 7,
@@ -210,8 +213,11 @@ impl ClientBody {
     }
 }
 
-fn uses_sessions(command: &Bytes) -> bool {
-    TxnCommand::from_all(command.clone()).is_ok_and(|command| command.level() >= FeatureLevel::SESSIONS)
+fn level(request: &TxnRequest) -> Option<FeatureLevel> {
+    match request {
+        TxnRequest::Command { command, .. } => TxnCommand::from_all(command.clone()).ok().map(|it| it.level()),
+        TxnRequest::Read { read } => Some(read.part.level()),
+    }
 }
 
 /// The consistency level of a read.

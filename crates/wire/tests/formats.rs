@@ -3,6 +3,7 @@
 use bytes::{Bytes, BytesMut};
 use proptest::option;
 use proptest::prelude::*;
+use scatter_protocol::attributes::Attributes;
 use scatter_protocol::codec::{Decode, Encode};
 use scatter_protocol::command::{Found, Outcome};
 use scatter_protocol::cut::{CutAction, CutCommand, CutCursor, CutId, CutOutcome, MissingView};
@@ -385,7 +386,16 @@ fn reply_body() -> impl Strategy<Value = ReplyBody> {
     prop_oneof![
         (found, any::<[u64; 2]>(), option::of(any::<u64>()), epoch(), path.clone()).prop_map(
             |(found, [group, stamp], staleness_ms, epoch, path)| {
-                ReplyBody::Value { found, group: GroupId(group), epoch, path, staleness_ms, stamp: Version(stamp) }
+                let attributes = Attributes::default();
+                ReplyBody::Value {
+                    found,
+                    attributes,
+                    group: GroupId(group),
+                    epoch,
+                    path,
+                    staleness_ms,
+                    stamp: Version(stamp),
+                }
             }
         ),
         (outcome, any::<[u64; 2]>(), epoch()).prop_map(|(outcome, [group, stamp], epoch)| ReplyBody::Outcome {
@@ -566,7 +576,7 @@ fn version_7_has_fixed_tags() {
         assert_eq!((request.to_bytes()[0], request.since()), (tag, 7));
         (0..request.to_bytes().len()).try_for_each(|cut| check(&request, cut)).expect("a round trip");
     }
-    let batch = Some(Batch { to: None, through: head, changes: Vec::new() });
+    let batch = Some(Batch::new(None, head, Vec::new()));
     let reply = Box::new(PollReply { group, group_end: None, head, oldest_intent: Some(head), batch });
     let page = SessionPage { sessions: Vec::new(), next: Some(Position::first()) };
     for (reply, tag) in [(ReplyBody::Watched { reply }, 14), (ReplyBody::Sessions { page }, 15)] {

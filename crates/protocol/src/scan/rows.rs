@@ -3,7 +3,10 @@
 //! ```text
 //! key length u16 | value length u32 | version u64 | modified u64 | ttl_ms u64 (0: none) | key | value (optional)
 //! ```
+//!
+//! If the highest bit of the key length is set, a `u16` length and the encoded [`Attributes`] follow.
 
+use crate::attributes::Attributes;
 use crate::codec::{Decode, DecodeError, Encode};
 use crate::time::LogTime;
 use crate::types::Version;
@@ -11,6 +14,9 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 /// The length of the header that precedes a row's key, in bytes.
 const HEADER_BYTES: usize = 30;
+
+/// The bit of the key length that marks a row with attributes.
+const HAS_ATTRIBUTES: u16 = 1 << 15;
 
 /// The padding before the first row, in bytes, which keeps the rows from starting at a memory page boundary. When rows
 /// are sent, they are copied to just after a short frame header. AMD CPUs copy several times slower if the source is
@@ -63,6 +69,25 @@ impl Rows {
 
     /// Iterates over the rows in scan order.
     pub fn iter(&self) -> impl Iterator<Item = Row<'_>> {
+        self.parsed().map(|(row, _)| row)
+    }
+
+    /// Iterates over the rows in scan order, each with its attributes.
+    pub fn with_attributes(&self) -> impl Iterator<Item = (Row<'_>, Attributes)> {
+        self.parsed().map(|(row, encoded)| (row, attributes(&self.packed, encoded).unwrap_or_default()))
+    }
+
+    /// Removes the attributes of all rows.
+    #[doc(hidden)]
+    pub fn remove_attributes(&mut self) {
+        if self.parsed().any(|(_, encoded)| !encoded.is_empty()) {
+            let mut plain = RowsBuilder::new(self.keys_only);
+            self.iter().for_each(|row| plain.push_row(row, &Attributes::default()));
+            *self = plain.finish();
+        }
+    }
+
+    fn parsed(&self) -> impl Iterator<Item = (Row<'_>, &[u8])> {
         let mut rest = &self.packed[..];
         std::iter::from_fn(move || take(&mut rest, self.keys_only))
     }
@@ -85,16 +110,24 @@ impl Rows {
     }
 }
 
-/// Parses the next row. Returns `None` if no complete row is left.
-fn take<'a>(packed: &mut &'a [u8], keys_only: bool) -> Option<Row<'a>> {
+/// Decodes the attributes of a row of `packed`.
+fn attributes(packed: &Bytes, encoded: &[u8]) -> Result<Attributes, DecodeError> {
+    if encoded.is_empty() { Ok(Attributes::default()) } else { Attributes::from_all(packed.slice_ref(encoded)) }
+}
+
+/// Parses the next row, and finds its encoded attributes. Returns `None` if no complete row is left.
+fn take<'a>(packed: &mut &'a [u8], keys_only: bool) -> Option<(Row<'a>, &'a [u8])> {
     let (mut head, rest) = packed.split_at_checked(HEADER_BYTES)?;
-    let (key, rest) = rest.split_at_checked(head.get_u16_le().into())?;
+    let key_length = head.get_u16_le();
+    let (key, rest) = rest.split_at_checked((key_length & !HAS_ATTRIBUTES).into())?;
     let bytes = head.get_u32_le();
-    let (value, rest) = rest.split_at_checked(if keys_only { 0 } else { bytes as usize })?;
+    let (value, mut rest) = rest.split_at_checked(if keys_only { 0 } else { bytes as usize })?;
+    let length = if key_length & HAS_ATTRIBUTES == 0 { 0 } else { rest.try_get_u16_le().ok()? };
+    let (attributes, rest) = rest.split_at_checked(length.into())?;
     let (version, modified, ttl_ms) = (Version(head.get_u64_le()), LogTime(head.get_u64_le()), head.get_u64_le());
     *packed = rest;
     let (ttl_ms, value) = ((ttl_ms > 0).then_some(ttl_ms), (!keys_only).then_some(value));
-    Some(Row { key, version, modified, bytes, ttl_ms, value })
+    Some((Row { key, version, modified, bytes, ttl_ms, value }, attributes))
 }
 
 impl Encode for Rows {
@@ -108,7 +141,8 @@ impl Decode for Rows {
     fn decode(from: &mut Bytes) -> Result<Self, DecodeError> {
         let (keys_only, packed) = (bool::decode(from)?, Bytes::decode(from)?);
         let mut rest = &packed[..];
-        let count = std::iter::from_fn(|| take(&mut rest, keys_only)).count();
+        let count = std::iter::from_fn(|| take(&mut rest, keys_only))
+            .try_fold(0, |count, (_, encoded)| attributes(&packed, encoded).map(|_| count + 1))?;
         if !rest.is_empty() {
             return Err(DecodeError::Short("row"));
         }
@@ -122,26 +156,23 @@ pub struct RowsBuilder {
     packed: Vec<u8>,
     keys_only: bool,
     count: usize,
+    /// The total size of the keys, values and metadata.
+    content_bytes: usize,
 }
 
 impl RowsBuilder {
     /// Creates an empty builder.
     #[must_use]
     pub fn new(keys_only: bool) -> Self {
-        Self { packed: vec![0; PADDING_BYTES], keys_only, count: 0 }
+        Self { packed: vec![0; PADDING_BYTES], keys_only, count: 0, content_bytes: 0 }
     }
 
     /// Reserves capacity for a page that is limited to `rows` rows and `bytes` bytes. Assumes that further rows have
     /// the same average size as the rows added so far.
     pub fn reserve(&mut self, rows: usize, bytes: usize) {
-        let each = self.content_bytes().div_ceil(self.count.max(1)).max(1);
+        let each = self.content_bytes.div_ceil(self.count.max(1)).max(1);
         let more = rows.min(bytes.div_ceil(each)).saturating_sub(self.count);
         self.packed.reserve(more * (HEADER_BYTES + each));
-    }
-
-    /// Returns the total size of the keys and values, in bytes.
-    const fn content_bytes(&self) -> usize {
-        self.packed.len() - PADDING_BYTES - self.count * HEADER_BYTES
     }
 
     /// Returns the number of rows.
@@ -152,25 +183,50 @@ impl RowsBuilder {
 
     /// Appends a row. The key and value must come from the store, which ensures that their lengths fit the header.
     pub fn push(&mut self, key: &[u8], version: Version, modified: LogTime, ttl_ms: Option<u64>, value: &[u8]) {
+        self.push_with(key, version, modified, ttl_ms, value, &Attributes::default());
+    }
+
+    /// Like [`Self::push`], for a row with attributes.
+    pub fn push_with(
+        &mut self,
+        key: &[u8],
+        version: Version,
+        modified: LogTime,
+        ttl_ms: Option<u64>,
+        value: &[u8],
+        attributes: &Attributes,
+    ) {
+        let (bytes, value) = (value.len() as u32, Some(value));
+        self.push_row(Row { key, version, modified, bytes, ttl_ms, value }, attributes);
+    }
+
+    /// Appends a row of another page. It must have its value, unless this builder takes only keys.
+    pub fn push_row(&mut self, row: Row<'_>, attributes: &Attributes) {
+        let Row { key, version, modified, bytes, ttl_ms, value } = row;
+        let value = value.filter(|_| !self.keys_only).unwrap_or_default();
         let mut head = [0; HEADER_BYTES];
         let mut fields = &mut head[..];
-        fields.put_u16_le(key.len() as u16);
-        fields.put_u32_le(value.len() as u32);
+        fields.put_u16_le(key.len() as u16 | if attributes.is_empty() { 0 } else { HAS_ATTRIBUTES });
+        fields.put_u32_le(if self.keys_only { bytes } else { value.len() as u32 });
         fields.put_u64_le(version.0);
         fields.put_u64_le(modified.0);
         fields.put_u64_le(ttl_ms.map_or(0, |ttl_ms| ttl_ms.max(1)));
         self.packed.extend_from_slice(&head);
         self.packed.extend_from_slice(key);
-        if !self.keys_only {
-            self.packed.extend_from_slice(value);
+        self.packed.extend_from_slice(value);
+        if !attributes.is_empty() {
+            let encoded = attributes.to_bytes();
+            self.packed.put_u16_le(encoded.len() as u16);
+            self.packed.extend_from_slice(&encoded);
         }
+        self.content_bytes += key.len() + value.len() + attributes.meta().len();
         self.count += 1;
     }
 
-    /// Returns true if the builder has at least `rows` rows, or at least `bytes` bytes of keys and values.
+    /// Returns true if the builder has at least `rows` rows, or at least `bytes` bytes of keys, values and metadata.
     #[must_use]
     pub const fn is_full(&self, rows: usize, bytes: usize) -> bool {
-        self.count >= rows || self.content_bytes() >= bytes
+        self.count >= rows || self.content_bytes >= bytes
     }
 
     /// Returns the rows. Shrinks the buffer if more than half of it is unused. The queues that will hold the rows count

@@ -1,6 +1,7 @@
 //! The requests of the transaction protocol, and their outcomes.
 
 use super::{Action, Branch, MAX_STEPS, OpError, OpErrorKind, OpResult, Part, Vote};
+use crate::attributes::{Attributes, Lifetime};
 use crate::codec::{Decode, DecodeError, Encode};
 use crate::command::{Idempotency, LaneUse, MAX_IDEMPOTENCY_KEY_BYTES};
 use crate::planted::{Bug, OrBug};
@@ -144,12 +145,12 @@ impl TxnCommand {
     /// Returns the feature level that a group needs to apply the command.
     #[must_use]
     pub fn level(&self) -> FeatureLevel {
-        let names_session = match self {
-            Self::Session { .. } => true,
-            Self::Commit { commit } if commit.vote.names_session() => true,
-            _ => self.part().is_some_and(|part| part.actions().any(|action| action.session().is_some())),
-        };
-        if names_session { FeatureLevel::SESSIONS } else { FeatureLevel::TRANSACTIONS }
+        let of_part = self.part().map_or(FeatureLevel::TRANSACTIONS, Part::level);
+        match self {
+            Self::Session { .. } => FeatureLevel::SESSIONS,
+            Self::Commit { commit } if commit.vote.names_session() => of_part.max(FeatureLevel::SESSIONS),
+            _ => of_part,
+        }
     }
 
     /// Returns the key whose owner must apply the command. Only a malformed command has none.
@@ -229,7 +230,8 @@ impl TxnCommand {
     /// Returns true if the command may write data that expires.
     pub fn may_set_deadline(&self) -> bool {
         let has_ttl = |action: &Action| {
-            matches!(action, Action::Put { ttl_ms: Some(_), .. } | Action::Add { ttl_ms: Some(_), .. })
+            matches!(action, Action::Add { ttl_ms: Some(_), .. })
+                || matches!(action.lifetime(), Some(Lifetime::Unbound { ttl_ms: Some(_) }))
         };
         match self {
             Self::Commit { commit } => commit.idempotency.is_some() || commit.part.actions().any(has_ttl),
@@ -440,6 +442,23 @@ codec_enum!(TxnOutcome {
 });
 
 impl TxnOutcome {
+    /// Removes the attributes from the results of gets.
+    pub fn remove_attributes(&mut self) {
+        let remove = |(_, result): &mut (u16, OpResult)| {
+            if let OpResult::Got { row: Some(row) } = result {
+                row.attributes = Attributes::default();
+            }
+        };
+        if let Self::Prepared { vote, .. } | Self::Read { vote, .. } = self {
+            vote.then.results.iter_mut().chain(&mut vote.otherwise.results).for_each(remove);
+        } else if let Self::Decided { verdict } = self
+            && let Ok(mut results) = verdict.decode_results()
+        {
+            results.iter_mut().for_each(remove);
+            verdict.results = results.to_bytes();
+        }
+    }
+
     /// Returns true if an encoded outcome has this type, and false if it is a [`crate::command::Outcome`].
     pub(crate) fn is_encoded_in(outcome: &[u8]) -> bool {
         outcome.first().is_some_and(|tag| *tag >= 32)

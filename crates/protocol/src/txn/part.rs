@@ -1,8 +1,11 @@
 //! The share of a transaction that one request carries to one group.
 
 use super::{Action, Branch, MAX_ADDS, MAX_STEPS, MAX_TRANSACTION_BYTES, Test, Transaction};
+use crate::attributes::MAX_META_BYTES;
 use crate::ring::Key;
+use crate::types::FeatureLevel;
 use crate::{codec_enum, codec_struct};
+use bytes::Bytes;
 
 /// A condition or an operation.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -43,7 +46,14 @@ impl Step {
         if let StepKind::Do { action, .. } = &self.kind { Some(action) } else { None }
     }
 
-    /// Returns the size of the step's key and value.
+    const fn meta(&self) -> Option<&Bytes> {
+        match &self.kind {
+            StepKind::If { test } => test.meta(),
+            StepKind::Do { action, .. } => action.meta(),
+        }
+    }
+
+    /// Returns the size of the step's key, value and metadata.
     #[must_use]
     pub fn bytes(&self) -> usize {
         let value = match &self.kind {
@@ -95,6 +105,18 @@ impl Part {
         self.steps.iter().filter_map(Step::action)
     }
 
+    /// Returns the feature level that a group needs to evaluate the part.
+    #[must_use]
+    pub fn level(&self) -> FeatureLevel {
+        if self.steps.iter().any(|step| step.meta().is_some()) {
+            FeatureLevel::INTEGRITY
+        } else if self.actions().any(|action| action.session().is_some()) {
+            FeatureLevel::SESSIONS
+        } else {
+            FeatureLevel::TRANSACTIONS
+        }
+    }
+
     /// Returns true if the part is sorted, respects the limits of a transaction, and writes no key twice in a branch.
     #[must_use]
     pub fn is_well_formed(&self) -> bool {
@@ -102,6 +124,7 @@ impl Part {
         self.steps.len() <= MAX_STEPS
             && self.steps.iter().map(Step::bytes).sum::<usize>() <= MAX_TRANSACTION_BYTES
             && self.actions().filter(|action| matches!(action, Action::Add { .. })).count() <= MAX_ADDS
+            && self.steps.iter().filter_map(Step::meta).all(|meta| meta.len() <= MAX_META_BYTES)
             && self.steps.is_sorted_by(|a, b| a.key.ring_cmp(&b.key).is_le())
             && self.by_key().all(writes_once)
     }

@@ -1,5 +1,6 @@
 //! A transaction as its caller states it, and the limits that it must respect.
 
+use crate::attributes::{Lifetime, MAX_META_BYTES, OnEnd};
 use crate::codec::Encode;
 use crate::command::{Idempotency, MAX_IDEMPOTENCY_KEY_BYTES};
 use crate::ring::Key;
@@ -47,6 +48,11 @@ pub enum Test {
         /// The inclusive upper bound.
         bound: i64,
     },
+    /// The key has this metadata. That of an absent key or a plain value is empty.
+    Meta {
+        /// The expected metadata.
+        meta: Bytes,
+    },
 }
 
 codec_enum!(Test {
@@ -55,11 +61,16 @@ codec_enum!(Test {
     3 => Value { value },
     4 => AtLeast { bound },
     5 => AtMost { bound },
+    6 => Meta { meta },
 });
 
 impl Test {
     pub(super) fn value_bytes(&self) -> usize {
-        if let Self::Value { value } = self { value.len() } else { 0 }
+        if let Self::Value { value } | Self::Meta { meta: value } = self { value.len() } else { 0 }
+    }
+
+    pub(super) const fn meta(&self) -> Option<&Bytes> {
+        if let Self::Meta { meta } = self { Some(meta) } else { None }
     }
 }
 
@@ -77,7 +88,8 @@ pub enum Action {
     },
     /// Removes the key. An absent key is not an error.
     Delete,
-    /// Adds to a signed 64-bit integer that is stored as decimal text. An absent key counts as 0.
+    /// Adds to a signed 64-bit integer that is stored as decimal text. An absent key counts as 0. Like a plain put,
+    /// this removes the key's attributes.
     Add {
         /// The amount to add.
         by: i64,
@@ -93,6 +105,15 @@ pub enum Action {
         /// The revision of a [`crate::session::Permit`]. The coordinator fills it in.
         permit: Version,
     },
+    /// Sets the key and its metadata. Unlike the other writes, it preserves the version of the key's creation.
+    ExtendedPut {
+        /// The new value.
+        value: Bytes,
+        /// The new metadata, of at most [`MAX_META_BYTES`].
+        meta: Bytes,
+        /// The key's time to live or session.
+        lifetime: Lifetime,
+    },
 }
 
 codec_enum!(Action {
@@ -101,6 +122,7 @@ codec_enum!(Action {
     3 => Delete,
     4 => Add { by, ttl_ms },
     5 => BoundPut { value, session, permit },
+    6 => ExtendedPut { value, meta, lifetime },
 });
 
 impl Action {
@@ -113,7 +135,33 @@ impl Action {
     /// Returns the session to which the operation binds its key.
     #[must_use]
     pub const fn session(&self) -> Option<SessionId> {
-        if let Self::BoundPut { session, .. } = self { Some(*session) } else { None }
+        if let Some(Lifetime::Bound { session, .. }) = self.lifetime() { Some(session) } else { None }
+    }
+
+    /// Returns the lifetime that a put of any kind gives its value.
+    #[must_use]
+    pub const fn lifetime(&self) -> Option<Lifetime> {
+        match *self {
+            Self::Put { ttl_ms, .. } => Some(Lifetime::Unbound { ttl_ms }),
+            Self::BoundPut { session, permit, .. } => Some(Lifetime::Bound { session, permit, on_end: OnEnd::Delete }),
+            Self::ExtendedPut { lifetime, .. } => Some(lifetime),
+            Self::Get | Self::Delete | Self::Add { .. } => None,
+        }
+    }
+
+    /// Returns the value of a put of any kind.
+    #[must_use]
+    pub const fn value(&self) -> Option<&Bytes> {
+        match self {
+            Self::Put { value, .. } | Self::BoundPut { value, .. } | Self::ExtendedPut { value, .. } => Some(value),
+            Self::Get | Self::Delete | Self::Add { .. } => None,
+        }
+    }
+
+    /// Returns the metadata of an extended put.
+    #[must_use]
+    pub const fn meta(&self) -> Option<&Bytes> {
+        if let Self::ExtendedPut { meta, .. } = self { Some(meta) } else { None }
     }
 
     /// Returns true if the operation can change its key.
@@ -122,9 +170,9 @@ impl Action {
         !matches!(self, Self::Get)
     }
 
-    /// Returns the size of the value that the action carries.
+    /// Returns the size of the value and metadata that the action carries.
     pub fn value_bytes(&self) -> usize {
-        if let Self::Put { value, .. } | Self::BoundPut { value, .. } = self { value.len() } else { 0 }
+        self.value().map_or(0, Bytes::len) + self.meta().map_or(0, Bytes::len)
     }
 }
 
@@ -198,6 +246,9 @@ pub enum InvalidTransaction {
     /// The puts name different sessions.
     #[error("a transaction may name at most one session")]
     SeveralSessions,
+    /// The metadata of a put or a condition exceeds [`MAX_META_BYTES`].
+    #[error("metadata may have at most {MAX_META_BYTES} bytes")]
+    MetaTooLong,
 }
 
 impl Transaction {
@@ -237,11 +288,14 @@ impl Transaction {
         let adds = self.operations().filter(|(_, action)| matches!(action, Action::Add { .. })).count();
         let mut sessions = self.operations().filter_map(|(_, action)| action.session());
         let has_several_sessions = sessions.next().is_some_and(|first| sessions.any(|other| other != first));
+        let tested = self.conditions.iter().filter_map(|(_, test)| test.meta());
+        let mut metas = tested.chain(self.operations().filter_map(|(_, action)| action.meta()));
         match (self.steps(), self.bytes()) {
             (0, _) => Err(InvalidTransaction::Empty),
             (steps, _) if steps > MAX_STEPS => Err(InvalidTransaction::TooManySteps(steps)),
             (_, bytes) if bytes > MAX_TRANSACTION_BYTES => Err(InvalidTransaction::TooLarge(bytes)),
             _ if has_several_sessions => Err(InvalidTransaction::SeveralSessions),
+            _ if metas.any(|meta| meta.len() > MAX_META_BYTES) => Err(InvalidTransaction::MetaTooLong),
             _ if adds > MAX_ADDS => Err(InvalidTransaction::TooManyAdds(adds)),
             _ => [Branch::Then, Branch::Else].into_iter().try_for_each(|branch| self.check_single_writes(branch)),
         }

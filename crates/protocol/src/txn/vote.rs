@@ -1,6 +1,7 @@
 //! The results of evaluating the parts of a transaction, and their combination.
 
 use super::{Branch, MAX_TRANSACTION_BYTES};
+use crate::attributes::Attributes;
 use crate::time::LogTime;
 use crate::types::Version;
 use crate::{codec_enum, codec_struct};
@@ -21,9 +22,11 @@ pub struct KeyRow {
     pub ttl_ms: Option<u64>,
     /// The value.
     pub value: Bytes,
+    /// The value's attributes.
+    pub attributes: Attributes,
 }
 
-codec_struct!(KeyRow { version, modified, ttl_ms, value });
+codec_struct!(KeyRow { version, modified, attributes, ttl_ms, value });
 
 /// The result of one operation.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -47,7 +50,7 @@ pub enum OpResult {
         /// The new value.
         number: i64,
     },
-    /// The result of a put that binds its key to a session.
+    /// The result of a bound or extended put.
     Bound {
         /// True if the key did not exist before.
         created: bool,
@@ -115,7 +118,7 @@ pub struct BranchVote {
     pub error: Option<OpError>,
     /// The size of the values that the branch reads, including omitted values.
     pub read_bytes: u64,
-    /// The results by operation index, in no particular order. Puts without a session are not listed.
+    /// The results by operation index, in no particular order. Plain puts are not listed.
     pub results: Vec<(u16, OpResult)>,
 }
 
@@ -184,7 +187,7 @@ impl Vote {
         if branch == Branch::Then { self.then } else { self.otherwise }
     }
 
-    /// Returns true if the vote includes that of a bound put.
+    /// Returns true if the vote includes that of a bound or extended put.
     pub(super) fn names_session(&self) -> bool {
         [&self.then, &self.otherwise].into_iter().any(|vote| {
             vote.error.is_some_and(|error| error.kind == OpErrorKind::PermitRevoked)

@@ -1,6 +1,7 @@
 //! The events that a watch delivers.
 
 use super::Cursor;
+use crate::attributes::{AttributeList, Attributes};
 use crate::ring::Key;
 use crate::time::LogTime;
 use crate::types::Version;
@@ -125,18 +126,33 @@ pub struct Event {
     /// A cache for the event's text, so that a gateway encodes it once for all watchers.
     #[doc(hidden)]
     pub rendered: OnceLock<Bytes>,
+    attributes: AttributeList,
 }
 
 impl Event {
     /// Creates an event.
     #[must_use]
     pub const fn new(kind: EventKind, changes: Vec<Change>, cursor: Arc<Cursor>) -> Self {
-        Self { kind, changes, cursor, rendered: OnceLock::new() }
+        Self { kind, changes, cursor, rendered: OnceLock::new(), attributes: AttributeList::EMPTY }
+    }
+
+    /// Sets the attributes of the changes.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_attributes(self, attributes: AttributeList) -> Self {
+        Self { attributes, ..self }
+    }
+
+    /// Returns the attributes of `changes[index]`. Those of a delete are empty.
+    #[must_use]
+    pub fn attributes(&self, index: usize) -> &Attributes {
+        self.attributes.get(index)
     }
 
     /// Returns the approximate memory size in bytes, without the cached text.
     #[must_use]
     pub fn weight(&self) -> usize {
-        size_of::<Self>() + self.cursor.weight() + self.changes.iter().map(Change::weight).sum::<usize>()
+        let changes = self.changes.iter().map(Change::weight).sum::<usize>() + self.attributes.meta_bytes();
+        size_of::<Self>() - size_of::<AttributeList>() + self.cursor.weight() + changes
     }
 }

@@ -1,6 +1,7 @@
 //! The messages with which a replica copies older changes from another replica.
 
 use super::{Change, Span};
+use crate::attributes::AttributeList;
 use crate::codec_struct;
 use crate::types::{GroupId, Version};
 
@@ -22,11 +23,13 @@ pub struct HistoryPage {
     pub pieces: Vec<Piece>,
     /// The changes in order of revision.
     pub changes: Vec<Change>,
+    /// The attributes of the changes.
+    pub attributes: AttributeList,
     /// The revision at which the next page begins, if there is one.
     pub rest: Option<Version>,
 }
 
-codec_struct!(HistoryPage { pieces, changes, rest });
+codec_struct!(HistoryPage { pieces, changes, attributes, rest });
 
 /// The part of a requested span that lies in one of the sender's segments.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -1,6 +1,7 @@
 //! The requests of the watch protocol, and their replies.
 
 use super::{Change, Cursor, MAX_GROUPS};
+use crate::attributes::{AttributeList, Attributes};
 use crate::ring::Position;
 use crate::scan::Scan;
 use crate::types::{GroupId, Version};
@@ -104,9 +105,26 @@ pub struct Batch {
     pub through: Version,
     /// The changes or keys.
     pub changes: Vec<Change>,
+    /// The attributes of the changes.
+    pub attributes: AttributeList,
 }
 
-codec_struct!(Batch { to, through, changes });
+codec_struct!(Batch { attributes, to, through, changes });
+
+impl Batch {
+    /// Creates a batch of changes with their attributes.
+    #[must_use]
+    pub fn new(to: Option<Position>, through: Version, changes: Vec<(Change, Attributes)>) -> Self {
+        let attributes = changes.iter().map(|(_, attributes)| attributes.clone()).collect();
+        Self { to, through, changes: changes.into_iter().map(|(change, _)| change).collect(), attributes }
+    }
+
+    /// Returns the attributes of `changes[index]`. Those of a delete are empty.
+    #[must_use]
+    pub fn attributes(&self, index: usize) -> &Attributes {
+        self.attributes.get(index)
+    }
+}
 
 /// The reply to a [`Poll`].
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -130,7 +148,8 @@ impl PollReply {
     /// Returns the approximate size of the changes in bytes.
     #[must_use]
     pub fn weight(&self) -> usize {
-        self.batch.iter().flat_map(|batch| &batch.changes).map(Change::weight).sum()
+        let Some(batch) = &self.batch else { return 0 };
+        batch.changes.iter().map(Change::weight).sum::<usize>() + batch.attributes.meta_bytes()
     }
 }
 

@@ -1,12 +1,15 @@
 //! Divides a large event into smaller ones, each with a cursor that resumes exactly after it.
 
 use super::{Change, Cursor, Event};
+use crate::attributes::Attributes;
 use crate::types::Version;
 
 /// The changes of an event, in an order in which a cursor can separate them. Each key's changes keep their order.
 pub struct Parts<'a> {
     /// The changes, by revision and then by position.
     pub changes: Vec<&'a Change>,
+    /// The attributes of each of `changes`.
+    pub attributes: Vec<&'a Attributes>,
     before: &'a Cursor,
     after: &'a Cursor,
 }
@@ -16,11 +19,12 @@ impl<'a> Parts<'a> {
     /// commands for keys that `before` has not listed.
     #[must_use]
     pub fn new(event: &'a Event, before: &'a Cursor) -> Option<Self> {
-        let mut changes = Vec::from_iter(&event.changes);
-        changes.sort_by_cached_key(|change| (change.revision, change.key.position()));
+        let mut sorted = Vec::from_iter(event.changes.iter().zip((0..).map(|index| event.attributes(index))));
+        sorted.sort_by_cached_key(|(change, _)| (change.revision, change.key.position()));
+        let (changes, attributes): (Vec<_>, _) = sorted.into_iter().unzip();
         let listed = changes.iter().filter(|change| before.at(&change.key.position()).is_some()).count();
         let is_page = listed == 0 && changes.first()?.revision == changes.last()?.revision;
-        (is_page || listed == changes.len()).then_some(Self { changes, before, after: &event.cursor })
+        (is_page || listed == changes.len()).then_some(Self { changes, attributes, before, after: &event.cursor })
     }
 
     /// Returns the cursor after the first `count` changes, unless it would separate writes of one command to one key.

@@ -3,7 +3,7 @@
 //! A reader starts with a watcher of its own, and joins the shared feed once it is live. It returns to its own watcher
 //! if it falls behind the feed. Listings are never shared, because each reader needs one at its own pace.
 
-use super::{Cursor, Event, EventKind};
+use super::{Change, Cursor, Event, EventKind};
 use crate::planted::{Bug, OrBug};
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -116,12 +116,15 @@ impl SharedFeed {
                 return Next::Event(event.clone());
             }
             follower.is_ahead = !event.cursor.has_reached(&before);
-            let new = event.changes.iter().filter(|change| Some(change.revision) > before.at(&change.key.position()));
+            let is_new = |change: &Change| Some(change.revision) > before.at(&change.key.position());
+            let new = (0..event.changes.len()).filter(|at| is_new(&event.changes[*at]));
             if !follower.is_ahead && new.clone().count() == event.changes.len() {
                 return Next::Event(event.clone());
             }
             follower.cursor = Arc::new(before.joined(&event.cursor));
-            let own = Event::new(event.kind, new.cloned().collect(), follower.cursor.clone());
+            let changes = new.clone().map(|at| event.changes[at].clone()).collect();
+            let attributes = new.map(|at| event.attributes(at).clone()).collect();
+            let own = Event::new(event.kind, changes, follower.cursor.clone()).with_attributes(attributes);
             if own.kind != EventKind::Changes || !own.changes.is_empty() {
                 return Next::Event(Arc::new(own));
             }

@@ -6,8 +6,8 @@
 
 use super::messages::SHORT_WAIT;
 use super::{
-    Batch, Change, Cursor, Event, EventKind, MAX_POLL_WAIT, Poll, PollReply, Query, Span, Subscription, WatchError,
-    WatchSpec, is_before,
+    Batch, Cursor, Event, EventKind, MAX_POLL_WAIT, Poll, PollReply, Query, Span, Subscription, WatchError, WatchSpec,
+    is_before,
 };
 use crate::planted::{self, Bug, OrBug};
 use crate::ring::Position;
@@ -112,7 +112,7 @@ impl Watcher {
         match start {
             Start::Now => {
                 if planted::on(Bug::LiveBeforeStart) {
-                    watcher.emit(EventKind::Live, Vec::new());
+                    watcher.emit(EventKind::Live);
                 }
             }
             Start::After(cursor) if cursor != Cursor::default() && cursor.fits(&watcher.spec) => {
@@ -155,7 +155,7 @@ impl Watcher {
             self.stripes[at].delay = RETRY_DELAY;
             return Ok(());
         };
-        let Some(Batch { to, through, changes }) = reply.batch.take() else {
+        let Some(Batch { to, through, changes, attributes }) = reply.batch.take() else {
             // A leader that no quorum has confirmed may only be behind the cursor.
             self.stripes[at].next_confirmation = now;
             if sent.confirmed_at.is_some().or_bug(Bug::LaggingLeaderResets, || true) {
@@ -166,7 +166,7 @@ impl Watcher {
         let from = sent.from.clone().or_bug(Bug::PageAdvancesEarlierKeys, || self.stripes[at].from.clone());
         self.cursor = Arc::new(self.cursor.raised((from, self.inner_bound(to)), through));
         if !changes.is_empty() {
-            self.emit(EventKind::Changes, changes);
+            self.events.push(Event::new(EventKind::Changes, changes, self.cursor.clone()).with_attributes(attributes));
         }
         let has_grown = self.follow_boundary(at, self.inner_bound(reply.group_end.clone()))?;
         self.subscribe(at, reply.group, now);
@@ -233,7 +233,7 @@ impl Watcher {
     fn report_progress(&mut self, now: Instant) {
         let is_current = |stripe: &Stripe| self.phase == Phase::Starting || stripe.current_as_of >= Some(self.due);
         if self.cursor.unlisted().is_none() && self.stripes.iter().all(is_current) {
-            self.emit(if self.phase == Phase::Live { EventKind::Progress } else { EventKind::Live }, Vec::new());
+            self.emit(if self.phase == Phase::Live { EventKind::Progress } else { EventKind::Live });
             (self.phase, self.due) = (Phase::Live, now.after(PROGRESS_INTERVAL));
             self.stripes.iter_mut().for_each(|stripe| stripe.next_confirmation = self.due);
         }
@@ -242,11 +242,11 @@ impl Watcher {
     fn reset(&mut self, now: Instant) {
         (self.cursor, self.phase, self.due) = (Arc::default(), Phase::CatchingUp, now);
         self.stripes = vec![Stripe::default()];
-        self.emit(EventKind::Reset, Vec::new());
+        self.emit(EventKind::Reset);
     }
 
-    fn emit(&mut self, kind: EventKind, changes: Vec<Change>) {
-        self.events.push(Event::new(kind, changes, self.cursor.clone()));
+    fn emit(&mut self, kind: EventKind) {
+        self.events.push(Event::new(kind, Vec::new(), self.cursor.clone()));
     }
 
     fn span(&self, at: usize) -> Span {

@@ -1,6 +1,7 @@
 //! Obtains the permit for a transaction that binds keys to a [session](crate::session).
 
 use super::{Coordinator, Phase, TxnFailure};
+use crate::attributes::Lifetime;
 use crate::planted::{Bug, OrBug};
 use crate::session::{Binding, Permit, SessionCommand, SessionId, SessionRef};
 use crate::time::Instant;
@@ -85,7 +86,10 @@ impl Coordinator {
 
     fn use_permit(&mut self, revision: Version) {
         for step in &mut self.whole.steps {
-            if let StepKind::Do { action: Action::BoundPut { permit, .. }, .. } = &mut step.kind {
+            if let StepKind::Do { action, .. } = &mut step.kind
+                && let Action::BoundPut { permit, .. }
+                | Action::ExtendedPut { lifetime: Lifetime::Bound { permit, .. }, .. } = action
+            {
                 *permit = revision;
             }
         }
