@@ -32,7 +32,9 @@ use crate::command::Found;
 use crate::durable::MergeTarget;
 use crate::group::read_gate::ReadGate;
 use crate::group::txn::TxnTable;
-use crate::group::{GroupState, Limits, StateMachine, TabletMap, highest_tablet, merged_replicas};
+use crate::group::{
+    GroupState, Limits, StateMachine, TabletMap, ValueRead, highest_tablet, merged_replicas, read_served,
+};
 use crate::input::Input;
 use crate::node::StateMachines;
 use crate::planted::{Bug, OrBug};
@@ -229,10 +231,13 @@ impl<S: Store> Applier<S> {
 
     /// Reads a key from the applied state, even if a transaction has locked it.
     pub fn read(&self, group: GroupId, key: &Key) -> Result<Option<Found>, StoreError> {
-        match self.machines.get(&group) {
-            Some(machine) => crate::group::read(&self.store, machine.tablets(), key),
-            None => Ok(None),
-        }
+        Ok(self.read_with_attributes(group, key)?.0)
+    }
+
+    /// Like [`Self::read`], but includes the attributes.
+    pub fn read_with_attributes(&self, group: GroupId, key: &Key) -> Result<ValueRead, StoreError> {
+        let Some(machine) = self.machines.get(&group) else { return Ok(ValueRead::default()) };
+        Ok(read_served(&self.store, machine.tablets(), key)?.unwrap_or_default())
     }
 
     /// Returns the output on success. After an error, keeps the output for the retry.

@@ -2,6 +2,7 @@
 
 use crate::codec::{Decode, DecodeError, Encode};
 use crate::command::Command;
+use crate::config::Config;
 use crate::cut::CutCommand;
 use crate::txn::TxnCommand;
 use crate::types::Version;
@@ -188,10 +189,12 @@ impl Entry {
 
     /// Returns true if applying the entry can add a key or record with a TTL.
     #[must_use]
-    pub fn may_set_deadline(&self) -> bool {
+    pub fn may_set_deadline(&self, config: &Config) -> bool {
         let sets = |command: Bytes| {
             if TxnCommand::is_encoded_in(&command) {
-                TxnCommand::from_all(command).is_ok_and(|command| command.may_set_deadline())
+                TxnCommand::from_all(command).is_ok_and(|command| {
+                    command.may_set_deadline() || config.has_ttls_after_sessions && command.may_end_binding()
+                })
             } else {
                 Command::from_all(command).is_ok_and(|command| command.sets_deadline())
             }

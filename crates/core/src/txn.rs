@@ -2,22 +2,30 @@
 
 pub use scatter_protocol::txn::*;
 
+use crate::attributes::Lifetime;
 use crate::ring::Key;
 use crate::session::SessionId;
 use crate::store::StoreError;
 use crate::types::Version;
 
-/// The size that a row's metadata adds towards [`MAX_INLINE_BYTES`].
+/// The size that a row's header adds towards [`MAX_INLINE_BYTES`].
 const ROW_BYTES: usize = 32;
 
 /// The length of the longest 64-bit integer in decimal text.
 const MAX_NUMBER_BYTES: usize = 20;
 
-/// The version and value size of an existing key.
+/// The version and sizes of an existing key.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct KeyState {
     pub(crate) version: Version,
-    pub(crate) value_bytes: usize,
+    value_bytes: usize,
+    meta_bytes: usize,
+}
+
+impl KeyState {
+    pub(crate) const fn new(version: Version, payload_bytes: usize, meta_bytes: usize) -> Self {
+        Self { version, value_bytes: payload_bytes - meta_bytes, meta_bytes }
+    }
 }
 
 /// The keys of one group at one moment.
@@ -33,7 +41,9 @@ pub(crate) trait KeySource {
 /// Evaluates the conditions and both branches of a part. A branch's rows beyond `max_row_bytes` are omitted.
 pub(crate) fn evaluate(source: &mut impl KeySource, part: &Part, max_row_bytes: usize) -> Result<Vote, StoreError> {
     // Permit 0 means that the session is gone. Neither branch may run then.
-    let is_unbound = |step: &&Step| matches!(step.action(), Some(Action::BoundPut { permit: Version(0), .. }));
+    let is_unbound = |step: &&Step| {
+        matches!(step.action().and_then(Action::lifetime), Some(Lifetime::Bound { permit: Version(0), .. }))
+    };
     if let Some(step) = part.steps.iter().find(is_unbound) {
         let mut vote = BranchVote::default();
         vote.fail(step.index, OpErrorKind::PermitRevoked);
@@ -67,11 +77,16 @@ fn evaluate_branch(
         let result = match action {
             _ if *branch != wanted => continue,
             Action::Put { .. } => continue,
-            Action::BoundPut { session, permit, .. } if !source.accepts_permit(*session, *permit) => {
+            Action::BoundPut { session, permit, .. }
+            | Action::ExtendedPut { lifetime: Lifetime::Bound { session, permit, .. }, .. }
+                if !source.accepts_permit(*session, *permit) =>
+            {
                 vote.fail(step.index, OpErrorKind::PermitRevoked);
                 continue;
             }
-            Action::BoundPut { .. } => OpResult::Bound { created: source.key_state(&step.key)?.is_none() },
+            Action::BoundPut { .. } | Action::ExtendedPut { .. } => {
+                OpResult::Bound { created: source.key_state(&step.key)?.is_none() }
+            }
             Action::Delete => OpResult::Deleted { existed: source.key_state(&step.key)?.is_some() },
             Action::Add { by, .. } => match sum(source, &step.key, *by)? {
                 Ok(number) => OpResult::Added { number },
@@ -83,8 +98,8 @@ fn evaluate_branch(
             Action::Get => match source.key_state(&step.key)? {
                 None => OpResult::Got { row: None },
                 Some(state) => {
-                    vote.read_bytes += state.value_bytes as u64;
-                    row_bytes += state.value_bytes + ROW_BYTES;
+                    vote.read_bytes += (state.value_bytes + state.meta_bytes) as u64;
+                    row_bytes += state.value_bytes + state.meta_bytes + ROW_BYTES;
                     let fits = row_bytes <= max_row_bytes && vote.read_bytes <= MAX_TRANSACTION_BYTES as u64;
                     if fits { OpResult::Got { row: Some(source.row(&step.key)?) } } else { OpResult::Omitted }
                 }
@@ -103,6 +118,10 @@ fn holds(source: &mut impl KeySource, key: &Key, test: &Test) -> Result<bool, St
         Test::Value { value } => {
             let has_length = source.key_state(key)?.is_some_and(|state| state.value_bytes == value.len());
             has_length && source.row(key)?.value == *value
+        }
+        Test::Meta { meta } => {
+            let has_length = source.key_state(key)?.map_or(0, |state| state.meta_bytes) == meta.len();
+            has_length && (meta.is_empty() || source.row(key)?.attributes.meta() == meta)
         }
         Test::AtLeast { bound } => number(source, key)?.is_some_and(|number| number >= *bound),
         Test::AtMost { bound } => number(source, key)?.is_some_and(|number| number <= *bound),

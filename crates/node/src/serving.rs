@@ -18,10 +18,9 @@ use crate::policy_runner::DecisionLog;
 use crate::storage::rocks::{CacheReader, DiskReader, RocksStore};
 use arc_swap::ArcSwap;
 use parking_lot::{Mutex, RwLock};
-use scatter_core::command::Found;
 use scatter_core::group::read_gate::ReadGate;
 use scatter_core::group::txn::LockedKeys;
-use scatter_core::group::{Configuration, Descriptor, Links, TabletMap};
+use scatter_core::group::{Configuration, Descriptor, Links, TabletMap, ValueRead};
 use scatter_core::node::ReplicaStatus;
 use scatter_core::ops::neighbour_probes::ProbeCounts;
 use scatter_core::ops::{OperationId, Pending, RecoveryRecord};
@@ -40,7 +39,7 @@ use std::time::Duration;
 
 /// The result of a read: the stored value (`None` if the key does not exist), and an upper bound on its staleness
 /// (`None` if unknown).
-pub type KeyRead = (Option<Found>, Option<Duration>);
+pub type KeyRead = (ValueRead, Option<Duration>);
 
 /// Whether a read may block on disk I/O.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -424,12 +423,7 @@ impl ServingState {
     ///
     /// A majority confirmed the leader after the read arrived, and all writes acknowledged before the read arrived are
     /// applied. A delay after the confirmation is safe, because it can only make the read see newer data.
-    pub fn read_confirmed(
-        &self,
-        replica: &ReplicaView,
-        key: &Key,
-        depth: ReadDepth,
-    ) -> Result<Option<Found>, ReadError> {
+    pub fn read_confirmed(&self, replica: &ReplicaView, key: &Key, depth: ReadDepth) -> Result<ValueRead, ReadError> {
         self.read(replica, key, ReadBasis::Confirmed, depth).map(|(found, _)| found)
     }
 

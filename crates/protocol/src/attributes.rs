@@ -154,6 +154,14 @@ pub enum OnEnd {
 
 codec_enum!(OnEnd { 1 => Delete, 2 => Keep, 3 => Expire { ttl_ms } });
 
+impl OnEnd {
+    /// Returns the time to live that the key gets at the end of its session, in milliseconds.
+    #[must_use]
+    pub const fn ttl_ms(self) -> Option<u64> {
+        if let Self::Expire { ttl_ms } = self { Some(ttl_ms) } else { None }
+    }
+}
+
 /// How long the value of a [`crate::txn::Action::ExtendedPut`] lives.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Lifetime {

@@ -24,6 +24,7 @@ use super::kv;
 use super::layout::{self, Keyspace, corrupt};
 use super::state::GroupState;
 use super::state_machine::StateMachine;
+use super::value::ValueHeader;
 use crate::codec::Decode;
 use crate::codec_struct;
 use crate::ring::Position;
@@ -167,9 +168,9 @@ fn add(counted: &mut Correction, section: Keyspace, suffix: &[u8], value: &[u8])
         return Some(());
     }
     let key = Position(Bytes::copy_from_slice(suffix)).key()?;
-    let (_, value_at) = kv::ValueHeader::parse(value)?;
+    let (_, payload_at) = ValueHeader::parse(value)?;
     counted.keys = counted.keys.wrapping_add(1);
-    counted.bytes = counted.bytes.wrapping_add(kv::entry_bytes(&key, value.len() - value_at));
+    counted.bytes = counted.bytes.wrapping_add(kv::entry_bytes(&key, value.len() - payload_at));
     Some(())
 }
 

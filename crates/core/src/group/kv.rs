@@ -1,112 +1,27 @@
-//! The key-value data: the format of value records, point reads, and the execution of puts, deletes and batches.
+//! The key-value data: point reads, and the execution of puts, deletes and batches.
 
 use super::apply::ApplyContext;
 use super::layout::{self, KEYSPACE_PREFIX, Keyspace, corrupt};
 use super::limits::Limits;
 use super::state_machine::StateMachine;
-use super::tablets::{Location, MAX_DEADLINE, TabletMap, shifted};
+use super::tablets::{Location, MAX_DEADLINE, TabletMap};
+use super::value::{Extras, FORMAT, HEADER_BYTES, ValueHeader};
+use crate::attributes::Attributes;
 use crate::command::{Condition, Found, Operation, Outcome, Write};
 use crate::planted::{Bug, OrBug};
 use crate::ring::Key;
-use crate::session::SessionId;
 use crate::store::{Batch, Read, Store, StoreError, Summary};
 use crate::time::LogTime;
-use crate::txn::KeyRow;
 use crate::types::{TabletId, Version};
 use crate::watch::{ChangeKind, DeleteCause, Record};
-use bytes::{BufMut, Bytes};
+use bytes::Bytes;
 use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, Hasher};
 use xxhash_rust::xxh3::xxh3_64;
 
-/// The format byte of a value record with the fields version, modification time and value.
-pub(super) const FORMAT: u8 = 1;
-/// The format byte of a value record that also has a deadline field. That field is stored between the modification time
-/// and the value.
-const FORMAT_WITH_DEADLINE: u8 = 2;
-/// The format byte of a value record that has a session ID in place of the deadline.
-const FORMAT_WITH_SESSION: u8 = 3;
-
-/// The header length of a [`FORMAT`] record, in bytes.
-const HEADER_BYTES: usize = 17;
-
 /// The assumed average key length, which sets the byte limit of the cache of recent writes. If keys are longer, the
 /// cache holds fewer keys.
 const RECENT_KEY_BYTES: usize = 64;
-
-/// The header of a value record. It holds the timestamps as stored. Adding the tablet's clock offset converts them to
-/// the group's log time.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct ValueHeader {
-    pub(super) version: Version,
-    pub(super) modified: LogTime,
-    pub(super) deadline: Option<LogTime>,
-    /// The session that the key is bound to. Such a key has no deadline.
-    pub(super) session: Option<SessionId>,
-}
-
-impl ValueHeader {
-    /// Appends a record with this header and `value`.
-    pub(super) fn put_record(&self, value: &[u8], out: &mut Vec<u8>) {
-        out.push(match (self.deadline, self.session) {
-            (Some(_), _) => FORMAT_WITH_DEADLINE,
-            (None, Some(_)) => FORMAT_WITH_SESSION,
-            (None, None) => FORMAT,
-        });
-        out.put_u64_le(self.version.0);
-        out.put_u64_le(self.modified.0);
-        if let Some(deadline) = self.deadline {
-            out.put_u64_le(deadline.0);
-        } else if let Some(session) = self.session {
-            out.put_u64_le(session.nonce);
-            out.put_u64_le(session.created.0);
-        }
-        out.extend_from_slice(value);
-    }
-
-    /// Returns the row of a record in the tablet at `location`. The remaining TTL is computed from the log time `now`.
-    pub(super) fn row(&self, location: Location, now: LogTime, value: Bytes) -> KeyRow {
-        KeyRow {
-            version: self.version,
-            modified: location.group_time(self.modified),
-            ttl_ms: self.ttl_ms(location, now),
-            value,
-        }
-    }
-
-    /// Returns the time from `now` to the deadline, in milliseconds. The result is at least 1.
-    pub(super) fn ttl_ms(&self, location: Location, now: LogTime) -> Option<u64> {
-        self.deadline.map(|deadline| location.group_time(deadline).0.saturating_sub(now.0).div_ceil(1_000).max(1))
-    }
-
-    /// Parses a record's header. Also returns the offset of the value.
-    pub(super) fn parse(record: &[u8]) -> Option<(Self, usize)> {
-        let number = |at: usize| record.get(at..at + 8)?.try_into().ok().map(u64::from_le_bytes);
-        let plain = Self { version: Version(number(1)?), modified: LogTime(number(9)?), deadline: None, session: None };
-        match *record.first()? {
-            FORMAT => Some((plain, HEADER_BYTES)),
-            FORMAT_WITH_DEADLINE => Some((Self { deadline: Some(LogTime(number(17)?)), ..plain }, 25)),
-            FORMAT_WITH_SESSION => {
-                let session = SessionId { nonce: number(17)?, created: Version(number(25)?) };
-                Some((Self { session: Some(session), ..plain }, 33))
-            }
-            _ => None,
-        }
-    }
-}
-
-/// Copies a record to `out` with its timestamps shifted by `offset_micros`. A corrupt record is copied unchanged, so
-/// that a later read of the copy reports the corruption.
-pub(super) fn shift_record(record: &[u8], offset_micros: i64, out: &mut Vec<u8>) {
-    out.clear();
-    let Some((head, value_at)) = ValueHeader::parse(record) else { return out.extend_from_slice(record) };
-    let head = ValueHeader {
-        modified: shifted(head.modified, offset_micros),
-        deadline: head.deadline.map(|deadline| shifted(deadline, offset_micros)),
-        ..head
-    };
-    head.put_record(&record[value_at..], out);
-}
 
 /// The metadata of an existing key, as needed to apply a write to it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -114,22 +29,30 @@ pub(super) struct KeyMeta {
     pub(super) version: Version,
     /// The expiry time, in the group's log time.
     pub(super) deadline: Option<LogTime>,
-    /// The size of the key plus its value, in bytes.
+    /// The size of the key plus its payload, in bytes.
     pub(super) bytes: u32,
+    pub(super) meta_bytes: u8,
     /// True if the key is bound to a session.
     pub(super) is_bound: bool,
+    /// True if the record's [`Extras`] differ from the default.
+    pub(super) has_extras: bool,
 }
 
 impl KeyMeta {
+    fn new(version: Version, deadline: Option<LogTime>, bytes: u64, extras: Extras) -> Self {
+        let (is_bound, has_extras) = (extras.session.is_some(), extras != Extras::default());
+        Self { version, deadline, bytes: bytes as u32, meta_bytes: extras.meta_bytes, is_bound, has_extras }
+    }
+
     /// Builds the metadata from the store's summary of a value record (its first bytes and its length). Returns `None`
-    /// if the record has a deadline or a session, which a summary does not include.
+    /// if the record has a deadline or [`Extras`], which a summary does not include.
     fn from_summary(key: &Key, summary: Summary) -> Option<Self> {
         let [format, version @ ..] = summary.head;
         if (format != FORMAT).or_bug(Bug::SummaryDropsDeadline, || false) {
             return None;
         }
-        let bytes = entry_bytes(key, summary.length.checked_sub(HEADER_BYTES)?) as u32;
-        Some(Self { version: Version(u64::from_le_bytes(version)), deadline: None, bytes, is_bound: false })
+        let bytes = entry_bytes(key, summary.length.checked_sub(HEADER_BYTES)?);
+        Some(Self::new(Version(u64::from_le_bytes(version)), None, bytes, Extras::default()))
     }
 }
 
@@ -202,16 +125,19 @@ impl Hasher for KeyHasher {
 /// A key past its deadline stays visible until its `Expire` entry is applied, so that it disappears at the same slot on
 /// all replicas.
 pub fn read(read: &impl Read, tablets: &TabletMap, key: &Key) -> Result<Option<Found>, StoreError> {
-    read_served(read, tablets, key).map(Option::flatten)
+    Ok(read_served(read, tablets, key)?.and_then(|(found, _)| found))
 }
 
-/// Like [`read`], but returns `None` for a key outside `tablets` and `Some(None)` for an absent key.
-pub fn read_served(read: &impl Read, tablets: &TabletMap, key: &Key) -> Result<Option<Option<Found>>, StoreError> {
+/// A key's value, or `None` if the key is absent, and its attributes.
+pub type ValueRead = (Option<Found>, Attributes);
+
+/// Like [`read`], but includes the attributes, and returns `None` only for a key outside `tablets`.
+pub fn read_served(read: &impl Read, tablets: &TabletMap, key: &Key) -> Result<Option<ValueRead>, StoreError> {
     let Some((at, location)) = store_key(tablets, key) else { return Ok(None) };
-    let Some(record) = read.get(&at)? else { return Ok(Some(None)) };
-    let (head, value_at) = ValueHeader::parse(&record).ok_or_else(|| corrupt("a value record"))?;
-    let modified = location.group_time(head.modified);
-    Ok(Some(Some(Found { version: head.version, modified, value: record.slice(value_at..) })))
+    let Some(record) = read.get(&at)? else { return Ok(Some(ValueRead::default())) };
+    let (head, payload_at) = ValueHeader::parse(&record).ok_or_else(|| corrupt("a value record"))?;
+    let (modified, value) = (location.group_time(head.modified), record.slice(payload_at + head.meta_bytes()..));
+    Ok(Some((Some(Found { version: head.version, modified, value }), head.attributes(&record[payload_at..]))))
 }
 
 /// Returns the store key of a key's value and the location of its tablet, or `None` for a key outside `tablets`.
@@ -285,7 +211,7 @@ impl<S: Store> ApplyContext<'_, S> {
                 if !holds(*condition, current.as_ref()) {
                     return Ok(condition_failed(0, current));
                 }
-                self.put(key, value, self.deadline_after(*ttl_ms), None, version, current);
+                self.put(key, value, self.deadline_after(*ttl_ms), Extras::default(), version, current);
                 Ok(Outcome::Written { version, created: current.is_none() })
             }
             Operation::Delete { key, condition } => {
@@ -320,7 +246,7 @@ impl<S: Store> ApplyContext<'_, S> {
             match write {
                 Write::Put { key, value, ttl_ms } => {
                     let current = self.locate_current(key)?;
-                    self.put(key, value, self.deadline_after(*ttl_ms), None, version, current);
+                    self.put(key, value, self.deadline_after(*ttl_ms), Extras::default(), version, current);
                 }
                 Write::Delete { key } => {
                     if let Some(current) = self.locate_current(key)? {
@@ -371,10 +297,10 @@ impl<S: Store> ApplyContext<'_, S> {
         let location = self.scratch.location;
         let mut found = Ok(None);
         self.store.inspect(&self.scratch.key, &mut |record| {
-            found = ValueHeader::parse(record).ok_or_else(|| corrupt("a value record")).map(|(head, value_at)| {
-                let bytes = entry_bytes(key, record.len() - value_at);
+            found = ValueHeader::parse(record).ok_or_else(|| corrupt("a value record")).map(|(head, payload_at)| {
+                let bytes = entry_bytes(key, record.len() - payload_at);
                 let deadline = head.deadline.map(|deadline| location.group_time(deadline));
-                Some(KeyMeta { version: head.version, deadline, bytes: bytes as u32, is_bound: head.session.is_some() })
+                Some(KeyMeta::new(head.version, deadline, bytes, head.extras))
             });
         })?;
         found
@@ -389,21 +315,21 @@ impl<S: Store> ApplyContext<'_, S> {
     pub(super) fn put(
         &mut self,
         key: &Key,
-        value: &Bytes,
+        payload: &Bytes,
         deadline: Option<LogTime>,
-        session: Option<SessionId>,
+        extras: Extras,
         version: Version,
         before: Option<KeyMeta>,
     ) {
         let log_time = self.state.log_time;
         let location = self.scratch.location;
         let stored = deadline.map(|deadline| location.stored_time(deadline));
-        let head = ValueHeader { version, modified: location.stored_time(log_time), deadline: stored, session };
+        let head = ValueHeader { version, modified: location.stored_time(log_time), deadline: stored, extras };
         let record = &mut self.scratch.record;
         record.clear();
-        head.put_record(value, record);
+        head.put_record(payload, record);
         self.batch.put(&self.scratch.key, record);
-        self.scratch.values.push(key, head, value);
+        self.scratch.values.push(key, head, payload);
         if let Some(before) = before {
             self.uncount(before);
         }
@@ -413,16 +339,14 @@ impl<S: Store> ApplyContext<'_, S> {
             self.batch.put(&at, &[]);
         }
         self.earliest = self.earliest.into_iter().chain(deadline).min();
-        let bytes = entry_bytes(key, value.len());
+        let bytes = entry_bytes(key, payload.len());
         self.state.keys = self.state.keys.wrapping_add(1);
         self.state.bytes = self.state.bytes.wrapping_add(bytes);
-        let meta = KeyMeta { version, deadline, bytes: bytes as u32, is_bound: session.is_some() };
-        self.scratch.recent.set(key.bytes(), Some(meta));
-        self.record_change(version, || ChangeKind::Put {
-            value: Some(value.clone()),
-            bytes: value.len() as u32,
-            modified: log_time,
-            ttl_ms: head.ttl_ms(location, log_time),
+        self.scratch.recent.set(key.bytes(), Some(KeyMeta::new(version, deadline, bytes, extras)));
+        self.record_change(version, || {
+            let (value, ttl_ms) = (payload.slice(head.meta_bytes()..), head.ttl_ms(location, log_time));
+            let kind = ChangeKind::Put { bytes: value.len() as u32, value: Some(value), modified: log_time, ttl_ms };
+            (kind, head.attributes(payload))
         });
     }
 
@@ -431,15 +355,16 @@ impl<S: Store> ApplyContext<'_, S> {
         self.batch.delete(&self.scratch.key);
         self.uncount(current);
         self.scratch.recent.set(key.bytes(), None);
-        self.record_change(version, || ChangeKind::Deleted { cause });
+        self.record_change(version, || (ChangeKind::Deleted { cause }, Attributes::default()));
     }
 
     /// Adds a change of the located key to this batch's changes, if the key is watched.
-    fn record_change(&mut self, version: Version, kind: impl FnOnce() -> ChangeKind) {
+    fn record_change(&mut self, version: Version, change: impl FnOnce() -> (ChangeKind, Attributes)) {
         let position = &self.scratch.key[KEYSPACE_PREFIX..];
         if self.feed.wants(position) {
             let revision = self.state.revision.or_bug(Bug::VersionServesAsCursor, || version);
-            self.changes.push(Record::new(position, version, revision, kind()));
+            let (kind, attributes) = change();
+            self.changes.push(Record::new(position, version, revision, kind, attributes));
         }
     }
 
@@ -460,9 +385,9 @@ fn condition_failed(index: u32, current: Option<KeyMeta>) -> Outcome {
     Outcome::ConditionFailed { index, current: current.map(|current| current.version) }
 }
 
-/// Returns the size that a key and its value add to [`super::GroupState::bytes`].
-pub(super) fn entry_bytes(key: &Key, value_bytes: usize) -> u64 {
-    (key.bytes().len() + value_bytes) as u64
+/// Returns the size that a key and its payload add to [`super::GroupState::bytes`].
+pub(super) fn entry_bytes(key: &Key, payload_bytes: usize) -> u64 {
+    (key.bytes().len() + payload_bytes) as u64
 }
 
 #[cfg(test)]
@@ -472,39 +397,15 @@ mod tests {
 
     proptest! {
         #[test]
-        fn record_round_trips_and_truncated_header_fails(
-            version: u64, modified: u64, deadline: Option<u64>, nonce: Option<u64>, value: Vec<u8>,
-        ) {
-            let session = nonce.filter(|_| deadline.is_none()).map(|nonce| SessionId { nonce, created: Version(5) });
-            let deadline = deadline.map(LogTime);
-            let head = ValueHeader { version: Version(version), modified: LogTime(modified), deadline, session };
-            let mut record = Vec::new();
-            head.put_record(&value, &mut record);
-            let (parsed, at) = ValueHeader::parse(&record).unwrap();
-            prop_assert_eq!(parsed, head);
-            prop_assert_eq!(&record[at..], &value[..]);
-            for length in 0..at {
-                prop_assert_eq!(ValueHeader::parse(&record[..length]), None);
-            }
-        }
-
-        #[test]
         fn summary_matches_record_unless_it_has_deadline(version: u64, deadline: Option<u64>, value: Vec<u8>) {
-            let deadline = deadline.map(LogTime);
-            let head = ValueHeader { version: Version(version), modified: LogTime(7), deadline, session: None };
+            let (deadline, extras) = (deadline.map(LogTime), Extras::default());
+            let head = ValueHeader { version: Version(version), modified: LogTime(7), deadline, extras };
             let (key, mut record) = (Key::new("key").unwrap(), Vec::new());
             head.put_record(&value, &mut record);
             let summary = Summary { head: *record.first_chunk().unwrap(), length: record.len() };
-            let bytes = entry_bytes(&key, value.len()) as u32;
-            let whole = KeyMeta { version: head.version, deadline: None, bytes, is_bound: false };
+            let bytes = entry_bytes(&key, value.len());
+            let whole = KeyMeta::new(head.version, None, bytes, extras);
             prop_assert_eq!(KeyMeta::from_summary(&key, summary), deadline.is_none().then_some(whole));
-        }
-
-        #[test]
-        fn arbitrary_bytes_do_not_panic(record: Vec<u8>) {
-            if let Some((_, at)) = ValueHeader::parse(&record) {
-                prop_assert!(at <= record.len());
-            }
         }
     }
 }

@@ -23,7 +23,7 @@
 //! with a format byte.
 
 use super::txn::TxnRecord;
-use super::{TabletMap, idempotency, kv};
+use super::{TabletMap, idempotency, value};
 use crate::codec::{DecodeError, Encode};
 use crate::ring::Position;
 use crate::store::{Read, StoreError, Visit};
@@ -361,7 +361,7 @@ pub(super) fn walk(
                     &moved
                 }
                 (_, Keyspace::Values | Keyspace::Deadlines | Keyspace::IdempotencyDeadlines) => {
-                    kv::shift_record(value, offset_micros, &mut moved);
+                    value::shift_record(value, offset_micros, &mut moved);
                     &moved
                 }
             };

@@ -26,10 +26,11 @@ mod state_reader;
 mod tablet_ids;
 pub mod tablets;
 pub mod txn;
+mod value;
 
 pub use count::{Correction, Recount};
 pub(crate) use expiry::EXPIRY_GRACE_MICROS;
-pub use kv::{read, read_served};
+pub use kv::{ValueRead, read, read_served};
 pub(crate) use lanes::newest_lanes;
 pub use limits::{BufferLimits, Limits};
 pub use page::read_page;

@@ -1,9 +1,9 @@
 //! Reads one page of a scan from a replica's tablets.
 
 use super::TabletMap;
-use super::kv::ValueHeader;
 use super::layout::{self, KEYSPACE_PREFIX, Keyspace, corrupt};
 use super::tablets::Location;
+use super::value::ValueHeader;
 use crate::planted::{self, Bug, OrBug};
 use crate::ring::{HASH_BYTES, Position};
 use crate::scan::{
@@ -105,7 +105,7 @@ impl<'a> PageBuilder<'a> {
                 result = Ok(Some(Position(Bytes::copy_from_slice(if reverse { &self.last } else { position }))));
                 return Visit::Stop;
             }
-            let Some((key, (head, value_at))) = position.get(HASH_BYTES..).zip(ValueHeader::parse(record)) else {
+            let Some((key, (head, payload_at))) = position.get(HASH_BYTES..).zip(ValueHeader::parse(record)) else {
                 result = Err(corrupt("a value record"));
                 return Visit::Stop;
             };
@@ -116,7 +116,9 @@ impl<'a> PageBuilder<'a> {
             }
             if self.scan.admits(key) {
                 let (modified, ttl_ms) = (location.group_time(head.modified), head.ttl_ms(location, self.now));
-                self.rows.push(key, head.version, modified, ttl_ms, &record[value_at..]);
+                let payload = &record[payload_at..];
+                let (value, attributes) = (&payload[head.meta_bytes()..], head.attributes(payload));
+                self.rows.push_with(key, head.version, modified, ttl_ms, value, &attributes);
                 if self.rows.count() == SAMPLE_ROWS {
                     self.rows.reserve(self.max_rows, self.max_bytes);
                 }
@@ -131,6 +133,7 @@ impl<'a> PageBuilder<'a> {
 mod tests {
     use super::*;
     use crate::group::Piece;
+    use crate::group::value::Extras;
     use crate::ring::{Key, KeyRange};
     use crate::store::map::{MapBatch, MapStore};
     use crate::store::{Batch, Store};
@@ -157,7 +160,7 @@ mod tests {
                 version: Version(tablet),
                 modified: LogTime(1_000),
                 deadline: Some(LogTime(9_000)),
-                session: None,
+                extras: Extras::default(),
             };
             head.put_record(value, &mut record);
             batch.put(&layout::data_key(TabletId(tablet), Keyspace::Values, &key.position().0), &record);

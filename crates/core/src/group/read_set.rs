@@ -3,7 +3,7 @@
 //! The prediction is only a hint. A missing key or an outdated tablet map delays the applier, but changes no result.
 
 use super::layout::{self, Keyspace};
-use super::{Expiry, TabletMap, idempotency, kv};
+use super::{Expiry, TabletMap, idempotency, kv, value};
 use crate::codec::Decode;
 use crate::command::{Command, Idempotency};
 use crate::entry::{Entry, EntryKind};
@@ -32,7 +32,7 @@ impl Lookup {
     /// Returns true if the applier does not read the record when it has this summary of it.
     #[must_use]
     pub fn is_answered_by(&self, summary: Summary) -> bool {
-        !self.needs_value && summary.head[0] == kv::FORMAT
+        !self.needs_value && summary.head[0] == value::FORMAT
     }
 }
 
@@ -83,7 +83,9 @@ impl ReadSet<'_> {
     fn part(&mut self, part: &Part) {
         for step in &part.steps {
             let needs_value = match &step.kind {
-                StepKind::If { test } => !matches!(test, Test::Version { .. } | Test::Exists { .. }),
+                StepKind::If { test } => {
+                    !matches!(test, Test::Version { .. } | Test::Exists { .. } | Test::Meta { .. })
+                }
                 StepKind::Do { action, .. } => matches!(action, Action::Get | Action::Add { .. }),
             };
             self.key(&step.key, needs_value);

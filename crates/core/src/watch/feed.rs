@@ -7,6 +7,7 @@
 mod history;
 
 use super::{Change, ChangeKind, Span};
+use crate::attributes::Attributes;
 use crate::planted::{self, Bug, OrBug};
 use crate::ring::{HASH_BYTES, Key, KeyRange, Position};
 use crate::time::Instant;
@@ -26,11 +27,18 @@ const OVERHEAD_BYTES: usize = 96;
 pub(crate) struct Record {
     pub(crate) position: Position,
     pub(crate) change: Change,
+    pub(crate) attributes: Attributes,
 }
 
 impl Record {
     /// Copies the position and the value, so that the record does not pin a whole log entry in memory.
-    pub(crate) fn new(position: &[u8], version: Version, revision: Version, mut kind: ChangeKind) -> Self {
+    pub(crate) fn new(
+        position: &[u8],
+        version: Version,
+        revision: Version,
+        mut kind: ChangeKind,
+        attributes: Attributes,
+    ) -> Self {
         let position = match &mut kind {
             ChangeKind::Put { value: Some(value), .. } => {
                 *value = [position, value].concat().into();
@@ -39,11 +47,11 @@ impl Record {
             ChangeKind::Put { value: None, .. } | ChangeKind::Deleted { .. } => Bytes::copy_from_slice(position),
         };
         let key = Key::new(position.slice(HASH_BYTES..)).expect("the position is that of a key");
-        Self { position: Position(position), change: Change { key, version, revision, kind } }
+        Self { position: Position(position), change: Change { key, version, revision, kind }, attributes }
     }
 
     fn weight(&self) -> usize {
-        OVERHEAD_BYTES + self.change.weight()
+        OVERHEAD_BYTES + self.change.weight() + self.attributes.meta().len()
     }
 }
 

@@ -6,6 +6,7 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::{Index, select};
 use proptest::test_runner::FileFailurePersistence::WithSource;
+use scatter_core::attributes::Attributes;
 use scatter_core::codec::{Decode, Encode};
 use scatter_core::command::{Command, CommandOutcome, Idempotency, Outcome};
 use scatter_core::entry::EntryKind;
@@ -121,7 +122,8 @@ fn requests_keep_their_layout() {
 fn outcomes_keep_their_layout() {
     outcomes().into_iter().for_each(|(outcome, expected)| pin(CommandOutcome::Txn(outcome), expected));
     pin(CommandOutcome::Write(Outcome::Malformed), "11");
-    let row = KeyRow { version: Version(7), modified: LogTime(8), ttl_ms: Some(9), value: "v".into() };
+    let attributes = Attributes::default();
+    let row = KeyRow { attributes, version: Version(7), modified: LogTime(8), ttl_ms: Some(9), value: "v".into() };
     pin(OpResult::Got { row: Some(row) }, "2 1 7:8 8:8 1 9:8 'v");
     pin(vec![OpResult::Put, OpResult::Omitted, OpResult::Added { number: -2 }], "3:4 1 3 5 -2:8");
     pin(vec![OpErrorKind::NotANumber, OpErrorKind::ReadsTooLarge], "2:4 1 3");

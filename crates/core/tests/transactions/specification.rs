@@ -8,6 +8,7 @@ use proptest::prelude::*;
 use proptest::sample::select;
 use proptest::strategy::ValueTree;
 use proptest::test_runner::FileFailurePersistence::WithSource;
+use scatter_core::attributes::{Attributes, Lifetime};
 use scatter_core::ring::Key;
 use scatter_core::time::LogTime;
 use scatter_core::txn::{
@@ -40,6 +41,7 @@ impl Specification {
             Test::Value { value } => row.is_some_and(|row| row.value == *value),
             Test::AtLeast { bound } => self.number(key).is_some_and(|number| number >= *bound),
             Test::AtMost { bound } => self.number(key).is_some_and(|number| number <= *bound),
+            Test::Meta { meta } => row.map_or(&[][..], |row| row.attributes.meta()) == meta,
         }
     }
 
@@ -51,11 +53,19 @@ impl Specification {
         let (mut after, mut results) = (self.rows.clone(), Vec::new());
         for (index, (key, action)) in (0..).zip(operations) {
             let before = self.rows.get(key);
-            let row = |value, ttl_ms| KeyRow { version, modified: LogTime(1_000_000), ttl_ms, value };
+            let modified = LogTime(1_000_000);
+            let row = |value, ttl_ms| KeyRow { version, modified, ttl_ms, value, attributes: Attributes::default() };
             let error = |kind| TxnFailure::Operation(branch, OpError { index, kind });
             results.push(match action {
                 Action::Get => OpResult::Got { row: before.cloned() },
                 Action::BoundPut { .. } => unreachable!("the strategies generate no sessions"),
+                Action::ExtendedPut { value, meta, lifetime } => {
+                    let created = before.map(|row| row.attributes.created().unwrap_or(row.version));
+                    let attributes = Attributes::new(created, meta.clone(), None);
+                    let ttl_ms = if let Lifetime::Unbound { ttl_ms } = lifetime { *ttl_ms } else { None };
+                    after.insert(key.clone(), KeyRow { attributes, ..row(value.clone(), ttl_ms) });
+                    OpResult::Bound { created: before.is_none() }
+                }
                 Action::Delete => OpResult::Deleted { existed: after.remove(key).is_some() },
                 Action::Put { value, ttl_ms } => {
                     after.insert(key.clone(), row(value.clone(), *ttl_ms));

@@ -3,9 +3,9 @@
 use super::{Worker, refused};
 use crate::events::Waiter;
 use scatter_core::applier::RequestOutcome;
-use scatter_core::command::{CommandOutcome, Found, Outcome};
+use scatter_core::command::{CommandOutcome, Outcome};
 use scatter_core::group::read_gate::ReadGate;
-use scatter_core::group::{Descriptor, GroupState};
+use scatter_core::group::{Descriptor, GroupState, ValueRead};
 use scatter_core::ring::Key;
 use scatter_core::txn::TxnOutcome;
 use scatter_core::types::{GroupId, RequestId, Version};
@@ -13,7 +13,7 @@ use scatter_wire::{Epoch, ReadSource, Refusal, ReplyBody};
 use std::sync::Arc;
 
 /// The result of the previous read in a series between whose reads no entry is applied.
-type LastRead = Option<(GroupId, Key, Option<Found>)>;
+type LastRead = Option<(GroupId, Key, ValueRead)>;
 
 impl Worker {
     pub(super) fn answer(&mut self, answered: RequestOutcome) {
@@ -73,15 +73,16 @@ impl Worker {
         }
         let (epoch, stamp) = (epoch(state), state.revision);
         let repeated = last.take().filter(|(last_group, last_key, _)| *last_group == group && last_key == key);
-        match repeated.map_or_else(|| self.applier.read(group, key), |(.., found)| Ok(found)) {
+        match repeated.map_or_else(|| self.applier.read_with_attributes(group, key), |(.., found)| Ok(found)) {
             Ok(found) => {
                 *last = Some((group, key.clone(), found.clone()));
+                let ((found, attributes), staleness_ms) = (found, Some(0));
                 let path = if self.leads(group) { ReadSource::Quorum } else { ReadSource::Member };
                 self.serving.counts.on_read(path.into());
                 if let Some(stats) = self.stats.get(&group) {
                     stats.on_read(key);
                 }
-                waiter.answer(ReplyBody::Value { found, group, epoch, path, staleness_ms: Some(0), stamp });
+                waiter.answer(ReplyBody::Value { found, attributes, group, epoch, path, staleness_ms, stamp });
             }
             Err(error) => waiter.answer(refused(Refusal::Unavailable { text: error.to_string() })),
         }

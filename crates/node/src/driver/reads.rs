@@ -150,7 +150,7 @@ impl Permit {
     ) -> usize {
         match serving.read_confirmed(&self.replica, &key, depth) {
             Ok(found) => {
-                let bytes = found.as_ref().map_or(0, |found| found.value.len());
+                let bytes = found.0.as_ref().map_or(0, |found| found.value.len());
                 if waiter.try_reserve(bytes) {
                     serving.on_read(&self.replica, &key, self.source);
                     waiter.answer(LocalRead::confirmed(self.replica, found, self.source).into_reply());

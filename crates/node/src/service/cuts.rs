@@ -29,7 +29,7 @@ impl NodeService {
     }
 
     /// Spawns a task that replies with a page of a cut.
-    pub(super) fn cut_page(&self, cursor: CutCursor, limits: PageLimits, waiter: Waiter) {
+    pub(super) fn cut_page(&self, cursor: CutCursor, limits: PageLimits, mut waiter: Waiter) {
         if !cursor.is_well_formed() {
             return waiter.answer(malformed("the cursor exceeds the limits of a cut"));
         }
@@ -38,7 +38,7 @@ impl NodeService {
         };
         let service = self.clone();
         tokio::spawn(async move {
-            let reply = service.read_cut_page(cursor, limits, &waiter).await;
+            let reply = service.read_cut_page(cursor, limits, &mut waiter).await;
             waiter.answer(reply.unwrap_or(ReplyBody::refused(Refusal::Draining)));
             drop(permit);
         });
@@ -46,7 +46,7 @@ impl NodeService {
 
     /// Returns `None` if the node is stopping. The page does not count as load of its group, so that a backup does not
     /// make the policies split or move groups.
-    async fn read_cut_page(&self, cursor: CutCursor, limits: PageLimits, waiter: &Waiter) -> Option<ReplyBody> {
+    async fn read_cut_page(&self, cursor: CutCursor, limits: PageLimits, waiter: &mut Waiter) -> Option<ReplyBody> {
         let (reply, view) = oneshot::channel();
         self.inbox.push(Event::CutView(Box::new(ViewRequest { cursor: cursor.clone(), reply })));
         let view = match view.await.ok()? {
@@ -58,7 +58,11 @@ impl NodeService {
             return Some(self.serving.drop_expired());
         }
         let (group, path) = (cursor.group, ReadSource::Stale);
+        let loses_meta = waiter.responder().is_some_and(|responder| responder.drops_attributes());
         Some(match self.page_readers.read(move || view.read(&cursor, limits)).await? {
+            Ok(Some(page)) if loses_meta && page.rows.with_attributes().any(|(_, it)| !it.meta().is_empty()) => {
+                malformed("the cut has values with metadata, which this gateway or client would lose; upgrade it")
+            }
             Ok(Some(page)) => {
                 self.serving.counts.on_page(path.into(), page.rows.len());
                 ReplyBody::Page { page, group, epoch: Epoch::default(), path, staleness_ms: None }

@@ -4,7 +4,9 @@ use super::{NodeService, whole_milliseconds};
 use crate::events::{Event, ReadAt, Reader, Waiter, store_error_reply};
 use crate::serving::{ReadDepth, ReadError, ReplicaView};
 use crate::transport::Responder;
+use scatter_core::attributes::Attributes;
 use scatter_core::command::Found;
+use scatter_core::group::ValueRead;
 use scatter_core::policy::is_leader_sample;
 use scatter_core::ring::{Key, Position};
 use scatter_core::serving::ReadBasis;
@@ -25,6 +27,8 @@ pub struct LocalRead {
     pub replica: Arc<ReplicaView>,
     /// The key's entry, if the key exists.
     pub found: Option<Found>,
+    /// The value's attributes.
+    pub attributes: Attributes,
     /// How the read was served.
     pub path: ReadSource,
     /// The maximum staleness of the result, or `None` if unknown.
@@ -33,8 +37,8 @@ pub struct LocalRead {
 
 impl LocalRead {
     /// Creates the result of a read that was confirmed by a majority.
-    pub(crate) fn confirmed(replica: Arc<ReplicaView>, found: Option<Found>, path: ReadSource) -> Self {
-        Self { replica, found, path, staleness: Some(Duration::ZERO) }
+    pub(crate) fn confirmed(replica: Arc<ReplicaView>, (found, attributes): ValueRead, path: ReadSource) -> Self {
+        Self { replica, found, attributes, path, staleness: Some(Duration::ZERO) }
     }
 
     /// Returns the size of the value in bytes.
@@ -44,10 +48,10 @@ impl LocalRead {
 
     /// Converts the result to a wire reply.
     pub(crate) fn into_reply(self) -> ReplyBody {
-        let Self { replica, found, path, staleness } = self;
+        let Self { replica, found, attributes, path, staleness } = self;
         let (group, epoch, stamp) = (replica.group, replica.epoch(), replica.revision());
-        let path = replica.marked(path);
-        ReplyBody::Value { found, group, epoch, path, staleness_ms: staleness.map(whole_milliseconds), stamp }
+        let (path, staleness_ms) = (replica.marked(path), staleness.map(whole_milliseconds));
+        ReplyBody::Value { found, attributes, group, epoch, path, staleness_ms, stamp }
     }
 }
 
@@ -161,8 +165,14 @@ impl NodeService {
         depth: ReadDepth,
     ) -> Result<LocalRead, ReadError> {
         match self.serving.read(replica, key, ReadBasis::Lease, depth) {
-            Ok((found, staleness)) => {
-                return Ok(LocalRead { replica: replica.clone(), found, path: ReadSource::Lease, staleness });
+            Ok(((found, attributes), staleness)) => {
+                return Ok(LocalRead {
+                    replica: replica.clone(),
+                    found,
+                    attributes,
+                    path: ReadSource::Lease,
+                    staleness,
+                });
             }
             Err(ReadError::NotPermitted) => {}
             Err(other) => return Err(other),
@@ -172,8 +182,8 @@ impl NodeService {
             Consistency::Bounded { max_staleness_ms } => Some(Duration::from_millis(max_staleness_ms)),
             Consistency::Any => None,
         };
-        let (found, staleness) = self.serving.read(replica, key, ReadBasis::Stale(max_age), depth)?;
-        Ok(LocalRead { replica: replica.clone(), found, path: ReadSource::Stale, staleness })
+        let ((found, attributes), staleness) = self.serving.read(replica, key, ReadBasis::Stale(max_age), depth)?;
+        Ok(LocalRead { replica: replica.clone(), found, attributes, path: ReadSource::Stale, staleness })
     }
 
     /// Handles a read request. With `ReadDepth::Memory`, a read that needs disk I/O moves to a reader thread, because

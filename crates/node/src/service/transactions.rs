@@ -103,7 +103,7 @@ impl NodeService {
 
     async fn txn_read(&self, read: Arc<ReadPart>, waiter: &mut Waiter) -> Result<ReplyBody, ReplyBody> {
         waiter.record_step(Step::Submitted);
-        let replica = self.supporting_leader(&read.key.position(), FeatureLevel::TRANSACTIONS).await?;
+        let replica = self.supporting_leader(&read.key.position(), read.part.level()).await?;
         waiter.record_step(Step::Decided);
         loop {
             let outcome = self.read_part(&replica, read.clone(), waiter).await?;

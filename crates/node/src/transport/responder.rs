@@ -75,6 +75,12 @@ impl Responder {
         self.deadline <= Instant::now() || self.client.as_ref().is_none_or(|client| client.is_closed())
     }
 
+    /// Returns true if the client's wire version cannot carry attributes.
+    #[must_use]
+    pub fn drops_attributes(&self) -> bool {
+        self.client.as_ref().is_some_and(|client| client.version < ReplyBody::ATTRIBUTES_SINCE)
+    }
+
     /// Tries to reserve `bytes` for a value in the connection's flow control window, without waiting. Returns true if
     /// the value may be sent.
     pub fn try_reserve(&mut self, bytes: usize) -> bool {

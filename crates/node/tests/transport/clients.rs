@@ -5,6 +5,7 @@ use super::{ALICE, BOB, closed};
 use bytes::Bytes;
 use futures::FutureExt as _;
 use futures::future::join_all;
+use scatter_core::attributes::Attributes;
 use scatter_core::ring::Key;
 use scatter_core::scan::Scan;
 use scatter_core::wait::{Ask, Until};
@@ -235,7 +236,8 @@ fn only_a_client_of_wire_version_4_gets_the_hot_mark() {
         node.service.hold();
         let value = |path| {
             let (group, epoch, stamp) = Default::default();
-            ReplyBody::Value { found: None, group, epoch, path, staleness_ms: Some(0), stamp }
+            let attributes = Attributes::default();
+            ReplyBody::Value { found: None, attributes, group, epoch, path, staleness_ms: Some(0), stamp }
         };
         for (highest, expected) in [(3, ReadSource::Quorum), (4, ReadSource::HotQuorum)] {
             let mut stream = TcpStream::connect(node.address()).await.expect("connected");

@@ -243,7 +243,12 @@ impl TxnCommand {
         }
     }
 
-    /// Returns the keys whose values the command may change. A `Prepare` deletes keys that have expired.
+    /// Returns true if the command may unbind the key of an ended session, which can start the key's time to live.
+    pub const fn may_end_binding(&self) -> bool {
+        matches!(self, Self::Prepare { .. } | Self::Session { command: SessionCommand::Revoke { has_ended: true, .. } })
+    }
+
+    /// Returns the keys whose values the command may change. A `Prepare` deletes or unbinds overdue keys.
     pub fn into_changed_keys(self) -> Vec<Key> {
         match self {
             Self::Resolve { keys, .. } => keys.or_bug(Bug::ResolveSkipsWaiters, Vec::new),

@@ -1,9 +1,10 @@
 //! One group's data at the time of a cut.
 
+use crate::attributes::OnEnd;
 use crate::cut::CutCursor;
-use crate::group::kv::ValueHeader;
 use crate::group::layout::{self, Keyspace, corrupt};
 use crate::group::tablets::{Location, MAX_DEADLINE};
+use crate::group::value::{Extras, NewValue, ValueHeader};
 use crate::group::{StateMachine, TabletMap, read_page};
 use crate::planted::{Bug, OrBug};
 use crate::scan::{Page, PageLimits};
@@ -11,6 +12,7 @@ use crate::store::{RangeScan, Store, StoreError, Visit};
 use crate::time::LogTime;
 use crate::txn::{Action, Decision, TxnId, parse_number};
 use crate::types::Version;
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
@@ -56,7 +58,7 @@ impl<V: RangeScan> CutView<V> {
     }
 }
 
-/// The records that a view would have after its committed transactions were resolved, without the keys of sessions.
+/// The records that a view would have after its committed transactions were resolved, and without sessions.
 struct Resolved<'a, V>(&'a CutView<V>);
 
 impl<V: RangeScan> RangeScan for Resolved<'_, V> {
@@ -71,6 +73,7 @@ impl<V: RangeScan> RangeScan for Resolved<'_, V> {
         let CutView { view, log_time, writes, .. } = self.0;
         let writes = writes.range::<[u8], _>((Bound::Included(start), Bound::Unbounded));
         let mut writes = writes.map(|(at, write)| (&at[..], write)).take_while(|(at, _)| *at < end).peekable();
+        let mut visit = |at: &[u8], record: &[u8]| without_session(record).map_or(Visit::Continue, |it| visit(at, &it));
         // Visits the new keys before a stored pair, and then that pair. `None` stands for the end of the range.
         let mut advance = |stored: Option<(&[u8], &[u8])>| {
             while let Some((at, write)) = writes.next_if(|(at, _)| stored.is_none_or(|(key, _)| *at <= key)) {
@@ -82,10 +85,7 @@ impl<V: RangeScan> RangeScan for Resolved<'_, V> {
                     return Ok(next);
                 }
             }
-            Ok(stored.map_or(
-                Visit::Stop,
-                |(key, record)| if is_bound(record) { Visit::Continue } else { visit(key, record) },
-            ))
+            Ok(stored.map_or(Visit::Stop, |(key, record)| visit(key, record)))
         };
         let mut last: Result<Visit, StoreError> = Ok(Visit::Continue);
         view.scan_range(start, end, false, &mut |key, record| {
@@ -99,11 +99,16 @@ impl<V: RangeScan> RangeScan for Resolved<'_, V> {
     }
 }
 
-/// Returns true for a key of a session. Restoring such a key would create a lock that nobody releases.
-fn is_bound(record: &[u8]) -> bool {
-    ValueHeader::parse(record)
-        .is_some_and(|(header, _)| header.session.is_some())
-        .or_bug(Bug::CutIncludesSessionKeys, || false)
+/// Omits a bound key, because restoring it would create a lock that nobody releases. A key that outlives its session
+/// for good is unbound instead.
+fn without_session(record: &[u8]) -> Option<Cow<'_, [u8]>> {
+    let bound = ValueHeader::parse(record).filter(|(header, _)| header.extras.session.is_some());
+    let Some((header, at)) = bound.or_bug(Bug::CutIncludesSessionKeys, || None) else { return Some(record.into()) };
+    (header.extras.on_end == OnEnd::Keep).then(|| {
+        let mut unbound = Vec::new();
+        ValueHeader { extras: header.extras.unbound(), ..header }.put_record(&record[at..], &mut unbound);
+        unbound.into()
+    })
 }
 
 impl CommittedWrite {
@@ -113,26 +118,26 @@ impl CommittedWrite {
             let deadline = now.after_micros(ttl_ms?.saturating_mul(1_000)).min(MAX_DEADLINE);
             Some(self.location.stored_time(deadline))
         };
-        let record = |value: &[u8], deadline| {
-            let mut record = Vec::new();
-            let header = ValueHeader {
-                version: self.version,
-                modified: self.location.stored_time(now),
-                deadline,
-                session: None,
-            };
-            header.put_record(value, &mut record);
+        let record = |payload: &[u8], deadline, extras| {
+            let (mut record, modified) = (Vec::new(), self.location.stored_time(now));
+            ValueHeader { version: self.version, modified, deadline, extras }.put_record(payload, &mut record);
             record
         };
+        let counter = |number: i64, deadline| record(number.to_string().as_bytes(), deadline, Extras::default());
+        let parse = |stored| ValueHeader::parse(stored).ok_or_else(|| corrupt("a value record"));
         Ok(match (&self.action, stored) {
             (Action::Get, _) => stored.map(<[u8]>::to_vec),
-            (Action::Delete | Action::BoundPut { .. }, _) => None,
-            (Action::Put { value, ttl_ms }, _) => Some(record(value, deadline_after(*ttl_ms))),
-            (Action::Add { by, ttl_ms }, None) => Some(record(by.to_string().as_bytes(), deadline_after(*ttl_ms))),
+            (Action::Delete, _) => None,
+            (put @ (Action::Put { .. } | Action::BoundPut { .. } | Action::ExtendedPut { .. }), _) => {
+                let inherited = |stored| parse(stored).map(|(header, _)| header.extras.inherited(header.version));
+                let new = NewValue::of(put, || stored.map_or(Ok(Extras::default()), inherited))?;
+                Some(record(&new.payload, deadline_after(new.ttl_ms), new.extras))
+            }
+            (Action::Add { by, ttl_ms }, None) => Some(counter(*by, deadline_after(*ttl_ms))),
             (Action::Add { by, .. }, Some(stored)) => {
-                let (header, value_at) = ValueHeader::parse(stored).ok_or_else(|| corrupt("a value record"))?;
-                let sum = parse_number(&stored[value_at..]).and_then(|number| number.checked_add(*by));
-                Some(sum.map_or_else(|| stored.to_vec(), |sum| record(sum.to_string().as_bytes(), header.deadline)))
+                let (header, at) = parse(stored)?;
+                let sum = parse_number(&stored[at + header.meta_bytes()..]).and_then(|number| number.checked_add(*by));
+                Some(sum.map_or_else(|| stored.to_vec(), |sum| counter(sum, header.deadline)))
             }
         })
     }

@@ -1,9 +1,10 @@
-//! Checks permits, and deletes the keys of ended sessions, in the group that owns the keys.
+//! Checks permits, and deletes or unbinds the keys of ended sessions, in the group that owns the keys.
 //!
 //! A revocation is kept in the deduplication table, as a lane whose sequence number is the highest revoked permit. It
 //! therefore follows the keys through splits and range transfers, and takes bounded memory. When the lane is evicted,
 //! `evicted_revision` rejects the same permits.
 
+use crate::attributes::OnEnd;
 use crate::command::{CommandOutcome, LaneUse};
 use crate::group::apply::ApplyContext;
 use crate::group::kv::KeyMeta;
@@ -70,7 +71,7 @@ impl<S: Store> ApplyContext<'_, S> {
         Ok(SessionOutcome::Revoked { released, remaining })
     }
 
-    /// Deletes the located key if its session has ended. Returns true if the key no longer needs a binding.
+    /// Deletes or unbinds the located key if its session has ended. Returns true if the key no longer needs a binding.
     fn release(
         &mut self,
         id: SessionId,
@@ -85,15 +86,28 @@ impl<S: Store> ApplyContext<'_, S> {
         if (self.session_of(key, current)? != Some(id)).or_bug(Bug::CleanupDeletesRewrittenKey, || false) {
             return Ok(true);
         }
-        let may_delete = has_ended && !self.transactions.conflicts(key, true).or_bug(Bug::CleanupIgnoresLock, || false);
-        if may_delete {
-            self.delete(key, current, self.state.revision, DeleteCause::Session);
+        let may_end = has_ended && !self.transactions.conflicts(key, true).or_bug(Bug::CleanupIgnoresLock, || false);
+        if may_end {
+            self.end_binding(key, current)?;
         }
-        Ok(may_delete)
+        Ok(may_end)
+    }
+
+    /// Applies the [`OnEnd`] of the located key, whose session has ended.
+    pub(in crate::group) fn end_binding(&mut self, key: &Key, current: KeyMeta) -> Result<(), StoreError> {
+        let (header, payload) = self.value_record(key)?;
+        if header.extras.on_end == OnEnd::Delete {
+            self.delete(key, current, self.state.revision, DeleteCause::Session);
+        } else {
+            let version = self.state.revision.or_bug(Bug::ReleaseKeepsVersion, || current.version);
+            let extras = header.extras.inherited(header.version).unbound();
+            self.put(key, &payload, self.deadline_after(header.extras.on_end.ttl_ms()), extras, version, Some(current));
+        }
+        Ok(())
     }
 
     fn session_of(&mut self, key: &Key, current: KeyMeta) -> Result<Option<SessionId>, StoreError> {
-        if current.is_bound { Ok(self.value_record(key)?.0.session) } else { Ok(None) }
+        if current.is_bound { Ok(self.value_record(key)?.0.extras.session) } else { Ok(None) }
     }
 
     fn revoked_through(&self, id: SessionId) -> Version {

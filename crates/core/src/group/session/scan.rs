@@ -1,8 +1,8 @@
 //! Finds the bound keys of a group. They have no index, so this reads all values, one slice at a time.
 
 use crate::group::StateMachine;
-use crate::group::kv::ValueHeader;
 use crate::group::layout::{self, Keyspace};
+use crate::group::value::ValueHeader;
 use crate::ring::{Key, Position};
 use crate::session::SessionId;
 use crate::store::{Store, StoreError, Visit};
@@ -26,7 +26,7 @@ impl<S: Store> StateMachine<S> {
     pub(crate) fn bound_keys(&self, cursor: Option<&[u8]>) -> Result<BoundKeys, StoreError> {
         let (mut found, mut records, mut bytes) = (BoundKeys::default(), 0, 0);
         layout::walk(self.store(), self.tablets(), Keyspace::Values, cursor, &mut |position, record| {
-            if let Some(id) = ValueHeader::parse(record).and_then(|(header, _)| header.session)
+            if let Some(id) = ValueHeader::parse(record).and_then(|(header, _)| header.extras.session)
                 && let Some(key) = Position(Bytes::copy_from_slice(position)).key()
             {
                 found.by_session.entry(id).or_default().push(key);

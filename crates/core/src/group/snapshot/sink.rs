@@ -11,6 +11,7 @@ use crate::group::release::release;
 use crate::group::state_machine::StateMachine;
 use crate::group::tablet_ids::put_highest_tablet;
 use crate::group::txn::{TxnRecord, TxnTable};
+use crate::group::value::ValueHeader;
 use crate::group::{TabletMap, idempotency, kv};
 use crate::ops::OperationId;
 use crate::planted::{Bug, OrBug};
@@ -422,13 +423,13 @@ fn decode_value(
     let record = Bytes::decode(items)?;
     let key = position.key().filter(|_| header.state.range.contains(&position));
     let key = key.ok_or(DecodeError::Invalid("a key outside the snapshot's range"))?;
-    let (head, value_at) = kv::ValueHeader::parse(&record).ok_or(DecodeError::Invalid("a value record"))?;
+    let (head, payload_at) = ValueHeader::parse(&record).ok_or(DecodeError::Invalid("a value record"))?;
     if let Some(deadline) = head.deadline {
         let at = (deadline, head.version);
         batch.put(&layout::deadline_key(progress.tablet, Keyspace::Deadlines, at, &position.0), &[]);
     }
     progress.keys += 1;
-    progress.bytes += kv::entry_bytes(&key, record.len() - value_at);
+    progress.bytes += kv::entry_bytes(&key, record.len() - payload_at);
     Ok((layout::data_key(progress.tablet, Keyspace::Values, &position.0), record))
 }
 

@@ -4,6 +4,7 @@ use super::StateMachine;
 use crate::codec::Encode;
 use crate::group::layout::{self, Keyspace, corrupt};
 use crate::group::txn::TxnTable;
+use crate::group::value::ValueHeader;
 use crate::group::{GroupState, expiry, idempotency, kv};
 use crate::ops::Pending;
 use crate::store::{Store, StoreError, Visit};
@@ -91,7 +92,7 @@ impl Audit {
     fn record(&mut self, space: Keyspace, suffix: &[u8], value: &[u8]) {
         if space == Keyspace::Values {
             let position = crate::ring::Position(Bytes::copy_from_slice(suffix));
-            match (position.key(), kv::ValueHeader::parse(value)) {
+            match (position.key(), ValueHeader::parse(value)) {
                 (Some(key), Some((head, at))) => {
                     self.keys += 1;
                     self.bytes += kv::entry_bytes(&key, value.len() - at);

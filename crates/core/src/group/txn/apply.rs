@@ -4,6 +4,7 @@ use super::{CommitRecord, Intent, TxnRecord};
 use crate::codec::{Decode, Encode};
 use crate::command::{CommandOutcome, Operation, Outcome};
 use crate::group::apply::ApplyContext;
+use crate::group::value::{Extras, NewValue};
 use crate::planted::{self, Bug, OrBug};
 use crate::ring::Key;
 use crate::session::SessionCommand;
@@ -24,6 +25,7 @@ impl<S: Store> ApplyContext<'_, S> {
         let is_enabled = self.state.has_transactions().or_bug(Bug::TransactionBelowLevel, || true);
         let command = TxnCommand::from_all(bytes.clone()).ok().filter(|it| is_enabled && it.is_well_formed());
         let command = command.filter(|it| self.state.has_sessions() || it.level() < FeatureLevel::SESSIONS);
+        let command = command.filter(|it| self.state.has_integrity_level() || it.level() < FeatureLevel::INTEGRITY);
         // The cap prevents overflow. It rises with the clock, so a group that has reached it is soon below it again.
         let command = command.filter(|it| it.highest_revision().0 <= MAX_CLOCK.0 + self.clock.0);
         let Some(command) = command else { return Ok(Outcome::Malformed.into()) };
@@ -71,7 +73,7 @@ impl<S: Store> ApplyContext<'_, S> {
         let mut expired = Vec::new();
         for steps in &wanted {
             // A locked key does not expire. To keep a stream of transactions from extending a key's life, an overdue
-            // key must become free, and is then deleted before it is locked again.
+            // key must become free, and is then deleted or unbound before it is locked again.
             let overdue = self.overdue_cause(steps.key())?;
             if self.transactions.conflicts(steps.key(), steps.is_exclusive() || overdue.is_some()) {
                 return Ok(TxnOutcome::Blocked);
@@ -83,7 +85,12 @@ impl<S: Store> ApplyContext<'_, S> {
         }
         let revision = self.next_version();
         for (key, cause) in expired {
-            self.locate_current(key)?.into_iter().for_each(|current| self.delete(key, current, revision, cause));
+            let Some(current) = self.locate_current(key)? else { continue };
+            if (cause == DeleteCause::Session).or_bug(Bug::KeptKeyDeletedByPrepare, || false) {
+                self.end_binding(key, current)?;
+            } else {
+                self.delete(key, current, revision, cause);
+            }
         }
         for steps in wanted {
             if planted::on(Bug::SharedIntentOmitted) && !steps.is_exclusive() {
@@ -97,7 +104,7 @@ impl<S: Store> ApplyContext<'_, S> {
         Ok(TxnOutcome::Prepared { revision, vote: Box::new(evaluate(self, part, MAX_INLINE_BYTES)?) })
     }
 
-    /// Returns the reason to delete a key whose TTL has passed or whose session has ended.
+    /// Returns the reason to delete or unbind a key whose TTL has passed or whose session has ended.
     fn overdue_cause(&mut self, key: &Key) -> Result<Option<DeleteCause>, StoreError> {
         let Some(current) = self.locate_current(key)? else { return Ok(None) };
         if current.deadline.is_some_and(|deadline| self.has_passed(deadline)).or_bug(Bug::LocksExtendTtl, || false) {
@@ -234,15 +241,17 @@ impl<S: Store> ApplyContext<'_, S> {
         let before = self.locate_current(key)?;
         match action {
             Action::Get => {}
-            Action::Put { value, ttl_ms } => self.put(key, value, self.deadline_after(*ttl_ms), None, version, before),
-            Action::BoundPut { value, session, .. } => self.put(key, value, None, Some(*session), version, before),
+            Action::Put { .. } | Action::BoundPut { .. } | Action::ExtendedPut { .. } => {
+                let NewValue { payload, ttl_ms, extras } = NewValue::of(action, || self.inherited(key, before))?;
+                self.put(key, &payload, self.deadline_after(ttl_ms), extras, version, before);
+            }
             Action::Delete => {
                 before.into_iter().for_each(|before| self.delete(key, before, version, DeleteCause::Request))
             }
             Action::Add { by, ttl_ms } => {
                 if let Ok(number) = sum(self, key, *by)? {
                     let deadline = before.map_or_else(|| self.deadline_after(*ttl_ms), |before| before.deadline);
-                    self.put(key, &Bytes::from(number.to_string()), deadline, None, version, before);
+                    self.put(key, &Bytes::from(number.to_string()), deadline, Extras::default(), version, before);
                 }
             }
         }

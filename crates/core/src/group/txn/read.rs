@@ -4,10 +4,11 @@
 //! caller checks the read gate before and after, as for any other read.
 
 use super::LockedKeys;
-use crate::group::kv::{ValueHeader, store_key};
+use crate::group::kv::store_key;
 use crate::group::layout::corrupt;
 use crate::group::records::read_apply_state;
 use crate::group::tablets::Location;
+use crate::group::value::ValueHeader;
 use crate::group::{TabletMap, read_page};
 use crate::planted::{Bug, OrBug};
 use crate::ring::{HASH_BYTES, Key, Position};
@@ -94,31 +95,31 @@ struct ViewSource<'a, V> {
 }
 
 impl<V> ViewSource<'_, V> {
-    /// Moves to `key`. Returns its record, the record's header and the offset of the value, if the key exists.
+    /// Moves to `key`. Returns its record, the record's header and the offset of the payload, if the key exists.
     fn seek(&mut self, key: &Key) -> Result<Option<(&ValueHead, ValueHeader, usize)>, StoreError> {
         let mut indexes = (self.at..self.keys.len()).chain(0..self.at);
         self.at = indexes.find(|at| self.keys[*at] == key).expect("only keys of the part are requested");
         let Some(head) = &self.heads[self.at] else { return Ok(None) };
-        let (header, value_at) = ValueHeader::parse(&head.bytes).ok_or_else(|| corrupt("a value record"))?;
-        Ok(Some((head, header, value_at)))
+        let (header, payload_at) = ValueHeader::parse(&head.bytes).ok_or_else(|| corrupt("a value record"))?;
+        Ok(Some((head, header, payload_at)))
     }
 }
 
 impl<V: Read> KeySource for ViewSource<'_, V> {
     fn key_state(&mut self, key: &Key) -> Result<Option<KeyState>, StoreError> {
         let found = self.seek(key)?;
-        Ok(found.map(|(head, header, at)| KeyState { version: header.version, value_bytes: head.length - at }))
+        Ok(found.map(|(head, header, at)| KeyState::new(header.version, head.length - at, header.meta_bytes())))
     }
 
     fn row(&mut self, key: &Key) -> Result<KeyRow, StoreError> {
         let missing = || corrupt("a value is missing from a view");
-        let (head, header, value_at) = self.seek(key)?.ok_or_else(missing)?;
-        let value = if head.is_whole() {
-            head.bytes.slice(value_at..)
+        let (head, header, payload_at) = self.seek(key)?.ok_or_else(missing)?;
+        let payload = if head.is_whole() {
+            head.bytes.slice(payload_at..)
         } else {
-            self.view.get(&self.store_keys[self.at])?.ok_or_else(missing)?.slice(value_at..)
+            self.view.get(&self.store_keys[self.at])?.ok_or_else(missing)?.slice(payload_at..)
         };
-        Ok(header.row(self.locations[self.at], self.now, value))
+        Ok(header.row(self.locations[self.at], self.now, payload))
     }
 
     /// Accepts every permit, because the vote of the transaction's `Prepare` has checked it.

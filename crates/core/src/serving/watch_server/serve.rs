@@ -73,14 +73,14 @@ impl<V: RangeScan> Listing<V> {
         let page = read_page(&self.view, &self.tablets, &self.scan, self.limits, self.log_time)?;
         let Page { rows, rest } = page.ok_or_else(|| corrupt("no tablet holds a served position"))?;
         let through = self.reply.head;
-        let change = |Row { key, version, modified, bytes, ttl_ms, value }: Row<'_>| {
+        let change = |(Row { key, version, modified, bytes, ttl_ms, value }, attributes): (Row<'_>, _)| {
             let key = Key::new(Bytes::copy_from_slice(key)).map_err(|_| corrupt("a stored key"))?;
             let kind = ChangeKind::Put { value: value.map(Bytes::copy_from_slice), bytes, modified, ttl_ms };
-            Ok(Change { key, version, revision: through, kind })
+            Ok((Change { key, version, revision: through, kind }, attributes))
         };
-        let changes = rows.iter().map(change).collect::<Result<_, StoreError>>()?;
+        let changes = rows.with_attributes().map(change).collect::<Result<_, StoreError>>()?;
         let to = rest.map(|rest| rest.frontier()).or(self.scan.span().1);
-        Ok(PollReply { batch: Some(Batch { to, through, changes }), ..self.reply })
+        Ok(PollReply { batch: Some(Batch::new(to, through, changes)), ..self.reply })
     }
 }
 
@@ -104,7 +104,7 @@ pub(super) fn serve<S: Store>(
     let oldest_intent = if is_short { machine.transactions().oldest_exclusive_intent(&scan) } else { Some(Version(0)) };
     let reply = PollReply { group, group_end, head, oldest_intent, batch: None };
     let batch = match &poll.query {
-        Query::Start => Some(Batch { to: scan.span().1, through: head, changes: Vec::new() }),
+        Query::Start => Some(Batch::new(scan.span().1, head, Vec::new())),
         Query::Changes { after } => read_changes(&machine.feed, &scan, after, head, poll.keys_only, limits.reply_bytes),
         Query::List => {
             let limits = PageLimits { bytes: limits.reply_bytes, keys_only: poll.keys_only, ..PageLimits::default() };
@@ -136,7 +136,7 @@ fn read_changes(
     for (examined, record) in feed.after(through).enumerate() {
         let starts_command = (record.change.revision > through).or_bug(Bug::ReplyCutsCommand, || true);
         if starts_command && (bytes >= max_bytes as usize || examined >= MAX_EXAMINED) {
-            return Some(Batch { to, through, changes });
+            return Some(Batch::new(to, through, changes));
         }
         through = record.change.revision;
         let is_new = || (Some(through) > after.at(&record.position)).or_bug(Bug::LowestMarkUsed, || true);
@@ -145,9 +145,9 @@ fn read_changes(
             if keys_only && let ChangeKind::Put { value, .. } = &mut change.kind {
                 *value = None;
             }
-            bytes += change.weight();
-            changes.push(change);
+            bytes += change.weight() + record.attributes.meta().len();
+            changes.push((change, record.attributes.clone()));
         }
     }
-    Some(Batch { to, through: head, changes })
+    Some(Batch::new(to, head, changes))
 }

@@ -75,7 +75,7 @@ impl Feed {
                 presumed_nanos: nanos(segment.presumed_until.since(now)),
             }));
         }
-        let (mut bytes, mut last) = (0, None);
+        let (mut bytes, mut last, mut covered) = (0, None, Vec::new());
         for (examined, record) in self.records.range(self.indexes(&page.pieces)).rev().enumerate() {
             let revision = record.change.revision;
             if last.is_some_and(|last| revision < last) && (bytes >= max_bytes || examined >= MAX_EXAMINED) {
@@ -86,11 +86,12 @@ impl Feed {
             }
             last = Some(revision);
             if covers(&page.pieces, record) {
-                bytes += record.change.weight();
-                page.changes.push(record.change.clone());
+                bytes += record.change.weight() + record.attributes.meta().len();
+                covered.push(record);
             }
         }
-        page.changes.reverse();
+        page.changes = covered.iter().rev().map(|record| record.change.clone()).collect();
+        page.attributes = covered.iter().rev().map(|record| record.attributes.clone()).collect();
         Some(page)
     }
 
@@ -101,10 +102,9 @@ impl Feed {
         }
         let mut gained = Vec::new();
         page.pieces.iter().for_each(|piece| self.lower_floors(piece, &mut gained, now));
-        let copies = page
-            .changes
-            .into_iter()
-            .map(|Change { key, version, revision, kind }| Record::new(&key.position().0, version, revision, kind));
+        let copies = page.changes.into_iter().enumerate().map(|(at, Change { key, version, revision, kind })| {
+            Record::new(&key.position().0, version, revision, kind, page.attributes.get(at).clone())
+        });
         let indexes = self.indexes(&gained);
         self.records.rotate_left(indexes.start);
         let mut records: Vec<Record> = self.records.drain(..indexes.len()).collect();
@@ -154,7 +154,7 @@ impl Feed {
     }
 }
 
-fn covers(pieces: &[Piece], Record { position, change }: &Record) -> bool {
+fn covers(pieces: &[Piece], Record { position, change, .. }: &Record) -> bool {
     pieces[..pieces.partition_point(|piece| piece.span.0 <= *position)].last().is_some_and(|piece| {
         is_before(position, piece.span.1.as_ref()) && piece.floor < change.revision && change.revision <= piece.through
     })

@@ -90,7 +90,7 @@ fn only_unbounded_stale_read_passes_a_lock() {
     for basis in [ReadBasis::Lease, ReadBasis::Confirmed, ReadBasis::Stale(Some(HOUR))] {
         assert_eq!(read(basis), Err(ReadError::NotPermitted), "{basis:?}");
     }
-    assert_eq!(read(ReadBasis::Stale(None)), Ok((None, None)));
+    assert_eq!(read(ReadBasis::Stale(None)), Ok((Default::default(), None)));
 }
 
 #[test]
