@@ -4,19 +4,22 @@ mod coordination;
 
 pub use coordination::{SessionAction, SessionReply, SessionRequest, WatchEvents, WatchRequest};
 
+use crate::put_options::PutOptions;
 use bytes::Bytes;
 use scatter_auth::Authorized;
+use scatter_protocol::attributes::Attributes;
 use scatter_protocol::command::{Found, Idempotency, Operation, Outcome};
 use scatter_protocol::cut::{Cut, CutAction, CutCursor};
+use scatter_protocol::range::Snapshot;
 use scatter_protocol::ring::Key;
 use scatter_protocol::scan::{Page, Rows, Scan};
-use scatter_protocol::session::SessionRef;
 use scatter_protocol::txn::{Transaction, TxnResult};
 use scatter_protocol::types::{ClusterId, ConfigurationVersion, GroupId, RangeVersion, Version};
 use scatter_protocol::watch::WatchSpec;
 use scatter_service::WriteOutcome;
 use std::borrow::Cow;
 use std::future::Future;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// Reads and writes keys. A node implements this trait using its replicas. A gateway implements it using the client
@@ -42,6 +45,23 @@ pub trait Backend: Clone + Send + Sync + 'static {
 
     /// Reads the first page of a scan.
     fn scan(&self, request: Authorized<ScanRequest>) -> impl Future<Output = Result<ScanReply, Failure>> + Send;
+
+    /// Reads all keys of a range at one moment.
+    fn snapshot(
+        &self,
+        request: Authorized<RangeRequest>,
+    ) -> impl Future<Output = Result<Arc<Snapshot>, Failure>> + Send;
+
+    /// Returns an index that every later change of the range exceeds.
+    fn range_index(&self, request: Authorized<RangeRequest>) -> impl Future<Output = Result<Version, Failure>> + Send;
+
+    /// Long poll: returns true as soon as the range may have changed after `index`, or false when `until` passes.
+    fn range_changed(
+        &self,
+        request: Authorized<RangeRequest>,
+        index: Version,
+        until: Instant,
+    ) -> impl Future<Output = Result<bool, Failure>> + Send;
 
     /// Takes a cut. If the future is dropped, the backend frees the cut.
     fn take_cut(&self, request: Authorized<CutRequest>) -> impl Future<Output = Result<CutReply, Failure>> + Send;
@@ -169,6 +189,8 @@ pub struct Epoch {
 pub struct ReadReply {
     /// The value, if the key exists.
     pub found: Option<Found>,
+    /// The value's metadata and session.
+    pub attributes: Attributes,
     /// The group that served the read.
     pub group: GroupId,
     /// The versions of the group's membership and key range at the time of the read.
@@ -209,17 +231,37 @@ pub struct ScanReply {
     pub staleness: Option<Duration>,
 }
 
+/// A request about all keys of a range.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct RangeRequest {
+    /// The range, which may be a single key.
+    pub scan: Scan,
+    /// True if values are omitted.
+    pub keys_only: bool,
+    /// The deadline for the reply.
+    pub deadline: Instant,
+}
+
 /// A request to write one key.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct WriteRequest {
     /// A put or a delete.
     pub operation: Operation,
-    /// The session to which a put binds its key. It is boxed to keep the futures of other writes small.
-    pub session: Option<Box<SessionRef>>,
+    /// The session or metadata of a put. They are boxed to keep the futures of other writes small.
+    pub extras: Option<Box<PutExtras>>,
     /// The client's `Idempotency-Key`.
     pub idempotency: Option<Idempotency>,
     /// The deadline for the reply.
     pub deadline: Instant,
+}
+
+/// The further parts of a put that has a session or metadata.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct PutExtras {
+    /// The metadata and lifetime.
+    pub options: PutOptions,
+    /// The user who must own the session that the put names, if it names one.
+    pub owner: Bytes,
 }
 
 /// The result of a decided (committed) write.

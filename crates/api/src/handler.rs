@@ -1,12 +1,14 @@
 //! The routes of the data API.
 
-use crate::backend::{Backend, Consistency, Failure, ReadReply, ReadRequest, Reason, WriteReply, WriteRequest};
+mod range;
+
+use crate::backend::{Backend, Consistency, Failure, ReadReply, ReadRequest, WriteReply, WriteRequest};
 use crate::cuts::{CutOperation, Cuts};
 use crate::metrics::{ApiMetrics, RequestKind};
 use crate::outgoing::{Outgoing, reread_budget};
 use crate::reply::{self, Access, not_applied};
 use crate::request::{self, Headers, Precondition, PutQuery, WriteKind};
-use crate::scan::Scans;
+use crate::scan::{ScanQuery, Scans};
 use crate::sessions::SessionOperation;
 use crate::settings::ApiSettings;
 use crate::txn::Transactions;
@@ -19,7 +21,6 @@ use http_body::Body as HttpBody;
 use scatter_auth::{Caller, Permission};
 use scatter_protocol::command::{Condition, Found, Operation, Outcome};
 use scatter_protocol::ring::Key;
-use scatter_protocol::session::SessionRef;
 use scatter_protocol::types::Version;
 use scatter_service::http::{
     Body, BodyLimits, Budget, CommonHandler, Handler, HttpSettings, Lease, RequestBody, SMALL_REPLY_BYTES, WATCH_PATH,
@@ -27,6 +28,7 @@ use scatter_service::http::{
 };
 use scatter_service::{Problem, WriteOutcome};
 use std::future::Future;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -140,7 +142,14 @@ impl<B: Backend> Api<B> {
     async fn scan(&self, head: Parts, caller: Caller) -> Response<Body> {
         let started = Instant::now();
         let answer = match head.method {
-            Method::GET => self.scans.respond(head.uri.query(), &head.headers, caller).await,
+            Method::GET => match ScanQuery::parse(head.uri.query()) {
+                Ok(query) if query.is_snapshot => {
+                    let kind = if query.wait.is_some() { RequestKind::Wait } else { RequestKind::Scan };
+                    return self.finish(kind, self.snapshot(query, &head.headers, &caller, started).await, started);
+                }
+                Ok(query) => Box::pin(self.scans.pages(query, &head.headers, caller)).await,
+                Err(problem) => Err(problem),
+            },
             Method::DELETE => {
                 let answer = Box::pin(self.scans.delete(&head, &caller, started.into())).await;
                 return self.finish(RequestKind::DeletePrefix, answer, started);
@@ -291,14 +300,8 @@ impl<B: Backend> Api<B> {
             ReadRequest { key: key.clone(), consistency: Consistency::Linearizable, deadline: long_poll.deadline };
         let request = caller.authorize(request)?;
         let is_wanted = |version| headers.preconditions_hold(version);
-        let answer = tokio::select! {
-            biased;
-            rejection = caller.permission_lost(permission) => return Err(rejection.into()),
-            answer = self.backend.read_when(request, is_wanted, long_poll.until) => answer,
-            problem = long_poll.revoked() => return Err(problem),
-            () = self.long_polls.closed() => Err(Failure::rejected(Reason::Draining, "the server is shutting down")),
-        };
-        answer.map_err(|failure| reply::failure(failure, Access::Read))
+        let read = pin!(self.backend.read_when(request, is_wanted, long_poll.until));
+        self.long_polls.read(&long_poll, caller, permission, read).await
     }
 
     async fn put<T>(
@@ -315,8 +318,7 @@ impl<B: Backend> Api<B> {
         let (key, query) = key_and_query(head);
         let key = request::key(key)?;
         caller.precheck(Permission::Write(key.bytes()))?;
-        let PutQuery { ttl_ms, wait, session } = request::put_query(query)?;
-        let session = session.map(|id| Box::new(SessionRef { id, owner: caller.session_owner().into() }));
+        let PutQuery { ttl_ms, wait, extras } = request::put_query(query, || caller.session_owner())?;
         let headers = Headers::parse(&head.headers)?;
         let deadline = started + headers.timeout(&self.settings)?;
         let Precondition { condition, others } = headers.condition(WriteKind::Put)?;
@@ -336,12 +338,8 @@ impl<B: Backend> Api<B> {
         let idempotency =
             idempotency.map(|id| request::idempotency(id, WriteKind::Put, &key, &condition, ttl_ms, &value));
         let (bytes, awaited) = (value.len(), wait.map(|wait| (wait, key.clone())));
-        let request = WriteRequest {
-            operation: Operation::Put { key, value, ttl_ms, condition },
-            session,
-            idempotency,
-            deadline,
-        };
+        let request =
+            WriteRequest { operation: Operation::Put { key, value, ttl_ms, condition }, extras, idempotency, deadline };
         let response = match awaited {
             None => self.write(caller, request, others).await,
             Some(_) if !others.is_empty() => {
@@ -391,7 +389,7 @@ impl<B: Backend> Api<B> {
             .idempotency_key
             .map(|id| request::idempotency(id, WriteKind::Delete, &key, &condition, None, &Bytes::new()));
         let operation = Operation::Delete { key, condition };
-        self.write(caller, WriteRequest { operation, session: None, idempotency, deadline }, others).await
+        self.write(caller, WriteRequest { operation, extras: None, idempotency, deadline }, others).await
     }
 
     /// Applies a write. If `If-Match` lists several versions, the request's condition has one of them and `others` has

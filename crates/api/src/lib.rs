@@ -17,6 +17,7 @@ mod metrics;
 mod openapi;
 mod outgoing;
 mod permissions;
+mod put_options;
 mod reply;
 mod request;
 mod scan;
@@ -28,14 +29,15 @@ mod wait;
 mod watch;
 
 pub use backend::{
-    Backend, Consistency, CutPageRequest, CutReply, CutRequest, Epoch, Failure, ReadPath, ReadReply, ReadRequest,
-    Reason, ScanReply, ScanRequest, SessionAction, SessionReply, SessionRequest, SweepRequest, TxnRequest, WatchEvents,
-    WatchRequest, WriteReply, WriteRequest,
+    Backend, Consistency, CutPageRequest, CutReply, CutRequest, Epoch, Failure, PutExtras, RangeRequest, ReadPath,
+    ReadReply, ReadRequest, Reason, ScanReply, ScanRequest, SessionAction, SessionReply, SessionRequest, SweepRequest,
+    TxnRequest, WatchEvents, WatchRequest, WriteReply, WriteRequest,
 };
 pub use handler::Api;
 pub use metrics::ApiMetrics;
 pub use openapi::{openapi, openapi_of_service, scan_path, watch_path};
 pub use permissions::{check_step_permissions, check_write_permissions};
+pub use put_options::PutOptions;
 pub use scan::Scans;
 pub use settings::{API_SAMPLE, ApiSettings};
 pub use watch::Watches;

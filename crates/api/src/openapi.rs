@@ -20,7 +20,7 @@ use serde_json::{Map, Value, json};
 #[must_use]
 pub fn openapi(program: &Program, more: &Value) -> Bytes {
     let mut paths = service_paths();
-    paths.insert("/v1/kv".into(), scan_path());
+    paths.insert("/v1/kv".into(), scan::snapshot_path());
     paths.insert("/v1/kv/{key}".into(), key::key_path());
     paths.insert("/v1/txn".into(), txn::txn_path());
     paths["/v1/kv"]["delete"] = txn::delete_prefix_operation();

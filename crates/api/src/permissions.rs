@@ -2,16 +2,15 @@
 //! later executes, so the check and the execution cannot interpret a request differently.
 
 use crate::backend::{
-    CutPageRequest, CutRequest, ReadRequest, ScanRequest, SessionAction, SessionRequest, SweepRequest, TxnRequest,
-    WatchRequest, WriteRequest,
+    CutPageRequest, CutRequest, RangeRequest, ReadRequest, ScanRequest, SessionAction, SessionRequest, SweepRequest,
+    TxnRequest, WatchRequest, WriteRequest,
 };
-use scatter_auth::{Keys, Permission, RequiresPermissions};
+use scatter_auth::{ANYONE, Keys, Permission, RequiresPermissions};
 use scatter_protocol::command::{Condition, Operation, Write};
 use scatter_protocol::cut::CutAction;
 use scatter_protocol::ring::Key;
 use scatter_protocol::scan::Scan;
 use scatter_protocol::txn::{Action, Step, StepKind, Test, Transaction};
-use scatter_protocol::watch::WatchSpec;
 
 impl RequiresPermissions for ReadRequest {
     fn check_permissions<E>(&self, mut check: impl FnMut(Permission<'_>) -> Result<(), E>) -> Result<(), E> {
@@ -22,7 +21,7 @@ impl RequiresPermissions for ReadRequest {
 
 impl RequiresPermissions for WriteRequest {
     fn check_permissions<E>(&self, mut check: impl FnMut(Permission<'_>) -> Result<(), E>) -> Result<(), E> {
-        let Self { operation, session: _, idempotency: _, deadline: _ } = self;
+        let Self { operation, extras: _, idempotency: _, deadline: _ } = self;
         check_write_permissions(operation, &mut check)
     }
 }
@@ -50,19 +49,26 @@ impl RequiresPermissions for TxnRequest {
 impl RequiresPermissions for WatchRequest {
     fn check_permissions<E>(&self, mut check: impl FnMut(Permission<'_>) -> Result<(), E>) -> Result<(), E> {
         let Self { spec, start: _ } = self;
-        check(WatchedKeys::of(spec).permission())
+        check(WatchedKeys::of(spec.scan()).permission())
     }
 }
 
-/// The keys that a watcher must be allowed to read.
+impl RequiresPermissions for RangeRequest {
+    fn check_permissions<E>(&self, mut check: impl FnMut(Permission<'_>) -> Result<(), E>) -> Result<(), E> {
+        let Self { scan, keys_only: _, deadline: _ } = self;
+        check(WatchedKeys::of(scan).permission())
+    }
+}
+
+/// The keys that the watcher or reader of a range must be allowed to read.
 pub(crate) enum WatchedKeys {
     One(Key),
     Range(Scan),
 }
 
 impl WatchedKeys {
-    pub(crate) fn of(spec: &WatchSpec) -> Self {
-        spec.scan().single_key().map_or_else(|| Self::Range(spec.scan().clone()), Self::One)
+    pub(crate) fn of(scan: &Scan) -> Self {
+        scan.single_key().map_or_else(|| Self::Range(scan.clone()), Self::One)
     }
 
     pub(crate) fn permission(&self) -> Permission<'_> {
@@ -76,8 +82,8 @@ impl WatchedKeys {
 impl RequiresPermissions for SessionRequest {
     fn check_permissions<E>(&self, mut check: impl FnMut(Permission<'_>) -> Result<(), E>) -> Result<(), E> {
         let Self { action, owner, deadline: _ } = self;
-        // Anonymous and native clients share the empty owner, so only the ID protects such a session and its keys.
-        if owner.is_empty() && matches!(action, SessionAction::List { .. }) {
+        // Many clients share these owners, so a listing would show the sessions of others.
+        if (owner.is_empty() || owner == ANYONE) && matches!(action, SessionAction::List { .. }) {
             return check(Permission::WriteRange(Keys::All));
         }
         check(Permission::AnyWrite)
@@ -164,7 +170,7 @@ pub fn check_step_permissions<E>(
 fn test_permission<'a>(key: &'a Key, test: &Test) -> Permission<'a> {
     match test {
         Test::Version { version: _ } | Test::Exists { exists: _ } => Permission::ReadOrWrite(key.bytes()),
-        Test::Value { value: _ } | Test::AtLeast { bound: _ } | Test::AtMost { bound: _ } => {
+        Test::Value { value: _ } | Test::Meta { meta: _ } | Test::AtLeast { bound: _ } | Test::AtMost { bound: _ } => {
             Permission::Read(key.bytes())
         }
     }
@@ -177,9 +183,10 @@ fn check_action_permissions<E>(
 ) -> Result<(), E> {
     match action {
         Action::Get => check(Permission::Read(key.bytes())),
-        Action::Put { value: _, ttl_ms: _ } | Action::BoundPut { value: _, session: _, permit: _ } | Action::Delete => {
-            check(Permission::Write(key.bytes()))
-        }
+        Action::Put { value: _, ttl_ms: _ }
+        | Action::BoundPut { value: _, session: _, permit: _ }
+        | Action::ExtendedPut { value: _, meta: _, lifetime: _ }
+        | Action::Delete => check(Permission::Write(key.bytes())),
         // The sum reveals the value.
         Action::Add { by: _, ttl_ms: _ } => {
             check(Permission::Write(key.bytes()))?;

@@ -4,6 +4,8 @@ use crate::backend::{Consistency, Epoch, Failure, ReadReply, Reason, WriteReply}
 use crate::request::Headers;
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use http::{Response, StatusCode};
+use percent_encoding::{AsciiSet, CONTROLS, percent_encode};
+use scatter_protocol::attributes::Attributes;
 use scatter_protocol::command::{Found, Outcome};
 use scatter_protocol::time::LogTime;
 use scatter_protocol::types::{GroupId, Version};
@@ -17,6 +19,13 @@ pub(crate) const CONSISTENCY: HeaderName = HeaderName::from_static("scatter-cons
 pub(crate) const GROUP: HeaderName = HeaderName::from_static("scatter-group");
 pub(crate) const EPOCH: HeaderName = HeaderName::from_static("scatter-epoch");
 pub(crate) const STALENESS: HeaderName = HeaderName::from_static("scatter-staleness");
+const META: HeaderName = HeaderName::from_static("scatter-meta");
+const CREATED: HeaderName = HeaderName::from_static("scatter-created");
+const SESSION: HeaderName = HeaderName::from_static("scatter-session");
+
+/// The ASCII bytes that `Scatter-Meta` escapes, so that its value is also valid as the query parameter `meta`.
+const META_ESCAPES: &AsciiSet =
+    &CONTROLS.add(b' ').add(b'%').add(b'&').add(b'+').add(b'#').add(b'"').add(b'<').add(b'>');
 
 /// The maximum number of headers in a reply, including those that the server adds. Reserving space for this many
 /// headers avoids reallocation.
@@ -38,7 +47,21 @@ pub(crate) fn read(reply: ReadReply, consistency: Consistency, conditions: &Head
         Some(found) => value(found, conditions),
     };
     add_read_headers(response.headers_mut(), consistency, reply.group, reply.epoch, reply.staleness);
+    add_attribute_headers(response.headers_mut(), &reply.attributes);
     response
+}
+
+fn add_attribute_headers(headers: &mut HeaderMap, attributes: &Attributes) {
+    if let Some(created) = attributes.created() {
+        headers.insert(CREATED, created.0.into());
+    }
+    if let Some(session) = attributes.session() {
+        headers.insert(SESSION, format_header(format_args!("{session}")));
+    }
+    if !attributes.meta().is_empty() {
+        let text = percent_encode(attributes.meta(), META_ESCAPES).to_string();
+        headers.insert(META, HeaderValue::try_from(text).expect("the encoding is visible ASCII"));
+    }
 }
 
 /// Adds the headers for a read's consistency, group, epoch and staleness.

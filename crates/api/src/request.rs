@@ -1,8 +1,9 @@
 //! Parses and validates a request's key, query and headers. Ambiguous input is rejected.
 
-use crate::backend::Consistency;
+use crate::backend::{Consistency, PutExtras};
 use crate::duration;
 use crate::entity_tag::{TagError, Tags};
+use crate::put_options::PutOptions;
 use crate::settings::ApiSettings;
 use bytes::{BufMut as _, Bytes, BytesMut};
 use http::{HeaderMap, HeaderValue};
@@ -72,7 +73,11 @@ pub(crate) fn parameters<const N: usize>(
     query: Option<&str>,
     names: [&'static str; N],
 ) -> Result<[Option<String>; N], Problem> {
-    Ok(raw_parameters(query, names)?.map(|value| value.map(|value| String::from_utf8_lossy(&value).into_owned())))
+    Ok(raw_parameters(query, names)?.map(text))
+}
+
+pub(crate) fn text(value: Option<Bytes>) -> Option<String> {
+    value.map(|value| String::from_utf8_lossy(&value).into_owned())
 }
 
 /// Returns the decoded query parameters in the order of `names`. Rejects unknown and duplicate parameters.
@@ -118,7 +123,7 @@ pub(crate) fn read_query(query: Option<&str>) -> Result<(Consistency, Option<Dur
     Ok((parse_consistency(consistency, max_staleness)?, parse_wait(wait)?))
 }
 
-fn parse_wait(text: Option<String>) -> Result<Option<Duration>, Problem> {
+pub(crate) fn parse_wait(text: Option<String>) -> Result<Option<Duration>, Problem> {
     text.map(|text| parse_duration("query parameter", "wait", &text)).transpose()
 }
 
@@ -147,16 +152,24 @@ pub(crate) fn parse_consistency(
 pub(crate) struct PutQuery {
     pub(crate) ttl_ms: Option<u64>,
     pub(crate) wait: Option<Duration>,
-    pub(crate) session: Option<SessionId>,
+    /// `None` for a plain put.
+    pub(crate) extras: Option<Box<PutExtras>>,
 }
 
-pub(crate) fn put_query(query: Option<&str>) -> Result<PutQuery, Problem> {
-    let [ttl, wait, session] = parameters(query, ["ttl", "wait", "session"])?;
+/// Parses the query of a PUT. `owner` returns the owner of the client's sessions.
+pub(crate) fn put_query(query: Option<&str>, owner: impl FnOnce() -> Vec<u8>) -> Result<PutQuery, Problem> {
+    if query.is_none() {
+        return Ok(PutQuery { ttl_ms: None, wait: None, extras: None });
+    }
+    let [texts @ .., meta] = raw_parameters(query, ["ttl", "wait", "session", "on_end", "meta"])?;
+    let [ttl, wait, session, on_end] = texts.map(text);
     if ttl.is_some() && session.is_some() {
         return Err(malformed("a PUT takes `ttl` or `session`, not both"));
     }
-    let session = session.as_deref().map(session_id).transpose()?;
-    Ok(PutQuery { ttl_ms: parse_ttl_ms(ttl)?, wait: parse_wait(wait)?, session })
+    let (ttl_ms, has_extras) = (parse_ttl_ms(ttl)?, session.is_some() || meta.is_some());
+    let options = PutOptions::parse(ttl_ms, session.as_deref(), on_end.as_deref(), meta)?;
+    let extras = has_extras.then(|| Box::new(PutExtras { options, owner: owner().into() }));
+    Ok(PutQuery { ttl_ms, wait: parse_wait(wait)?, extras })
 }
 
 pub(crate) fn session_id(text: &str) -> Result<SessionId, Problem> {
@@ -405,7 +418,7 @@ mod tests {
     }
 
     fn ttl_ms(query: Option<&str>) -> Result<Option<u64>, Problem> {
-        put_query(query).map(|query| query.ttl_ms)
+        put_query(query, Vec::new).map(|query| query.ttl_ms)
     }
 
     fn detail<T: std::fmt::Debug>(result: Result<T, Problem>) -> String {

@@ -7,17 +7,18 @@ mod json;
 mod protobuf;
 mod query;
 
-use crate::backend::{Backend, Failure, Reason, ScanReply, ScanRequest};
+use crate::backend::{Backend, Failure, RangeRequest, Reason, ScanReply, ScanRequest};
 use crate::outgoing::reread_budget;
 use crate::reply::{self, Access};
-use crate::request::Headers;
+use crate::request::{Headers, malformed};
 use crate::settings::ApiSettings;
 use futures::{StreamExt as _, stream};
 use http::Response;
 use http::header::{self, HeaderMap, HeaderValue};
-use query::ScanQuery;
-use scatter_auth::{Caller, Permission};
+use scatter_auth::{Authorized, Caller, Permission, RequiresPermissions};
+use scatter_protocol::range::Snapshot;
 use scatter_protocol::scan::{Rows, Scan};
+use scatter_protocol::types::Version;
 use scatter_service::http::{Body, Budget, HttpSettings, Lease, SMALL_REPLY_BYTES};
 use scatter_service::{Kind, Problem, Shutdown};
 use std::convert::Infallible;
@@ -27,6 +28,7 @@ use std::time::{Duration, Instant};
 pub(crate) use format::Format;
 pub(crate) use json::{BASE64, ROW_OVERHEAD_BYTES, Writer};
 pub(crate) use protobuf::SCHEMA;
+pub(crate) use query::ScanQuery;
 
 /// The line that ends a successful JSON lines response, if the client requested `end_marker`.
 const END_LINE: &[u8] = b"{\"end\":true}\n";
@@ -53,14 +55,46 @@ impl<B: Backend> Scans<B> {
         Self { backend, settings: settings.clone(), slots, replies, rereads: reread_budget(), shutdown, linger }
     }
 
-    /// Handles one scan request.
+    /// Handles one scan request, on a server that offers no snapshots.
     pub async fn respond(
         &self,
         query: Option<&str>,
         headers: &HeaderMap,
         caller: Caller,
     ) -> Result<Response<Body>, Problem> {
-        let (query, timeout) = (ScanQuery::parse(query)?, Headers::parse(headers)?.timeout(&self.settings)?);
+        let query = ScanQuery::parse(query)?;
+        if query.is_snapshot {
+            return Err(malformed("only gateways and nodes take `snapshot` and `wait`"));
+        }
+        self.pages(query, headers, caller).await
+    }
+
+    /// Reads and encodes a snapshot. Also returns its index, and the reservation to hold until the bytes are sent.
+    pub(crate) async fn snapshot(
+        &self,
+        request: &RangeRequest,
+        caller: &Caller,
+        encode: impl Fn(&Snapshot) -> Vec<u8>,
+    ) -> Result<(Vec<u8>, Version, Arc<Lease>), Problem> {
+        caller.throttle().await;
+        let (memory, deadline) = (Arc::new(self.replies.lease(caller)), request.deadline);
+        let read = || async {
+            let (slot, read) = (self.slots.lease(caller), |request| self.backend.snapshot(request));
+            let snapshot = read_in_slot(request.clone(), deadline, caller, &slot, read).await?;
+            Ok((encode(&snapshot), snapshot.index))
+        };
+        let (bytes, index) = read_within_budget(&memory, &self.rereads, caller, deadline, read).await?;
+        Ok((bytes, index, memory))
+    }
+
+    /// Answers with one page, or with a stream of all pages.
+    pub(crate) async fn pages(
+        &self,
+        query: ScanQuery,
+        headers: &HeaderMap,
+        caller: Caller,
+    ) -> Result<Response<Body>, Problem> {
+        let timeout = Headers::parse(headers)?.timeout(&self.settings)?;
         caller.precheck(Permission::List(query.rest.bounds().into()))?;
         let (format, consistency) = (Format::accepted(headers), query.consistency);
         let (backend, slots, rereads) = (self.backend.clone(), self.slots.clone(), self.rereads.clone());
@@ -75,6 +109,28 @@ impl<B: Backend> Scans<B> {
         let mut response = page_response(body, format, memory);
         reply::add_read_headers(response.headers_mut(), consistency, group, epoch, staleness);
         Ok(response)
+    }
+}
+
+impl ScanQuery {
+    /// Encodes a page. `rest` is the remainder of the scan.
+    pub(crate) fn encode(&self, format: Format, rows: &Rows, rest: Option<&Scan>) -> Vec<u8> {
+        let cursor = rest.map(|rest| self.cursor(rest));
+        match format {
+            Format::Json => json::document(rows, cursor.as_deref()),
+            Format::Protobuf => protobuf::page(rows, cursor.as_deref()),
+            Format::Lines => {
+                let mut lines = json::lines(rows);
+                match cursor {
+                    Some(cursor) if self.limit.is_some() => {
+                        lines.extend_from_slice(format!("{{\"cursor\":\"{cursor}\"}}\n").as_bytes());
+                    }
+                    None if self.end_marker => lines.extend_from_slice(END_LINE),
+                    _ => {}
+                }
+                lines
+            }
+        }
     }
 }
 
@@ -102,7 +158,7 @@ impl<B: Backend> ActiveScan<B> {
         let deadline = Instant::now() + self.timeout;
         let read = || async move {
             let mut reply = self.read(rest, deadline).await?;
-            Ok((self.encode(&std::mem::take(&mut reply.rows), reply.rest.as_ref()), reply))
+            Ok((self.query.encode(self.format, &std::mem::take(&mut reply.rows), reply.rest.as_ref()), reply))
         };
         let page = read_within_budget(&self.memory, &self.rereads, &self.caller, deadline, read).await;
         page.map_err(|problem| problem.with_cursor(self.query.cursor(rest)))
@@ -113,25 +169,6 @@ impl<B: Backend> ActiveScan<B> {
         let limit = limit.unwrap_or(query::DEFAULT_LIMIT);
         let request = ScanRequest { scan: rest.clone(), limit, keys_only, consistency, deadline };
         read_page(&self.backend, request, &self.caller, &self.slots.lease(&self.caller)).await
-    }
-
-    fn encode(&self, rows: &Rows, rest: Option<&Scan>) -> Vec<u8> {
-        let cursor = rest.map(|rest| self.query.cursor(rest));
-        match self.format {
-            Format::Json => json::document(rows, cursor.as_deref()),
-            Format::Protobuf => protobuf::page(rows, cursor.as_deref()),
-            Format::Lines => {
-                let mut lines = json::lines(rows);
-                match cursor {
-                    Some(cursor) if self.query.limit.is_some() => {
-                        lines.extend_from_slice(format!("{{\"cursor\":\"{cursor}\"}}\n").as_bytes());
-                    }
-                    None if self.query.end_marker => lines.extend_from_slice(END_LINE),
-                    _ => {}
-                }
-                lines
-            }
-        }
     }
 
     /// Streams the page `first` and all further pages. Each page is read once the client has received the previous one.
@@ -158,7 +195,7 @@ impl<B: Backend> ActiveScan<B> {
 }
 
 /// Builds the response for a page. `memory` stays reserved until the body is sent.
-fn page_response(body: Body, format: Format, memory: Arc<Lease>) -> Response<Body> {
+pub(crate) fn page_response(body: Body, format: Format, memory: Arc<Lease>) -> Response<Body> {
     let mut response = Response::new(body);
     response.extensions_mut().insert(memory);
     let headers = response.headers_mut();
@@ -169,7 +206,7 @@ fn page_response(body: Body, format: Format, memory: Arc<Lease>) -> Response<Bod
 }
 
 /// Calls `read` for an encoded page, and reserves the page's size in `memory`.
-async fn read_within_budget<T, F: Future<Output = Result<(Vec<u8>, T), Problem>>>(
+pub(crate) async fn read_within_budget<T, F: Future<Output = Result<(Vec<u8>, T), Problem>>>(
     memory: &Lease,
     rereads: &Budget,
     caller: &Caller,
@@ -193,18 +230,29 @@ async fn read_within_budget<T, F: Future<Output = Result<(Vec<u8>, T), Problem>>
     }
 }
 
-/// Waits until `slot` is granted, then authorizes the request and reads its page.
-async fn read_page(
+pub(crate) async fn read_page(
     backend: &impl Backend,
     request: ScanRequest,
     caller: &Caller,
     slot: &Lease,
 ) -> Result<ScanReply, Problem> {
-    slot.reserve(1, request.deadline.into()).await?;
+    let deadline = request.deadline;
+    read_in_slot(request, deadline, caller, slot, |request| backend.scan(request)).await
+}
+
+/// Waits until `slot` is granted, then authorizes the request and passes it to `read`.
+async fn read_in_slot<R: RequiresPermissions, T, F: Future<Output = Result<T, Failure>>>(
+    request: R,
+    deadline: Instant,
+    caller: &Caller,
+    slot: &Lease,
+    read: impl FnOnce(Authorized<R>) -> F,
+) -> Result<T, Problem> {
+    slot.reserve(1, deadline.into()).await?;
     let request = caller.refreshed().authorize(request)?;
     let page = tokio::select! {
         biased;
-        page = backend.scan(request) => page,
+        page = read(request) => page,
         problem = slot.revoked() => return Err(problem),
     };
     page.map_err(|failure| {

@@ -1,17 +1,20 @@
 //! An in-memory backend for tests.
 
+mod attributes;
 mod coordination;
 
 use crate::backend::{
-    Backend, Consistency, CutPageRequest, CutReply, CutRequest, Epoch, Failure, ReadPath, ReadReply, ReadRequest,
-    Reason, ScanReply, ScanRequest, SessionReply, SessionRequest, SweepRequest, TxnRequest, WatchEvents, WatchRequest,
-    WriteReply, WriteRequest,
+    Backend, Consistency, CutPageRequest, CutReply, CutRequest, Epoch, Failure, RangeRequest, ReadPath, ReadReply,
+    ReadRequest, Reason, ScanReply, ScanRequest, SessionReply, SessionRequest, SweepRequest, TxnRequest, WatchEvents,
+    WatchRequest, WriteReply, WriteRequest,
 };
 use bytes::Bytes;
 use parking_lot::Mutex;
 use scatter_auth::Authorized;
+use scatter_protocol::attributes::{Attributes, Lifetime, OnEnd};
 use scatter_protocol::command::{Condition, Found, Idempotency, Operation, Outcome};
 use scatter_protocol::cut::{Cut, CutAction, CutCursor, CutId, CutPart};
+use scatter_protocol::range::Snapshot;
 use scatter_protocol::ring::{Key, Position};
 use scatter_protocol::scan::{Page, RowsBuilder, Scan};
 use scatter_protocol::session::SessionInfo;
@@ -46,6 +49,8 @@ struct State {
     records: HashMap<(Key, u8, Bytes), (u128, Outcome)>,
     transactions: HashMap<Bytes, (Transaction, TxnResult)>,
     last: u64,
+    /// The version of the last write or delete of each key.
+    changed: HashMap<Key, Version>,
     injected: VecDeque<InjectedResult>,
     writes: Vec<WriteRequest>,
     records_writes: bool,
@@ -55,12 +60,25 @@ struct State {
 }
 
 /// The keys of a cut, in ring order.
-type View = BTreeMap<Position, (Key, Found)>;
+type View = BTreeMap<Position, (Key, Stored)>;
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Stored {
     found: Found,
     expires: Option<Instant>,
+    attributes: Attributes,
+    on_end: OnEnd,
+}
+
+impl Stored {
+    fn is_expired(&self) -> bool {
+        self.expires.is_some_and(|end| end <= Instant::now())
+    }
+
+    fn push_to(&self, rows: &mut RowsBuilder, key: &Key) {
+        let Found { version, modified, ref value } = self.found;
+        rows.push_with(key.bytes(), version, modified, None, value, &self.attributes);
+    }
 }
 
 /// An injected result that replaces the normal handling of one request.
@@ -100,11 +118,16 @@ impl MemoryBackend {
 
     /// Waits until `is_wanted` accepts the key's version or `until` passes.
     async fn wait_for_version(&self, key: &Key, is_wanted: impl Fn(Option<Version>) -> bool, until: Instant) {
+        self.wait_for(|state| is_wanted(state.live(key).map(|found| found.version)), until).await;
+    }
+
+    /// Waits until `holds` accepts the state. Returns false if `until` passes first.
+    async fn wait_for(&self, holds: impl Fn(&mut State) -> bool, until: Instant) -> bool {
         loop {
             let written = self.written.notified();
-            let version = self.state.lock().live(key).map(|found| found.version);
-            if is_wanted(version) || tokio::time::timeout_at(until.into(), written).await.is_err() {
-                return;
+            let holds = holds(&mut self.state.lock());
+            if holds || tokio::time::timeout_at(until.into(), written).await.is_err() {
+                return holds;
             }
         }
     }
@@ -124,7 +147,14 @@ impl Backend for MemoryBackend {
             Consistency::Linearizable => (ReadPath::Lease, None),
             Consistency::Bounded { .. } | Consistency::Any => (ReadPath::Stale, Some(Duration::from_millis(12))),
         };
-        Ok(ReadReply { found: state.live(&request.key).cloned(), group: GROUP, epoch: EPOCH, staleness, path })
+        Ok(ReadReply {
+            found: state.live(&request.key).cloned(),
+            attributes: state.attributes(&request.key),
+            group: GROUP,
+            epoch: EPOCH,
+            staleness,
+            path,
+        })
     }
 
     async fn write(&self, request: Authorized<WriteRequest>) -> Result<WriteReply, Failure> {
@@ -132,8 +162,10 @@ impl Backend for MemoryBackend {
         if state.records_writes {
             state.writes.push(WriteRequest::clone(&request));
         }
-        if let Some(session) = &request.session {
-            state.find_session(session.id, &session.owner)?.bindings += 1;
+        if let Some(extras) = &request.extras
+            && let Some(session) = extras.options.clone().action(Bytes::new()).session()
+        {
+            state.find_session(session, &extras.owner)?.bindings += 1;
         }
         let outcome = match state.injected.pop_front() {
             Some(InjectedResult::Failure(failure)) => return Err(failure),
@@ -153,8 +185,8 @@ impl Backend for MemoryBackend {
             return if *first == transaction { Ok(replay.clone()) } else { Err(mismatch) };
         }
         for (_, action) in transaction.then.iter().chain(&transaction.otherwise) {
-            if let Action::BoundPut { session, .. } = action {
-                state.find_session(*session, &owner)?.bindings += 1;
+            if let Some(session) = action.session() {
+                state.find_session(session, &owner)?.bindings += 1;
             }
         }
         let result = state.transact(&transaction)?;
@@ -179,25 +211,45 @@ impl Backend for MemoryBackend {
             }
             Some(InjectedResult::Outcome(_)) | None => limit as usize,
         };
-        let mut keys: Vec<_> = state.keys.iter().filter(|(key, _)| scan.contains(key)).collect();
-        keys.sort_by_cached_key(|(key, _)| key.position());
+        let mut keys = state.sorted(&scan);
         if scan.is_reverse() {
             keys.reverse();
         }
         let mut rows = RowsBuilder::new(keys_only);
-        for (key, Stored { found, .. }) in keys.iter().take(limit) {
-            rows.push(key.bytes(), found.version, found.modified, None, &found.value);
-        }
+        keys.iter().take(limit).for_each(|(key, stored)| stored.push_to(&mut rows, key));
         let rest = (keys.len() > limit).then(|| scan.cut_at(keys[limit - usize::from(scan.is_reverse())].0.position()));
         Ok(ScanReply { rows: rows.finish(), rest, group: GROUP, epoch: EPOCH, staleness: None })
+    }
+
+    async fn snapshot(&self, request: Authorized<RangeRequest>) -> Result<Arc<Snapshot>, Failure> {
+        let (mut state, mut rows) = (self.state.lock(), RowsBuilder::new(request.keys_only));
+        state.injected_failure()?;
+        state.sorted(&request.scan).iter().for_each(|(key, stored)| stored.push_to(&mut rows, key));
+        Ok(Arc::new(Snapshot::new(state.index(), rows.finish())))
+    }
+
+    async fn range_index(&self, _request: Authorized<RangeRequest>) -> Result<Version, Failure> {
+        let mut state = self.state.lock();
+        state.injected_failure().map(|()| state.index())
+    }
+
+    async fn range_changed(
+        &self,
+        request: Authorized<RangeRequest>,
+        index: Version,
+        until: Instant,
+    ) -> Result<bool, Failure> {
+        self.state.lock().injected_failure()?;
+        let is_newer = |(key, version): (&Key, &Version)| *version > index && request.scan.contains(key);
+        Ok(self.wait_for(|state| index.0 > state.last || state.changed.iter().any(is_newer), until).await)
     }
 
     async fn take_cut(&self, _request: Authorized<CutRequest>) -> Result<CutReply, Failure> {
         let mut state = self.state.lock();
         state.injected_failure()?;
         let id = CutId { request: state.next().0, attempt: 0 };
-        let view: View = state.keys.iter().map(|(key, it)| (key.position(), (key.clone(), it.found.clone()))).collect();
-        let bytes = view.values().map(|(key, found)| (key.bytes().len() + found.value.len()) as u64).sum();
+        let view: View = state.keys.iter().map(|(key, it)| (key.position(), (key.clone(), it.clone()))).collect();
+        let bytes = view.values().map(|(key, it)| (key.bytes().len() + it.found.value.len()) as u64).sum();
         let cursor =
             CutCursor { id, group: GROUP, slot: Slot(1), nodes: vec![NodeId(1)], from: Position::first(), to: None };
         let parts = vec![CutPart { cursor, keys: view.len() as u64, bytes }];
@@ -210,8 +262,8 @@ impl Backend for MemoryBackend {
         state.injected_failure()?;
         let view = state.cuts.get(&request.cursor.id).ok_or(Failure::rejected(Reason::CutLost, "the cut was freed"))?;
         let (mut rest, mut rows) = (view.range(request.cursor.from.clone()..), RowsBuilder::new(false));
-        for (_, (key, found)) in rest.by_ref().take(request.limit as usize) {
-            rows.push(key.bytes(), found.version, found.modified, None, &found.value);
+        for (_, (key, stored)) in rest.by_ref().take(request.limit as usize) {
+            stored.push_to(&mut rows, key);
         }
         Ok(Page { rows: rows.finish(), rest: rest.next().map(|(at, _)| Scan::all().cut_at(at.clone())) })
     }
@@ -242,7 +294,9 @@ impl Backend for MemoryBackend {
     }
 
     async fn session(&self, request: Authorized<SessionRequest>) -> Result<SessionReply, Failure> {
-        self.state.lock().session(request.into_inner())
+        let reply = self.state.lock().session(request.into_inner());
+        self.written.notify_waiters();
+        reply
     }
 
     async fn read_when(
@@ -279,8 +333,20 @@ impl State {
         }
     }
 
+    fn sorted(&self, scan: &Scan) -> Vec<(&Key, &Stored)> {
+        let mut keys: Vec<_> = self.keys.iter().filter(|(key, it)| scan.contains(key) && !it.is_expired()).collect();
+        keys.sort_by_cached_key(|(key, _)| key.position());
+        keys
+    }
+
+    /// Returns the index of every range. As in a cluster, it is never zero.
+    fn index(&mut self) -> Version {
+        self.last = self.last.max(1);
+        Version(self.last)
+    }
+
     fn live(&mut self, key: &Key) -> Option<&Found> {
-        if self.keys.get(key)?.expires.is_some_and(|end| end <= Instant::now()) {
+        if self.keys.get(key)?.is_expired() {
             self.keys.remove(key);
         }
         self.keys.get(key).map(|stored| &stored.found)
@@ -291,22 +357,24 @@ impl State {
             Operation::Put { key, .. } | Operation::Delete { key, .. } => key.clone(),
             Operation::Batch { .. } => return Outcome::Malformed,
         };
+        let action = request.extras.map(|extras| extras.options.action(Bytes::new()));
         let Some(Idempotency { key: id, method, digest }) = request.idempotency else {
-            return self.apply(request.operation);
+            return self.apply(request.operation, action.as_ref());
         };
         let record_key = (key, method, id);
         match self.records.get(&record_key) {
             Some((known, outcome)) if *known == digest => outcome.clone(),
             Some(_) => Outcome::IdempotencyMismatch,
             None => {
-                let outcome = self.apply(request.operation);
+                let outcome = self.apply(request.operation, action.as_ref());
                 self.records.insert(record_key, (digest, outcome.clone()));
                 outcome
             }
         }
     }
 
-    fn apply(&mut self, operation: Operation) -> Outcome {
+    /// Applies a write. `action` determines the attributes of a put.
+    fn apply(&mut self, operation: Operation, action: Option<&Action>) -> Outcome {
         match operation {
             Operation::Put { key, value, ttl_ms, condition } => {
                 let current = self.live(&key).map(|found| found.version);
@@ -316,7 +384,9 @@ impl State {
                 let version = self.next();
                 let found = Found { version, modified: FIRST.after_micros(version.0), value };
                 let expires = ttl_ms.map(|ttl_ms| Instant::now() + Duration::from_millis(ttl_ms));
-                self.keys.insert(key, Stored { found, expires });
+                let (attributes, on_end) = attributes::after(action, self.keys.get(&key));
+                self.changed.insert(key.clone(), version);
+                self.keys.insert(key, Stored { found, expires, attributes, on_end });
                 Outcome::Written { version, created: current.is_none() }
             }
             Operation::Delete { key, condition } => {
@@ -326,7 +396,11 @@ impl State {
                 }
                 match self.keys.remove(&key) {
                     None => Outcome::NotFound,
-                    Some(_) => Outcome::Deleted { version: self.next() },
+                    Some(_) => {
+                        let version = self.next();
+                        self.changed.insert(key, version);
+                        Outcome::Deleted { version }
+                    }
                 }
             }
             Operation::Batch { .. } => Outcome::Malformed,
@@ -342,15 +416,23 @@ impl State {
             let put = |value, ttl_ms| Operation::Put { key: key.clone(), value, ttl_ms, condition: Condition::Always };
             results.push(match action {
                 Action::Get => {
-                    let row = |Found { version, modified, value }| KeyRow { version, modified, ttl_ms: None, value };
+                    let attributes = self.attributes(key);
+                    let row = |Found { version, modified, value }| KeyRow {
+                        version,
+                        modified,
+                        ttl_ms: None,
+                        value,
+                        attributes,
+                    };
                     OpResult::Got { row: self.live(key).cloned().map(row) }
                 }
                 Action::Put { value, ttl_ms } => {
                     writes.push(put(value.clone(), *ttl_ms));
                     OpResult::Put
                 }
-                Action::BoundPut { value, .. } => {
-                    writes.push(put(value.clone(), None));
+                Action::BoundPut { value, .. } | Action::ExtendedPut { value, .. } => {
+                    let ttl_ms = if let Some(Lifetime::Unbound { ttl_ms }) = action.lifetime() { ttl_ms } else { None };
+                    writes.push(put(value.clone(), ttl_ms));
                     OpResult::Bound { created: self.live(key).is_none() }
                 }
                 Action::Delete => {
@@ -366,16 +448,17 @@ impl State {
             });
         }
         let (before, has_writes) = (self.last, !writes.is_empty());
-        for operation in writes {
+        let actions = transaction.branch(branch).iter().filter(|(_, action)| action.writes());
+        for (operation, (_, action)) in writes.into_iter().zip(actions) {
             if self.records_writes {
                 self.writes.push(WriteRequest {
                     operation: operation.clone(),
-                    session: None,
+                    extras: None,
                     idempotency: None,
                     deadline: Instant::now(),
                 });
             }
-            self.apply(operation);
+            self.apply(operation, Some(action));
             // All writes get the same version.
             self.last = before;
         }
@@ -387,6 +470,7 @@ impl State {
             Test::Version { version } => self.live(key).is_some_and(|found| found.version == *version),
             Test::Exists { exists } => self.live(key).is_some() == *exists,
             Test::Value { value } => self.live(key).is_some_and(|found| found.value == *value),
+            Test::Meta { meta } => self.attributes(key).meta() == meta,
             Test::AtLeast { bound } => self.number(key).is_some_and(|number| number >= *bound),
             Test::AtMost { bound } => self.number(key).is_some_and(|number| number <= *bound),
         }

@@ -1,8 +1,10 @@
 //! Admission of long polls (`?wait=`): limits their duration, number and memory, and ends them at shutdown.
 
+use crate::backend::{Failure, Reason};
+use crate::reply::{self, Access};
 use crate::request::{Headers, malformed};
 use crate::settings::ApiSettings;
-use scatter_auth::Caller;
+use scatter_auth::{Caller, Permission};
 use scatter_service::http::{Budget, HttpSettings, Lease, SMALL_REQUEST_BYTES};
 use scatter_service::{Problem, Shutdown};
 use std::time::{Duration, Instant};
@@ -82,9 +84,38 @@ impl LongPollLimits {
         let timeout = headers.timeout(&self.settings)?;
         let whole = if headers.has_timeout() { timeout } else { wait + timeout };
         let wait = wait.min(whole - FINAL_ATTEMPT_TIME.min(timeout / 2));
+        self.reserve(caller, started + wait, started + whole, bytes)
+    }
+
+    /// Admits a long poll whose times are already validated.
+    pub(crate) fn reserve(
+        &self,
+        caller: &Caller,
+        until: Instant,
+        deadline: Instant,
+        bytes: usize,
+    ) -> Result<LongPoll, Problem> {
         let slot = self.slots.acquire_now(caller, 1)?;
         let body = (bytes > SMALL_REQUEST_BYTES).then(|| self.bodies.acquire_now(caller, bytes)).transpose()?;
-        Ok(LongPoll { until: started + wait, deadline: started + whole, slot, body })
+        Ok(LongPoll { until, deadline, slot, body })
+    }
+
+    /// Runs a waiting read. Ends it early if the caller loses the permission or the slot, or at shutdown.
+    pub(crate) async fn read<T>(
+        &self,
+        long_poll: &LongPoll,
+        caller: &Caller,
+        permission: Permission<'_>,
+        read: impl Future<Output = Result<T, Failure>> + Unpin,
+    ) -> Result<T, Problem> {
+        let answer = tokio::select! {
+            biased;
+            rejection = caller.permission_lost(permission) => return Err(rejection.into()),
+            answer = read => answer,
+            problem = long_poll.revoked() => return Err(problem),
+            () = self.closed() => Err(Failure::rejected(Reason::Draining, "the server is shutting down")),
+        };
+        answer.map_err(|failure| reply::failure(failure, Access::Read))
     }
 
     /// Waits until the server stops accepting connections. Long polls then fail, so that clients retry at another

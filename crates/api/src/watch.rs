@@ -73,11 +73,21 @@ impl<B: Backend> Watches<B> {
         })
     }
 
+    /// Counts the range of a long poll as watched. The future holds the reservation, and completes if it is revoked.
+    pub(crate) fn hold_range(
+        &self,
+        caller: &Caller,
+        spec: &WatchSpec,
+    ) -> Result<impl Future<Output = Problem> + use<B>, Problem> {
+        let range = self.0.limits.admit_range(caller, spec, self.0.backend.watched_groups(spec))?;
+        Ok(async move { range.revoked().await })
+    }
+
     async fn start(&self, head: &Parts, caller: Caller) -> Result<WatchStream<B>, Problem> {
         let Shared { backend, settings, limits, .. } = &*self.0;
         let query = WatchQuery::parse(head.uri.query(), &head.headers)?;
         let deadline = Instant::now() + Headers::parse(&head.headers)?.timeout(settings)?;
-        let (spec, keys) = (query.spec.clone(), WatchedKeys::of(&query.spec));
+        let (spec, keys) = (query.spec.clone(), WatchedKeys::of(query.spec.scan()));
         caller.precheck(keys.permission())?;
         let failed = |failure| reply::failure(failure, Access::Read);
         let cluster = backend.cluster(deadline).await.map_err(failed)?;

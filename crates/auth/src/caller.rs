@@ -2,7 +2,7 @@
 
 use crate::auth::{Auth, Credential};
 use crate::limits::{Account, BandwidthMeter, RequestPermit};
-use crate::permission::{AdminOperation, Permission, RequiresPermissions};
+use crate::permission::{AdminOperation, Keys, Permission, RequiresPermissions};
 use crate::rejection::{Rejection, RejectionKind};
 use crate::settings::Mode;
 use crate::user::{ANYONE, User};
@@ -84,6 +84,12 @@ impl Caller {
         if self.0.is_enforced { self.authorize(permission).map(drop) } else { Ok(()) }
     }
 
+    /// Returns true if a request with this permission would be allowed. Nothing is counted or audited.
+    #[must_use]
+    pub fn may(&self, permission: Permission<'_>) -> bool {
+        matches!(self.0.credential, Credential::NotRequired) || !self.0.is_enforced || self.0.user.may(permission)
+    }
+
     fn check_permission(&self, permission: Permission<'_>) -> Result<(), Rejection> {
         if self.0.user.may(permission) { Ok(()) } else { Err(self.0.user.rejection(permission)) }
     }
@@ -123,9 +129,13 @@ impl Caller {
 
     /// Returns the owner of this client's sessions: the [user](Self::user), or no bytes without one. A long name is
     /// replaced by its hash.
+    ///
+    /// Native clients have the empty owner too, and reads show the IDs of their sessions. An anonymous client therefore
+    /// gets the owner [`ANYONE`], unless it may write all keys.
     #[must_use]
     pub fn session_owner(&self) -> Vec<u8> {
-        let name = self.user().unwrap_or_default().as_bytes();
+        let anonymous = || if self.may(Permission::WriteRange(Keys::All)) { "" } else { ANYONE };
+        let name = self.user().unwrap_or_else(anonymous).as_bytes();
         // No name equals a hashed one, because UTF-8 never contains the byte 0xff.
         if name.len() > MAX_OWNER_BYTES { [&[0xff], &token::hash(name)[..]].concat() } else { name.to_vec() }
     }

@@ -42,3 +42,4 @@ pub use permission::{AdminOperation, Keys, Permission, RequiresPermissions};
 pub use policy::Policy;
 pub use rejection::{Rejection, RejectionKind};
 pub use settings::{AuthSettings, Mode};
+pub use user::ANYONE;

@@ -7,7 +7,7 @@ use crate::role::Role;
 use std::sync::Arc;
 
 /// The name of the entry for anonymous clients. Authenticated users also get its roles.
-pub(crate) const ANYONE: &str = "anyone";
+pub const ANYONE: &str = "anyone";
 
 /// A user entry, `[who.NAME]` in the auth file.
 #[derive(Debug, Default)]

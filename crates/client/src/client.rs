@@ -16,6 +16,7 @@ use crate::trace::Trace;
 use crate::work::{ReadWork, WriteWork};
 use crate::write_windows::{WriteWindows, large_bytes};
 use bytes::Bytes;
+use scatter_protocol::attributes::Attributes;
 use scatter_protocol::command::{Condition, Idempotency, Operation, Write};
 use scatter_protocol::ring::Key;
 use scatter_protocol::types::NodeId;
@@ -147,6 +148,15 @@ impl Client {
 
     /// Reads a key. Concurrent linearizable reads of one large value share a request.
     pub async fn get(&self, key: &Key, options: ReadOptions) -> Result<ReadReply, ReadError> {
+        Ok(self.get_with_attributes(key, options).await?.0)
+    }
+
+    /// Like [`Client::get`], but also returns the value's metadata and session.
+    pub async fn get_with_attributes(
+        &self,
+        key: &Key,
+        options: ReadOptions,
+    ) -> Result<(ReadReply, Attributes), ReadError> {
         let _permit = self.admit_read()?;
         let (deadline, is_large) = (self.deadline(options.timeout), self.shared.shared_reads.is_large(key));
         let reply = if is_large && options.consistency == Consistency::Linearizable {
@@ -154,12 +164,12 @@ impl Client {
         } else {
             self.get_unshared(key, options.consistency, deadline).await?
         };
-        self.shared.shared_reads.note_size(key, is_large, &reply);
+        self.shared.shared_reads.note_size(key, is_large, &reply.0);
         Ok(reply)
     }
 
     /// Performs a linearizable read that may share a request with other reads. See [`crate::shared_reads`].
-    pub(crate) async fn get_shared(&self, key: &Key, deadline: Instant) -> Result<ReadReply, ReadError> {
+    pub(crate) async fn get_shared(&self, key: &Key, deadline: Instant) -> Result<(ReadReply, Attributes), ReadError> {
         // Wait for the shared request for at most half of the remaining time, so that this read still has time to send
         // a request of its own. If that request fails too, the read can report its specific error.
         let max_wait = deadline.saturating_duration_since(Instant::now()) / 2;
@@ -175,7 +185,7 @@ impl Client {
         key: &Key,
         consistency: Consistency,
         deadline: Instant,
-    ) -> Result<ReadReply, ReadError> {
+    ) -> Result<(ReadReply, Attributes), ReadError> {
         let work = ReadWork { key: key.clone(), consistency };
         let reply = RetryLoop::new(&self.shared, RoutingKey::Key(key), ReplicaChoice::of(consistency), deadline, work)
             .or_member(self.member_reads)

@@ -16,6 +16,9 @@
 //! ```
 //!
 //! [`Client::scan`] lists keys. [`Client::get_when`] and [`Client::put_when`] long-poll for a condition on a key.
+//! [`Client::snapshot`] reads a range at one moment, and [`Client::range_changed`] long-polls for its next change.
+//! [`txn::Put`] writes metadata, and [`Client::get_with_attributes`] reads it and the holder of a lock.
+//!
 //! The [`txn`] module has transactions, counters and batches over any keys. The [`watch`] module has streams of changes
 //! and local mirrors, and the [`session`] module has sessions, locks and leader elections.
 //!
@@ -77,6 +80,7 @@ pub use reshape::{MembersOptions, ReshapeOptions};
 pub use scan::{PageReply, ScanInterrupted, ScanOptions};
 #[doc(inline)]
 pub use scatter_protocol::attempts;
+pub use scatter_protocol::attributes::{Attributes, MAX_META_BYTES};
 pub use scatter_protocol::command::{Condition, Found, Idempotency, Operation, Outcome, Write};
 pub use scatter_protocol::ops::{Claim, RecoveryOrder};
 pub use scatter_protocol::ring::{Key, Position};

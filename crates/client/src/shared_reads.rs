@@ -8,6 +8,7 @@
 use crate::error::ReadError;
 use crate::requests::ReadReply;
 use parking_lot::Mutex;
+use scatter_protocol::attributes::Attributes;
 use scatter_protocol::ring::Key;
 use std::collections::HashMap;
 use std::hash::{BuildHasher as _, RandomState};
@@ -38,7 +39,7 @@ struct Queue {
     begun: AtomicU64,
     /// The sequence number (see `begun`) and the reply of the last successful request. A read holds this lock while its
     /// request is in flight.
-    last: tokio::sync::Mutex<Option<(u64, ReadReply)>>,
+    last: tokio::sync::Mutex<Option<(u64, (ReadReply, Attributes))>>,
 }
 
 /// Keeps a key's queue in the table.
@@ -78,8 +79,8 @@ impl SharedReads {
         &self,
         key: &Key,
         max_wait: Duration,
-        request: impl Future<Output = Result<ReadReply, ReadError>>,
-    ) -> Result<ReadReply, ReadError> {
+        request: impl Future<Output = Result<(ReadReply, Attributes), ReadError>>,
+    ) -> Result<(ReadReply, Attributes), ReadError> {
         let joined = self.join(key);
         let Queue { begun, last } = &*joined.queue;
         let begun_before = begun.load(Ordering::SeqCst);
@@ -119,9 +120,9 @@ mod tests {
 
     const LONG: Duration = Duration::from_secs(600);
 
-    fn reply(number: u64) -> ReadReply {
+    fn reply(number: u64) -> (ReadReply, Attributes) {
         let served = Served { group: GroupId(number), epoch: Default::default() };
-        ReadReply { found: None, served, path: ReadPath::Quorum, staleness: None }
+        (ReadReply { found: None, served, path: ReadPath::Quorum, staleness: None }, Attributes::default())
     }
 
     /// Runs five concurrent reads. For each read, returns the sequence number of the request that served it. The
@@ -135,7 +136,7 @@ mod tests {
         };
         let replies = join_all((0..5).map(|_| reads.read(&key, LONG, request()))).await;
         assert!(reads.queues.lock().is_empty());
-        replies.into_iter().map(|reply| Some(reply.ok()?.served.group.0)).collect()
+        replies.into_iter().map(|reply| Some(reply.ok()?.0.served.group.0)).collect()
     }
 
     #[tokio::test]

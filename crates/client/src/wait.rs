@@ -13,6 +13,7 @@ use crate::retry::{ReplicaChoice, RetryLoop, RoutingKey};
 use crate::shared::NO_FORWARDING;
 use crate::work::{AttemptResult, Failure, NextStep, Work, unexpected_reply};
 use bytes::Bytes;
+use scatter_protocol::attributes::Attributes;
 use scatter_protocol::command::{Idempotency, Operation, Outcome};
 use scatter_protocol::ring::Key;
 use scatter_protocol::time::{self, nanos};
@@ -32,6 +33,17 @@ impl Client {
         wait: Duration,
         timeout: Option<Duration>,
     ) -> Result<ReadReply, ReadError> {
+        Ok(self.get_with_attributes_when(key, is_wanted, wait, timeout).await?.0)
+    }
+
+    /// Like [`Client::get_when`], but also returns the value's metadata and session.
+    pub async fn get_with_attributes_when(
+        &self,
+        key: &Key,
+        is_wanted: impl Fn(Option<Version>) -> bool,
+        wait: Duration,
+        timeout: Option<Duration>,
+    ) -> Result<(ReadReply, Attributes), ReadError> {
         let mut poll = PollLoop::new(self, key, wait, timeout).map_err(|reason| ReadError { reason })?;
         // Read from the leader rather than a follower. The leader sends the notification that the key has changed, so
         // the leader has already applied that change.
@@ -44,7 +56,7 @@ impl Client {
                 Err(error) if poll.retry_after_failure(&error.reason).await => continue,
                 Err(error) => return Err(error),
             };
-            let seen = reply.found.as_ref().map(|found| found.version);
+            let seen = reply.0.found.as_ref().map(|found| found.version);
             if is_last || is_wanted(seen) {
                 return Ok(reply);
             }

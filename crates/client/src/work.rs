@@ -6,6 +6,7 @@ use crate::client::SHED_RETRY_AFTER;
 use crate::error::{AdminError, ReadError, Reason, WriteError};
 use crate::lanes::OpenLane;
 use crate::requests::{ReadReply, Served, WriteReply};
+use scatter_protocol::attributes::Attributes;
 use scatter_protocol::command::{Command, Idempotency, Operation, Outcome};
 use scatter_protocol::ring::Key;
 use scatter_protocol::types::Version;
@@ -81,7 +82,7 @@ pub(crate) struct ReadWork {
 }
 
 impl Work for ReadWork {
-    type Output = ReadReply;
+    type Output = (ReadReply, Attributes);
 
     fn body(&self) -> ClientBody {
         ClientBody::Read { key: self.key.clone(), consistency: self.consistency }
@@ -93,12 +94,21 @@ impl Work for ReadWork {
 
     fn sent(&mut self) {}
 
-    fn ended(&mut self, ended: AttemptResult) -> NextStep<ReadReply> {
+    fn ended(&mut self, ended: AttemptResult) -> NextStep<Self::Output> {
         match ended {
             AttemptResult::NotSent | AttemptResult::Lost | AttemptResult::Refused(_) => NextStep::Retry,
-            AttemptResult::Reply(ReplyBody::Value { found, group, epoch, path, staleness_ms, stamp: _ }) => {
+            AttemptResult::Reply(ReplyBody::Value {
+                found,
+                attributes,
+                group,
+                epoch,
+                path,
+                staleness_ms,
+                stamp: _,
+            }) => {
                 let staleness = staleness_ms.map(Duration::from_millis);
-                NextStep::Done(ReadReply { found, served: Served { group, epoch }, path: path.path(), staleness })
+                let reply = ReadReply { found, served: Served { group, epoch }, path: path.path(), staleness };
+                NextStep::Done((reply, attributes))
             }
             AttemptResult::Reply(_) => NextStep::Failed(unexpected_reply(Certainty::NotApplied)),
         }

@@ -5,22 +5,24 @@ mod sessions;
 use crate::request_client::RequestClient;
 use futures::TryStreamExt as _;
 use scatter_api::{
-    Backend, Consistency, CutPageRequest, CutReply, CutRequest, Epoch, Failure, ReadPath, ReadReply, ReadRequest,
-    Reason, ScanReply, ScanRequest, SessionReply, SessionRequest, SweepRequest, TxnRequest, WatchEvents, WatchRequest,
-    WriteReply, WriteRequest,
+    Backend, Consistency, CutPageRequest, CutReply, CutRequest, Epoch, Failure, RangeRequest, ReadPath, ReadReply,
+    ReadRequest, Reason, ScanReply, ScanRequest, SessionReply, SessionRequest, SweepRequest, TxnRequest, WatchEvents,
+    WatchRequest, WriteReply, WriteRequest,
 };
 use scatter_auth::Authorized;
+use scatter_client::range::{RangeError, Snapshot};
 use scatter_client::txn::TxnError;
 use scatter_client::watch::WatchFailure;
 use scatter_client::{
-    Client, CutError, GroupId, Outcome, PageReply, ReadError, ReadOptions, Reason as ClientReason, ScanOptions,
-    Version, WriteError,
+    Attributes, Client, CutError, GroupId, Outcome, PageReply, ReadError, ReadOptions, Reason as ClientReason,
+    ScanOptions, Version, WriteError,
 };
 use scatter_protocol::ring::Position;
 use scatter_protocol::scan::Page;
 use scatter_protocol::txn::{OpErrorKind, TxnResult};
 use scatter_protocol::types::ClusterId;
 use scatter_protocol::watch::{MAX_GROUPS, WatchSpec};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// A backend that forwards data API requests to the cluster through a [`Client`].
@@ -48,17 +50,17 @@ impl Backend for ClientBackend {
         let options =
             ReadOptions { consistency: consistency(request.consistency), timeout: time_left(request.deadline) };
         let request_client = RequestClient::new(&self.client);
-        let reply = request_client.client().get(&request.key, options).await;
+        let reply = request_client.client().get_with_attributes(&request.key, options).await;
         request_client.end();
         read(reply, request.consistency)
     }
 
     async fn write(&self, request: Authorized<WriteRequest>) -> Result<WriteReply, Failure> {
-        if request.session.is_some() {
+        if request.extras.is_some() {
             return Box::pin(sessions::put(&self.client, request.into_inner(), Instant::now(), std::future::pending()))
                 .await;
         }
-        let WriteRequest { operation, session: _, idempotency, deadline } = request.into_inner();
+        let WriteRequest { operation, extras: _, idempotency, deadline } = request.into_inner();
         let request_client = RequestClient::new(&self.client);
         let reply = request_client.client().execute(operation, idempotency, time_left(deadline)).await;
         request_client.end();
@@ -84,6 +86,27 @@ impl Backend for ClientBackend {
         let PageReply { rows, rest, served, staleness, .. } = page.map_err(|ReadError { reason }| refused(reason))?;
         let staleness = staleness.filter(|_| requested != Consistency::Linearizable);
         Ok(ScanReply { rows, rest, group: served.group, epoch: epoch(served.epoch), staleness })
+    }
+
+    async fn snapshot(&self, request: Authorized<RangeRequest>) -> Result<Arc<Snapshot>, Failure> {
+        self.client.snapshot(&request.scan, request.keys_only, time_left(request.deadline)).await.map_err(range_failure)
+    }
+
+    async fn range_index(&self, request: Authorized<RangeRequest>) -> Result<Version, Failure> {
+        self.client.range_index(&request.scan, time_left(request.deadline)).await.map_err(range_failure)
+    }
+
+    async fn range_changed(
+        &self,
+        request: Authorized<RangeRequest>,
+        index: Version,
+        until: Instant,
+    ) -> Result<bool, Failure> {
+        let wait = until.saturating_duration_since(Instant::now());
+        // The library's first check of the index can outlast a short wait.
+        let changed =
+            tokio::time::timeout_at(request.deadline.into(), self.client.range_changed(&request.scan, index, wait));
+        changed.await.unwrap_or(Err(RangeError::Failed { reason: ClientReason::Deadline })).map_err(range_failure)
     }
 
     async fn take_cut(&self, request: Authorized<CutRequest>) -> Result<CutReply, Failure> {
@@ -132,7 +155,7 @@ impl Backend for ClientBackend {
     ) -> Result<ReadReply, Failure> {
         let (wait, timeout) = wait_and_timeout(until, request.deadline);
         let request_client = RequestClient::new(&self.client);
-        let reply = request_client.client().get_when(&request.key, is_wanted, wait, timeout).await;
+        let reply = request_client.client().get_with_attributes_when(&request.key, is_wanted, wait, timeout).await;
         request_client.end();
         read(reply, Consistency::Linearizable)
     }
@@ -143,10 +166,10 @@ impl Backend for ClientBackend {
         until: Instant,
         stop: impl Future<Output = ()> + Send,
     ) -> Result<WriteReply, Failure> {
-        if request.session.is_some() {
+        if request.extras.is_some() {
             return Box::pin(sessions::put(&self.client, request.into_inner(), until, stop)).await;
         }
-        let WriteRequest { operation, session: _, idempotency, deadline } = request.into_inner();
+        let WriteRequest { operation, extras: _, idempotency, deadline } = request.into_inner();
         let (wait, timeout) = wait_and_timeout(until, deadline);
         let request_client = RequestClient::new(&self.client);
         let reply = request_client.client().execute_when(operation, idempotency, wait, timeout, stop).await;
@@ -155,10 +178,14 @@ impl Backend for ClientBackend {
     }
 }
 
-fn read(reply: Result<scatter_client::ReadReply, ReadError>, requested: Consistency) -> Result<ReadReply, Failure> {
-    let reply = reply.map_err(|ReadError { reason }| refused(reason))?;
+fn read(
+    reply: Result<(scatter_client::ReadReply, Attributes), ReadError>,
+    requested: Consistency,
+) -> Result<ReadReply, Failure> {
+    let (reply, attributes) = reply.map_err(|ReadError { reason }| refused(reason))?;
     Ok(ReadReply {
         found: reply.found,
+        attributes,
         group: reply.served.group,
         epoch: epoch(reply.served.epoch),
         staleness: reply.staleness.filter(|_| requested != Consistency::Linearizable),
@@ -227,6 +254,19 @@ fn watch_failure(error: WatchFailure) -> Failure {
         WatchFailure::Invalid(_) => Reason::TooLarge,
         WatchFailure::Unsupported => Reason::UpgradeIncomplete,
         WatchFailure::TooMany { .. } => Reason::Overloaded,
+        _ => Reason::Internal,
+    };
+    Failure::rejected(reason, error.to_string())
+}
+
+fn range_failure(error: RangeError) -> Failure {
+    let reason = match error {
+        RangeError::Invalid => Reason::Malformed,
+        RangeError::TooLarge { .. } | RangeError::TooManyGroups => Reason::TooLarge,
+        RangeError::Contended => Reason::Conflict,
+        RangeError::Unsupported => Reason::UpgradeIncomplete,
+        RangeError::Failed { reason: ClientReason::Deadline } => Reason::Unavailable,
+        RangeError::Failed { reason } => return refused(reason),
         _ => Reason::Internal,
     };
     Failure::rejected(reason, error.to_string())

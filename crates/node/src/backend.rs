@@ -6,11 +6,12 @@
 
 use crate::service::NodeService;
 use scatter_api::{
-    Backend, Consistency, CutPageRequest, CutReply, CutRequest, Failure, ReadReply, ReadRequest, ScanReply,
-    ScanRequest, SessionReply, SessionRequest, SweepRequest, TxnRequest, WatchEvents, WatchRequest, WriteReply,
-    WriteRequest,
+    Backend, Consistency, CutPageRequest, CutReply, CutRequest, Failure, RangeRequest, ReadReply, ReadRequest,
+    ScanReply, ScanRequest, SessionReply, SessionRequest, SweepRequest, TxnRequest, WatchEvents, WatchRequest,
+    WriteReply, WriteRequest,
 };
 use scatter_auth::Authorized;
+use scatter_client::range::Snapshot;
 use scatter_core::scan::{Page, PageLimits};
 use scatter_core::txn::TxnResult;
 use scatter_core::types::{ClusterId, GroupId, Version};
@@ -19,6 +20,7 @@ use scatter_gateway::{ClientBackend, consistency, epoch, read_path};
 use scatter_service::trace::{self, Annotation};
 use scatter_wire::ReplyBody;
 use std::pin::pin;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// How long a read waits for the local replica before it is also sent through the embedded client.
@@ -98,6 +100,7 @@ impl Backend for NodeBackend {
         self.trace_local_reply(local.replica.group, begun);
         Ok(ReadReply {
             found: local.found,
+            attributes: local.attributes,
             group: local.replica.group,
             epoch: epoch(local.replica.epoch()),
             staleness: local.staleness.filter(|_| !is_linearizable),
@@ -129,6 +132,23 @@ impl Backend for NodeBackend {
                 reply = self.leader.scan(request) => reply,
             },
         }
+    }
+
+    async fn snapshot(&self, request: Authorized<RangeRequest>) -> Result<Arc<Snapshot>, Failure> {
+        self.routed.snapshot(request).await
+    }
+
+    async fn range_index(&self, request: Authorized<RangeRequest>) -> Result<Version, Failure> {
+        self.routed.range_index(request).await
+    }
+
+    async fn range_changed(
+        &self,
+        request: Authorized<RangeRequest>,
+        index: Version,
+        until: Instant,
+    ) -> Result<bool, Failure> {
+        self.routed.range_changed(request, index, until).await
     }
 
     async fn take_cut(&self, request: Authorized<CutRequest>) -> Result<CutReply, Failure> {

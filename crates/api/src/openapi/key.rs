@@ -1,8 +1,8 @@
 //! The OpenAPI description of single-key operations.
 
 use super::parts::{
-    PROBLEM, Reply, consistency_parameters, duration_schema, problem, replies, request_timeout, retryable_problem,
-    schema,
+    META, ON_END, PROBLEM, Reply, consistency_parameters, duration_schema, problem, replies, request_timeout,
+    retryable_problem, schema,
 };
 use super::sessions::NO_SESSION;
 use scatter_protocol::command::MAX_IDEMPOTENCY_KEY_BYTES;
@@ -48,7 +48,7 @@ pub(super) fn key_path() -> Value {
     })
 }
 
-fn wait(description: &str) -> Value {
+pub(super) fn wait(description: &str) -> Value {
     json!({ "name": "wait", "in": "query", "description": description, "schema": duration_schema() })
 }
 
@@ -83,13 +83,13 @@ fn read_operation(summary: &str, is_head: bool) -> Value {
         &["ETag", "Last-Modified", "Cache-Control", "Scatter-Consistency", "Scatter-Group", "Scatter-Epoch"];
     const ABSENT: &[&str] = &["Cache-Control", "Scatter-Consistency", "Scatter-Group", "Scatter-Epoch"];
     const FAILED: &[&str] = &["ETag", "Cache-Control", "Scatter-Consistency", "Scatter-Group", "Scatter-Epoch"];
-    const STALE: &[&str] = &["Scatter-Staleness"];
+    const OPTIONAL: &[&str] = &["Scatter-Staleness", "Scatter-Meta", "Scatter-Created", "Scatter-Session"];
     let reply = |status, description, media_type, required_headers| Reply {
         status,
         description,
         media_type,
         required_headers,
-        optional_headers: STALE,
+        optional_headers: OPTIONAL,
     };
     let all = with_common_errors(vec![
         reply(200, "The value, byte for byte.", Some("application/octet-stream"), VALUE),
@@ -166,8 +166,10 @@ fn put_operation() -> Value {
             },
             {
                 "name": "session", "in": "query", "schema": { "type": "string" },
-                "description": "Instead of ttl: the ID of a session, whose end deletes the key.",
+                "description": "Instead of ttl: the ID of a session, or `retain` to keep the key's session.",
             },
+            { "name": "on_end", "in": "query", "schema": { "type": "string" }, "description": ON_END },
+            { "name": "meta", "in": "query", "schema": { "type": "string" }, "description": META },
             wait("Long poll: the maximum time to wait until If-None-Match or If-Match holds. Waiting writes are \
                 served in order of arrival."),
             if_match(WRITE_IF_MATCH),
@@ -186,7 +188,7 @@ fn put_operation() -> Value {
             reply(201, "The key was created."),
             NO_SESSION,
             problem(408, "Reading the request body timed out."),
-            problem(413, "The value is too large; the detail names the setting."),
+            problem(413, "The value or the metadata is too large; the detail names the limit."),
             Reply {
                 required_headers: &["Cache-Control", "Accept-Encoding"],
                 ..problem(415, "Content-Encoding is not supported.")

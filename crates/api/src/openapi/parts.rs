@@ -13,6 +13,12 @@ pub(super) struct Reply {
     pub(super) optional_headers: &'static [&'static str],
 }
 
+pub(super) const CREATED: &str = "The version of the key's creation or last plain write, unless it is the current one.";
+pub(super) const SESSION: &str = "The ID of the session that the key is bound to, such as the holder of a lock.";
+pub(super) const META: &str = "Up to 255 bytes that a put stores with its value.";
+pub(super) const ON_END: &str = "For a put with a session ID: what the session's end does. `delete` is the default, \
+    `keep` unbinds the key, and a duration such as 15s unbinds it with that time to live.";
+
 pub(super) const PROBLEM: Option<&str> = Some("application/problem+json");
 
 pub(super) const fn problem(status: u16, description: &'static str) -> Reply {
@@ -59,9 +65,9 @@ pub(super) fn schema(media_type: &str) -> Value {
     }
 }
 
-fn header(name: &str, required: bool) -> Value {
+pub(super) fn header(name: &str, required: bool) -> Value {
     let description = match name {
-        "ETag" => "The version of the key's last write, in double quotes.",
+        "ETag" => "The version of the key's last write, or the index of a snapshot, in double quotes.",
         "Last-Modified" => {
             "The time of the key's last write by its group's clock, at least one second in the past. \
              Informational only: use the ETag to detect changes. Reads ignore date-based preconditions."
@@ -74,6 +80,9 @@ fn header(name: &str, required: bool) -> Value {
         "Scatter-Group" => "The ID of the group that served the request, in hexadecimal.",
         "Scatter-Epoch" => "The group's membership version and key range version, separated by a dot.",
         "Scatter-Staleness" => "An upper bound on the staleness of the reply, such as 12ms.",
+        "Scatter-Meta" => "The value's metadata, percent-encoded. Absent if it is empty.",
+        "Scatter-Created" => CREATED,
+        "Scatter-Session" => SESSION,
         "Scatter-Keys" => "The number of keys in the page.",
         "Scatter-Cursor" => "The cursor for the next page. Absent on the last page of a part.",
         "Scatter-End" => "`true` on the last page of a part. Each page has either this header or Scatter-Cursor.",

@@ -1,6 +1,10 @@
 //! The OpenAPI description of scans.
 
-use super::parts::{Reply, consistency_parameters, problem, replies, request_timeout, retryable_problem};
+use super::key::wait;
+use super::parts::{
+    CREATED, META, Reply, SESSION, consistency_parameters, header, problem, replies, request_timeout, retryable_problem,
+};
+use super::txn::{base64, integer, text};
 use crate::scan::{Format, SCHEMA};
 use scatter_protocol::scan::{MAX_PAGE_BYTES, MAX_PAGE_RECORDS, MAX_PAGE_ROWS};
 use serde_json::{Value, json};
@@ -69,6 +73,38 @@ pub fn scan_path() -> Value {
     } })
 }
 
+/// Like [`scan_path`], with snapshots and long polls.
+pub(super) fn snapshot_path() -> Value {
+    let mut path = scan_path();
+    path["get"]["parameters"].as_array_mut().expect("a list").extend([
+        json!({
+            "name": "snapshot", "in": "query", "schema": { "type": "boolean", "default": false },
+            "description": "Returns all keys at one moment. Excludes limit, cursor, reverse and weaker consistency.",
+        }),
+        wait("Long poll: the maximum time to wait for a change after the snapshot in If-None-Match. Implies snapshot."),
+        json!({ "name": "If-None-Match", "in": "header", "schema": text("The ETag of a snapshot of the same range.") }),
+    ]);
+    let responses = &mut path["get"]["responses"];
+    let unchanged = Reply {
+        media_type: None,
+        required_headers: &["ETag", "Cache-Control", "Scatter-Consistency"],
+        ..problem(304, "The range has not changed since the snapshot in If-None-Match.")
+    };
+    for reply in [
+        unchanged,
+        problem(409, "Constant writes prevented a snapshot."),
+        problem(413, "The snapshot exceeds the limit that the detail names."),
+    ] {
+        responses[reply.status.to_string()] = reply.document();
+    }
+    responses["200"]["description"] =
+        "A snapshot, or one page. A page may be short or empty even if more follow.".into();
+    for name in ["ETag", "Scatter-Group", "Scatter-Epoch"] {
+        responses["200"]["headers"][name] = header(name, false);
+    }
+    path
+}
+
 /// Describes the formats of a page. `lines` is the description of JSON lines.
 pub(super) fn page_content(lines: &str) -> Value {
     let messages = format!("A Page message with this schema:\n\n```proto\n{SCHEMA}```");
@@ -112,6 +148,10 @@ pub(super) fn row_schema() -> Value {
                 "type": ["integer", "null"],
                 "description": "The approximate remaining time to live, or null if the key does not expire.",
             },
+            "created": integer(CREATED),
+            "session": text(SESSION),
+            "meta": text(META),
+            "meta_base64": base64("meta"),
             "value": { "type": "string", "description": "The value, if it is UTF-8; missing with keys_only." },
             "value_base64": {
                 "type": "string",

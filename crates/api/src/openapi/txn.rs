@@ -1,7 +1,7 @@
 //! The OpenAPI description of transactions, counters and prefix deletes.
 
 use super::key::idempotency_key;
-use super::parts::{Reply, duration_schema, problem, replies, request_timeout, retryable_problem};
+use super::parts::{META, ON_END, Reply, duration_schema, problem, replies, request_timeout, retryable_problem};
 use super::scan::row_schema;
 use super::sessions::NO_SESSION;
 use crate::duration::MAX_MILLIS;
@@ -147,6 +147,8 @@ fn condition() -> Value {
             "exists": boolean("The key exists, or is absent."),
             "value": text("The key exists with this value."),
             "value_base64": base64("value"),
+            "meta": text("The key has this metadata. An absent key has empty metadata."),
+            "meta_base64": base64("meta"),
             "at_least": integer("The value is an integer that is not below this one. An absent key counts as 0."),
             "at_most": integer("The value is an integer that is not above this one. An absent key counts as 0."),
         },
@@ -165,7 +167,11 @@ fn operation() -> Value {
             "key_base64": base64("key"),
             "value": text("For put: the new value."),
             "value_base64": base64("value"),
-            "session": text("For put, instead of ttl_ms: binds the key. A transaction names at most one session."),
+            "session": text("For put, instead of ttl_ms: a session ID, or `retain` to keep the key's session. A \
+                transaction names at most one session."),
+            "on_end": text(ON_END),
+            "meta": text(META),
+            "meta_base64": base64("meta"),
             "by": integer("For add: the amount, which may be negative."),
             "ttl_ms": {
                 "type": "integer", "minimum": 1, "maximum": MAX_MILLIS,
@@ -208,7 +214,7 @@ pub(super) fn text(description: &str) -> Value {
     json!({ "type": "string", "description": description })
 }
 
-fn base64(name: &str) -> Value {
+pub(super) fn base64(name: &str) -> Value {
     json!({ "type": "string", "contentEncoding": "base64", "description": format!("Any bytes, instead of `{name}`.") })
 }
 

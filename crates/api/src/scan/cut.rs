@@ -1,9 +1,8 @@
 //! The pages of a cut (`GET /v1/cuts/{id}`). They have the formats and limits of a scan's pages.
 
-use super::{Format, Scans, json, page_response, protobuf, read_within_budget};
+use super::{Format, Scans, json, page_response, protobuf, read_in_slot, read_within_budget};
 use crate::backend::{Backend, CutPageRequest};
 use crate::cuts::query::cursor_text;
-use crate::reply::{self, Access};
 use http::Response;
 use http::header::{HeaderMap, HeaderName, HeaderValue};
 use scatter_auth::Caller;
@@ -50,13 +49,8 @@ impl<B: Backend> Scans<B> {
     ) -> Result<(Vec<u8>, Summary), Problem> {
         // The slot also covers the encoding, during which the page is not yet in the memory budget.
         let slot = self.slots.lease(caller);
-        slot.reserve(1, request.deadline.into()).await?;
-        let authorized = caller.refreshed().authorize(request.clone())?;
-        let page = tokio::select! {
-            biased;
-            page = self.backend.cut_page(authorized) => page.map_err(|failure| reply::failure(failure, Access::Read))?,
-            problem = slot.revoked() => return Err(problem),
-        };
+        let read = |request| self.backend.cut_page(request);
+        let page = read_in_slot(request.clone(), request.deadline, caller, &slot, read).await?;
         let summary = Summary { keys: page.rows.len(), cursor: request.cursor.after(&page).as_ref().map(cursor_text) };
         let bytes = match format {
             Format::Json => json::document(&page.rows, summary.cursor.as_deref()),

@@ -24,7 +24,7 @@ impl Format {
 
     /// Returns the format with the highest `q` value in `Accept`. If JSON and another format have the same `q` value,
     /// the other format wins. Returns JSON if no supported format is listed.
-    pub(super) fn accepted(headers: &HeaderMap) -> Self {
+    pub(crate) fn accepted(headers: &HeaderMap) -> Self {
         let values = headers.get_all(header::ACCEPT).iter().filter_map(|value| value.to_str().ok());
         let named = values.flat_map(|value| value.split(',')).filter_map(|range| {
             let mut parts = range.split(';').map(str::trim);

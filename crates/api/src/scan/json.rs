@@ -1,7 +1,8 @@
-//! Encodes scan rows as JSON. Keys and values that are not UTF-8 go into `key_base64` and `value_base64`.
+//! Encodes scan rows as JSON. Bytes that are not UTF-8 go into `key_base64`, `value_base64` and `meta_base64`.
 
 use crate::reply::whole_seconds;
 use base64::Engine as _;
+use scatter_protocol::attributes::Attributes;
 use scatter_protocol::scan::{Row, Rows};
 use scatter_protocol::types::Version;
 use serde::Serialize as _;
@@ -32,11 +33,11 @@ pub(crate) static BASE64: LazyLock<base64::engine::GeneralPurpose> =
 pub(super) fn document(rows: &Rows, cursor: Option<&str>) -> Vec<u8> {
     let mut writer = Writer::new(rows);
     writer.put(r#"{"keys":["#);
-    for (index, row) in rows.iter().enumerate() {
+    for (index, (row, attributes)) in rows.with_attributes().enumerate() {
         if index > 0 {
             writer.put(",");
         }
-        writer.row(&row);
+        writer.row(&row, &attributes);
     }
     writer.put("]");
     if let Some(cursor) = cursor {
@@ -50,8 +51,8 @@ pub(super) fn document(rows: &Rows, cursor: Option<&str>) -> Vec<u8> {
 /// Encodes each row as one JSON line.
 pub(super) fn lines(rows: &Rows) -> Vec<u8> {
     let mut writer = Writer::new(rows);
-    for row in rows.iter() {
-        writer.row(&row);
+    for (row, attributes) in rows.with_attributes() {
+        writer.row(&row, &attributes);
         writer.put("\n");
     }
     writer.out
@@ -60,12 +61,12 @@ pub(super) fn lines(rows: &Rows) -> Vec<u8> {
 /// Like [`lines`], but yields regularly, so that a backup does not delay the other requests on this thread.
 pub(super) async fn lines_yielding(rows: &Rows) -> Vec<u8> {
     let (mut writer, mut yield_at) = (Writer::new(rows), YIELD_BYTES);
-    for row in rows.iter() {
+    for (row, attributes) in rows.with_attributes() {
         if writer.out.len() >= yield_at {
             tokio::task::yield_now().await;
             yield_at = writer.out.len() + YIELD_BYTES;
         }
-        writer.row(&row);
+        writer.row(&row, &attributes);
         writer.put("\n");
     }
     writer.out
@@ -116,7 +117,7 @@ impl Writer {
         self.number(version.0);
     }
 
-    pub(crate) fn row(&mut self, row: &Row<'_>) {
+    pub(crate) fn row(&mut self, row: &Row<'_>, attributes: &Attributes) {
         self.begin_row(row.key, row.version);
         let second = Some(row.modified.0 / 1_000_000);
         if self.modified.0 != second {
@@ -134,6 +135,17 @@ impl Writer {
             self.number(ttl_ms);
         } else {
             self.put(r#","ttl_ms":null"#);
+        }
+        if let Some(created) = attributes.created() {
+            self.put(r#","created":"#);
+            self.number(created.0);
+        }
+        if let Some(session) = attributes.session() {
+            self.put(&format!(r#","session":"{session}""#));
+        }
+        if !attributes.meta().is_empty() {
+            self.put(r#","meta"#);
+            self.bytes(attributes.meta());
         }
         if let Some(value) = row.value {
             self.put(r#","value"#);

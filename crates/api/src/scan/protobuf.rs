@@ -2,12 +2,13 @@
 //! so this module encodes directly.
 
 use crate::reply::seconds;
+use scatter_protocol::attributes::Attributes;
 use scatter_protocol::scan::{Row, Rows};
 
 /// The schema, which the OpenAPI document includes for client authors.
 pub(crate) const SCHEMA: &str = include_str!("../../page.proto");
 
-/// The maximum number of bytes by which a protobuf row is larger than the same row in [`Rows`].
+/// The maximum number of bytes by which a plain protobuf row is larger than the same row in [`Rows`].
 const ROW_OVERHEAD_BYTES: usize = 16;
 
 /// The protobuf wire types, stored in the low three bits of a tag.
@@ -18,15 +19,14 @@ const LENGTH_DELIMITED: u8 = 2;
 /// Encodes a `Page` message.
 pub(super) fn page(rows: &Rows, cursor: Option<&str>) -> Vec<u8> {
     let mut out = Vec::with_capacity(rows.bytes() + (rows.len() + 1) * ROW_OVERHEAD_BYTES + cursor.map_or(0, str::len));
-    rows.iter().for_each(|row| put_row(&row, &mut out));
+    rows.with_attributes().for_each(|(row, attributes)| put_row(&row, &attributes, &mut out));
     if let Some(cursor) = cursor {
-        out.extend_from_slice(FieldBuffer::new().length(2, cursor.len()).bytes());
-        out.extend_from_slice(cursor.as_bytes());
+        put_bytes(2, cursor.as_bytes(), &mut out);
     }
     out
 }
 
-fn put_row(row: &Row<'_>, out: &mut Vec<u8>) {
+fn put_row(row: &Row<'_>, attributes: &Attributes, out: &mut Vec<u8>) {
     let (mut before_key, mut after_key) = (FieldBuffer::new(), FieldBuffer::new());
     before_key.length(1, row.key.len());
     after_key.fixed(2, row.version.0).varint(3, seconds(row.modified)).varint(4, row.bytes.into());
@@ -36,9 +36,24 @@ fn put_row(row: &Row<'_>, out: &mut Vec<u8>) {
     if let Some(value) = row.value {
         after_key.length(6, value.len());
     }
-    let parts = [before_key.bytes(), row.key, after_key.bytes(), row.value.unwrap_or_default()];
+    let mut after_value = Vec::new();
+    if let Some(created) = attributes.created() {
+        after_value.extend_from_slice(FieldBuffer::new().fixed(7, created.0).bytes());
+    }
+    if let Some(session) = attributes.session() {
+        put_bytes(8, session.to_string().as_bytes(), &mut after_value);
+    }
+    if !attributes.meta().is_empty() {
+        put_bytes(9, attributes.meta(), &mut after_value);
+    }
+    let parts = [before_key.bytes(), row.key, after_key.bytes(), row.value.unwrap_or_default(), &after_value];
     out.extend_from_slice(FieldBuffer::new().length(1, parts.iter().map(|part| part.len()).sum()).bytes());
     parts.iter().for_each(|part| out.extend_from_slice(part));
+}
+
+fn put_bytes(field: u8, bytes: &[u8], out: &mut Vec<u8>) {
+    out.extend_from_slice(FieldBuffer::new().length(field, bytes.len()).bytes());
+    out.extend_from_slice(bytes);
 }
 
 /// A stack buffer for up to five field tags, each followed by a number.
@@ -119,6 +134,12 @@ mod tests {
         ttl_ms: Option<u64>,
         #[prost(bytes, optional, tag = "6")]
         value: Option<Vec<u8>>,
+        #[prost(fixed64, optional, tag = "7")]
+        created: Option<u64>,
+        #[prost(string, optional, tag = "8")]
+        session: Option<String>,
+        #[prost(bytes, optional, tag = "9")]
+        meta: Option<Vec<u8>>,
     }
 
     proptest! {
@@ -134,14 +155,20 @@ mod tests {
                 ),
                 0..8,
             ),
+            session in prop::option::of("[0-9a-f]{32}"),
+            meta in prop::option::of(prop::collection::vec(any::<u8>(), 1..256)),
+            created: Option<u64>,
             keys_only: bool,
             cursor: Option<String>,
         ) {
+            let id = session.as_ref().map(|text| text.parse().expect("an ID"));
+            let attributes = Attributes::new(created.map(Version), meta.clone().unwrap_or_default().into(), id);
             let mut rows = RowsBuilder::new(keys_only);
             let keys = Vec::from_iter(listed.into_iter().map(|(key, version, modified, ttl_ms, value)| {
-                rows.push(&key, Version(version), LogTime(modified * 1_000_000 + 7), ttl_ms, &value);
+                rows.push_with(&key, Version(version), LogTime(modified * 1_000_000 + 7), ttl_ms, &value, &attributes);
                 let bytes = value.len() as u32;
-                Listed { key, version, modified, bytes, ttl_ms, value: (!keys_only).then_some(value) }
+                let (value, session, meta) = ((!keys_only).then_some(value), session.clone(), meta.clone());
+                Listed { key, version, modified, bytes, ttl_ms, value, created, session, meta }
             }));
             let written = page(&rows.finish(), cursor.as_deref());
             prop_assert_eq!(Page::decode(&written[..]), Ok(Page { keys, cursor }));

@@ -6,26 +6,30 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use scatter_protocol::scan::{Scan, ScanError};
 use scatter_service::Problem;
+use std::time::Duration;
 
 /// The page size if the query has no `limit`.
 pub(super) const DEFAULT_LIMIT: u32 = 1_000;
 
 /// The parameters of a scan request.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct ScanQuery {
+pub(crate) struct ScanQuery {
     /// The full scan, ignoring the cursor.
     whole: Scan,
     /// The remainder of the scan, starting at the cursor.
-    pub(super) rest: Scan,
+    pub(crate) rest: Scan,
     pub(super) limit: Option<u32>,
-    pub(super) keys_only: bool,
+    pub(crate) keys_only: bool,
     /// True if a complete JSON lines response must end with `{"end":true}`.
     pub(super) end_marker: bool,
     pub(super) consistency: Consistency,
+    /// True if the response has all keys at one moment. `wait` implies this.
+    pub(crate) is_snapshot: bool,
+    pub(crate) wait: Option<Duration>,
 }
 
 impl ScanQuery {
-    pub(super) fn parse(query: Option<&str>) -> Result<Self, Problem> {
+    pub(crate) fn parse(query: Option<&str>) -> Result<Self, Problem> {
         // HTTP libraries encode a space in a query as `+`.
         let query = query.map(|query| query.replace('+', "%20"));
         let names = [
@@ -39,13 +43,21 @@ impl ScanQuery {
             "end_marker",
             "consistency",
             "max_staleness",
+            "snapshot",
+            "wait",
         ];
-        let [prefix, start, end, cursor, limit, keys_only, reverse, end_marker, consistency, max_staleness] =
-            request::raw_parameters(query.as_deref(), names)?;
+        let [prefix, start, end, cursor, texts @ ..] = request::raw_parameters(query.as_deref(), names)?;
         let [prefix, start, end, cursor] = [prefix, start, end, cursor].map(|it| it.filter(|it| !it.is_empty()));
-        let [limit, keys_only, reverse, end_marker, consistency, max_staleness] =
-            [limit, keys_only, reverse, end_marker, consistency, max_staleness]
-                .map(|value| value.map(|value| String::from_utf8_lossy(&value).into_owned()));
+        let [limit, keys_only, reverse, end_marker, consistency, max_staleness, snapshot, wait] =
+            texts.map(request::text);
+        let (reverse, consistency) =
+            (flag("reverse", reverse)?, request::parse_consistency(consistency, max_staleness)?);
+        let is_snapshot = flag("snapshot", snapshot)? || wait.is_some();
+        if is_snapshot && (limit.is_some() || cursor.is_some() || reverse || consistency != Consistency::Linearizable) {
+            return Err(malformed(
+                "`snapshot` and `wait` take no `limit`, `cursor`, `reverse` or weaker `consistency`",
+            ));
+        }
         let rejected = |error: ScanError| malformed(error.to_string());
         let whole = match (prefix, start.is_some() || end.is_some()) {
             (Some(_), true) => return Err(malformed("a scan takes `prefix`, or `start` and `end`, not both")),
@@ -53,7 +65,7 @@ impl ScanQuery {
             (prefix, false) => Scan::prefix(prefix.unwrap_or_default()),
         };
         let whole = whole.map_err(rejected)?;
-        let whole = if flag("reverse", reverse)? { whole.reversed() } else { whole };
+        let whole = if reverse { whole.reversed() } else { whole };
         let rest = match cursor.map(|cursor| URL_SAFE_NO_PAD.decode(cursor)) {
             None => whole.clone(),
             Some(cursor) => whole.resume(&cursor.unwrap_or_default()).map_err(rejected)?,
@@ -64,7 +76,9 @@ impl ScanQuery {
             limit: limit.map(|text| parse_limit(&text)).transpose()?,
             keys_only: flag("keys_only", keys_only)?,
             end_marker: flag("end_marker", end_marker)?,
-            consistency: request::parse_consistency(consistency, max_staleness)?,
+            consistency,
+            is_snapshot,
+            wait: request::parse_wait(wait)?,
         })
     }
 

@@ -1,5 +1,5 @@
-//! The watches and sessions of [`MemoryBackend`]. Watches replay the events that a test publishes. Sessions neither
-//! expire nor delete their keys.
+//! The watches and sessions of [`MemoryBackend`]. Watches replay the events that a test publishes. Sessions do not
+//! expire.
 
 use super::{MemoryBackend, State};
 use crate::backend::{Failure, Reason, SessionAction, SessionReply, SessionRequest, WatchEvents};
@@ -57,6 +57,7 @@ impl State {
             SessionAction::End(id) => {
                 self.find_session(id, &owner)?;
                 self.sessions.retain(|_, session| session.id != id);
+                self.release_keys(id);
                 SessionReply::Ended
             }
             SessionAction::Inspect(id) => SessionReply::Found(self.find_session(id, &owner)?.clone()),

@@ -1,7 +1,8 @@
 //! Converts the fields of one JSON object into a condition or an operation.
 
 use crate::duration::MAX_MILLIS;
-use crate::request::{malformed, session_id, truncate};
+use crate::put_options::{PutOptions, checked_meta};
+use crate::request::{malformed, truncate};
 use crate::scan::BASE64;
 use base64::Engine as _;
 use bytes::Bytes;
@@ -14,11 +15,11 @@ use std::borrow::Cow;
 use std::fmt;
 use std::ops::RangeInclusive;
 
-pub(super) const CONDITION_FIELDS: [&str; 8] =
-    ["key", "version", "exists", "value", "at_least", "at_most", "key_base64", "value_base64"];
+pub(super) const CONDITION_FIELDS: [&str; 10] =
+    ["key", "version", "exists", "value", "at_least", "at_most", "key_base64", "value_base64", "meta", "meta_base64"];
 
-pub(super) const OPERATION_FIELDS: [&str; 8] =
-    ["op", "key", "value", "by", "ttl_ms", "session", "key_base64", "value_base64"];
+pub(super) const OPERATION_FIELDS: [&str; 11] =
+    ["op", "key", "value", "by", "ttl_ms", "session", "on_end", "key_base64", "value_base64", "meta", "meta_base64"];
 
 /// The value of a field, or `None` if the field is missing or `null`.
 pub(super) type Field<'a> = Option<Scalar<'a>>;
@@ -40,21 +41,23 @@ pub(super) struct StepBuilder<'a> {
 
 impl StepBuilder<'_> {
     /// Builds a condition from the values of [`CONDITION_FIELDS`].
-    pub(super) fn condition(&self, fields: [Field<'_>; 8]) -> Result<(Key, Test), Problem> {
-        let [key, version, exists, value, at_least, at_most, key_base64, value_base64] = fields;
-        let key = self.key(key, key_base64)?;
-        let test = match (version, exists, self.bytes("value", value, value_base64)?, at_least, at_most) {
-            (Some(version), None, None, None, None) => {
+    pub(super) fn condition(&self, fields: [Field<'_>; 10]) -> Result<(Key, Test), Problem> {
+        let [key, version, exists, value, at_least, at_most, key_base64, value_base64, meta, meta_base64] = fields;
+        let (key, meta) = (self.key(key, key_base64)?, self.bytes("meta", meta, meta_base64)?);
+        let test = match (version, exists, self.bytes("value", value, value_base64)?, at_least, at_most, meta) {
+            (Some(version), None, None, None, None, None) => {
                 Test::Version { version: Version(version.integer("version", 0..=u64::MAX)?) }
             }
-            (None, Some(Scalar::Boolean(exists)), None, None, None) => Test::Exists { exists },
-            (None, Some(_), None, None, None) => return Err(malformed("`exists` must be true or false")),
-            (None, None, Some(value), None, None) => Test::Value { value },
-            (None, None, None, Some(bound), None) => Test::AtLeast { bound: bound.signed("at_least")? },
-            (None, None, None, None, Some(bound)) => Test::AtMost { bound: bound.signed("at_most")? },
+            (None, Some(Scalar::Boolean(exists)), None, None, None, None) => Test::Exists { exists },
+            (None, Some(_), None, None, None, None) => return Err(malformed("`exists` must be true or false")),
+            (None, None, Some(value), None, None, None) => Test::Value { value },
+            (None, None, None, Some(bound), None, None) => Test::AtLeast { bound: bound.signed("at_least")? },
+            (None, None, None, None, Some(bound), None) => Test::AtMost { bound: bound.signed("at_most")? },
+            (None, None, None, None, None, Some(meta)) => Test::Meta { meta: checked_meta(meta)? },
             _ => {
                 return Err(malformed(
-                    "a condition needs exactly one of: version, exists, value, value_base64, at_least, at_most",
+                    "a condition needs exactly one of: version, exists, value, value_base64, at_least, at_most, meta, \
+                     meta_base64",
                 ));
             }
         };
@@ -62,10 +65,10 @@ impl StepBuilder<'_> {
     }
 
     /// Builds an operation from the values of [`OPERATION_FIELDS`].
-    pub(super) fn operation(&self, fields: [Field<'_>; 8]) -> Result<(Key, Action), Problem> {
-        let [op, key, value, by, ttl_ms, session, key_base64, value_base64] = fields;
+    pub(super) fn operation(&self, fields: [Field<'_>; 11]) -> Result<(Key, Action), Problem> {
+        let [op, key, value, by, ttl_ms, session, on_end, key_base64, value_base64, meta, meta_base64] = fields;
         let op = op.ok_or_else(|| malformed("`op` is missing; expected get, put, delete or add"))?.text("op")?;
-        let key = self.key(key, key_base64)?;
+        let (key, meta) = (self.key(key, key_base64)?, self.bytes("meta", meta, meta_base64)?);
         let ttl_ms = ttl_ms.map(|ttl_ms| ttl_ms.integer("ttl_ms", 1..=MAX_MILLIS)).transpose()?;
         let action = match (&*op, self.bytes("value", value, value_base64)?, by) {
             ("put", Some(value), None) if value.len() > self.maximum_value_bytes => {
@@ -82,12 +85,14 @@ impl StepBuilder<'_> {
             ("get" | "delete", ..) => Err(malformed(format!("a {op} takes only a key"))),
             _ => Err(malformed(format!("`op` = `{}` is not get, put, delete or add", truncate(&op)))),
         };
-        match (action?, session) {
-            (action, None) => Ok((key, action)),
-            (Action::Put { value, ttl_ms: None }, Some(session)) => {
-                Ok((key, Action::bound_put(value, session_id(&session.text("session")?)?)))
+        let [session, on_end] = [("session", session), ("on_end", on_end)].map(|(name, it)| it.map(|it| it.text(name)));
+        match (action?, session.transpose()?, on_end.transpose()?) {
+            (Action::Put { value, ttl_ms }, session, on_end) if ttl_ms.is_none() || session.is_none() => {
+                Ok((key, PutOptions::parse(ttl_ms, session.as_deref(), on_end.as_deref(), meta)?.action(value)))
             }
-            _ => Err(malformed("`session` is valid only in a put without `ttl_ms`")),
+            (_, Some(_), _) => Err(malformed("`session` is valid only in a put without `ttl_ms`")),
+            (action, None, None) if meta.is_none() => Ok((key, action)),
+            _ => Err(malformed("`meta` and `on_end` are valid only in a put")),
         }
     }
 

@@ -77,17 +77,17 @@ struct Parser<'a> {
 }
 
 impl Parser<'_> {
-    fn push_condition(&mut self, fields: [Field<'_>; 8]) -> Result<(), Problem> {
+    fn push_condition(&mut self, fields: [Field<'_>; 10]) -> Result<(), Problem> {
         let (key, test) = self.builder.condition(fields)?;
-        self.bytes += key.bytes().len() + if let Test::Value { value } = &test { value.len() } else { 0 };
+        self.bytes += key.bytes().len()
+            + if let Test::Value { value } | Test::Meta { meta: value } = &test { value.len() } else { 0 };
         self.transaction.conditions.push((key, test));
         self.check_limits()
     }
 
-    fn push_operation(&mut self, list: List, fields: [Field<'_>; 8]) -> Result<(), Problem> {
+    fn push_operation(&mut self, list: List, fields: [Field<'_>; 11]) -> Result<(), Problem> {
         let (key, action) = self.builder.operation(fields)?;
-        self.bytes += key.bytes().len()
-            + if let Action::Put { value, .. } | Action::BoundPut { value, .. } = &action { value.len() } else { 0 };
+        self.bytes += key.bytes().len() + action.value_bytes();
         self.adds += usize::from(matches!(action, Action::Add { .. }));
         let branch = if list == List::Then { &mut self.transaction.then } else { &mut self.transaction.otherwise };
         branch.push((key, action));

@@ -89,9 +89,9 @@ fn operation<'a>(out: &mut Writer, result: &OpResult, keys: &mut impl Iterator<I
         }
         OpResult::Got { row } => match keys.next().zip(row.as_ref()) {
             None => out.put("null"),
-            Some((key, &KeyRow { version, modified, ttl_ms, ref value })) => {
+            Some((key, &KeyRow { version, modified, ttl_ms, ref value, ref attributes })) => {
                 let bytes = value.len() as u32;
-                out.row(&Row { key: key.bytes(), version, modified, bytes, ttl_ms, value: Some(value) });
+                out.row(&Row { key: key.bytes(), version, modified, bytes, ttl_ms, value: Some(value) }, attributes);
             }
         },
     }

@@ -36,7 +36,7 @@ pub(super) struct WatchLimits {
 /// The reservations of one admitted watch.
 pub(super) struct WatchPermit {
     watcher: Lease,
-    range: Held<WatchSpec, Arc<Lease>>,
+    range: RangePermit,
     _user: Option<Held<String, ()>>,
 }
 
@@ -45,8 +45,17 @@ impl WatchPermit {
     pub(super) async fn revoked(&self) -> Problem {
         tokio::select! {
             problem = self.watcher.revoked() => problem,
-            problem = self.range.value.revoked() => problem,
+            problem = self.range.revoked() => problem,
         }
+    }
+}
+
+/// One holder's share of the reservation for a watched range.
+pub(super) struct RangePermit(Held<WatchSpec, Arc<Lease>>);
+
+impl RangePermit {
+    pub(super) async fn revoked(&self) -> Problem {
+        self.0.value.revoked().await
     }
 }
 
@@ -71,8 +80,7 @@ impl WatchLimits {
         }
     }
 
-    /// Admits a watch that polls `groups` groups. A range is charged as nodes charge its polls, so that this fair
-    /// budget runs out before the limits of the client library and of the nodes, which do not distinguish users.
+    /// Admits a watch that polls `groups` groups.
     pub(super) fn admit(
         &self,
         caller: &Caller,
@@ -81,10 +89,16 @@ impl WatchLimits {
         connections: Option<ConnectionLimit>,
     ) -> Result<WatchPermit, Problem> {
         let user = caller.user().map(|user| self.count_user(user)).transpose()?;
-        let weight = groups * (spec.scan().to_bytes().len() + POLL_OVERHEAD_BYTES).div_ceil(1 << 10);
-        let range = self.ranges.acquire(spec.clone(), caller, weight)?;
+        let range = self.admit_range(caller, spec, groups)?;
         let watcher = self.watchers.get_or_init(|| self.watcher_budget(connections)).acquire_now(caller, 1)?;
         Ok(WatchPermit { watcher, range, _user: user })
+    }
+
+    /// Charges a range as nodes charge its polls, so that this fair budget runs out before the limits of the client
+    /// library and of the nodes, which do not distinguish users.
+    pub(super) fn admit_range(&self, caller: &Caller, spec: &WatchSpec, groups: usize) -> Result<RangePermit, Problem> {
+        let weight = groups * (spec.scan().to_bytes().len() + POLL_OVERHEAD_BYTES).div_ceil(1 << 10);
+        self.ranges.acquire(spec.clone(), caller, weight).map(RangePermit)
     }
 
     fn count_user(&self, user: &str) -> Result<Held<String, ()>, Problem> {

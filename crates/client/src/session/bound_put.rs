@@ -1,4 +1,4 @@
-//! A conditional put that binds its key to a session, and that can wait for its condition.
+//! A conditional put that can bind its key to a session or set metadata, and that can wait for its condition.
 //!
 //! The request obtains and refreshes its permit while it waits, so a hand-over costs one wakeup and one write.
 
@@ -42,7 +42,20 @@ pub struct BoundPut {
     pub idempotency_key: Option<Bytes>,
 }
 
-impl BoundPut {
+/// A put of any kind in the core's types, for gateways. This type is not part of the stable interface.
+#[derive(Clone, Debug)]
+pub struct ConditionalPut {
+    /// The key.
+    pub key: Key,
+    /// A bound or extended put.
+    pub action: Action,
+    /// The precondition.
+    pub condition: Condition,
+    /// See [`BoundPut::idempotency_key`].
+    pub idempotency_key: Option<Bytes>,
+}
+
+impl ConditionalPut {
     fn transaction(&self) -> Transaction {
         let test = match self.condition {
             Condition::Always => None,
@@ -52,7 +65,7 @@ impl BoundPut {
         };
         Transaction {
             conditions: test.map(|test| (self.key.clone(), test)).into_iter().collect(),
-            then: vec![(self.key.clone(), Action::bound_put(self.value.clone(), self.session))],
+            then: vec![(self.key.clone(), self.action.clone())],
             otherwise: Vec::new(),
         }
     }
@@ -66,6 +79,20 @@ impl Sessions {
     pub async fn put_when(
         &self,
         put: BoundPut,
+        wait: Duration,
+        timeout: Option<Duration>,
+        stop: impl Future<Output = ()>,
+    ) -> Result<WriteReply, SessionError> {
+        let BoundPut { key, value, session, condition, idempotency_key } = put;
+        let put = ConditionalPut { key, action: Action::bound_put(value, session), condition, idempotency_key };
+        self.run_put(put, wait, timeout, stop).await
+    }
+
+    /// Like [`Self::put_when`], for gateways. This method is not part of the stable interface.
+    #[doc(hidden)]
+    pub async fn run_put(
+        &self,
+        put: ConditionalPut,
         wait: Duration,
         timeout: Option<Duration>,
         stop: impl Future<Output = ()>,
@@ -84,12 +111,12 @@ impl Sessions {
     /// Like [`Self::put_when`], but a failed condition has no version.
     pub(super) async fn put_if(
         &self,
-        put: BoundPut,
+        put: ConditionalPut,
         wait: Duration,
         timeout: Option<Duration>,
         stop: impl Future<Output = ()>,
     ) -> Result<WriteReply, SessionError> {
-        let session = self.reference(put.session)?;
+        let session = put.action.session().map(|id| self.reference(id)).transpose()?;
         if wait.is_zero() {
             return Box::pin(self.put_now(&put, None, timeout)).await;
         }
@@ -99,10 +126,12 @@ impl Sessions {
         let until =
             Until::Holds { condition: put.condition, idempotency: idempotency.map_err(SessionError::malformed)? };
         let mut poll = PollLoop::new(&self.client, &put.key, wait, timeout).map_err(SessionError::refused)?;
-        let permits = self.permits(SessionCommand::bind(session, vec![put.key.clone()]), timeout);
+        let is_unbound = session.is_none();
+        let permits =
+            self.permits(session.map(|session| SessionCommand::bind(session, vec![put.key.clone()])), timeout);
         let (mut permits, mut stop, mut permit, mut is_limited) = (pin!(permits), pin!(stop), None, false);
         let (mut wait_end, mut has_ended) = (pin!(tokio::time::sleep(wait)), false);
-        let is_valid = |permit: Option<_>| permit.is_some_and(|(_, end)| Instant::now() < end);
+        let is_valid = |permit: Option<_>| is_unbound || permit.is_some_and(|(_, end)| Instant::now() < end);
         loop {
             let mut woken = None;
             {
@@ -141,10 +170,10 @@ impl Sessions {
         }
     }
 
-    /// Binds repeatedly. Yields each permit with the end of its validity.
+    /// Binds repeatedly. Yields each permit with the end of its validity. Without a `bind`, the stream is empty.
     fn permits(
         &self,
-        bind: SessionCommand,
+        bind: Option<SessionCommand>,
         timeout: Option<Duration>,
     ) -> impl Stream<Item = Result<(Version, Instant), SessionError>> {
         stream::unfold((bind, None), move |(bind, pause)| async move {
@@ -152,7 +181,7 @@ impl Sessions {
                 tokio::time::sleep(pause).await;
             }
             let (sent, mut pause) = (Instant::now(), RETRY_PAUSE);
-            let result = match Box::pin(self.client.session_command(bind.clone(), self.client.deadline(timeout))).await
+            let result = match Box::pin(self.client.session_command(bind.clone()?, self.client.deadline(timeout))).await
             {
                 Ok((SessionOutcome::Bound { permit, remaining_ms }, _)) => {
                     let valid_for = trusted_for(Duration::from_millis(remaining_ms.into()));
@@ -167,10 +196,11 @@ impl Sessions {
             };
             Some((result, (bind, Some(pause))))
         })
+        .fuse()
     }
 
     /// Answers a put whose session has ended. An earlier request with the same idempotency key may have succeeded.
-    async fn replay(&self, put: &BoundPut, timeout: Option<Duration>) -> Result<WriteReply, SessionError> {
+    async fn replay(&self, put: &ConditionalPut, timeout: Option<Duration>) -> Result<WriteReply, SessionError> {
         if put.idempotency_key.is_none() {
             return Err(SessionError::NotFound);
         }
@@ -182,7 +212,7 @@ impl Sessions {
 
     async fn put_now(
         &self,
-        put: &BoundPut,
+        put: &ConditionalPut,
         permit: Option<(Version, Instant)>,
         timeout: Option<Duration>,
     ) -> Result<WriteReply, SessionError> {

@@ -17,8 +17,8 @@ pub enum SessionError {
     /// The request exceeds a limit on sessions or on their keys.
     #[error("{0}")]
     Limit(SessionLimit),
-    /// The cluster has nodes of a release without sessions, or has only just finished its upgrade.
-    #[error("sessions are unavailable until all nodes run a release that supports them")]
+    /// The cluster has nodes of a release without sessions or the put's options, or has only just finished its upgrade.
+    #[error("such requests are unavailable until all nodes run a release that supports them")]
     Unsupported,
     /// The lock's key was deleted or overwritten before this request.
     #[error("the lock is no longer held")]

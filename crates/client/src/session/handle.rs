@@ -1,15 +1,17 @@
 //! A session that keeps itself alive.
 
 use super::clock::Clock;
-use super::{BoundPut, RETRY_PAUSE, SessionError, SessionId, Sessions};
+use super::{ConditionalPut, OnEnd, RETRY_PAUSE, SessionError, SessionId, Sessions};
 use crate::attempts::Certainty;
 use crate::client::Client;
 use crate::requests::Written;
+use crate::txn::{Op, Put};
 use crate::work::unexpected_reply;
 use bytes::Bytes;
 use scatter_protocol::command::Condition;
 use scatter_protocol::ring::Key;
 use scatter_protocol::session::trusted_for;
+use scatter_protocol::txn::Action;
 use std::future::pending;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -24,6 +26,8 @@ pub struct Session {
     pub(super) lease: Lease,
     /// The background task ends the session when no receiver is left.
     handle: watch::Receiver<Duration>,
+    on_end: OnEnd,
+    meta: Bytes,
 }
 
 /// The state that the handles share with the background task.
@@ -51,16 +55,26 @@ impl Client {
         let (trusted_until, handle) = watch::channel(sent + trusted_for(ttl));
         let lease = Lease { sessions, id, ttl, clock, trusted_until };
         tokio::spawn(lease.clone().run(sent));
-        Ok(Session { lease, handle })
+        Ok(Session { lease, handle, on_end: OnEnd::Delete, meta: Bytes::new() })
     }
 }
 
 impl Session {
-    /// Returns the session's ID, for example for [`Op::put_bound`](crate::txn::Op::put_bound). Keep it secret:
-    /// any client with a write permission can end the session if it knows the ID.
+    /// Returns the session's ID, for example for [`Op::put_bound`](crate::txn::Op::put_bound). Reads of its keys show it.
     #[must_use]
     pub const fn id(&self) -> SessionId {
         self.lease.id
+    }
+
+    /// Returns a clone whose puts and locks follow `on_end` when the session ends. Unlocking still deletes the key, so
+    /// [`OnEnd::Expire`] delays the next holder only after a failure.
+    pub fn with_on_end(&self, on_end: OnEnd) -> Self {
+        Self { on_end, ..self.clone() }
+    }
+
+    /// Returns a clone whose puts and locks store this metadata.
+    pub fn with_meta(&self, meta: impl Into<Bytes>) -> Self {
+        Self { meta: meta.into(), ..self.clone() }
     }
 
     /// Returns the session's time to live.
@@ -99,14 +113,20 @@ impl Session {
         }
     }
 
-    pub(super) fn bound_put(&self, key: &Key, value: Bytes, condition: Condition) -> BoundPut {
-        BoundPut { key: key.clone(), value, session: self.id(), condition, idempotency_key: None }
+    pub(super) fn bound_put(&self, key: &Key, value: Bytes, condition: Condition) -> ConditionalPut {
+        // The plain form also works before an upgrade is complete.
+        let action = if self.on_end == OnEnd::Delete && self.meta.is_empty() {
+            Action::bound_put(value, self.id())
+        } else {
+            Op::from(Put::new(key, value).meta(self.meta.clone()).bind(self.id(), self.on_end)).1
+        };
+        ConditionalPut { key: key.clone(), action, condition, idempotency_key: None }
     }
 
     /// Runs a put unless the session is lost first. Returns `None` if the put's condition is false.
     pub(super) async fn put_when(
         &self,
-        put: BoundPut,
+        put: ConditionalPut,
         wait: Duration,
         stop: impl Future<Output = ()>,
     ) -> Result<Option<Written>, SessionError> {

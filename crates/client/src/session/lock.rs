@@ -3,7 +3,7 @@
 //! A key that is written without its holder's knowledge would block all others for the life of the session. Each put
 //! therefore runs in a task that outlives its caller, and that repeats the put until the outcome is known.
 
-use super::{BoundPut, RETRY_PAUSE, Session, SessionError};
+use super::{ConditionalPut, RETRY_PAUSE, Session, SessionError};
 use crate::client::Client;
 use crate::error::{Reason, WriteError};
 use crate::requests::{Deleted, WriteOptions};
@@ -99,7 +99,7 @@ impl Session {
     /// Runs a put until its outcome is known or the session is lost. Returns `None` if its condition is false.
     async fn put_and_resolve(
         &self,
-        mut put: BoundPut,
+        mut put: ConditionalPut,
         wait: Duration,
         stop: impl Future<Output = ()>,
     ) -> Result<Option<Version>, SessionError> {

@@ -1,7 +1,7 @@
 //! Sessions, locks and leader elections.
 //!
 //! A session is a lease. The cluster deletes the keys that are bound to it when it ends, or when it has received no
-//! keep-alive for its time to live (ttl).
+//! keep-alive for its time to live (ttl). [`Session::with_on_end`] keeps them instead.
 //!
 //! | type | use |
 //! | --- | --- |
@@ -40,12 +40,15 @@ mod placement;
 mod requests;
 
 pub use bound_put::BoundPut;
+#[doc(hidden)]
+pub use bound_put::ConditionalPut;
 pub use election::{Election, Leadership};
 pub use error::SessionError;
 pub use handle::Session;
 pub(crate) use keep_alive::KeepAliveQueues;
 pub use lock::Lock;
 pub use requests::Sessions;
+pub use scatter_protocol::attributes::OnEnd;
 pub use scatter_protocol::session::{SessionId, SessionInfo, SessionLimit, SessionPage};
 
 /// The pause before a session or a lock repeats a request that has failed.

@@ -38,6 +38,11 @@ impl If {
         Self(key.clone(), Test::Value { value: value.into() })
     }
 
+    /// The key has this metadata. An absent key has empty metadata.
+    pub fn meta(key: &Key, meta: impl Into<Bytes>) -> Self {
+        Self(key.clone(), Test::Meta { meta: meta.into() })
+    }
+
     /// The value is an integer that is not below `bound`. An absent key counts as 0.
     pub fn at_least(key: &Key, bound: i64) -> Self {
         Self(key.clone(), Test::AtLeast { bound })
@@ -49,10 +54,10 @@ impl If {
     }
 }
 
-/// An operation of a [`Txn`].
+/// An operation of a [`Txn`]. A [`Put`](super::Put) has more options, and converts to this type.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[must_use]
-pub struct Op(pub(super) Key, pub(super) Action);
+pub struct Op(pub(super) Key, pub(crate) Action);
 
 impl Op {
     /// Reads the key as it was before the transaction.

@@ -33,9 +33,9 @@ pub enum TxnError {
     /// Binding the keys to the session would exceed a limit.
     #[error("{0}")]
     SessionLimit(SessionLimit),
-    /// The cluster has nodes of a release without transactions (or without sessions, for a bound put), or has only just
-    /// finished its upgrade.
-    #[error("transactions are unavailable until all nodes run a release that supports them")]
+    /// The cluster has nodes of a release without transactions, or without a feature that this one uses, or has only
+    /// just finished its upgrade.
+    #[error("such transactions are unavailable until all nodes run a release that supports them")]
     Unsupported,
     /// A group could not be reached, or rejected a request.
     #[error("the transaction was not applied: {reason}")]

@@ -34,7 +34,7 @@ impl<'a> HeldReads<'a> {
         let (TxnOutcome::Read { vote, .. } | TxnOutcome::Prepared { vote, .. }) = outcome else { return true };
         for (_, result) in vote.then.results.iter().chain(&vote.otherwise.results) {
             if let OpResult::Got { row: Some(row) } = result {
-                self.uncharged += row.value.len();
+                self.uncharged += row.value.len() + row.attributes.meta().len();
             }
         }
         if self.uncharged <= SMALL_READ_BYTES {

@@ -1,6 +1,7 @@
 //! The results of transactions.
 
 use bytes::Bytes;
+use scatter_protocol::attributes::Attributes;
 use scatter_protocol::txn::{KeyRow, OpResult, TxnResult};
 use scatter_protocol::types::Version;
 use std::time::{Duration, SystemTime};
@@ -97,12 +98,14 @@ pub struct Entry {
     pub modified: SystemTime,
     /// The remaining time to live, or `None` if the key does not expire.
     pub ttl: Option<Duration>,
+    /// The metadata that was written with the value, and the key's session.
+    pub attributes: Attributes,
 }
 
 impl Entry {
-    fn new(KeyRow { version, modified, ttl_ms, value }: KeyRow) -> Self {
+    fn new(KeyRow { version, modified, ttl_ms, value, attributes }: KeyRow) -> Self {
         let modified = SystemTime::UNIX_EPOCH + Duration::from_micros(modified.0);
-        Self { value, version, modified, ttl: ttl_ms.map(Duration::from_millis) }
+        Self { value, version, modified, ttl: ttl_ms.map(Duration::from_millis), attributes }
     }
 
     /// Returns the value if it is a signed 64-bit integer in decimal text.

@@ -43,7 +43,13 @@ fn prepared(result: OpResult) -> Option<TxnOutcome> {
 }
 
 fn read(bytes: usize) -> Option<TxnOutcome> {
-    let row = Some(KeyRow { version: Version(7), modified: LogTime(7), ttl_ms: None, value: vec![0; bytes].into() });
+    let row = Some(KeyRow {
+        version: Version(7),
+        modified: LogTime(7),
+        ttl_ms: None,
+        value: vec![0; bytes].into(),
+        attributes: Default::default(),
+    });
     Some(TxnOutcome::Read { revision: Version(7), digest: 0, vote: vote(OpResult::Got { row }) })
 }
 

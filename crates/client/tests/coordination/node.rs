@@ -191,7 +191,15 @@ impl State {
             ClientBody::Locate { .. } => ReplyBody::Located { descriptors: self.describe().descriptors },
             ClientBody::Read { key, .. } => {
                 let found = self.applier.read(group, &key).unwrap();
-                ReplyBody::Value { found, group, epoch, path: ReadSource::Lease, staleness_ms: Some(0), stamp }
+                ReplyBody::Value {
+                    found,
+                    attributes: Default::default(),
+                    group,
+                    epoch,
+                    path: ReadSource::Lease,
+                    staleness_ms: Some(0),
+                    stamp,
+                }
             }
             ClientBody::Write { command } | ClientBody::Txn { request: TxnRequest::Command { command, .. } } => {
                 match self.append(group, EntryKind::Commands, &vec![command]).remove(0) {

@@ -485,7 +485,15 @@ impl Cluster {
             value: value.clone(),
         });
         let staleness_ms = Some(if path == ReadSource::Stale { 7 } else { 0 });
-        ReplyBody::Value { found, group: GROUP, epoch: epoch(), path, staleness_ms, stamp: Version(group.version) }
+        ReplyBody::Value {
+            found,
+            attributes: Default::default(),
+            group: GROUP,
+            epoch: epoch(),
+            path,
+            staleness_ms,
+            stamp: Version(group.version),
+        }
     }
 
     fn member_read(&self, id: NodeId, body: &ClientBody) -> Option<ReplyBody> {

@@ -1,10 +1,10 @@
-//! Runs the data API's session requests and bound puts with the client library.
+//! Runs the data API's session requests and its bound or extended puts with the client library.
 
 use super::{refused, time_left, wait_and_timeout, write_result};
 use crate::request_client::RequestClient;
 use scatter_api::{Failure, Reason, SessionAction, SessionReply, SessionRequest, WriteReply, WriteRequest};
 use scatter_client::Client;
-use scatter_client::session::{BoundPut, SessionError, SessionLimit};
+use scatter_client::session::{ConditionalPut, SessionError, SessionLimit};
 use scatter_protocol::command::Operation;
 use std::time::Instant;
 
@@ -21,21 +21,22 @@ pub(super) async fn run(client: &Client, request: SessionRequest) -> Result<Sess
     }
 }
 
-/// Applies a put that names a session. The put waits for its condition until the time `until`.
+/// Applies a put with a session or metadata. The put waits for its condition until the time `until`.
 pub(super) async fn put(
     client: &Client,
     request: WriteRequest,
     until: Instant,
     stop: impl Future<Output = ()> + Send,
 ) -> Result<WriteReply, Failure> {
-    let WriteRequest { operation, session, idempotency, deadline } = request;
-    let (Operation::Put { key, value, ttl_ms: None, condition }, Some(session)) = (operation, session) else {
-        return Err(Failure::rejected(Reason::Malformed, "only a put without a ttl can name a session"));
+    let WriteRequest { operation, extras, idempotency, deadline } = request;
+    let (Operation::Put { key, value, ttl_ms: _, condition }, Some(extras)) = (operation, extras) else {
+        return Err(Failure::rejected(Reason::Malformed, "only a put can have a session or metadata"));
     };
-    let put = BoundPut { key, value, session: session.id, condition, idempotency_key: idempotency.map(|it| it.key) };
+    let action = extras.options.action(value);
+    let put = ConditionalPut { key, action, condition, idempotency_key: idempotency.map(|it| it.key) };
     let (wait, timeout) = wait_and_timeout(until, deadline);
     let request_client = RequestClient::new(client);
-    let reply = request_client.client().sessions(session.owner).put_when(put, wait, timeout, stop).await;
+    let reply = request_client.client().sessions(extras.owner).run_put(put, wait, timeout, stop).await;
     request_client.end();
     write_result(Ok(reply.map_err(failure)?))
 }
