@@ -3,7 +3,7 @@
 use bytes::{Bytes, BytesMut};
 use proptest::option;
 use proptest::prelude::*;
-use scatter_protocol::attributes::Attributes;
+use scatter_protocol::attributes::{Attributes, Lifetime};
 use scatter_protocol::codec::{Decode, Encode};
 use scatter_protocol::command::{Found, Outcome};
 use scatter_protocol::cut::{CutAction, CutCommand, CutCursor, CutId, CutOutcome, MissingView};
@@ -15,15 +15,15 @@ use scatter_protocol::scan::{Page, PageLimits, RowsBuilder, Scan};
 use scatter_protocol::session::{ListSessions, SessionCommand, SessionId, SessionPage};
 use scatter_protocol::time::LogTime;
 use scatter_protocol::txn::{
-    Action, Part, Prepare, ReadPart, ReadPurpose, Step, StepKind, Test, Transaction, TxnCommand, TxnId, TxnOutcome,
-    TxnRequest,
+    Action, Branch, BranchVote, KeyRow, OpResult, Part, Prepare, ReadPart, ReadPurpose, Step, StepKind, Test,
+    Transaction, TxnCommand, TxnId, TxnOutcome, TxnRequest, Verdict, Vote,
 };
 use scatter_protocol::types::{
     Ballot, ClientId, ClusterId, ConfigurationVersion, GroupId, Incarnation, NodeId, RangeVersion, RequestId, Slot,
     Version,
 };
 use scatter_protocol::wait::{Ask, Until, Wakeup};
-use scatter_protocol::watch::{Batch, HistoryRequest, Poll, PollReply, Query, Subscription};
+use scatter_protocol::watch::{Batch, Change, ChangeKind, HistoryRequest, Poll, PollReply, Query, Subscription};
 use scatter_wire::frame::decode_batch;
 use scatter_wire::{
     AdminRequest, Boundary, Channel, ClientBody, ClientReply, ClientRequest, Consistency, Description, Epoch, Hello,
@@ -626,4 +626,63 @@ fn rejects_oversized_boundary() {
     assert!(Boundary::from_all(position(MAX_BOUNDARY_BYTES + 1).to_bytes()).is_err());
     let longest = Key::new(vec![b'k'; 4096]).expect("a valid key length");
     assert_eq!(Boundary::of(&longest).position().0.len(), MAX_BOUNDARY_BYTES);
+}
+
+#[test]
+fn requests_with_metadata_need_version_8() {
+    let (key, meta) = (Key::new("k").expect("a key"), Bytes::new());
+    let action = Action::ExtendedPut { value: Bytes::new(), meta: Bytes::new(), lifetime: Lifetime::Retained };
+    for kind in [StepKind::If { test: Test::Meta { meta } }, StepKind::Do { branch: Branch::Else, action }] {
+        let part = Part { steps: vec![Step { key: key.clone(), index: 0, kind }] };
+        let id = TxnId { client_id: ClientId(1), lane: 0, sequence: 1, revision: Version(0) };
+        let read = ReadPart { key: key.clone(), part: part.clone(), purpose: ReadPurpose::Optimistic };
+        let command = TxnCommand::Prepare { prepare: Prepare { id, anchor: key.clone(), timeout_ms: 0, part } };
+        for request in [TxnRequest::Read { read }, TxnRequest::Command { command: command.to_bytes(), wait_ms: 0 }] {
+            assert_eq!(ClientBody::Txn { request }.since(), 8);
+        }
+    }
+}
+
+/// Returns each kind of reply that can carry attributes to a client.
+fn replies_with(attributes: &Attributes) -> Vec<ReplyBody> {
+    let (version, modified, value) = (Version(7), LogTime(8), Bytes::from("value"));
+    let (group, epoch, stamp, staleness_ms) = Default::default();
+    let path = ReadSource::HotLease;
+    let page = |keys_only| {
+        let mut rows = RowsBuilder::new(keys_only);
+        rows.push_with(b"a", version, modified, Some(9), &value, attributes);
+        rows.push(b"b", version, modified, None, &value);
+        ReplyBody::Page { page: Page { rows: rows.finish(), rest: None }, group, epoch, path, staleness_ms }
+    };
+    let row = Some(KeyRow { version, modified, ttl_ms: None, value: value.clone(), attributes: attributes.clone() });
+    let branch = BranchVote { results: vec![(0, OpResult::Got { row })], ..BranchVote::default() };
+    let verdict = Verdict { version, failed: None, error: None, replayed: false, results: branch.results.to_bytes() };
+    let vote = Box::new(Vote { failed: None, then: branch.clone(), otherwise: branch });
+    let txn = |outcome| ReplyBody::Txn { outcome, group, epoch, stamp };
+    let kind = ChangeKind::Put { value: None, bytes: 5, modified, ttl_ms: None };
+    let change = Change { key: Key::new("k").expect("a key"), version, revision: version, kind };
+    let batch = Some(Batch::new(None, version, vec![(change, attributes.clone())]));
+    let reply = Box::new(PollReply { group, group_end: None, head: version, oldest_intent: None, batch });
+    let found = Some(Found { version, modified, value: value.clone() });
+    vec![
+        ReplyBody::Value { found, attributes: attributes.clone(), group, epoch, path, staleness_ms, stamp },
+        page(false),
+        page(true),
+        txn(TxnOutcome::Prepared { revision: version, vote: vote.clone() }),
+        txn(TxnOutcome::Read { revision: version, digest: 1, vote }),
+        txn(TxnOutcome::Decided { verdict }),
+        ReplyBody::Watched { reply },
+    ]
+}
+
+#[test]
+fn only_version_8_gets_attributes() {
+    let attributes = Attributes::new(Some(Version(1)), "m".into(), Some(SessionId { nonce: 2, created: Version(3) }));
+    for (mut reply, plain) in replies_with(&attributes).into_iter().zip(replies_with(&Attributes::default())) {
+        reply.downgrade(8);
+        assert_ne!(reply, plain);
+        (0..reply.to_bytes().len()).try_for_each(|cut| check(&reply, cut)).expect("a round trip");
+        reply.downgrade(7);
+        assert_eq!(reply.to_bytes(), plain.to_bytes());
+    }
 }

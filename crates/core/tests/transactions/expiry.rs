@@ -16,7 +16,7 @@ fn with_ttl() -> Ring {
     ring
 }
 
-fn advance(ring: &mut Ring, millis: u64) {
+pub(super) fn advance(ring: &mut Ring, millis: u64) {
     for group in ring.groups() {
         ring.try_append(group, EntryKind::Noop, millis * 1_000, Bytes::new()).unwrap();
     }
@@ -29,7 +29,7 @@ fn due(ring: &mut Ring, group: GroupId) -> Bytes {
     body
 }
 
-fn expire(ring: &mut Ring) {
+pub(super) fn expire(ring: &mut Ring) {
     for group in ring.groups() {
         let body = due(ring, group);
         ring.try_append(group, EntryKind::Expire, 0, body).unwrap();

@@ -1,6 +1,7 @@
 //! Builders for keys, transactions and commands.
 
 use bytes::Bytes;
+use scatter_core::attributes::Lifetime;
 use scatter_core::command::{Command, Condition, Operation};
 use scatter_core::ring::Key;
 use scatter_core::txn::{Action, Commit, Part, Prepare, Transaction, TxnCommand, TxnId, Vote};
@@ -27,6 +28,10 @@ pub(crate) fn id(client: u64) -> TxnId {
 
 pub(crate) fn put(value: impl Into<Bytes>) -> Action {
     Action::Put { value: value.into(), ttl_ms: None }
+}
+
+pub(crate) fn extended(value: impl Into<Bytes>, meta: impl Into<Bytes>, lifetime: Lifetime) -> Action {
+    Action::ExtendedPut { value: value.into(), meta: meta.into(), lifetime }
 }
 
 pub(crate) fn add(by: i64) -> Action {

@@ -1,6 +1,6 @@
 //! Compares transactions with a sequential specification, under wrong routes, repeated requests and range changes.
 
-use crate::transactions::fixtures::{each, id, key};
+use crate::transactions::fixtures::{each, extended, id, key};
 use crate::transactions::ring::{Ending, Ring, TIMEOUT};
 use bytes::Bytes;
 use proptest::collection::vec;
@@ -9,13 +9,14 @@ use proptest::sample::select;
 use proptest::strategy::ValueTree;
 use proptest::test_runner::FileFailurePersistence::WithSource;
 use scatter_core::attributes::{Attributes, Lifetime};
+use scatter_core::group::Limits;
 use scatter_core::ring::Key;
 use scatter_core::time::LogTime;
 use scatter_core::txn::{
     Action, Branch, Coordinator, KeyRow, MAX_INLINE_BYTES, OpError, OpErrorKind, OpResult, Routes, Test, Transaction,
     TxnFailure, TxnOutcome, TxnResult,
 };
-use scatter_core::types::{GroupId, Version};
+use scatter_core::types::{FeatureLevel, GroupId, Version};
 use std::collections::{BTreeMap, BTreeSet};
 
 const KEYS: usize = 6;
@@ -144,12 +145,18 @@ fn value() -> impl Strategy<Value = Bytes> {
     select([&small[..], &large].concat()).prop_map(Bytes::from)
 }
 
+fn meta() -> impl Strategy<Value = Bytes> {
+    select(vec!["", "1", "m"]).prop_map(Bytes::from)
+}
+
 fn branch() -> impl Strategy<Value = Vec<(Key, Action)>> {
     let ttl = || proptest::option::of(1_000..9_000u64);
     let action = prop_oneof![
         3 => Just(Action::Get),
         1 => Just(Action::Delete),
         2 => (value(), ttl()).prop_map(|(value, ttl_ms)| Action::Put { value, ttl_ms }),
+        1 => (value(), meta(), ttl()).prop_map(|(it, meta, ttl_ms)| extended(it, meta, Lifetime::Unbound { ttl_ms })),
+        1 => (value(), meta()).prop_map(|(value, meta)| extended(value, meta, Lifetime::Retained)),
         2 => (-2..3i64, ttl()).prop_map(|(by, ttl_ms)| Action::Add { by, ttl_ms }),
     ];
     vec(((0..KEYS).prop_map(key), action), 0..6).prop_map(|mut operations| {
@@ -165,6 +172,7 @@ fn request() -> impl Strategy<Value = Request> {
         (0..2u64).prop_map(|offset| Test::Version { version: Version(offset) }),
         any::<bool>().prop_map(|exists| Test::Exists { exists }),
         value().prop_map(|value| Test::Value { value }),
+        meta().prop_map(|meta| Test::Meta { meta }),
         (-2..3i64).prop_map(|bound| Test::AtLeast { bound }),
         (-2..3i64).prop_map(|bound| Test::AtMost { bound }),
     ];
@@ -225,7 +233,7 @@ fn execute(ring: &mut Ring, request: &Request, client: u64, seen: &mut BTreeSet<
 
 /// Returns the names of the cases that occurred.
 fn check(requests: Vec<Request>) -> BTreeSet<&'static str> {
-    let mut ring = Ring::new(&[2, 4]);
+    let mut ring = Ring::with(&[2, 4], Limits::default(), FeatureLevel::INTEGRITY);
     let (mut specification, mut seen, mut client) = (Specification::default(), BTreeSet::new(), 0);
     for mut request in requests {
         for (key, test) in &mut request.transaction.conditions {

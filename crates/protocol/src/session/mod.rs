@@ -1,4 +1,4 @@
-//! Sessions: leases whose keys are deleted when their owner stops renewing them.
+//! Sessions: leases whose keys are deleted or unbound when their owner stops renewing them.
 //!
 //! A session is a record at a random position of the ring. Its keys can be in any groups.
 //!

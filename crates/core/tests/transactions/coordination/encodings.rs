@@ -1,15 +1,17 @@
 //! The byte layouts of sessions in logs and stores, and of the cursors that users keep.
 
 use crate::transactions::encodings::{layout, pin};
+use scatter_core::attributes::{AttributeList, Attributes, Lifetime, OnEnd};
+use scatter_core::codec::Decode;
 use scatter_core::group::Expiry;
 use scatter_core::group::session::{BindingRecord, SessionRecord};
 use scatter_core::ring::Key;
-use scatter_core::scan::Scan;
+use scatter_core::scan::{Rows, RowsBuilder, Scan};
 use scatter_core::session::{SessionCommand, SessionId, SessionRef};
 use scatter_core::time::LogTime;
-use scatter_core::txn::{Action, OpErrorKind, OpResult, TxnCommand};
+use scatter_core::txn::{Action, KeyRow, OpErrorKind, OpResult, Test, TxnCommand};
 use scatter_core::types::{ClusterId, Version};
-use scatter_core::watch::{Cursor, WatchSpec};
+use scatter_core::watch::{Batch, Cursor, WatchSpec};
 use xxhash_rust::xxh3::xxh3_64;
 
 const ID: SessionId = SessionId { nonce: 1, created: Version(2) };
@@ -49,4 +51,40 @@ fn cursor_keeps_its_layout() {
     let (spec, marks) = (WatchSpec::new(Scan::all(), false).unwrap(), "1 1:4 0:4 1 7:8");
     let checksum = xxh3_64(&layout(&format!("5:16 0:4 0 0:4 0 {marks}"))).to_be_bytes();
     assert_eq!(Cursor::uniform(Version(7)).encode(ClusterId(5), &spec), [&layout(marks)[..], &checksum].concat());
+}
+
+#[test]
+fn extended_puts_and_attributes_keep_their_layout() {
+    let bound = |on_end| Lifetime::Bound { session: ID, permit: Version(3), on_end };
+    for (lifetime, expected) in [
+        (Lifetime::Unbound { ttl_ms: Some(9) }, "1 1 9:8"),
+        (bound(OnEnd::Delete), "2 1:8 2:8 3:8 1"),
+        (bound(OnEnd::Keep), "2 1:8 2:8 3:8 2"),
+        (bound(OnEnd::Expire { ttl_ms: 9 }), "2 1:8 2:8 3:8 3 9:8"),
+        (Lifetime::Retained, "3"),
+    ] {
+        pin(Action::ExtendedPut { value: "v".into(), meta: "m".into(), lifetime }, &format!("6 'v 'm {expected}"));
+    }
+    pin(Test::Meta { meta: "m".into() }, "6 'm");
+    let attributes = Attributes::new(Some(Version(5)), "m".into(), Some(ID));
+    let row = KeyRow { version: Version(7), modified: LogTime(8), ttl_ms: None, value: "v".into(), attributes };
+    let mut rows = RowsBuilder::new(false);
+    rows.push_with(&[3], row.version, row.modified, None, &[4], &row.attributes);
+    pin(rows.finish(), "0 66:4 32769:2 1:4 7:8 8:8 0:8 3 4 32:2 2 1 5:8 'm 1 1:8 2:8");
+    let (plain, attributes) =
+        (Batch::new(None, Version(7), Vec::new()), [row.attributes.clone()].into_iter().collect());
+    pin(plain.clone(), "0 7:8 0:4");
+    pin(Batch { attributes, ..plain }, "2 1:4 0:4 2 1 5:8 'm 1 1:8 2:8 0 7:8 0:4");
+    pin(row, "7:8 8:8 2 1 5:8 'm 1 1:8 2:8 0 'v");
+}
+
+#[test]
+fn invalid_attributes_are_rejected() {
+    let decodes = |list: &str| AttributeList::from_all(layout(list).into()).is_ok();
+    assert!(decodes("2 2:4 0:4 2 0 'm 0 1:4 2 0 'm 0"));
+    let long = format!("2 1:4 0:4 2 0 '{} 0", "m".repeat(256));
+    for list in ["2 0:4", "2 1:4 0:4", "2 1:4 0:4 2 0 ' 0", "2 2:4 1:4 2 0 'm 0 1:4 2 0 'm 0", &long] {
+        assert!(!decodes(list), "{list}");
+    }
+    assert!(Rows::from_all(layout("0 35:4 32769:2 1:4 7:8 8:8 0:8 3 4 1:2 2").into()).is_err());
 }

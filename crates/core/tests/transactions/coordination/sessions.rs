@@ -1,5 +1,7 @@
 //! The life of sessions, and the races between bound writes and their cleanup.
 
+mod attributes;
+
 use super::reader::Reader;
 use crate::transactions::fixtures::{commit, each, id, key, keys, plain_put, prepare, put, release};
 use crate::transactions::ring::{Ending, FIRST, Ring, SECOND, TIMEOUT, txn_outcome};

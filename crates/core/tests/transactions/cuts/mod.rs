@@ -77,7 +77,7 @@ impl Ring {
         result.expect("the protocol has neither a result nor a call")
     }
 
-    fn cut(&mut self, request: u64) -> Result<Cut, CutFailure> {
+    pub(super) fn cut(&mut self, request: u64) -> Result<Cut, CutFailure> {
         self.complete(coordinator(request), |ring, call| ring.route(&call.command))
     }
 
@@ -91,7 +91,7 @@ impl Ring {
         }
     }
 
-    fn pages(&self, cut: &Cut, limits: PageLimits) -> Vec<Page> {
+    pub(super) fn pages(&self, cut: &Cut, limits: PageLimits) -> Vec<Page> {
         let mut pages = Vec::new();
         for part in &cut.parts {
             let mut next = Some(part.cursor.clone());

@@ -1,19 +1,20 @@
 //! The pages of a cut show the committed data of one moment.
 
 use super::{ID, cursor, rows};
-use crate::transactions::fixtures::{commit, each, id, key, keys, lock, plain_put, prepare, put};
+use crate::transactions::fixtures::{commit, each, extended, id, key, keys, lock, plain_put, prepare, put};
 use crate::transactions::ring::{FIRST, Ring, SECOND};
 use proptest::collection::{btree_map, vec};
 use proptest::prelude::*;
 use proptest::test_runner::FileFailurePersistence::WithSource;
+use scatter_core::attributes::Lifetime;
 use scatter_core::codec::Encode;
 use scatter_core::cut::CutCursor;
-use scatter_core::group::read_page;
+use scatter_core::group::{Limits, read_page};
 use scatter_core::ring::{Key, Position};
 use scatter_core::scan::{Page, PageLimits, Scan};
 use scatter_core::store::Store;
 use scatter_core::txn::{Action, Routes, Test, Transaction, TxnCommand};
-use scatter_core::types::Version;
+use scatter_core::types::{FeatureLevel, Version};
 
 const KEYS: usize = 12;
 
@@ -63,6 +64,7 @@ fn action() -> impl Strategy<Value = Action> {
         1 => Just(Action::Get),
         2 => Just(Action::Delete),
         3 => (-99..999, ttl()).prop_map(|(number, ttl_ms)| Action::Put { value: format!("{number}").into(), ttl_ms }),
+        3 => ("[0-9]", "m?", ttl()).prop_map(|(it, meta, ttl_ms)| extended(it, meta, Lifetime::Unbound { ttl_ms })),
         3 => (-9..9i64, ttl()).prop_map(|(by, ttl_ms)| Action::Add { by, ttl_ms }),
     ]
 }
@@ -104,7 +106,7 @@ proptest! {
         (before, after) in (reshapes(), reshapes()),
         (max_rows, bytes, records, keys_only) in (0..9u32, 0..60u32, 0..9u32, any::<bool>()),
     ) {
-        let mut ring = Ring::new(&[4, KEYS]);
+        let mut ring = Ring::with(&[4, KEYS], Limits::default(), FeatureLevel::INTEGRITY);
         // Real log times are far from zero, so the offset of a merge cannot make a deadline negative.
         ring.groups().into_iter().for_each(|group| ring.advance_log_time(group, u32::MAX));
         ring.run(Transaction { then: stored, ..Transaction::default() }).unwrap();
@@ -131,7 +133,9 @@ proptest! {
         ring.run(each(&Vec::from_iter(0..KEYS), put("later"))).unwrap();
 
         let pages = ring.pages(&cut, PageLimits { rows: max_rows, bytes, records, keys_only });
-        prop_assert_eq!(rows(&pages), rows(&expected));
+        let [found, expected] =
+            [&pages, &expected].map(|pages| Vec::from_iter(pages.iter().flat_map(|page| page.rows.with_attributes())));
+        prop_assert_eq!(found, expected);
         prop_assert!(pages.iter().all(|page| page.rows.len() <= max_rows.min(records).max(1) as usize));
         prop_assert!(rows(&pages).iter().all(|row| row.version <= cut.version));
     }

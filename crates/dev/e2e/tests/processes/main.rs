@@ -24,6 +24,7 @@ mod member_reads;
 mod memory;
 mod migration;
 mod neighbour_probes;
+mod old_clients;
 mod pauses;
 mod peer_garbage;
 mod power_cut;

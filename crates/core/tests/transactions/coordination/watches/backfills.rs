@@ -1,9 +1,12 @@
 //! One replica copies history from another. Two rings that apply the same entries stand for the two nodes.
 
 use super::*;
+use crate::transactions::fixtures::extended;
+use scatter_core::attributes::Lifetime;
 use scatter_core::group::Member;
+use scatter_core::txn::Transaction;
 use scatter_core::types::NodeId;
-use scatter_core::watch::HistoryRequest;
+use scatter_core::watch::{HistoryRequest, Parts};
 
 /// Returns two replicas whose pages hold one command each.
 fn replicas() -> [Ring; 2] {
@@ -101,4 +104,30 @@ fn request_with_empty_reversed_or_overlapping_spans_gets_no_page() {
         ring.watches.history(&ring.applier, &HistoryRequest { group: FIRST, floors }, ring.now).is_some()
     });
     assert_eq!(answers, [true, false, false, false]);
+}
+
+#[test]
+fn attributes_stay_with_their_changes_in_backfills_parts_and_shared_feeds() {
+    let [mut other, mut own] = replicas();
+    let write = |ring: &mut Ring, values: [&'static str; 3]| {
+        let action = |value: &'static str| extended(value, value, Lifetime::Retained);
+        let then = (1..).map(key).zip(values.map(|value| if value.is_empty() { put("") } else { action(value) }));
+        ring.run(Transaction { then: then.collect(), ..Transaction::default() }).unwrap().version.unwrap()
+    };
+    let mut reader = Reader::live(&mut other, Scan::all());
+    let [[first, _], _] = [&mut other, &mut own].map(|ring| {
+        ring.append(FIRST, EntryKind::FeatureLevel, &FeatureLevel::INTEGRITY);
+        [["a", "b", ""], ["", "c", "d"]].map(|values| write(ring, values))
+    });
+    own.restart();
+    copy(&other, &mut own);
+    reader.resume(&mut own);
+    assert_eq!(reader.read(&mut own), ["a b   c d", "live"]);
+    let (start, event) = (&reader.events[0].cursor, &reader.events[1]);
+    let parts = Parts::new(event, start).unwrap();
+    assert!(parts.attributes.iter().map(|it| it.meta()).eq(["a", "b", "", "", "c", "d"].map(str::as_bytes)));
+    let mut feed = SharedFeed::new(start.clone());
+    feed.push(event.clone());
+    let Next::Event(rest) = feed.next(&mut feed.join(&Cursor::uniform(first).into()).unwrap()) else { panic!() };
+    assert_eq!([0, 1, 2].map(|at| rest.attributes(at).meta()), ["", "c", "d"].map(str::as_bytes));
 }
