@@ -9,6 +9,7 @@ mod cuts;
 mod drain_marker;
 mod pages;
 mod reads;
+pub(crate) mod session_guard;
 mod sessions;
 mod transactions;
 mod watches;
@@ -67,6 +68,8 @@ pub struct NodeService {
     watch_polls: Arc<Semaphore>,
     /// See [`watches::MAX_LISTINGS`].
     listings: Arc<Semaphore>,
+    /// See [`session_guard::MAX_CHECKS`].
+    session_checks: Arc<Semaphore>,
 }
 
 impl std::fmt::Debug for NodeService {
@@ -103,6 +106,7 @@ impl NodeService {
             waiters,
             watch_polls: Arc::new(Semaphore::new(MAX_WATCH_POLLS)),
             listings: Arc::new(Semaphore::new(watches::MAX_LISTINGS)),
+            session_checks: Arc::new(Semaphore::new(session_guard::MAX_CHECKS)),
         })
     }
 

@@ -2,13 +2,15 @@
 
 use super::{Worker, refused};
 use crate::events::{Event, Waiter};
+use crate::service::session_guard::hide_forbidden;
 use crate::serving::ReplicaView;
 use crate::transport::Responder;
 use bytes::Bytes;
+use scatter_auth::Caller;
 use scatter_core::group::read_gate::ReadGate;
 use scatter_core::ring::Key;
 use scatter_core::serving::{Wake, list_sessions};
-use scatter_core::session::{ListSessions, SessionPage};
+use scatter_core::session::{ListSessions, SessionCommand, SessionPage};
 use scatter_core::txn::{TxnCommand, TxnOutcome};
 use scatter_core::types::GroupId;
 use scatter_wire::Refusal;
@@ -29,6 +31,8 @@ pub enum TxnJob {
     Fenced(usize),
     /// Reads a page of sessions at a confirmed leader. The result is `None` if the replica does not serve the page.
     ListSessions(Arc<ReplicaView>, ListSessions, oneshot::Sender<Option<SessionPage>>),
+    /// Hides the sessions that a client may not use from its command. Drops the sender if the replica is gone.
+    GuardSessions(Arc<ReplicaView>, SessionCommand, Caller, oneshot::Sender<SessionCommand>),
 }
 
 /// A request in the lock queues.
@@ -65,6 +69,13 @@ impl Worker {
                     let elapsed = replica.stats.log_time().0.saturating_sub(machine.state().log_time.0);
                     list_sessions(&list, machine, Duration::from_micros(elapsed))
                 })));
+            }
+            TxnJob::GuardSessions(replica, command, caller, reply) => {
+                if let Some(machine) = self.applier.machine(replica.group)
+                    && self.is_same_replica(replica.group, &replica.gate)
+                {
+                    drop(reply.send(hide_forbidden(command, machine.transactions().sessions(), &caller)));
+                }
             }
             TxnJob::Fenced(count) => self.services.resolver.set_fenced(count, now),
             TxnJob::Delivered(results) => {

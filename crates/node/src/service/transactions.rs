@@ -41,7 +41,7 @@ impl NodeService {
         }
     }
 
-    fn txn_command(&self, bytes: Bytes, waiter: Waiter) {
+    pub(super) fn txn_command(&self, bytes: Bytes, mut waiter: Waiter) {
         let command = match TxnCommand::from_all(bytes.clone()) {
             Ok(command) => command,
             Err(error) => return waiter.answer(ReplyBody::refused(Refusal::Malformed { text: error.to_string() })),
@@ -50,6 +50,12 @@ impl NodeService {
             return waiter.answer(malformed());
         };
         let Some(replica) = self.serving.find(key) else { return waiter.answer(self.not_owner(Some(key))) };
+        if let TxnCommand::Session { command } = &command
+            && let Some(caller) = waiter.responder().and_then(|responder| responder.restricted.take())
+        {
+            tokio::spawn(self.clone().guard_sessions(key.position(), command.clone(), caller, waiter));
+            return;
+        }
         let level = command.level();
         if replica.level < level {
             // The replica may only be lagging, so it must not answer before it is confirmed as the leader.

@@ -8,7 +8,7 @@ use super::{PeerPortRequest, TransportConfig, TransportMetrics};
 use crate::events::plain_lock_wait;
 use crate::service::{poll_weight, read_bytes};
 use parking_lot::Mutex;
-use scatter_auth::{Authorized, Caller};
+use scatter_auth::{Authorized, Caller, Keys, Permission};
 use scatter_core::codec::Encode as _;
 use scatter_core::txn::{Step, TxnRequest};
 use scatter_core::types::RequestId;
@@ -57,6 +57,8 @@ pub struct Responder {
     /// unit of the connection's quota for scans or long polls.
     reserved: Option<OwnedSemaphorePermit>,
     poll: Option<Box<AdmittedPoll>>,
+    /// The sender of a request of the transaction protocol, unless it may write all keys.
+    pub(crate) restricted: Option<Caller>,
 }
 
 /// The state that the poll of a watch keeps until it is answered.
@@ -318,8 +320,16 @@ impl Client {
             let timeout = Duration::from_millis(u64::from(request.budget_ms) + 1);
             let (deadline, lock_deadline) = (arrived + timeout, arrived + plain_lock_wait(timeout));
             let (client, weight) = (Some(Arc::clone(self)), weight(&request));
-            let mut responder =
-                Responder { client, id: request.id, weight, deadline, lock_deadline, reserved: None, poll: None };
+            let mut responder = Responder {
+                client,
+                id: request.id,
+                weight,
+                deadline,
+                lock_deadline,
+                reserved: None,
+                poll: None,
+                restricted: None,
+            };
             if self.acquire_quota(&request.body, caller, &mut responder).is_err() {
                 responder.send(ReplyBody::refused(Refusal::Overloaded));
                 continue;
@@ -346,7 +356,8 @@ impl Client {
         self.windows[window_index(value_bytes)].clone()
     }
 
-    /// Acquires a permit from the connection's quota if the request is a scan or a long poll.
+    /// Acquires a permit from the connection's quota if the request is a scan or a long poll. Keeps the caller if the
+    /// request needs a later check.
     fn acquire_quota(
         &self,
         body: &ClientBody,
@@ -359,6 +370,9 @@ impl Client {
             | ClientBody::MemberScan { .. }
             | ClientBody::CutPage { .. }
             | ClientBody::Sessions { .. } => responder.reserved = Some(self.pages.clone().try_acquire_owned()?),
+            ClientBody::Txn { .. } if !caller.may(Permission::WriteRange(Keys::All)) => {
+                responder.restricted = Some(caller.clone());
+            }
             ClientBody::Wait { .. } => responder.reserved = Some(self.waits.clone().try_acquire_owned()?),
             ClientBody::Watch { poll } => {
                 let permit = self.watches.clone().try_acquire_many_owned(poll_weight(poll))?;

@@ -1,6 +1,9 @@
 //! Certificate-based authorization on the peer port, tested with a raw protocol client.
 
 use super::{add_user, admin, gateway, reload};
+use scatter_client::session::SessionError;
+use scatter_client::txn::{Op, Txn, TxnError};
+use scatter_client::{Client, ClientConfig};
 use scatter_core::codec::Encode as _;
 use scatter_core::command::{Command, Condition, Operation, Write};
 use scatter_core::cut::{CutAction, CutCommand, CutCursor, CutId};
@@ -30,6 +33,10 @@ const ATTEMPT: TxnId = TxnId { client_id: ClientId(1), lane: 0, sequence: 1, rev
 const SESSION: SessionId = SessionId { nonce: 1, created: Version(1) };
 
 fn dialler(security: &Security, stem: &str) -> Dialler {
+    Dialler::default().with_tls(tls(security, stem))
+}
+
+fn tls(security: &Security, stem: &str) -> Tls {
     let [certificate, key] = ["pem", "key"].map(|end| security.path(&format!("{stem}.{end}")));
     let settings = TlsSettings {
         peers: Mode::Require,
@@ -38,7 +45,7 @@ fn dialler(security: &Security, stem: &str) -> Dialler {
         authority: security.path(issue::AUTHORITY),
         ..TlsSettings::default()
     };
-    Dialler::default().with_tls(Tls::load(&settings, CLUSTER, false).expect("valid TLS files"))
+    Tls::load(&settings, CLUSTER, false).expect("valid TLS files")
 }
 
 fn sign(security: &Security, stem: &str, name: &str) {
@@ -332,4 +339,26 @@ fn certificate_grants_permissions_until_revoked() {
     wait::until_true("/readyz reports the revocation", || {
         http::get(data, "/readyz").is_ok_and(|ready| ready.text().contains("revoked"))
     });
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn certificate_uses_only_sessions_whose_keys_it_may_write() -> Result<(), Box<dyn std::error::Error>> {
+    let (mut cluster, security) = Cluster::prepare_secure(1);
+    add_edge(&security, "edge");
+    cluster.start_all();
+    let (seeds, ttl) = (vec![cluster.nodes[0].peer.to_string()], Duration::from_secs(600));
+    let config = ClientConfig { seeds, timeout: wait::TIMEOUT, ..ClientConfig::default() };
+    let start = |stem| Client::start_with_tls(config.clone(), tls(&security, stem));
+    let (edge, gateway, open) = (start("edge")?, start("gateway")?, Key::new("public/1")?);
+    let (own, other, sessions) = (edge.session(ttl).await?, gateway.session(ttl).await?, edge.sessions(""));
+    own.put(&Key::new("public/own")?, "").await?;
+    other.put(&open, "").await?;
+    other.put(&Key::new("private/1")?, "").await?;
+    let id = edge.get_with_attributes(&open, Default::default()).await?.1.session().ok_or("no holder")?;
+    let renewed = tokio::join!(sessions.keep_alive(id, None), sessions.keep_alive(own.id(), None));
+    assert_eq!(renewed, (Err(SessionError::NotFound), Ok(ttl)));
+    assert_eq!(edge.commit(Txn::new().then([Op::put_bound(&open, "", id)])).await, Err(TxnError::SessionNotFound));
+    assert_eq!(sessions.end(id, None).await, Err(SessionError::NotFound));
+    assert!(sessions.end(own.id(), None).await? && gateway.sessions("").end(id, None).await?);
+    Ok(())
 }
