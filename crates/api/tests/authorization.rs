@@ -114,8 +114,9 @@ fn target() -> impl Strategy<Value = String> {
     let document: Value = serde_json::from_slice(&openapi(&PROGRAM, &Value::Null)).unwrap();
     let paths: Vec<String> =
         document["paths"].as_object().unwrap().keys().cloned().chain(["/v1/none".to_owned()]).collect();
-    let of_key = select(&["", "", "?consistency=any", "?wait=1ms", "?ttl=1h", "?add=1"][..]);
-    let of_scan = select(&["", "&reverse", "&limit=1", "&limit=1&reverse", "&keys_only"][..]);
+    let of_key =
+        select(&["", "", "?consistency=any", "?wait=1ms", "?ttl=1h", "?add=1", "?meta=m", "?session=retain"][..]);
+    let of_scan = select(&["", "&reverse", "&limit=1", "&limit=1&reverse", "&keys_only", "&snapshot", "&wait=1ms"][..]);
     let range = prop_oneof![
         key().prop_map(|prefix| format!("prefix={prefix}")),
         (key(), key()).prop_map(|(start, end)| format!("start={start}&end={end}")),
@@ -249,5 +250,24 @@ async fn revocation_during_upload_prevents_the_write() {
         let request = request.body(axum::body::Body::from_stream(body)).unwrap();
         assert_eq!(store.api.respond(request, caller).await.status(), 401);
         assert_eq!(store.memory.writes(), []);
+    }
+}
+
+#[tokio::test]
+async fn anonymous_client_needs_all_keys_to_use_a_native_session() {
+    for (pattern, is_allowed) in [("a/", false), ("*", true)] {
+        let (store, file) = (Store::new(|_| None).await, tempfile::NamedTempFile::new().unwrap());
+        let auth = auth_of(&format!("[role.a]\nwrite = ['{pattern}']\n[who.anyone]\nroles = ['a']"), &file);
+        let anonymous = auth.connection(None, None).caller(Credentials::None);
+        for (creator, expected) in [(&Auth::default().peer(None, None), is_allowed), (&anonymous, true)] {
+            let created = store.send(creator, "POST", "/v1/sessions", None, "").await.1;
+            let path = created["location"].to_str().unwrap();
+            let bind = path.replace("sessions/", "kv/a/b?session=");
+            for (method, target) in [("PUT", &*bind), ("GET", path), ("PUT", path), ("DELETE", path)] {
+                let status = store.send(&anonymous, method, target, None, "").await.0;
+                assert_eq!((status.is_success(), status == 404), (expected, !expected), "{pattern} {method} {target}");
+            }
+        }
+        assert_eq!(store.send(&anonymous, "GET", "/v1/sessions", None, "").await.0.is_success(), is_allowed);
     }
 }

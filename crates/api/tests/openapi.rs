@@ -145,6 +145,7 @@ async fn server_conforms_to_the_openapi_document() {
     reads(&mut checker).await;
     failures(&mut checker).await;
     scans(&mut checker).await;
+    snapshots(&mut checker).await;
     transactions(&mut checker).await;
     cuts(&mut checker).await;
     watches(&mut checker).await;
@@ -318,6 +319,15 @@ async fn watches(checker: &mut Checker) {
 async fn sessions(checker: &mut Checker) {
     let created = checker.send("POST /v1/sessions", &[], "").await;
     let path = created.headers()["location"].to_str().expect("text");
+    let put = path.replace("/v1/sessions/", "PUT /v1/kv/bound?meta=m&session=");
+    for line in [&put, &put, "GET /v1/kv/bound"] {
+        assert!(checker.send(line, &[], "").await.status().is_success(), "{line}");
+    }
+    let page: Value =
+        serde_json::from_slice(checker.send("GET /v1/kv?prefix=bound", &[], "").await.body()).expect("JSON");
+    for field in page["keys"][0].as_object().expect("a row").keys() {
+        assert!(checker.document["components"]["schemas"]["Row"]["properties"][field].is_object(), "{field}");
+    }
     let failures =
         [(Reason::Malformed, 400), (Reason::Internal, 500), (Reason::Overloaded, 503), (Reason::Deadline, 504)];
     for line in [
@@ -362,4 +372,13 @@ async fn scans(checker: &mut Checker) {
         let rejected = checker.send("GET /v1/kv", LINES, "").await;
         assert!(rejected.status() == status && lines(rejected.body())[0]["cursor"].is_string(), "{reason:?}");
     }
+}
+
+async fn snapshots(checker: &mut Checker) {
+    const LINE: &str = "GET /v1/kv?prefix=s/&snapshot&end_marker";
+    let all = checker.send(LINE, &[("accept", "application/x-ndjson")], "").await;
+    assert!(str::from_utf8(all.body()).expect("text").lines().skip(1_500).eq([r#"{"end":true}"#]));
+    let known = [("if-none-match", all.headers()["etag"].to_str().expect("text"))];
+    assert_eq!(checker.send(LINE, &known, "").await.status(), 304);
+    checker.fail(LINE, &[(Reason::Conflict, 409), (Reason::TooLarge, 413), (Reason::Deadline, 503)]).await;
 }

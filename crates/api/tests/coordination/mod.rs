@@ -1,8 +1,10 @@
-//! Tests watches and sessions against the in-memory backend.
+//! Tests watches, sessions, attributes and snapshots against the in-memory backend.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+mod attributes;
 mod sessions;
+mod snapshots;
 mod sockets;
 mod watches;
 
