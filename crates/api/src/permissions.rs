@@ -110,7 +110,7 @@ impl RequiresPermissions for SweepRequest {
         match action {
             CutAction::RaiseFloor { .. } => check(Permission::Restore),
             CutAction::RecordBackup { .. } => check(Permission::Backup),
-            CutAction::Check { .. } => check(Permission::Node),
+            CutAction::Check { .. } | CutAction::RaiseRevision { .. } => check(Permission::Node),
             CutAction::Probe { .. }
             | CutAction::Hold { .. }
             | CutAction::Pin { .. }

@@ -7,6 +7,7 @@ use crate::lanes::Lanes;
 use crate::limits::{InFlight, LeaderlessGroups, MAX_WAITING, RetryBudget};
 use crate::metrics::ClientMetrics;
 use crate::nodes::{NodeError, Nodes};
+use crate::range;
 use crate::read_routing::ReadRouting;
 use crate::search::Searches;
 use crate::session::KeepAliveQueues;
@@ -53,6 +54,8 @@ pub(crate) struct Shared {
     pub(crate) supporting_groups: SupportingGroups,
     pub(crate) cuts: CutState,
     pub(crate) watches: Hub,
+    pub(crate) range_reads: range::Reads,
+    pub(crate) range_waits: range::Waits,
     pub(crate) keep_alives: KeepAliveQueues,
 }
 
@@ -90,6 +93,8 @@ impl Shared {
             supporting_groups: SupportingGroups::default(),
             cuts: CutState::default(),
             watches: Hub::default(),
+            range_reads: range::Reads::default(),
+            range_waits: range::Waits::default(),
             keep_alives: KeepAliveQueues::default(),
             config,
         }

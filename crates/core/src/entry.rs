@@ -125,7 +125,7 @@ impl DiskSpace {
     pub fn admits_command(self, command: &Bytes) -> bool {
         match self {
             Self::Enough => true,
-            Self::Removals if CutCommand::is_encoded_in(command) => true,
+            Self::Removals if CutCommand::is_encoded_in(command) || CutCommand::is_batched(command) => true,
             Self::Removals if TxnCommand::is_encoded_in(command) => {
                 TxnCommand::from_all(command.clone()).is_ok_and(|command| command.needs_little_space())
             }

@@ -207,6 +207,7 @@ impl ClientBody {
             },
             Self::Cut { command } if command.action.level() > FeatureLevel::CUTS => 8,
             Self::Cut { .. } | Self::CutPage { .. } => 6,
+            Self::Watch { poll } if poll.level() > FeatureLevel::SESSIONS => 8,
             Self::Watch { .. } | Self::Subscribe { .. } | Self::Sessions { .. } => 7,
             Self::WatchHistory { .. } => 8,
         }

@@ -33,6 +33,7 @@ impl<'a> AuditGuard<'a> {
             | CutAction::Probe { .. }
             | CutAction::Hold { .. }
             | CutAction::Pin { .. }
+            | CutAction::RaiseRevision { .. }
             | CutAction::Check { .. } => {
                 return None;
             }

@@ -81,9 +81,8 @@ impl Driver {
             }
             tokio::time::sleep(delay).await;
         }
-        let (at, work) = (RoutingKey::Position(&command.at), CommandWork(&command));
-        let outcome = RetryLoop::new(&self.shared, at, ReplicaChoice::Leader, deadline, work).run().await;
-        (command, outcome.map_err(|failure| failure.reason))
+        let outcome = self.shared.send_cut_command(&command, deadline).await;
+        (command, outcome)
     }
 
     /// Explains why `command` has no outcome.
@@ -97,6 +96,18 @@ impl Driver {
             (CutAction::Probe { .. }, Reason::Overloaded { .. }) => CutError::Throttled(group),
             (_, reason) => CutError::Group { group, reason },
         }
+    }
+}
+
+impl Shared {
+    /// Sends a command to the leader of its position.
+    pub(crate) async fn send_cut_command(
+        self: &Arc<Self>,
+        command: &CutCommand,
+        deadline: Instant,
+    ) -> Result<CutOutcome, Reason> {
+        let (at, work) = (RoutingKey::Position(&command.at), CommandWork(command));
+        RetryLoop::new(self, at, ReplicaChoice::Leader, deadline, work).run().await.map_err(|failure| failure.reason)
     }
 }
 

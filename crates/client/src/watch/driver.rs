@@ -27,14 +27,14 @@ const UNREAD_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// The consumer of a driver's events.
 #[derive(Clone, Copy)]
-pub(super) enum Role {
+pub(crate) enum Role {
     /// One reader, which lists or catches up at its own pace.
     Private,
     /// A shared feed, which takes each event at once.
     Feed,
 }
 
-pub(super) struct Driver {
+pub(crate) struct Driver {
     shared: Arc<Shared>,
     watcher: Watcher,
     role: Role,
@@ -50,7 +50,7 @@ pub(super) struct Driver {
 }
 
 impl Driver {
-    pub(super) fn new(shared: &Arc<Shared>, spec: &WatchSpec, start: Start, role: Role, has_started: bool) -> Self {
+    pub(crate) fn new(shared: &Arc<Shared>, spec: &WatchSpec, start: Start, role: Role, has_started: bool) -> Self {
         Self {
             shared: Arc::clone(shared),
             watcher: Watcher::new(spec.clone(), start, time::Instant(0)),
@@ -77,7 +77,7 @@ impl Driver {
 
     /// Returns the next event. Even the first one follows a reply, so a watch that is rejected yields only its error.
     /// The first reply sets `cluster`, and a reply from any other cluster ends the watch.
-    pub(super) async fn next(&mut self, cluster: &mut Option<ClusterId>) -> Result<Event, WatchFailure> {
+    pub(crate) async fn next(&mut self, cluster: &mut Option<ClusterId>) -> Result<Event, WatchFailure> {
         let unavailable = |text: &str| WatchFailure::Rejected { reason: Reason::Unavailable(text.into()) };
         loop {
             if let Some(event) = self.events.next() {

@@ -52,7 +52,7 @@ impl Default for Hub {
 
 impl Hub {
     /// Checks that a watch may start.
-    pub(super) fn admit(&self, spec: &WatchSpec) -> Result<(), WatchFailure> {
+    pub(crate) fn admit(&self, spec: &WatchSpec) -> Result<(), WatchFailure> {
         let fits = self.polls.count() < MAX_RANGES || self.feeds.lock().contains_key(spec);
         fits.then_some(()).ok_or(WatchFailure::TooMany { limit: MAX_RANGES })
     }

@@ -33,6 +33,7 @@ mod stream;
 #[cfg(doc)]
 use crate::Client;
 use crate::error::Reason;
+pub(crate) use driver::{Driver, Role};
 pub(crate) use hub::Hub;
 pub use mirror::Mirror;
 pub(crate) use mirror::found;

@@ -15,6 +15,7 @@ use scatter_protocol::watch::{
 use scatter_wire::{ClientBody, ReplyBody};
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 
 /// The maximum number of polls that one client has in flight. They count towards no other limit.
@@ -33,22 +34,36 @@ impl Shared {
     /// Sends a poll to the leader of its position.
     pub(super) async fn poll(self: &Arc<Self>, poll: &Poll) -> PollResult {
         let Some(_permit) = self.watches.polls.admit() else { return Ok(None) };
-        let (position, work) = (poll.position(), PollWork { poll, begun: Instant::now() });
-        let deadline = work.begun + work.long_poll_duration() + TIMEOUT;
-        match RetryLoop::new(self, RoutingKey::Position(&position), ReplicaChoice::Leader, deadline, work).run().await {
-            Ok(result) => result,
-            Err(Failure { reason, .. }) if reason.is_retryable() => Ok(None),
-            Err(Failure { reason, .. }) => Err(WatchFailure::Rejected { reason }),
+        match self.poll_until(poll, Instant::now() + Duration::from_millis(poll.wait_ms.into()) + TIMEOUT).await {
+            Err(WatchFailure::Rejected { reason }) if reason.is_retryable() => Ok(None),
+            result => result.map(Some),
         }
+    }
+
+    /// Like [`Self::poll`], but reports transient failures, and does not count towards [`MAX_POLLS`].
+    pub(crate) async fn poll_until(
+        self: &Arc<Self>,
+        poll: &Poll,
+        deadline: Instant,
+    ) -> Result<PollReply, WatchFailure> {
+        let (position, work) = (poll.position(), PollWork { poll, begun: Instant::now() });
+        let result =
+            RetryLoop::new(self, RoutingKey::Position(&position), ReplicaChoice::Leader, deadline, work).run().await;
+        result.map_err(|Failure { reason, .. }| WatchFailure::Rejected { reason })?
+    }
+
+    /// Waits until the reply to a poll fits into the window of its group.
+    pub(crate) async fn poll_window(&self, poll: &Poll) -> Option<OwnedSemaphorePermit> {
+        let group = self.cache.view().owner(&poll.position()).map(|route| route.group);
+        let is_empty = matches!(poll.query, Query::Start | Query::Read { rows: false });
+        let bytes = if is_empty { EMPTY_REPLY_BYTES } else { WatchLimits::default().reply_bytes as usize };
+        self.watches.windows.reserve(group, bytes).await
     }
 
     /// Like [`Self::poll`], but limits the bytes of listings and of missed changes that are in flight from one group.
     /// A poll waits for new changes only after it has found none, and outside the window.
     pub(super) async fn poll_in_window(self: &Arc<Self>, poll: &Poll) -> PollResult {
-        let group = self.cache.view().owner(&poll.position()).map(|route| route.group);
-        let bytes =
-            if poll.query == Query::Start { EMPTY_REPLY_BYTES } else { WatchLimits::default().reply_bytes as usize };
-        let window = self.watches.windows.reserve(group, bytes).await;
+        let window = self.poll_window(poll).await;
         let reply = self.poll(&Poll { wait_ms: 0, ..poll.clone() }).await?;
         drop(window);
         let batch = reply.as_ref().and_then(|reply| reply.batch.as_ref());
@@ -115,7 +130,7 @@ impl PollWork<'_> {
 }
 
 impl Work for PollWork<'_> {
-    type Output = PollResult;
+    type Output = Result<PollReply, WatchFailure>;
 
     fn body(&self) -> ClientBody {
         ClientBody::Watch { poll: Box::new(Poll { wait_ms: self.wait_ms(), ..self.poll.clone() }) }
@@ -131,11 +146,11 @@ impl Work for PollWork<'_> {
         true
     }
 
-    fn ended(&mut self, ended: AttemptResult) -> NextStep<PollResult> {
+    fn ended(&mut self, ended: AttemptResult) -> NextStep<Self::Output> {
         match ended {
             // The copy keeps events from pinning the connection's receive buffer.
             AttemptResult::Reply(ReplyBody::Watched { reply }) => {
-                NextStep::Done(Ok(Some(PollReply::from_all(reply.to_bytes()).unwrap_or(*reply))))
+                NextStep::Done(Ok(PollReply::from_all(reply.to_bytes()).unwrap_or(*reply)))
             }
             AttemptResult::Reply(ReplyBody::Txn { outcome: TxnOutcome::Unsupported, .. }) => {
                 NextStep::Done(Err(WatchFailure::Unsupported))
@@ -145,7 +160,7 @@ impl Work for PollWork<'_> {
         }
     }
 
-    fn unsupported(&self) -> Option<PollResult> {
+    fn unsupported(&self) -> Option<Self::Output> {
         Some(Err(WatchFailure::Unsupported))
     }
 

@@ -5,6 +5,7 @@
 mod locks;
 mod node;
 mod permits;
+mod ranges;
 mod session_list;
 mod sessions;
 mod watches;

@@ -95,7 +95,10 @@ impl<V> Cuts<V> {
                 let time_ms = (entry.clock.revision.0 / 1_000).saturating_sub(age_ms);
                 self.backup = Some(BackupRecord { time_ms, keys, bytes });
             }
-            CutAction::Hold { .. } | CutAction::RaiseFloor { .. } | CutAction::Check { .. } => {}
+            CutAction::Hold { .. }
+            | CutAction::RaiseFloor { .. }
+            | CutAction::RaiseRevision { .. }
+            | CutAction::Check { .. } => {}
         }
         None
     }

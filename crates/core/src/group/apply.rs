@@ -19,6 +19,7 @@ use crate::codec::{Decode, Encode};
 use crate::command::{
     Command, CommandOutcome, LaneUse, MAX_BATCH_OPERATIONS, MAX_IDEMPOTENCY_KEY_BYTES, Operation, Outcome,
 };
+use crate::cut::CutCommand;
 use crate::entry::{Entry, EntryKind};
 use crate::ops::transitions::RangeChange;
 use crate::ops::{Begin, Decide, OperationId, Prepare, Recover, Resolve, Split};
@@ -156,6 +157,10 @@ impl<S: Store> ApplyContext<'_, S> {
     }
 
     fn command(&mut self, bytes: Bytes) -> Result<CommandOutcome, StoreError> {
+        if CutCommand::is_batched(&bytes) {
+            let command = CutCommand::from_all(bytes).ok().filter(CutCommand::is_well_formed);
+            return Ok(command.map_or(Outcome::Malformed.into(), |command| self.cut_command(&command)));
+        }
         if TxnCommand::is_encoded_in(&bytes) {
             return self.txn_command(bytes);
         }

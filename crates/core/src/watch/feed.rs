@@ -6,7 +6,7 @@
 
 mod history;
 
-use super::{Change, ChangeKind, Span};
+use super::{Change, ChangeKind, MIN_RETENTION, Span};
 use crate::attributes::Attributes;
 use crate::planted::{self, Bug, OrBug};
 use crate::ring::{HASH_BYTES, Key, KeyRange, Position};
@@ -18,6 +18,9 @@ use std::ops::Bound;
 
 /// The memory size of a feed's boundaries at which new subscriptions extend to the enclosing segments instead.
 const MAX_BOUNDARY_BYTES: usize = 4 << 20;
+
+/// The memory size of a feed's boundaries at which range reads no longer subscribe. The rest is reserved for watches.
+const MAX_READER_BOUNDARY_BYTES: usize = MAX_BOUNDARY_BYTES / 8;
 
 /// The approximate memory size of a segment, or of a record beyond its [`Change`], excluding the position.
 const OVERHEAD_BYTES: usize = 96;
@@ -62,6 +65,14 @@ pub(crate) enum Fill {
     Running,
     #[default]
     Done,
+    /// Only range reads have subscribed, which need no older changes. The first watch starts the backfill.
+    Deferred,
+}
+
+impl Fill {
+    const fn is_idle(self) -> bool {
+        matches!(self, Self::Done | Self::Deferred)
+    }
 }
 
 #[derive(Clone, Copy, Default, Debug)]
@@ -141,14 +152,21 @@ impl Feed {
         }
         self.cut(&Position::first(), Instant(0));
         for (start, segment) in self.segments.range_mut::<[u8], _>((Bound::Unbounded, upper(to))).rev() {
-            if segment.floor.is_none() {
-                (segment.floor, segment.fill) = (Some(revision), fill);
+            if segment.floor.is_none() || segment.fill == Fill::Deferred {
+                (segment.floor, segment.fill) = (segment.floor.or(Some(revision)), fill);
                 self.has_new_segments |= fill == Fill::New;
             }
             segment.until = segment.until.max(until);
             if *start <= from.0 {
                 break;
             }
+        }
+    }
+
+    /// Records the changes of a span that has been read, in case a long poll follows.
+    pub(crate) fn subscribe_reader(&mut self, span: &Span, revision: Version, now: Instant) {
+        if self.boundary_bytes < MAX_READER_BOUNDARY_BYTES {
+            self.subscribe(span, revision, now.after(MIN_RETENTION), Fill::Deferred);
         }
     }
 
@@ -180,12 +198,12 @@ impl Feed {
     pub(crate) fn expire(&mut self, now: Instant) {
         let (mut kept, mut has_ended) = (Vec::<(Bytes, Segment)>::new(), false);
         for (start, mut segment) in std::mem::take(&mut self.segments) {
-            has_ended |= segment.fill == Fill::Done && segment.end() <= now && segment.floor.take().is_some();
+            has_ended |= segment.fill.is_idle() && segment.end() <= now && segment.floor.take().is_some();
             let last = kept.last_mut().map(|(_, last)| last).filter(|last| last.floor.is_some());
             match (last, segment.floor) {
                 (None, None) => {}
                 (Some(last), Some(_))
-                    if segment.boundary_until <= now && [last.fill, segment.fill] == [Fill::Done; 2] =>
+                    if segment.boundary_until <= now && last.fill == segment.fill && last.fill.is_idle() =>
                 {
                     (last.floor, last.until) = (last.floor.max(segment.floor), last.until.max(segment.until));
                     last.presumed_until = last.presumed_until.max(segment.presumed_until);

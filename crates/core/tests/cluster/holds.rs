@@ -9,7 +9,7 @@ use scatter_core::effects::{Refused, Reply};
 use scatter_core::entry::DiskSpace;
 use scatter_core::ops::admin::AdminOperation;
 use scatter_core::ring::Position;
-use scatter_core::types::{FeatureLevel, RequestId};
+use scatter_core::types::{FeatureLevel, RequestId, Version};
 use scatter_core::{Config, Input, ReadMode};
 
 /// The time in which a leader decides a few entries.
@@ -102,6 +102,16 @@ fn writes_wait_for_the_pin_and_every_member_keeps_a_view() {
     assert_eq!(cluster.open_cuts(), [1; 3]);
     cluster.execute(CutAction::Free { id: id(1) }).unwrap();
     assert_eq!(cluster.open_cuts(), [0; 3]);
+}
+
+#[test]
+fn range_read_does_not_interrupt_a_cut() {
+    let mut cluster = cluster_with(|config| config.feature_level = FeatureLevel::INTEGRITY);
+    let (mark, to) = (cluster.hold(id(1), 2_000), Version(1 << 60));
+    cluster.submit(CutAction::RaiseRevision { to });
+    cluster.run(ROUND_MS);
+    assert!(cluster.pin(id(1), mark));
+    assert_eq!(cluster.hold(id(2), 1).revision, to);
 }
 
 #[test]

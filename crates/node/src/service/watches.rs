@@ -7,7 +7,6 @@ use crate::request_trace::Step;
 use crate::storage::rocks::RocksView;
 use scatter_core::codec::{Decode as _, Encode as _};
 use scatter_core::serving::{Listing, Served};
-use scatter_core::types::FeatureLevel;
 use scatter_core::watch::{Poll, PollReply};
 use scatter_wire::{Refusal, ReplyBody};
 use tokio::sync::oneshot;
@@ -43,7 +42,7 @@ impl NodeService {
         waiter.record_step(Step::Submitted);
         let position = poll.position();
         let replica = if poll.confirm {
-            self.supporting_leader(&position, FeatureLevel::SESSIONS).await
+            self.supporting_leader(&position, poll.level()).await
         } else {
             self.owner_at(&position)
         }?;

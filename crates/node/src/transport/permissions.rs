@@ -10,6 +10,7 @@ use scatter_core::ring::Key;
 use scatter_core::scan::Scan;
 use scatter_core::session::SessionCommand;
 use scatter_core::txn::{Commit, Prepare, ReadPart, Step, TxnCommand, TxnRequest};
+use scatter_core::types::Version;
 use scatter_core::wait::{Ask, Until};
 use scatter_core::watch::{Poll, Subscription};
 use scatter_wire::{AdminRequest, ClientBody, ClientRequest, Traced};
@@ -54,6 +55,13 @@ fn needs<E>(body: &ClientBody, need: &mut impl FnMut(Permission<'_>) -> Result<(
         }
         ClientBody::Cut { command } => match command.action {
             CutAction::RaiseFloor { .. } => need(Permission::Restore),
+            // Only a range of several partitions includes positions that are not keys.
+            CutAction::RaiseRevision { to } => match (command.at.key(), is_far_ahead(to)) {
+                (Some(key), false) => need(Permission::Read(key.bytes())),
+                (Some(key), true) => need(Permission::Write(key.bytes())),
+                (None, false) => need(Permission::List(Keys::All)),
+                (None, true) => need(Permission::WriteRange(Keys::All)),
+            },
             CutAction::RecordBackup { .. } => need(Permission::Backup),
             CutAction::Check { step: CheckStep::Start } => need(Permission::AdminOperation(AdminOperation::Check)),
             CutAction::Check { step: CheckStep::Report { .. } } => need(Permission::Node),
@@ -85,7 +93,7 @@ fn needs<E>(body: &ClientBody, need: &mut impl FnMut(Permission<'_>) -> Result<(
             let Subscription { group: _, scan } = &**subscription;
             watch_needs(scan, need)
         }
-        // A listing reveals session IDs, and an ID suffices to end its session and so to delete that session's keys.
+        // A listing reveals the sessions of all users.
         ClientBody::Sessions { list: _ } => need(Permission::WriteRange(Keys::All)),
         ClientBody::WatchHistory { request: _ } => need(Permission::Node),
         ClientBody::Wait { ask: Ask { waiter: _, key, until, ticket: _, patience_ms: _ } } => match until {
@@ -104,7 +112,7 @@ fn watch_needs<E>(scan: &Scan, need: &mut impl FnMut(Permission<'_>) -> Result<(
 
 fn session_needs<E>(command: &SessionCommand, need: &mut impl FnMut(Permission<'_>) -> Result<(), E>) -> Result<(), E> {
     match command {
-        // A session's ID contains a random number, so a client cannot name the session of another client.
+        // Reads reveal session IDs, so the service also hides a session that has keys which the client may not write.
         SessionCommand::Create { nonce: _, owner: _, ttl_ms: _ }
         | SessionCommand::KeepAlive { sessions: _ }
         | SessionCommand::End { session: _ }
@@ -116,9 +124,13 @@ fn session_needs<E>(command: &SessionCommand, need: &mut impl FnMut(Permission<'
     }
 }
 
+fn is_far_ahead(revision: Version) -> bool {
+    revision.0.saturating_sub(crate::clock::now().wall.0) > MAX_READER_LEAD_MICROS
+}
+
 fn txn_command_needs<E>(command: &TxnCommand, need: &mut impl FnMut(Permission<'_>) -> Result<(), E>) -> Result<(), E> {
     // Raising a group's revision and storing an idempotency record affect other clients, so they count as writes.
-    let is_far_ahead = command.highest_revision().0.saturating_sub(crate::clock::now().wall.0) > MAX_READER_LEAD_MICROS;
+    let is_far_ahead = is_far_ahead(command.highest_revision());
     match command {
         TxnCommand::Prepare { prepare: Prepare { id: _, anchor, timeout_ms: _, part } } => {
             if is_far_ahead {
@@ -187,7 +199,7 @@ mod tests {
     use super::*;
     use scatter_core::command::Idempotency;
     use scatter_core::txn::{Action, Part, Transaction, TxnId, Vote};
-    use scatter_core::types::{ClientId, Version};
+    use scatter_core::types::ClientId;
 
     #[test]
     fn idempotency_records_and_future_revisions_need_a_writable_key() {

@@ -27,6 +27,9 @@ pub const MAX_FLOOR: Version = MAX_CLOCK;
 /// The first byte of an encoded [`CutCommand`]. The other types of commands begin with lower bytes.
 const COMMAND_TAG: u8 = 64;
 
+/// The first byte of a [`CutCommand`] that the leader queues and batches like a write.
+const BATCHED_TAG: u8 = 65;
+
 /// The ID of a cut. Its text form has 18 hexadecimal digits.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct CutId {
@@ -140,6 +143,12 @@ pub enum CutAction {
         /// The step.
         step: CheckStep,
     },
+    /// Like [`Self::RaiseFloor`], for [range reads](crate::range). It is queued and batched like a write, so readers
+    /// can neither overtake writers nor interrupt a cut.
+    RaiseRevision {
+        /// The lowest revision afterwards.
+        to: Version,
+    },
 }
 
 codec_enum!(CutAction {
@@ -151,17 +160,22 @@ codec_enum!(CutAction {
     6 => RaiseFloor { above },
     7 => RecordBackup { age_ms, keys, bytes },
     8 => Check { step },
+    9 => RaiseRevision { to },
 });
 
 impl CutAction {
     /// Returns the feature level that the action needs.
     #[must_use]
     pub const fn level(&self) -> FeatureLevel {
-        if matches!(self, Self::Check { .. }) { FeatureLevel::INTEGRITY } else { FeatureLevel::CUTS }
+        if matches!(self, Self::Check { .. } | Self::RaiseRevision { .. }) {
+            FeatureLevel::INTEGRITY
+        } else {
+            FeatureLevel::CUTS
+        }
     }
 }
 
-/// A logged command of the cut protocol. It is always the only command of its entry.
+/// A logged command of the cut protocol. It has an entry of its own, except for [`CutAction::RaiseRevision`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct CutCommand {
     /// The position whose owner must apply the command.
@@ -171,10 +185,20 @@ pub struct CutCommand {
 }
 
 impl CutCommand {
-    /// Returns true if an encoded command has this type.
+    /// Returns true if an encoded command has this type, and needs an entry of its own.
     #[must_use]
     pub fn is_encoded_in(command: &[u8]) -> bool {
         command.first() == Some(&COMMAND_TAG)
+    }
+
+    /// Returns true if an encoded command has this type, and may share an entry.
+    #[must_use]
+    pub fn is_batched(command: &[u8]) -> bool {
+        command.first() == Some(&BATCHED_TAG)
+    }
+
+    const fn tag(&self) -> u8 {
+        if matches!(self.action, CutAction::RaiseRevision { .. }) { BATCHED_TAG } else { COMMAND_TAG }
     }
 
     /// Returns true if the command respects all limits.
@@ -188,7 +212,7 @@ impl CutCommand {
                     decisions.len() <= MAX_CUT_TRANSACTIONS && fits(*ttl_ms, MAX_CUT_TTL)
                 }
                 CutAction::Renew { ttl_ms, .. } => fits(*ttl_ms, MAX_CUT_TTL),
-                CutAction::RaiseFloor { above } => *above <= MAX_FLOOR,
+                CutAction::RaiseFloor { above } | CutAction::RaiseRevision { to: above } => *above <= MAX_FLOOR,
                 CutAction::Probe { .. }
                 | CutAction::Free { .. }
                 | CutAction::RecordBackup { .. }
@@ -199,7 +223,7 @@ impl CutCommand {
 
 impl Encode for CutCommand {
     fn encode(&self, out: &mut BytesMut) {
-        COMMAND_TAG.encode(out);
+        self.tag().encode(out);
         self.at.encode(out);
         self.action.encode(out);
     }
@@ -208,7 +232,10 @@ impl Encode for CutCommand {
 impl Decode for CutCommand {
     fn decode(from: &mut Bytes) -> Result<Self, DecodeError> {
         match u8::decode(from)? {
-            COMMAND_TAG => Ok(Self { at: Decode::decode(from)?, action: Decode::decode(from)? }),
+            tag @ (COMMAND_TAG | BATCHED_TAG) => {
+                let command = Self { at: Decode::decode(from)?, action: Decode::decode(from)? };
+                (command.tag() == tag).then_some(command).ok_or(DecodeError::Invalid("the tag of a cut command"))
+            }
             tag => Err(DecodeError::Tag { what: "CutCommand", tag: tag.into() }),
         }
     }

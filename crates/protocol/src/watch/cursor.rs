@@ -94,13 +94,13 @@ impl Cursor {
     }
 
     /// Returns this cursor with at least `revision` in a non-empty span.
-    pub(super) fn raised(&self, (from, to): Span, revision: Version) -> Self {
+    pub(crate) fn raised(&self, (from, to): Span, revision: Version) -> Self {
         let marks = [(Position::first(), None), (from, Some(revision))].into_iter().chain(to.map(|to| (to, None)));
         self.joined(&Self { marks: marks.collect() })
     }
 
     /// Returns the cursor that has the higher of the two revisions at every position.
-    pub(super) fn joined(&self, other: &Self) -> Self {
+    pub(crate) fn joined(&self, other: &Self) -> Self {
         self.combined(other, &Position::first(), |_, own, other| own.max(other))
     }
 

@@ -1,10 +1,10 @@
 //! The requests of the watch protocol, and their replies.
 
-use super::{Change, Cursor, MAX_GROUPS};
+use super::{Change, Cursor, MAX_GROUPS, is_before};
 use crate::attributes::{AttributeList, Attributes};
 use crate::ring::Position;
 use crate::scan::Scan;
-use crate::types::{GroupId, Version};
+use crate::types::{FeatureLevel, GroupId, Version};
 use crate::{codec_enum, codec_struct};
 use std::time::Duration;
 
@@ -53,6 +53,11 @@ impl WatchSpec {
     pub const fn keys_only(&self) -> bool {
         self.keys_only
     }
+
+    /// Returns an upper bound from a reply, or `None` if it includes the rest of the watched range.
+    pub(crate) fn inner_bound(&self, to: Option<Position>) -> Option<Position> {
+        to.filter(|to| is_before(to, self.scan.span().1.as_ref())).map(|to| to.detached())
+    }
 }
 
 /// The subject of a [`Poll`].
@@ -67,9 +72,14 @@ pub enum Query {
         /// The cursor.
         after: Cursor,
     },
+    /// A step of a [range read](crate::range). The replica subscribes only briefly, and only if that is cheap.
+    Read {
+        /// True for the reply to [`Self::List`], and false for the reply to [`Self::Start`].
+        rows: bool,
+    },
 }
 
-codec_enum!(Query { 1 => Start, 2 => List, 3 => Changes { after } });
+codec_enum!(Query { 1 => Start, 2 => List, 3 => Changes { after }, 4 => Read { rows } });
 
 /// A request to the leader of the group that owns [`Poll::position`]. It also subscribes that replica to the keys.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -89,6 +99,12 @@ pub struct Poll {
 codec_struct!(Poll { scan, keys_only, query, confirm, wait_ms });
 
 impl Poll {
+    /// Returns the feature level that the poll needs.
+    #[must_use]
+    pub const fn level(&self) -> FeatureLevel {
+        if matches!(self.query, Query::Read { .. }) { FeatureLevel::INTEGRITY } else { FeatureLevel::SESSIONS }
+    }
+
     /// Returns the position whose owner serves the poll.
     #[must_use]
     pub fn position(&self) -> Position {

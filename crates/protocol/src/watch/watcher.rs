@@ -164,11 +164,11 @@ impl Watcher {
             return Ok(());
         };
         let from = sent.from.clone().or_bug(Bug::PageAdvancesEarlierKeys, || self.stripes[at].from.clone());
-        self.cursor = Arc::new(self.cursor.raised((from, self.inner_bound(to)), through));
+        self.cursor = Arc::new(self.cursor.raised((from, self.spec.inner_bound(to)), through));
         if !changes.is_empty() {
             self.events.push(Event::new(EventKind::Changes, changes, self.cursor.clone()).with_attributes(attributes));
         }
-        let has_grown = self.follow_boundary(at, self.inner_bound(reply.group_end.clone()))?;
+        let has_grown = self.follow_boundary(at, self.spec.inner_bound(reply.group_end.clone()))?;
         self.subscribe(at, reply.group, now);
         if !has_grown && sent.from == self.stripes[at].from && self.unlisted(at).is_none() {
             self.stripes[at].on_advanced(&sent, &reply, through, now);
@@ -256,11 +256,6 @@ impl Watcher {
     /// Returns the first position of a stripe that has not been listed.
     fn unlisted(&self, at: usize) -> Option<&Position> {
         self.cursor.unlisted().filter(|_| at + 1 == self.stripes.len())
-    }
-
-    /// Returns an upper bound from a reply, or `None` if it includes the rest of the watched range.
-    fn inner_bound(&self, to: Option<Position>) -> Option<Position> {
-        to.filter(|to| is_before(to, self.spec.scan().span().1.as_ref())).map(|to| to.detached())
     }
 }
 

@@ -1,4 +1,4 @@
-//! Computes the outcomes of cut commands. Only `RaiseFloor` changes the replicated state.
+//! Computes the outcomes of cut commands. Only `RaiseFloor` and `RaiseRevision` change the replicated state.
 
 use crate::command::{CommandOutcome, Outcome};
 use crate::cut::{CutAction, CutCommand, CutOutcome, GroupMark, MAX_CUT_TRANSACTIONS};
@@ -20,7 +20,7 @@ impl<S: Store> ApplyContext<'_, S> {
             // The other groups are paused, so the coordinator must not spend time on finding the position's new owner.
             (CutAction::Hold { .. } | CutAction::Pin { .. }, _) => CutOutcome::Changed,
             (_, None) => return Outcome::NotOwner.into(),
-            (CutAction::RaiseFloor { above }, Some(mark)) => {
+            (CutAction::RaiseFloor { above } | CutAction::RaiseRevision { to: above }, Some(mark)) => {
                 self.state.revision = mark.revision.max(*above).or_bug(Bug::FloorIgnored, || mark.revision);
                 CutOutcome::Done { mark }
             }

@@ -98,15 +98,19 @@ pub(super) fn serve<S: Store>(
     let (group, head, log_time) = (state.group, state.revision, state.log_time);
     let group_end = state.served_until(&from).filter(|_| state.has_sessions()).ok_or(PollError::NotServed)?;
     let scan = poll.scan.clipped((from, group_end.clone().or_bug(Bug::PollPassesGroupEnd, || None)));
-    let fill = initial_fill(machine, limits);
-    machine.feed.subscribe(&scan.span(), head, now.after(limits.retention), fill);
+    if matches!(poll.query, Query::Read { .. }) {
+        machine.feed.subscribe_reader(&scan.span(), head, now);
+    } else {
+        let fill = initial_fill(machine, limits);
+        machine.feed.subscribe(&scan.span(), head, now.after(limits.retention), fill);
+    }
     let is_short = u128::from(poll.wait_ms) <= SHORT_WAIT.as_millis();
     let oldest_intent = if is_short { machine.transactions().oldest_exclusive_intent(&scan) } else { Some(Version(0)) };
     let reply = PollReply { group, group_end, head, oldest_intent, batch: None };
     let batch = match &poll.query {
-        Query::Start => Some(Batch::new(scan.span().1, head, Vec::new())),
+        Query::Start | Query::Read { rows: false } => Some(Batch::new(scan.span().1, head, Vec::new())),
         Query::Changes { after } => read_changes(&machine.feed, &scan, after, head, poll.keys_only, limits.reply_bytes),
-        Query::List => {
+        Query::List | Query::Read { rows: true } => {
             let limits = PageLimits { bytes: limits.reply_bytes, keys_only: poll.keys_only, ..PageLimits::default() };
             let (view, tablets) = (machine.store().view(), machine.readable_tablets());
             return Ok(Served::Listing(Listing { view, tablets, scan, limits, log_time, reply }));

@@ -17,7 +17,7 @@ use std::time::Duration;
 impl Feed {
     /// Returns true if a backfill may still lower a floor in a non-empty span.
     pub(crate) fn is_filling(&self, span: &Span) -> bool {
-        self.parts(span).any(|(_, segment)| segment.fill != Fill::Done)
+        self.parts(span).any(|(_, segment)| !segment.fill.is_idle())
     }
 
     /// Selects the segments of a round: the new ones, and optionally the presumed ones. Returns true if it has selected

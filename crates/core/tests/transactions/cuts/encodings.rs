@@ -56,6 +56,7 @@ fn layouts_are_stable() {
     ] {
         pin(CutCommand { at: position("p"), action }, &format!("64 'p {}", expand(text)));
     }
+    pin(CutCommand { at: position("p"), action: CutAction::RaiseRevision { to: Version(7) } }, "65 'p 9 7:8");
     let committed = vec![(ATTEMPT, DECISION.unwrap())];
     for (outcome, text) in [
         (CutOutcome::Done { mark: mark() }, "64 MARK"),

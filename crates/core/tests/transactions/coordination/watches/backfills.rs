@@ -131,3 +131,16 @@ fn attributes_stay_with_their_changes_in_backfills_parts_and_shared_feeds() {
     let Next::Event(rest) = feed.next(&mut feed.join(&Cursor::uniform(first).into()).unwrap()) else { panic!() };
     assert_eq!([0, 1, 2].map(|at| rest.attributes(at).meta()), ["", "c", "d"].map(str::as_bytes));
 }
+
+#[test]
+fn range_read_leaves_the_backfill_to_the_first_watch() {
+    let [mut other, mut own] = replicas();
+    let mut reader = Reader::live(&mut other, Scan::key(&key(1)));
+    count([&mut other, &mut own], &[1]);
+    crate::transactions::coordination::ranges::index(&mut own, Scan::key(&key(1)));
+    assert!(own.watches.take_fetches().is_empty());
+    reader.resume(&mut own);
+    reader.step(&mut own).unwrap();
+    copy(&other, &mut own);
+    assert_eq!(reader.read(&mut own), ["1", "live"]);
+}

@@ -72,7 +72,9 @@ fn requests_for_key(name: &str) -> Vec<ClientBody> {
     let trace = Trace { id: TraceId::new("a".into()).expect("an id"), span: None, times: false };
     let transactional = txn_requests_for_key(&key, &open);
     let watches = [Scan::key(&key), Scan::prefix(name.to_owned()).expect("a scan")].map(watch_requests).concat();
+    let raise = CutCommand { at: key.position(), action: CutAction::RaiseRevision { to: Version(1) } };
     let plain = vec![
+        ClientBody::Cut { command: Box::new(raise) },
         session_body(SessionCommand::bind(session(), vec![open.clone(), key.clone()])),
         ClientBody::Traced { request: Box::new(Traced { trace, body: read.clone() }) },
         read,
@@ -256,6 +258,8 @@ fn node_authorizes_requests_by_certificate() {
         (watch_requests(Scan::all()), &["archiver", "powerful"]),
         (requests_for_writers(), &["edge", "powerful"]),
         (vec![ClientBody::Sessions { list }], &["powerful"]),
+        (vec![cut_body(CutAction::RaiseRevision { to: Version(1) })], &["archiver", "powerful"]),
+        (vec![cut_body(CutAction::RaiseRevision { to: Version(u64::MAX) })], &["powerful"]),
     ] {
         for stem in ["archiver", "restorer", "powerful", "edge", "admin", "gateway"] {
             let (replies, allowed) = (send(stem, requests.clone()), stem == "gateway" || users.contains(&stem));

@@ -1,0 +1,134 @@
+//! Drives [`RangeRead`] over the network.
+//!
+//! Each range has one read in progress, and the callers that arrive meanwhile share the next. They cannot use the
+//! running read, because it can miss a write that was acknowledged before they arrived.
+
+use super::{MAX_SNAPSHOT_BYTES, RangeError, Snapshot, TIMED_OUT};
+use crate::client::Client;
+use crate::limits::InFlightPermit;
+use crate::shared::Shared;
+use crate::watch::WatchSpec;
+use parking_lot::Mutex;
+use scatter_protocol::cut::CutOutcome;
+use scatter_protocol::range::{RangeCall, RangeLimit, RangeRead};
+use std::collections::hash_map::{Entry, HashMap};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+use tokio::sync::{Semaphore, watch};
+use tokio::time::Instant;
+
+/// The maximum size of a client's snapshots in progress, beyond [`SMALL_SNAPSHOT_BYTES`] each.
+const MAX_PENDING_BYTES: usize = 8 * MAX_SNAPSHOT_BYTES;
+
+/// Large snapshots cannot take the memory that those up to this size need.
+const SMALL_SNAPSHOT_BYTES: usize = 64 << 10;
+
+/// How long a caller waits beyond its deadline to learn why the read has timed out.
+const REPORT_GRACE: Duration = Duration::from_millis(10);
+
+type ReadResult = Result<Arc<Snapshot>, RangeError>;
+
+/// A range, and whether its rows are wanted.
+type Subject = (WatchSpec, bool);
+
+/// The range reads of one client. The limit on requests in flight bounds their number.
+#[derive(Debug)]
+pub(crate) struct Reads {
+    queues: Mutex<HashMap<Subject, Queue>>,
+    memory: Semaphore,
+}
+
+impl Default for Reads {
+    fn default() -> Self {
+        Self { queues: Mutex::default(), memory: Semaphore::new(MAX_PENDING_BYTES) }
+    }
+}
+
+/// The callers that wait for the next read of a range.
+#[derive(Debug)]
+struct Queue {
+    result: watch::Sender<Option<ReadResult>>,
+    deadline: Instant,
+    /// True if writes have prolonged a read since the last success.
+    is_contended: Arc<AtomicBool>,
+    _permit: InFlightPermit,
+}
+
+impl Client {
+    pub(super) async fn read_range(&self, spec: WatchSpec, wants_rows: bool, timeout: Option<Duration>) -> ReadResult {
+        let deadline = self.deadline(timeout);
+        let (mut result, is_contended) = {
+            let mut queues = self.shared.range_reads.queues.lock();
+            let queue = match queues.entry((spec, wants_rows)) {
+                Entry::Occupied(entry) => entry.into_mut(),
+                Entry::Vacant(entry) => {
+                    let _permit = self.admit_read().map_err(|error| RangeError::Failed { reason: error.reason })?;
+                    tokio::spawn(serve(Arc::clone(&self.shared), entry.key().clone()));
+                    entry.insert(Queue { result: Default::default(), deadline, is_contended: Arc::default(), _permit })
+                }
+            };
+            queue.deadline = queue.deadline.max(deadline);
+            (queue.result.subscribe(), Arc::clone(&queue.is_contended))
+        };
+        let _ = tokio::time::timeout_at(deadline + REPORT_GRACE, result.changed()).await;
+        match result.borrow().clone().unwrap_or(Err(TIMED_OUT)) {
+            Err(TIMED_OUT) if is_contended.load(Ordering::Relaxed) => Err(RangeError::Contended),
+            result => result,
+        }
+    }
+}
+
+/// Reads a range until no caller waits for it.
+async fn serve(shared: Arc<Shared>, subject: Subject) {
+    loop {
+        let (callers, deadline, is_contended) = {
+            let mut queues = shared.range_reads.queues.lock();
+            let Some(queue) = queues.get_mut(&subject).filter(|queue| !queue.result.is_closed()) else {
+                return drop(queues.remove(&subject));
+            };
+            (std::mem::take(&mut queue.result), queue.deadline, Arc::clone(&queue.is_contended))
+        };
+        let read = RangeRead::new(subject.0.clone(), subject.1);
+        tokio::select! {
+            result = run(&shared, read, deadline, &is_contended) => drop(callers.send(Some(result))),
+            () = callers.closed() => {}
+        }
+    }
+}
+
+async fn run(shared: &Arc<Shared>, mut read: RangeRead, deadline: Instant, is_contended: &AtomicBool) -> ReadResult {
+    let failed = |reason| RangeError::Failed { reason };
+    let reserve = |bytes| shared.range_reads.memory.try_acquire_many(bytes as u32).map_err(|_| shared.shed_range());
+    let mut memory = reserve(0)?;
+    loop {
+        let (poll, delay) = match read.call() {
+            RangeCall::Poll(poll, delay) => (poll, delay),
+            RangeCall::Raise(command) => {
+                if shared.send_cut_command(&command, deadline).await.map_err(failed)? == CutOutcome::Unsupported {
+                    return Err(RangeError::Unsupported);
+                }
+                read.on_raised();
+                continue;
+            }
+        };
+        if Instant::now() + delay >= deadline {
+            return Err(TIMED_OUT);
+        }
+        if !delay.is_zero() {
+            tokio::time::sleep(delay).await;
+        }
+        let _window = shared.poll_window(&poll).await;
+        match read.on_reply(shared.poll_until(&poll, deadline).await?) {
+            Ok(None) => _ = is_contended.fetch_or(read.is_contended(), Ordering::Relaxed),
+            Ok(Some(snapshot)) => {
+                is_contended.store(false, Ordering::Relaxed);
+                return Ok(Arc::new(snapshot));
+            }
+            Err(RangeLimit::Bytes) => return Err(RangeError::TooLarge { limit: MAX_SNAPSHOT_BYTES }),
+            Err(RangeLimit::Groups) => return Err(RangeError::TooManyGroups),
+        }
+        // Waiting for memory while holding some could deadlock.
+        memory.merge(reserve(read.bytes().saturating_sub(SMALL_SNAPSHOT_BYTES + memory.num_permits()))?);
+    }
+}

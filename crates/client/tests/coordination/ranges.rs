@@ -1,0 +1,73 @@
+//! The failures and the resources of snapshots and of long polls on ranges.
+
+use super::node::Fault;
+use super::*;
+use futures::stream::FuturesUnordered;
+use scatter_client::Reason;
+use scatter_client::range::RangeError;
+use scatter_client::txn::{Op, Txn};
+use scatter_protocol::codec::Decode as _;
+use scatter_protocol::txn::{TxnCommand, TxnRequest};
+use scatter_wire::{ClientBody, Refusal};
+
+fn prefix() -> Scan {
+    Scan::prefix("k/").unwrap()
+}
+
+#[tokio::test(start_paused = true)]
+async fn unresolved_transaction_and_full_disk_are_reported() {
+    let (node, client) = start().await;
+    node.split(key("k/1").position());
+    put(&client, "k/1", "ahead").await;
+    node.inject(|_, body| matches!(body, ClientBody::Cut { .. }).then_some(Fault::Reject(Refusal::DiskFull)));
+    assert_eq!(client.range_index(&prefix(), None).await, Err(RangeError::Failed { reason: Reason::DiskFull }));
+    node.inject(|_, body| {
+        let ClientBody::Txn { request: TxnRequest::Command { command, .. } } = body else { return None };
+        let resolves = matches!(TxnCommand::from_all(command.clone()), Ok(TxnCommand::Resolve { .. }));
+        resolves.then_some(Fault::Hang)
+    });
+    client.commit(Txn::new().then([Op::put(&key("k/0"), "a"), Op::put(&key("k/1"), "a")])).await.unwrap();
+    let read = async |seconds| client.snapshot(&prefix(), false, Some(Duration::from_secs(seconds))).await.err();
+    assert_eq!(futures::future::join_all([1, 3].map(read)).await, vec![Some(RangeError::Contended); 2]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn large_snapshots_share_bounded_memory_and_spare_small_ones() {
+    let (node, client) = start().await;
+    for at in 0..30 {
+        put(&client, &format!("k/{at}"), vec![0; 1 << 20]).await;
+    }
+    let stalled = node.split(key("k/a").position());
+    let client = &node.new_client().await;
+    node.inject(move |group, _| (group == stalled).then_some(Fault::Hang));
+    let read = |end: String| async move {
+        let scan = Scan::between(None, Some(end.as_bytes())).unwrap();
+        client.snapshot(&scan, false, Some(HOUR)).await.map(|snapshot| snapshot.rows.len())
+    };
+    let mut reads = FuturesUnordered::from_iter((0..9).map(|at| read(format!("k/z{at}"))));
+    assert!(matches!(reads.next().await, Some(Err(RangeError::Failed { reason: Reason::Overloaded { .. } }))));
+    assert_eq!((within(1, reads.next()).await, read("k/0".into()).await), (None, Ok(0)));
+    drop(reads);
+    assert_eq!(read("k/a".into()).await, Ok(30));
+}
+
+#[tokio::test(start_paused = true)]
+async fn watch_ends_with_its_waiters_and_an_outage_is_not_a_timeout() {
+    let ((node, client), scan) = (start().await, prefix());
+    let index = client.range_index(&scan, None).await.unwrap();
+    let waits = (0..1_000).map(|_| client.range_changed(&scan, index, Duration::from_secs(5)));
+    assert_eq!(futures::future::join_all(waits).await, vec![Ok(false); 1_000]);
+    pass(60).await;
+    assert!(node.take_count(|body| matches!(body, ClientBody::Watch { .. })) < 10);
+    assert_eq!(node.state().watches.polls(), 0);
+    node.inject(|_, _| Some(Fault::Hang));
+    let failed = client.range_changed(&scan, index, Duration::ZERO).await;
+    assert_eq!(failed, Err(RangeError::Failed { reason: Reason::Deadline }));
+}
+
+#[tokio::test]
+async fn previous_release_does_not_support_snapshots() {
+    let cluster = crate::fake::Cluster::start(1).await;
+    cluster.wire_version.store(7, Ordering::Relaxed);
+    assert_eq!(client_of(&cluster).snapshot(&prefix(), false, None).await, Err(RangeError::Unsupported));
+}

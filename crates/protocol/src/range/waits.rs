@@ -1,0 +1,127 @@
+//! Decides all long polls of one range from one shared watch, whatever their indexes are.
+//!
+//! A new waiter needs a *check*: a short watch that ends at `Live`. It finds the changes that the shared watch began
+//! too late for, or has yet to deliver. The waiters that arrive during one check share the next.
+
+use crate::types::Version;
+use crate::watch::{Cursor, Event, EventKind, Start};
+
+/// One long poll.
+#[derive(Clone, Copy, Debug)]
+pub struct Waiter {
+    index: Version,
+    /// The number of checks that began before the waiter arrived.
+    arrival: u64,
+}
+
+/// The state of a [`Waiter`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Verdict {
+    /// The range has changed since the index, or the index cannot be continued.
+    Changed,
+    /// The range was unchanged when the waiter arrived, and the shared watch will deliver the next change.
+    Unchanged,
+    /// The waiter needs [`RangeWaits::begin_check`].
+    Unchecked,
+}
+
+/// A running check.
+#[derive(Clone, Copy, Debug)]
+pub struct Check {
+    number: u64,
+    index: Version,
+    /// The lowest index that the check decides.
+    lowest: Version,
+}
+
+/// The caller's next step in a check.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum CheckStep {
+    /// Pass on the next event.
+    Continue,
+    /// Stop the check's watch.
+    Done,
+    /// Stop the check's watch, start the shared watch, and pass its events to [`RangeWaits::on_event`].
+    Share(Start),
+}
+
+/// The state of the long polls of one range.
+#[derive(Default, Debug)]
+pub struct RangeWaits {
+    /// The highest revision of a known change.
+    changed: Version,
+    checks: u64,
+    /// The last check that became live, while the shared watch runs.
+    passed: Option<Check>,
+    /// All changes between the lowest index of `passed` and this cursor are known.
+    cursor: Cursor,
+    /// The last check that was reset.
+    failed: Option<Check>,
+}
+
+impl RangeWaits {
+    /// Returns the waiter for a long poll that arrives now.
+    #[must_use]
+    pub const fn waiter(&self, index: Version) -> Waiter {
+        Waiter { index, arrival: self.checks }
+    }
+
+    /// Returns the state of a waiter.
+    #[must_use]
+    pub fn verdict(&self, Waiter { index, arrival }: Waiter) -> Verdict {
+        if index < self.changed || self.failed.is_some_and(|check| check.number > arrival && check.index == index) {
+            Verdict::Changed
+        } else if !self.passed.is_some_and(|check| check.number > arrival && check.lowest <= index) {
+            Verdict::Unchecked
+        } else if self.cursor.spans().all(|(_, revision)| revision >= Some(index)) {
+            Verdict::Unchanged
+        } else {
+            // All groups have reached every real index, so this one is from the future or from another cluster.
+            Verdict::Changed
+        }
+    }
+
+    /// Begins a check, and returns the start of its watch. The previous check must have ended or been abandoned.
+    pub fn begin_check(&mut self, Waiter { index, .. }: Waiter) -> (Check, Start) {
+        self.checks += 1;
+        let (lowest, cursor) = match self.passed {
+            Some(Check { lowest, .. }) if lowest <= index => (lowest, self.cursor.clone()),
+            Some(_) | None => (index, Cursor::uniform(index)),
+        };
+        (Check { number: self.checks, index, lowest }, Start::After(cursor))
+    }
+
+    /// Handles an event of a check's watch.
+    pub fn on_check_event(&mut self, check: Check, event: &Event) -> CheckStep {
+        self.record(event);
+        match event.kind {
+            EventKind::Changes if self.changed <= check.index => return CheckStep::Continue,
+            EventKind::Changes => {}
+            EventKind::Reset => self.failed = Some(check),
+            EventKind::Live | EventKind::Progress => {
+                self.cursor = self.cursor.joined(&event.cursor);
+                if self.passed.replace(check).is_none() {
+                    return CheckStep::Share(Start::After(self.cursor.clone()));
+                }
+            }
+        }
+        CheckStep::Done
+    }
+
+    /// Handles an event of the shared watch. Returns false after a reset, or after `None`, which reports that the watch
+    /// has ended. The caller then stops the watch, and the waiters need new checks.
+    pub fn on_event(&mut self, event: Option<&Event>) -> bool {
+        match event.filter(|event| event.kind != EventKind::Reset) {
+            Some(event) => {
+                self.record(event);
+                self.cursor = self.cursor.joined(&event.cursor);
+            }
+            None => (self.passed, self.cursor) = (None, Cursor::default()),
+        }
+        self.passed.is_some()
+    }
+
+    fn record(&mut self, event: &Event) {
+        self.changed = event.changes.iter().map(|change| change.revision).fold(self.changed, Version::max);
+    }
+}
