@@ -95,6 +95,7 @@ impl AdminProgramSettings {
             auth: &self.auth,
             cluster: &self.cluster.name,
             http: &self.http.listen,
+            adapter: None,
             peer: None,
         }
     }

@@ -1,5 +1,6 @@
 //! The routes of the data API.
 
+pub mod adapter;
 mod range;
 
 use crate::backend::{Backend, Consistency, Failure, ReadReply, ReadRequest, WriteReply, WriteRequest};

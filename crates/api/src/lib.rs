@@ -33,7 +33,7 @@ pub use backend::{
     ReadReply, ReadRequest, Reason, ScanReply, ScanRequest, SessionAction, SessionReply, SessionRequest, SweepRequest,
     TxnRequest, WatchEvents, WatchRequest, WriteReply, WriteRequest,
 };
-pub use handler::Api;
+pub use handler::{Api, adapter};
 pub use metrics::ApiMetrics;
 pub use openapi::{openapi, openapi_of_service, scan_path, watch_path};
 pub use permissions::{check_step_permissions, check_write_permissions};

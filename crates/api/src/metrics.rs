@@ -10,7 +10,8 @@ use std::time::Duration;
 
 /// The value of the `operation` metric label.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum RequestKind {
+#[allow(missing_docs, reason = "most variants are named after their request")]
+pub enum RequestKind {
     Get,
     Head,
     Put,

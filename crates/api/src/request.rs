@@ -18,7 +18,8 @@ use smallvec::SmallVec;
 use std::time::Duration;
 use xxhash_rust::xxh3::Xxh3;
 
-pub(crate) fn malformed(detail: impl Into<std::borrow::Cow<'static, str>>) -> Problem {
+/// Returns the error for an invalid request.
+pub fn malformed(detail: impl Into<std::borrow::Cow<'static, str>>) -> Problem {
     Problem::new(Kind::Malformed, detail)
 }
 
@@ -42,7 +43,7 @@ pub(crate) fn key(raw: &str) -> Result<Key, Problem> {
 }
 
 /// Undoes percent-encoding.
-fn decode(raw: &str) -> Option<Bytes> {
+pub fn decode(raw: &str) -> Option<Bytes> {
     let raw = raw.as_bytes();
     if !raw.contains(&b'%') {
         // `SmallVec` puts a short key and its reference count in a single allocation.

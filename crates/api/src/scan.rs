@@ -39,7 +39,7 @@ pub struct Scans<B> {
     settings: ApiSettings,
     /// Limits the number of scan pages that are being read from the backend at once. Each read holds one permit
     /// ("slot") and releases it before the page is sent, so slow clients hold no permits.
-    slots: Budget,
+    pub(crate) slots: Budget,
     replies: Budget,
     rereads: Budget,
     shutdown: Shutdown,
@@ -206,7 +206,7 @@ pub(crate) fn page_response(body: Body, format: Format, memory: Arc<Lease>) -> R
 }
 
 /// Calls `read` for an encoded page, and reserves the page's size in `memory`.
-pub(crate) async fn read_within_budget<T, F: Future<Output = Result<(Vec<u8>, T), Problem>>>(
+pub async fn read_within_budget<T, F: Future<Output = Result<(Vec<u8>, T), Problem>>>(
     memory: &Lease,
     rereads: &Budget,
     caller: &Caller,
@@ -230,7 +230,7 @@ pub(crate) async fn read_within_budget<T, F: Future<Output = Result<(Vec<u8>, T)
     }
 }
 
-pub(crate) async fn read_page(
+async fn read_page(
     backend: &impl Backend,
     request: ScanRequest,
     caller: &Caller,
@@ -241,7 +241,7 @@ pub(crate) async fn read_page(
 }
 
 /// Waits until `slot` is granted, then authorizes the request and passes it to `read`.
-async fn read_in_slot<R: RequiresPermissions, T, F: Future<Output = Result<T, Failure>>>(
+pub(crate) async fn read_in_slot<R: RequiresPermissions, T, F: Future<Output = Result<T, Failure>>>(
     request: R,
     deadline: Instant,
     caller: &Caller,

@@ -84,20 +84,20 @@ impl LongPollLimits {
         let timeout = headers.timeout(&self.settings)?;
         let whole = if headers.has_timeout() { timeout } else { wait + timeout };
         let wait = wait.min(whole - FINAL_ATTEMPT_TIME.min(timeout / 2));
-        self.reserve(caller, started + wait, started + whole, bytes)
-    }
-
-    /// Admits a long poll whose times are already validated.
-    pub(crate) fn reserve(
-        &self,
-        caller: &Caller,
-        until: Instant,
-        deadline: Instant,
-        bytes: usize,
-    ) -> Result<LongPoll, Problem> {
         let slot = self.slots.acquire_now(caller, 1)?;
         let body = (bytes > SMALL_REQUEST_BYTES).then(|| self.bodies.acquire_now(caller, bytes)).transpose()?;
-        Ok(LongPoll { until, deadline, slot, body })
+        Ok(LongPoll { until: started + wait, deadline: started + whole, slot, body })
+    }
+
+    /// Holds a slot until the server shuts down. Fails if the caller loses the permission or the slot.
+    pub(crate) async fn hold(&self, caller: &Caller, permission: Permission<'_>) -> Result<(), Problem> {
+        let slot = self.slots.acquire_now(caller, 1)?;
+        tokio::select! {
+            biased;
+            rejection = caller.permission_lost(permission) => Err(rejection.into()),
+            problem = slot.revoked() => Err(problem),
+            () = self.closed() => Ok(()),
+        }
     }
 
     /// Runs a waiting read. Ends it early if the caller loses the permission or the slot, or at shutdown.

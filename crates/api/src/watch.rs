@@ -9,7 +9,7 @@ use crate::backend::{Backend, WatchRequest};
 use crate::metrics::{ApiMetrics, RequestKind};
 use crate::permissions::WatchedKeys;
 use crate::reply::{self, Access};
-use crate::request::Headers;
+use crate::request::{Headers, malformed};
 use crate::settings::ApiSettings;
 use futures::StreamExt as _;
 use http::Response;
@@ -17,6 +17,7 @@ use http::request::Parts;
 use limits::{WatchLimits, WatchPermit};
 use query::WatchQuery;
 use scatter_auth::Caller;
+use scatter_protocol::scan::Scan;
 use scatter_protocol::types::ClusterId;
 use scatter_protocol::watch::{Event, EventKind, Start, WatchSpec};
 use scatter_service::http::{Body, HttpSettings, events};
@@ -77,8 +78,9 @@ impl<B: Backend> Watches<B> {
     pub(crate) fn hold_range(
         &self,
         caller: &Caller,
-        spec: &WatchSpec,
+        scan: &Scan,
     ) -> Result<impl Future<Output = Problem> + use<B>, Problem> {
+        let spec = &WatchSpec::new(scan.clone(), true).map_err(|error| malformed(error.to_string()))?;
         let range = self.0.limits.admit_range(caller, spec, self.0.backend.watched_groups(spec))?;
         Ok(async move { range.revoked().await })
     }

@@ -18,7 +18,7 @@ const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// The longest owner that a session can store.
 const MAX_OWNER_BYTES: usize = 256;
 
-/// An authorized request. Only [`Caller::authorize`] creates this type, and the request inside is immutable.
+/// An authorized request. Each one stems from [`Caller::authorize`], and the request inside is immutable.
 #[derive(Clone, Debug)]
 pub struct Authorized<T>(T);
 
@@ -26,6 +26,12 @@ impl<T> Authorized<T> {
     /// Returns the request for execution.
     pub fn into_inner(self) -> T {
         self.0
+    }
+
+    /// Authorizes a step that the server takes to execute this request. Nothing is checked, so the caller must ensure
+    /// that the step reveals and changes no more than this request may.
+    pub const fn derive<S>(&self, step: S) -> Authorized<S> {
+        Authorized(step)
     }
 }
 
@@ -92,6 +98,14 @@ impl Caller {
 
     fn check_permission(&self, permission: Permission<'_>) -> Result<(), Rejection> {
         if self.0.user.may(permission) { Ok(()) } else { Err(self.0.user.rejection(permission)) }
+    }
+
+    /// Counts and audits a refusal that no role can lift. It also applies in `observe` mode.
+    #[must_use]
+    pub fn forbid(&self, text: &str) -> Rejection {
+        let rejection = Rejection { kind: RejectionKind::Forbidden, text: text.to_owned(), retry_after: None };
+        self.0.auth.record_rejection("refused", self.name(), self.0.address, &rejection);
+        rejection
     }
 
     /// Counts and audits a rejection. Returns `Ok` in `observe` mode.

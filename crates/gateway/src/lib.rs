@@ -12,6 +12,7 @@ pub use settings::{ClientSettings, ClusterSettings, GatewaySettings};
 
 use scatter_api::{Api, ApiMetrics, openapi};
 use scatter_client::Client;
+use scatter_consul::Consul;
 use scatter_service::http::{CommonHandler, Readiness, ServerMetrics, bind, serve};
 use scatter_service::{Flag, Process, Program, SecurityContext};
 use std::sync::Arc;
@@ -31,7 +32,8 @@ pub const PROGRAM: Program = Program {
 /// Runs the gateway until its shutdown is requested.
 pub async fn run(settings: GatewaySettings, process: Process) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
     let guard = SecurityContext::start(settings.guarded()).await?;
-    let listener = bind(&settings.http.listen, "http.listen").await?.with_security(guard.clone());
+    let mut listener = bind(&settings.http.listen, "http.listen").await?.with_security(guard.clone());
+    let consul = Consul::bind(&settings.consul, &mut listener).await?;
     let client = Client::start_with_tls(settings.client_config(), guard.tls().clone())?;
     client.set_zone(&settings.client.zone);
     let registry = scatter_service::metrics::registry();
@@ -46,9 +48,10 @@ pub async fn run(settings: GatewaySettings, process: Process) -> Result<(), Box<
         document,
         process.shutdown.clone(),
     );
-    let api = Api::new(ClientBackend::new(client), &settings.api, &settings.http, api_metrics, site);
+    let api = Arc::new(Api::new(ClientBackend::new(client), &settings.api, &settings.http, api_metrics, site));
+    consul.open(api.clone());
     scatter_service::notify::ready();
-    serve(listener, &settings.http, server_metrics, Arc::new(api), process.shutdown).await;
+    serve(listener, &settings.http, server_metrics, api, process.shutdown).await;
     Ok(())
 }
 

@@ -3,6 +3,7 @@
 use scatter_api::ApiSettings;
 use scatter_auth::AuthSettings;
 use scatter_client::ClientConfig;
+use scatter_consul::ConsulSettings;
 use scatter_service::http::HttpSettings;
 use scatter_service::{Address, InvalidSetting, LogSettings, SecuritySettings, TraceSettings};
 use scatter_tls::TlsSettings;
@@ -17,6 +18,7 @@ pub struct GatewaySettings {
     pub http: HttpSettings,
     pub cluster: ClusterSettings,
     pub api: ApiSettings,
+    pub consul: ConsulSettings,
     pub client: ClientSettings,
     pub tls: TlsSettings,
     pub auth: AuthSettings,
@@ -67,6 +69,7 @@ impl scatter_service::Settings for GatewaySettings {
 
     fn check(&self) -> Result<(), InvalidSetting> {
         self.http.check()?;
+        self.consul.check()?;
         self.guarded().check()?;
         self.api.check()?;
         if self.cluster.seeds.is_empty() {
@@ -91,6 +94,7 @@ impl GatewaySettings {
             auth: &self.auth,
             cluster: &self.cluster.name,
             http: &self.http.listen,
+            adapter: self.consul.listen.as_ref(),
             peer: None,
         }
     }

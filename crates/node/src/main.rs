@@ -5,6 +5,7 @@ mod startup_http;
 
 use scatter_api::{Api, ApiMetrics, openapi};
 use scatter_client::{Client, ClientConfig, StartError};
+use scatter_consul::Consul;
 use scatter_core::txn::Call;
 use scatter_gateway::{ClientBackend, register_client};
 use scatter_node::advertise::LocalInfo;
@@ -60,10 +61,14 @@ fn main() -> ExitCode {
 async fn run(mut settings: NodeSettings, process: Process) -> Result<(), Failure> {
     let guard = SecurityContext::start(settings.guarded()).await?;
     let dialler = Dialler::default().with_tls(guard.tls().clone());
-    let listener = tokio::select! {
+    let mut listener = tokio::select! {
         bound = bind(&settings.http.listen, "http.listen") => {
             bound?.with_reserved_files(settings.other_files()).with_security(guard.clone())
         }
+        () = process.shutdown.requested() => return Ok(()),
+    };
+    let consul = tokio::select! {
+        bound = Consul::bind(&settings.consul, &mut listener) => bound?,
         () = process.shutdown.requested() => return Ok(()),
     };
     let http_port = listener.local_address().port();
@@ -149,7 +154,9 @@ async fn run(mut settings: NodeSettings, process: Process) -> Result<(), Failure
     let api_metrics = ApiMetrics::register(&registry)?;
     let site = site(readiness(serving.clone(), apply)).with_routes(status::routes(serving, identity));
     let backend = NodeBackend::new(service, ClientBackend::new(client));
-    handler.open(Api::new(backend, &settings.api(), &settings.http, api_metrics, site));
+    let api = Arc::new(Api::new(backend, &settings.api(), &settings.http, api_metrics, site));
+    consul.open(api.clone());
+    handler.open(api);
     scatter_service::notify::ready();
     let outcome = wait_for_exit(async { drop(http.await) }, ended, &inbox, &process.shutdown).await;
     // Wait for the consensus thread inside `spawn_blocking`, so that a hung disk cannot prevent the process from

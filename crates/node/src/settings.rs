@@ -5,6 +5,7 @@ use crate::policy_runner::PolicySettings;
 use crate::transport::TransportConfig;
 use scatter_api::ApiSettings;
 use scatter_auth::AuthSettings;
+use scatter_consul::ConsulSettings;
 use scatter_core::group::MAX_MEMBERS;
 use scatter_core::policy::{self, Switches};
 use scatter_core::types::FeatureLevel;
@@ -32,6 +33,7 @@ pub struct NodeSettings {
     pub watch: WatchSection,
     pub policy: PolicySection,
     pub api: ApiSettings,
+    pub consul: ConsulSettings,
     pub tls: TlsSettings,
     pub auth: AuthSettings,
     pub log: LogSettings,
@@ -204,6 +206,7 @@ impl Settings for NodeSettings {
 
     fn check(&self) -> Result<(), InvalidSetting> {
         self.http.check()?;
+        self.consul.check()?;
         self.guarded().check()?;
         self.api().check()?;
         let consensus = &self.consensus;
@@ -280,6 +283,7 @@ impl NodeSettings {
             auth: &self.auth,
             cluster: &self.cluster.name,
             http: &self.http.listen,
+            adapter: self.consul.listen.as_ref(),
             peer: Some(&self.peer.listen),
         }
     }

@@ -39,7 +39,7 @@ impl StartupStatus {
 pub(crate) struct StartupHandler<B> {
     starting: CommonHandler,
     status: StartupStatus,
-    api: OnceLock<Api<B>>,
+    api: OnceLock<Arc<Api<B>>>,
 }
 
 impl<B: Backend> StartupHandler<B> {
@@ -49,7 +49,7 @@ impl<B: Backend> StartupHandler<B> {
     }
 
     /// Routes all further requests to `api`.
-    pub(crate) fn open(&self, api: Api<B>) {
+    pub(crate) fn open(&self, api: Arc<Api<B>>) {
         // A second call has no effect.
         drop(self.api.set(api));
     }

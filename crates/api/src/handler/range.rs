@@ -12,7 +12,6 @@ use http::header::{self, HeaderMap, HeaderValue};
 use http::{Response, StatusCode};
 use scatter_auth::Caller;
 use scatter_protocol::types::Version;
-use scatter_protocol::watch::WatchSpec;
 use scatter_service::Problem;
 use scatter_service::http::Body;
 use std::pin::pin;
@@ -33,7 +32,7 @@ impl<B: Backend> Api<B> {
         let deadline = long_poll.as_ref().map_or(started + timeout, |long_poll| long_poll.deadline);
         let mut request = RangeRequest { scan: query.rest.clone(), keys_only: query.keys_only, deadline };
         if let (Some(long_poll), Some(index)) = (&long_poll, known)
-            && !self.range_changed(&request, index, long_poll, caller).await?
+            && !self.await_range(&request, index, long_poll, caller).await?
         {
             return Ok(not_modified(index));
         }
@@ -47,7 +46,7 @@ impl<B: Backend> Api<B> {
     }
 
     /// Returns true as soon as the range may have changed after `index`, or false at the end of the wait.
-    pub(crate) async fn range_changed(
+    async fn await_range(
         &self,
         request: &RangeRequest,
         index: Version,
@@ -55,8 +54,7 @@ impl<B: Backend> Api<B> {
         caller: &Caller,
     ) -> Result<bool, Problem> {
         let (keys, request) = (WatchedKeys::of(&request.scan), caller.authorize(request.clone())?);
-        let spec = WatchSpec::new(request.scan.clone(), true).map_err(|error| malformed(error.to_string()))?;
-        let revoked = self.watches.hold_range(caller, &spec)?;
+        let revoked = self.watches.hold_range(caller, &request.scan)?;
         let changed = pin!(self.backend.range_changed(request, index, long_poll.until));
         tokio::select! {
             changed = self.long_polls.read(long_poll, caller, keys.permission(), changed) => changed,

@@ -1,13 +1,14 @@
 //! Request admission: TLS enforcement, header checks, authentication and rate limits, before any handler runs.
 
 use super::cors::Cors;
-use super::{Body, events, head};
+use super::{Adapter, Body, events, head};
 use crate::problem::{Kind, Problem, WriteOutcome};
 use crate::security::SecurityContext;
-use http::header::{AUTHORIZATION, CONNECTION, HeaderMap, HeaderValue};
+use http::header::{AUTHORIZATION, CONNECTION, HeaderMap, HeaderName, HeaderValue};
 use http::{Method, Request, Response};
 use scatter_auth::{Caller, ConnectionAuth, Credentials, RequestPermit};
 use scatter_tls::{Mode, Port, Stream};
+use std::sync::Arc;
 
 /// The health check paths. They need no credentials, count against no limit, and also work without TLS.
 const PROBES: [&str; 2] = ["/livez", "/readyz"];
@@ -26,6 +27,7 @@ pub(super) struct Admission {
     auth: ConnectionAuth,
     /// True if the connection is plaintext although TLS is required.
     lacks_required_tls: bool,
+    adapter: Option<Arc<dyn Adapter>>,
 }
 
 /// A request that may go to the handler.
@@ -33,13 +35,15 @@ pub(super) struct Admitted {
     pub(super) caller: Caller,
     /// The request's in-flight permit, held until the handler returns.
     pub(super) _permit: Option<RequestPermit>,
+    /// The adapter that takes the place of the handler.
+    pub(super) adapter: Option<Arc<dyn Adapter>>,
 }
 
 impl Admission {
-    pub(super) fn new(security: &SecurityContext, stream: &Stream) -> Self {
+    pub(super) fn new(security: &SecurityContext, stream: &Stream, adapter: Option<Arc<dyn Adapter>>) -> Self {
         let from = stream.socket().peer_addr().ok().map(|address| address.ip().to_canonical());
         let lacks_required_tls = !stream.is_tls() && security.tls().mode(Port::Http) == Mode::Require;
-        Self { auth: security.auth().connection(stream.peer(), from), lacks_required_tls }
+        Self { auth: security.auth().connection(stream.peer(), from), lacks_required_tls, adapter }
     }
 
     /// Admits a request and removes its `Authorization` header, so that no handler sees the token. Returns `Err` with
@@ -56,9 +60,19 @@ impl Admission {
         {
             return Err(Box::new(reply));
         }
-        let admitted = self.check(security, hosts, cors, request);
+        if let Some(adapter) = &self.adapter {
+            move_token(request.headers_mut(), adapter.token_header());
+        }
+        let admitted = self.check(security, hosts, cors, request).map(|(caller, _permit)| Admitted {
+            caller,
+            _permit,
+            adapter: self.adapter.clone(),
+        });
         request.headers_mut().remove(AUTHORIZATION);
         admitted.map_err(|problem| {
+            if let Some(adapter) = &self.adapter {
+                return Box::new(adapter.refusal(problem));
+            }
             if request.uri().path() == WATCH_PATH {
                 return Box::new(events::refusal(problem, request.uri(), request.headers()));
             }
@@ -73,14 +87,14 @@ impl Admission {
         hosts: &[String],
         cors: &Cors,
         request: &Request<B>,
-    ) -> Result<Admitted, Problem> {
+    ) -> Result<(Caller, Option<RequestPermit>), Problem> {
         let (auth, path, credentials) = (security.auth(), request.uri().path(), credentials(request.headers()));
-        let is_probe = PROBES.contains(&path);
+        let is_probe = PROBES.contains(&path) && self.adapter.is_none();
         let closing = |problem: Problem| problem.with_header(CONNECTION, HeaderValue::from_static("close"));
         let parameters = request.uri().query().filter(|_| auth.mode() != scatter_auth::Mode::Off).unwrap_or_default();
         let mut is_long_poll = false;
         for (name, value) in parameters.split('&').filter_map(|pair| pair.split_once('=')) {
-            if TOKEN_PARAMETERS.contains(&name) {
+            if TOKEN_PARAMETERS.contains(&name) && !value.is_empty() {
                 let header = format!("Bearer {value}");
                 auth.record_exposed_token(
                     Credentials::One(header.as_bytes()),
@@ -107,7 +121,7 @@ impl Admission {
         }
         head::check(request)?;
         if is_probe {
-            return Ok(Admitted { caller: self.auth.caller(Credentials::None), _permit: None });
+            return Ok((self.auth.caller(Credentials::None), None));
         }
         // The host name check prevents DNS rebinding. With authentication on, two kinds of request skip it. A request
         // with a token skips it, because an attacker has no valid token and fails authentication anyway. A request for
@@ -121,14 +135,13 @@ impl Admission {
         }
         let caller = self.auth.caller(credentials);
         self.auth.count_connection(&caller).map_err(|rejection| closing(rejection.into()))?;
-        if is_keep_alive(request.method(), path) {
+        let (method, adapter) = (request.method(), self.adapter.as_deref());
+        if adapter.map_or_else(|| is_keep_alive(method, path), |adapter| adapter.is_keep_alive(method, path)) {
             caller.admit_keep_alive()?;
-            return Ok(Admitted { caller, _permit: None });
+            return Ok((caller, None));
         }
-        Ok(Admitted {
-            _permit: caller.admit(is_long_poll || path == WATCH_PATH || is_upload(request.method()))?,
-            caller,
-        })
+        let permit = caller.admit(adapter.is_some() || is_long_poll || path == WATCH_PATH || is_upload(method))?;
+        Ok((caller, permit))
     }
 }
 
@@ -143,6 +156,18 @@ fn is_keep_alive(method: &Method, path: &str) -> bool {
 /// only after the handler has read the body, so a stalled upload does not use up that limit.
 pub(super) const fn is_upload(method: &Method) -> bool {
     matches!(*method, Method::PUT | Method::POST)
+}
+
+/// Replaces the header `name`, which holds a bare token, with `Authorization`. An empty token counts as none.
+fn move_token(headers: &mut HeaderMap, name: HeaderName) {
+    let tokens = headers.get_all(&name).iter().filter(|token| !token.is_empty());
+    let bearers = tokens.flat_map(|token| HeaderValue::try_from([b"Bearer ", token.as_bytes()].concat()));
+    for bearer in bearers.collect::<Vec<_>>() {
+        if headers.get(AUTHORIZATION) != Some(&bearer) {
+            headers.append(AUTHORIZATION, bearer);
+        }
+    }
+    headers.remove(name);
 }
 
 fn credentials(headers: &HeaderMap) -> Credentials<'_> {

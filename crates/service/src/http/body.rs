@@ -57,6 +57,11 @@ impl Body {
         if let Inner::Events(source) = &mut self.0 { source.take() } else { None }
     }
 
+    /// Returns a body that is in memory, or no bytes for a stream.
+    pub(super) fn bytes(&self) -> &[u8] {
+        if let Inner::Whole(Some(bytes)) = &self.0 { bytes } else { &[] }
+    }
+
     pub(super) const fn is_stream(&self) -> bool {
         matches!(self.0, Inner::Stream(..))
     }

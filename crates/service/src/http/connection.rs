@@ -8,7 +8,7 @@ use super::events::{self, ConnectionLimit};
 use super::socket::TrackedStream;
 use super::state::{ConnectionState, Phase, RequestBody};
 use super::table::ServerState;
-use super::{Body, Handler};
+use super::{Adapter, Body, Handler};
 use crate::trace;
 use bytes::Bytes;
 use http::header::{CONNECTION, EXPECT, HeaderValue};
@@ -64,6 +64,7 @@ pub(super) async fn run<H: Handler>(
     state: Arc<ConnectionState>,
     shared: Arc<ServerState>,
     handler: Arc<H>,
+    adapter: Option<Arc<dyn Adapter>>,
 ) {
     // A connection counts as idle during the TLS handshake, so a server at its connection limit can evict it.
     let from = socket.peer_addr().ok().map(|address| address.ip().to_canonical());
@@ -77,7 +78,7 @@ pub(super) async fn run<H: Handler>(
         }
         Err(_) => return,
     };
-    let admission = Arc::new(Mutex::new(Admission::new(&shared.security, &stream)));
+    let admission = Arc::new(Mutex::new(Admission::new(&shared.security, &stream, adapter)));
     let mut io = TrackedStream::new(stream, admission, state, shared);
     let mut parked = None;
     loop {
@@ -184,7 +185,10 @@ async fn handle_request<H: Handler>(
                 request.extensions_mut().insert(ConnectionLimit(shared.max_connections));
             }
             let request = request.map(|body| RequestBody { body: Some(body), state: Arc::clone(state) });
-            let response = handler.handle(request, admitted.caller).await;
+            let response = match &admitted.adapter {
+                None => handler.handle(request, admitted.caller).await,
+                Some(adapter) => adapter.handle(request, admitted.caller).await,
+            };
             if state.has_unread_body.load(Ordering::Relaxed) {
                 let rest = state.unread_body.lock().take();
                 if let Some(rest) = rest.filter(|_| may_discard) {

@@ -10,7 +10,8 @@ const METHODS: &str = "GET, HEAD, PUT, DELETE, POST";
 
 /// The reply headers that browsers hide from scripts by default.
 const EXPOSED: &str = "ETag, Retry-After, Allow, Accept-Encoding, WWW-Authenticate, X-Request-Id, Server-Timing, \
-    Scatter-Consistency, Scatter-Staleness, Scatter-Group, Scatter-Epoch, Location";
+    Scatter-Consistency, Scatter-Staleness, Scatter-Group, Scatter-Epoch, Location, Scatter-Meta, Scatter-Created, \
+    Scatter-Session";
 
 /// How long a browser may cache the result of a preflight.
 const MAX_AGE_SECONDS: u32 = 600;
@@ -71,7 +72,7 @@ impl Cors {
         }
         if let Self::Listed(origin) = self {
             headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin);
-            headers.insert(header::ACCESS_CONTROL_EXPOSE_HEADERS, HeaderValue::from_static(EXPOSED));
+            headers.append(header::ACCESS_CONTROL_EXPOSE_HEADERS, HeaderValue::from_static(EXPOSED));
         }
     }
 }

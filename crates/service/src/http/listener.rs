@@ -1,11 +1,13 @@
 //! Binds the listening sockets of an HTTP server.
 
+use super::Adapter;
 use super::overload::DEFAULT_RESERVED_FILES;
 use crate::Address;
 use crate::security::SecurityContext;
 use std::future::poll_fn;
 use std::io;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::task::Poll;
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 
@@ -33,11 +35,14 @@ fn explain(error: &io::Error) -> String {
     }
 }
 
+/// A socket, with the adapter that serves it in place of the server's handler.
+pub(super) type Routed<S> = (S, Option<Arc<dyn Adapter>>);
+
 /// The bound sockets of an HTTP server.
 #[derive(Debug)]
 pub struct Listener {
     /// One socket for each local address that the configured host name resolves to. Never empty.
-    pub(super) listeners: Vec<TcpListener>,
+    pub(super) listeners: Vec<Routed<TcpListener>>,
     /// The address of the first socket.
     pub(super) local: SocketAddr,
     pub(super) reserved_files: u64,
@@ -64,6 +69,11 @@ impl Listener {
     pub fn with_security(self, security: SecurityContext) -> Self {
         Self { security, ..self }
     }
+
+    /// Adds the sockets of `other`, whose requests go to `adapter`.
+    pub fn add_port(&mut self, other: Self, adapter: Arc<dyn Adapter>) {
+        self.listeners.extend(other.listeners.into_iter().map(|(socket, _)| (socket, Some(Arc::clone(&adapter)))));
+    }
 }
 
 /// Binds every local address that `address` resolves to. `setting` names the setting in error messages.
@@ -80,7 +90,7 @@ pub async fn bind(address: &Address, setting: &'static str) -> Result<Listener, 
         match listen(socket_address) {
             Ok(listener) => {
                 local = Some(local.unwrap_or(listener.local_addr().map_err(invalid)?));
-                listeners.push(listener);
+                listeners.push((listener, None));
             }
             Err(error) => failure = error,
         }
@@ -93,11 +103,14 @@ pub async fn bind(address: &Address, setting: &'static str) -> Result<Listener, 
     Ok(Listener { listeners, local, reserved_files: DEFAULT_RESERVED_FILES, security: SecurityContext::default() })
 }
 
-/// Accepts the next connection from any of the listeners.
-pub(super) async fn next(listeners: &[TcpListener]) -> io::Result<TcpStream> {
+/// Accepts the next connection from any of the listeners. They take turns, so that a busy port starves no other.
+pub(super) async fn next(listeners: &mut [Routed<TcpListener>]) -> io::Result<Routed<TcpStream>> {
+    listeners.rotate_left(1);
     poll_fn(|context| {
-        let mut accepted = listeners.iter().map(|listener| listener.poll_accept(context));
-        accepted.find(Poll::is_ready).unwrap_or(Poll::Pending).map_ok(|(stream, _)| stream)
+        let mut accepted = listeners
+            .iter()
+            .map(|(listener, adapter)| listener.poll_accept(context).map_ok(|(stream, _)| (stream, adapter.clone())));
+        accepted.find(Poll::is_ready).unwrap_or(Poll::Pending)
     })
     .await
 }

@@ -4,6 +4,7 @@
 //! periodic sweep closes the connections that have timed out. An idle connection is *parked*: it frees hyper's buffers
 //! and keeps only its socket and a small task.
 
+mod adapter;
 mod admission;
 mod body;
 mod budget;
@@ -26,6 +27,7 @@ mod table;
 mod upload;
 mod value;
 
+pub use adapter::{Adapter, Responding};
 pub use admission::{SESSIONS_PATH, WATCH_PATH};
 pub use body::Body;
 pub use budget::{Budget, Lease, SMALL_REPLY_BYTES};

@@ -1,8 +1,9 @@
 //! Derives the connection limit from the open file limit, and rejects connections over the limit.
 
-use super::connection;
-use crate::problem::{self, Kind, Problem, WriteOutcome};
+use super::{Adapter, connection};
+use crate::problem::{Kind, Problem, WriteOutcome};
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::io::AsyncReadExt as _;
 use tokio::net::TcpStream;
@@ -72,7 +73,7 @@ impl RejectedConnections {
     ///
     /// If too many rejected connections are open, the oldest is closed first. Normal clients send their request
     /// immediately, so the oldest is the most likely to be stalled.
-    pub(super) async fn reject(&mut self, stream: TcpStream) {
+    pub(super) async fn reject(&mut self, stream: TcpStream, adapter: Option<Arc<dyn Adapter>>) {
         self.0.retain(|entry| !entry.task.is_finished());
         if self.0.len() >= MAX_REJECTED
             && let Some(RejectionTask { cancel, task }) = self.0.pop_front()
@@ -82,12 +83,12 @@ impl RejectedConnections {
             drop(task.await);
         }
         let cancel = CancellationToken::new();
-        let task = tokio::spawn(reply_and_close(stream, cancel.clone()));
+        let task = tokio::spawn(reply_and_close(stream, overloaded_response(adapter), cancel.clone()));
         self.0.push_back(RejectionTask { cancel, task });
     }
 }
 
-async fn reply_and_close(mut stream: TcpStream, cancel: CancellationToken) {
+async fn reply_and_close(mut stream: TcpStream, refusal: Vec<u8>, cancel: CancellationToken) {
     let is_liveness_probe = tokio::select! {
         // Read a request that has already arrived, even if the task is cancelled.
         biased;
@@ -95,8 +96,7 @@ async fn reply_and_close(mut stream: TcpStream, cancel: CancellationToken) {
         () = cancel.cancelled() => false,
     };
     // One write is enough, because the reply fits in the empty send buffer.
-    let _ =
-        if is_liveness_probe { stream.try_write(LIVENESS_RESPONSE) } else { stream.try_write(&overloaded_response()) };
+    let _ = stream.try_write(if is_liveness_probe { LIVENESS_RESPONSE } else { &refusal });
     tokio::select! {
         // Drain the received input even if this task is cancelled. Closing a socket with unread input makes the kernel
         // send a TCP reset, which can destroy the reply.
@@ -118,16 +118,21 @@ async fn is_liveness_probe(stream: &mut TcpStream) -> bool {
     received == LIVENESS_REQUEST
 }
 
-fn overloaded_response() -> Vec<u8> {
+fn overloaded_response(adapter: Option<Arc<dyn Adapter>>) -> Vec<u8> {
     let detail = "all connections are busy (`http.maximum_connections`, or the limit on open files)";
-    let body = Problem::new(Kind::Overloaded, detail).with_outcome(WriteOutcome::NotApplied).document();
+    let problem = Problem::new(Kind::Overloaded, detail).with_outcome(WriteOutcome::NotApplied);
+    let response = match adapter {
+        Some(adapter) => adapter.refusal(problem),
+        None => problem.response(),
+    };
+    let body = response.body().bytes();
     let head = format!(
-        "HTTP/1.1 503 Service Unavailable\r\nconnection: close\r\nretry-after: 1\r\ncontent-type: {}\r\n\
-         content-length: {}\r\n\r\n",
-        problem::MEDIA_TYPE,
+        "HTTP/1.1 {}\r\nconnection: close\r\nretry-after: 1\r\ncontent-type: {}\r\ncontent-length: {}\r\n\r\n",
+        response.status(),
+        response.headers().get(http::header::CONTENT_TYPE).and_then(|it| it.to_str().ok()).unwrap_or_default(),
         body.len()
     );
-    [head.into_bytes(), body].concat()
+    [head.as_bytes(), body].concat()
 }
 
 /// Rate-limits log lines about a recurring error.

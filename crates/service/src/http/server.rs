@@ -1,7 +1,7 @@
 //! The accept loop and graceful shutdown of the HTTP server.
 
 use super::connection;
-use super::listener::{Listener, next};
+use super::listener::{Listener, Routed, next};
 use super::metrics::{CloseReason, ServerMetrics};
 use super::overload::{self, LogThrottle, RejectedConnections};
 use super::table::{ServerState, TICK};
@@ -27,7 +27,7 @@ const UNSENT_BYTES: u32 = 128 << 10;
 /// The server keeps accepting connections for `http.linger_ms`, so that load balancers have time to react. It then
 /// waits up to `http.drain_ms` for in-flight requests.
 pub async fn serve<H: Handler>(
-    listener: Listener,
+    mut listener: Listener,
     settings: &HttpSettings,
     metrics: ServerMetrics,
     handler: Arc<H>,
@@ -50,7 +50,7 @@ pub async fn serve<H: Handler>(
         tokio::time::sleep(Duration::from_millis(settings.linger_ms)).await;
     };
     tokio::select! {
-        () = accept(&listener.listeners, &shared, &handler) => {}
+        () = accept(&mut listener.listeners, &shared, &handler) => {}
         () = sweeps => {}
         () = end => {}
     }
@@ -59,7 +59,7 @@ pub async fn serve<H: Handler>(
     drain(&shared).await;
 }
 
-async fn accept<H: Handler>(listeners: &[TcpListener], shared: &Arc<ServerState>, handler: &Arc<H>) {
+async fn accept<H: Handler>(listeners: &mut [Routed<TcpListener>], shared: &Arc<ServerState>, handler: &Arc<H>) {
     let (mut throttle, mut rejected) = (LogThrottle::default(), RejectedConnections::default());
     loop {
         match next(listeners).await {
@@ -79,14 +79,14 @@ async fn accept<H: Handler>(listeners: &[TcpListener], shared: &Arc<ServerState>
 }
 
 async fn admit<H: Handler>(
-    stream: TcpStream,
+    (stream, adapter): Routed<TcpStream>,
     shared: &Arc<ServerState>,
     handler: &Arc<H>,
     rejected: &mut RejectedConnections,
 ) {
     if shared.is_full() && !shared.evict_one() {
         shared.metrics.ended.increment(CloseReason::Rejected as usize);
-        return rejected.reject(stream).await;
+        return rejected.reject(stream, adapter).await;
     }
     // An evicted connection keeps its file descriptor until its task has exited.
     while shared.open() >= shared.max_connections {
@@ -100,7 +100,7 @@ async fn admit<H: Handler>(
     if let Err(error) = socket2::SockRef::from(&stream).set_tcp_notsent_lowat(UNSENT_BYTES) {
         tracing::debug!(%error, "cannot limit the unsent bytes of a connection");
     }
-    shared.spawn(|state| connection::run(stream, state, Arc::clone(shared), Arc::clone(handler)));
+    shared.spawn(|state| connection::run(stream, state, Arc::clone(shared), Arc::clone(handler), adapter));
 }
 
 /// Closes idle connections and waits for in-flight requests. Aborts the remaining requests after `http.drain_ms`.

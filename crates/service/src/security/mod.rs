@@ -34,6 +34,8 @@ pub struct SecuritySettings<'a> {
     pub cluster: &'a str,
     /// The setting `http.listen`.
     pub http: &'a Address,
+    /// The address of an [adapter](crate::http::Adapter), which is protected like `http`.
+    pub adapter: Option<&'a Address>,
     /// The setting `peer.listen`, which only nodes have.
     pub peer: Option<&'a Address>,
 }
@@ -70,7 +72,8 @@ impl SecurityContext {
     pub async fn start(settings: SecuritySettings<'_>) -> Result<Self, Box<dyn std::error::Error + Send + Sync>> {
         let tls = Tls::load(settings.tls, settings.cluster, settings.peer.is_some())?;
         let is_public = |address: &&Address| !address.is_loopback();
-        let public_addresses = [Some(settings.http), settings.peer].map(|address| address.filter(is_public).cloned());
+        let http = Some(settings.http).filter(is_public).or(settings.adapter);
+        let public_addresses = [http, settings.peer].map(|address| address.filter(is_public).cloned());
         let guard =
             Self(Arc::new(Inner { tls, auth: Auth::load(settings.auth)?, public_addresses, ..Inner::default() }));
         guard.auth().fetch_keys().await;

@@ -3,6 +3,7 @@
 mod authorization;
 mod backups;
 mod command_line;
+mod consul;
 mod coordination;
 mod disclosure;
 mod files;

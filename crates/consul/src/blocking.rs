@@ -1,0 +1,100 @@
+//! The waiting part of blocking queries.
+
+use crate::input;
+use crate::layout::Entry;
+use crate::routes::Call;
+use scatter_api::adapter::RequestKind;
+use scatter_api::{Consistency, RangeRequest, ReadRequest};
+use scatter_auth::{Authorized, Permission, RequestPermit};
+use scatter_protocol::ring::Key;
+use scatter_protocol::scan::Scan;
+use scatter_protocol::types::Version;
+use scatter_service::Problem;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+const DEFAULT_WAIT: Duration = Duration::from_secs(300);
+
+/// The data that a query returns.
+#[derive(Clone, Copy)]
+pub(crate) enum Target<'a> {
+    Key(&'a Key),
+    Range(&'a Scan),
+}
+
+/// A query that is authorized and has finished waiting.
+pub(crate) struct Ready<'a> {
+    pub(crate) grant: Authorized<Permission<'a>>,
+    /// The key, if the wait ended with a read that found it.
+    pub(crate) found: Option<Entry>,
+    /// The client's index, if the wait ended without a change.
+    unchanged: Option<Version>,
+    _permit: Option<RequestPermit>,
+}
+
+impl Ready<'_> {
+    /// Returns the index to report for a range. A timeout keeps the client's index, so that unrelated writes refresh
+    /// nobody. An index from the future is replaced, because it would hide changes.
+    pub(crate) fn index(&self, current: Version) -> Version {
+        self.unchanged.map_or(current, |known| known.min(current))
+    }
+}
+
+impl Call<'_> {
+    /// Checks `permission`. If the request has an `index`, waits until `target` changes, the time is up, or the server
+    /// shuts down.
+    pub(crate) async fn block<'a>(
+        &mut self,
+        target: Target<'_>,
+        permission: Permission<'a>,
+    ) -> Result<Ready<'a>, Problem> {
+        let mut ready =
+            Ready { grant: self.caller.authorize(permission)?, found: None, unchanged: None, _permit: None };
+        self.query.one_of(&["stale", "consistent"])?;
+        let wait = self.query.get("wait")?.map(|text| input::duration(&text, "wait")).transpose()?;
+        let index = if self.query.get("index")?.is_some() { self.query.number("index")? } else { None };
+        let Some(index) = index.filter(|index| *index > 0).map(Version) else {
+            return Ok(Ready { _permit: self.caller.acquire_permit()?, ..ready });
+        };
+        self.kind = RequestKind::Wait;
+        let longest = Duration::from_millis(self.host.settings().maximum_wait_ms);
+        let until = Instant::now() + wait.filter(|wait| !wait.is_zero()).unwrap_or(DEFAULT_WAIT).min(longest);
+        let has_changed = tokio::select! {
+            biased;
+            closed = self.host.hold_long_poll(&self.caller, permission) => closed.map(|()| false)?,
+            has_changed = self.await_change(target, index, until, &mut ready) => has_changed?,
+        };
+        self.caller.throttle().await;
+        self.refresh();
+        Ok(Ready { unchanged: (!has_changed).then_some(index), ..ready })
+    }
+
+    async fn await_change(
+        &self,
+        target: Target<'_>,
+        index: Version,
+        until: Instant,
+        ready: &mut Ready<'_>,
+    ) -> Result<bool, Problem> {
+        let deadline = until + self.timeout();
+        let scan = match target {
+            Target::Range(scan) => scan.clone(),
+            Target::Key(key) => {
+                let has_existed = AtomicBool::new(false);
+                let is_wanted = |version: Option<Version>| {
+                    has_existed.fetch_or(version.is_some(), Ordering::Relaxed);
+                    version.is_none_or(|version| version > index)
+                };
+                let request = ReadRequest { key: key.clone(), consistency: Consistency::Linearizable, deadline };
+                ready.found = Entry::of(self.host.read_when(ready.grant.derive(request), &is_wanted, until).await?);
+                if ready.found.is_some() || has_existed.load(Ordering::Relaxed) {
+                    return Ok(true);
+                }
+                // Only the history of an absent key shows whether the client knows of its deletion.
+                Scan::key(key)
+            }
+        };
+        let request = ready.grant.derive(RangeRequest { scan, keys_only: true, deadline });
+        self.host.range_changed(request, index, until, &self.caller).await
+    }
+}

@@ -1,0 +1,172 @@
+//! Applies operations atomically: reads their inputs, plans, and commits if the inputs still hold.
+
+use crate::layout::Entry;
+use crate::plan::{Op, Ops, Plan, State, Verb, plan};
+use crate::routes::Call;
+use scatter_api::TxnRequest;
+use scatter_api::adapter::{RequestKind, malformed};
+use scatter_auth::{Authorized, Permission};
+use scatter_protocol::ring::Key;
+use scatter_protocol::txn::{
+    Action, InvalidTransaction, MAX_TRANSACTION_BYTES, OpErrorKind, OpResult, Test, Transaction, TxnResult,
+};
+use scatter_service::http::{Lease, SMALL_REPLY_BYTES};
+use scatter_service::{Kind, Problem, WriteOutcome};
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+const FIRST_BACKOFF: Duration = Duration::from_millis(1);
+const MAX_BACKOFF: Duration = Duration::from_millis(64);
+
+/// The size of a result's JSON text without its key and value, rounded up.
+const RESULT_OVERHEAD_BYTES: usize = 256;
+
+impl Call<'_> {
+    /// Returns the plan that took effect, and the memory for its results. Only a false condition, which has no effect,
+    /// leads to another attempt.
+    pub(crate) async fn execute(&self, ops: &[Op]) -> Result<(Plan, Option<Lease>), Problem> {
+        let grant = self.caller.authorize(Ops(ops))?;
+        // Each operation counts as one request. Admission has already counted the first.
+        self.caller.charge_requests(ops.len().saturating_sub(1));
+        let mut backoff = FIRST_BACKOFF;
+        loop {
+            if let Some(done) = self.attempt(&grant, backoff > FIRST_BACKOFF).await? {
+                return Ok(done);
+            }
+            if Instant::now() + 2 * backoff >= self.deadline {
+                return Err(Problem::new(Kind::Conflict, "other requests kept changing the keys; nothing was written"));
+            }
+            tokio::time::sleep(backoff.mul_f64(rand::random())).await;
+            backoff = MAX_BACKOFF.min(2 * backoff);
+        }
+    }
+
+    async fn attempt(
+        &self,
+        grant: &Authorized<Ops<'_>>,
+        is_retry: bool,
+    ) -> Result<Option<(Plan, Option<Lease>)>, Problem> {
+        let Ops(ops) = **grant;
+        let mut sessions = BTreeMap::new();
+        for op in ops {
+            if let Verb::Lock(id) | Verb::Unlock(id) = op.verb
+                && !sessions.contains_key(&id)
+            {
+                sessions.extend(Box::pin(self.live_session(id)).await?.map(|session| (id, session.terms())));
+            }
+        }
+        let (before, is_atomic) = self.read_inputs(grant).await?;
+        let mut plan = plan(ops, &before, &sessions);
+        let memory = self.reserve_results(&plan)?;
+        if plan.writes.is_empty() && is_atomic {
+            return Ok(Some((plan, memory)));
+        }
+        // A lone `set` depends only on the metadata, so concurrent sets need not conflict. A transaction also reports
+        // the key's creation and holder. It has to read them in the commit, which is worthwhile only after a conflict.
+        let has_results = self.kind == RequestKind::Txn;
+        let is_relaxed = |key: &Key| {
+            (!has_results || (is_retry && is_atomic))
+                && plan.writes.contains_key(key)
+                && ops.iter().filter(|op| op.key == *key).map(|op| op.verb).eq([Verb::Set])
+        };
+        let reread = Vec::from_iter(before.keys().filter(|key| has_results && is_relaxed(key)).cloned());
+        let conditions = before.into_iter().map(|(key, entry)| match entry {
+            _ if is_relaxed(&key) => (key, Test::Meta { meta: entry.unwrap_or_default().meta }),
+            Some(entry) => (key, Test::Version { version: entry.modified.unwrap_or_default() }),
+            None => (key, Test::Exists { exists: false }),
+        });
+        let conditions = conditions.collect();
+        let then = reread.iter().map(|key| (key.clone(), Action::Get)).chain(std::mem::take(&mut plan.writes));
+        let result = match self.transact(grant, conditions, then.collect()).await {
+            Ok(result) if result.failed.is_some() => return Ok(None),
+            // The next attempt reports the session as invalid.
+            Err(Problem { kind: Kind::SessionNotFound, outcome: Some(WriteOutcome::NotApplied), .. }) => {
+                return Ok(None);
+            }
+            result => result?,
+        };
+        let replaced: State = reread.into_iter().zip(result.results.into_iter().map(entry)).collect();
+        for (key, entry) in &mut plan.results {
+            if let Some(old) = replaced.get(key) {
+                (entry.created, entry.session) = old.as_ref().map_or((None, None), |old| (old.created, old.session));
+            }
+            (entry.created, entry.modified) = (entry.created.or(result.version), entry.modified.or(result.version));
+        }
+        Ok(Some((plan, memory)))
+    }
+
+    /// Returns the inputs of the operations, and whether they were read at one moment. Values that are too large for
+    /// one transaction are read one by one.
+    async fn read_inputs(&self, grant: &Authorized<Ops<'_>>) -> Result<(State, bool), Problem> {
+        let Ops(ops) = **grant;
+        let mut state: State = ops.iter().flat_map(Op::inputs).map(|key| (key, None)).collect();
+        let is_single = state.len() <= 1;
+        if !is_single {
+            let gets = state.keys().map(|key| (key.clone(), Action::Get)).collect();
+            match self.transact(grant, Vec::new(), gets).await {
+                Err(problem) if problem.kind == Kind::TooLarge => {}
+                result => {
+                    for ((key, slot), result) in state.iter_mut().zip(result?.results) {
+                        *slot = entry(result).map(|entry| self.trimmed(ops, key, entry));
+                    }
+                    return Ok((state, true));
+                }
+            }
+        }
+        let mut bytes = 0;
+        for (key, slot) in &mut state {
+            *slot = self.read(grant, key).await?.map(|entry| self.trimmed(ops, key, entry));
+            bytes += slot.as_ref().map_or(0, value_bytes);
+            check_read_bytes(bytes)?;
+        }
+        Ok((state, is_single))
+    }
+
+    /// Drops an old value, unless an operation returns it or writes it again. A user who may not read the key must
+    /// not learn that a write is identical.
+    fn trimmed(&self, ops: &[Op], key: &Key, mut entry: Entry) -> Entry {
+        entry.value = entry.value.filter(|value| {
+            let is_identical = |op: &Op| op.value == value && self.caller.may(Permission::Read(key.bytes()));
+            ops.iter().any(|op| op.key == *key && (op.verb.gets() || is_identical(op)))
+        });
+        entry
+    }
+
+    /// Reserves the memory of the reply before the commit, which cannot be repeated.
+    fn reserve_results(&self, plan: &Plan) -> Result<Option<Lease>, Problem> {
+        let values = plan.results.iter().map(|(_, entry)| value_bytes(entry)).sum();
+        check_read_bytes(values)?;
+        let rest: usize = plan.results.iter().map(|(key, _)| key.bytes().len() + RESULT_OVERHEAD_BYTES).sum();
+        let bytes = values / 3 * 4 + rest;
+        (bytes > SMALL_REPLY_BYTES).then(|| self.host.budgets().replies.acquire_now(&self.caller, bytes)).transpose()
+    }
+
+    pub(crate) async fn transact<T>(
+        &self,
+        grant: &Authorized<T>,
+        conditions: Vec<(Key, Test)>,
+        then: Vec<(Key, Action)>,
+    ) -> Result<TxnResult, Problem> {
+        let transaction = Transaction { conditions, then, otherwise: Vec::new() };
+        transaction.validate().map_err(|error| match error {
+            InvalidTransaction::TooLarge(_) => Problem::new(Kind::TooLarge, error.to_string()),
+            _ => malformed(error.to_string()),
+        })?;
+        let (owner, deadline) = (self.caller.session_owner().into(), self.deadline);
+        self.host.transact(grant.derive(TxnRequest { transaction, owner, idempotency_key: None, deadline })).await
+    }
+}
+
+fn entry(result: OpResult) -> Option<Entry> {
+    let OpResult::Got { row: Some(row) } = result else { return None };
+    Some(Entry::new(row.version, Some(row.value), &row.attributes))
+}
+
+fn value_bytes(entry: &Entry) -> usize {
+    entry.value.as_ref().map_or(0, |value| value.len())
+}
+
+fn check_read_bytes(bytes: usize) -> Result<(), Problem> {
+    let too_large = || Problem::new(Kind::TooLarge, OpErrorKind::ReadsTooLarge.to_string());
+    if bytes <= MAX_TRANSACTION_BYTES { Ok(()) } else { Err(too_large()) }
+}

@@ -1,0 +1,180 @@
+//! Opens the port, checks the parameters that all routes share, and dispatches requests.
+
+use crate::input::{self, Query};
+use crate::reply::{self, Answer};
+use crate::sessions::NODE_NAME;
+use crate::settings::ConsulSettings;
+use http::header::{self, HeaderMap, HeaderName, HeaderValue};
+use http::request::Parts;
+use http::{Method, Request, Response};
+use scatter_api::adapter::{Host, RequestKind, malformed};
+use scatter_auth::{Caller, Permission};
+use scatter_service::http::{Adapter, BindError, Body, Listener, RequestBody, Responding, bind};
+use scatter_service::{Kind, Problem};
+use serde_json::json;
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+
+/// The handler of the Consul port.
+pub struct Consul {
+    datacenter: String,
+    address: String,
+    host: OnceLock<Arc<dyn Host>>,
+}
+
+/// One request in progress.
+pub(crate) struct Call<'a> {
+    pub(crate) host: &'a dyn Host,
+    pub(crate) caller: Caller,
+    pub(crate) query: Query<'a>,
+    pub(crate) headers: &'a HeaderMap,
+    pub(crate) deadline: Instant,
+    /// The label of the request in the metrics.
+    pub(crate) kind: RequestKind,
+}
+
+impl Call<'_> {
+    pub(crate) fn timeout(&self) -> Duration {
+        Duration::from_millis(self.host.settings().default_timeout_ms)
+    }
+
+    /// Restarts the timeout and updates the user's permissions, after a step that may have taken long.
+    pub(crate) fn refresh(&mut self) {
+        (self.caller, self.deadline) = (self.caller.refreshed(), Instant::now() + self.timeout());
+    }
+}
+
+impl Consul {
+    /// Adds `consul.listen`, if it is set, to the ports of `listener`. Requests fail until [`Self::open`] is called.
+    pub async fn bind(settings: &ConsulSettings, listener: &mut Listener) -> Result<Arc<Self>, BindError> {
+        let new = |address| Arc::new(Self { datacenter: settings.datacenter.clone(), address, host: OnceLock::new() });
+        let Some(address) = &settings.listen else { return Ok(new(String::new())) };
+        let port = bind(address, "consul.listen").await?;
+        let consul = new(port.local_address().to_string());
+        tracing::info!(address = %consul.address, "serving Consul's key-value API");
+        listener.add_port(port, consul.clone());
+        Ok(consul)
+    }
+
+    /// Starts to serve requests from `host`.
+    pub fn open(&self, host: Arc<dyn Host>) {
+        self.host.get_or_init(|| host);
+    }
+
+    /// Rejects a request for data that this cluster does not have.
+    fn check_scope(&self, call: &Call<'_>) -> Result<(), Problem> {
+        for (parameter, header) in [("ns", "x-consul-namespace"), ("partition", "x-consul-partition")] {
+            check_default(call.query.get(parameter)?)?;
+            check_default(call.headers.get(header))?;
+        }
+        if call.query.get("dc")?.is_some_and(|name| !name.eq_ignore_ascii_case(&self.datacenter)) {
+            let detail = format!("the only datacenter is `{}` (`consul.datacenter`)", self.datacenter);
+            return Err(Problem::new(Kind::Unavailable, detail));
+        }
+        Ok(())
+    }
+
+    async fn route(&self, call: &mut Call<'_>, head: &Parts, body: RequestBody) -> Answer {
+        if call.query.get("token")?.is_some() {
+            return Err(malformed("send the token in the `X-Consul-Token` header, not in the URL"));
+        }
+        call.caller.precheck(Permission::SomeKey)?;
+        self.check_scope(call)?;
+        let (method, path) = (&head.method, head.uri.path().strip_prefix("/v1/").unwrap_or_default());
+        let only = |allowed: &'static str| {
+            if method == allowed { Ok(()) } else { Err(Problem::method_not_allowed(method, allowed)) }
+        };
+        match split(path) {
+            ("kv", name) => {
+                call.kind = method.into();
+                let name = &input::text(name, "the key")?;
+                match *method {
+                    Method::GET => call.get(name).await,
+                    Method::PUT => call.put(name, body).await,
+                    Method::DELETE => call.delete(name).await,
+                    _ => Err(Problem::method_not_allowed(method, "GET, PUT, DELETE")),
+                }
+            }
+            ("txn", "") => {
+                call.kind = RequestKind::Txn;
+                only("PUT")?;
+                call.transaction(body).await
+            }
+            ("session", rest) => {
+                call.kind = RequestKind::Session;
+                match split(rest) {
+                    ("create", "") => only("PUT").map(|()| call.create_session(body))?.await,
+                    ("renew", id) => only("PUT").map(|()| call.renew_session(id))?.await,
+                    ("destroy", id) => only("PUT").map(|()| call.destroy_session(id))?.await,
+                    ("info", id) => only("GET").map(|()| call.describe_session(id))?.await,
+                    ("list", "") => only("GET").map(|()| call.list_sessions(NODE_NAME))?.await,
+                    ("node", node) => only("GET").map(|()| call.list_sessions(node))?.await,
+                    _ => Err(not_offered()),
+                }
+            }
+            ("status", "leader") => only("GET").map(|()| reply::json(json!(self.address).to_string())),
+            ("agent", "self") => {
+                let agent = json!({ "Config": { "NodeName": NODE_NAME, "Datacenter": self.datacenter } });
+                only("GET").map(|()| reply::json(agent.to_string()))
+            }
+            _ => Err(not_offered()),
+        }
+    }
+}
+
+impl Adapter for Consul {
+    fn token_header(&self) -> HeaderName {
+        const { HeaderName::from_static("x-consul-token") }
+    }
+
+    fn is_keep_alive(&self, method: &Method, path: &str) -> bool {
+        method == Method::PUT && path.starts_with("/v1/session/renew/")
+    }
+
+    fn refusal(&self, problem: Problem) -> Response<Body> {
+        reply::error(problem)
+    }
+
+    fn handle(&self, request: Request<RequestBody>, caller: Caller) -> Responding<'_> {
+        let (started, (head, body)) = (Instant::now(), request.into_parts());
+        Box::pin(async move {
+            let Some(host) = self.host.get().map(Arc::as_ref) else {
+                return reply::error(Problem::new(Kind::NotReady, "the server is starting"));
+            };
+            let (query, headers) = (Query(head.uri.query().unwrap_or_default()), &head.headers);
+            let mut call = Call { host, caller, query, headers, deadline: started, kind: RequestKind::Other };
+            call.deadline += call.timeout();
+            let answer = self.route(&mut call, &head, body).await;
+            let error = answer.as_ref().err().map(|problem| problem.kind);
+            let mut response = answer.unwrap_or_else(reply::error);
+            host.record(call.kind, error, response.status(), started);
+            if headers.contains_key(header::ORIGIN) {
+                let exposed = HeaderValue::from_static(reply::EXPOSED);
+                response.headers_mut().insert(header::ACCESS_CONTROL_EXPOSE_HEADERS, exposed);
+            }
+            response
+        })
+    }
+}
+
+impl std::fmt::Debug for Consul {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("Consul").field(&self.address).finish()
+    }
+}
+
+/// Splits off the first segment of a path.
+fn split(path: &str) -> (&str, &str) {
+    path.split_once('/').unwrap_or((path, ""))
+}
+
+/// Rejects a namespace or partition other than the default.
+pub(crate) fn check_default(name: Option<impl AsRef<[u8]>>) -> Result<(), Problem> {
+    let is_default = name.is_none_or(|name| matches!(name.as_ref(), b"" | b"default"));
+    if is_default { Ok(()) } else { Err(malformed("the only namespace and partition is `default`")) }
+}
+
+fn not_offered() -> Problem {
+    let detail = "Scatter serves Consul's keys, sessions and transactions, but no services, health checks or ACLs";
+    Problem::new(Kind::NotImplemented, detail)
+}
