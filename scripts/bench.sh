@@ -20,6 +20,7 @@ case $benchmark in
     compare) options+=(--gap-trials 5 --json "$binaries/benchmarks.json") ;;
     groups) options+=(--json "$binaries/groups.json") ;;
     scale) options+=(--json "$binaries/growth.json") ;;
+    consul) options+=(--consul "$(scripts/tools.sh consul)") ;;
     scans | full | transactions | coordination | backup | security | neighbours | field) ;;
     *) echo "bench.sh: there is no benchmark $benchmark; see \`make help\`" >&2 && exit 2 ;;
 esac
@@ -27,7 +28,7 @@ if [ "$benchmark" = scale ] && [ "$(id -u)" != 0 ] && [[ " $* " != *" --render-o
     echo "bench.sh: this benchmark sets CPU quotas with cgroups, which needs root" >&2
     exit 1
 fi
-[[ $benchmark =~ ^(security|neighbours|field|groups)$ ]] || options+=(--etcd "$(scripts/etcd.sh)")
+[[ $benchmark =~ ^(security|neighbours|field|groups|consul)$ ]] || options+=(--etcd "$(scripts/etcd.sh)")
 echo "bench.sh: building the release binaries" >&2
 packages=(-p scatter-node -p scatter-gateway -p scatter-bench)
 [[ ! $benchmark =~ ^(transactions|field|groups)$ ]] || packages+=(-p scatter-admin)
@@ -36,7 +37,7 @@ scripts/cargo.sh build --release "${packages[@]}"
 echo "bench.sh: measuring; run nothing else on this host" >&2
 # A container engine's packet filters cost as much CPU as a bare HTTP server. A new network namespace has no filters.
 isolate=()
-if [ "$(id -u)" = 0 ] && command -v ip unshare >/dev/null; then
+if unshare --net ip link set lo up 2>/dev/null; then
     # shellcheck disable=SC2016  # the inner shell expands "$@"
     isolate=(unshare --net sh -c 'ip link set lo up && exec "$@"' sh)
 fi

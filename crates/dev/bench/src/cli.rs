@@ -42,6 +42,8 @@ pub enum Command {
     Backup(crate::backup::BackupOptions),
     /// Compare watches, sessions and locks with etcd.
     Coordination(crate::coordination::CoordinationOptions),
+    /// Compare Scatter's Consul API with Consul.
+    Consul(crate::consul::ConsulOptions),
     /// Send a fixed rate of posts and fetches to a running Chirp or Scatter.
     Chirp(crate::chirp::ChirpOptions),
     /// Reproduce an experiment of the Scatter paper. Needs root.

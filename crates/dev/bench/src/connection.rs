@@ -40,6 +40,11 @@ impl Connection {
     /// Sends a whole request. Returns the status and the body of its reply.
     pub(crate) async fn exchange(&mut self, line: &str, headers: &str, body: &[u8]) -> io::Result<(u16, &[u8])> {
         self.send(line, headers, body.len(), body).await?;
+        self.reply().await
+    }
+
+    /// Receives a reply. Returns its status and its body.
+    pub(crate) async fn reply(&mut self) -> io::Result<(u16, &[u8])> {
         let head = self.receive_head().await?;
         if head.body_bytes > MAX_BODY_BYTES {
             return Err(io::Error::other("the reply is too large"));
@@ -48,6 +53,13 @@ impl Connection {
             self.read().await?;
         }
         Ok((head.status, &self.buffer[head.head_bytes..]))
+    }
+
+    /// Returns a header of the last [`Self::reply`].
+    pub(crate) fn header(&self, name: &str) -> Option<String> {
+        let lines = self.buffer.split(|&byte| byte == b'\n').skip(1);
+        let mut headers = lines.map_while(|line| str::from_utf8(line).ok()?.split_once(':'));
+        headers.find(|(found, _)| found.eq_ignore_ascii_case(name)).map(|(_, value)| value.trim().to_owned())
     }
 
     async fn receive_head(&mut self) -> io::Result<Head> {
@@ -63,8 +75,7 @@ impl Connection {
     /// Reads a reply and returns its ETag, which may be empty. Any status but 200 and 201 is an error.
     async fn receive(&mut self) -> io::Result<String> {
         let head = self.receive_head().await?;
-        let text = String::from_utf8_lossy(&self.buffer[..head.head_bytes]);
-        let tag = text.lines().find_map(|line| line.strip_prefix("etag: ")).unwrap_or_default().to_owned();
+        let tag = self.header("etag").unwrap_or_default();
         let mut received = self.buffer.len() - head.head_bytes;
         while (received as u64) < head.body_bytes {
             self.buffer.clear();

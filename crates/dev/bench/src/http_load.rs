@@ -13,7 +13,7 @@ use mio::event::Event;
 use mio::net::TcpStream;
 use mio::{Events, Interest, Poll, Registry, Token};
 
-use crate::load::{LoadError, PAUSE_AFTER_FAILURE, Shared};
+use crate::load::{LoadError, PAUSE_AFTER_FAILURE, Shared, Target};
 use crate::measure::{Failure, Tally};
 use crate::response::{Head, ResponseReader};
 use crate::socket::{Credentials, Socket};
@@ -69,10 +69,13 @@ struct Template {
 }
 
 impl Template {
-    fn new(op: Op, host: SocketAddr, credentials: &Credentials, value: &[u8]) -> Self {
+    fn new(op: Op, target: &Target, host: SocketAddr, credentials: &Credentials, value: &[u8]) -> Self {
         let mut bytes = format!("{op} /v1/kv/{KEY_PREFIX}").into_bytes();
         let digits_at = bytes.len();
         bytes.resize(digits_at + KEY_DIGITS, b'0');
+        if let (Op::Get, Target::Consul(_)) = (op, target) {
+            bytes.extend_from_slice(b"?consistent");
+        }
         bytes.extend_from_slice(format!(" HTTP/1.1\r\nhost: {host}\r\n{}", credentials.header()).as_bytes());
         if op == Op::Put {
             bytes.extend_from_slice(format!("content-length: {}\r\n", value.len()).as_bytes());
@@ -138,8 +141,8 @@ impl<'a> Worker<'a> {
             stream: None,
             reader: ResponseReader::new(),
             source,
-            put: Template::new(Op::Put, endpoints[endpoint], credentials, &value),
-            get: Template::new(Op::Get, endpoints[endpoint], credentials, &value),
+            put: Template::new(Op::Put, &shared.plan.target, endpoints[endpoint], credentials, &value),
+            get: Template::new(Op::Get, &shared.plan.target, endpoints[endpoint], credentials, &value),
             state: State::Paused(now),
             retry: None,
             current: (Op::Get, 0),
@@ -279,9 +282,12 @@ impl<'a> Worker<'a> {
     }
 
     fn check_response(&self, op: Op, head: Head) -> Result<(), Failure> {
+        let value_bytes = self.shared.plan.workload.value_bytes as u64;
+        // Consul's API wraps the value in JSON.
+        let is_wrapped = matches!(self.shared.plan.target, Target::Consul(_)) && head.body_bytes > value_bytes;
         match (op, head.status) {
             (Op::Put, 200 | 201 | 204) => Ok(()),
-            (Op::Get, 200) if head.body_bytes == self.shared.plan.workload.value_bytes as u64 => Ok(()),
+            (Op::Get, 200) if head.body_bytes == value_bytes || is_wrapped => Ok(()),
             (Op::Get, 200) => Err(Failure::WrongValue),
             (_, status) => Err(Failure::Status(status)),
         }
@@ -305,9 +311,9 @@ impl<'a> Worker<'a> {
         self.stream = None;
         if self.endpoints.len() > 1 {
             self.endpoint = (self.endpoint + 1) % self.endpoints.len();
-            let value = self.source.value();
-            self.put = Template::new(Op::Put, self.endpoints[self.endpoint], self.credentials, &value);
-            self.get = Template::new(Op::Get, self.endpoints[self.endpoint], self.credentials, &value);
+            let (target, value) = (&self.shared.plan.target, self.source.value());
+            self.put = Template::new(Op::Put, target, self.endpoints[self.endpoint], self.credentials, &value);
+            self.get = Template::new(Op::Get, target, self.endpoints[self.endpoint], self.credentials, &value);
         }
     }
 }
@@ -427,13 +433,14 @@ mod tests {
     #[test]
     fn a_template_is_one_well_formed_request() {
         let mut source = OpSource::new(Workload { keys: 1, value_bytes: 3, put_percent: 100 });
-        let mut put = Template::new(Op::Put, "127.0.0.1:80".parse().unwrap(), &Credentials::default(), b"abc");
+        let target = Target::Http(Vec::new());
+        let mut put = Template::new(Op::Put, &target, "127.0.0.1:80".parse().unwrap(), &Credentials::default(), b"abc");
         put.set(42, &mut source);
         let value = put.bytes.split_off(put.value_at);
         assert_eq!(value.len(), 3);
         let wanted = "PUT /v1/kv/bench-00000042 HTTP/1.1\r\nhost: 127.0.0.1:80\r\ncontent-length: 3\r\n\r\n";
         assert_eq!(String::from_utf8(put.bytes).unwrap(), wanted);
-        let mut get = Template::new(Op::Get, "127.0.0.1:80".parse().unwrap(), &Credentials::default(), b"abc");
+        let mut get = Template::new(Op::Get, &target, "127.0.0.1:80".parse().unwrap(), &Credentials::default(), b"abc");
         get.set(7, &mut source);
         assert_eq!(
             String::from_utf8(get.bytes).unwrap(),

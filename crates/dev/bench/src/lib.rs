@@ -4,7 +4,7 @@
 //!   operations from a [`workload::OpSource`] and record results in a [`measure::Tally`].
 //! - [`cluster`] runs the servers, and [`process`] reads their resource usage.
 //! - [`compare`], [`groups`], [`scans`], [`full`], [`security`], [`neighbours`], [`scale`], [`backup`],
-//!   [`transactions`], [`coordination`], [`field`], [`chirp`] and [`paper`] implement the subcommands of those names.
+//!   [`transactions`], [`coordination`], [`consul`], [`field`], [`chirp`] and [`paper`] implement those subcommands.
 
 pub mod affinity;
 pub mod backup;
@@ -15,6 +15,7 @@ pub mod client_load;
 pub mod cluster;
 pub mod compare;
 mod connection;
+pub mod consul;
 pub mod coordination;
 pub mod error;
 pub mod etcd;

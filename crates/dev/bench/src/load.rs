@@ -28,6 +28,8 @@ pub enum Target {
     Http(Vec<SocketAddr>),
     /// Scatter's REST interface with TLS, a token, or both.
     SecureHttp(Vec<SocketAddr>, Credentials),
+    /// Consul's key-value API, with consistent reads.
+    Consul(Vec<SocketAddr>),
     /// Scatter's peer ports, through the client library.
     Client {
         /// Peer addresses of some nodes.
@@ -146,7 +148,10 @@ pub fn start_trace(plan: Plan, trace: Trace) -> Result<LoadHandle, LoadError> {
 
 fn start_in_order(plan: Plan, order: KeyOrder) -> Result<LoadHandle, LoadError> {
     let endpoints = match &plan.target {
-        Target::Http(endpoints) | Target::SecureHttp(endpoints, _) | Target::Etcd { endpoints, .. } => endpoints.len(),
+        Target::Http(endpoints)
+        | Target::Consul(endpoints)
+        | Target::SecureHttp(endpoints, _)
+        | Target::Etcd { endpoints, .. } => endpoints.len(),
         Target::Client { seeds, .. } => seeds.len(),
         Target::Partitioned(ensembles) => ensembles.endpoints.iter().map(Vec::len).min().unwrap_or(0),
     };
@@ -175,7 +180,9 @@ fn start_in_order(plan: Plan, order: KeyOrder) -> Result<LoadHandle, LoadError> 
     for workers in partition(shared.plan.connections, shared.plan.threads) {
         let shared = Arc::clone(&shared);
         threads.push(std::thread::Builder::new().name("load".into()).spawn(move || match &shared.plan.target {
-            Target::Http(endpoints) => http_load::run(&shared, endpoints, &Credentials::default(), workers),
+            Target::Http(endpoints) | Target::Consul(endpoints) => {
+                http_load::run(&shared, endpoints, &Credentials::default(), workers)
+            }
             Target::SecureHttp(endpoints, credentials) => http_load::run(&shared, endpoints, credentials, workers),
             Target::Client { seeds, clients } => client_load::run(&shared, seeds, *clients, workers),
             Target::Etcd { endpoints, channels } => etcd::run(&shared, endpoints, *channels, workers),

@@ -16,8 +16,8 @@ use scatter_bench::options::{CompareOptions, FullOptions, GroupsOptions, LoadOpt
 use scatter_bench::report::Report;
 use scatter_bench::workload::{Values, key_text};
 use scatter_bench::{
-    backup, batches, chirp, compare, coordination, field, floor, full, groups, host, interrupt, load, neighbours,
-    options, paper, process, scale, scans, security, transactions,
+    backup, batches, chirp, compare, consul, coordination, field, floor, full, groups, host, interrupt, load,
+    neighbours, options, paper, process, scale, scans, security, transactions,
 };
 
 fn main() -> ExitCode {
@@ -34,6 +34,7 @@ fn main() -> ExitCode {
         Command::Transactions(options) => run_transactions(&options),
         Command::Backup(options) => run_backup(&options),
         Command::Coordination(options) => run_coordination(&options),
+        Command::Consul(options) => run_consul(&options),
         Command::Chirp(options) => chirp::run(&options),
         Command::Paper(options) => run_paper(&options),
         Command::Floor { listen } => floor::serve(listen).map_err(Into::into),
@@ -231,6 +232,12 @@ fn run_coordination(options: &coordination::CoordinationOptions) -> Result<(), B
     interrupt::listen()?;
     let (programs, dir) = prepare(&options.paths)?;
     coordination::run(options, &programs, dir.path())
+}
+
+fn run_consul(options: &consul::ConsulOptions) -> Result<(), BoxError> {
+    interrupt::listen()?;
+    let programs = programs("etcd".as_ref(), options.binaries.as_deref())?;
+    consul::run(options, &programs, work_dir(&programs, None)?.path())
 }
 
 fn run_paper(options: &paper::PaperOptions) -> Result<(), BoxError> {
