@@ -22,7 +22,7 @@ MODEL ?=
 
 .PHONY: help deps deps-lint run test unified verify fmt-check fmt shellcheck clippy doc deny fix chart manifests
 .PHONY: monitor dashboards settings sim compare processes planted model loom openapi scale churn clean browser
-.PHONY: bench bench-full paper recipes external-test deps-test
+.PHONY: bench bench-full paper recipes external-test consul-test deps-test
 .PHONY: images containers package package-test chirp chirp-test fuzz
 .PHONY: build-tests verify-all lint script-test released upgrade-test interface-test interface-list pods
 
@@ -50,7 +50,7 @@ help:
 
 ##@ Everyday
 
-run: deps ## Runs three nodes, a gateway and the admin page; SECURE=1 adds TLS and tokens, OPTIMISE=1 adds speed
+run: deps ## Runs three nodes, a gateway and the admin page; SECURE=1 adds TLS, CONSUL=1 Consul's API, OPTIMISE=1 speed
 	@$(CARGO) build $(QUICK) $(PROGRAMS)
 	@exec scripts/run.sh
 
@@ -172,6 +172,10 @@ external-test: deps ## Tests backups to an S3 server, and imports from etcd and 
 	@PATH="$(abspath $(TARGET))/tools:$$PATH" $(WITH_PROGRAMS) \
 	    exec $(CARGO) test --workspace --test external -- --test-threads=1 $(ARGS)
 
+consul-test: deps ## Tests docs/how-to/consul.md with the real programs, and compares with Consul; ARGS goes to pytest
+	@$(BUILD) $(PROGRAMS)
+	@$(WITH_PROGRAMS) exec crates/consul/acceptance/run.sh $(ARGS)
+
 browser: deps ## Tests the admin page in Chromium and saves screenshots in target/browser; ARGS goes to pytest
 	@$(BUILD) $(PROGRAMS)
 	@$(WITH_PROGRAMS) exec scripts/browser.sh crates/admin/browser $(ARGS)
@@ -257,7 +261,7 @@ deny:
 
 ##@ Benchmarks, which rewrite their sections in docs/reference
 
-bench-%: deps ## scans, transactions, coordination, backup, security, neighbours, groups; as root: field, scale
+bench-%: deps ## scans, transactions, coordination, backup, security, neighbours, groups, consul; as root: field, scale
 	@exec scripts/bench.sh $* $(ARGS)
 
 bench-full: deps ## Measures 10 million keys, then larger values, against etcd; updates benchmarks.md

@@ -28,7 +28,7 @@ lint_python() {
     mapfile -t all < <(files '*.py')
     check "$python/ruff" check "${all[@]}"
     check "$python/ruff" format --check "${all[@]}"
-    # One run per directory, because several have a module of the same name. Chirp uses the recipes' harness.
+    # One run per directory, because several have a module of the same name. Several use the recipes' harness.
     while read -r folder; do
         mapfile -t new < <(new_files ":(glob)$folder/*.py")
         [ ${#new[@]} = 0 ] || MYPYPATH=$folder:recipes/tests \

@@ -219,6 +219,14 @@ find_weed() { conda seaweedfs=4.18 weed; }
 
 find_consul() { conda consul=1.7.3 consul; }
 
+find_tofu() { conda opentofu=1.11.5 tofu; }
+
+find_vault() { conda vault=2.0.1 vault; }
+
+find_traefik() { conda traefik=3.7.1 traefik; }
+
+find_postgres() { on_path postgres || debian /usr/lib/postgresql/15/bin/postgres postgresql-15; }
+
 kubernetes=1.34.3
 
 # The API server's store. Unlike Debian's etcd, it does not need apt.

@@ -1,23 +1,17 @@
 """Fixtures: one cluster with several groups, and a terminal for each test."""
 
-import json
-import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
-from harness import TOP, Terminal, until
-
-
-def split(terminal: Terminal, key: str) -> None:
-    group = json.loads(terminal.run("lookup", key, "-o", "json"))["group"]
-    until(lambda: terminal.scatterctl("split", group, "--key", key).wait() == 0, f"a split at {key}")
+from dev_cluster import free_offset, split
+from harness import Terminal, until
 
 
 @pytest.fixture(scope="session")
 def offset(tmp_path_factory: pytest.TempPathFactory) -> Iterator[int]:
-    offset = int(subprocess.check_output([TOP / "scripts/free-offset.py"]))
+    offset = free_offset()
     with Terminal(tmp_path_factory.mktemp("cluster"), offset) as terminal:
         cluster = terminal.start("scatterctl", "dev", "--ports", str(offset), SCATTER_POLICY__MERGE="false")
         terminal.callback(cluster.wait)

@@ -100,12 +100,13 @@ class Terminal(ExitStack):
         gateway = f"127.0.0.1:{self.gateway_port}"
         return self.start("sh", "-ec", script.replace("127.0.0.1:8080", gateway), SCATTER_GATEWAY=gateway)
 
-    def gateway(self, port: int) -> Process:
+    def gateway(self, port: int, **variables: str) -> Process:
         """Starts another gateway, which the test may kill."""
         process = self.start(
             "scatter-gateway",
             SCATTER_HTTP__LISTEN=f"127.0.0.1:{port}",
             SCATTER_CLUSTER__SEEDS=f"127.0.0.1:{7001 + self.offset}",
+            **variables,
         )
         until(lambda: self.start("curl", "-sf", f"http://127.0.0.1:{port}/readyz").wait() == 0, "the gateway")
         return process

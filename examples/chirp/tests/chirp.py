@@ -1,48 +1,13 @@
 """Starts Chirp, and uses its API and its page."""
 
 import json
-import subprocess
 import uuid
-from contextlib import closing, suppress
-from http.client import HTTPConnection, HTTPException
 from typing import Any
 
 from browser.conftest import Page
 
-from harness import PROGRAMS, TIMEOUT, TOP, Process, Terminal, until
-
-
-def free_offset() -> int:
-    return int(subprocess.check_output([TOP / "scripts/free-offset.py"]))
-
-
-def run_script(terminal: Terminal, name: str, *arguments: str) -> Process:
-    """Starts a script for the cluster in the terminal's directory. It gets SIGTERM when the terminal closes."""
-    with suppress(FileExistsError):
-        (terminal.directory / "debug").symlink_to(PROGRAMS)
-    process = terminal.start(
-        TOP / "scripts" / name,
-        *arguments,
-        CARGO_TARGET_DIR=str(terminal.directory),
-        RUN_DATA=str(terminal.directory / "data"),
-        RUN_PORT_OFFSET=str(terminal.offset),
-        SCATTER_POLICY__MERGE="false",
-        SCATTER_POLICY__SPLIT="false",
-    )
-    terminal.callback(process.wait)
-    terminal.callback(process.child.terminate)
-    return process
-
-
-def send(port: int, method: str, path: str, body: bytes = b"", **headers: str) -> tuple[int, str]:
-    """Returns the status and the body of the reply. The status is 0 if the connection fails."""
-    try:
-        with closing(HTTPConnection("127.0.0.1", port, timeout=TIMEOUT)) as connection:
-            connection.request(method, path, body, {name.replace("_", "-"): value for name, value in headers.items()})
-            reply = connection.getresponse()
-            return reply.status, reply.read().decode()
-    except (ConnectionError, HTTPException):
-        return 0, ""
+from dev_cluster import send
+from harness import Process, Terminal, until
 
 
 class Api:

@@ -5,7 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from chirp import Chirp, free_offset, run_script
+from chirp import Chirp
+from dev_cluster import free_offset, run_script
 from harness import Terminal
 
 pytest_plugins = ["browser.conftest"]

@@ -2,7 +2,6 @@
 
 import json
 import os
-import signal
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
@@ -10,8 +9,9 @@ from threading import Event, Semaphore
 
 from browser.conftest import Page
 
-from chirp import Api, Chirp, compose, run_script, shown
-from harness import Terminal, is_listening, until
+from chirp import Api, Chirp, compose, shown
+from dev_cluster import kill_node, merge, restart_node, split
+from harness import Terminal, until
 
 AUTHORS = ["wren", "robin"]
 # These splits separate the two sides of a follow, a head from its posts, and old posts from new ones.
@@ -19,30 +19,6 @@ SPLITS = ["chirp.wren/head", "chirp.wren/posts/", "chirp.robin/posts/0000000005"
 # The page keeps 1,000 posts, so the posts are limited, however long a fault takes.
 POSTS_PER_FAULT = 60
 PAUSE = 0.05
-
-
-def group_of(terminal: Terminal, key: str) -> str:
-    return str(json.loads(terminal.run("lookup", key, "-o", "json"))["group"])
-
-
-def split(terminal: Terminal, key: str) -> None:
-    until(lambda: terminal.scatterctl("split", group_of(terminal, key), "--key", key).wait() == 0, "a split")
-
-
-def merge(terminal: Terminal, key: str) -> None:
-    flags = ["--side", "predecessor", "--yes"]
-    until(lambda: terminal.scatterctl("merge", group_of(terminal, key), *flags).wait() == 0, "a merge")
-
-
-def kill_node(cluster: Terminal, number: int) -> None:
-    os.kill(int((cluster.directory / f"data/node-{number}.pid").read_text()), signal.SIGKILL)
-
-
-def restart_node(cluster: Terminal, number: int) -> None:
-    port = 7100 + number + cluster.offset
-    until(lambda: not is_listening(port), "the node's exit")
-    run_script(cluster, "run.sh", "node", str(number))
-    assert Api(port).request("GET", "/readyz")[0] == 200
 
 
 class Users:

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from chirp import free_offset, run_script, send
+from dev_cluster import free_offset, run_script, send
 from harness import TOP, Process, Terminal, is_listening, until
 
 TUTORIAL = (TOP / "docs/tutorial/chirp.md").read_text()
