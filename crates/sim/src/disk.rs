@@ -4,12 +4,11 @@
 //! batches in the running fsync and loses all queued batches. The data store independently keeps a prefix of its own
 //! writes.
 
-use crate::store::HostStore;
+use crate::store::{HostBatch, HostStore};
 use bytes::Bytes;
 use scatter_core::durable::{HardState, NodeRecord, PeerRecord, Recovered, RecoveredReplica, Tombstone, Write};
 use scatter_core::entry::Entry;
 use scatter_core::policy::AbsenceRecords;
-use scatter_core::store::map::MapBatch;
 use scatter_core::store::{Batch, Read, Store, Visit};
 use scatter_core::types::{Ballot, GroupId, NodeId, ReplicaName, Slot, WriteId};
 use std::collections::{BTreeMap, VecDeque};
@@ -220,7 +219,7 @@ impl Disk {
     #[must_use]
     pub fn restore(copy: &DiskCopy) -> Self {
         let store = HostStore::default();
-        let mut batch = MapBatch::default();
+        let mut batch = HostBatch::default();
         for (key, value) in &copy.pairs {
             batch.put(key, value);
         }
@@ -278,7 +277,7 @@ mod tests {
     fn image_restores_log_and_store() {
         let mut disk = Disk::default();
         disk.log.add(&create());
-        let mut batch = MapBatch::default();
+        let mut batch = HostBatch::default();
         batch.put(b"a", b"1");
         disk.store.write(batch).unwrap();
         let copy = disk.copy();

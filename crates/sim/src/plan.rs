@@ -9,6 +9,7 @@ mod cuts;
 mod degraded;
 mod faults;
 mod integrity;
+mod ranges;
 mod transactions;
 
 pub use coordination::CoordinationPlan;
@@ -117,6 +118,8 @@ profiles! {
     Coordination => "coordination",
     /// The coordination profile at the feature level `INTEGRITY`.
     Integrity => "integrity",
+    /// The integrity profile, with range reads, metadata, and keys that outlive their sessions.
+    Ranges => "ranges",
     /// Hosts become slow but stay alive.
     Degraded => "degraded",
     /// A mix of nearly all fault kinds.
@@ -140,6 +143,7 @@ impl Profile {
                         | Self::Cuts
                         | Self::Coordination
                         | Self::Integrity
+                        | Self::Ranges
                         | Self::Degraded
                 )
             })
@@ -366,6 +370,9 @@ impl Plan {
         }
         if is_current {
             plan = integrity::raise(plan);
+            if plan.coordination.is_some() && ranges::is_drawn(seed) {
+                plan = ranges::adapt(plan);
+            }
         }
         let fits = plan.profile == Profile::Membership && plan.policies.is_none();
         Self { counts_absences: true, scenario: plan.scenario.or(fits.then_some(Scenario::OnlyLeftover)), ..plan }
@@ -384,6 +391,9 @@ impl Plan {
         let profile = profile.unwrap_or(drawn);
         if profile == Profile::Degraded {
             return degraded::draw(seed);
+        }
+        if profile == Profile::Ranges {
+            return ranges::adapt(Self::draw_with(seed, Some(Profile::Integrity), reads));
         }
         if profile == Profile::Integrity {
             return Self { profile, ..integrity::raise(coordination::draw(seed)) };
@@ -529,7 +539,7 @@ fn draw_quality(random: &mut Random, profile: Profile) -> Quality {
 }
 
 fn draw_config(random: &mut Random, profile: Profile, quality: &Quality) -> Config {
-    let mut config = Config::default();
+    let mut config = Config { has_ttls_after_sessions: false, ..Config::default() };
     let round = 2 * (quality.min_delay + quality.delay_jitter);
     let heartbeat = (round * 2).max(random.spread(20 * MILLISECOND, 100 * MILLISECOND));
     let lease = heartbeat * random.between(3, 8);

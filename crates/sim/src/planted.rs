@@ -135,6 +135,7 @@ fn profile_for(bug: Bug) -> Option<Profile> {
         Bug::ResultsLostOnError => Some(Profile::Ring),
         // This bug needs repeated crashes while the log and the store are at different slots.
         Bug::StaleLogKept => Some(Profile::Snapshots),
+        _ if bug as usize >= Bug::KeptKeyDeletedByPrepare as usize => Some(Profile::Ranges),
         _ if bug as usize >= Bug::AddsExtendTtl as usize => Some(Profile::Integrity),
         _ if bug as usize >= Bug::DegradedIgnoresPeers as usize => Some(Profile::Degraded),
         _ if bug as usize >= Bug::PageAdvancesEarlierKeys as usize => Some(Profile::Coordination),

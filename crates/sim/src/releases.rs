@@ -79,6 +79,7 @@ pub(crate) fn draw(plan: &mut Plan) {
         | Profile::Cuts
         | Profile::Coordination
         | Profile::Integrity
+        | Profile::Ranges
         | Profile::Degraded
         | Profile::Birth => 0,
     };

@@ -93,7 +93,7 @@ pub fn run_plan(plan: Plan, text: bool) -> Report {
         answered: history.iter().filter(|operation| operation.response().is_some()).count() + world.txn.answered,
         agreed_checks: world.checks.agreed.len(),
         cuts: world.txn.cuts.counts,
-        coordination: world.txn.counts.clone(),
+        coordination: world.txn.counts(),
         step_faults: world.nemesis.step_faults.clone(),
         digest: world.trace.digest(),
         failure: result.as_ref().err().map(ToString::to_string),
@@ -133,7 +133,14 @@ fn run_phases(world: &mut World) -> CheckResult {
     check_final_state(world)?;
     world.check_final_transactions()?;
     (0..world.hosts.len()).try_for_each(|host| world.check_ready(host))?;
-    world.disconnect_lock_waiters()
+    if world.plan.has_transactions() && world.plan.has_integrity_level() {
+        // This scenario comes last, so that recorded seeds keep their schedules.
+        world.disconnect_lock_waiters()?;
+        converge(world)?;
+        check_final_state(world)?;
+        world.check_final_transactions()?;
+    }
+    Ok(())
 }
 
 fn begin(world: &mut World) -> CheckResult {
@@ -159,6 +166,7 @@ fn begin(world: &mut World) -> CheckResult {
     world.start_txn_clients();
     world.tick_checks()?;
     world.start_cut_clients();
+    world.start_range_clients()?;
     world.tick_coordination()
 }
 

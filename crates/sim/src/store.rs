@@ -1,8 +1,11 @@
-//! An in-memory data store that can inject errors into the applier's calls.
+//! An in-memory data store that can inject errors into the applier's calls, and that remembers written versions.
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
+use scatter_core::ring::Key;
 use scatter_core::store::map::{MapBatch, MapStore, MapView};
-use scatter_core::store::{Read, Store, StoreError, Summary, Visit};
+use scatter_core::store::{Batch, Read, Store, StoreError, Summary, Visit};
+use scatter_core::types::Version;
+use std::collections::BTreeSet;
 use std::ops::Deref;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -11,6 +14,41 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 pub struct HostStore {
     store: MapStore,
     failures: Arc<Mutex<Failures>>,
+    versions: Arc<Mutex<Versions>>,
+}
+
+/// The positions and versions of written values that have the extended record format.
+type Versions = BTreeSet<(Bytes, Version)>;
+
+/// A batch of writes to a [`HostStore`].
+#[derive(Default, Debug)]
+pub struct HostBatch {
+    batch: MapBatch,
+    versions: Versions,
+}
+
+impl Batch for HostBatch {
+    fn put(&mut self, key: &[u8], value: &[u8]) {
+        // The core's `layout.rs` and `value.rs` define these formats.
+        const VALUES: u8 = 1;
+        const EXTENDED: u8 = 4;
+        if let (Some(([b'T', .., VALUES], position)), [EXTENDED, ..]) = (key.split_first_chunk::<10>(), value) {
+            self.versions.insert((Bytes::copy_from_slice(position), Version((&value[1..]).get_u64_le())));
+        }
+        self.batch.put(key, value);
+    }
+
+    fn delete(&mut self, key: &[u8]) {
+        self.batch.delete(key);
+    }
+
+    fn delete_range(&mut self, start: &[u8], end: &[u8]) {
+        self.batch.delete_range(start, end);
+    }
+
+    fn drop_range(&mut self, start: &[u8], end: &[u8]) {
+        self.batch.drop_range(start, end);
+    }
 }
 
 /// The schedule of injected errors.
@@ -37,6 +75,17 @@ impl HostStore {
         let done = work();
         self.failures().in_applier = false;
         done
+    }
+
+    /// Returns the first version above `version` under which the key was written with attributes. No outcome reports
+    /// the version of a released key, and the same batch may overwrite it.
+    pub(crate) fn version_after(&self, key: &Key, version: Version) -> Option<Version> {
+        let later = (key.position().0, Version(version.0 + 1))..=(key.position().0, Version(u64::MAX));
+        self.versions().range(later).next().map(|(_, version)| *version)
+    }
+
+    fn versions(&self) -> MutexGuard<'_, Versions> {
+        self.versions.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn failures(&self) -> MutexGuard<'_, Failures> {
@@ -90,11 +139,12 @@ impl Read for HostStore {
 }
 
 impl Store for HostStore {
-    type Batch = MapBatch;
+    type Batch = HostBatch;
     type View = MapView;
 
-    fn write(&self, batch: MapBatch) -> Result<(), StoreError> {
+    fn write(&self, HostBatch { batch, versions }: HostBatch) -> Result<(), StoreError> {
         self.admit()?;
+        self.versions().extend(versions);
         self.store.write(batch)
     }
 

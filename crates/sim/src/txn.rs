@@ -13,6 +13,7 @@ mod delayed_calls;
 mod generator;
 mod oracle;
 mod phases;
+mod ranges;
 mod reads;
 mod service;
 mod sessions;
@@ -72,7 +73,8 @@ pub struct Transactions {
     pub(crate) cuts: cuts::Cuts,
     watches: watches::Watches,
     sessions: sessions::Sessions,
-    pub(crate) counts: CoordinationCounts,
+    ranges: ranges::Ranges,
+    counts: CoordinationCounts,
     /// The number of operations that clients have started.
     pub started: usize,
     /// The number of operations that have received a result.
@@ -95,14 +97,22 @@ impl Transactions {
             withholds_decisions: false,
             last_attempt: 0,
             rival_timeout: clients::RIVAL_TIMEOUT,
-            oracle: oracle::Oracle::default(),
+            oracle: oracle::Oracle::new(plan),
             cuts: cuts::Cuts::default(),
             watches: watches::Watches::default(),
             sessions: sessions::Sessions::default(),
+            ranges: ranges::Ranges::default(),
             counts: CoordinationCounts::default(),
             started: 0,
             answered: 0,
         }
+    }
+
+    /// Returns the statistics of the clients and of the oracle.
+    pub(crate) fn counts(&self) -> CoordinationCounts {
+        let mut counts = self.counts.clone();
+        counts += &self.oracle.counts;
+        counts
     }
 }
 

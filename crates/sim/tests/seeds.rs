@@ -122,12 +122,36 @@ fn cuts_succeed_under_faults_and_meet_committed_intents() {
 
 #[test]
 fn watches_and_sessions_are_exercised() {
-    catch_panics();
     let wanted = ["joins of shared feeds", "locks", "progress events", "resets", "resumptions", "watched cleanups"];
+    must_exercise(Profile::Coordination, &wanted);
+}
+
+#[test]
+fn range_reads_and_attributes_are_exercised() {
+    let wanted = [
+        "awaited deletes",
+        "contended snapshots of several groups under faults",
+        "extended commands below their level",
+        "kept keys",
+        "kept keys in cuts",
+        "keys released with a TTL",
+        "range floors",
+        "range indexes",
+        "range wake-ups",
+        "retained bindings",
+        "watched changes with metadata",
+    ];
+    must_exercise(Profile::Ranges, &wanted);
+    assert!((1..=200).filter(|seed| Plan::draw(*seed, None).profile == Profile::Ranges).count() >= 10);
+}
+
+/// Runs seeds until each of the `wanted` cases has occurred ten times.
+fn must_exercise(profile: Profile, wanted: &[&str]) {
+    catch_panics();
     let mut counts = CoordinationCounts::default();
     for seed in 13..=60 {
-        let report = run(seed, Some(Profile::Coordination), false);
-        assert_eq!(report.failure, None, "replay: scatter-sim run --seed {seed} --profile coordination --trace");
+        let report = run(seed, Some(profile), false);
+        assert_eq!(report.failure, None, "replay: scatter-sim run --seed {seed} --profile {} --trace", profile.name());
         counts += &report.coordination;
         if wanted.iter().all(|name| counts.0.get(name) >= Some(&10)) {
             return;
@@ -146,6 +170,7 @@ fn runs_are_deterministic() {
         Profile::Transactions,
         Profile::Cuts,
         Profile::Coordination,
+        Profile::Ranges,
     ] {
         let first = run(77, Some(profile), true);
         let second = run(77, Some(profile), true);

@@ -118,7 +118,7 @@ impl World {
                 let found = read_served(&view, &served.tablets, &reader.key).transpose();
                 if let Some(found) = found.filter(|_| read.finish(&served.gate, || clock).is_ok()) {
                     require(27, !moved, || format!("host {host} reads group {group} from an outdated location"))?;
-                    return self.read_done(host, number, found);
+                    return self.read_done(host, number, found.map(|(found, _)| found));
                 }
                 None
             }

@@ -1,14 +1,16 @@
 //! Delivers the requests of clients and resolvers. Injects lost replies and late copies.
 
 use super::TxnEvent;
+use super::ranges::WatchRole;
 use crate::history::Time;
 use crate::invariants::CheckResult;
 use crate::plan::{MILLISECOND, SECOND};
 use crate::transport::Packet;
 use crate::world::{Event, World};
 use bytes::Bytes;
-use scatter_core::command::{Found, Outcome};
+use scatter_core::command::Outcome;
 use scatter_core::cut::{CutCursor, CutOutcome, MissingView};
+use scatter_core::group::ValueRead;
 use scatter_core::ops::admin::AdminOperation;
 use scatter_core::ring::{Key, Position};
 use scatter_core::scan::{Page, PageLimits, Scan};
@@ -52,7 +54,7 @@ pub enum Response {
     /// The outcome of a plain write.
     Write(Outcome),
     /// The value of a key. For a bounded read, the second field is a time at which the replica was up to date.
-    Found(Option<Found>, Option<Time>),
+    Found(ValueRead, Option<Time>),
     /// A page of a scan or of a cut.
     Page(Page),
     /// The outcome of a cut command.
@@ -76,6 +78,9 @@ pub(super) enum Sender {
     CutClient(usize),
     /// The reader of a watch.
     Reader(usize),
+    RangeClient(usize),
+    /// A watch for the long polls of the range with this index.
+    RangeWatch(usize, WatchRole),
     /// The holder of a session.
     Holder,
     /// A lock request, with the client that runs its transactions.
@@ -140,9 +145,12 @@ impl World {
         let Some(mut call) = self.txn.calls.remove(&attempt) else { return Ok(()) };
         let from = match call.sender {
             Sender::Holder => self.hosts.len(),
-            Sender::Client(client) | Sender::CutClient(client) | Sender::Reader(client) | Sender::Waiter(client) => {
-                self.hosts.len() + client % self.workload.clients()
-            }
+            Sender::Client(client)
+            | Sender::CutClient(client)
+            | Sender::Reader(client)
+            | Sender::RangeClient(client)
+            | Sender::RangeWatch(client, _)
+            | Sender::Waiter(client) => self.hosts.len() + client % self.workload.clients(),
             Sender::Resolver(host, epoch) if self.hosts[host].epoch == epoch => host,
             Sender::Resolver(..) => return Ok(()),
         };
@@ -225,6 +233,10 @@ impl World {
             (Sender::CutClient(client), Some(_)) => return self.on_cut_call_ended(client, call.request, response),
             (Sender::Reader(reader), Some(token)) if let Request::Watch(poll) = &call.request => {
                 return self.on_poll_ended(reader, token, poll, response);
+            }
+            (Sender::RangeClient(client), _) => return self.on_range_call_ended(client, response),
+            (Sender::RangeWatch(range, role), Some(token)) => {
+                return self.on_range_poll_ended(range, role, token, response);
             }
             (Sender::Holder, Some(sent)) if let Request::Command(command, _) = &call.request => {
                 return self.on_session_call_ended(sent, command.clone(), response);

@@ -3,7 +3,7 @@
 use super::TxnEvent;
 use super::calls::{OpenCall, Request, Response, Sender};
 use super::generator::Job;
-use super::specification::{Rows, row};
+use super::specification::{Rows, listed_rows};
 use crate::history::Time;
 use crate::invariants::{CheckResult, is_recorded, require};
 use crate::plan::{MILLISECOND, SECOND};
@@ -239,8 +239,9 @@ impl World {
                 false
             }
             (Task::Read(Request::Get(key) | Request::BoundedGet(key), since), Some(Response::Found(found, fresh))) => {
-                let found = found.as_ref().map(|found| (found.version, &found.value));
-                let matches = |rows: &Rows| rows.get(&key).map(|row| (row.version, &row.value)) == found;
+                let found = found.0.as_ref().map(|it| (it.version, &it.value, &found.1));
+                let matches =
+                    |rows: &Rows| rows.get(&key).map(|row| (row.version, &row.value, &row.attributes)) == found;
                 self.txn.oracle.check_read(fresh.unwrap_or(since), matches, || format!("{key:?} = {found:?}"))?;
                 true
             }
@@ -322,18 +323,14 @@ impl World {
     /// I67: a page advances its scan. I79: it shows its whole range at one moment.
     fn check_txn_page(&self, scan: &Scan, page: &Page, since: Time) -> CheckResult {
         require(67, page.rest.as_ref() != Some(scan), || format!("a page does not advance {scan:?}"))?;
-        let listed = page.rows.iter().filter_map(|it| {
-            let key = self.txn.keys.iter().find(|key| key.bytes() == it.key)?;
-            Some((key, row(it.version, it.value?.to_vec().into(), it.ttl_ms)))
-        });
-        let mut listed: Vec<_> = listed.collect();
+        let mut listed: Vec<_> = listed_rows(&page.rows).filter(|(key, _)| self.txn.keys.contains(key)).collect();
         if scan.is_reverse() {
             listed.reverse();
         }
         let is_covered = |key: &&Key| scan.contains(key) && !page.rest.as_ref().is_some_and(|rest| rest.contains(key));
         let matches = |rows: &Rows| {
             let covered = self.txn.keys.iter().filter(is_covered);
-            covered.filter_map(|key| Some((key, rows.get(key)?.clone()))).eq(listed.iter().cloned())
+            covered.filter_map(|key| Some((key.clone(), rows.get(key)?.clone()))).eq(listed.iter().cloned())
         };
         self.txn.oracle.check_read(since, matches, || format!("{listed:?} for {scan:?}, leaving {:?}", page.rest))
     }

@@ -39,6 +39,7 @@ impl World {
         self.at(next, Event::Txn(TxnEvent::Coordination));
         self.renew_sessions();
         self.disconnect_during_recovery();
+        self.tick_ranges()?;
         if self.now >= self.plan.duration + OVERTIME {
             return Ok(());
         }
@@ -54,6 +55,7 @@ impl World {
         self.run_until(self.plan.duration + MAX_LATENESS.max(OVERTIME))?;
         self.finish_sessions()?;
         self.with_session_keys(Self::hand_over_lock)?;
+        self.finish_ranges()?;
         self.finish_watches()
     }
 }

@@ -1,9 +1,10 @@
 //! Generates the operations of transaction clients.
 
 use super::calls::Request;
-use super::specification::number;
+use super::specification::{meta_of, number};
 use crate::world::World;
 use bytes::Bytes;
+use scatter_core::attributes::{Lifetime, MAX_META_BYTES, OnEnd};
 use scatter_core::command::{Condition, Operation, Write};
 use scatter_core::ring::{Key, Position};
 use scatter_core::scan::{PageLimits, Scan};
@@ -108,7 +109,44 @@ impl World {
             }
         }
         self.bind_puts(&mut transaction);
+        if self.plan.has_ranges() && self.txn.random.permille(750) {
+            self.extend_transaction(&mut transaction);
+        }
         transaction
+    }
+
+    /// Turns the puts into extended puts, and some conditions into tests of metadata.
+    fn extend_transaction(&mut self, transaction: &mut Transaction) {
+        for (key, test) in &mut transaction.conditions {
+            match self.txn.random.below(6) {
+                0 => *test = Test::Meta { meta: self.draw_meta() },
+                1 | 2 => *test = Test::Meta { meta: meta_of(self.txn.oracle.rows().get(key)) },
+                _ => {}
+            }
+        }
+        for (key, action) in transaction.then.iter_mut().chain(&mut transaction.otherwise) {
+            self.extend_put(action, &[OnEnd::Delete, OnEnd::Keep, OnEnd::Keep]);
+            let is_bound = self.txn.oracle.session_of(key).is_some();
+            if action.writes() && self.txn.random.permille(if is_bound { 600 } else { 50 }) {
+                let (value, meta) = (self.draw_value(), self.draw_meta());
+                *action = Action::ExtendedPut { value, meta, lifetime: Lifetime::Retained };
+            }
+        }
+    }
+
+    /// Gives a put metadata. If the put is bound, the end of its session starts a TTL or causes one of `others`.
+    pub(super) fn extend_put(&mut self, action: &mut Action, others: &[OnEnd]) {
+        let (Some(value), Some(mut lifetime)) = (action.value().cloned(), action.lifetime()) else { return };
+        if let Lifetime::Bound { on_end, .. } = &mut lifetime {
+            let expire = OnEnd::Expire { ttl_ms: self.txn.random.spread(1, 1_000) };
+            *on_end = *self.txn.random.pick(&[others, &[expire]].concat());
+        }
+        *action = Action::ExtendedPut { value, meta: self.draw_meta(), lifetime };
+    }
+
+    /// Returns digits, which would change a number if they were taken for a part of the value.
+    fn draw_meta(&mut self) -> Bytes {
+        vec![*self.txn.random.pick(b"123"); *self.txn.random.pick(&[0, 1, 1, 16, MAX_META_BYTES])].into()
     }
 
     /// Returns a condition that is usually true at present.

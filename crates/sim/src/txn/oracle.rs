@@ -10,16 +10,23 @@
 
 mod entries;
 mod journal;
+mod ranges;
 mod sessions;
 
-use super::specification::{Change, Ending, Rows, changes_of, replayed, run_transaction, run_write, without_times};
+use super::CoordinationCounts;
+use super::specification::{
+    Change, Ending, Rows, changes_of, comparable, replayed, run_transaction, run_write, without_session,
+};
 use crate::history::Time;
 use crate::invariants::{CheckResult, require};
+use crate::plan::Plan;
+use scatter_core::attributes::{Lifetime, OnEnd};
 use scatter_core::command::{Operation, Outcome};
 use scatter_core::ring::Key;
+use scatter_core::scan::Scan;
 use scatter_core::session::SessionId;
-use scatter_core::txn::{Commit, OpErrorKind, Transaction, TxnFailure, TxnId, TxnResult, Verdict};
-use scatter_core::types::{GroupId, Slot, Version};
+use scatter_core::txn::{Commit, KeyRow, OpErrorKind, Transaction, TxnFailure, TxnId, TxnResult, Verdict};
+use scatter_core::types::{FeatureLevel, GroupId, Slot, Version};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
@@ -87,14 +94,25 @@ pub(super) struct Oracle {
     /// The last slot of each group that the oracle has processed.
     seen: BTreeMap<GroupId, Slot>,
     pub(super) journal: journal::Journal,
+    pub(super) counts: CoordinationCounts,
     sessions: BTreeMap<SessionId, sessions::Life>,
     /// The highest version floor that was acknowledged.
     pub(super) floor: Version,
+    /// The highest index that a read of each range has returned.
+    indexes: Vec<(Scan, Version)>,
+    /// The moment of each key's last change.
+    changed_at: BTreeMap<Key, usize>,
+    /// True if a transaction's gets must report sessions. They need not below the feature level `INTEGRITY`.
+    shows_sessions: bool,
     /// True once unsafe recovery may lose decided entries. The oracle then checks nothing.
     pub(super) is_suspended: bool,
 }
 
 impl Oracle {
+    pub(super) fn new(plan: &Plan) -> Self {
+        Self { shows_sessions: plan.releases.oldest >= FeatureLevel::INTEGRITY, ..Self::default() }
+    }
+
     pub(super) const fn rows(&self) -> &Rows {
         &self.current.rows
     }
@@ -124,17 +142,24 @@ impl Oracle {
         self.past.len()
     }
 
+    fn state(&self, moment: usize) -> &Reference {
+        self.past.get(moment).map_or(&self.current, |(_, state)| state)
+    }
+
     /// Returns the highest version of all writes so far.
     pub(super) const fn version(&self) -> Version {
         self.current.version
     }
 
-    /// I86: a cut equals the reference at one of `moments`, without the keys of sessions.
+    /// I86: a cut equals the reference at one of `moments`. Of the bound keys, it has only the kept ones, unbound.
     /// I87: no earlier write has a version above the cut's.
     pub(super) fn check_cut(&self, moments: RangeInclusive<usize>, rows: &Rows, version: Version) -> CheckResult {
-        let state = |moment: usize| self.past.get(moment).map_or(&self.current, |(_, state)| state);
-        let is_equal =
-            |all: Rows| all.iter().filter(|(key, row)| self.journal.session_of(key, row.version).is_none()).eq(rows);
+        let state = |moment| self.state(moment);
+        let in_cut = |(key, row): (Key, KeyRow)| {
+            matches!(self.journal.on_end(&key, row.version), None | Some(OnEnd::Keep))
+                .then(|| (key, without_session(row)))
+        };
+        let is_equal = |all: Rows| all.into_iter().filter_map(in_cut).eq(rows.clone());
         let Some(matching) = moments.clone().map(state).find(|it| it.possibilities().any(is_equal)) else {
             let first = state(*moments.start());
             return require(86, false, || format!("no state in {moments:?} equals {rows:?}; the first is {first:?}"));
@@ -147,7 +172,7 @@ impl Oracle {
         if self.is_suspended || ending == Err(TxnFailure::Unknown) {
             return Ok(());
         }
-        let ending = ending.map(|it| TxnResult { results: it.results.into_iter().map(without_times).collect(), ..it });
+        let ending = self.comparable(ending);
         let has_result = matches!(ending, Ok(_) | Err(TxnFailure::Operation(..)));
         self.invocations[index].is_rejected = !has_result;
         let Invocation { transaction, original, since, .. } = &self.invocations[index];
@@ -164,7 +189,7 @@ impl Oracle {
             return require(80, execution.is_none_or(|it| it.invocation != index), text);
         }
         if transaction.is_read_only() {
-            return self.check_read(*since, |rows| run_transaction(rows, transaction, Version(0)).0 == ending, text);
+            return self.check_read(*since, |rows| self.run(rows, transaction, Version(0)).0 == ending, text);
         }
         let explains = |it: &Execution| {
             let mut endings = it.endings.iter().cloned();
@@ -177,6 +202,16 @@ impl Oracle {
     pub(super) fn check_write_ending(&mut self, id: TxnId, outcome: Option<&Outcome>) -> CheckResult {
         let known = self.writes.entry(id).or_default().as_ref();
         require(80, self.is_suspended || known == outcome, || format!("{id:?} was {known:?}, but returns {outcome:?}"))
+    }
+
+    fn run(&self, rows: &Rows, transaction: &Transaction, version: Version) -> (Ending, Vec<Change>) {
+        let (ending, changes) = run_transaction(rows, transaction, version);
+        (self.comparable(ending), changes)
+    }
+
+    fn comparable(&self, ending: Ending) -> Ending {
+        let strip = |result| comparable(result, self.shows_sessions);
+        ending.map(|it| TxnResult { results: it.results.into_iter().map(strip).collect(), ..it })
     }
 
     /// Executes a transaction at its commit point.
@@ -194,16 +229,28 @@ impl Oracle {
             });
         }
         require(80, !is_rejected, || format!("{attempt:?} commits after it was reported as not applied"))?;
-        let runs = self.current.possibilities().map(|rows| run_transaction(&rows, transaction, verdict.version));
-        let (endings, mut changes): (Vec<_>, Vec<_>) = runs.filter(|(ending, _)| agrees(ending, verdict)).unzip();
+        let runs = self.current.possibilities().map(|rows| self.run(&rows, transaction, verdict.version));
+        let (endings, mut changes): (Vec<_>, Vec<_>) =
+            runs.filter(|(ending, _)| agrees(ending, verdict, self.shows_sessions)).unzip();
         require(79, !endings.is_empty(), || {
             format!("{attempt:?} decides {transaction:?} as {verdict:?} in the state {:?}", self.current)
         })?;
         self.executions.insert(original, Execution { invocation, attempt, verdict: verdict.clone(), endings });
         let branch = if verdict.failed.is_none() { &transaction.then } else { &transaction.otherwise };
-        let bound = branch.iter().filter_map(|(key, action)| Some((key.clone(), action.session()?)));
-        let bound: BTreeMap<Key, SessionId> = bound.filter(|_| verdict.error.is_none()).collect();
-        bound.iter().try_for_each(|(key, id)| self.check_bound_put(key, *id, *since))?;
+        let mut bound = BTreeMap::new();
+        for (key, action) in branch.iter().filter(|_| verdict.error.is_none()) {
+            match action.lifetime() {
+                Some(Lifetime::Bound { session, on_end, .. }) => {
+                    self.check_bound_put(key, session, *since)?;
+                    bound.insert(key.clone(), on_end);
+                }
+                Some(Lifetime::Retained) if let Some(on_end) = self.on_end_of(key) => {
+                    self.counts.count("retained bindings", 1);
+                    bound.insert(key.clone(), on_end);
+                }
+                _ => {}
+            }
+        }
         self.change(attempt, changes.swap_remove(0), &bound, &commit.prepared.concat(), now)
     }
 
@@ -226,12 +273,12 @@ impl Oracle {
     }
 
     /// Applies writes to the reference. Later commands store the writes of the `prepared` keys.
-    /// I8: the versions of a key rise. I87: they are above the floor.
+    /// I8: the versions of a key rise. I87: they are above the floor. I106: they are above the indexes of their ranges.
     fn change(
         &mut self,
         id: TxnId,
         changes: Vec<Change>,
-        bound: &BTreeMap<Key, SessionId>,
+        bound: &BTreeMap<Key, OnEnd>,
         prepared: &[Key],
         now: Time,
     ) -> CheckResult {
@@ -242,6 +289,11 @@ impl Oracle {
             let last = self.last_writes.insert(key.clone(), (version, id)).map(|(last, _)| last);
             require(8, last < Some(version), || format!("{key:?} gets version {version} after {last:?}"))?;
             require(87, self.floor < version, || format!("{key:?} gets version {version}, below {}", self.floor))?;
+            let index = self.indexes.iter().find(|(scan, index)| version <= *index && scan.contains(&key));
+            require(106, index.is_none(), || format!("{key:?} gets version {version} after the index {index:?}"))?;
+            if row.is_some() || self.rows().contains_key(&key) {
+                self.changed_at.insert(key.clone(), self.moment());
+            }
             self.current.version = self.current.version.max(version);
             self.current.maybe_expired.remove(&key);
             if let Some(row) = row {
@@ -262,11 +314,13 @@ impl Oracle {
 }
 
 /// Returns true if a verdict says nothing that contradicts `ending`.
-fn agrees(ending: &Ending, verdict: &Verdict) -> bool {
+fn agrees(ending: &Ending, verdict: &Verdict, shows_sessions: bool) -> bool {
     match (ending, verdict.decode_results()) {
         (Ok(TxnResult { failed, results, .. }), Ok(known)) => {
             (verdict.failed, verdict.error) == (*failed, None)
-                && known.into_iter().all(|(at, result)| results.get(usize::from(at)) == Some(&without_times(result)))
+                && known
+                    .into_iter()
+                    .all(|(at, result)| results.get(usize::from(at)) == Some(&comparable(result, shows_sessions)))
         }
         (Err(TxnFailure::Operation(_, error)), _) => verdict.error == Some(*error),
         _ => false,

@@ -106,7 +106,7 @@ impl World {
 
     /// I83: transactions complete although their connections break while they wait for a lock.
     pub(crate) fn disconnect_lock_waiters(&mut self) -> CheckResult {
-        if !self.plan.has_transactions() || !self.plan.has_integrity_level() || self.txn.oracle.is_suspended {
+        if self.txn.oracle.is_suspended {
             return Ok(());
         }
         let Some(keys) = self.keys_of_two_groups()? else { return Ok(()) };
@@ -141,8 +141,10 @@ impl World {
     pub(crate) fn finish_transactions(&mut self, lagging: Option<usize>) -> CheckResult {
         self.stop_txn_clients();
         self.expect_soon(82, "transactions stay unfinished", |world| {
-            let is_idle = world.txn.calls.values().all(|call| matches!(call.sender, Sender::Reader(_)))
-                && world.txn.clients.iter().all(Client::is_idle);
+            let is_idle =
+                world.txn.calls.values().all(|call| {
+                    matches!(call.sender, Sender::Reader(_) | Sender::RangeClient(_) | Sender::RangeWatch(..))
+                }) && world.txn.clients.iter().all(Client::is_idle);
             is_idle
                 && world
                     .members()

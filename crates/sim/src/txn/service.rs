@@ -16,14 +16,13 @@ use scatter_core::applier::ApplyOutput;
 use scatter_core::codec::Decode;
 use scatter_core::command::{CommandOutcome, Outcome};
 use scatter_core::effects::Reply;
-use scatter_core::group::GroupState;
 use scatter_core::input::Input;
 use scatter_core::ring::{Key, Position};
 use scatter_core::serving::{ReadBasis, Scope, Wake};
 use scatter_core::time::{Instant, LogTime, nanos};
 use scatter_core::txn::{MAX_LOCK_WAIT, TxnCommand, TxnOutcome};
 use scatter_core::types::GroupId;
-use scatter_core::watch::{Poll, Subscription};
+use scatter_core::watch::{Poll, Query, Subscription};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -114,6 +113,7 @@ impl World {
         let open = OpenRequest { from, group, request: request.clone(), wait_until, read, is_abandoned: false };
         process.txn.open.insert(attempt, open);
         let is_prepare = |it: &Bytes| matches!(TxnCommand::from_all(it.clone()), Ok(TxnCommand::Prepare { .. }));
+        let level = process.applier.state(group).map(|state| state.feature_level);
         match request {
             Request::Command(command, _) if process.services.locks.waiting() > 0 && is_prepare(&command) => {
                 self.queue_work(host, Work::Txn(TxnWork::Admit(attempt, command)));
@@ -123,8 +123,11 @@ impl World {
             Request::Poll(ask) => {
                 self.queue_work(host, Work::Wait(WaitWork::Ask(group, ask, (POLLING_CLIENT, attempt))));
             }
-            Request::Part(_) if !process.applier.state(group).is_some_and(GroupState::has_transactions) => {
+            Request::Part(read) if level < Some(read.part.level()) => {
                 self.respond(host, attempt, Response::Txn(group, TxnOutcome::Unsupported));
+            }
+            Request::Watch(poll) if matches!(poll.query, Query::Read { .. }) && level < Some(poll.level()) => {
+                self.respond(host, attempt, Response::Refused);
             }
             Request::Watch(poll) if !poll.confirm => self.queue_work(host, Work::Txn(TxnWork::Watch(attempt, poll))),
             _ => return self.begin_txn_read(host, attempt),

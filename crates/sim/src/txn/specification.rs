@@ -1,8 +1,10 @@
 //! The meaning of transactions and plain writes on a single map. This code shares no logic with the core.
 
 use bytes::Bytes;
+use scatter_core::attributes::{Attributes, Lifetime, OnEnd};
 use scatter_core::command::{Condition, Operation, Outcome, Write};
 use scatter_core::ring::Key;
+use scatter_core::scan;
 use scatter_core::time::LogTime;
 use scatter_core::txn::{
     Action, Branch, KeyRow, OpError, OpErrorKind, OpResult, Test, Transaction, TxnFailure, TxnResult,
@@ -21,16 +23,41 @@ pub(super) type Change = (Key, Version, Option<KeyRow>);
 
 /// Returns a row without clock readings. The specification knows only whether a key has a time-to-live.
 /// [`super::deadlines`] checks the remaining time.
-pub(super) fn row(version: Version, value: Bytes, ttl_ms: Option<u64>) -> KeyRow {
-    KeyRow { version, modified: LogTime(0), ttl_ms: ttl_ms.map(|_| 1), value }
+fn row(version: Version, value: Bytes, ttl_ms: Option<u64>) -> KeyRow {
+    KeyRow { version, modified: LogTime(0), ttl_ms: ttl_ms.map(|_| 1), value, attributes: Attributes::default() }
 }
 
-/// Removes the clock readings from a result.
-pub(super) fn without_times(result: OpResult) -> OpResult {
-    match result {
-        OpResult::Got { row: Some(it) } => OpResult::Got { row: Some(row(it.version, it.value, it.ttl_ms)) },
-        other => other,
-    }
+/// Returns the rows of a page or a snapshot, without clock readings. An omitted value is empty.
+pub(super) fn listed_rows(rows: &scan::Rows) -> impl Iterator<Item = (Key, KeyRow)> {
+    rows.with_attributes().map(|(it, attributes)| {
+        let key = Key::new(it.key.to_vec()).expect("stored keys are valid");
+        (key, KeyRow { attributes, ..row(it.version, it.value.unwrap_or_default().to_vec().into(), it.ttl_ms) })
+    })
+}
+
+/// Removes the clock readings from a result, and the session unless `shows_session` is set.
+pub(super) fn comparable(result: OpResult, shows_session: bool) -> OpResult {
+    let OpResult::Got { row: Some(it) } = result else { return result };
+    let it = KeyRow { attributes: it.attributes, ..row(it.version, it.value, it.ttl_ms) };
+    OpResult::Got { row: Some(if shows_session { it } else { without_session(it) }) }
+}
+
+pub(super) fn without_session(row: KeyRow) -> KeyRow {
+    KeyRow { attributes: Attributes::new(row.attributes.created(), meta_of(Some(&row)), None), ..row }
+}
+
+/// Returns the row of a key that has outlived its session.
+pub(super) fn released(before: &KeyRow, on_end: OnEnd, version: Version) -> KeyRow {
+    let attributes = Attributes::new(Some(created(before)), meta_of(Some(before)), None);
+    KeyRow { attributes, ..row(version, before.value.clone(), (on_end != OnEnd::Keep).then_some(1)) }
+}
+
+fn created(row: &KeyRow) -> Version {
+    row.attributes.created().unwrap_or(row.version)
+}
+
+pub(super) fn meta_of(row: Option<&KeyRow>) -> Bytes {
+    row.map(|row| Bytes::copy_from_slice(row.attributes.meta())).unwrap_or_default()
 }
 
 pub(super) fn number(row: Option<&KeyRow>) -> Option<i64> {
@@ -42,6 +69,7 @@ fn passes(test: &Test, row: Option<&KeyRow>) -> bool {
         Test::Version { version } => row.map(|row| row.version) == Some(*version),
         Test::Exists { exists } => row.is_some() == *exists,
         Test::Value { value } => row.map(|row| &row.value) == Some(value),
+        Test::Meta { meta } => meta_of(row) == meta,
         Test::AtLeast { bound } => number(row).is_some_and(|number| number >= *bound),
         Test::AtMost { bound } => number(row).is_some_and(|number| number <= *bound),
     }
@@ -56,14 +84,26 @@ pub(super) fn run_transaction(rows: &Rows, transaction: &Transaction, version: V
     for (index, (key, action)) in (0..).zip(operations) {
         let before = rows.get(key);
         let fail = |kind| (Err(TxnFailure::Operation(branch, OpError { index, kind })), Vec::new());
+        let put = |value: &Bytes, ttl_ms, attributes| {
+            let after = KeyRow { attributes, ..row(version, value.clone(), ttl_ms) };
+            (OpResult::Bound { created: before.is_none() }, Some(after))
+        };
         let (result, after) = match action {
             Action::Get => {
                 results.push(OpResult::Got { row: before.cloned() });
                 continue;
             }
             Action::Put { value, ttl_ms } => (OpResult::Put, Some(row(version, value.clone(), *ttl_ms))),
-            Action::BoundPut { value, .. } => {
-                (OpResult::Bound { created: before.is_none() }, Some(row(version, value.clone(), None)))
+            Action::BoundPut { value, session, .. } => {
+                put(value, None, Attributes::new(None, Bytes::new(), Some(*session)))
+            }
+            Action::ExtendedPut { value, meta, lifetime } => {
+                let (ttl_ms, session) = match *lifetime {
+                    Lifetime::Unbound { ttl_ms } => (ttl_ms, None),
+                    Lifetime::Bound { session, .. } => (None, Some(session)),
+                    Lifetime::Retained => (None, before.and_then(|row| row.attributes.session())),
+                };
+                put(value, ttl_ms, Attributes::new(before.map(created), meta.clone(), session))
             }
             Action::Delete => (OpResult::Deleted { existed: before.is_some() }, None),
             Action::Add { by, ttl_ms } => {

@@ -9,4 +9,4 @@ mod mirror;
 mod scenarios;
 mod serving;
 
-pub(super) use clients::Watches;
+pub(super) use clients::{Watches, failed};

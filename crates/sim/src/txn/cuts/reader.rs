@@ -5,10 +5,10 @@ use crate::history::Time;
 use crate::invariants::{CheckResult, InvariantViolation, require};
 use crate::plan::{MILLISECOND, SECOND};
 use crate::txn::calls::{OpenCall, Request, Response, Sender};
-use crate::txn::specification::{Rows, row};
+use crate::txn::specification::{Rows, listed_rows};
 use crate::world::World;
 use scatter_core::cut::{Cut, CutAction, CutCursor, PageSources};
-use scatter_core::ring::{Key, Position};
+use scatter_core::ring::Position;
 use scatter_core::scan::{Page, PageLimits};
 use scatter_core::types::{NodeId, Version};
 use std::ops::RangeInclusive;
@@ -45,11 +45,10 @@ impl Reader {
         let cursor = &self.search.cursor;
         let next = cursor.after(page);
         require(86, next.is_none_or(|next| next.from > cursor.from), || format!("no progress at {cursor:?}"))?;
-        for found in page.rows.iter() {
-            let key = Key::new(found.key.to_vec()).expect("stored keys are valid");
+        for (key, row) in listed_rows(&page.rows) {
             let is_inside = cursor.from <= key.position() && cursor.to.as_ref().is_none_or(|to| key.position() < *to);
             require(86, is_inside && !self.rows.contains_key(&key), || format!("{key:?} appears at {cursor:?}"))?;
-            self.rows.insert(key, row(found.version, found.value.unwrap_or_default().to_vec().into(), found.ttl_ms));
+            self.rows.insert(key, row);
         }
         Ok(())
     }
@@ -146,6 +145,8 @@ impl World {
         cuts.counts.under_faults += u64::from(reader.is_under_faults);
         cuts.counts.with_intents += u64::from(cuts.with_intents.contains(&reader.search.cursor.id));
         cuts.counts.across_range_changes += u64::from(have_ranges_changed);
+        let kept = reader.rows.iter().filter(|(key, row)| self.txn.oracle.journal.on_end(key, row.version).is_some());
+        kept.for_each(|_| self.txn.counts.count("kept keys in cuts", 1));
         self.txn.oracle.check_cut(reader.moments.clone(), &reader.rows, reader.version)
     }
 

@@ -3,15 +3,17 @@
 use super::Oracle;
 use crate::history::Time;
 use crate::invariants::{CheckResult, is_recorded, require};
+use crate::store::HostStore;
 use crate::world::World;
 use bytes::Bytes;
 use scatter_core::applier::{AppliedEntry, ApplyOutput};
+use scatter_core::attributes::OnEnd;
 use scatter_core::codec::Decode;
 use scatter_core::command::{Command, CommandOutcome, Outcome};
 use scatter_core::entry::EntryKind;
 use scatter_core::group::{Expiry, GroupState};
 use scatter_core::ring::Key;
-use scatter_core::txn::{MAX_INLINE_BYTES, TxnCommand, TxnOutcome};
+use scatter_core::txn::{Action, MAX_INLINE_BYTES, StepKind, Test, TxnCommand, TxnOutcome};
 use scatter_core::types::{FeatureLevel, GroupId};
 use std::collections::BTreeSet;
 
@@ -38,18 +40,19 @@ impl World {
             } else if entry.kind == EntryKind::Commands {
                 let commands = Vec::<Bytes>::from_all(entry.body.clone()).unwrap_or_default();
                 for (command, outcome) in commands.into_iter().zip(outcomes) {
-                    self.observe_command(*group, command, outcome)?;
+                    self.observe_command(host, *group, command, outcome)?;
                 }
             }
         }
         advanced.into_iter().try_for_each(|group| self.compare_with_reference(host, group))
     }
 
-    fn observe_command(&mut self, group: GroupId, bytes: Bytes, outcome: &CommandOutcome) -> CheckResult {
+    fn observe_command(&mut self, host: usize, group: GroupId, bytes: Bytes, outcome: &CommandOutcome) -> CheckResult {
         if let Ok(command) = TxnCommand::from_all(bytes.clone()) {
             self.note([50, group.0, 0], || format!("group {group} applies {command:?}: {outcome:?}"));
             self.check_feature_level(group, &command, outcome)?;
-            return self.txn.oracle.on_command(command, outcome, self.now);
+            self.check_attributes_level(group, &command, outcome)?;
+            return self.txn.oracle.on_command(command, outcome, &self.hosts[host].disk.store, self.now);
         }
         if let (Ok(Command { lane: Some(id), operation, .. }), CommandOutcome::Write(outcome)) =
             (Command::from_all(bytes), outcome)
@@ -87,6 +90,33 @@ impl World {
         })
     }
 
+    /// I109: a group below the feature level applies no extended put or test of metadata, and reports no attributes.
+    fn check_attributes_level(
+        &mut self,
+        group: GroupId,
+        command: &TxnCommand,
+        outcome: &CommandOutcome,
+    ) -> CheckResult {
+        let steps = match command {
+            _ if self.observer.newest(group).is_none_or(GroupState::has_integrity_level) => return Ok(()),
+            TxnCommand::Prepare { prepare } => &prepare.part.steps,
+            TxnCommand::Commit { commit } => &commit.part.steps,
+            _ => return Ok(()),
+        };
+        let is_new = steps.iter().any(|step| match &step.kind {
+            StepKind::If { test } => matches!(test, Test::Meta { .. }),
+            StepKind::Do { action, .. } => matches!(action, Action::ExtendedPut { .. }),
+        });
+        let mut expected = outcome.clone();
+        if is_new {
+            self.txn.counts.count("extended commands below their level", 1);
+            expected = Outcome::Malformed.into();
+        } else if let CommandOutcome::Txn(expected) = &mut expected {
+            expected.remove_attributes();
+        }
+        require(109, *outcome == expected, || format!("the old group {group} applies {command:?} as {outcome:?}"))
+    }
+
     /// I81: an up-to-date replica stores the reference's values, except for committed writes that are still intents.
     pub(in crate::txn) fn compare_with_reference(&mut self, host: usize, group: GroupId) -> CheckResult {
         let Some(process) = &self.hosts[host].process else { return Ok(()) };
@@ -98,18 +128,24 @@ impl World {
             if oracle.last_writes.get(key).is_some_and(|(_, id)| machine.transactions().writer(key) == Some(*id)) {
                 continue;
             }
-            let stored = process.applier.read(group, key).map(|found| found.map(|it| (it.version, it.value)));
+            let stored = process.applier.read_with_attributes(group, key);
+            let is_extended = stored.as_ref().is_ok_and(|(_, it)| it.created().is_some() || !it.meta().is_empty());
+            require(109, machine.state().has_integrity_level() || !is_extended, || {
+                format!("group {group} stores {stored:?} below the feature level")
+            })?;
+            let stored = stored.map(|(found, attributes)| found.map(|it| (it.version, it.value, attributes)));
             if oracle.current.maybe_expired.contains(key) {
                 if stored == Ok(None) {
                     oracle.end_state(self.now);
                     oracle.current.rows.remove(key);
+                    oracle.changed_at.insert(key.clone(), oracle.moment());
                     oracle.journal.update(key, |put| put.gone_at = Some(self.now));
                 } else {
                     oracle.journal.update(key, |put| put.may_have_vanished = false);
                 }
                 oracle.current.maybe_expired.remove(key);
             }
-            let expected = oracle.rows().get(key).map(|row| (row.version, row.value.clone()));
+            let expected = oracle.rows().get(key).map(|row| (row.version, row.value.clone(), row.attributes.clone()));
             require(81, stored.as_ref() == Ok(&expected), || {
                 format!("host {host} stores {key:?} in group {group} as {stored:?}, not {expected:?}")
             })?;
@@ -119,11 +155,18 @@ impl World {
 }
 
 impl Oracle {
-    fn on_command(&mut self, command: TxnCommand, outcome: &CommandOutcome, now: Time) -> CheckResult {
+    fn on_command(
+        &mut self,
+        command: TxnCommand,
+        outcome: &CommandOutcome,
+        store: &HostStore,
+        now: Time,
+    ) -> CheckResult {
         match (command, outcome) {
-            (TxnCommand::Prepare { prepare }, CommandOutcome::Txn(TxnOutcome::Prepared { .. })) => {
+            (TxnCommand::Prepare { prepare }, CommandOutcome::Txn(TxnOutcome::Prepared { revision, .. })) => {
                 for key in prepare.part.keys() {
                     self.allow_expiry(key, now);
+                    self.release(key, Some(*revision), store, now)?;
                     self.locks.insert((key.clone(), prepare.id));
                     self.futile_expiries.remove(key);
                 }
@@ -142,7 +185,7 @@ impl Oracle {
                 self.commit(&commit, verdict, now)?;
             }
             (TxnCommand::Session { command }, CommandOutcome::Txn(TxnOutcome::Session { outcome })) => {
-                self.on_session_command(command, outcome, now)?;
+                self.on_session_command(command, outcome, store, now)?;
             }
             _ => {}
         }
@@ -163,9 +206,9 @@ impl Oracle {
         Ok(())
     }
 
-    /// Lets a key disappear from now on, if it is not locked, and has a time-to-live or a session that has ended.
+    /// Lets a key disappear from now on, if it is not locked, and has a time-to-live or must end with its session.
     pub(super) fn allow_expiry(&mut self, key: &Key, now: Time) {
-        let is_orphan = self.session_of(key).is_some_and(|id| self.has_ended(id));
+        let is_orphan = self.due_action(key) == Some(OnEnd::Delete);
         if !self.is_locked(key) && (is_orphan || self.rows().get(key).is_some_and(|row| row.ttl_ms.is_some())) {
             self.journal.update(key, |put| put.may_have_vanished = true);
             self.end_state(now);
@@ -173,7 +216,7 @@ impl Oracle {
         }
     }
 
-    fn is_locked(&self, key: &Key) -> bool {
+    pub(super) fn is_locked(&self, key: &Key) -> bool {
         self.locks.iter().any(|(locked, _)| locked == key)
     }
 }

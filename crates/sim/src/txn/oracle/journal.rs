@@ -4,8 +4,8 @@
 //! `2n` it is absent before that put.
 
 use crate::history::Time;
+use scatter_core::attributes::{Attributes, OnEnd};
 use scatter_core::ring::Key;
-use scatter_core::session::SessionId;
 use scatter_core::txn::KeyRow;
 use scatter_core::types::Version;
 use scatter_core::watch::{Change, ChangeKind, DeleteCause};
@@ -15,7 +15,8 @@ use std::collections::BTreeMap;
 #[derive(Debug)]
 pub(in crate::txn) struct Put {
     row: KeyRow,
-    session: Option<SessionId>,
+    /// `None` if the key is not bound.
+    on_end: Option<OnEnd>,
     at: Time,
     /// True if an entry may have removed the value because of its TTL or its session.
     pub(super) may_have_vanished: bool,
@@ -26,9 +27,10 @@ pub(in crate::txn) struct Put {
 }
 
 impl Put {
-    fn is_reported_by(&self, change: &Change) -> bool {
+    fn is_reported_by(&self, change: &Change, attributes: &Attributes) -> bool {
         let ChangeKind::Put { value, bytes, ttl_ms, .. } = &change.kind else { return false };
         (change.version, *bytes as usize) == (self.row.version, self.row.value.len())
+            && *attributes == self.row.attributes
             && ttl_ms.is_some() == self.row.ttl_ms.is_some()
             && value.as_ref().is_none_or(|value| *value == self.row.value)
     }
@@ -37,8 +39,8 @@ impl Put {
         match change.kind {
             ChangeKind::Put { .. } => false,
             ChangeKind::Deleted { cause: DeleteCause::Request } => self.deleted == Some(change.version),
-            ChangeKind::Deleted { cause: DeleteCause::Expired } => self.may_have_vanished && self.session.is_none(),
-            ChangeKind::Deleted { cause: DeleteCause::Session } => self.may_have_vanished && self.session.is_some(),
+            ChangeKind::Deleted { cause: DeleteCause::Expired } => self.may_have_vanished && self.on_end.is_none(),
+            ChangeKind::Deleted { cause: DeleteCause::Session } => self.may_have_vanished && self.on_end.is_some(),
         }
     }
 }
@@ -51,8 +53,9 @@ pub(in crate::txn) struct Journal {
 }
 
 impl Journal {
-    pub(super) fn put(&mut self, key: &Key, row: KeyRow, session: Option<SessionId>, at: Time) {
-        let put = Put { row, session, at, may_have_vanished: false, deleted: None, gone_at: None };
+    pub(super) fn put(&mut self, key: &Key, row: KeyRow, on_end: Option<OnEnd>, at: Time) {
+        let on_end = row.attributes.session().and(on_end);
+        let put = Put { row, on_end, at, may_have_vanished: false, deleted: None, gone_at: None };
         self.puts.entry(key.clone()).or_default().push(put);
     }
 
@@ -80,8 +83,16 @@ impl Journal {
         self.commands.get(&(change.key.clone(), change.version)).map_or(&[], Vec::as_slice)
     }
 
-    pub(super) fn session_of(&self, key: &Key, version: Version) -> Option<SessionId> {
-        self.history(key).iter().rfind(|put| put.row.version == version)?.session
+    /// Returns what the end of its session does to a value, if the value is bound.
+    pub(in crate::txn) fn on_end(&self, key: &Key, version: Version) -> Option<OnEnd> {
+        self.history(key).iter().rfind(|put| put.row.version == version)?.on_end
+    }
+
+    /// Returns true if the writes up to `index` can leave a key at `version`. The version of an expiry is unknown.
+    pub(super) fn has_version_at(&self, key: &Key, version: Option<Version>, index: Version) -> bool {
+        let put = self.history(key).iter().rfind(|put| put.row.version <= index);
+        let put = put.filter(|put| put.deleted.is_none_or(|deleted| deleted > index));
+        version == put.map(|put| put.row.version) || version.is_none() && put.is_some_and(|put| put.may_have_vanished)
     }
 
     pub(in crate::txn) fn keys(&self) -> impl Iterator<Item = &Key> {
@@ -107,12 +118,12 @@ impl Journal {
     }
 
     /// Returns the place after `change`, or `None` if it is not the next change at `place`.
-    pub(in crate::txn) fn follow(&self, place: usize, change: &Change) -> Option<usize> {
+    pub(in crate::txn) fn follow(&self, place: usize, change: &Change, attributes: &Attributes) -> Option<usize> {
         let (puts, next) = (self.history(&change.key), place.div_ceil(2));
         match puts.get(place / 2).filter(|_| place % 2 == 1) {
             Some(current) if current.is_ended_by(change) => Some(place + 1),
             Some(current) if current.gone_at.is_some() => None,
-            _ => puts.get(next)?.is_reported_by(change).then_some(2 * next + 1),
+            _ => puts.get(next)?.is_reported_by(change, attributes).then_some(2 * next + 1),
         }
     }
 }

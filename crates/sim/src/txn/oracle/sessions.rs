@@ -4,11 +4,14 @@ use super::Oracle;
 use crate::history::Time;
 use crate::invariants::{CheckResult, require};
 use crate::store::HostStore;
+use crate::txn::specification::released;
 use bytes::Bytes;
+use scatter_core::attributes::OnEnd;
 use scatter_core::group::StateMachine;
 use scatter_core::ring::{Key, Position};
 use scatter_core::session::{KeptAlive, SessionCommand, SessionId, SessionOutcome, SessionRef};
-use std::collections::BTreeSet;
+use scatter_core::types::Version;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The oracle's knowledge of one session.
 #[derive(Default, Debug)]
@@ -56,13 +59,41 @@ impl Oracle {
 
     /// Returns the session to which a key is bound in the reference.
     pub(in crate::txn) fn session_of(&self, key: &Key) -> Option<SessionId> {
-        self.journal.session_of(key, self.rows().get(key)?.version)
+        self.rows().get(key)?.attributes.session()
+    }
+
+    pub(super) fn on_end_of(&self, key: &Key) -> Option<OnEnd> {
+        self.journal.on_end(key, self.rows().get(key)?.version)
+    }
+
+    /// Returns the action that is due for a key whose session has ended.
+    pub(super) fn due_action(&self, key: &Key) -> Option<OnEnd> {
+        self.session_of(key).filter(|id| self.has_ended(*id)).and_then(|_| self.on_end_of(key))
+    }
+
+    /// Unbinds a key that outlives its ended session. A `Revoke` must do so, and a `Prepare` may do so at its revision.
+    /// I104: the key gets a new version.
+    pub(super) fn release(&mut self, key: &Key, prepare: Option<Version>, store: &HostStore, now: Time) -> CheckResult {
+        let Some(on_end) = self.due_action(key).filter(|on_end| *on_end != OnEnd::Delete) else { return Ok(()) };
+        let before = &self.rows()[key];
+        let version = store.version_after(key, before.version);
+        let Some(version) = version.filter(|version| prepare.is_none_or(|revision| revision == *version)) else {
+            return require(104, prepare.is_some(), || {
+                format!("{key:?} is released without a successor of {before:?}")
+            });
+        };
+        require(104, !self.is_locked(key), || format!("{key:?} is released while a transaction has locked it"))?;
+        let change = (key.clone(), version, Some(released(before, on_end, version)));
+        self.counts.count(if on_end == OnEnd::Keep { "kept keys" } else { "keys released with a TTL" }, 1);
+        self.counts.count("keys released by a Prepare", usize::from(prepare.is_some()));
+        self.change(self.last_writes[key].1, vec![change], &BTreeMap::new(), &[], now)
     }
 
     pub(super) fn on_session_command(
         &mut self,
         command: SessionCommand,
         outcome: &SessionOutcome,
+        store: &HostStore,
         now: Time,
     ) -> CheckResult {
         match (command, outcome) {
@@ -91,6 +122,7 @@ impl Oracle {
                 for key in released {
                     if self.session_of(key) == Some(id) {
                         self.allow_expiry(key, now);
+                        self.release(key, None, store, now)?;
                     }
                 }
                 Ok(())

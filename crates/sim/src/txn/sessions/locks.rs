@@ -30,9 +30,13 @@ impl World {
     /// under the same idempotency key.
     pub(super) fn request_lock(&mut self, key: &Key, session: &SessionRef, patience: Time) -> usize {
         let client = self.add_txn_client(Script::Stop);
+        let mut put = Action::bound_put(self.draw_value(), session.id);
+        if self.plan.has_ranges() && self.is_at_integrity_level() && self.txn.random.permille(700) {
+            self.extend_put(&mut put, &[]);
+        }
         let transaction = Transaction {
             conditions: vec![(key.clone(), Test::Exists { exists: false })],
-            then: vec![(key.clone(), Action::bound_put(self.draw_value(), session.id))],
+            then: vec![(key.clone(), put)],
             otherwise: Vec::new(),
         };
         let poll = LongPoll::new(self.txn.random.next(), key.clone(), Instant(self.now + patience));

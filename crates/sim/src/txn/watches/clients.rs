@@ -12,7 +12,7 @@ use scatter_core::time::{Instant, nanos};
 use scatter_core::types::ClusterId;
 use scatter_core::watch::{
     ChangeKind, Cursor, DeleteCause, Event, EventKind, Follower, Next, PROGRESS_INTERVAL, Poll, Query, SharedFeed,
-    Start, WatchCall, WatchError, WatchSpec, Watcher,
+    Start, Subscription, WatchCall, WatchError, WatchSpec, Watcher,
 };
 use std::sync::Arc;
 
@@ -55,7 +55,7 @@ pub(in crate::txn) struct Watches {
     pub(in crate::txn) history_lost_at: Time,
 }
 
-fn failed(error: WatchError) -> InvariantViolation {
+pub(in crate::txn) fn failed(error: WatchError) -> InvariantViolation {
     InvariantViolation { number: 96, text: format!("a watch fails: {error}") }
 }
 
@@ -82,7 +82,7 @@ impl World {
         Ok(())
     }
 
-    fn draw_spec(&mut self) -> Result<WatchSpec, InvariantViolation> {
+    pub(in crate::txn) fn draw_spec(&mut self) -> Result<WatchSpec, InvariantViolation> {
         let (watches, random) = (&self.txn.watches, &mut self.txn.random);
         if !watches.users.is_empty() && random.permille(400) {
             return Ok(watches.readers[*random.pick(&watches.users)].mirror.spec.clone());
@@ -167,20 +167,12 @@ impl World {
 
     /// Delivers the events of a reader's own watcher, and sends its requests.
     fn run_watcher(&mut self, index: usize, is_covered: impl Fn(&Key) -> bool) -> CheckResult {
-        let (clock, speed) = (self.watch_clock(), self.watch_speed());
+        let clock = self.watch_clock();
         let reader = &mut self.txn.watches.readers[index];
         let Link::Own(watcher, _) = &mut reader.link else { return Ok(()) };
         let (events, subscriptions) = (watcher.take_events(), watcher.take_subscriptions());
         let calls = if reader.is_stalled { Vec::new() } else { watcher.take_calls(clock) };
-        for WatchCall { token, mut poll, delay } in calls {
-            poll.wait_ms = poll.wait_ms.div_ceil(speed as u32);
-            let pause = if self.txn_fault(self.plan.txn.pause_permille) { self.txn.random.below(SECOND) } else { 0 };
-            let (position, request) = (poll.position(), Request::Watch(Box::new(poll)));
-            let mut call = OpenCall::new(Sender::Reader(index), position, request, self.now + POLL_TIMEOUT);
-            (call.token, call.deadline) = (Some(token), call.deadline + call.wait());
-            self.schedule_call(call, nanos(delay) + pause);
-        }
-        subscriptions.iter().for_each(|subscription| self.subscribe_members(subscription));
+        self.send_polls(Sender::Reader(index), calls, &subscriptions);
         for event in events {
             self.deliver_event(index, &event)?;
             let reader = &mut self.txn.watches.readers[index];
@@ -192,12 +184,26 @@ impl World {
         Ok(())
     }
 
+    pub(in crate::txn) fn send_polls(&mut self, sender: Sender, calls: Vec<WatchCall>, subscriptions: &[Subscription]) {
+        for WatchCall { token, mut poll, delay } in calls {
+            poll.wait_ms = poll.wait_ms.div_ceil(self.watch_speed() as u32);
+            let pause = if self.txn_fault(self.plan.txn.pause_permille) { self.txn.random.below(SECOND) } else { 0 };
+            let (position, request) = (poll.position(), Request::Watch(Box::new(poll)));
+            let mut call = OpenCall::new(sender, position, request, self.now + POLL_TIMEOUT);
+            (call.token, call.deadline) = (Some(token), call.deadline + call.wait());
+            self.schedule_call(call, nanos(delay) + pause);
+        }
+        subscriptions.iter().for_each(|subscription| self.subscribe_members(subscription));
+    }
+
     fn deliver_event(&mut self, index: usize, event: &Event) -> CheckResult {
         self.note([57, index as u64, 1], || format!("Reader({index}) gets {event:?}"));
         let by_session =
             event.changes.iter().filter(|it| it.kind == ChangeKind::Deleted { cause: DeleteCause::Session });
         self.txn.counts.count("watched changes", event.changes.len());
         self.txn.counts.count("watched cleanups", by_session.count());
+        let with_meta = (0..event.changes.len()).filter(|index| !event.attributes(*index).meta().is_empty());
+        self.txn.counts.count("watched changes with metadata", with_meta.count());
         self.txn.counts.count("progress events", usize::from(event.kind == EventKind::Progress));
         let next_progress = self.now + nanos(PROGRESS_INTERVAL) / self.watch_speed();
         let reader = &mut self.txn.watches.readers[index];
@@ -277,7 +283,7 @@ impl World {
         self.plan.coordination.map_or(1, |plan| plan.watch_speed)
     }
 
-    fn watch_clock(&self) -> Instant {
+    pub(in crate::txn) fn watch_clock(&self) -> Instant {
         Instant(self.now * self.watch_speed())
     }
 }

@@ -3,6 +3,7 @@
 use crate::history::Time;
 use crate::invariants::{CheckResult, require};
 use crate::txn::oracle::Oracle;
+use scatter_core::attributes::Attributes;
 use scatter_core::ring::Key;
 use scatter_core::types::Version;
 use scatter_core::watch::{Change, ChangeKind, Event, EventKind, WatchSpec};
@@ -30,7 +31,11 @@ impl Mirror {
     pub(super) fn on_event(&mut self, oracle: &Oracle, event: &Event, since: Time) -> CheckResult {
         match event.kind {
             EventKind::Reset => *self = Self { resets: self.resets + 1, ..Self::new(self.spec.clone()) },
-            EventKind::Changes => event.changes.iter().try_for_each(|change| self.on_change(oracle, change))?,
+            EventKind::Changes => {
+                for (index, change) in event.changes.iter().enumerate() {
+                    self.on_change(oracle, change, event.attributes(index))?;
+                }
+            }
             EventKind::Live | EventKind::Progress if oracle.is_suspended => {}
             EventKind::Live | EventKind::Progress => self.on_current(oracle, since)?,
         }
@@ -38,7 +43,7 @@ impl Mirror {
     }
 
     /// I92: a change is the next one of its key.
-    fn on_change(&mut self, oracle: &Oracle, change: &Change) -> CheckResult {
+    fn on_change(&mut self, oracle: &Oracle, change: &Change, attributes: &Attributes) -> CheckResult {
         let (journal, key) = (&oracle.journal, &change.key);
         let last = self.changes.insert(key.clone(), change.clone());
         let needs_value = matches!(change.kind, ChangeKind::Put { .. }) && !self.spec.keys_only();
@@ -53,7 +58,7 @@ impl Mirror {
             // A listing may begin with any value. The following `live` checks that it was recent enough.
             None => (0..journal.history(key).len()).map(|put| 2 * put).filter(|_| self.resets > 0).collect(),
         };
-        let after: Vec<usize> = before.iter().filter_map(|place| journal.follow(*place, change)).collect();
+        let after: Vec<usize> = before.iter().filter_map(|place| journal.follow(*place, change, attributes)).collect();
         require(92, !after.is_empty() && last.as_ref().is_none_or(|last| last.version < change.version), || {
             let puts = journal.history(key).iter().skip(before.last().map_or(0, |place| place / 2)).take(2);
             format!("{change:?} follows {last:?} at {before:?}, but the history has {:?}", puts.collect::<Vec<_>>())
