@@ -49,6 +49,7 @@ install_tools() {
     command -v mmdebstrap >/dev/null || missing+=(mmdebstrap)
     command -v systemd-nspawn >/dev/null || missing+=(systemd-container)
     command -v ip >/dev/null || missing+=(iproute2)
+    command -v curl >/dev/null || missing+=(curl)
     [ ${#missing[@]} = 0 ] && return
     say "installing with apt-get: ${missing[*]}"
     DEBIAN_FRONTEND=noninteractive apt-get install -y -q --no-install-recommends "${missing[@]}" >/dev/null
@@ -297,6 +298,23 @@ reload_keeps_the_process() {
     done
 }
 
+# The machines have no curl, so the host's curl runs in their network.
+consul_accepts_a_write() {
+    local scheme=http options=() files=$work/machine-1/etc/scatter/authority
+    [ ${#access[@]} = 0 ] || scheme=https options=(--cacert "$files/authority.pem" -H "@$files/app.header")
+    [ "$(nsenter --net="/proc/$network/ns/net" curl --silent --noproxy '*' --max-time 10 "${options[@]}" \
+        -X PUT --data blue "$scheme://127.0.0.1:8500/v1/kv/colour")" = true ]
+}
+
+# Follows docs/how-to/debian.md.
+enable_consul() {
+    if consul_accepts_a_write; then fail "the Consul port is open by default"; fi
+    on 1 sh -c 'echo SCATTER_CONSUL__LISTEN=127.0.0.1:8500 >>/etc/scatter/gateway.env'
+    on 1 systemctl restart scatter-gateway
+    until_true "the Consul port accepts a write" consul_accepts_a_write
+    [ "$(on 2 scatterctl get consul/colour)" = blue ] || fail "the write through the Consul port is missing"
+}
+
 backups() { on 3 find /var/backups/scatter -name manifest.json; }
 has_backup() { [ -n "$(backups)" ]; }
 
@@ -387,6 +405,8 @@ for i in "${machines[@]}"; do upgrade "$i"; done
 check_secured
 reload_keeps_the_process
 say "upgraded each machine to $(version_on 1); the key is still readable"
+enable_consul
+say "one setting opened the Consul port"
 scheduled_backups
 say "the timer took backups and deleted the older ones"
 remove_and_purge

@@ -13,6 +13,7 @@ clients=$target/debug/scatter-churn
 SCATTER_VERSION=$(sed -n '/^\[workspace.package\]/,/^\[/s/^version = "\(.*\)"$/\1/p' Cargo.toml)
 export SCATTER_VERSION COMPOSE_PROJECT_NAME=scatter-containers
 unset SECURITY
+files=(--file docker/compose.yaml --file docker/consul.yaml)
 proxies=()
 services=(node-{1..5} gateway-1 gateway-2 admin)
 # Seconds to wait for a container or the ring to become healthy.
@@ -24,9 +25,9 @@ say() { echo "containers: $*"; }
 fail() { say "$*" >&2; exit 1; }
 
 if docker compose version >/dev/null 2>&1; then
-    compose() { docker compose --file docker/compose.yaml "$@"; }
+    compose() { docker compose "${files[@]}" "$@"; }
 else
-    compose() { docker-compose --file docker/compose.yaml "$@"; }
+    compose() { docker-compose "${files[@]}" "$@"; }
 fi
 
 # Exports a free port in the named variable. As in crates/dev/testbed, the port is below the ephemeral range and
@@ -152,6 +153,17 @@ check_secured() {
     await "a read with a token succeeds" returns_status 200 https -H "@$scratch/app.header"
 }
 
+# consul_returns BODY PORT PATH [CURL_ARGUMENT...]: succeeds if a request to a Consul port returns BODY.
+consul_returns() {
+    [ "$(curl --silent --max-time 10 --cacert "$scratch/authority.pem" -H "@$scratch/app.header" "${@:4}" \
+        "https://127.0.0.1:$2$3")" = "$1" ]
+}
+
+check_consul() {
+    await "a Consul port accepts a write" consul_returns true "$CONSUL_1_PORT" /v1/kv/colour -X PUT --data blue
+    await "the other Consul port returns the value" consul_returns blue "$CONSUL_2_PORT" '/v1/kv/colour?raw'
+}
+
 # Checks that an invalid auth file is rejected, and that a user can be added and removed without a restart.
 change_users() {
     setup show auth.toml >"$scratch/auth.toml" 2>/dev/null
@@ -177,7 +189,9 @@ start_proxies() {
 upgrade_unprotected() {
     quietly compose down --timeout 20
     quietly docker volume rm "$COMPOSE_PROJECT_NAME"_{authority,{node,gateway,admin,ctl,prometheus}-files}
+    files=(--file docker/compose.yaml)
     start_all
+    [[ $(docker port "$(container gateway-1)") != *8500/tcp* ]] || fail "the Consul port is published by default"
     await "a client without TLS and token reads" returns_status 200 http
     quietly compose run --rm -T ctl get greeting
     say "security stays off for existing data without certificates"
@@ -206,11 +220,12 @@ scripts/images.sh "$@"
 scratch=$(mktemp -d)
 trap clean EXIT
 for image in "$target"/images/*.tar; do quietly docker load --input "$image"; done
-for name in GATEWAY_1_PORT GATEWAY_2_PORT ADMIN_PORT; do take_port "$name"; done
+for name in GATEWAY_1_PORT GATEWAY_2_PORT ADMIN_PORT CONSUL_1_PORT CONSUL_2_PORT; do take_port "$name"; done
 start_all
 fetch_files
 quietly compose run --rm -T ctl put greeting hello
 check_secured
+check_consul
 change_users
 addresses=()
 start_proxies

@@ -10,6 +10,7 @@
 # pid files are under data/, where run.pid belongs to the supervisor. The next run reuses the data. A process that exits
 # is reported but not restarted. Settings come from the environment: SCATTER_LOG__LEVEL=debug make run.
 #   SECURE           1 enables TLS and authentication, with certificates and tokens under data/security
+#   CONSUL           1 also serves Consul's key-value API, on the gateway's port 8500
 #   RUN_DATA         where data, logs and pids go (default: data)
 #   RUN_PORT_OFFSET  added to every port (default: 0), for a second cluster beside the first
 set -euo pipefail
@@ -19,6 +20,7 @@ scatterctl=${CARGO_TARGET_DIR:-target}/debug/scatterctl
 
 command=("$scatterctl" dev --data "${RUN_DATA:-data}" --ports "${RUN_PORT_OFFSET:-0}")
 [ "${SECURE:-0}" = 0 ] || command+=(--secure)
+[ "${CONSUL:-0}" = 0 ] || command+=(--consul)
 case ${1:-all} in
     all) exec "${command[@]}" ;;
     add) exec "${command[@]}" --add "${2:-3}" ;;

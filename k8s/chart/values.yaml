@@ -129,6 +129,10 @@ gateway:
   # ServiceMonitor.
   merge: {}
 
+consul:
+  # Serves Consul's key-value API on port 8500 of the gateways' Service. Without gateways, the nodes serve it.
+  enabled: false
+
 # The admin server shows the ring and runs admin operations. It is not exposed: use `kubectl port-forward`.
 admin:
   # Deploys the admin server. Without it, nodes are not drained before an upgrade removes them.

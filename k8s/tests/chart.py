@@ -71,6 +71,7 @@ PRODUCTION = {
 }
 
 EVERYTHING_ON = {
+    "consul": {"enabled": True},
     "backup": {"enabled": True},
     "security": {
         "certificates": {"certManager": {"enabled": True}, "hosts": ["kv.example.net", "192.0.2.7"]},

@@ -401,6 +401,30 @@ def test_nothing_is_exposed_by_default() -> None:
         assert {item["spec"].get("type", "ClusterIP") for item in of_kind(found, "Service")} == {"ClusterIP"}
 
 
+@pytest.mark.parametrize(
+    ("enabled", "gateway", "expected"),
+    [
+        (False, {}, {}),
+        (True, {}, {"gateway": "0.0.0.0:8500"}),
+        (True, {"enabled": False}, {"node": "0.0.0.0:8500"}),
+        (True, {"config": {"http": {"listen": "[::]:80"}, "consul": {"datacenter": "eu"}}}, {"gateway": "[::]:8500"}),
+        (True, {"config": {"consul": {"listen": "0.0.0.0:9500"}}}, {"gateway": "0.0.0.0:9500"}),
+    ],
+)
+def test_one_value_opens_the_consul_port(enabled, gateway, expected) -> None:
+    found = objects(Values({"consul": {"enabled": enabled}, "gateway": gateway}))
+    for item in of_kind(found, "StatefulSet") + of_kind(found, "Deployment"):
+        component = item["metadata"]["labels"]["app.kubernetes.io/component"]
+        listen = expected.get(component)
+        assert environment_of(found, item["kind"], component).get("SCATTER_CONSUL__LISTEN") == listen
+        ports = [int(listen.rsplit(":", 1)[1])] if listen else []
+        (container,) = pod_template(item)["spec"]["containers"]
+        assert [one["containerPort"] for one in container["ports"] if one["name"] == "consul"] == ports
+        service, policy = (only(found, kind, component)["spec"] for kind in ("Service", "NetworkPolicy"))
+        assert [one["port"] for one in service["ports"] if one["targetPort"] == "consul"] == ports
+        assert ({"port": "consul"} in policy["ingress"][0]["ports"]) == bool(listen)
+
+
 def test_ingress_exposes_only_the_data_api() -> None:
     found = objects(SETS["everything-on"])
     (ingress,) = of_kind(found, "Ingress")
@@ -550,6 +574,13 @@ def test_notes_refer_to_existing_objects(tmp_path: Path) -> None:
         assert name in output
     assert all(f"rollout status deployment/scatter-{name}" in output for name in ("gateway", "admin"))
     assert f"kubectl -n {NAMESPACE} port-forward svc/scatter-admin 8081" in output
+
+
+def test_notes_name_the_consul_address(tmp_path: Path) -> None:
+    assert "Consul" not in notes({}, tmp_path / "off")
+    for service in ("gateway", "peers"):
+        values = {"consul": {"enabled": True}, "gateway": {"enabled": service == "gateway"}}
+        assert f"https://scatter-{service}.{NAMESPACE}.svc:8500" in notes(values, tmp_path / service)
 
 
 def test_notes_warn_about_unprotected_release(tmp_path: Path) -> None:

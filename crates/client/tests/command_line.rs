@@ -1,5 +1,6 @@
 //! Tests the `scatterctl` binary against a mock HTTP server with scripted responses.
 
+mod attributes;
 mod bulk;
 mod coordination;
 mod credentials;

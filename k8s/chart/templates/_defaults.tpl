@@ -59,6 +59,8 @@ gateway:
   affinity: {}
   priorityClassName: ''
   merge: {}
+consul:
+  enabled: false
 admin:
   enabled: true
   image:

@@ -11,12 +11,27 @@ namespace.
 {{- regexFind "[0-9]+$" . -}}
 {{- end -}}
 
+{{/* Adds `consul.listen` to a program's settings, on the host of `http.listen`, unless they already have it. */}}
+{{- define "scatter.consul.enable" -}}
+{{- $listen := regexReplaceAll "[0-9]+$" .http.listen "8500" -}}
+{{- $_ := set . "consul" (merge (dict) (.consul | default dict) (dict "listen" $listen)) -}}
+{{- end -}}
+
+{{/* The port on which a program serves Consul's API. Empty if it does not. Takes (list $ component). */}}
+{{- define "scatter.consul.port" -}}
+{{- $settings := fromYaml (include (printf "scatter.%s.settings" (index . 1)) (index . 0)) -}}
+{{- include "scatter.port" (dig "consul" "listen" "" $settings) -}}
+{{- end -}}
+
 {{/* The nodes' settings as YAML: the chart's defaults, overridden by `config`. */}}
 {{- define "scatter.node.settings" -}}
 {{- $name := include "scatter.name" . -}}
 {{- $settings := fromYaml (include "scatter.node.defaults" .) -}}
 {{- include "scatter.overlay" (list $settings (fromYaml (include "scatter.security.settings" .))) -}}
 {{- include "scatter.overlay" (list $settings .Values.node.config) -}}
+{{- if and .Values.consul.enabled (not .Values.gateway.enabled) -}}
+{{- include "scatter.consul.enable" $settings -}}
+{{- end -}}
 {{- $port := include "scatter.port" $settings.peer.listen -}}
 {{- if not $settings.peer.advertise -}}
 {{- $_ := set $settings.peer "advertise" (printf "$(POD_NAME).%s-peers.$(POD_NAMESPACE).svc:%s" $name $port) -}}
@@ -61,6 +76,7 @@ cluster: {}
 {{- $settings := dict "http" $http "cluster" (fromYaml (include "scatter.client.cluster" .)) -}}
 {{- include "scatter.overlay" (list $settings (fromYaml (include "scatter.security.settings" .))) -}}
 {{- include "scatter.overlay" (list $settings .Values.gateway.config) -}}
+{{- if .Values.consul.enabled }}{{ include "scatter.consul.enable" $settings }}{{ end -}}
 {{- toYaml $settings -}}
 {{- end -}}
 

@@ -34,6 +34,9 @@ spec:
             {{- include "scatter.environment" $settings | nindent 12 }}
           ports:
             - {name: http, containerPort: {{ include "scatter.port" $settings.http.listen }}}
+            {{- with include "scatter.consul.port" (list . "gateway") }}
+            - {name: consul, containerPort: {{ . }}}
+            {{- end }}
           {{- include "scatter.probes" . | nindent 10 }}
           {{- with include "scatter.security.mounts" . }}
           volumeMounts: {{ nindent 12 . }}
@@ -51,6 +54,9 @@ spec:
   selector: {{ include "scatter.selector" (list . "gateway") | nindent 4 }}
   ports:
     - {name: http, port: {{ int .Values.gateway.service.port }}, targetPort: http, appProtocol: {{ include "scatter.security.scheme" . }}}
+    {{- with include "scatter.consul.port" (list . "gateway") }}
+    - {name: consul, port: {{ . }}, targetPort: consul, appProtocol: {{ include "scatter.security.scheme" $ }}}
+    {{- end }}
 {{- end }}
 {{- end }}
 
@@ -121,7 +127,7 @@ spec:
   {{- include "scatter.security.egress" . | nindent 2 }}
   # Clients may connect to gateways from anywhere.
   ingress:
-    - ports: [{port: http}]
+    - ports: [{port: http}{{ if include "scatter.consul.port" (list . "gateway") }}, {port: consul}{{ end }}]
 {{- end }}
 {{- end }}
 

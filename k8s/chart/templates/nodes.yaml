@@ -39,6 +39,9 @@ spec:
           ports:
             - {name: peer, containerPort: {{ include "scatter.port" $settings.peer.listen }}}
             - {name: http, containerPort: {{ include "scatter.port" $settings.http.listen }}}
+            {{- with include "scatter.consul.port" (list . "node") }}
+            - {name: consul, containerPort: {{ . }}}
+            {{- end }}
           {{- include "scatter.probes" . | nindent 10 }}
           volumeMounts:
             - {name: data, mountPath: {{ dir $settings.node.data_dir }}}
@@ -66,6 +69,9 @@ spec:
   ports:
     - {name: peer, port: {{ include "scatter.port" $settings.peer.listen }}, targetPort: peer, appProtocol: tcp}
     - {name: http, port: {{ include "scatter.port" $settings.http.listen }}, targetPort: http, appProtocol: {{ include "scatter.security.scheme" . }}}
+    {{- with include "scatter.consul.port" (list . "node") }}
+    - {name: consul, port: {{ . }}, targetPort: consul, appProtocol: {{ include "scatter.security.scheme" $ }}}
+    {{- end }}
 {{- end }}
 
 {{- define "scatter.node.PodDisruptionBudget" -}}
@@ -85,7 +91,7 @@ spec:
     - from:
         - podSelector:
             matchLabels: {{ omit (fromYaml (include "scatter.selector" (list . "node"))) "app.kubernetes.io/component" | toYaml | nindent 14 }}
-      ports: [{port: peer}, {port: http}]
+      ports: [{port: peer}, {port: http}{{ if include "scatter.consul.port" (list . "node") }}, {port: consul}{{ end }}]
     {{- include "scatter.monitoringIngress" . | nindent 4 }}
 {{- end }}
 {{- end }}

@@ -73,6 +73,12 @@ class Release:
             options += [f"--authority={self.folder}/ca.crt", f"--token-file={self.folder}/operator.token"]
         return run(self.programs / "scatterctl", *options, *arguments)
 
+    def consul(self, path: str, *options: str) -> str:
+        """Sends a request to the gateways' Consul port with curl, and returns the body."""
+        url = f"https://scatter-gateway.{self.namespace}.svc:8500{path}"
+        token = f"X-Consul-Token: {(self.folder / 'app.token').read_text()}"
+        return run("curl", "-fsS", "-m10", "--cacert", self.folder / "ca.crt", "-H", "@-", *options, url, stdin=token)
+
     def pods(self) -> dict[str, Any]:
         """The pods by name, without those of hooks and backups."""
         pods = self.get("pods", SERVERS)["items"]

@@ -64,7 +64,10 @@ def upgrade(release: Release) -> None:
     """Clients notice neither a rolling upgrade, nor a broken one and its rollback."""
     install_with_groups(release)
     with release.step("upgrade that replaces every pod"):
-        replace_all_pods(release, *(f"{name}.config.log.format=json" for name in ("node", "gateway", "admin")))
+        json_logs = (f"{name}.config.log.format=json" for name in ("node", "gateway", "admin"))
+        replace_all_pods(release, "consul.enabled=true", *json_logs)
+    until("the Consul port accepts a write", lambda: "true" in release.consul("/v1/kv/greeting", "-XPUT", "-dhello"))
+    assert release.scatterctl_text("get", "consul/greeting") == "hello"
     before = release.containers()
     with release.step("bad setting and rollback"):
         release.upgrade("node.config.storage.segment_bytes=1")

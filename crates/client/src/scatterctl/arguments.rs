@@ -2,6 +2,7 @@
 
 use crate::backup::{BackupCommand, Restore};
 use crate::connections::Connections;
+use crate::data::on_end;
 use crate::duration::{duration, time_to_live};
 use crate::error::EXIT_CODES;
 use crate::lock::{LOCK_HELP, Lock};
@@ -146,6 +147,15 @@ pub(crate) struct Put {
     /// Binds the key to this session, so that the key is deleted when the session ends
     #[arg(long, value_name = "ID", value_parser = session_id, conflicts_with = "ttl")]
     pub(crate) session: Option<String>,
+    /// What the end of the session does to the key: delete, keep, or keep it for a time such as 15s [default: delete]
+    #[arg(long, value_name = "ACTION", value_parser = on_end, requires = "session", conflicts_with = "ttl")]
+    pub(crate) on_end: Option<String>,
+    /// Leaves the key bound to its current session, if it has one
+    #[arg(long, conflicts_with_all = ["ttl", "session", "on_end"])]
+    pub(crate) retain_session: bool,
+    /// Stores up to 255 bytes of metadata with the value
+    #[arg(long, value_name = "TEXT")]
+    pub(crate) meta: Option<OsString>,
     /// Writes only if the key has this version
     #[arg(long, value_name = "VERSION", conflicts_with = "create")]
     pub(crate) if_version: Option<u64>,
@@ -218,6 +228,9 @@ impl Freshness {
     }
 }
 
+/// The options of `scan` that do not apply to a snapshot.
+const PAGE_OPTIONS: [&str; 3] = ["limit", "cursor", "reverse"];
+
 #[derive(Args, Debug)]
 pub(crate) struct Scan {
     /// Key prefix. If it contains a slash, keys are listed in order; otherwise the whole ring is scanned
@@ -243,6 +256,19 @@ pub(crate) struct Scan {
     /// Continues the same scan from the cursor that it printed
     #[arg(long)]
     pub(crate) cursor: Option<String>,
+    /// Adds each key's creation version, session and metadata to the table
+    #[arg(long, conflicts_with = "keys_only")]
+    pub(crate) wide: bool,
+    /// Lists all matching keys as of one instant, and prints the snapshot's index
+    #[arg(long, conflicts_with_all = PAGE_OPTIONS)]
+    pub(crate) snapshot: bool,
+    /// Waits for a change after the snapshot with this index, then lists a new snapshot
+    #[arg(long, value_name = "INDEX", conflicts_with_all = PAGE_OPTIONS)]
+    pub(crate) after: Option<u64>,
+    /// Time limit of --after; the command exits with 4 if nothing has changed
+    #[arg(long, value_name = "TIME", value_parser = duration, default_value = "1m")]
+    #[arg(requires = "after", conflicts_with_all = PAGE_OPTIONS)]
+    pub(crate) wait: Duration,
     #[command(flatten)]
     pub(crate) freshness: Freshness,
 }
@@ -294,7 +320,7 @@ pub(crate) struct Import {
 
 #[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum ImportFormat {
-    /// JSON lines with key, value and optional ttl_ms
+    /// JSON lines with key, value and optional ttl_ms and meta
     Scatter,
     /// Output of `etcdctl get -w json`
     Etcd,
@@ -526,6 +552,9 @@ pub(crate) struct Dev {
     /// Enables TLS and authentication, with certificates and tokens generated in DIR/security
     #[arg(long)]
     pub(crate) secure: bool,
+    /// Also serves Consul's key-value API, on the gateway's port 8500
+    #[arg(long)]
+    pub(crate) consul: bool,
     /// Runs only this node in the foreground, to restart a node that has exited
     #[arg(long, value_name = "NUMBER", conflicts_with = "nodes")]
     #[arg(value_parser = clap::value_parser!(u16).range(1..=i64::from(MAX_NODES)))]

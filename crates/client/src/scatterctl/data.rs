@@ -1,18 +1,20 @@
 //! `scatterctl put`, `get` and `delete`.
 
 use crate::arguments::{Delete, Get, Put};
+use crate::duration::time_to_live;
 use crate::error::{Exit, Failure};
 use crate::output::Output;
-use crate::remote::Remote;
+use crate::remote::{Remote, key_path};
 use crate::response::{HttpResponse, header, version};
 use crate::server::Effect;
 use crate::trace::{Timings, Tracer};
+use percent_encoding::percent_decode_str;
 use reqwest::Method;
-use reqwest::header::{CONTENT_TYPE, ETAG, IF_MATCH, IF_NONE_MATCH, LAST_MODIFIED};
-use serde_json::json;
+use reqwest::header::{ETAG, HeaderName, IF_MATCH, IF_NONE_MATCH, LAST_MODIFIED};
+use serde_json::{Value, json};
 use std::ffi::OsStr;
 use std::io::{IsTerminal as _, Read as _};
-use std::os::unix::ffi::OsStringExt as _;
+use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
 use std::path::Path;
 use std::time::Duration;
 
@@ -20,14 +22,25 @@ use std::time::Duration;
 /// names the setting for that maximum.
 const MAX_VALUE_BYTES: u64 = 64 << 20;
 
+/// Parses `--on-end` into the value of the query parameter.
+pub(crate) fn on_end(text: &str) -> Result<String, String> {
+    match text {
+        "delete" | "keep" => Ok(text.to_owned()),
+        _ => time_to_live(text).map(milliseconds).map_err(|why| format!("neither delete, keep nor a time ({why})")),
+    }
+}
+
 pub(crate) async fn put(remote: &Remote, output: &Output, put: Put) -> Result<(), Failure> {
     let key = put.key.clone();
-    let mut request = remote.data(Method::PUT, &key)?.header(CONTENT_TYPE, "application/octet-stream");
+    let mut request = remote.put(key_path(&key)?, put.meta.as_deref().map(OsStr::as_bytes));
     if let Some(ttl) = put.ttl {
         request = request.query(&[("ttl", milliseconds(ttl))]);
     }
-    if let Some(session) = &put.session {
+    if let Some(session) = put.session.as_deref().or(put.retain_session.then_some("retain")) {
         request = request.query(&[("session", session)]);
+    }
+    if let Some(on_end) = &put.on_end {
+        request = request.query(&[("on_end", on_end)]);
     }
     if let Some(version) = put.if_version {
         request = request.header(IF_MATCH, format!("\"{version}\""));
@@ -108,15 +121,31 @@ pub(crate) async fn get(remote: &Remote, output: &Output, get: Get) -> Result<()
         "modified": header(&headers, &LAST_MODIFIED),
         "bytes": value.len(),
     });
-    match std::str::from_utf8(&value) {
-        Ok(text) => document["value"] = text.into(),
-        // JSON strings cannot hold arbitrary bytes.
-        Err(_) => document["value_hex"] = value.iter().map(|byte| format!("{byte:02x}")).collect::<String>().into(),
+    set_bytes(&mut document, "value", &value);
+    let attribute = |name| header(&headers, &HeaderName::from_static(name));
+    if let Some(created) = attribute("scatter-created") {
+        document["created"] = created.parse::<u64>().ok().into();
+    }
+    if let Some(session) = attribute("scatter-session") {
+        document["session"] = session.into();
+    }
+    if let Some(meta) = attribute("scatter-meta") {
+        set_bytes(&mut document, "meta", &Vec::from_iter(percent_decode_str(meta)));
     }
     if let Some(timings) = timings {
         document["trace"] = timings.document();
     }
     output.json(&document)
+}
+
+/// Sets the field `name`, or `name_hex` if the bytes are not UTF-8.
+fn set_bytes(document: &mut Value, name: &str, bytes: &[u8]) {
+    match std::str::from_utf8(bytes) {
+        Ok(text) => document[name] = text.into(),
+        Err(_) => {
+            document[format!("{name}_hex")] = bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>().into()
+        }
+    }
 }
 
 pub(crate) async fn delete(remote: &Remote, output: &Output, delete: Delete) -> Result<(), Failure> {

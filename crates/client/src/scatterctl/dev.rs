@@ -49,7 +49,7 @@ pub(crate) async fn dev(output: &Output, arguments: Dev) -> Result<(), Failure> 
     if arguments.secure {
         secure::prepare(&dir)?;
     }
-    let members = layout.members(arguments.secure);
+    let members = layout.members(&arguments);
     for member in &members {
         if let Some(pid) = running_pid(&dir, &member.name) {
             let text = format!(
@@ -76,7 +76,7 @@ pub(crate) async fn dev(output: &Output, arguments: Dev) -> Result<(), Failure> 
 fn exec_node(dir: &ClusterDir, arguments: &Dev, number: u16) -> Result<(), Failure> {
     let layout = Layout::load(dir, arguments.ports)?;
     let name = layout::node_name(number);
-    let Some(member) = layout.members(arguments.secure).into_iter().find(|member| member.name == name) else {
+    let Some(member) = layout.members(arguments).into_iter().find(|member| member.name == name) else {
         let text = format!("there are {} nodes on {}, and no {name}", layout.nodes, dir.shown());
         return Err(Failure::new(Exit::Usage, text));
     };
@@ -118,7 +118,7 @@ impl Cluster<'_> {
             }
             let mut still = Vec::new();
             for member in waiting {
-                if let Err(why) = is_ready(member.port).await {
+                if let Err(why) = is_ready(self.dir, member).await {
                     still.push((member, why));
                 }
             }
@@ -142,11 +142,13 @@ impl Cluster<'_> {
     fn print_summary(&self, output: &Output, arguments: &Dev) -> Result<(), Failure> {
         let url = Member::url;
         let pid = |member: &Member| running_pid(self.dir, &member.name);
+        let consul = self.members.iter().find_map(Member::consul_url);
         if output.is_json() {
             let shown = self.members.iter().map(
                 |member| json!({ "name": member.name, "http": url(member), "peer": member.peer, "pid": pid(member) }),
             );
-            return output.json(&json!({ "programs": shown.collect::<Vec<_>>(), "data": self.dir.shown() }));
+            let programs: Vec<_> = shown.collect();
+            return output.json(&json!({ "programs": programs, "consul": consul, "data": self.dir.shown() }));
         }
         let mut text = "\nScatter is ready. Ctrl-C stops it.\n".to_owned();
         let (mut gateway, mut admin) = (String::new(), String::new());
@@ -158,6 +160,7 @@ impl Cluster<'_> {
             }
         }
         text.push_str(&format!("  data      {gateway}/v1/kv/{{key}}\n  admin     {admin}/\n"));
+        text.extend(consul.map(|url| format!("  consul    {url}\n")));
         for member in self.members.iter().filter(|member| member.peer.is_some()) {
             let pid = pid(member).map_or_else(|| "gone".to_owned(), |pid| pid.to_string());
             text.push_str(&format!("  {:<9} {}   pid {pid}\n", member.name.replace('-', " "), url(member)));

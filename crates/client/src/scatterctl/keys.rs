@@ -24,15 +24,19 @@ pub(crate) use writer::{Write, Writer};
 use crate::error::{Exit, Failure};
 use crate::escape;
 use crate::remote::encoded;
+use crate::response::{self, HttpResponse};
 use crate::server::Effect;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use indicatif::{ProgressBar, ProgressStyle};
-use reqwest::Method;
+use reqwest::header::IF_NONE_MATCH;
+use reqwest::{Method, StatusCode};
 use scatter_client::MAX_PAGE_ROWS;
+use scatter_protocol::attributes::MAX_META_BYTES;
 use serde::{Deserialize, Serialize};
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
+use std::time::{Duration, Instant};
 
 /// The maximum number of writes in flight.
 const MAX_CONCURRENT_WRITES: usize = 64;
@@ -51,6 +55,14 @@ pub(crate) struct Row {
     modified: Option<String>,
     bytes: Option<u64>,
     ttl_ms: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    created: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    session: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    meta: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    meta_base64: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     value: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -80,6 +92,12 @@ fn bytes_of(name: &str, text: &Option<String>, base64: &Option<String>) -> Resul
         (None, None) => Err(format!("`{name}` or `{name}_base64` is missing")),
         (Some(_), Some(_)) => Err(format!("`{name}` and `{name}_base64` are mutually exclusive")),
     }
+}
+
+/// Decodes a row's metadata, which is empty if both fields are absent.
+pub(crate) fn meta_of(text: &Option<String>, base64: &Option<String>) -> Result<Vec<u8>, String> {
+    let meta = if text.is_none() && base64.is_none() { Vec::new() } else { bytes_of("meta", text, base64)? };
+    if meta.len() > MAX_META_BYTES { Err(format!("the metadata exceeds {MAX_META_BYTES} bytes")) } else { Ok(meta) }
 }
 
 #[derive(Deserialize)]
@@ -122,6 +140,28 @@ impl<'a> Pages<'a> {
         let Page { keys, cursor } = page.map_err(|_| remote.foreign(answer.status, &answer.headers, Effect::Read))?;
         self.cursor = cursor;
         Ok(Some(keys))
+    }
+
+    /// Fetches all rows as one snapshot, with its index. With `after`, first waits for a change after that index.
+    async fn snapshot(&self, after: Option<u64>, wait: Duration) -> Result<(Vec<Row>, u64), Failure> {
+        let (remote, path) = (self.pacer.remote, format!("/v1/kv?snapshot=true{}", self.query));
+        let deadline = Instant::now() + wait;
+        let request = || {
+            let Some(index) = after else { return remote.data_request(Method::GET, &path) };
+            let left = deadline.saturating_duration_since(Instant::now()).max(Duration::from_millis(1));
+            remote.long_poll(Method::GET, &path, left).header(IF_NONE_MATCH, format!("\"{index}\""))
+        };
+        let HttpResponse { status, headers, body } =
+            self.pacer.send(request, Effect::Read).await.map_err(|failure| match failure.status {
+                Some(StatusCode::NOT_MODIFIED) if after.is_some() => {
+                    Failure::new(Exit::ConditionFailed, format!("nothing has changed within {wait:?}"))
+                }
+                // The keys kept changing, so a retry may succeed.
+                _ if failure.exit == Exit::Conflict => Failure { exit: Exit::Unavailable, ..failure },
+                _ => failure,
+            })?;
+        let rows = serde_json::from_slice(&body).ok().map(|page: Page| page.keys);
+        rows.zip(response::version(&headers)).ok_or_else(|| remote.foreign(status, &headers, Effect::Read))
     }
 }
 

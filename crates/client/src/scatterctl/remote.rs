@@ -74,9 +74,17 @@ impl Remote {
         Ok(self.data_request(method, &key_path(key)?))
     }
 
-    /// Builds a data API request for any key, including `.` and `..`, which a path cannot express.
+    /// Builds a data API request for any key.
     pub(crate) fn data_of(&self, method: Method, key: &[u8]) -> RequestBuilder {
-        self.data_at(method, &format!("/{}", encoded_key(key).unwrap_or_else(|| format!("?key={}", encoded(key)))))
+        self.data_request(method, &any_key_path(key))
+    }
+
+    /// Builds a put without its value.
+    pub(crate) fn put(&self, mut path: String, meta: Option<&[u8]>) -> RequestBuilder {
+        // `RequestBuilder::query` takes only text, and turns a space into `+`, which the server takes literally.
+        let separator = if path.contains('?') { '&' } else { '?' };
+        path.extend(meta.map(|meta| format!("{separator}meta={}", encoded(meta))));
+        self.data_request(Method::PUT, &path).header(CONTENT_TYPE, "application/octet-stream")
     }
 
     /// Builds a request for `/v1/kv` followed by `rest`.
@@ -269,6 +277,11 @@ pub(crate) fn key_path(key: &OsStr) -> Result<String, Failure> {
     let path = encoded_key(key.bytes())
         .ok_or_else(|| Failure::new(Exit::Usage, "the keys `.` and `..` cannot be written in a URL"))?;
     Ok(format!("/v1/kv/{path}"))
+}
+
+/// Returns the path of any key. The keys `.` and `..` need a query parameter.
+pub(crate) fn any_key_path(key: &[u8]) -> String {
+    format!("/v1/kv/{}", encoded_key(key).unwrap_or_else(|| format!("?key={}", encoded(key))))
 }
 
 fn is_key(url: &reqwest::Url) -> bool {

@@ -58,9 +58,10 @@ pub(crate) fn is_from_scatter(server: Server, status: StatusCode, headers: &Head
     }
 }
 
-/// Returns true if the status and headers match a scan page.
+/// Returns true if the status and headers match a scan page or a snapshot.
 pub(crate) fn is_page(status: StatusCode, headers: &HeaderMap) -> bool {
-    status == StatusCode::OK && headers.contains_key("scatter-group") && media_type(headers) == Some("application/json")
+    let is_marked = headers.contains_key("scatter-group") || version(headers).is_some();
+    status == StatusCode::OK && is_marked && media_type(headers) == Some("application/json")
 }
 
 /// Returns true if the status and headers match a successful response of a route for backups.

@@ -44,6 +44,8 @@ pub(crate) enum Fault {
 #[derive(Default)]
 pub(crate) struct Mock {
     pub(crate) data: Data,
+    /// The metadata that rows report.
+    pub(crate) meta: BTreeMap<Vec<u8>, Vec<u8>>,
     pub(crate) cluster: &'static str,
     pub(crate) version: u64,
     /// The number of writes of each key, which serves as its version.
@@ -206,7 +208,8 @@ impl Mock {
         let (value, ttl_ms) = &self.data[key];
         let mut row =
             json!({ "version": 7, "modified": "2026-01-01T00:00:00Z", "bytes": value.len(), "ttl_ms": ttl_ms });
-        for (name, bytes) in [("key", key), ("value", value)] {
+        let meta = self.meta.get(key).map(|meta| ("meta", &meta[..]));
+        for (name, bytes) in [("key", key), ("value", value)].into_iter().chain(meta) {
             match std::str::from_utf8(bytes) {
                 Ok(text) => row[name] = text.into(),
                 Err(_) => row[format!("{name}_base64")] = STANDARD.encode(bytes).into(),

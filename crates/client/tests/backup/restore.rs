@@ -38,6 +38,23 @@ async fn format_1_is_readable() {
 }
 
 #[tokio::test]
+async fn only_metadata_raises_the_format() {
+    let setup = Setup::new().await;
+    let manifest = async || fs::read_to_string(setup.path(setup.create("t").await).join("manifest.json")).unwrap();
+    setup.mock.lock().data.insert("meta".into(), (br#"{"a":1,"meta":"b"},"#.into(), None));
+    assert!(manifest().await.contains("\"format\": 1"));
+    for (meta, field) in [(&b"text"[..], r#""meta":"text""#), (b"\xff", r#""meta_base64":"/w==""#)] {
+        setup.mock.lock().meta.insert("users/1".into(), meta.into());
+        assert!(manifest().await.contains("\"format\": 2"));
+        setup.expect(0, "restore t --overwrite", "restored 45 keys").await;
+        assert_eq!(setup.requests(&format!(r#""value":"USERS/1",{field}"#)).len(), 1);
+    }
+    setup.mock.lock().meta.insert("users/1".into(), vec![b'm'; 255]);
+    setup.create("t").await;
+    setup.expect(0, "backup verify t", "").await;
+}
+
+#[tokio::test]
 async fn damage_is_named_before_anything_is_written() {
     let setup = Setup::new().await;
     setup.create("t").await;
@@ -57,7 +74,7 @@ async fn damage_is_named_before_anything_is_written() {
         ("manifest.json", manifest[..200].into(), "is damaged"),
         ("manifest.json", manifest.replace(first_entry, "").into(), "is damaged: its SHA-256"),
         ("manifest.json", manifest.replace("\"version\": 102", "\"version\": 100").into(), "is damaged"),
-        ("manifest.json", manifest.replace("\"format\": 1", "\"format\": 2").into(), "has format 2"),
+        ("manifest.json", manifest.replace("\"format\": 1", "\"format\": 3").into(), "has format 3"),
     ] {
         fs::write(path(name), content).unwrap();
         refuses("t", format!("{backup}/{name} {message}")).await;

@@ -5,7 +5,7 @@ use scatter_e2e::operator::Operator;
 use scatter_e2e::process::Process;
 use scatter_e2e::{http, ports, programs, wait};
 use serde_json::Value;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::Path;
 use std::process::{Command, Output};
 
@@ -67,12 +67,17 @@ impl Drop for Dev {
     }
 }
 
-/// Starts `scatterctl dev` under `nohup` and waits until it reports that the cluster is ready.
-fn dev(dir: &Path, offset: u16, run: u32, extra_args: &[&str]) -> Dev {
+/// Starts `scatterctl dev` under `nohup`.
+fn start_dev(dir: &Path, offset: u16, run: u32, extra_args: &[&str]) -> Dev {
     let mut command = Command::new("nohup");
     command.arg(programs::path("scatterctl"));
     command.args(["dev", "--ports", &offset.to_string(), "--data"]).arg(dir.join("data")).args(extra_args);
-    let mut dev = Dev(Process::start("scatterctl dev", command, &dir.join(format!("run-{run}.log"))));
+    Dev(Process::start("scatterctl dev", command, &dir.join(format!("run-{run}.log"))))
+}
+
+/// Starts `scatterctl dev` and waits until it reports that the cluster is ready.
+fn dev(dir: &Path, offset: u16, run: u32, extra_args: &[&str]) -> Dev {
+    let mut dev = start_dev(dir, offset, run, extra_args);
     wait::until_true("the cluster is ready", || {
         assert!(dev.0.exit_status().is_none(), "scatterctl dev exited: {}", dev.0.output());
         dev.0.output().contains("\nScatter is ready")
@@ -132,6 +137,28 @@ fn dev_cluster_restarts_with_its_data() {
     }
     assert_eq!(running.wait().code(), Some(1), "losing all servers must be a failure");
     assert!(running.output().contains("nothing is left running"), "{}", running.output());
+}
+
+#[test]
+fn dev_serves_consul_only_on_request() {
+    let scratch = tempfile::tempdir().expect("a directory");
+    let dir = scratch.path();
+    let (offset, _ports) = ports::reserve_shifted(&[7001, 7101, 8080, 8081, 8500]).expect("free ports");
+    let consul = SocketAddr::from((Ipv4Addr::LOCALHOST, 8500 + offset));
+    let occupant = TcpListener::bind(consul).expect("a free port");
+    assert!(!dev(dir, offset, 1, &["--nodes", "1"]).0.output().contains("  consul "));
+    let Dev(refused) = &mut start_dev(dir, offset, 2, &["--consul"]);
+    assert_eq!(refused.wait().code(), Some(1));
+    assert!(["consul.listen", "in use"].iter().all(|text| refused.output().contains(text)), "{}", refused.output());
+    drop(occupant);
+    std::fs::remove_dir_all(dir.join("data")).expect("the directory is removed");
+
+    let Dev(running) = &dev(dir, offset, 3, &["--consul", "--nodes", "1"]);
+    wait::until_true("the address is printed", || running.output().contains(&format!("consul    http://{consul}\n")));
+    let put = http::Request::new("PUT", "/v1/kv/greeting").with_body(b"hello");
+    assert_eq!(put.call(consul).expect("a reply").text().trim(), "true");
+    let gateway = SocketAddr::from((Ipv4Addr::LOCALHOST, 8080 + offset));
+    assert_eq!(get_with_retries(gateway, "consul/greeting"), Some(b"hello".to_vec()));
 }
 
 #[test]

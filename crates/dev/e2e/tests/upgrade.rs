@@ -12,7 +12,7 @@ use scatter_e2e::{http, programs, wait};
 use serde_json::{Value, json};
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::process::Command;
+use std::process::{Command, Output};
 use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::thread::JoinHandle;
 use std::time::Duration;
@@ -236,6 +236,35 @@ impl Upgrade {
         assert_eq!(get_with_retries(self.released_gateway.http, "bound"), None);
     }
 
+    /// Checks that the last release reads a value that has metadata, and rejects files with metadata.
+    fn check_release_meets_metadata(&self) {
+        let (current, released) = (self.current_gateway, self.released_gateway.http);
+        let [backups, export] = ["backups", "export"].map(|name| self.cluster.dir().join(name).display().to_string());
+        scatterctl(CURRENT, current, &["backup", "create", &backups]);
+        scatterctl(RELEASED, released, &["backup", "verify", &backups]);
+
+        let mut watch = Watch::live(released, "key=typed");
+        put_with_retries(current, "typed?meta=text", b"value");
+        watch.read_change("typed", "value");
+        assert_eq!(get_with_retries(released, "typed").as_deref(), Some(&b"value"[..]));
+        assert_eq!(scan(&[released], 0, "typed")[0]["value"], "value");
+
+        scatterctl(CURRENT, current, &["backup", "create", &backups]);
+        scatterctl(CURRENT, current, &["export", "typed", "--file", &export]);
+        for (version, line, message) in [
+            (RELEASED, &["restore", &backups][..], "has format 2"),
+            (RELEASED, &["import", &export], "unknown field `meta`"),
+            (CURRENT, &["restore", &backups, "--overwrite"], "cannot write the metadata"),
+            (CURRENT, &["import", &export], "`meta` is unknown"),
+        ] {
+            let output = try_scatterctl(version, released, line);
+            assert!(
+                !output.status.success() && String::from_utf8_lossy(&output.stderr).contains(message),
+                "{output:?}"
+            );
+        }
+    }
+
     /// Checks that a cut contains the keys from before the upgrade.
     fn check_cut_has_fixed_keys(&self) {
         let gateway = self.current_gateway;
@@ -295,11 +324,14 @@ fn scan(addresses: &[SocketAddr], first: usize, prefix: &str) -> Vec<Value> {
     rows
 }
 
-fn scatterctl(version: Version, gateway: SocketAddr, arguments: &[&str]) {
+fn try_scatterctl(version: Version, gateway: SocketAddr, arguments: &[&str]) -> Output {
     let mut command = Command::new(version("scatterctl"));
-    let output =
-        command.args(arguments).args(["--gateway", &gateway.to_string()]).output().expect("the program starts");
-    assert!(output.status.success(), "{command:?}: {output:?}");
+    command.args(arguments).args(["--gateway", &gateway.to_string()]).output().expect("the program starts")
+}
+
+fn scatterctl(version: Version, gateway: SocketAddr, arguments: &[&str]) {
+    let output = try_scatterctl(version, gateway, arguments);
+    assert!(output.status.success(), "{arguments:?}: {output:?}");
 }
 
 /// Selects the version of a node's next start. The current version holds the feature level.
@@ -371,6 +403,7 @@ fn a_rolling_upgrade_with_kills_is_linearizable() {
     // The releases have applied the same entries on different nodes, and must have produced the same state.
     upgrade.operator.wait_for_agreement();
     upgrade.check_watches_and_sessions_work();
+    upgrade.check_release_meets_metadata();
     upgrade.check_late_rollback_is_rejected();
     upgrade.transactions.finish(upgrade.current_gateway);
     upgrade.workload.finish(&upgrade.addresses);

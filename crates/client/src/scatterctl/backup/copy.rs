@@ -3,7 +3,7 @@
 use super::blocking;
 use super::cut::{Cut, Page};
 use super::data_file::{self, Encoder};
-use super::manifest::{FORMAT, FileEntry, Manifest, Summary};
+use super::manifest::{FORMAT, FileEntry, Manifest, PLAIN_FORMAT, Summary};
 use super::store::Store;
 use crate::error::Failure;
 use crate::keys::{Pacer, progress};
@@ -22,7 +22,8 @@ const NICE: libc::c_int = 10;
 /// Writes the data files, and returns the manifest that describes them.
 pub(super) async fn copy(remote: &Remote, cut: &Cut, backup: &Store, rate: Option<u64>) -> Result<Manifest, Failure> {
     let (pacer, bar) = (Pacer::persistent(remote), progress("backing up", Some(cut.estimate().keys)));
-    let copier = Copier { pacer, cut, backup, bar, rate, next_read: Cell::new(Instant::now()) };
+    let (next_read, format) = (Cell::new(Instant::now()), Cell::new(PLAIN_FORMAT));
+    let copier = Copier { pacer, cut, backup, bar, rate, next_read, format };
     let parts = stream::iter(0..cut.parts.len()).map(|part| copier.part(part)).buffer_unordered(MAX_CONCURRENT_PARTS);
     let mut files = tokio::select! {
         files = parts.try_concat() => files?,
@@ -30,7 +31,7 @@ pub(super) async fn copy(remote: &Remote, cut: &Cut, backup: &Store, rate: Optio
     };
     files.sort_by(|a, b| a.first.cmp(&b.first));
     let (keys, bytes) = (files.iter().map(|file| file.keys).sum(), files.iter().map(|file| file.bytes).sum());
-    Ok(Manifest { format: FORMAT, summary: Summary { keys, bytes, ..cut.estimate() }, files })
+    Ok(Manifest { format: copier.format.get(), summary: Summary { keys, bytes, ..cut.estimate() }, files })
 }
 
 struct Copier<'a> {
@@ -41,6 +42,8 @@ struct Copier<'a> {
     /// The limit in bytes per second, and the time at which it allows the next read.
     rate: Option<u64>,
     next_read: Cell<Instant>,
+    /// The lowest format that holds the pages read so far.
+    format: Cell<u64>,
 }
 
 impl Copier<'_> {
@@ -50,6 +53,9 @@ impl Copier<'_> {
         while let Some(current) = cursor {
             let Page { lines, keys, next } = self.page(&current).await?;
             cursor = next;
+            if data_file::has_meta(&lines) {
+                self.format.set(FORMAT);
+            }
             if keys > 0 {
                 encoder = at_low_priority(move || encoder.push(&lines, keys).map(|()| encoder)).await?;
                 self.bar.inc(keys);

@@ -5,7 +5,7 @@ use super::store::Store;
 use super::{blocking, error, joined, sha256};
 use crate::duration::MAX_TTL_MS;
 use crate::error::Failure;
-use crate::keys::{Write, printable};
+use crate::keys::{Write, meta_of, printable};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
@@ -33,6 +33,11 @@ pub(super) fn is_name(name: &str) -> bool {
     let is_number = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
     let numbers = name.strip_suffix(SUFFIX).and_then(|stem| stem.split_once('-'));
     numbers.is_some_and(|(part, sequence)| is_number(part) && is_number(sequence))
+}
+
+/// Returns true if a line has the field `meta` or `meta_base64`. No string can match, because its quotes are escaped.
+pub(super) fn has_meta(lines: &[u8]) -> bool {
+    std::str::from_utf8(lines).is_ok_and(|lines| lines.contains(r#","meta"#))
 }
 
 /// Builds one file in memory.
@@ -151,6 +156,8 @@ struct Line<'a> {
     key_base64: Option<Text<'a>>,
     value: Option<Text<'a>>,
     value_base64: Option<Text<'a>>,
+    meta: Option<String>,
+    meta_base64: Option<String>,
     ttl_ms: Option<u64>,
 }
 
@@ -173,6 +180,7 @@ impl Line<'_> {
         Ok(Write {
             key: Key::new(bytes("key", self.key, self.key_base64)?).map_err(|why| why.to_string())?,
             value: Some(bytes("value", self.value, self.value_base64)?),
+            meta: meta_of(&self.meta, &self.meta_base64)?,
             // A key that was written through the peer port can have a longer TTL than the HTTP API accepts.
             ttl_ms: self.ttl_ms.map(|ttl_ms| ttl_ms.min(MAX_TTL_MS)),
         })

@@ -7,8 +7,10 @@ use serde::{Deserialize, Serialize};
 use std::time::SystemTime;
 
 pub(super) const NAME: &str = "manifest.json";
-/// The format that this release writes. Every later release must read it.
-pub(super) const FORMAT: u64 = 1;
+/// The newest format, for backups with metadata. Earlier releases reject it instead of dropping the metadata.
+pub(super) const FORMAT: u64 = 2;
+/// The format of backups without metadata. Every later release must read both formats.
+pub(super) const PLAIN_FORMAT: u64 = 1;
 /// The maximum size of a manifest. It is enough for about 700,000 files.
 pub(super) const MAX_BYTES: u64 = 256 << 20;
 /// The maximum length of a cluster ID, and of the description of damage, which can quote the damaged file.

@@ -115,13 +115,15 @@ impl<'a> Job<'a> {
         }
         let bar = progress("verifying", Some(self.files.iter().map(|file| file.keys).sum()));
         let mut files = data_file::read_all(&self.backup, &self.files, &self.selection);
-        let (mut keys, mut largest) = (self.done.keys, None);
+        let (mut keys, mut largest, mut with_meta) = (self.done.keys, None, None);
         let size = |write: &&Write| write.value.as_ref().map_or(0, Bytes::len);
         for file in &self.files {
             let writes = files.try_next().await?.unwrap_or_default();
             let candidate =
                 writes.iter().max_by_key(size).map(|write| (size(&write), write.key.bytes().to_vec(), &file.name));
             largest = largest.max(candidate);
+            let has_meta = |write: &&Write| !write.meta.is_empty();
+            with_meta = with_meta.or_else(|| Some(writes.iter().find(has_meta)?.key.bytes().to_vec()));
             keys += writes.len() as u64;
             bar.inc(file.keys);
         }
@@ -138,9 +140,14 @@ impl<'a> Job<'a> {
             self.check_empty(&pacer).await?;
         }
         if let Some((bytes, key, file)) = largest {
-            probe_write(&pacer, &key, bytes).await.map_err(|Failure { exit, text, .. }| {
+            probe_write(&pacer, &key, bytes, false).await.map_err(|Failure { exit, text, .. }| {
                 let key = printable(&key);
                 Failure::new(exit, format!("cannot write `{key}` ({bytes} bytes) of {}/{file}: {text}", self.backup))
+            })?;
+        }
+        if let Some(key) = with_meta {
+            probe_write(&pacer, &key, 0, true).await.map_err(|Failure { exit, text, .. }| {
+                Failure::new(exit, format!("cannot write the metadata of `{}`: {text}", printable(&key)))
             })?;
         }
         Ok(keys)
@@ -224,14 +231,17 @@ async fn version_of(pacer: &Pacer<'_>, key: &[u8]) -> Result<Option<u64>, Failur
     }
 }
 
-/// Checks that the user may write `key` and that the server accepts a value of this size. The transaction changes
-/// nothing, because its conditions contradict each other.
-async fn probe_write(pacer: &Pacer<'_>, key: &[u8], bytes: usize) -> Result<(), Failure> {
+/// Checks that the user may write `key` and that the server accepts a value of this size, optionally with metadata.
+/// The transaction changes nothing, because its conditions contradict each other.
+async fn probe_write(pacer: &Pacer<'_>, key: &[u8], bytes: usize, has_meta: bool) -> Result<(), Failure> {
     let (value, key) = ("0".repeat(bytes.min(MAX_TRANSACTION_BYTES - 3 * key.len())), STANDARD.encode(key));
-    let txn = json!({
+    let mut txn = json!({
         "if": [{ "key_base64": key, "exists": true }, { "key_base64": key, "exists": false }],
         "then": [{ "op": "put", "key_base64": key, "value": value }],
     });
+    if has_meta {
+        txn["then"][0]["meta"] = "0".into();
+    }
     let body = Bytes::from(txn.to_string());
     match pacer.send(|| pacer.remote.txn(body.clone()), Effect::Read).await {
         // The value alone is smaller than the transaction, so the proxy may still accept it.

@@ -6,7 +6,7 @@
 
 use super::cluster_dir::{ClusterDir, RUN_LOCK};
 use super::layout::Member;
-use super::process::{is_ready, running_pid};
+use super::process::{probe_readyz, running_pid};
 use super::{POLL_INTERVAL, READY_TIMEOUT};
 use crate::admin_api::list;
 use crate::error::{Exit, Failure};
@@ -64,7 +64,7 @@ async fn wait_ready(dir: &ClusterDir, node: &Value, deadline: Instant) -> Result
     let port = node["port"].as_u64().and_then(|port| u16::try_from(port).ok());
     let port = port.ok_or_else(|| Failure::new(Exit::Error, format!("the reply has no port for {name}")))?;
     loop {
-        let readiness = is_ready(port).await;
+        let readiness = probe_readyz(port).await;
         let text = match readiness {
             _ if running_pid(dir, &name).is_none() => format!("{name} exited; its log:\n{}", dir.log_tail(&name)),
             Ok(()) => return Ok(()),

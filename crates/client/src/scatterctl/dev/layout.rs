@@ -1,7 +1,7 @@
 //! The programs of a local cluster, with their ports and settings.
 
 use super::cluster_dir::ClusterDir;
-use crate::arguments::MAX_NODES;
+use crate::arguments::{Dev, MAX_NODES};
 use crate::error::{Exit, Failure};
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -53,6 +53,8 @@ pub(super) struct Member {
     pub(super) port: u16,
     /// The peer address, if the program is a node.
     pub(super) peer: Option<String>,
+    /// The port of Consul's API, if the program serves it.
+    consul_port: Option<u16>,
     pub(super) is_secure: bool,
     program: &'static str,
     settings: Vec<(&'static str, OsString)>,
@@ -121,10 +123,13 @@ impl Layout {
     }
 
     /// Returns all programs of the cluster, nodes first.
-    pub(super) fn members(&self, is_secure: bool) -> Vec<Member> {
+    pub(super) fn members(&self, arguments: &Dev) -> Vec<Member> {
         let nodes = (1..=self.nodes).map(|number| self.node(number));
-        let others = [self.other(GATEWAY, "scatter-gateway", 8080), self.other(ADMIN, "scatter-admin", 8081)];
-        nodes.chain(others).map(|member| Member { is_secure, ..member }).collect()
+        let mut gateway = self.other(GATEWAY, "scatter-gateway", 8080);
+        gateway.consul_port = arguments.consul.then_some(8500 + self.offset);
+        gateway.settings.extend(gateway.consul_port.map(|port| ("consul.listen", format!("127.0.0.1:{port}").into())));
+        let others = [gateway, self.other(ADMIN, "scatter-admin", 8081)];
+        nodes.chain(others).map(|member| Member { is_secure: arguments.secure, ..member }).collect()
     }
 
     fn peer(&self, number: u16) -> String {
@@ -159,6 +164,7 @@ impl Layout {
             name: node_name(number),
             port,
             peer: Some(self.peer(number)),
+            consul_port: None,
             is_secure: false,
             program: "scatter-node",
             settings,
@@ -169,13 +175,21 @@ impl Layout {
         let port = port + self.offset;
         let settings =
             vec![("http.listen", format!("127.0.0.1:{port}").into()), ("cluster.seeds", self.peers(self.nodes))];
-        Member { name: name.to_owned(), port, peer: None, is_secure: false, program, settings }
+        Member { name: name.to_owned(), port, peer: None, consul_port: None, is_secure: false, program, settings }
     }
 }
 
 impl Member {
     pub(super) fn url(&self) -> String {
-        format!("{}://127.0.0.1:{}", if self.is_secure { "https" } else { "http" }, self.port)
+        self.url_of(self.port)
+    }
+
+    pub(super) fn consul_url(&self) -> Option<String> {
+        self.consul_port.map(|port| self.url_of(port))
+    }
+
+    fn url_of(&self, port: u16) -> String {
+        format!("{}://127.0.0.1:{port}", if self.is_secure { "https" } else { "http" })
     }
 
     /// Returns the command that starts this program.

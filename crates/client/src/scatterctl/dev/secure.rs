@@ -1,6 +1,7 @@
 //! The certificates and tokens of a local cluster.
 
 use super::cluster_dir::ClusterDir;
+use crate::credentials::ServerCredentials;
 use crate::error::Failure;
 use scatter_auth::{starter, token};
 use scatter_tls::issue::{self, Authority};
@@ -24,6 +25,13 @@ pub(super) fn prepare(data: &ClusterDir) -> Result<(), Failure> {
         starter::create(&dir, token::DEFAULT_LIFETIME_DAYS)?;
     }
     Ok(())
+}
+
+/// Returns the credentials of the user `app`.
+pub(super) fn credentials(data: &ClusterDir) -> ServerCredentials {
+    let dir = security_dir(data);
+    let token = std::fs::read_to_string(dir.join("app.token")).ok().map(|token| token.trim().to_owned());
+    ServerCredentials { token, authority: Some(dir.join(issue::AUTHORITY)), ..ServerCredentials::default() }
 }
 
 /// Returns the settings that enable TLS and authentication for `node`, `gateway` or `admin`.

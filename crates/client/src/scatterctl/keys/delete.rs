@@ -47,9 +47,7 @@ pub(crate) async fn delete_all(
 
 async fn delete_listed(pacer: &Pacer<'_>, mut pages: Pages<'_>, keys: u64, deleted: &mut u64) -> Result<(), Failure> {
     let (writer, bar) = (Writer::new(pacer, false), progress("deleting", Some(keys)));
-    let delete = |row: &Row| {
-        Ok(Write { key: Key::new(row.key()?).map_err(|error| error.to_string())?, value: None, ttl_ms: None })
-    };
+    let delete = |row: &Row| Key::new(row.key()?).map(Write::delete).map_err(|error| error.to_string());
     while let Some(rows) = pages.next(u64::MAX).await? {
         let deletes = rows.iter().map(delete).collect::<Result<Vec<_>, String>>().map_err(invalid_row)?;
         let on_done = |_, existed| {

@@ -44,11 +44,11 @@ async fn to_standard_output(mut pages: Pages<'_>, output: &Output) -> Result<Opt
         _ => {}
     };
     while let Some(rows) = pages.next(u64::MAX).await.inspect_err(mark_incomplete)? {
-        let lines = framing::encode(&rows, bar.position());
+        let (keys, lines) = (rows.len() as u64, framing::encode(rows, bar.position()));
         if !bar.suspend(|| output.write_if_open(&lines))? {
             return Ok(None);
         }
-        bar.inc(rows.len() as u64);
+        bar.inc(keys);
     }
     let keys = bar.position();
     drop(bar);
@@ -75,11 +75,11 @@ async fn into_file(mut pages: Pages<'_>, file: &Path, work: String, resumes: boo
     let mut copy = async || {
         while let Some(rows) = pages.next(u64::MAX).await? {
             if !rows.is_empty() {
-                let lines = framing::encode(&rows, checkpoint.keys);
+                let (keys, lines) = (rows.len() as u64, framing::encode(rows, checkpoint.keys));
                 out.append(&lines)?;
                 length += lines.len() as u64;
                 checkpoint.offset = length + stdout_error;
-                checkpoint.keys += rows.len() as u64;
+                checkpoint.keys += keys;
             }
             checkpoint.cursor.clone_from(&pages.cursor);
             checkpoint.write(&checkpoint_path).map_err(io_error("write", &checkpoint_path))?;

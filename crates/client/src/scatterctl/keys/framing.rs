@@ -18,13 +18,14 @@ pub(super) const LINE_START: &[u8] = b"{\"key";
 
 /// Encodes `rows` as JSON lines, omitting `LINE_END` from the last line. `written` is the number of rows that the
 /// export already contains.
-pub(super) fn encode(rows: &[Row], written: u64) -> Vec<u8> {
+pub(super) fn encode(rows: Vec<Row>, written: u64) -> Vec<u8> {
     let mut text = Vec::new();
     for (index, row) in (written..).zip(rows) {
         if index > 0 {
             text.extend_from_slice(LINE_END);
         }
-        row.write(&mut text);
+        // An import cannot use these two fields, and earlier releases would reject them.
+        Row { created: None, session: None, ..row }.write(&mut text);
         text.pop();
         if index == 0 {
             text.extend_from_slice(FIRST_MARK);

@@ -210,7 +210,12 @@ impl Importer<'_> {
     }
 
     async fn write(&mut self, reader: &Reader<'_>, chunk: Vec<Put>, bar: &ProgressBar) -> Result<(), Failure> {
-        let write = |put: &Put| Write { key: put.key.clone(), value: Some(put.value.clone()), ttl_ms: put.ttl_ms };
+        let write = |put: &Put| Write {
+            key: put.key.clone(),
+            value: Some(put.value.clone()),
+            meta: put.meta.clone(),
+            ttl_ms: put.ttl_ms,
+        };
         let (writer, writes) = (self.writer, chunk.iter().map(write).collect::<Vec<_>>());
         // Writes finish in any order. The checkpoint advances only up to the first unfinished write.
         let (mut existed, mut next, mut saved_at) = (vec![None; chunk.len()], 0, Instant::now());

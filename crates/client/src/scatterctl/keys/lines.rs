@@ -2,7 +2,7 @@
 
 use super::checkpoint::io_error;
 use super::framing::Marks;
-use super::{MAX_ERROR_CHARS, bytes_of, detect_format};
+use super::{MAX_ERROR_CHARS, bytes_of, detect_format, meta_of};
 use crate::duration::MAX_TTL_MS;
 use crate::error::{Exit, Failure};
 use bytes::Bytes;
@@ -33,6 +33,12 @@ struct Line {
     value: Option<String>,
     value_base64: Option<String>,
     ttl_ms: Option<u64>,
+    meta: Option<String>,
+    meta_base64: Option<String>,
+    #[serde(default, rename = "created")]
+    _created: IgnoredAny,
+    #[serde(default, rename = "session")]
+    _session: IgnoredAny,
     #[serde(default, rename = "version")]
     _version: IgnoredAny,
     #[serde(default, rename = "modified")]
@@ -46,6 +52,7 @@ pub(super) struct Put {
     pub(super) line: u64,
     pub(super) key: Key,
     pub(super) value: Bytes,
+    pub(super) meta: Vec<u8>,
     pub(super) ttl_ms: Option<u64>,
     /// The byte offset of the next line.
     pub(super) end: u64,
@@ -121,9 +128,10 @@ impl Lines {
         self.marks.note(text);
         let key = Key::new(bytes_of("key", &row.key, &row.key_base64)?).map_err(|error| error.to_string())?;
         let value = bytes_of("value", &row.value, &row.value_base64)?;
+        let meta = meta_of(&row.meta, &row.meta_base64)?;
         if row.ttl_ms.is_some_and(|ttl_ms| !(1..=MAX_TTL_MS).contains(&ttl_ms)) {
             return Err(format!("`ttl_ms` must be null or from 1 to {MAX_TTL_MS}"));
         }
-        Ok(Put { line: self.line, key, value: value.into(), ttl_ms: row.ttl_ms, end: self.offset })
+        Ok(Put { line: self.line, key, value: value.into(), meta, ttl_ms: row.ttl_ms, end: self.offset })
     }
 }

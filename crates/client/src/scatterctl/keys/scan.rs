@@ -1,10 +1,11 @@
 //! `scatterctl scan`.
 
-use super::{Pacer, Pages, Row, invalid_row, printable};
+use super::{Pacer, Pages, Row, invalid_row, meta_of, printable};
 use crate::arguments::Scan;
 use crate::error::{Exit, Failure};
 use crate::output::{self, Output, ROWS_ALIGNED};
 use crate::remote::Remote;
+use serde_json::json;
 
 /// The maximum number of characters of a value that a table shows.
 const MAX_VALUE_CHARS: usize = 60;
@@ -16,7 +17,13 @@ pub(crate) async fn scan(remote: &Remote, output: &Output, scan: Scan) -> Result
         pages.with("reverse", scan.reverse.then_some("true")).with("keys_only", scan.keys_only.then_some("true"));
     let mut pages = pages.with_all(scan.freshness.query());
     pages.cursor = Some(scan.cursor.unwrap_or_default());
-    let mut listing = Listing { output, keys_only: scan.keys_only, buffered: Vec::new(), has_begun: false };
+    let mut listing =
+        Listing { output, keys_only: scan.keys_only, is_wide: scan.wide, buffered: Vec::new(), has_begun: false };
+    if scan.snapshot || scan.after.is_some() {
+        let (rows, index) = pages.snapshot(scan.after, scan.wait).await?;
+        listing.buffered = rows;
+        return listing.end(None, Some(index));
+    }
     let mut left = if scan.all { u64::MAX } else { scan.limit };
     let mut failure = None;
     while left > 0 {
@@ -41,7 +48,7 @@ pub(crate) async fn scan(remote: &Remote, output: &Output, scan: Scan) -> Result
             }
         }
     }
-    listing.end(pages.cursor.as_deref())?;
+    listing.end(pages.cursor.as_deref(), None)?;
     match (failure, pages.cursor) {
         (Some(failure), Some(cursor)) => {
             // Print the "incomplete" notice only below a table. JSON output already shows that it is incomplete by
@@ -63,6 +70,7 @@ pub(crate) async fn scan(remote: &Remote, output: &Output, scan: Scan) -> Result
 struct Listing<'a> {
     output: &'a Output,
     keys_only: bool,
+    is_wide: bool,
     buffered: Vec<Row>,
     has_begun: bool,
 }
@@ -87,14 +95,17 @@ impl Listing<'_> {
                 text.extend(printable(&row.key().map_err(invalid_row)?).bytes().chain(*b"\n"));
             }
         } else {
-            let cells = rows.iter().map(cells).collect::<Result<Vec<_>, _>>().map_err(invalid_row)?;
-            let table = output::table(&["key", "version", "modified", "ttl", "bytes", "value"], &cells);
+            let cells =
+                rows.iter().map(|row| cells(row, self.is_wide)).collect::<Result<Vec<_>, _>>().map_err(invalid_row)?;
+            let wide: &[_] = if self.is_wide { &["created", "session", "meta"] } else { &[] };
+            let head = [&["key", "version", "modified", "ttl", "bytes"], wide, &["value"]].concat();
+            let table = output::table(&head, &cells);
             text.extend(table.split_inclusive('\n').skip(usize::from(!is_first)).flat_map(str::bytes));
         }
         self.output.write_if_open(&text)
     }
 
-    fn end(mut self, cursor: Option<&str>) -> Result<(), Failure> {
+    fn end(mut self, cursor: Option<&str>, index: Option<u64>) -> Result<(), Failure> {
         if !self.buffered.is_empty() {
             self.write()?;
         }
@@ -102,26 +113,35 @@ impl Listing<'_> {
             if !self.has_begun && cursor.is_none() {
                 output::print_stderr("no keys");
             }
+            if let Some(index) = index {
+                output::print_stderr(&format!("wait for a change with --after {index}"));
+            }
             return Ok(());
         }
         let cursor =
             cursor.map(|cursor| format!(",\"cursor\":{}", serde_json::Value::from(cursor))).unwrap_or_default();
-        self.output.line(&format!("{}]{cursor}}}", if self.has_begun { "\n" } else { "{\"keys\":[" }))
+        let index = index.map(|index| format!(",\"index\":{index}")).unwrap_or_default();
+        self.output.line(&format!("{}]{cursor}{index}}}", if self.has_begun { "\n" } else { "{\"keys\":[" }))
     }
 }
 
-fn cells(row: &Row) -> Result<Vec<String>, String> {
+fn cells(row: &Row, is_wide: bool) -> Result<Vec<String>, String> {
     let value = row.value()?;
     // Escape only as many bytes as can be shown, allowing four bytes per UTF-8 character.
     let start = printable(&value[..value.len().min(4 * (MAX_VALUE_CHARS + 1))]);
     let mut shown: String = start.chars().take(MAX_VALUE_CHARS).collect();
     shown.extend((shown.len() < start.len()).then_some('…'));
-    Ok(vec![
+    let mut cells = vec![
         printable(&row.key()?),
         row.version.unwrap_or_default().to_string(),
         row.modified.clone().unwrap_or_default(),
         row.ttl_ms.map_or_else(|| "-".to_owned(), |ttl_ms| format!("{}s", ttl_ms.div_ceil(1_000))),
         value.len().to_string(),
-        shown,
-    ])
+    ];
+    if is_wide {
+        let meta = printable(&meta_of(&row.meta, &row.meta_base64)?);
+        cells.extend([json!(row.created.or(row.version)), json!(row.session), json!(meta)].iter().map(output::cell));
+    }
+    cells.push(shown);
+    Ok(cells)
 }

@@ -6,13 +6,14 @@
 
 use super::{MAX_CONCURRENT_WRITES, Pacer};
 use crate::error::{Exit, Failure};
+use crate::remote::any_key_path;
 use crate::response::HttpResponse;
 use crate::server::Effect;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::{Buf as _, Bytes};
 use futures::{StreamExt as _, stream};
-use reqwest::header::{CONTENT_TYPE, IF_NONE_MATCH};
+use reqwest::header::IF_NONE_MATCH;
 use reqwest::{Method, RequestBuilder, StatusCode};
 use scatter_client::Key;
 use serde::Deserialize;
@@ -34,12 +35,17 @@ const MAX_CONCURRENT_BATCHES: usize = 16;
 pub(crate) struct Write {
     pub(crate) key: Key,
     pub(crate) value: Option<Bytes>,
+    pub(crate) meta: Vec<u8>,
     pub(crate) ttl_ms: Option<u64>,
 }
 
 impl Write {
+    pub(super) const fn delete(key: Key) -> Self {
+        Self { key, value: None, meta: Vec::new(), ttl_ms: None }
+    }
+
     fn size(&self) -> usize {
-        self.key.bytes().len() + self.value.as_ref().map_or(0, Bytes::len)
+        self.key.bytes().len() + self.value.as_ref().map_or(0, Bytes::len) + self.meta.len()
     }
 
     fn push_operation(&self, json: &mut String) {
@@ -47,6 +53,9 @@ impl Write {
         push_field(json, "key", self.key.bytes());
         if let Some(value) = &self.value {
             push_field(json, "value", value);
+        }
+        if !self.meta.is_empty() {
+            push_field(json, "meta", &self.meta);
         }
         json.extend(self.ttl_ms.map(|ttl_ms| format!(r#","ttl_ms":{ttl_ms}"#)));
         json.push('}');
@@ -194,10 +203,11 @@ impl<'a> Writer<'a> {
         let (remote, key) = (self.pacer.remote, write.key.bytes());
         let request = || {
             let Some(value) = &write.value else { return remote.data_of(Method::DELETE, key) };
+            let meta = Some(&write.meta[..]).filter(|meta| !meta.is_empty());
             let ttl = write.ttl_ms.map(|ttl_ms| ("ttl", format!("{ttl_ms}ms")));
-            let request = remote.data_of(Method::PUT, key).query(ttl.as_slice());
+            let request = remote.put(any_key_path(key), meta).query(ttl.as_slice());
             let request = if self.creates { request.header(IF_NONE_MATCH, "*") } else { request };
-            request.header(CONTENT_TYPE, "application/octet-stream").body(value.clone())
+            request.body(value.clone())
         };
         let unchanged = if write.value.is_some() { Exit::ConditionFailed } else { Exit::NotFound };
         match self.send(request, Effect::Write).await {
@@ -251,7 +261,7 @@ mod tests {
     fn neighbouring_partitions_fill_a_batch() {
         let keys = (0..20_000).map(|nth| Key::new(nth.to_string()).expect("a key"));
         let close = keys.filter(|key| key.position().0[0] == 7).take(50);
-        let writes: Vec<_> = close.map(|key| Write { key, value: None, ttl_ms: None }).collect();
+        let writes: Vec<_> = close.map(Write::delete).collect();
         assert_eq!(batches(&writes, 40).iter().map(Vec::len).max(), Some(40));
     }
 
@@ -264,7 +274,7 @@ mod tests {
             ("a/", 2, 300 << 10, &[1, 1]),
         ] {
             let key = |nth| Key::new(format!("{prefix}{nth}")).expect("a key");
-            let write = |nth| Write { key: key(nth), value: Some(vec![0; value_bytes].into()), ttl_ms: None };
+            let write = |nth| Write { value: Some(vec![0; value_bytes].into()), ..Write::delete(key(nth)) };
             let batches = batches(&(0..count).map(write).collect::<Vec<_>>(), 128);
             let (mut sizes, mut all) = (batches.iter().map(Vec::len).collect::<Vec<_>>(), batches.concat());
             sizes.sort_unstable();

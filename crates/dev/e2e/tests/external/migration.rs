@@ -156,7 +156,7 @@ fn imports_from_etcd() {
 fn imports_from_consul() {
     let ports = [(); 3].map(|()| ports::reserve().expect("a free port"));
     let [http, server, serf] = ports.each_ref().map(|port| port.address.port());
-    let (migration, mut consul) = (Migration::new(ports[0].address), isolated("consul"));
+    let (mut migration, mut consul) = (Migration::new(ports[0].address), isolated("consul"));
     consul.args(["agent", "-dev", "-bind=127.0.0.1", "-node=test", "-hcl=disable_update_check=true"]);
     consul.arg(format!("-hcl=ports {{ http={http} server={server} serf_lan={serf} serf_wan=-1 dns=-1 grpc=-1 }}"));
     let _consul = Process::start("consul", consul, &migration.cluster.dir().join("consul.log"));
@@ -168,7 +168,7 @@ fn imports_from_consul() {
         let flags = if key == b"app/binary" { u64::MAX } else { 0 };
         migration.call_source("PUT", &format!("/v1/kv/{}?flags={flags}", encoded(key)), value);
     }
-    let output = migration.run(recipe("## From Consul"), 0);
+    let output = migration.run(recipe("### To the native API"), 0);
     assert!(output.contains("Consul flags of 1 key ('app/binary')"), "{output}");
     assert!(migration.take_data() == data);
     for script in [
@@ -182,4 +182,12 @@ fn imports_from_consul() {
     let below = below.filter(|(key, _)| !key.is_empty()).collect();
     migration.assert_imports("consul kv export app/ | scatterctl import --strip-prefix app/", &below);
     assert!(migration.run("consul snapshot save snap; scatterctl import snap", 1).contains("a Consul snapshot"));
+
+    let port = ports::reserve().expect("a free port");
+    let (adapter, gateway) = (port.address.to_string(), migration.cluster.prepare_gateway());
+    gateway.set("consul.listen", &adapter);
+    gateway.start();
+    gateway.wait_ready();
+    put_with_retries(gateway.http, "ready?meta=m", b"");
+    migration.run(&format!("SCATTER_CONSUL={adapter}\n{}", recipe("### To the Consul port")), 0);
 }

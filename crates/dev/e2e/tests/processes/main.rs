@@ -1,6 +1,7 @@
 //! End-to-end tests of Scatter's guarantees, run against real processes.
 
 mod addresses;
+mod attribute_commands;
 mod attributes;
 mod backpressure;
 mod bootstrap;

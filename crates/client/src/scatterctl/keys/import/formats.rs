@@ -41,6 +41,7 @@ pub(super) fn detect(head: &[u8]) -> ImportFormat {
 pub(super) struct Entry {
     pub(super) key: Bytes,
     pub(super) value: Bytes,
+    pub(super) meta: Vec<u8>,
     pub(super) ttl_ms: Option<u64>,
     pub(super) is_leased: bool,
     pub(super) has_flags: bool,

@@ -125,7 +125,7 @@ impl Plan {
     pub(super) fn notes(&self) -> impl Iterator<Item = String> {
         [
             self.leased.note("skipping", "with an etcd lease; pass --lease-ttl DURATION to import leased keys"),
-            self.flags.note("dropping the Consul flags of", "because Scatter stores only values"),
+            self.flags.note("dropping the Consul flags of", "that `consul kv import` on the Consul port would keep"),
             self.namespace.as_ref().map(|name| format!("dropping the Consul namespace {}", shown(name.as_bytes()))),
             self.folders.note("skipping", "with an empty value and no name after the prefix"),
             self.unprefixed.note("keeping", "without the prefix unchanged"),

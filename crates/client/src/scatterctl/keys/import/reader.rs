@@ -90,9 +90,9 @@ impl<'a> Reader<'a> {
 
     fn next_entry(&mut self) -> Result<Option<Entry>, Failure> {
         match &mut self.input {
-            Input::Lines(lines) => Ok(lines.next()?.map(|Put { line, key, value, ttl_ms, .. }| {
+            Input::Lines(lines) => Ok(lines.next()?.map(|Put { line, key, value, meta, ttl_ms, .. }| {
                 self.number = line;
-                Entry { key: Bytes::copy_from_slice(key.bytes()), value, ttl_ms, ..Entry::default() }
+                Entry { key: Bytes::copy_from_slice(key.bytes()), value, meta, ttl_ms, ..Entry::default() }
             })),
             Input::Documents(documents) => {
                 let text = documents.next().map_err(|why| {
@@ -121,7 +121,8 @@ impl<'a> Reader<'a> {
             return if entry.value.is_empty() { Ok(Action::SkipFolder) } else { Err(why.to_owned()) };
         }
         let key = Key::new(entry.key.slice_ref(key)).map_err(|error| error.to_string())?;
-        Ok(Action::Put(Put { line: self.number, key, value: entry.value.clone(), ttl_ms, end: self.offset() }))
+        let (value, meta) = (entry.value.clone(), entry.meta.clone());
+        Ok(Action::Put(Put { line: self.number, key, value, meta, ttl_ms, end: self.offset() }))
     }
 }
 
