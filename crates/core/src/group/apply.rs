@@ -94,6 +94,8 @@ pub(super) struct ApplyContext<'a, S: Store> {
     pub(super) batch: S::Batch,
     /// The reading of the leader's hybrid clock that is recorded in the entry being applied.
     pub(super) clock: Version,
+    /// The size of the kept keys that the entry being applied has rewritten.
+    pub(super) rewritten_bytes: usize,
     /// The earliest expiry deadline that this batch set.
     pub(super) earliest: Option<LogTime>,
     /// True if the batch had an `Expire` entry, so the next deadline must be looked up again.
@@ -112,6 +114,7 @@ impl<S: Store> ApplyContext<'_, S> {
         assert_eq!(slot, self.state.applied.next(), "entries must be applied in slot order without gaps");
         self.state.log_time = self.state.log_time.after_micros(entry.clock.advance_micros);
         self.clock = entry.clock.revision.min(MAX_CLOCK);
+        self.rewritten_bytes = 0;
         self.extend_sessions(entry.clock.advance_micros)?;
         let mut outcomes = Vec::new();
         match entry.kind {

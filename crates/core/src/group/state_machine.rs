@@ -14,6 +14,7 @@ use super::limits::Limits;
 use super::records::{ApplyState, ReplicaMeta, RetainedRange, merge_marker, put_records, read_records};
 use super::release::release;
 use super::reshape::{Colocated, TabletChange};
+use super::session::MAX_REWRITTEN_BYTES;
 use super::tablet_ids::put_highest_tablet;
 use super::txn::TxnTable;
 use super::{Configuration, GroupState, TabletMap, expiry};
@@ -240,7 +241,8 @@ impl<S: Store> StateMachine<S> {
         self.fingerprint
     }
 
-    /// Applies decided entries in one store batch. The entries must directly follow the applied slot.
+    /// Applies decided entries in one store batch. The entries must directly follow the applied slot. The batch ends
+    /// early if it has rewritten many kept keys, and the caller then passes the remaining entries again.
     ///
     /// After an error the state machine is reset to the state in the store. The caller reads the applied slot from
     /// [`StateMachine::state`] and retries the entries after it.
@@ -308,6 +310,7 @@ impl<S: Store> StateMachine<S> {
             changes: Vec::new(),
             batch: S::Batch::default(),
             clock: Version(0),
+            rewritten_bytes: 0,
             earliest: None,
             expired: false,
             before: None,
@@ -315,7 +318,7 @@ impl<S: Store> StateMachine<S> {
             reshaped: None,
         };
         let mut outcomes = Vec::with_capacity(entries.len());
-        let mut failed = None;
+        let (mut failed, mut rewritten_bytes) = (None, 0);
         for (slot, entry) in entries {
             match work.entry(*slot, entry) {
                 Ok(of_entry) => outcomes.push((*slot, of_entry)),
@@ -323,6 +326,10 @@ impl<S: Store> StateMachine<S> {
                     failed = Some(error);
                     break;
                 }
+            }
+            rewritten_bytes += work.rewritten_bytes;
+            if rewritten_bytes >= MAX_REWRITTEN_BYTES {
+                break;
             }
         }
         let ApplyContext { mut batch, changes, earliest, expired, before: unchanged, configuration, reshaped, .. } =

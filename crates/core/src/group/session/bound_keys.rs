@@ -22,6 +22,10 @@ const REVOCATION_LANE: u32 = u32::MAX;
 /// The size of the values after which a `Revoke` leaves its other keys to the next one. It reads each value.
 const MAX_REVOKE_BYTES: u32 = 4 << 20;
 
+/// The size of the kept keys after which an entry rewrites no more of them. The commands themselves are tiny, so the
+/// size limit of entries does not bound this work.
+pub(in crate::group) const MAX_REWRITTEN_BYTES: usize = 4 << 20;
+
 /// The highest revoked permit of a session that has ended.
 const ALL_PERMITS: Version = Version(u64::MAX);
 
@@ -58,7 +62,7 @@ impl<S: Store> ApplyContext<'_, S> {
         }
         let (mut released, mut remaining, mut bytes) = (Vec::new(), Vec::new(), 0);
         for key in keys {
-            if bytes >= MAX_REVOKE_BYTES || !self.locate(&key)? {
+            if bytes >= MAX_REVOKE_BYTES || self.rewritten_bytes >= MAX_REWRITTEN_BYTES || !self.locate(&key)? {
                 remaining.push(key);
                 continue;
             }
@@ -93,6 +97,12 @@ impl<S: Store> ApplyContext<'_, S> {
         Ok(may_end)
     }
 
+    /// Returns the size that [`Self::end_binding`] would rewrite for the located key.
+    pub(in crate::group) fn kept_bytes(&mut self, key: &Key) -> Result<usize, StoreError> {
+        let (header, payload) = self.value_record(key)?;
+        Ok(if header.extras.on_end == OnEnd::Delete { 0 } else { key.bytes().len() + payload.len() })
+    }
+
     /// Applies the [`OnEnd`] of the located key, whose session has ended.
     pub(in crate::group) fn end_binding(&mut self, key: &Key, current: KeyMeta) -> Result<(), StoreError> {
         let (header, payload) = self.value_record(key)?;
@@ -100,6 +110,7 @@ impl<S: Store> ApplyContext<'_, S> {
             self.delete(key, current, self.state.revision, DeleteCause::Session);
         } else {
             let version = self.state.revision.or_bug(Bug::ReleaseKeepsVersion, || current.version);
+            self.rewritten_bytes += current.bytes as usize;
             let extras = header.extras.inherited(header.version).unbound();
             self.put(key, &payload, self.deadline_after(header.extras.on_end.ttl_ms()), extras, version, Some(current));
         }

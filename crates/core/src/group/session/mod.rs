@@ -6,4 +6,5 @@ pub(crate) mod grace;
 mod scan;
 mod table;
 
+pub(super) use bound_keys::MAX_REWRITTEN_BYTES;
 pub use table::{BindingRecord, Session, SessionRecord, SessionTable};

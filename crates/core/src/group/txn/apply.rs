@@ -4,6 +4,7 @@ use super::{CommitRecord, Intent, TxnRecord};
 use crate::codec::{Decode, Encode};
 use crate::command::{CommandOutcome, Operation, Outcome};
 use crate::group::apply::ApplyContext;
+use crate::group::session::MAX_REWRITTEN_BYTES;
 use crate::group::value::{Extras, NewValue};
 use crate::planted::{self, Bug, OrBug};
 use crate::ring::Key;
@@ -70,13 +71,19 @@ impl<S: Store> ApplyContext<'_, S> {
         // A repeated `Prepare` keeps its intents and their revisions.
         let is_held = |key| self.transactions.holds(key, *id).or_bug(Bug::OwnIntentBlocks, || false);
         let wanted: Vec<KeySteps<'_>> = part.by_key().filter(|steps| !is_held(steps.key())).collect();
-        let mut expired = Vec::new();
+        let (mut expired, mut rewritten_bytes) = (Vec::new(), self.rewritten_bytes);
         for steps in &wanted {
             // A locked key does not expire. To keep a stream of transactions from extending a key's life, an overdue
             // key must become free, and is then deleted or unbound before it is locked again.
             let overdue = self.overdue_cause(steps.key())?;
             if self.transactions.conflicts(steps.key(), steps.is_exclusive() || overdue.is_some()) {
                 return Ok(TxnOutcome::Blocked);
+            }
+            if overdue == Some(DeleteCause::Session) {
+                if rewritten_bytes >= MAX_REWRITTEN_BYTES {
+                    return Ok(TxnOutcome::Full);
+                }
+                rewritten_bytes += self.kept_bytes(steps.key())?;
             }
             expired.extend(overdue.map(|cause| (steps.key(), cause)));
         }

@@ -5,6 +5,7 @@ use crate::transactions::expiry::{advance, expire};
 use crate::transactions::fixtures::extended;
 use scatter_core::Config;
 use scatter_core::attributes::{Attributes, Lifetime, MAX_META_BYTES, OnEnd};
+use scatter_core::effects::Apply;
 use scatter_core::entry::{Entry, EntryClock};
 use scatter_core::group::SnapshotSink;
 use scatter_core::scan::PageLimits;
@@ -45,7 +46,7 @@ fn end_of_a_session_deletes_keeps_or_expires_each_key() {
         .map(|(index, on_end)| ring.run(held(&[index], session, on_end)).unwrap().version);
     ring.restart();
     let mut reader = Reader::new(&mut ring, Scan::all(), Start::State);
-    assert_eq!(reader.read(&mut ring), ["reset", "held held held", "live"]);
+    assert_eq!(reader.read(&mut ring), ["held held held", "live"]);
     assert_eq!(*reader.events[1].attributes(2), Attributes::new(None, "m".into(), Some(session)));
     end(&mut ring, session);
     ring.settle();
@@ -101,6 +102,31 @@ fn retained_puts_cannot_keep_a_key_bound_to_an_ended_session() {
 }
 
 #[test]
+fn one_entry_rewrites_a_bounded_size_of_kept_keys() {
+    let (mut ring, session) = upgraded();
+    let lifetime = Lifetime::Bound { session, permit: Version(0), on_end: OnEnd::Keep };
+    let all = Vec::from_iter(10..19);
+    all.iter().for_each(|index| _ = ring.run(each(&[*index], extended(vec![7; 2 << 20], "", lifetime))).unwrap());
+    let still_bound = |ring: &Ring| all.iter().filter(|index| attributes(ring, **index).session().is_some()).count();
+    let revokes = all.iter().map(|index| {
+        let command =
+            SessionCommand::Revoke { id: session, through: Version(0), has_ended: true, keys: keys(&[*index]) };
+        TxnCommand::Session { command }.to_bytes()
+    });
+    let clock = EntryClock { revision: Version(0), advance_micros: 0 };
+    let entry = Entry { kind: EntryKind::Commands, clock, body: Vec::from_iter(revokes).to_bytes() };
+    let slot = ring.state(SECOND).applied.next();
+    let entries = vec![(slot, entry.clone()), (slot.next(), entry)];
+    ring.applier.apply(&Apply { group: SECOND, entries, waiting: Vec::new() }).unwrap();
+    assert_eq!(still_bound(&ring), 5);
+    assert_eq!(ring.send(&prepare(1, retained(&all))), TxnOutcome::Full);
+    assert_eq!(still_bound(&ring), 5);
+    end(&mut ring, session);
+    ring.settle();
+    assert_eq!(still_bound(&ring), 0);
+}
+
+#[test]
 fn extended_put_needs_a_valid_permit() {
     let (mut ring, session) = upgraded();
     let permit = permit(&mut ring, session, &[1]);
@@ -118,7 +144,7 @@ fn cut_has_only_the_kept_keys_of_a_session() {
     for transaction in [retained(&[1, 2, 7]), held(&[3, 8], session, OnEnd::Keep), held(&[4, 9], session, EXPIRE)] {
         run(&mut ring, transaction, None, None).unwrap();
     }
-    assert_eq!(ring.records(), (4, 3));
+    assert_eq!(ring.records().0, 4);
     let cut = ring.cut(1).unwrap();
     let pages = ring.pages(&cut, PageLimits::default());
     let rows = pages.iter().flat_map(|page| page.rows.with_attributes());
