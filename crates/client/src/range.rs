@@ -94,7 +94,7 @@ impl Client {
         Ok(self.read_range(spec(scan, true)?, false, timeout).await?.index)
     }
 
-    /// Waits for a write or delete in the range after `index`. Returns false if there is none within `wait`.
+    /// Waits for a write or delete in the range after `index`. Returns false if none has been seen within `wait`.
     ///
     /// The result is also true if the nodes cannot tell, because the index is too old or lies in the future. A change
     /// that was acknowledged before the call is always reported. That check can outlast a short `wait`, up to

@@ -130,5 +130,9 @@ async fn run(shared: &Arc<Shared>, mut read: RangeRead, deadline: Instant, is_co
         }
         // Waiting for memory while holding some could deadlock.
         memory.merge(reserve(read.bytes().saturating_sub(SMALL_SNAPSHOT_BYTES + memory.num_permits()))?);
+        // A read must leave as much as it holds, so the largest ones fail first.
+        if shared.range_reads.memory.available_permits() < memory.num_permits() {
+            return Err(shared.shed_range());
+        }
     }
 }

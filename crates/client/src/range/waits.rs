@@ -26,6 +26,8 @@ pub(super) struct AwaitedRange {
     waits: watch::Sender<RangeWaits>,
     /// The lock that a waiter holds during its check.
     turn: tokio::sync::Mutex<()>,
+    /// The lock that precedes `turn` for an unshared check, so that many old indexes cannot delay the current ones.
+    unshared_turn: tokio::sync::Mutex<()>,
 }
 
 impl Shared {
@@ -35,8 +37,8 @@ impl Shared {
             return Ok(range);
         }
         self.watches.admit(&spec)?;
-        let (waits, turn) = Default::default();
-        let range = Arc::new(AwaitedRange { shared: Arc::clone(self), spec: spec.clone(), waits, turn });
+        let (waits, turn, unshared_turn) = Default::default();
+        let range = Arc::new(AwaitedRange { shared: Arc::clone(self), spec: spec.clone(), waits, turn, unshared_turn });
         ranges.insert(spec, Arc::downgrade(&range));
         Ok(range)
     }
@@ -70,6 +72,8 @@ impl AwaitedRange {
 
     /// Runs a check, unless that of an earlier waiter in the queue decides this waiter too.
     async fn check(self: &Arc<Self>, waiter: Waiter) -> Result<(), RangeError> {
+        let is_shared = self.waits.borrow().shares_check(waiter);
+        let _unshared_turn = if is_shared { None } else { Some(self.unshared_turn.lock().await) };
         let _turn = self.turn.lock().await;
         if self.waits.borrow().verdict(waiter) != Verdict::Unchecked {
             return Ok(());

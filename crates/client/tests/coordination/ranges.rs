@@ -44,9 +44,9 @@ async fn large_snapshots_share_bounded_memory_and_spare_small_ones() {
         let scan = Scan::between(None, Some(end.as_bytes())).unwrap();
         client.snapshot(&scan, false, Some(HOUR)).await.map(|snapshot| snapshot.rows.len())
     };
-    let mut reads = FuturesUnordered::from_iter((0..9).map(|at| read(format!("k/z{at}"))));
+    let mut reads = FuturesUnordered::from_iter((0..8).map(|at| read(format!("k/z{at}"))));
     assert!(matches!(reads.next().await, Some(Err(RangeError::Failed { reason: Reason::Overloaded { .. } }))));
-    assert_eq!((within(1, reads.next()).await, read("k/0".into()).await), (None, Ok(0)));
+    assert_eq!((within(1, reads.next()).await, read("k/10".into()).await), (None, Ok(2)));
     drop(reads);
     assert_eq!(read("k/a".into()).await, Ok(30));
 }
@@ -70,4 +70,16 @@ async fn previous_release_does_not_support_snapshots() {
     let cluster = crate::fake::Cluster::start(1).await;
     cluster.wire_version.store(7, Ordering::Relaxed);
     assert_eq!(client_of(&cluster).snapshot(&prefix(), false, None).await, Err(RangeError::Unsupported));
+}
+
+#[tokio::test(start_paused = true)]
+async fn current_index_overtakes_the_checks_of_old_ones() {
+    let ((_node, client), scan) = (start().await, prefix());
+    let index = client.range_index(&scan, None).await.unwrap();
+    let wait = |index| client.range_changed(&scan, index, Duration::ZERO);
+    let mut first = Box::pin(client.range_changed(&scan, index, HOUR));
+    assert_eq!(within(1, &mut first).await, None);
+    let results: Vec<_> = FuturesUnordered::from_iter((0..50).map(Version).chain([index]).map(wait)).collect().await;
+    assert_eq!(results.iter().filter(|result| **result == Ok(true)).count(), 50);
+    assert_eq!(results.last(), Some(&Ok(true)));
 }

@@ -9,7 +9,7 @@ use scatter_core::effects::{Refused, Reply};
 use scatter_core::entry::DiskSpace;
 use scatter_core::ops::admin::AdminOperation;
 use scatter_core::ring::Position;
-use scatter_core::types::{FeatureLevel, RequestId, Version};
+use scatter_core::types::{FeatureLevel, RequestId};
 use scatter_core::{Config, Input, ReadMode};
 
 /// The time in which a leader decides a few entries.
@@ -107,7 +107,7 @@ fn writes_wait_for_the_pin_and_every_member_keeps_a_view() {
 #[test]
 fn range_read_does_not_interrupt_a_cut() {
     let mut cluster = cluster_with(|config| config.feature_level = FeatureLevel::INTEGRITY);
-    let (mark, to) = (cluster.hold(id(1), 2_000), Version(1 << 60));
+    let (mark, to) = (cluster.hold(id(1), 2_000), scatter_core::cut::MAX_FLOOR.next());
     cluster.submit(CutAction::RaiseRevision { to });
     cluster.run(ROUND_MS);
     assert!(cluster.pin(id(1), mark));

@@ -212,10 +212,11 @@ impl CutCommand {
                     decisions.len() <= MAX_CUT_TRANSACTIONS && fits(*ttl_ms, MAX_CUT_TTL)
                 }
                 CutAction::Renew { ttl_ms, .. } => fits(*ttl_ms, MAX_CUT_TTL),
-                CutAction::RaiseFloor { above } | CutAction::RaiseRevision { to: above } => *above <= MAX_FLOOR,
+                CutAction::RaiseFloor { above } => *above <= MAX_FLOOR,
                 CutAction::Probe { .. }
                 | CutAction::Free { .. }
                 | CutAction::RecordBackup { .. }
+                | CutAction::RaiseRevision { .. }
                 | CutAction::Check { .. } => true,
             }
     }

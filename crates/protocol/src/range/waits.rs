@@ -32,6 +32,8 @@ pub struct Check {
     index: Version,
     /// The lowest index that the check decides.
     lowest: Version,
+    /// True if the check starts at the shared cursor instead of the index.
+    is_shared: bool,
 }
 
 /// The caller's next step in a check.
@@ -39,7 +41,7 @@ pub struct Check {
 pub enum CheckStep {
     /// Pass on the next event.
     Continue,
-    /// Stop the check's watch.
+    /// Stop the check's watch. The waiter may need another check.
     Done,
     /// Stop the check's watch, start the shared watch, and pass its events to [`RangeWaits::on_event`].
     Share(Start),
@@ -55,7 +57,9 @@ pub struct RangeWaits {
     passed: Option<Check>,
     /// All changes between the lowest index of `passed` and this cursor are known.
     cursor: Cursor,
-    /// The last check that was reset.
+    /// True if a feed no longer reaches back to `cursor`, which advances only with events.
+    is_cursor_lost: bool,
+    /// The last check from an index that was reset.
     failed: Option<Check>,
 }
 
@@ -81,14 +85,21 @@ impl RangeWaits {
         }
     }
 
+    /// Returns true if the waiter's check would start at the shared cursor. Any other check may decide only one index.
+    #[must_use]
+    pub fn shares_check(&self, waiter: Waiter) -> bool {
+        !self.is_cursor_lost && self.passed.is_some_and(|check| check.lowest <= waiter.index)
+    }
+
     /// Begins a check, and returns the start of its watch. The previous check must have ended or been abandoned.
-    pub fn begin_check(&mut self, Waiter { index, .. }: Waiter) -> (Check, Start) {
+    pub fn begin_check(&mut self, waiter: Waiter) -> (Check, Start) {
         self.checks += 1;
+        let (index, is_shared) = (waiter.index, self.shares_check(waiter));
         let (lowest, cursor) = match self.passed {
-            Some(Check { lowest, .. }) if lowest <= index => (lowest, self.cursor.clone()),
+            Some(Check { lowest, .. }) if is_shared => (lowest, self.cursor.clone()),
             Some(_) | None => (index, Cursor::uniform(index)),
         };
-        (Check { number: self.checks, index, lowest }, Start::After(cursor))
+        (Check { number: self.checks, index, lowest, is_shared }, Start::After(cursor))
     }
 
     /// Handles an event of a check's watch.
@@ -97,9 +108,10 @@ impl RangeWaits {
         match event.kind {
             EventKind::Changes if self.changed <= check.index => return CheckStep::Continue,
             EventKind::Changes => {}
+            EventKind::Reset if check.is_shared => self.is_cursor_lost = true,
             EventKind::Reset => self.failed = Some(check),
             EventKind::Live | EventKind::Progress => {
-                self.cursor = self.cursor.joined(&event.cursor);
+                (self.cursor, self.is_cursor_lost) = (self.cursor.joined(&event.cursor), false);
                 if self.passed.replace(check).is_none() {
                     return CheckStep::Share(Start::After(self.cursor.clone()));
                 }

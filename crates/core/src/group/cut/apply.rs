@@ -1,7 +1,7 @@
 //! Computes the outcomes of cut commands. Only `RaiseFloor` and `RaiseRevision` change the replicated state.
 
 use crate::command::{CommandOutcome, Outcome};
-use crate::cut::{CutAction, CutCommand, CutOutcome, GroupMark, MAX_CUT_TRANSACTIONS};
+use crate::cut::{CutAction, CutCommand, CutOutcome, GroupMark, MAX_CUT_TRANSACTIONS, MAX_FLOOR};
 use crate::group::apply::ApplyContext;
 use crate::planted::{Bug, OrBug};
 use crate::ring::Position;
@@ -19,6 +19,10 @@ impl<S: Store> ApplyContext<'_, S> {
             (CutAction::Pin { held, .. }, Some(mark)) if is_unchanged(held, &mark) => CutOutcome::Done { mark },
             // The other groups are paused, so the coordinator must not spend time on finding the position's new owner.
             (CutAction::Hold { .. } | CutAction::Pin { .. }, _) => CutOutcome::Changed,
+            // As for transactions, the cap rises with the clock, so that groups can follow one that has reached it.
+            (CutAction::RaiseRevision { to }, _) if to.0 > MAX_FLOOR.0 + self.clock.0 => {
+                return Outcome::Malformed.into();
+            }
             (_, None) => return Outcome::NotOwner.into(),
             (CutAction::RaiseFloor { above } | CutAction::RaiseRevision { to: above }, Some(mark)) => {
                 self.state.revision = mark.revision.max(*above).or_bug(Bug::FloorIgnored, || mark.revision);

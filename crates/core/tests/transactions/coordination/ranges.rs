@@ -286,3 +286,15 @@ fn waiter_trusts_neither_a_late_nor_an_ended_watch() {
     assert_eq!([late, current].map(|waiter| waits.verdict(waiter)), [Verdict::Changed, Verdict::Unchanged]);
     assert_eq!((waits.on_event(None), waits.verdict(current)), (false, Verdict::Unchecked));
 }
+
+#[test]
+fn eviction_of_the_shared_cursor_does_not_wake_a_fresh_index() {
+    let (mut ring, mut waits) = (ring(&[], LARGE), RangeWaits::default());
+    let old = index(&mut ring, Scan::all());
+    assert_eq!(verdict(&mut ring, &mut waits, old), Verdict::Unchanged);
+    count(&mut ring, &[1]);
+    ring.restart();
+    let fresh = index(&mut ring, Scan::all());
+    let verdicts = [fresh, fresh, old].map(|index| verdict(&mut ring, &mut waits, index));
+    assert_eq!(verdicts, [Verdict::Unchecked, Verdict::Unchanged, Verdict::Changed]);
+}
