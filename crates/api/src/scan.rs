@@ -206,7 +206,7 @@ pub(crate) fn page_response(body: Body, format: Format, memory: Arc<Lease>) -> R
 }
 
 /// Calls `read` for an encoded page, and reserves the page's size in `memory`.
-pub async fn read_within_budget<T, F: Future<Output = Result<(Vec<u8>, T), Problem>>>(
+async fn read_within_budget<T, F: Future<Output = Result<(Vec<u8>, T), Problem>>>(
     memory: &Lease,
     rereads: &Budget,
     caller: &Caller,

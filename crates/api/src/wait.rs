@@ -15,7 +15,7 @@ const FINAL_ATTEMPT_TIME: Duration = Duration::from_secs(1);
 
 /// The limits shared by all long polls.
 pub(crate) struct LongPollLimits {
-    slots: Budget,
+    pub(crate) slots: Budget,
     /// The memory budget for the bodies of writes that wait in a long poll. This budget is half as large as the one for
     /// all request bodies, so that ordinary writes can still proceed.
     bodies: Budget,
@@ -87,17 +87,6 @@ impl LongPollLimits {
         let slot = self.slots.acquire_now(caller, 1)?;
         let body = (bytes > SMALL_REQUEST_BYTES).then(|| self.bodies.acquire_now(caller, bytes)).transpose()?;
         Ok(LongPoll { until: started + wait, deadline: started + whole, slot, body })
-    }
-
-    /// Holds a slot until the server shuts down. Fails if the caller loses the permission or the slot.
-    pub(crate) async fn hold(&self, caller: &Caller, permission: Permission<'_>) -> Result<(), Problem> {
-        let slot = self.slots.acquire_now(caller, 1)?;
-        tokio::select! {
-            biased;
-            rejection = caller.permission_lost(permission) => Err(rejection.into()),
-            problem = slot.revoked() => Err(problem),
-            () = self.closed() => Ok(()),
-        }
     }
 
     /// Runs a waiting read. Ends it early if the caller loses the permission or the slot, or at shutdown.

@@ -10,7 +10,8 @@ use scatter_protocol::ring::Key;
 use scatter_protocol::scan::Scan;
 use scatter_protocol::types::Version;
 use scatter_service::Problem;
-use std::sync::atomic::{AtomicBool, Ordering};
+use scatter_service::http::Lease;
+use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
 const DEFAULT_WAIT: Duration = Duration::from_secs(300);
@@ -30,6 +31,7 @@ pub(crate) struct Ready<'a> {
     /// The client's index, if the wait ended without a change.
     unchanged: Option<Version>,
     _permit: Option<RequestPermit>,
+    _slot: Option<Lease>,
 }
 
 impl Ready<'_> {
@@ -48,8 +50,13 @@ impl Call<'_> {
         target: Target<'_>,
         permission: Permission<'a>,
     ) -> Result<Ready<'a>, Problem> {
-        let mut ready =
-            Ready { grant: self.caller.authorize(permission)?, found: None, unchanged: None, _permit: None };
+        let mut ready = Ready {
+            grant: self.caller.authorize(permission)?,
+            found: None,
+            unchanged: None,
+            _permit: None,
+            _slot: None,
+        };
         self.query.one_of(&["stale", "consistent"])?;
         let wait = self.query.get("wait")?.map(|text| input::duration(&text, "wait")).transpose()?;
         let index = if self.query.get("index")?.is_some() { self.query.number("index")? } else { None };
@@ -59,14 +66,21 @@ impl Call<'_> {
         self.kind = RequestKind::Wait;
         let longest = Duration::from_millis(self.host.settings().maximum_wait_ms);
         let until = Instant::now() + wait.filter(|wait| !wait.is_zero()).unwrap_or(DEFAULT_WAIT).min(longest);
+        let slot = self.host.budgets().long_polls.acquire_now(&self.caller, 1)?;
         let has_changed = tokio::select! {
             biased;
-            closed = self.host.hold_long_poll(&self.caller, permission) => closed.map(|()| false)?,
+            rejection = self.caller.permission_lost(permission) => return Err(rejection.into()),
             has_changed = self.await_change(target, index, until, &mut ready) => has_changed?,
+            problem = slot.revoked() => return Err(problem),
+            () = self.host.closed() => false,
         };
-        self.caller.throttle().await;
+        if let Some(delay) = self.caller.throttle_delay() {
+            ready.found = None;
+            tokio::time::sleep(delay).await;
+        }
         self.refresh();
-        Ok(Ready { unchanged: (!has_changed).then_some(index), ..ready })
+        self.caller.precheck(permission)?;
+        Ok(Ready { unchanged: (!has_changed).then_some(index), _slot: Some(slot), ..ready })
     }
 
     async fn await_change(
@@ -80,14 +94,13 @@ impl Call<'_> {
         let scan = match target {
             Target::Range(scan) => scan.clone(),
             Target::Key(key) => {
-                let has_existed = AtomicBool::new(false);
+                let first = OnceLock::new();
                 let is_wanted = |version: Option<Version>| {
-                    has_existed.fetch_or(version.is_some(), Ordering::Relaxed);
-                    version.is_none_or(|version| version > index)
+                    version.is_none_or(|version| version > index || version != *first.get_or_init(|| version))
                 };
                 let request = ReadRequest { key: key.clone(), consistency: Consistency::Linearizable, deadline };
                 ready.found = Entry::of(self.host.read_when(ready.grant.derive(request), &is_wanted, until).await?);
-                if ready.found.is_some() || has_existed.load(Ordering::Relaxed) {
+                if ready.found.is_some() || first.get().is_some() {
                     return Ok(true);
                 }
                 // Only the history of an absent key shows whether the client knows of its deletion.

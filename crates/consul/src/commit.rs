@@ -1,6 +1,7 @@
 //! Applies operations atomically: reads their inputs, plans, and commits if the inputs still hold.
 
-use crate::layout::Entry;
+use crate::layout::{self, Entry};
+use crate::memory::{Stop, json_bytes};
 use crate::plan::{Op, Ops, Plan, State, Verb, plan};
 use crate::routes::Call;
 use scatter_api::TxnRequest;
@@ -10,7 +11,6 @@ use scatter_protocol::ring::Key;
 use scatter_protocol::txn::{
     Action, InvalidTransaction, MAX_TRANSACTION_BYTES, OpErrorKind, OpResult, Test, Transaction, TxnResult,
 };
-use scatter_service::http::{Lease, SMALL_REPLY_BYTES};
 use scatter_service::{Kind, Problem, WriteOutcome};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -18,19 +18,15 @@ use std::time::{Duration, Instant};
 const FIRST_BACKOFF: Duration = Duration::from_millis(1);
 const MAX_BACKOFF: Duration = Duration::from_millis(64);
 
-/// The size of a result's JSON text without its key and value, rounded up.
-const RESULT_OVERHEAD_BYTES: usize = 256;
-
 impl Call<'_> {
-    /// Returns the plan that took effect, and the memory for its results. Only a false condition, which has no effect,
-    /// leads to another attempt.
-    pub(crate) async fn execute(&self, ops: &[Op]) -> Result<(Plan, Option<Lease>), Problem> {
+    /// Returns the plan that took effect. An attempt is repeated only if it certainly had no effect.
+    pub(crate) async fn execute(&self, ops: &[Op]) -> Result<Plan, Problem> {
         let grant = self.caller.authorize(Ops(ops))?;
         // Each operation counts as one request. Admission has already counted the first.
         self.caller.charge_requests(ops.len().saturating_sub(1));
         let mut backoff = FIRST_BACKOFF;
         loop {
-            if let Some(done) = self.attempt(&grant, backoff > FIRST_BACKOFF).await? {
+            if let Some(done) = self.with_memory(|| self.attempt(&grant, backoff > FIRST_BACKOFF)).await? {
                 return Ok(done);
             }
             if Instant::now() + 2 * backoff >= self.deadline {
@@ -41,11 +37,7 @@ impl Call<'_> {
         }
     }
 
-    async fn attempt(
-        &self,
-        grant: &Authorized<Ops<'_>>,
-        is_retry: bool,
-    ) -> Result<Option<(Plan, Option<Lease>)>, Problem> {
+    async fn attempt(&self, grant: &Authorized<Ops<'_>>, is_retry: bool) -> Result<Option<Plan>, Stop> {
         let Ops(ops) = **grant;
         let mut sessions = BTreeMap::new();
         for op in ops {
@@ -56,10 +48,16 @@ impl Call<'_> {
             }
         }
         let (before, is_atomic) = self.read_inputs(grant).await?;
+        for op in ops.iter().filter(|op| matches!(op.verb, Verb::Delete | Verb::DeleteCas(_))) {
+            let holder = before[&layout::marker(&op.key)].as_ref().and_then(|marker| marker.session);
+            if let Some(id) = holder.filter(|id| !sessions.contains_key(id)) {
+                sessions.extend(Box::pin(self.terms_of_holder(id)).await?.map(|terms| (id, terms)));
+            }
+        }
         let mut plan = plan(ops, &before, &sessions);
-        let memory = self.reserve_results(&plan)?;
+        self.reserve_results(&plan)?;
         if plan.writes.is_empty() && is_atomic {
-            return Ok(Some((plan, memory)));
+            return Ok(Some(plan));
         }
         // A lone `set` depends only on the metadata, so concurrent sets need not conflict. A transaction also reports
         // the key's creation and holder. It has to read them in the commit, which is worthwhile only after a conflict.
@@ -92,31 +90,32 @@ impl Call<'_> {
             }
             (entry.created, entry.modified) = (entry.created.or(result.version), entry.modified.or(result.version));
         }
-        Ok(Some((plan, memory)))
+        Ok(Some(plan))
     }
 
     /// Returns the inputs of the operations, and whether they were read at one moment. Values that are too large for
-    /// one transaction are read one by one.
+    /// one transaction are read one by one, which counts as a scan.
     async fn read_inputs(&self, grant: &Authorized<Ops<'_>>) -> Result<(State, bool), Problem> {
         let Ops(ops) = **grant;
         let mut state: State = ops.iter().flat_map(Op::inputs).map(|key| (key, None)).collect();
         let is_single = state.len() <= 1;
-        if !is_single {
+        let slot = (!is_single).then(|| self.host.budgets().scans.lease(&self.caller));
+        if let Some(slot) = &slot {
             let gets = state.keys().map(|key| (key.clone(), Action::Get)).collect();
             match self.transact(grant, Vec::new(), gets).await {
-                Err(problem) if problem.kind == Kind::TooLarge => {}
+                Err(problem) if problem.kind == Kind::TooLarge => slot.reserve(1, self.deadline.into()).await?,
                 result => {
-                    for ((key, slot), result) in state.iter_mut().zip(result?.results) {
-                        *slot = entry(result).map(|entry| self.trimmed(ops, key, entry));
+                    for ((key, input), result) in state.iter_mut().zip(result?.results) {
+                        *input = entry(result).map(|entry| self.trimmed(ops, key, entry));
                     }
                     return Ok((state, true));
                 }
             }
         }
         let mut bytes = 0;
-        for (key, slot) in &mut state {
-            *slot = self.read(grant, key).await?.map(|entry| self.trimmed(ops, key, entry));
-            bytes += slot.as_ref().map_or(0, value_bytes);
+        for (key, input) in &mut state {
+            *input = self.read(grant, key).await?.map(|entry| self.trimmed(ops, key, entry));
+            bytes += input.as_ref().map_or(0, Entry::value_bytes);
             check_read_bytes(bytes)?;
         }
         Ok((state, is_single))
@@ -133,12 +132,11 @@ impl Call<'_> {
     }
 
     /// Reserves the memory of the reply before the commit, which cannot be repeated.
-    fn reserve_results(&self, plan: &Plan) -> Result<Option<Lease>, Problem> {
-        let values = plan.results.iter().map(|(_, entry)| value_bytes(entry)).sum();
+    fn reserve_results(&self, plan: &Plan) -> Result<(), Stop> {
+        let values = plan.results.iter().map(|(_, entry)| entry.value_bytes()).sum();
         check_read_bytes(values)?;
-        let rest: usize = plan.results.iter().map(|(key, _)| key.bytes().len() + RESULT_OVERHEAD_BYTES).sum();
-        let bytes = values / 3 * 4 + rest;
-        (bytes > SMALL_REPLY_BYTES).then(|| self.host.budgets().replies.acquire_now(&self.caller, bytes)).transpose()
+        let keys: usize = plan.results.iter().map(|(key, _)| key.bytes().len()).sum();
+        self.reserve(json_bytes(plan.results.len(), keys + values))
     }
 
     pub(crate) async fn transact<T>(
@@ -159,11 +157,8 @@ impl Call<'_> {
 
 fn entry(result: OpResult) -> Option<Entry> {
     let OpResult::Got { row: Some(row) } = result else { return None };
-    Some(Entry::new(row.version, Some(row.value), &row.attributes))
-}
-
-fn value_bytes(entry: &Entry) -> usize {
-    entry.value.as_ref().map_or(0, |value| value.len())
+    let is_permanent = row.ttl_ms.is_none() && row.attributes.session().is_none();
+    Some(Entry { is_permanent, ..Entry::new(row.version, Some(row.value), &row.attributes) })
 }
 
 fn check_read_bytes(bytes: usize) -> Result<(), Problem> {

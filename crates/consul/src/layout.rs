@@ -76,6 +76,8 @@ pub(crate) struct Entry {
     pub(crate) session: Option<SessionId>,
     pub(crate) created: Option<Version>,
     pub(crate) modified: Option<Version>,
+    /// True if the key is known to have neither a session nor a TTL.
+    pub(crate) is_permanent: bool,
 }
 
 impl Entry {
@@ -86,11 +88,16 @@ impl Entry {
             session: attributes.session(),
             created: attributes.created().or(Some(version)),
             modified: Some(version),
+            is_permanent: false,
         }
     }
 
     pub(crate) fn of(reply: ReadReply) -> Option<Self> {
         reply.found.map(|found| Self::new(found.version, Some(found.value), &reply.attributes))
+    }
+
+    pub(crate) fn value_bytes(&self) -> usize {
+        self.value.as_ref().map_or(0, Bytes::len)
     }
 
     /// Returns `Flags` and `LockIndex`. Both are zero if a native client has set other metadata.

@@ -8,6 +8,7 @@ mod commit;
 mod input;
 mod layout;
 mod listing;
+mod memory;
 mod plan;
 mod reads;
 mod reply;

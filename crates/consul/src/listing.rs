@@ -2,6 +2,7 @@
 
 use crate::blocking::{Ready, Target};
 use crate::layout::{self, Entry};
+use crate::memory::{Stop, json_bytes};
 use crate::reads::Rendered;
 use crate::reply::{self, Answer, Row};
 use crate::routes::Call;
@@ -11,7 +12,6 @@ use scatter_auth::{Authorized, Permission};
 use scatter_protocol::ring::Position;
 use scatter_protocol::scan::{Rows, Scan};
 use scatter_protocol::types::Version;
-use scatter_service::http::SMALL_REPLY_BYTES;
 use scatter_service::{Kind, Problem};
 
 /// The maximum size of the JSON text of a listing that is read in pages.
@@ -27,16 +27,10 @@ impl Call<'_> {
         let (scan, separator) = (layout::prefix(prefix)?, self.query.get("separator")?);
         let ready = self.block(Target::Range(&scan), Permission::List(scan.bounds().into())).await?;
         let render = || Box::pin(self.render_list(prefix, separator.as_deref(), &scan, &ready));
-        self.send(render().await?, render).await
+        self.with_memory(render).await
     }
 
-    async fn render_list(
-        &self,
-        prefix: &str,
-        separator: Option<&str>,
-        scan: &Scan,
-        ready: &Ready<'_>,
-    ) -> Result<Rendered, Problem> {
+    async fn render_list(&self, prefix: &str, separator: Option<&str>, scan: &Scan, ready: &Ready<'_>) -> Rendered {
         let (mut body, index) = if self.query.has("keys") {
             self.pages(scan, true, ready, &|body, rows| push_keys(body, rows, prefix, separator)).await?
         } else if self.query.has("stale") {
@@ -44,6 +38,7 @@ impl Call<'_> {
         } else {
             let request = RangeRequest { scan: scan.clone(), keys_only: false, deadline: self.deadline };
             let snapshot = self.host.snapshot(ready.grant.derive(request), &self.caller).await?;
+            self.reserve(json_bytes(snapshot.rows.len(), snapshot.rows.bytes()))?;
             let mut body = Vec::new();
             push_rows(&mut body, &snapshot.rows);
             (body, ready.index(snapshot.index))
@@ -52,7 +47,7 @@ impl Call<'_> {
             body = b"[]".into();
         }
         let status = if body.is_empty() { StatusCode::NOT_FOUND } else { StatusCode::OK };
-        Ok((body, (status, index)))
+        self.respond(status, body, index)
     }
 
     /// Takes the index of a range, and then renders its pages.
@@ -62,19 +57,18 @@ impl Call<'_> {
         keys_only: bool,
         ready: &Ready<'_>,
         append: &Append<'_>,
-    ) -> Result<(Vec<u8>, Version), Problem> {
+    ) -> Result<(Vec<u8>, Version), Stop> {
         let request = RangeRequest { scan: scan.clone(), keys_only, deadline: self.deadline };
         let index = self.host.range_index(ready.grant.derive(request), &self.caller).await?;
         let (mut body, mut rest) = (Vec::new(), Some(scan.clone()));
         while let Some(scan) = rest {
-            let is_large = body.len() > SMALL_REPLY_BYTES;
-            let memory = is_large.then(|| self.host.budgets().replies.acquire_now(&self.caller, body.len()));
-            let _memory = memory.transpose()?;
+            // The spare room makes each repetition after a wait for memory get much further.
+            self.reserve(body.len()).map_err(|_| Stop::Memory(2 * body.len()))?;
             let page = self.page(&ready.grant, scan, PAGE_ROWS, keys_only).await?;
             let skipped = append(&mut body, &page.rows).unwrap_or_default();
             if body.len() > MAX_LISTING_BYTES {
                 let detail = format!("a listing may have at most {MAX_LISTING_BYTES} bytes; use a longer prefix");
-                return Err(Problem::new(Kind::TooLarge, detail));
+                return Err(Problem::new(Kind::TooLarge, detail).into());
             }
             rest = page.rest.map(|rest| rest.cut_at(skipped.max(rest.edge()))).filter(|rest| !rest.is_empty());
         }

@@ -107,7 +107,7 @@ pub(crate) struct Plan {
     pub(crate) refusals: Vec<(usize, Refusal)>,
 }
 
-/// Runs `ops` in order. `before` has all their [inputs](Op::inputs), and `sessions` has those that are alive.
+/// Runs `ops` in order. `before` has all their [inputs](Op::inputs), and `sessions` has the live sessions.
 pub(crate) fn plan(ops: &[Op], before: &State, sessions: &BTreeMap<SessionId, Terms>) -> Plan {
     let mut run = Run { before, sessions, changed: State::new(), plan: Plan::default() };
     for (index, op) in ops.iter().enumerate() {
@@ -153,7 +153,8 @@ impl Run<'_> {
             Verb::Lock(id) => {
                 require(self.sessions.contains_key(&id), Refusal::InvalidSession)?;
                 require(self.holder(&op.key).is_none_or(|holder| holder == id), Refusal::Held)?;
-                let marker = self.entry(&layout::marker(&op.key));
+                // A permanent marker stems from an import, and would block the lock for ever.
+                let marker = self.entry(&layout::marker(&op.key)).filter(|marker| !marker.is_permanent);
                 require(marker.is_none_or(|marker| marker.session == Some(id)), Refusal::Delayed)
             }
         }
@@ -180,7 +181,7 @@ impl Run<'_> {
                 let bound = |on_end| Lifetime::Bound { session, permit: Version(0), on_end };
                 let Terms { on_end, delay_ms } = self.sessions[&session];
                 self.put(op, Some(session), bound(on_end));
-                if let Some(ttl_ms) = delay_ms.filter(|_| self.entry(&marker()).is_none()) {
+                if let Some(ttl_ms) = delay_ms.filter(|_| self.holder(&marker()).is_none()) {
                     self.put(&Op::new(op.verb, marker()), Some(session), bound(OnEnd::Expire { ttl_ms }));
                 }
             }
@@ -190,8 +191,8 @@ impl Run<'_> {
             }
             Verb::Delete | Verb::DeleteCas(_) => {
                 self.delete(op.key.clone());
-                // An unbound marker is a running lock delay, which outlasts the key.
-                if self.holder(&marker()).is_some() {
+                // A marker without a live session is a running lock delay, which outlasts the key.
+                if self.holder(&marker()).is_some_and(|id| self.sessions.contains_key(&id)) {
                     self.delete(marker());
                 }
             }
@@ -208,7 +209,7 @@ impl Run<'_> {
         }
         // The store sees only a key's last write, so an earlier delete in the same list does not reset `created`.
         let created = self.before.get(&op.key).and_then(|entry| entry.as_ref()?.created);
-        let entry = Entry { value: Some(op.value.clone()), meta: meta.clone(), session, created, modified: None };
+        let entry = Entry { value: Some(op.value.clone()), meta: meta.clone(), session, created, ..Entry::default() };
         self.changed.insert(op.key.clone(), Some(entry));
         self.plan.writes.insert(op.key.clone(), Action::ExtendedPut { value: op.value.clone(), meta, lifetime });
     }

@@ -6,10 +6,9 @@ use base64::engine::general_purpose::STANDARD;
 use http::header::{self, HeaderName, HeaderValue};
 use http::{Response, StatusCode};
 use scatter_protocol::types::Version;
-use scatter_service::http::{Body, Lease};
+use scatter_service::http::Body;
 use scatter_service::{Kind, Problem, WriteOutcome};
 use serde::Serialize;
-use std::sync::Arc;
 
 pub(crate) type Answer = Result<Response<Body>, Problem>;
 
@@ -67,15 +66,6 @@ pub(crate) fn indexed(mut response: Response<Body>, index: Version) -> Response<
     headers.insert(const { HeaderName::from_static("x-consul-index") }, index.0.max(1).into());
     headers.insert(const { HeaderName::from_static("x-consul-knownleader") }, HeaderValue::from_static("true"));
     headers.insert(const { HeaderName::from_static("x-consul-lastcontact") }, HeaderValue::from_static("0"));
-    response
-}
-
-/// Keeps `memory` reserved until the response is sent.
-pub(crate) fn charged(mut response: Response<Body>, memory: Option<Lease>) -> Response<Body> {
-    if let Some(memory) = memory {
-        memory.start_transfer();
-        response.extensions_mut().insert(Arc::new(memory));
-    }
     response
 }
 

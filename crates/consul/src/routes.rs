@@ -9,7 +9,7 @@ use http::request::Parts;
 use http::{Method, Request, Response};
 use scatter_api::adapter::{Host, RequestKind, malformed};
 use scatter_auth::{Caller, Permission};
-use scatter_service::http::{Adapter, BindError, Body, Listener, RequestBody, Responding, bind};
+use scatter_service::http::{Adapter, BindError, Body, Lease, Listener, RequestBody, Responding, bind};
 use scatter_service::{Kind, Problem};
 use serde_json::json;
 use std::sync::{Arc, OnceLock};
@@ -31,6 +31,8 @@ pub(crate) struct Call<'a> {
     pub(crate) deadline: Instant,
     /// The label of the request in the metrics.
     pub(crate) kind: RequestKind,
+    /// The reservation for a large reply.
+    pub(crate) memory: OnceLock<Lease>,
 }
 
 impl Call<'_> {
@@ -142,12 +144,17 @@ impl Adapter for Consul {
                 return reply::error(Problem::new(Kind::NotReady, "the server is starting"));
             };
             let (query, headers) = (Query(head.uri.query().unwrap_or_default()), &head.headers);
-            let mut call = Call { host, caller, query, headers, deadline: started, kind: RequestKind::Other };
+            let (kind, memory) = (RequestKind::Other, OnceLock::new());
+            let mut call = Call { host, caller, query, headers, deadline: started, kind, memory };
             call.deadline += call.timeout();
             let answer = self.route(&mut call, &head, body).await;
             let error = answer.as_ref().err().map(|problem| problem.kind);
             let mut response = answer.unwrap_or_else(reply::error);
             host.record(call.kind, error, response.status(), started);
+            if let Some(memory) = call.memory.take() {
+                memory.start_transfer();
+                response.extensions_mut().insert(Arc::new(memory));
+            }
             if headers.contains_key(header::ORIGIN) {
                 let exposed = HeaderValue::from_static(reply::EXPOSED);
                 response.headers_mut().insert(header::ACCESS_CONTROL_EXPOSE_HEADERS, exposed);

@@ -46,7 +46,7 @@ struct Creation {
 /// The stored properties of a session.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Description {
-    owner: String,
+    owner: Vec<u8>,
     name: String,
     ttl: String,
     deletes: bool,
@@ -57,7 +57,7 @@ pub(crate) struct Description {
 
 impl Creation {
     /// Returns the description and the native TTL. Clients rely on a session lasting twice its TTL.
-    fn check(self, owner: String) -> Result<(Description, Duration), Problem> {
+    fn check(self, owner: Vec<u8>) -> Result<(Description, Duration), Problem> {
         check_default(self.namespace)?;
         if self.node.is_some_and(|node| !node.is_empty() && node != NODE_NAME) {
             return Err(malformed(format!("the only `Node` is `{NODE_NAME}`")));
@@ -108,8 +108,8 @@ impl Description {
 }
 
 impl Call<'_> {
-    fn owner(&self) -> String {
-        self.caller.session_owner().escape_ascii().to_string()
+    fn owner(&self) -> Vec<u8> {
+        self.caller.session_owner()
     }
 
     fn authorize_session(&self, action: SessionAction) -> Result<Authorized<SessionRequest>, Problem> {
@@ -119,17 +119,33 @@ impl Call<'_> {
 
     /// Runs a native operation. Returns false if the user has no such session.
     async fn try_session(&self, action: SessionAction) -> Result<bool, Problem> {
-        match self.host.session(self.authorize_session(action)?).await {
+        self.finds_session(self.authorize_session(action)?).await
+    }
+
+    async fn finds_session(&self, request: Authorized<SessionRequest>) -> Result<bool, Problem> {
+        match self.host.session(request).await {
             Err(problem) if problem.kind == Kind::SessionNotFound => Ok(false),
             reply => reply.map(|_| true),
         }
     }
 
-    /// Reads a description, and rejects that of another user.
-    async fn description(&self, id: SessionId) -> Result<Option<Description>, Problem> {
+    async fn any_description(&self, id: SessionId) -> Result<Option<Description>, Problem> {
         let entry = self.read(&self.caller.authorize(Permission::AnyWrite)?, &layout::description(id)).await?;
         let bound = entry.filter(|entry| entry.session == Some(id));
-        let description = bound.and_then(|entry| Description::parse(&entry.value?, entry.modified?));
+        Ok(bound.and_then(|entry| Description::parse(&entry.value?, entry.modified?)))
+    }
+
+    /// Returns the terms of any user's session, if it is alive.
+    pub(crate) async fn terms_of_holder(&self, id: SessionId) -> Result<Option<Terms>, Problem> {
+        let Some(description) = self.any_description(id).await? else { return Ok(None) };
+        let (own, terms) = (self.authorize_session(SessionAction::Inspect(id))?, description.terms());
+        let request = own.derive(SessionRequest { owner: description.owner.into(), ..SessionRequest::clone(&own) });
+        Ok(self.finds_session(request).await?.then_some(terms))
+    }
+
+    /// Reads a description, and rejects that of another user.
+    async fn description(&self, id: SessionId) -> Result<Option<Description>, Problem> {
+        let description = self.any_description(id).await?;
         if description.as_ref().is_some_and(|description| description.owner != self.owner()) {
             return Err(self.caller.forbid("the session belongs to another user").into());
         }
@@ -207,8 +223,8 @@ impl Call<'_> {
         };
         let render = || async {
             let (body, index) = Box::pin(self.pages(&scan, false, &ready, &append)).await?;
-            Ok((if body.is_empty() { b"[]".into() } else { body }, (StatusCode::OK, index)))
+            self.respond(StatusCode::OK, if body.is_empty() { b"[]".into() } else { body }, index)
         };
-        self.send(render().await?, render).await
+        self.with_memory(render).await
     }
 }

@@ -14,7 +14,7 @@ use scatter_protocol::scan::Scan;
 use scatter_protocol::txn::MAX_TRANSACTION_BYTES;
 use scatter_protocol::types::Version;
 use scatter_service::http::{BodyLimits, Lease, RequestBody, read_body, reject_content_encoding};
-use scatter_service::{Kind, Problem};
+use scatter_service::{Kind, Problem, WriteOutcome};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::{Value, json};
@@ -134,7 +134,7 @@ impl Call<'_> {
 
     async fn write(&self, op: Op) -> Answer {
         let _permit = self.caller.acquire_permit()?;
-        match self.execute(&[op]).await?.0.refusals[..] {
+        match self.execute(&[op]).await?.refusals[..] {
             [] => Ok(reply::json("true")),
             [(_, refusal @ Refusal::InvalidSession)] => Err(Problem::new(Kind::Conflict, refusal.to_string())),
             _ => Ok(reply::json("false")),
@@ -156,6 +156,7 @@ impl Call<'_> {
             };
             rest = next.await.map_err(|problem| Problem {
                 detail: format!("{}; some keys may have been deleted, so repeat the request", problem.detail).into(),
+                outcome: Some(WriteOutcome::Unknown),
                 ..problem
             })?;
             previous = scan;
@@ -175,7 +176,7 @@ impl Call<'_> {
         let (text, _memory) = self.upload(body, 2 * MAX_TRANSACTION_BYTES, None).await?;
         let _permit = self.caller.acquire_permit()?;
         let ops = parse_ops(text, self.host.settings().maximum_value_bytes)?;
-        let (plan, memory) = self.execute(&ops).await?;
+        let plan = self.execute(&ops).await?;
         let mut document = json!({ "Results": null, "Errors": null });
         let status = if plan.refusals.is_empty() {
             let results = plan.results.iter().map(|(key, entry)| {
@@ -191,6 +192,6 @@ impl Call<'_> {
         // The keys of a transaction have no common index, so it reports the lowest.
         let mut response = reply::indexed(reply::json(document.to_string()), Version(0));
         *response.status_mut() = status;
-        Ok(reply::charged(response, memory))
+        Ok(response)
     }
 }

@@ -2,7 +2,6 @@
 
 pub use crate::metrics::RequestKind;
 pub use crate::request::{decode, malformed};
-pub use crate::scan::read_within_budget;
 
 use super::Api;
 use crate::backend::{
@@ -27,7 +26,7 @@ use std::time::{Duration, Instant};
 type Reply<'a, T> = BoxFuture<'a, Result<T, Problem>>;
 type Wanted<'a> = &'a (dyn Fn(Option<Version>) -> bool + Sync);
 
-/// The limits on transfers, which all ports share.
+/// The limits that all ports share.
 pub struct Budgets<'a> {
     /// The memory for large request bodies.
     pub bodies: &'a Budget,
@@ -35,21 +34,25 @@ pub struct Budgets<'a> {
     pub body_idle: Duration,
     /// The memory for large replies.
     pub replies: &'a Budget,
-    /// The budget for the repeated reads of [`read_within_budget`].
+    /// The bytes that are being read again after a wait for `replies`.
     pub rereads: &'a Budget,
+    /// The slots for long polls.
+    pub long_polls: &'a Budget,
+    /// The slots for scans.
+    pub scans: &'a Budget,
 }
 
 /// An [`Api`] without the type of its backend, so that an adapter is compiled once. The methods that take a caller
-/// count against the shared limits on scans, watched ranges and long polls.
+/// count against the shared limits on scans and watched ranges.
 pub trait Host: Send + Sync {
     /// Returns the `[api]` section.
     fn settings(&self) -> &ApiSettings;
-    /// Returns the limits on transfers.
+    /// Returns the shared limits.
     fn budgets(&self) -> Budgets<'_>;
     /// Records a finished request in the metrics.
     fn record(&self, kind: RequestKind, error: Option<Kind>, status: StatusCode, started: Instant);
-    /// Counts a long poll. The future completes at shutdown, and fails if the caller loses its place or `permission`.
-    fn hold_long_poll<'a>(&'a self, caller: &'a Caller, permission: Permission<'a>) -> Reply<'a, ()>;
+    /// Waits until the server stops accepting connections.
+    fn closed(&self) -> BoxFuture<'_, ()>;
     /// See [`Backend::read`].
     fn read(&self, request: Authorized<ReadRequest>) -> Reply<'_, ReadReply>;
     /// See [`Backend::read_when`].
@@ -85,7 +88,14 @@ impl<B: Backend> Host for Api<B> {
     }
 
     fn budgets(&self) -> Budgets<'_> {
-        Budgets { bodies: &self.bodies, body_idle: self.body_idle, replies: &self.replies, rereads: &self.rereads }
+        Budgets {
+            bodies: &self.bodies,
+            body_idle: self.body_idle,
+            replies: &self.replies,
+            rereads: &self.rereads,
+            long_polls: &self.long_polls.slots,
+            scans: &self.scans.slots,
+        }
     }
 
     fn record(&self, kind: RequestKind, error: Option<Kind>, status: StatusCode, started: Instant) {
@@ -95,8 +105,8 @@ impl<B: Backend> Host for Api<B> {
         self.metrics.record_response(kind, status.as_u16(), started.elapsed());
     }
 
-    fn hold_long_poll<'a>(&'a self, caller: &'a Caller, permission: Permission<'a>) -> Reply<'a, ()> {
-        Box::pin(self.long_polls.hold(caller, permission))
+    fn closed(&self) -> BoxFuture<'_, ()> {
+        Box::pin(self.long_polls.closed())
     }
 
     fn read(&self, request: Authorized<ReadRequest>) -> Reply<'_, ReadReply> {

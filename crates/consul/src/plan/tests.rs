@@ -11,7 +11,14 @@ fn key() -> Key {
 
 fn stored(session: Option<SessionId>) -> Option<Entry> {
     let (created, modified) = (Some(Version(5)), Some(CURRENT));
-    Some(Entry { value: Some("old".into()), meta: layout::meta(u64::MAX, 3), session, created, modified })
+    Some(Entry {
+        value: Some("old".into()),
+        meta: layout::meta(u64::MAX, 3),
+        session,
+        created,
+        modified,
+        is_permanent: false,
+    })
 }
 
 /// Plans verbs on one key, with only the declared inputs.
@@ -84,6 +91,7 @@ fn last_write_carries_the_binding_of_earlier_ones() {
 
 #[test]
 fn nothing_shortens_a_lock_delay() {
+    assert_eq!(lifetimes(&run(&[Verb::Delete], "", stored(None), stored(Some(ENDED)))), [None]);
     assert_eq!(run(&[Verb::Delete, Verb::Lock(B)], "", stored(None), stored(None)).refusals, [(1, Refusal::Delayed)]);
     assert_eq!(run(&[Verb::Lock(B)], "", None, stored(Some(ENDED))).refusals, [(0, Refusal::Delayed)]);
     assert!(run(&[Verb::Unlock(ENDED)], "", stored(Some(ENDED)), stored(Some(ENDED))).writes.is_empty());

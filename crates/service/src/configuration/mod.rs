@@ -30,6 +30,7 @@ const SECTIONS: &[&str] = &[
     "client",
     "cluster",
     "consensus",
+    "consul",
     "gossip",
     "http",
     "log",

@@ -4,7 +4,7 @@ mod errors;
 
 use crate::scans::split_at;
 use crate::waiting::{reply, wait_for_waiters};
-use scatter_e2e::cluster::{Cluster, Member, NO_POLICIES, get_with_retries, text};
+use scatter_e2e::cluster::{Cluster, Member, NO_POLICIES, get_with_retries, put_with_retries, text};
 use scatter_e2e::http::{self, PendingReply, Reply, Request};
 use scatter_e2e::operator::Operator;
 use scatter_e2e::ports::{self, Port};
@@ -164,6 +164,36 @@ fn locks_are_released_with_their_session_after_its_delay() {
 }
 
 #[test]
+fn imported_marker_blocks_no_lock() {
+    let (cluster, consul) = node(&[]);
+    put_with_retries(cluster.nodes[0].http, "consul/lock%00", b"");
+    let id = consul.session(r#","LockDelay":"60s""#);
+    assert_eq!(consul.ok(&format!("PUT kv/lock?acquire={id}"), ""), true);
+    consul.ok(&format!("PUT session/destroy/{id}"), "");
+    consul.ok("DELETE kv/lock", "");
+    assert_eq!(consul.ok(&format!("PUT kv/lock?acquire={}", consul.session("")), ""), false);
+}
+
+#[test]
+fn large_replies_take_turns_in_a_small_budget() {
+    let (mut cluster, _node) = node(&[]);
+    let gateway = cluster.prepare_gateway();
+    let consul = &Consul::on(gateway);
+    gateway.set("api.maximum_buffered_bytes", "1048576");
+    gateway.set("api.default_timeout_ms", "60000");
+    gateway.start();
+    gateway.wait_ready();
+    for key in ["a", "b", "c"] {
+        consul.ok(&format!("PUT kv/{key}"), &"x".repeat(600_000));
+    }
+    std::thread::scope(|scope| {
+        for request in ["GET kv/a", "GET kv/?recurse", "GET kv/?recurse&stale", "PUT txn"].repeat(3) {
+            scope.spawn(move || assert!(consul.expect(200, request, &txn([op("get", "a")])).body.len() > 800_000));
+        }
+    });
+}
+
+#[test]
 fn session_lasts_twice_its_ttl() {
     let (cluster, consul) = node(&[]);
     let path = format!("/v1/sessions/{}", consul.session("").replace('-', ""));
@@ -214,6 +244,12 @@ fn blocking_queries_follow_changes_across_groups_and_servers() {
         }
         assert!(index(&node.expect(404, &format!("{read}&index={}&wait=50ms", u64::MAX), "")) < u64::MAX);
     }
+
+    let from_future = gateway.send(&format!("GET kv/ready?raw&index={}", u64::MAX), "");
+    wait_for_waiters(&cluster, 1);
+    node.ok("PUT kv/ready", "changed");
+    assert_eq!(reply(from_future).text(), "changed");
+    wait_for_waiters(&cluster, 0);
 
     let row = node.row("ready");
     let blocked = gateway.send(&format!("GET kv/ready?index={}", row["ModifyIndex"]), "");

@@ -50,6 +50,9 @@ fn consul_port_enforces_roles_owners_and_rates() {
     let after = consul.ok("PUT txn", &txn([op("set", "lock")]))["Results"][0]["KV"].take();
     assert!(after["Session"] == id && after["ModifyIndex"] != before["ModifyIndex"], "{after}");
 
+    consul.ok("DELETE kv/lock", "");
+    assert_eq!(consul.ok(&format!("PUT kv/lock?acquire={}", consul.session("")), ""), true);
+
     act_as(&slow);
     let id = consul.session("");
     consul.ok("PUT txn", &txn(vec![op("set", "x"); 128]));
@@ -58,7 +61,7 @@ fn consul_port_enforces_roles_owners_and_rates() {
     consul.ok(&format!("PUT session/renew/{id}"), "");
 
     act_as(&locker);
-    let blocked = consul.send(&format!("GET kv/lock?index={}", after["ModifyIndex"]), "");
+    let blocked = consul.send(&format!("GET kv/lock?index={}", consul.row("lock")["ModifyIndex"]), "");
     wait_for_waiters(&cluster, 1);
     reload(&mut cluster, || security.write("auth.toml", &security.read("auth.toml").replace("consul/lock", "other")));
     assert_eq!(reply(blocked).status, 403);
