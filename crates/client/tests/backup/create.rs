@@ -161,7 +161,7 @@ async fn retention_counts_and_deletes_only_complete_backups() {
     let notes = setup.path(&backups[0]).join("notes.txt");
     fs::write(&notes, "").unwrap();
     fs::remove_file(setup.path(&backups[2]).join("00001-00000.jsonl.zst")).unwrap();
-    fs::write(setup.path(&backups[3]).join("manifest.json"), r#"{"format":2}"#).unwrap();
+    fs::write(setup.path(&backups[3]).join("manifest.json"), r#"{"format":3}"#).unwrap();
     setup.expect(0, "backup create t --keep 2 --dry-run", &format!("would delete {}", backups[0])).await;
     assert_eq!(setup.list("t", "state").await, ["complete", "complete", "damaged", "newer-format"]);
     backups.push(setup.create("t --keep 2").await);

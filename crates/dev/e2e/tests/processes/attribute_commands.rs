@@ -69,7 +69,7 @@ fn reads_show_the_holder_until_the_key_is_released() {
     let rows = &setup.json("scan p/")["keys"];
     assert!(rows[0]["meta"] == "é+%&" && rows[0]["ttl_ms"].is_null(), "{rows}");
     assert!(rows[1]["ttl_ms"].as_u64() > Some(3_600_000), "{rows}");
-    assert!(setup.run(&format!("put p/long 1 --meta {}", "m".repeat(256)), 2).contains("255"));
+    assert!(setup.run(&format!("put p/long 1 --meta {}", "m".repeat(256)), 1).contains("255"));
 }
 
 #[test]
@@ -119,6 +119,6 @@ fn exports_and_backups_carry_metadata() {
     assert!(error.contains("metadata of") && error.contains("nothing was written"), "{error}");
     assert!(held.contents().is_empty());
     held.run(&format!("restore {dir}/backups --prefix p/plain"), 0);
-    assert!(held.run(&format!("import {dir}/export"), 5).contains("upgrade"));
+    assert!(held.run(&format!("import {dir}/export"), 5).contains("until all nodes run a release"));
     held.run("get p/text", 3);
 }
