@@ -10,7 +10,7 @@ use crate::outgoing::{Outgoing, reread_budget};
 use crate::reply::{self, Access, not_applied};
 use crate::request::{self, Headers, Precondition, PutQuery, WriteKind};
 use crate::scan::{ScanQuery, Scans};
-use crate::sessions::SessionOperation;
+use crate::sessions::{SessionOperation, check_bindings};
 use crate::settings::ApiSettings;
 use crate::txn::Transactions;
 use crate::wait::{LongPoll, LongPollLimits};
@@ -335,6 +335,9 @@ impl<B: Backend> Api<B> {
         // The credential may have expired or been revoked during the upload.
         let caller = &caller.refreshed();
         let _permit = if wait.is_none() { caller.acquire_permit()? } else { None };
+        if let Some(id) = extras.as_ref().and_then(|extras| extras.options.session()) {
+            check_bindings(&self.backend, caller, id, deadline).await?;
+        }
         let idempotency = headers.idempotency_key.clone();
         let idempotency =
             idempotency.map(|id| request::idempotency(id, WriteKind::Put, &key, &condition, ttl_ms, &value));

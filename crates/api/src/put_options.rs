@@ -4,6 +4,7 @@ use crate::duration;
 use crate::request::{malformed, session_id, truncate};
 use bytes::Bytes;
 use scatter_protocol::attributes::{Lifetime, MAX_META_BYTES, OnEnd};
+use scatter_protocol::session::SessionId;
 use scatter_protocol::txn::Action;
 use scatter_protocol::types::Version;
 use scatter_service::{Kind, Problem};
@@ -33,6 +34,10 @@ impl PutOptions {
             }
         };
         Ok(Self { meta: meta.map(checked_meta).transpose()?.or(on_end.map(|_| Bytes::new())), lifetime })
+    }
+
+    pub(crate) const fn session(&self) -> Option<SessionId> {
+        if let Lifetime::Bound { session, .. } = self.lifetime { Some(session) } else { None }
     }
 
     /// Returns the operation that writes `value`.

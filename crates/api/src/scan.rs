@@ -79,9 +79,18 @@ impl<B: Backend> Scans<B> {
         caller.throttle().await;
         let (memory, deadline) = (Arc::new(self.replies.lease(caller)), request.deadline);
         let read = || async {
-            let (slot, read) = (self.slots.lease(caller), |request| self.backend.snapshot(request));
-            let snapshot = read_in_slot(request.clone(), deadline, caller, &slot, read).await?;
-            Ok((encode(&snapshot), snapshot.index))
+            loop {
+                let (slot, read) = (self.slots.lease(caller), |request| self.backend.snapshot(request));
+                let snapshot = read_in_slot(request.clone(), deadline, caller, &slot, read).await?;
+                // One change can wake many long polls. Only those that get the memory spend time on the encoding.
+                let estimate = snapshot.rows.bytes() + snapshot.rows.len() * ROW_OVERHEAD_BYTES;
+                if estimate <= SMALL_REPLY_BYTES || memory.try_reserve(estimate) {
+                    return Ok((encode(&snapshot), snapshot.index));
+                }
+                drop((snapshot, slot));
+                memory.release();
+                memory.reserve(estimate, deadline.into()).await?;
+            }
         };
         let (bytes, index) = read_within_budget(&memory, &self.rereads, caller, deadline, read).await?;
         Ok((bytes, index, memory))

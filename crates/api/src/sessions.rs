@@ -12,7 +12,7 @@ use http::{Method, Response};
 use scatter_auth::{Caller, Permission};
 use scatter_protocol::ring::Position;
 use scatter_protocol::scan::Scan;
-use scatter_protocol::session::{MAX_TTL, MIN_TTL, SessionInfo, SessionPage};
+use scatter_protocol::session::{MAX_TTL, MIN_TTL, SessionId, SessionInfo, SessionPage};
 use scatter_service::Problem;
 use scatter_service::http::{Body, SESSIONS_PATH};
 use serde_json::{Value, json};
@@ -73,9 +73,12 @@ impl<'a> SessionOperation<'a> {
         let _permit = if matches!(self, Self::Create) { caller.acquire_permit()? } else { None };
         // A repeated creation is harmless too, because an unused session expires.
         let access = if head.method.is_safe() { Access::Read } else { Access::Write { is_idempotent: true } };
+        if let SessionAction::End(id) = action {
+            check_bindings(backend, caller, id, deadline).await?;
+        }
         let reply = backend.session(caller.authorize(SessionRequest { action, owner, deadline })?).await;
         let document = match reply.map_err(|failure| reply::failure(failure, access))? {
-            SessionReply::Ended => return Ok(reply::no_content()),
+            SessionReply::Ended | SessionReply::Passed => return Ok(reply::no_content()),
             SessionReply::Alive { id, ttl } => {
                 let document = json!({ "id": id.to_string(), "ttl_ms": ttl.as_millis() as u64 });
                 if matches!(self, Self::Create) {
@@ -107,6 +110,21 @@ impl<'a> SessionOperation<'a> {
             Self::End(text) => SessionAction::End(id(text)?),
         })
     }
+}
+
+/// Checks that an anonymous client may write all keys of a session, before it ends the session or binds a key. Such a
+/// client shares the empty owner with native clients, and reads show the IDs of their sessions.
+pub(crate) async fn check_bindings(
+    backend: &impl Backend,
+    caller: &Caller,
+    id: SessionId,
+    deadline: Instant,
+) -> Result<(), Problem> {
+    let Some(ranges) = caller.anonymous_ranges() else { return Ok(()) };
+    let action = SessionAction::Check(id, ranges.into_iter().map(|(start, end)| (start.into(), end.into())).collect());
+    let request = caller.authorize(SessionRequest { action, owner: caller.session_owner().into(), deadline })?;
+    let checked = Box::pin(backend.session(request)).await;
+    checked.map(drop).map_err(|failure| reply::failure(failure, Access::Write { is_idempotent: true }))
 }
 
 fn parse_ttl(text: &str) -> Result<Duration, Problem> {

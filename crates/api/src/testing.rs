@@ -163,7 +163,7 @@ impl Backend for MemoryBackend {
             state.writes.push(WriteRequest::clone(&request));
         }
         if let Some(extras) = &request.extras
-            && let Some(session) = extras.options.clone().action(Bytes::new()).session()
+            && let Some(session) = extras.options.session()
         {
             state.find_session(session, &extras.owner)?.bindings += 1;
         }

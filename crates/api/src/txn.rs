@@ -9,6 +9,7 @@ use crate::metrics::ApiMetrics;
 use crate::outgoing::reread_budget;
 use crate::reply::{self, Access};
 use crate::request::{self, Headers, malformed};
+use crate::sessions::check_bindings;
 use crate::settings::ApiSettings;
 use bytes::Bytes;
 use http::request::Parts;
@@ -82,6 +83,9 @@ impl<B: Backend> Transactions<B> {
         })?;
         // Each step counts as one request. Admission has already counted the first.
         caller.charge_requests(request.transaction.steps() - 1);
+        if let Some(id) = request.transaction.session() {
+            check_bindings(&self.backend, caller, id, deadline).await?;
+        }
         let shape = ReplyShape::new(&request.transaction, has_else);
         let (json, memory) = if request.transaction.is_read_only() {
             self.read(request, &shape, caller).await?

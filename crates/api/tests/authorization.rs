@@ -252,22 +252,3 @@ async fn revocation_during_upload_prevents_the_write() {
         assert_eq!(store.memory.writes(), []);
     }
 }
-
-#[tokio::test]
-async fn anonymous_client_needs_all_keys_to_use_a_native_session() {
-    for (pattern, is_allowed) in [("a/", false), ("*", true)] {
-        let (store, file) = (Store::new(|_| None).await, tempfile::NamedTempFile::new().unwrap());
-        let auth = auth_of(&format!("[role.a]\nwrite = ['{pattern}']\n[who.anyone]\nroles = ['a']"), &file);
-        let anonymous = auth.connection(None, None).caller(Credentials::None);
-        for (creator, expected) in [(&Auth::default().peer(None, None), is_allowed), (&anonymous, true)] {
-            let created = store.send(creator, "POST", "/v1/sessions", None, "").await.1;
-            let path = created["location"].to_str().unwrap();
-            let bind = path.replace("sessions/", "kv/a/b?session=");
-            for (method, target) in [("PUT", &*bind), ("GET", path), ("PUT", path), ("DELETE", path)] {
-                let status = store.send(&anonymous, method, target, None, "").await.0;
-                assert_eq!((status.is_success(), status == 404), (expected, !expected), "{pattern} {method} {target}");
-            }
-        }
-        assert_eq!(store.send(&anonymous, "GET", "/v1/sessions", None, "").await.0.is_success(), is_allowed);
-    }
-}

@@ -4,6 +4,7 @@ use crate::auth::{Auth, Credential};
 use crate::limits::{Account, BandwidthMeter, RequestPermit};
 use crate::permission::{AdminOperation, Keys, Permission, RequiresPermissions};
 use crate::rejection::{Rejection, RejectionKind};
+use crate::role::Pattern;
 use crate::settings::Mode;
 use crate::user::{ANYONE, User};
 use crate::{time, token};
@@ -143,15 +144,29 @@ impl Caller {
 
     /// Returns the owner of this client's sessions: the [user](Self::user), or no bytes without one. A long name is
     /// replaced by its hash.
-    ///
-    /// Native clients have the empty owner too, and reads show the IDs of their sessions. An anonymous client therefore
-    /// gets the owner [`ANYONE`], unless it may write all keys.
     #[must_use]
     pub fn session_owner(&self) -> Vec<u8> {
-        let anonymous = || if self.may(Permission::WriteRange(Keys::All)) { "" } else { ANYONE };
-        let name = self.user().unwrap_or_else(anonymous).as_bytes();
+        let name = self.user().unwrap_or_default().as_bytes();
         // No name equals a hashed one, because UTF-8 never contains the byte 0xff.
         if name.len() > MAX_OWNER_BYTES { [&[0xff], &token::hash(name)[..]].concat() } else { name.to_vec() }
+    }
+
+    /// Like [`Self::session_owner`], but [`ANYONE`] for a client with [`Self::anonymous_ranges`]. This suits a server
+    /// that binds keys of its own to the client's sessions, which a check of those ranges would reject.
+    #[must_use]
+    pub fn isolated_session_owner(&self) -> Vec<u8> {
+        self.anonymous_ranges().map_or_else(|| self.session_owner(), |_| ANYONE.into())
+    }
+
+    /// Returns the sorted key ranges that an anonymous client may write. Returns `None` for an authenticated user, and
+    /// for a client that may write all keys.
+    #[must_use]
+    pub fn anonymous_ranges(&self) -> Option<Vec<(Vec<u8>, Vec<u8>)>> {
+        (self.user().is_none() && !self.may(Permission::WriteRange(Keys::All))).then(|| {
+            let mut ranges = Vec::from_iter(self.0.user.roles.iter().flat_map(|role| &role.write).map(Pattern::range));
+            ranges.sort_unstable();
+            ranges
+        })
     }
 
     /// Counts further operations of an admitted request against `requests_per_second`. Only later requests can be

@@ -30,15 +30,21 @@ impl Pattern {
         self.prefix().map_or(self.0.as_bytes() == key, |prefix| key.starts_with(prefix))
     }
 
+    /// Returns the inclusive start and the exclusive end of the keys. The pattern must not be `*`.
+    pub(crate) fn range(&self) -> (Vec<u8>, Vec<u8>) {
+        match self.prefix() {
+            // `last + 1` cannot overflow, because UTF-8 never contains the byte 0xff.
+            Some(prefix @ [head @ .., last]) => (prefix.to_vec(), [head, &[last + 1]].concat()),
+            _ => (self.0.clone().into(), [self.0.as_bytes(), &[0]].concat()),
+        }
+    }
+
     fn matches_all(&self, keys: Keys<'_>) -> bool {
         match (self.prefix(), keys) {
             (Some([]), _) => true,
             (_, Keys::All) => false,
             (None, Keys::Between(from, to)) => self.matches(from) && to.strip_suffix(&[0]) == Some(from),
-            // `last + 1` cannot overflow, because UTF-8 never contains the byte 0xff.
-            (Some(prefix @ [head @ .., last]), Keys::Between(from, to)) => {
-                prefix <= from && to <= &[head, &[last + 1]].concat()[..]
-            }
+            (Some(prefix), Keys::Between(from, to)) => prefix <= from && to <= &self.range().1[..],
         }
     }
 }

@@ -205,6 +205,7 @@ impl Shared {
                 | ReplyBody::Watched { .. }
                 | ReplyBody::WatchHistory { .. }
                 | ReplyBody::Sessions { .. }
+                | ReplyBody::SessionChecked { .. }
                 | ReplyBody::Description { .. } => {
                     Err(NodeError::Failed(format!("node {node} sent an unexpected reply")))
                 }
@@ -250,6 +251,7 @@ impl Shared {
             | ReplyBody::Watched { .. }
             | ReplyBody::WatchHistory { .. }
             | ReplyBody::Sessions { .. }
+            | ReplyBody::SessionChecked { .. }
             | ReplyBody::Located { .. } => {
                 Err(failed(format!("node {} sent an unexpected reply", connection.identity().node)))
             }

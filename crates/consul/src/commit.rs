@@ -150,7 +150,7 @@ impl Call<'_> {
             InvalidTransaction::TooLarge(_) => Problem::new(Kind::TooLarge, error.to_string()),
             _ => malformed(error.to_string()),
         })?;
-        let (owner, deadline) = (self.caller.session_owner().into(), self.deadline);
+        let (owner, deadline) = (self.caller.isolated_session_owner().into(), self.deadline);
         self.host.transact(grant.derive(TxnRequest { transaction, owner, idempotency_key: None, deadline })).await
     }
 }

@@ -109,11 +109,11 @@ impl Description {
 
 impl Call<'_> {
     fn owner(&self) -> Vec<u8> {
-        self.caller.session_owner()
+        self.caller.isolated_session_owner()
     }
 
     fn authorize_session(&self, action: SessionAction) -> Result<Authorized<SessionRequest>, Problem> {
-        let owner = self.caller.session_owner().into();
+        let owner = self.caller.isolated_session_owner().into();
         Ok(self.caller.authorize(SessionRequest { action, owner, deadline: self.deadline })?)
     }
 

@@ -47,7 +47,7 @@ impl TracedWaiter {
             ClientBody::Txn { .. } => "txn",
             ClientBody::Cut { .. } | ClientBody::CutPage { .. } => "cut",
             ClientBody::Watch { .. } | ClientBody::Subscribe { .. } | ClientBody::WatchHistory { .. } => "watch",
-            ClientBody::Sessions { .. } => "sessions",
+            ClientBody::Sessions { .. } | ClientBody::CheckSession { .. } => "sessions",
             ClientBody::Traced { .. } => "request",
         };
         Self { trace, what, waiter, arrived: Instant::now(), reached: [None; 3] }
@@ -114,7 +114,10 @@ fn answer(body: &ReplyBody) -> &'static str {
         ReplyBody::Description { .. } | ReplyBody::Located { .. } => "description",
         ReplyBody::Page { .. } | ReplyBody::Sessions { .. } => "page",
         ReplyBody::Watched { .. } | ReplyBody::WatchHistory { .. } => "changes",
-        ReplyBody::Administered { .. } | ReplyBody::Woken { .. } | ReplyBody::Left => "done",
+        ReplyBody::Administered { .. }
+        | ReplyBody::Woken { .. }
+        | ReplyBody::Left
+        | ReplyBody::SessionChecked { .. } => "done",
         ReplyBody::Timed { .. } => "times",
     }
 }

@@ -28,7 +28,7 @@
 //! | 5, since bf853e8 | `ClientBody::Txn` and `ReplyBody::Txn`, for transactions |
 //! | 6, since edf31ea | `ClientBody::Cut` and `CutPage`, `ReplyBody::Cut` and `NoView`, for cuts |
 //! | 7 | `ClientBody::Watch`, `Subscribe` and `Sessions`, their replies, and transaction commands that use sessions |
-//! | 8 | `WatchHistory`; cut commands for replica checks; a `CutPage` for any view; extended puts and attributes |
+//! | 8 | `WatchHistory`; `CheckSession`; replica checks; a `CutPage` for any view; extended puts and attributes |
 //!
 //! * [`frame`]: length-prefixed frames and their buffers.
 //! * [`hello`] and [`handshake`]: identification and version negotiation.

@@ -239,6 +239,11 @@ pub enum ReplyBody {
         /// The sessions, and the start of the next page.
         page: SessionPage,
     },
+    /// The reply to [`crate::request::ClientBody::CheckSession`].
+    SessionChecked {
+        /// False if the session exists and has a binding outside the ranges.
+        is_writable: bool,
+    },
     /// The reply to [`crate::request::ClientBody::WatchHistory`].
     WatchHistory {
         /// The changes and subscriptions.
@@ -263,6 +268,7 @@ codec_enum!(ReplyBody {
     14 => Watched { reply },
     15 => Sessions { page },
     16 => WatchHistory { page },
+    17 => SessionChecked { is_writable },
 });
 
 /// The text prefix that marks a [`Refusal::Malformed`] as an authorization failure: the client's certificate does not
@@ -303,7 +309,8 @@ impl ReplyBody {
             | Self::Cut { .. }
             | Self::NoView { .. }
             | Self::WatchHistory { .. }
-            | Self::Sessions { .. } => {}
+            | Self::Sessions { .. }
+            | Self::SessionChecked { .. } => {}
         }
     }
 }

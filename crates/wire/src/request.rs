@@ -9,7 +9,7 @@ use scatter_protocol::ops::RecoveryOrder;
 use scatter_protocol::ops::Side;
 use scatter_protocol::ring::{Key, MAX_POSITION_BYTES, Position};
 use scatter_protocol::scan::{PageLimits, Scan};
-use scatter_protocol::session::ListSessions;
+use scatter_protocol::session::{ListSessions, SessionId};
 use scatter_protocol::txn::{TxnCommand, TxnRequest};
 use scatter_protocol::types::{ConfigurationVersion, FeatureLevel, GroupId, NodeId, RangeVersion, RequestId};
 use scatter_protocol::wait::Ask;
@@ -134,6 +134,13 @@ pub enum ClientBody {
         /// The group, and the changes that the sender lacks.
         request: Box<HistoryRequest>,
     },
+    /// Asks a session's leader if all bindings of the session lie in the ranges that a gateway's client may write.
+    CheckSession {
+        /// The session.
+        id: SessionId,
+        /// The inclusive start and exclusive end of each range of keys, sorted by start.
+        writable: Vec<(Bytes, Bytes)>,
+    },
 }
 
 codec_enum!(ClientBody {
@@ -155,6 +162,7 @@ codec_enum!(ClientBody {
     16 => Subscribe { subscription },
     17 => Sessions { list },
     18 => WatchHistory { request },
+    19 => CheckSession { id, writable },
 });
 
 impl ClientBody {
@@ -184,6 +192,7 @@ impl ClientBody {
             | Self::Watch { .. }
             | Self::Subscribe { .. }
             | Self::WatchHistory { .. }
+            | Self::CheckSession { .. }
             | Self::Sessions { .. } => None,
         }
     }
@@ -209,7 +218,7 @@ impl ClientBody {
             Self::Cut { .. } | Self::CutPage { .. } => 6,
             Self::Watch { poll } if poll.level() > FeatureLevel::SESSIONS => 8,
             Self::Watch { .. } | Self::Subscribe { .. } | Self::Sessions { .. } => 7,
-            Self::WatchHistory { .. } => 8,
+            Self::WatchHistory { .. } | Self::CheckSession { .. } => 8,
         }
     }
 }

@@ -104,6 +104,7 @@ fn text(body: &ClientBody) -> String {
         | ClientBody::Subscribe { .. }
         | ClientBody::WatchHistory { .. }
         | ClientBody::Sessions { .. }
+        | ClientBody::CheckSession { .. }
         | ClientBody::Traced { .. } => panic!("not a write"),
     }
 }

@@ -686,3 +686,12 @@ fn only_version_8_gets_attributes() {
         assert_eq!(reply.to_bytes(), plain.to_bytes());
     }
 }
+
+#[test]
+fn session_check_has_fixed_tags() {
+    let id = scatter_protocol::session::SessionId { nonce: 1, created: Version(2) };
+    let request = ClientBody::CheckSession { id, writable: vec![("a/".into(), "a0".into())] };
+    assert_eq!((request.to_bytes()[0], request.since()), (19, 8));
+    (0..request.to_bytes().len()).try_for_each(|cut| check(&request, cut)).expect("a round trip");
+    assert_eq!(ReplyBody::SessionChecked { is_writable: true }.to_bytes()[..], [17, 1]);
+}

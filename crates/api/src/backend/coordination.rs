@@ -46,6 +46,8 @@ pub enum SessionAction {
     End(SessionId),
     /// Describes a session.
     Inspect(SessionId),
+    /// Reports a session as absent if it has a binding outside these sorted key ranges. An ended session passes.
+    Check(SessionId, Vec<(Bytes, Bytes)>),
     /// Reads one page of sessions.
     List {
         /// The start of the page, or `None` for the first page.
@@ -67,6 +69,8 @@ pub enum SessionReply {
     },
     /// The session has ended.
     Ended,
+    /// The session has passed a check.
+    Passed,
     /// The description of a session.
     Found(SessionInfo),
     /// One page of sessions.

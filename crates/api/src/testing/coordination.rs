@@ -61,6 +61,13 @@ impl State {
                 SessionReply::Ended
             }
             SessionAction::Inspect(id) => SessionReply::Found(self.find_session(id, &owner)?.clone()),
+            SessionAction::Check(id, writable) => {
+                let mut bound = self.keys.iter().filter(|(_, it)| it.attributes.session() == Some(id));
+                if !bound.all(|(key, _)| writable.iter().any(|(start, end)| (start..end).contains(&key.bytes()))) {
+                    return Err(Failure::rejected(Reason::SessionNotFound, "the session has other keys"));
+                }
+                SessionReply::Passed
+            }
             SessionAction::List { from, limit } => {
                 let all = self.sessions.range(from.unwrap_or_else(Position::first)..);
                 let mut own = all.filter(|(_, session)| session.owner == owner);

@@ -38,7 +38,7 @@ async fn divided_event_keeps_each_changes_attributes() {
     server.memory.publish(Err(Failure::rejected(Reason::TooLarge, "the end")));
     let text = server.send(Ada, "GET /v1/watch?prefix=a/").await.into_body().collect().await.unwrap().to_bytes();
     let events = str::from_utf8(&text).unwrap().lines().filter_map(|line| line.strip_prefix("data: "));
-    let rows = events.map(|data| serde_json::from_str::<Value>(data).unwrap()["changes"][0].take());
+    let rows = events.map(|data| serde_json::from_str::<Value>(data).unwrap()["changes"][0].clone());
     assert_eq!(rows.filter(|row| row.is_object() && row["key"] == row["meta"]).count(), 3);
 }
 

@@ -61,13 +61,16 @@ async fn long_polls_share_the_limits_of_keys_and_watches() {
     assert_eq!(server.send(Ada, "GET /v1/watch?prefix=b/").await.status(), 200);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn large_snapshot_holds_reply_memory_until_it_is_sent() {
-    let server = Server::new(ApiSettings::default());
+    let server = Server::new(ApiSettings { maximum_buffered_bytes: 150_000, ..ApiSettings::default() });
     server.respond(Ada, "PUT /v1/kv/a/1", &[], &"x".repeat(100_000)).await;
     let unsent = server.send(Ada, "GET /v1/kv?prefix=a/&snapshot").await;
     assert!(server.metric("scatter_reply_body_bytes") > 100_000);
+    let mut queued = server.send(Ada, "GET /v1/kv?prefix=a/&snapshot").boxed_local();
+    assert!((&mut queued).now_or_never().is_none());
     drop(unsent);
+    assert_eq!(queued.await.status(), 200);
     assert_eq!(server.metric("scatter_reply_body_bytes"), 0);
 }
 
@@ -85,7 +88,7 @@ async fn bad_input_is_named() {
         ("a/&wait=1s", &[("if-match", "*")], 400, "one entity tag"),
         ("a/&wait=1s", &[("if-none-match", "\"1\", \"2\"")], 400, "one entity tag"),
         ("b/&snapshot", &[], 403, "may not list"),
-        ("a&wait=1s", &known, 403, "may not list"),
+        ("a&wait=1s", &known, 403, "may not scan all keys"),
     ] {
         assert_problem(server.respond(Reader, &format!("GET /v1/kv?prefix={query}"), headers, "").await, status, part)
             .await;

@@ -139,6 +139,7 @@ impl<W: Work> RetryLoop<'_, W> {
             | ReplyBody::Left
             | ReplyBody::NoView { .. }
             | ReplyBody::Sessions { .. }
+            | ReplyBody::SessionChecked { .. }
             | ReplyBody::WatchHistory { .. }
             | ReplyBody::Description { .. }
             | ReplyBody::Administered { .. }

@@ -60,7 +60,7 @@ impl Client {
 }
 
 impl Session {
-    /// Returns the session's ID, for example for [`Op::put_bound`](crate::txn::Op::put_bound). Reads of its keys show it.
+    /// Returns the session's ID, for example for [`Op::put_bound`](crate::txn::Op::put_bound). It is not a secret.
     #[must_use]
     pub const fn id(&self) -> SessionId {
         self.lease.id

@@ -29,6 +29,7 @@
 //! ```
 
 mod bound_put;
+mod check;
 mod clock;
 mod election;
 mod error;

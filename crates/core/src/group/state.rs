@@ -194,7 +194,7 @@ impl GroupState {
 
     /// Returns the end of the served span that starts at `from`, which is `Some(None)` at the end of the ring. Returns
     /// `None` if the group does not serve `from`.
-    pub(crate) fn served_until(&self, from: &Position) -> Option<Option<Position>> {
+    pub fn served_until(&self, from: &Position) -> Option<Option<Position>> {
         let sealed = self.sealed().or_bug(Bug::SealedRangeWatched, || None);
         let end = (!self.range.is_whole()).then_some(&self.range.end);
         let end = end.into_iter().chain(sealed.map(|sealed| &sealed.start)).filter(|end| *end > from).min();

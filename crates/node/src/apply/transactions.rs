@@ -2,15 +2,14 @@
 
 use super::{Worker, refused};
 use crate::events::{Event, Waiter};
-use crate::service::session_guard::hide_forbidden;
+use crate::service::session_guard::SessionCheck;
 use crate::serving::ReplicaView;
 use crate::transport::Responder;
 use bytes::Bytes;
-use scatter_auth::Caller;
 use scatter_core::group::read_gate::ReadGate;
 use scatter_core::ring::Key;
 use scatter_core::serving::{Wake, list_sessions};
-use scatter_core::session::{ListSessions, SessionCommand, SessionPage};
+use scatter_core::session::{ListSessions, SessionPage};
 use scatter_core::txn::{TxnCommand, TxnOutcome};
 use scatter_core::types::GroupId;
 use scatter_wire::Refusal;
@@ -31,8 +30,8 @@ pub enum TxnJob {
     Fenced(usize),
     /// Reads a page of sessions at a confirmed leader. The result is `None` if the replica does not serve the page.
     ListSessions(Arc<ReplicaView>, ListSessions, oneshot::Sender<Option<SessionPage>>),
-    /// Hides the sessions that a client may not use from its command. Drops the sender if the replica is gone.
-    GuardSessions(Arc<ReplicaView>, SessionCommand, Caller, oneshot::Sender<SessionCommand>),
+    /// Checks the bindings of a session. The result is `None` if the replica does not serve the session.
+    CheckSession(Arc<ReplicaView>, SessionCheck, oneshot::Sender<Option<bool>>),
 }
 
 /// A request in the lock queues.
@@ -70,12 +69,10 @@ impl Worker {
                     list_sessions(&list, machine, Duration::from_micros(elapsed))
                 })));
             }
-            TxnJob::GuardSessions(replica, command, caller, reply) => {
-                if let Some(machine) = self.applier.machine(replica.group)
-                    && self.is_same_replica(replica.group, &replica.gate)
-                {
-                    drop(reply.send(hide_forbidden(command, machine.transactions().sessions(), &caller)));
-                }
+            TxnJob::CheckSession(replica, check, reply) => {
+                let machine =
+                    self.applier.machine(replica.group).filter(|_| self.is_same_replica(replica.group, &replica.gate));
+                _ = reply.send(machine.and_then(|machine| check.passes(machine)));
             }
             TxnJob::Fenced(count) => self.services.resolver.set_fenced(count, now),
             TxnJob::Delivered(results) => {

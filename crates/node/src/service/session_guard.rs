@@ -1,56 +1,88 @@
-//! Keeps a client from using a session whose keys it may not write. Reads show the IDs of sessions, and a node cannot
-//! verify the owner that a request names.
+//! Keeps a client from ending a session, or binding keys to it, unless the client may write all its keys. Reads show
+//! the IDs of sessions, and a node cannot verify the owner that a request names.
+//!
+//! Keep-alives are not checked, so that neither load nor a change of permissions costs a holder its session.
 
 use super::NodeService;
 use crate::apply::TxnJob;
 use crate::events::{Event, Waiter};
+use crate::serving::ReplicaView;
+use bytes::Bytes;
 use scatter_auth::{Caller, Permission};
-use scatter_core::codec::Encode as _;
-use scatter_core::group::session::SessionTable;
-use scatter_core::ring::{Key, Position};
-use scatter_core::session::SessionCommand;
-use scatter_core::txn::TxnCommand;
-use scatter_core::types::Version;
+use scatter_core::group::StateMachine;
+use scatter_core::session::{SessionId, SessionOutcome};
+use scatter_core::store::Store;
+use scatter_core::txn::TxnOutcome;
 use scatter_wire::{Refusal, ReplyBody};
-use std::collections::HashMap;
+use std::sync::Arc;
 use tokio::sync::oneshot;
 
-/// The maximum number of checks in front of the apply thread's writes. A check can examine all bindings of its group.
+/// The maximum number of checks that queue in front of the apply thread's writes.
 pub(super) const MAX_CHECKS: usize = 8;
 
-impl NodeService {
-    /// Proposes the command of a client that may write only some keys. Only a confirmed leader knows all bindings.
-    pub(super) async fn guard_sessions(self, at: Position, command: SessionCommand, caller: Caller, waiter: Waiter) {
-        let guarded = async {
-            let replica = self.confirmed_leader(&at).await?;
-            let _permit = self.session_checks.acquire().await;
-            let (sender, guarded) = oneshot::channel();
-            self.inbox.push(Event::Txn(Box::new(TxnJob::GuardSessions(replica, command, caller, sender))));
-            guarded.await.map_err(|_| ReplyBody::refused(Refusal::Sealed))
-        };
-        match guarded.await {
-            Ok(command) => self.txn_command(TxnCommand::Session { command }.to_bytes(), waiter),
-            Err(refused) => waiter.answer(refused),
-        }
+/// A session, and the limits on the keys that its user may write.
+#[derive(Debug)]
+pub struct SessionCheck {
+    id: SessionId,
+    caller: Option<Caller>,
+    /// Ranges of keys, sorted by start.
+    writable: Option<Vec<(Bytes, Bytes)>>,
+}
+
+impl SessionCheck {
+    /// Returns true if all bindings are within the limits, or `None` if the replica does not serve the session.
+    pub(crate) fn passes(self, machine: &StateMachine<impl Store>) -> Option<bool> {
+        machine.state().served_until(&self.id.key().position())?;
+        let Some(session) = machine.transactions().sessions().get(self.id) else { return Some(true) };
+        let mut ranges = self.writable.map(|ranges| ranges.into_iter().peekable());
+        Some(session.bindings.keys().map(|key| key.bytes()).all(|key| {
+            let is_in_range = ranges.as_mut().is_none_or(|ranges| {
+                while ranges.next_if(|(_, end)| end <= key).is_some() {}
+                ranges.peek().is_some_and(|(start, _)| start <= key)
+            });
+            is_in_range && self.caller.as_ref().is_none_or(|caller| caller.may(Permission::Write(key)))
+        }))
     }
 }
 
-/// Replaces each session that `caller` may not use by an absent one at the same position. The other sessions of a
-/// batch are still renewed.
-pub(crate) fn hide_forbidden(mut command: SessionCommand, table: &SessionTable, caller: &Caller) -> SessionCommand {
-    let named = match &mut command {
-        SessionCommand::KeepAlive { sessions } => &mut sessions[..],
-        SessionCommand::End { session }
-        | SessionCommand::Inspect { session }
-        | SessionCommand::Bind { session, .. } => std::slice::from_mut(session),
-        SessionCommand::Create { .. } | SessionCommand::Revoke { .. } | SessionCommand::Unbind { .. } => &mut [],
-    };
-    let (mut forbidden, is_writable) = (HashMap::new(), |key: &Key| caller.may(Permission::Write(key.bytes())));
-    for id in named.iter_mut().map(|session| &mut session.id) {
-        let check = || table.get(*id).is_some_and(|session| !session.bindings.keys().all(is_writable));
-        if *forbidden.entry(*id).or_insert_with(check) {
-            id.created = Version(0);
-        }
+impl NodeService {
+    /// Proposes the command of a client that may write only some keys, or answers that the session is absent.
+    pub(super) fn guard_session(&self, id: SessionId, caller: Caller, command: Bytes, waiter: Waiter) {
+        let (service, check) = (self.clone(), SessionCheck { id, caller: Some(caller), writable: None });
+        tokio::spawn(async move {
+            let absent = TxnOutcome::Session { outcome: SessionOutcome::NotFound };
+            match service.run_session_check(check, &waiter).await {
+                Ok((_, true)) => service.txn_command(command, waiter),
+                Ok((replica, false)) => waiter.answer(service.txn_reply(&replica, absent)),
+                Err(refused) => waiter.answer(refused),
+            }
+        });
     }
-    command
+
+    /// Answers a gateway's check. The gateway's own limits apply too, so that it learns nothing about other keys.
+    pub(super) fn check_session(&self, id: SessionId, writable: Vec<(Bytes, Bytes)>, mut waiter: Waiter) {
+        let caller = waiter.responder().and_then(|responder| responder.restricted.take());
+        let (service, check) = (self.clone(), SessionCheck { id, caller, writable: Some(writable) });
+        tokio::spawn(async move {
+            match service.run_session_check(check, &waiter).await {
+                Ok((_, is_writable)) => waiter.answer(ReplyBody::SessionChecked { is_writable }),
+                Err(refused) => waiter.answer(refused),
+            }
+        });
+    }
+
+    async fn run_session_check(
+        &self,
+        check: SessionCheck,
+        waiter: &Waiter,
+    ) -> Result<(Arc<ReplicaView>, bool), ReplyBody> {
+        let replica = self.confirmed_leader(&check.id.key().position()).await?;
+        let _permit = self.session_checks.acquire().await;
+        if waiter.is_expired() {
+            return Err(self.serving.drop_expired());
+        }
+        let (sender, passes) = oneshot::channel();
+        self.inbox.push(Event::Txn(Box::new(TxnJob::CheckSession(replica.clone(), check, sender))));
+        Ok((replica, passes.await.ok().flatten().ok_or(ReplyBody::refused(Refusal::Sealed))?))
+    }
 }

@@ -10,6 +10,7 @@ use scatter_core::codec::Decode as _;
 use scatter_core::group::txn::PinnedPart;
 use scatter_core::ring::Position;
 use scatter_core::serving::{ReadBasis, ReplicaRead};
+use scatter_core::session::SessionCommand;
 use scatter_core::txn::{MAX_LOCK_WAIT, ReadPart, ReadPurpose, TxnCommand, TxnOutcome, TxnRequest};
 use scatter_core::types::FeatureLevel;
 use scatter_wire::{Refusal, ReplyBody};
@@ -51,10 +52,10 @@ impl NodeService {
         };
         let Some(replica) = self.serving.find(key) else { return waiter.answer(self.not_owner(Some(key))) };
         if let TxnCommand::Session { command } = &command
+            && let SessionCommand::End { session } | SessionCommand::Bind { session, .. } = command
             && let Some(caller) = waiter.responder().and_then(|responder| responder.restricted.take())
         {
-            tokio::spawn(self.clone().guard_sessions(key.position(), command.clone(), caller, waiter));
-            return;
+            return self.guard_session(session.id, caller, bytes, waiter);
         }
         let level = command.level();
         if replica.level < level {
@@ -152,7 +153,7 @@ impl NodeService {
         }
     }
 
-    fn txn_reply(&self, replica: &ReplicaView, outcome: TxnOutcome) -> ReplyBody {
+    pub(super) fn txn_reply(&self, replica: &ReplicaView, outcome: TxnOutcome) -> ReplyBody {
         self.serving.counts.transactions.on_outcome(&outcome);
         ReplyBody::Txn { outcome, group: replica.group, epoch: replica.epoch(), stamp: replica.revision() }
     }

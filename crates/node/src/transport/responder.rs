@@ -57,7 +57,7 @@ pub struct Responder {
     /// unit of the connection's quota for scans or long polls.
     reserved: Option<OwnedSemaphorePermit>,
     poll: Option<Box<AdmittedPoll>>,
-    /// The sender of a request of the transaction protocol, unless it may write all keys.
+    /// The sender of a request that can name a session, unless it may write all keys.
     pub(crate) restricted: Option<Caller>,
 }
 
@@ -260,6 +260,7 @@ impl Client {
             | ReplyBody::Watched { .. }
             | ReplyBody::WatchHistory { .. }
             | ReplyBody::Sessions { .. }
+            | ReplyBody::SessionChecked { .. }
             | ReplyBody::Description { .. }
             | ReplyBody::Located { .. } => {
                 self.metrics.client_values_withheld.add(1);
@@ -370,7 +371,9 @@ impl Client {
             | ClientBody::MemberScan { .. }
             | ClientBody::CutPage { .. }
             | ClientBody::Sessions { .. } => responder.reserved = Some(self.pages.clone().try_acquire_owned()?),
-            ClientBody::Txn { .. } if !caller.may(Permission::WriteRange(Keys::All)) => {
+            ClientBody::Txn { .. } | ClientBody::CheckSession { .. }
+                if !caller.may(Permission::WriteRange(Keys::All)) =>
+            {
                 responder.restricted = Some(caller.clone());
             }
             ClientBody::Wait { .. } => responder.reserved = Some(self.waits.clone().try_acquire_owned()?),
@@ -407,6 +410,7 @@ fn weight(request: &ClientRequest) -> usize {
             }
             ClientBody::Locate { position } => position.position().0.len(),
             ClientBody::Cut { command } => command.to_bytes().len(),
+            ClientBody::CheckSession { writable, .. } => size_of_val(&writable[..]) + writable.to_bytes().len(),
             ClientBody::WatchHistory { request } => request.to_bytes().len(),
             ClientBody::Wait { .. } | ClientBody::Watch { .. } => return 0,
             ClientBody::Describe

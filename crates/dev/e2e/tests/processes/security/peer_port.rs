@@ -346,7 +346,7 @@ fn certificate_grants_permissions_until_revoked() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn certificate_uses_only_sessions_whose_keys_it_may_write() -> Result<(), Box<dyn std::error::Error>> {
+async fn certificate_ends_and_binds_only_sessions_whose_keys_it_may_write() -> Result<(), Box<dyn std::error::Error>> {
     let (mut cluster, security) = Cluster::prepare_secure(1);
     add_edge(&security, "edge");
     cluster.start_all();
@@ -359,10 +359,38 @@ async fn certificate_uses_only_sessions_whose_keys_it_may_write() -> Result<(), 
     other.put(&open, "").await?;
     other.put(&Key::new("private/1")?, "").await?;
     let id = edge.get_with_attributes(&open, Default::default()).await?.1.session().ok_or("no holder")?;
-    let renewed = tokio::join!(sessions.keep_alive(id, None), sessions.keep_alive(own.id(), None));
-    assert_eq!(renewed, (Err(SessionError::NotFound), Ok(ttl)));
+    assert_eq!(sessions.keep_alive(id, None).await, Ok(ttl));
     assert_eq!(edge.commit(Txn::new().then([Op::put_bound(&open, "", id)])).await, Err(TxnError::SessionNotFound));
     assert_eq!(sessions.end(id, None).await, Err(SessionError::NotFound));
     assert!(sessions.end(own.id(), None).await? && gateway.sessions("").end(id, None).await?);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn anonymous_client_ends_and_binds_only_sessions_whose_keys_it_may_write()
+-> Result<(), Box<dyn std::error::Error>> {
+    let (mut cluster, security) = Cluster::prepare_secure(1);
+    let entry = "[role.open]\nwrite = ['one', 'a/b/', 'a/']\n[who.anyone]\nroles = ['open']\n";
+    security.write("auth.toml", &(security.read("auth.toml") + entry));
+    cluster.start_all();
+    let (servers, seeds) = ([cluster.nodes[0].http, cluster.start_gateway()], vec![cluster.nodes[0].peer.to_string()]);
+    let config = ClientConfig { seeds, timeout: wait::TIMEOUT, ..ClientConfig::default() };
+    let native = Client::start_with_tls(config, tls(&security, "gateway"))?;
+    let anonymous = Credentials { header: None, ..security.operator() };
+    let cases = [("one", true), ("a/c", true), ("a", false), ("a0", false), ("one/", false)];
+    for ((key, is_writable), server) in cases.into_iter().zip(servers.into_iter().cycle()) {
+        let session = native.session(Duration::from_secs(600)).await?;
+        session.put(&Key::new("a/b/1")?, "").await?;
+        session.put(&Key::new(key)?, "").await?;
+        let id = session.id();
+        let (path, bind) = (format!("/v1/sessions/{id}"), format!("/v1/kv/a/b/1?session={id}"));
+        let txn = format!(r#"{{"then":[{{"op":"put","key":"a/1","value":"","session":"{id}"}}]}}"#);
+        let requests = [("PUT", &*bind, ""), ("POST", "/v1/txn", &txn), ("PUT", &path, ""), ("DELETE", &path, "")];
+        let statuses = requests.map(|(method, path, body)| {
+            let request = Request::new(method, path).with_body(body.as_bytes()).with_credentials(&anonymous);
+            request.call(server).expect("a reply").status
+        });
+        assert_eq!(statuses, if is_writable { [200, 200, 200, 204] } else { [404, 404, 200, 404] }, "{key}");
+    }
     Ok(())
 }
