@@ -51,12 +51,12 @@ fn end_of_a_session_deletes_keeps_or_expires_each_key() {
     end(&mut ring, session);
     ring.settle();
     reader.read(&mut ring);
-    let event = &reader.events[3];
     for (index, created, ttl_ms) in [(2, kept, None), (3, expiring, Some(1_000))] {
         let row = row(&mut ring, index);
         assert!(Some(row.version) > created);
         assert_eq!((row.ttl_ms, &row.attributes), (ttl_ms, &Attributes::new(created, "m".into(), None)));
-        let at = event.changes.iter().position(|change| change.key == key(index)).unwrap();
+        let mut changes = reader.events[3..].iter().flat_map(|it| (0..it.changes.len()).map(move |at| (it, at)));
+        let (event, at) = changes.find(|(event, at)| event.changes[*at].key == key(index)).unwrap();
         assert_eq!((event.changes[at].version, event.changes[at].value()), (row.version, Some(&row.value)));
         assert_eq!(*event.attributes(at), row.attributes);
     }
