@@ -86,13 +86,14 @@ class Sequence:
     def some_session(self) -> str:
         return self.random.choice(self.live if self.random.random() < 0.9 else self.sessions)
 
-    def operation(self, session: str, more_verbs: list[str]) -> dict[str, Any]:
+    def operation(self, session: str, in_transaction: bool) -> dict[str, Any]:
         name = self.random.choice(KEYS)
-        verbs = ["delete", "delete-cas", *more_verbs]
+        verbs = ["delete", "delete-cas", *(READS if in_transaction else [])]
         verbs += ["set", "set", "set", "cas", "cas"] if name not in LOCKS else []
         verbs += ["lock", "lock", "lock", "unlock", "unlock"] if name not in PLAIN else []
         verb, key = self.random.choice(verbs), self.root + name
-        value = self.random.randbytes(8) if name in MIXED else self.random.choice([b"", b"\xff\0"])
+        # For an identical write in a transaction, Consul 1.7 reports an index that it does not store.
+        value = self.random.randbytes(8) if name in MIXED or in_transaction else self.random.choice([b"", b"\xff\0"])
         operation = {"Verb": verb, "Key": key, "Value": base64.b64encode(value).decode()}
         index = self.random.choice([0, *self.indexes[key][-2:], self.indexes[key][-1]])
         numbers = {"Flags": self.random.choice([0, 0, 2**64 - 1]), "Index": index if verb in INDEXED else 0}
@@ -101,7 +102,7 @@ class Sequence:
     def write(self) -> object:
         if self.random.random() < 0.02:
             return self.call(f"DELETE {self.path(PREFIXES)}?recurse")
-        operation = self.operation(self.some_session(), [])
+        operation = self.operation(self.some_session(), in_transaction=False)
         line = WRITES[operation["Verb"]].format(path=f"kv/{quote(operation['Key'])}", **operation)
         return self.call(line, base64.b64decode(operation["Value"]) if line.startswith("PUT") else b"")
 
@@ -109,7 +110,7 @@ class Sequence:
         session = self.some_session()
         operations, deleted = [], set()
         for _ in range(self.random.randrange(5)):
-            operation = self.operation(session, READS)
+            operation = self.operation(session, in_transaction=True)
             # In Scatter, a key that is deleted and created again would keep its CreateIndex.
             if operation["Key"] not in deleted or operation["Verb"] in READS:
                 operations.append({"KV": operation})

@@ -45,7 +45,7 @@ REFUSALS: list[tuple[str, object, int, int]] = [
     ("PUT session/create", {}, 200, 400),
     ("PUT txn", txn("get-tree"), 200, 400),
     ("PUT txn", txn("delete-tree"), 200, 400),
-    ("PUT kv/a%00", b"", 200, 400),
+    ("PUT kv/a%00", b"", 400, 400),
     ("PUT kv/a%FF", b"", 200, 400),
     ("PUT kv/a?token=x", b"", 200, 400),
     ("GET catalog/services", b"", 200, 501),
