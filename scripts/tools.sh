@@ -225,6 +225,7 @@ find_vault() { conda vault=2.0.1 vault; }
 
 find_traefik() { conda traefik=3.7.1 traefik; }
 
+# Debian's package also starts a server, which the tests do not use.
 find_postgres() { on_path postgres || debian /usr/lib/postgresql/15/bin/postgres postgresql-15; }
 
 kubernetes=1.34.3
