@@ -9,9 +9,10 @@ use crate::txn::phases::TIMEOUT;
 use crate::world::World;
 use scatter_core::entry::DiskSpace;
 use scatter_core::txn::Action;
+use scatter_core::watch::MIN_RETENTION;
 use scatter_protocol::range::Verdict;
 
-/// The number of writes after which a client's needless wake-ups are counted.
+/// The number of repeated long polls after which a client's needless wake-ups are counted.
 const ROUNDS: usize = 4;
 
 impl World {
@@ -30,10 +31,14 @@ impl World {
     /// I108: neither a repeated long poll nor a write outside its range keeps waking a client.
     fn repeat_range_waits(&mut self) -> CheckResult {
         self.txn.ranges.clients.iter_mut().for_each(|client| client.needless_wakeups = 0);
-        for _ in 0..ROUNDS {
-            let key = self.txn.random.pick(&self.txn.keys).clone();
-            self.run_job(Job::unconditional([put(&key)]))?;
-            self.await_range_clients()?;
+        // A short history can evict each write at once, which resets the watches of nearby keys.
+        let has_history = self.plan.coordination.is_some_and(|plan| plan.watch_limits.retention > MIN_RETENTION);
+        for round in 0..ROUNDS {
+            if round == 0 || has_history {
+                let key = self.txn.random.pick(&self.txn.keys).clone();
+                self.run_job(Job::unconditional([put(&key)]))?;
+                self.await_range_clients()?;
+            }
             (0..self.txn.ranges.clients.len()).try_for_each(|client| self.wait_for_range(client))?;
             self.await_range_clients()?;
         }
