@@ -373,7 +373,8 @@ async fn anonymous_client_ends_and_binds_only_sessions_whose_keys_it_may_write()
     let entry = "[role.open]\nwrite = ['one', 'a/b/', 'a/']\n[who.anyone]\nroles = ['open']\n";
     security.write("auth.toml", &(security.read("auth.toml") + entry));
     cluster.start_all();
-    let (servers, seeds) = ([cluster.nodes[0].http, cluster.start_gateway()], vec![cluster.nodes[0].peer.to_string()]);
+    let (servers, seeds) =
+        ([cluster.nodes[0].http, gateway(&mut cluster).http], vec![cluster.nodes[0].peer.to_string()]);
     let config = ClientConfig { seeds, timeout: wait::TIMEOUT, ..ClientConfig::default() };
     let native = Client::start_with_tls(config, tls(&security, "gateway"))?;
     let anonymous = Credentials { header: None, ..security.operator() };
