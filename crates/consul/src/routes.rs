@@ -6,7 +6,7 @@ use crate::sessions::NODE_NAME;
 use crate::settings::ConsulSettings;
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use http::request::Parts;
-use http::{Method, Request, Response};
+use http::{Method, Request, Response, Uri};
 use scatter_api::adapter::{Host, RequestKind, malformed};
 use scatter_auth::{Caller, Permission};
 use scatter_service::http::{Adapter, BindError, Body, Lease, Listener, RequestBody, Responding, bind};
@@ -131,6 +131,10 @@ impl Adapter for Consul {
 
     fn is_keep_alive(&self, method: &Method, path: &str) -> bool {
         method == Method::PUT && path.starts_with("/v1/session/renew/")
+    }
+
+    fn is_long_poll(&self, uri: &Uri) -> bool {
+        matches!(Query(uri.query().unwrap_or_default()).number("index"), Ok(Some(1..)))
     }
 
     fn refusal(&self, problem: Problem) -> Response<Body> {

@@ -107,6 +107,12 @@ impl Description {
     }
 }
 
+/// Parses the ID of `renew` or `info`. Clients expect text that is no UUID to name an unknown session.
+fn id_in_path(text: &str) -> Result<SessionId, Problem> {
+    const NEVER_CREATED: SessionId = SessionId { nonce: 0, created: Version(0) };
+    layout::session_id(text).or_else(|problem| if text.is_empty() { Err(problem) } else { Ok(NEVER_CREATED) })
+}
+
 impl Call<'_> {
     fn owner(&self) -> Vec<u8> {
         self.caller.isolated_session_owner()
@@ -181,7 +187,7 @@ impl Call<'_> {
     /// Renews first, so that an outage of the description's group ends no session. Takes no in-flight permit.
     pub(crate) async fn renew_session(&mut self, id: &str) -> Answer {
         self.kind = RequestKind::KeepAlive;
-        let id = layout::session_id(id)?;
+        let id = id_in_path(id)?;
         let is_alive = self.try_session(SessionAction::KeepAlive(id)).await?;
         match self.description(id).await? {
             Some(description) if is_alive => Ok(reply::json(json!([description.render(id)]).to_string())),
@@ -199,7 +205,7 @@ impl Call<'_> {
     }
 
     pub(crate) async fn describe_session(&mut self, id: &str) -> Answer {
-        let id = layout::session_id(id)?;
+        let id = id_in_path(id)?;
         let scan = Scan::key(&layout::description(id));
         let ready = self.block(Target::Range(&scan), Permission::AnyWrite).await?;
         let request = RangeRequest { scan, keys_only: true, deadline: self.deadline };

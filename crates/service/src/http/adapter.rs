@@ -2,7 +2,7 @@
 
 use super::{Body, RequestBody};
 use crate::Problem;
-use http::{HeaderName, Method, Request, Response};
+use http::{HeaderName, Method, Request, Response, Uri};
 use scatter_auth::Caller;
 use std::pin::Pin;
 
@@ -16,6 +16,9 @@ pub trait Adapter: std::fmt::Debug + Send + Sync + 'static {
 
     /// Returns true if the request counts against the separate rate limit for keep-alives.
     fn is_keep_alive(&self, method: &Method, path: &str) -> bool;
+
+    /// Returns true if a GET is likely to wait long. The server then frees the connection's buffers meanwhile.
+    fn is_long_poll(&self, uri: &Uri) -> bool;
 
     /// Builds the reply to a request that the server rejects.
     fn refusal(&self, problem: Problem) -> Response<Body>;

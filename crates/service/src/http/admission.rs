@@ -35,8 +35,6 @@ pub(super) struct Admitted {
     pub(super) caller: Caller,
     /// The request's in-flight permit, held until the handler returns.
     pub(super) _permit: Option<RequestPermit>,
-    /// The adapter that takes the place of the handler.
-    pub(super) adapter: Option<Arc<dyn Adapter>>,
 }
 
 impl Admission {
@@ -63,11 +61,7 @@ impl Admission {
         if let Some(adapter) = &self.adapter {
             move_token(request.headers_mut(), adapter.token_header());
         }
-        let admitted = self.check(security, hosts, cors, request).map(|(caller, _permit)| Admitted {
-            caller,
-            _permit,
-            adapter: self.adapter.clone(),
-        });
+        let admitted = self.check(security, hosts, cors, request);
         request.headers_mut().remove(AUTHORIZATION);
         admitted.map_err(|problem| {
             if let Some(adapter) = &self.adapter {
@@ -87,7 +81,7 @@ impl Admission {
         hosts: &[String],
         cors: &Cors,
         request: &Request<B>,
-    ) -> Result<(Caller, Option<RequestPermit>), Problem> {
+    ) -> Result<Admitted, Problem> {
         let (auth, path, credentials) = (security.auth(), request.uri().path(), credentials(request.headers()));
         let is_probe = PROBES.contains(&path) && self.adapter.is_none();
         let closing = |problem: Problem| problem.with_header(CONNECTION, HeaderValue::from_static("close"));
@@ -121,7 +115,7 @@ impl Admission {
         }
         head::check(request)?;
         if is_probe {
-            return Ok((self.auth.caller(Credentials::None), None));
+            return Ok(Admitted { caller: self.auth.caller(Credentials::None), _permit: None });
         }
         // The host name check prevents DNS rebinding. With authentication on, two kinds of request skip it. A request
         // with a token skips it, because an attacker has no valid token and fails authentication anyway. A request for
@@ -138,10 +132,10 @@ impl Admission {
         let (method, adapter) = (request.method(), self.adapter.as_deref());
         if adapter.map_or_else(|| is_keep_alive(method, path), |adapter| adapter.is_keep_alive(method, path)) {
             caller.admit_keep_alive()?;
-            return Ok((caller, None));
+            return Ok(Admitted { caller, _permit: None });
         }
-        let permit = caller.admit(adapter.is_some() || is_long_poll || path == WATCH_PATH || is_upload(method))?;
-        Ok((caller, permit))
+        let _permit = caller.admit(adapter.is_some() || is_long_poll || path == WATCH_PATH || is_upload(method))?;
+        Ok(Admitted { caller, _permit })
     }
 }
 

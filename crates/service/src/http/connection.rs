@@ -8,7 +8,7 @@ use super::events::{self, ConnectionLimit};
 use super::socket::TrackedStream;
 use super::state::{ConnectionState, Phase, RequestBody};
 use super::table::ServerState;
-use super::{Adapter, Body, Handler};
+use super::{Adapter, Body, Handler, suspension};
 use crate::trace;
 use bytes::Bytes;
 use http::header::{CONNECTION, EXPECT, HeaderValue};
@@ -16,12 +16,12 @@ use http::{Request, Response, Version};
 use http_body::Body as _;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
-use hyper::service::service_fn;
+use hyper::service::{Service, service_fn};
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use scatter_tls::Port;
 use std::convert::Infallible;
-use std::future::{Future as _, poll_fn};
+use std::future::poll_fn;
 use std::io;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
@@ -32,8 +32,8 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
 /// The reason hyper stopped driving a connection.
-enum DriveOutcome {
-    /// The connection is idle, and its buffers were freed.
+pub(super) enum DriveOutcome {
+    /// The connection is idle or its request is suspended, and its buffers were freed.
     Parked,
     /// The connection has finished or failed.
     Closed,
@@ -78,7 +78,7 @@ pub(super) async fn run<H: Handler>(
         }
         Err(_) => return,
     };
-    let admission = Arc::new(Mutex::new(Admission::new(&shared.security, &stream, adapter)));
+    let admission = Arc::new(Mutex::new(Admission::new(&shared.security, &stream, adapter.clone())));
     let mut io = TrackedStream::new(stream, admission, state, shared);
     let mut parked = None;
     loop {
@@ -87,7 +87,10 @@ pub(super) async fn run<H: Handler>(
             return;
         }
         drop(parked.take());
-        let (outcome, returned) = Box::pin(drive(io, Arc::clone(&handler))).await;
+        let (outcome, returned) = match &adapter {
+            None => Box::pin(drive(io, Arc::clone(&handler))).await,
+            Some(adapter) => suspension::drive(io, Arc::clone(adapter)).await,
+        };
         io = returned;
         io.large_write = None;
         match outcome {
@@ -122,12 +125,10 @@ async fn wait_for_data(io: &mut TrackedStream) -> bool {
     true
 }
 
-async fn drive<H: Handler>(io: TrackedStream, handler: Arc<H>) -> (DriveOutcome, TrackedStream) {
-    let (state, shared) = (Arc::clone(&io.state), Arc::clone(&io.shared));
-    state.park.store(false, Ordering::Relaxed);
+fn drive<H: Handler>(io: TrackedStream, handler: Arc<H>) -> impl Future<Output = (DriveOutcome, TrackedStream)> {
     // Put the shared handles in one `Arc` per connection. Each request then updates a single reference count, without
     // contention from other connections.
-    let context = Arc::new((handler, Arc::clone(&io.admission), Arc::clone(&state), Arc::clone(&shared)));
+    let context = Arc::new((handler, Arc::clone(&io.admission), Arc::clone(&io.state), Arc::clone(&io.shared)));
     let service = service_fn(move |request| {
         let context = Arc::clone(&context);
         async move {
@@ -137,6 +138,20 @@ async fn drive<H: Handler>(io: TrackedStream, handler: Arc<H>) -> (DriveOutcome,
             Ok::<_, Infallible>(current.run(response).await)
         }
     });
+    drive_service(io, service, || false)
+}
+
+/// Runs hyper on a connection. It also stops, as if the connection were idle, when `suspends` returns true.
+pub(super) async fn drive_service<S>(
+    io: TrackedStream,
+    service: S,
+    suspends: impl Fn() -> bool,
+) -> (DriveOutcome, TrackedStream)
+where
+    S: Service<Request<Incoming>, Response = Response<Body>, Error = Infallible> + Unpin,
+{
+    let (state, shared) = (Arc::clone(&io.state), Arc::clone(&io.shared));
+    state.park.store(false, Ordering::Relaxed);
     let mut connection = http1::Builder::new()
         .max_buf_size(shared.settings.maximum_head_bytes)
         .max_header_size(shared.settings.maximum_head_bytes)
@@ -148,6 +163,7 @@ async fn drive<H: Handler>(io: TrackedStream, handler: Arc<H>) -> (DriveOutcome,
             // Ignore connection errors: they affect only this client, which sees them itself.
             Poll::Ready(_) => Poll::Ready(DriveOutcome::Closed),
             Poll::Pending if state.phase().0 == Phase::Events => Poll::Ready(DriveOutcome::Events),
+            Poll::Pending if suspends() => Poll::Ready(DriveOutcome::Parked),
             Poll::Pending if state.park.load(Ordering::Relaxed) => {
                 state.park.store(false, Ordering::Relaxed);
                 if state.is_idle() { Poll::Ready(DriveOutcome::Parked) } else { Poll::Pending }
@@ -164,7 +180,7 @@ async fn drive<H: Handler>(io: TrackedStream, handler: Arc<H>) -> (DriveOutcome,
     (outcome, io)
 }
 
-async fn handle_request<H: Handler>(
+pub(super) async fn handle_request<H: Handler>(
     handler: &H,
     mut request: Request<Incoming>,
     admission: &Mutex<Admission>,
@@ -185,10 +201,7 @@ async fn handle_request<H: Handler>(
                 request.extensions_mut().insert(ConnectionLimit(shared.max_connections));
             }
             let request = request.map(|body| RequestBody { body: Some(body), state: Arc::clone(state) });
-            let response = match &admitted.adapter {
-                None => handler.handle(request, admitted.caller).await,
-                Some(adapter) => adapter.handle(request, admitted.caller).await,
-            };
+            let response = handler.handle(request, admitted.caller).await;
             if state.has_unread_body.load(Ordering::Relaxed) {
                 let rest = state.unread_body.lock().take();
                 if let Some(rest) = rest.filter(|_| may_discard) {

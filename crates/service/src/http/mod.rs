@@ -23,6 +23,7 @@ mod server;
 mod settings;
 mod socket;
 mod state;
+mod suspension;
 mod table;
 mod upload;
 mod value;

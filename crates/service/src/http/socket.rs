@@ -110,7 +110,7 @@ impl TrackedStream {
     ///
     /// This replaces hyper's own disconnect detection, which allocates a new read buffer for each request, and stops
     /// watching once the first byte of a pipelined request arrives.
-    fn has_disconnected(&mut self, cx: &mut Context<'_>) -> bool {
+    pub(super) fn has_disconnected(&mut self, cx: &mut Context<'_>) -> bool {
         // No check is needed while the handler waits for the request body, because hyper then reports a disconnect as
         // an error of that body.
         if self.state.phase().0 != Phase::Busy || self.state.awaits_body.load(Ordering::Relaxed) {
@@ -222,6 +222,7 @@ impl AsyncWrite for TrackedStream {
             self.is_eof = true;
             return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
         }
+        self.state.is_flushed.store(true, Ordering::Relaxed);
         let phase = self.state.phase().0;
         if phase == Phase::EventsHead {
             self.state.enter(Phase::Events, self.shared.tick());

@@ -57,6 +57,8 @@ pub(super) struct ConnectionState {
     /// True if the reply uses neither `Content-Length` nor chunked encoding. The server can then mark the end of the
     /// reply only by closing the connection (HTTP/1.0).
     pub(super) is_unframed: AtomicBool,
+    /// Set whenever hyper has written all its output.
+    pub(super) is_flushed: AtomicBool,
     /// The source of the event stream whose head is being sent.
     pub(super) events: Mutex<Option<Box<dyn EventSource>>>,
 }

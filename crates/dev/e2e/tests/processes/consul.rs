@@ -10,6 +10,7 @@ use scatter_e2e::operator::Operator;
 use scatter_e2e::ports::{self, Port};
 use scatter_e2e::wait;
 use serde_json::{Value, json};
+use std::io::{Read as _, Write as _};
 use std::time::{Duration, Instant};
 
 /// The Consul port of a server.
@@ -191,6 +192,33 @@ fn large_replies_take_turns_in_a_small_budget() {
             scope.spawn(move || assert!(consul.expect(200, request, &txn([op("get", "a")])).body.len() > 800_000));
         }
     });
+}
+
+#[test]
+fn suspended_queries_keep_their_order_and_end_with_their_connection() {
+    let (cluster, consul) = node(&[]);
+    let large = "~".repeat(1 << 20);
+    consul.ok("PUT kv/large", &large);
+    let blocking = format!("ready?raw&index={}", consul.row("ready")["ModifyIndex"]);
+    let abandoned = consul.send(&format!("GET kv/{blocking}"), "");
+    wait_for_waiters(&cluster, 1);
+    drop(abandoned);
+    wait_for_waiters(&cluster, 0);
+
+    let get = |path: &str, mode: &str| format!("GET /v1/kv/{path} HTTP/1.1\r\nHost: a\r\nConnection: {mode}\r\n\r\n");
+    let socket = std::net::TcpStream::connect(consul.0.address).expect("a connection");
+    let send = |text: String| (&socket).write_all(text.as_bytes()).expect("an open connection");
+    send(["large?raw", &blocking, "large?raw"].map(|path| get(path, "keep-alive")).concat());
+    let mut received = String::new();
+    std::thread::scope(|scope| {
+        scope.spawn(|| (&socket).read_to_string(&mut received).expect("replies"));
+        wait_for_waiters(&cluster, 1);
+        send(get(&blocking, "close"));
+        consul.ok("PUT kv/ready", "new");
+    });
+    let replies = Vec::from_iter(received.split("HTTP/1.1 200").filter_map(|reply| reply.split_once("\r\n\r\n")));
+    assert!(replies.iter().map(|(_, body)| *body).eq([&large, "new", &large, "new"]));
+    assert!(replies[3].0.contains("connection: close"));
 }
 
 #[test]

@@ -33,6 +33,8 @@ fn bad_input_is_refused_with_its_reason_and_changes_nothing() {
         ("PUT kv/a?dc=x", "", 500, "consul.datacenter"),
         ("PUT kv/a", &large, 413, "is too large"),
         ("POST kv/a", "", 405, "PUT"),
+        ("PUT session/renew/x", "", 404, "never existed"),
+        ("PUT session/destroy/x", "", 400, "UUID"),
         ("GET session/create", "", 405, "PUT"),
         ("PUT session/create", "", 400, "`TTL`"),
         ("PUT session/create", r#"{"TTL":"25h"}"#, 400, "`TTL`"),
