@@ -3,7 +3,7 @@
 //! Such keys can be in any group. A node that has fenced a peer therefore scans every group that it leads.
 //!
 //! ```text
-//! bound keys --> ask their session's group --> no record: Revoke deletes the keys
+//! bound keys --> ask their session's group --> no record: Revoke deletes or unbinds the keys
 //!                                          --> alive:     Bind restores their bindings
 //! ```
 //!
@@ -56,6 +56,8 @@ pub(crate) struct OrphanScan {
     passes: BTreeMap<PassId, Pass>,
     /// The calls of the current slice.
     in_flight: BTreeMap<u64, (PassId, SessionId, Vec<Key>)>,
+    /// The keys that a `Revoke` of the current slice has left to the next tick.
+    remaining: Vec<(PassId, SessionId, Vec<Key>)>,
     tokens: u64,
     pub(crate) next_tick: Option<Instant>,
     pub(crate) calls: Vec<Call>,
@@ -74,6 +76,14 @@ impl OrphanScan {
     pub(crate) fn tick<S: Store>(&mut self, applier: &Applier<S>, leads: impl Fn(GroupId) -> bool, now: Instant) {
         let Some(next_tick) = self.next_tick.as_mut().filter(|due| **due <= now) else { return };
         *next_tick = now.after(SLICE_INTERVAL);
+        for (pass @ (group, version), id, keys) in std::mem::take(&mut self.remaining) {
+            let state = applier.state(group).filter(|state| state.range_version == version && leads(group));
+            if state.is_some_and(|state| keys.iter().all(|key| state.served_until(&key.position()).is_some())) {
+                self.call(revoke(id, &keys), (pass, id, keys));
+            } else {
+                self.fail(pass);
+            }
+        }
         if !self.in_flight.is_empty() {
             return;
         }
@@ -91,7 +101,7 @@ impl OrphanScan {
             Some((self.passes.entry(id).or_insert(new).due.filter(|due| *due <= now)?, id, machine))
         });
         let Some((_, id, machine)) = due.min_by_key(|(due, ..)| *due) else {
-            *next_tick = now.after(IDLE_INTERVAL);
+            self.next_tick = Some(now.after(IDLE_INTERVAL));
             return;
         };
         let Some(pass) = self.passes.get_mut(&id) else { return };
@@ -111,21 +121,23 @@ impl OrphanScan {
         let Some((pass, id, keys)) = self.in_flight.remove(&token) else { return };
         let outcome = if let Some(TxnOutcome::Session { outcome }) = outcome { Some(outcome) } else { None };
         let next = match outcome {
-            Some(SessionOutcome::NotFound) if !planted::on(Bug::OrphansKept) => {
-                SessionCommand::Revoke { id, through: Version(0), has_ended: true, keys: keys.clone() }
-            }
+            Some(SessionOutcome::NotFound) if !planted::on(Bug::OrphansKept) => revoke(id, &keys),
             Some(SessionOutcome::Alive { .. }) if planted::on(Bug::LostBindingsIgnored) => return,
             Some(SessionOutcome::Alive { info }) => {
                 SessionCommand::bind(SessionRef { id, owner: info.owner.clone() }, keys.clone())
             }
             Some(SessionOutcome::Bound { .. }) => return,
             Some(SessionOutcome::Revoked { released, .. }) if released.len() == keys.len() => return,
-            Some(_) | None => {
-                self.passes.entry(pass).and_modify(|pass| pass.has_failed = true);
-                return;
+            Some(SessionOutcome::Revoked { released, remaining }) if released.len() + remaining.len() == keys.len() => {
+                return self.remaining.push((pass, id, remaining.clone()));
             }
+            Some(_) | None => return self.fail(pass),
         };
         self.call(next, (pass, id, keys));
+    }
+
+    fn fail(&mut self, pass: PassId) {
+        self.passes.entry(pass).and_modify(|pass| pass.has_failed = true);
     }
 
     fn call(&mut self, command: SessionCommand, subject: (PassId, SessionId, Vec<Key>)) {
@@ -133,4 +145,8 @@ impl OrphanScan {
         self.in_flight.insert(FIRST_TOKEN + self.tokens, subject);
         self.calls.push(command.call(Some(FIRST_TOKEN + self.tokens)));
     }
+}
+
+fn revoke(id: SessionId, keys: &[Key]) -> SessionCommand {
+    SessionCommand::Revoke { id, through: Version(0), has_ended: true, keys: keys.to_vec() }
 }

@@ -63,7 +63,8 @@ struct Job {
 #[derive(Default, Debug)]
 pub(crate) struct Reaper {
     jobs: BTreeMap<JobId, Job>,
-    in_flight: BTreeMap<u64, JobId>,
+    /// The job of each call, and the number of keys that it revokes.
+    in_flight: BTreeMap<u64, (JobId, usize)>,
     tokens: u64,
     pub(crate) calls: Vec<Call>,
 }
@@ -102,13 +103,14 @@ impl Reaper {
 
     /// Handles the result of a call. `None` means that the I/O layer gave up.
     pub(crate) fn on_delivery(&mut self, token: u64, outcome: Option<TxnOutcome>, now: Instant) {
-        let Some(job_id @ (id, has_ended)) = self.in_flight.remove(&token) else { return };
+        let Some((job_id @ (id, has_ended), sent)) = self.in_flight.remove(&token) else { return };
         let Some(job) = self.jobs.get_mut(&job_id) else { return };
         job.calls -= 1;
         job.due = now.after(RETRY_DELAY);
         let through = job.through;
         if let Some(TxnOutcome::Session { outcome: SessionOutcome::Revoked { released, remaining } }) = outcome {
-            if !remaining.is_empty() {
+            // A call makes no progress if its entry may rewrite no more keys. The next round repeats it.
+            if !remaining.is_empty() && remaining.len() < sent {
                 self.call(job_id, SessionCommand::Revoke { id, through, has_ended, keys: remaining });
             }
             if !released.is_empty() {
@@ -162,7 +164,8 @@ impl Reaper {
     fn call(&mut self, job_id: JobId, command: SessionCommand) {
         self.jobs.entry(job_id).and_modify(|job| job.calls += 1);
         self.tokens += 1;
-        self.in_flight.insert(FIRST_TOKEN + self.tokens, job_id);
+        let sent = if let SessionCommand::Revoke { keys, .. } = &command { keys.len() } else { 0 };
+        self.in_flight.insert(FIRST_TOKEN + self.tokens, (job_id, sent));
         self.calls.push(command.call(Some(FIRST_TOKEN + self.tokens)));
     }
 }

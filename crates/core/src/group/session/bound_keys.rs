@@ -62,17 +62,28 @@ impl<S: Store> ApplyContext<'_, S> {
         }
         let (mut released, mut remaining, mut bytes) = (Vec::new(), Vec::new(), 0);
         for key in keys {
-            if bytes >= MAX_REVOKE_BYTES || self.rewritten_bytes >= MAX_REWRITTEN_BYTES || !self.locate(&key)? {
+            if bytes >= MAX_REVOKE_BYTES || !self.locate(&key)? {
                 remaining.push(key);
                 continue;
             }
             let current = self.current(&key)?;
             bytes += current.map_or(0, |current| current.bytes);
-            if self.release(id, &key, current, has_ended)? {
+            if has_ended && self.must_defer(id, &key, current)? {
+                remaining.push(key);
+            } else if self.release(id, &key, current, has_ended)? {
                 released.push(key);
             }
         }
         Ok(SessionOutcome::Revoked { released, remaining })
+    }
+
+    /// Returns true if the located key is a kept key of the session, and this entry may rewrite no more.
+    fn must_defer(&mut self, id: SessionId, key: &Key, current: Option<KeyMeta>) -> Result<bool, StoreError> {
+        if self.rewritten_bytes < MAX_REWRITTEN_BYTES || !current.is_some_and(|current| current.is_bound) {
+            return Ok(false);
+        }
+        let extras = self.value_record(key)?.0.extras;
+        Ok(extras.session == Some(id) && extras.on_end != OnEnd::Delete)
     }
 
     /// Deletes or unbinds the located key if its session has ended. Returns true if the key no longer needs a binding.

@@ -80,10 +80,11 @@ impl<S: Store> ApplyContext<'_, S> {
                 return Ok(TxnOutcome::Blocked);
             }
             if overdue == Some(DeleteCause::Session) {
-                if rewritten_bytes >= MAX_REWRITTEN_BYTES {
+                let kept_bytes = self.kept_bytes(steps.key())?;
+                if kept_bytes > 0 && rewritten_bytes >= MAX_REWRITTEN_BYTES {
                     return Ok(TxnOutcome::Full);
                 }
-                rewritten_bytes += self.kept_bytes(steps.key())?;
+                rewritten_bytes += kept_bytes;
             }
             expired.extend(overdue.map(|cause| (steps.key(), cause)));
         }

@@ -108,7 +108,8 @@ fn one_entry_rewrites_a_bounded_size_of_kept_keys() {
     let all = Vec::from_iter(10..19);
     all.iter().for_each(|index| _ = ring.run(each(&[*index], extended(vec![7; 2 << 20], "", lifetime))).unwrap());
     let still_bound = |ring: &Ring| all.iter().filter(|index| attributes(ring, **index).session().is_some()).count();
-    let revokes = all.iter().map(|index| {
+    ring.run(held(&[19, 20], session, OnEnd::Delete)).unwrap();
+    let revokes = all.iter().chain(&[19]).map(|index| {
         let command =
             SessionCommand::Revoke { id: session, through: Version(0), has_ended: true, keys: keys(&[*index]) };
         TxnCommand::Session { command }.to_bytes()
@@ -121,9 +122,27 @@ fn one_entry_rewrites_a_bounded_size_of_kept_keys() {
     assert_eq!(still_bound(&ring), 5);
     assert_eq!(ring.send(&prepare(1, retained(&all))), TxnOutcome::Full);
     assert_eq!(still_bound(&ring), 5);
+    // Neither a `Revoke` nor a `Prepare` defers a key that it deletes.
+    assert_eq!(ring.values(&[19, 20]), ["-", "held"]);
+    assert!(matches!(ring.send(&prepare(2, retained(&[14, 15, 20]))), TxnOutcome::Prepared { .. }));
+    assert_eq!(ring.values(&[20]), ["-"]);
+    ring.send(&release(2, &[14, 15, 20]));
     end(&mut ring, session);
     ring.settle();
     assert_eq!(still_bound(&ring), 0);
+}
+
+#[test]
+fn revoke_without_progress_waits_for_the_next_round() {
+    let (mut ring, session) = upgraded();
+    ring.run(held(&[1], session, OnEnd::Keep)).unwrap();
+    send(&mut ring, SessionCommand::End { session: named(session) });
+    let revoke = ring.resolver.take_calls().remove(0);
+    let outcome = SessionOutcome::Revoked { released: Vec::new(), remaining: keys(&[1]) };
+    ring.resolver.on_delivery(revoke.token.unwrap(), Some(TxnOutcome::Session { outcome }), ring.now);
+    assert!(ring.resolver.take_calls().is_empty());
+    ring.settle();
+    assert_eq!(attributes(&ring, 1).session(), None);
 }
 
 #[test]
