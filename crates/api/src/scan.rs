@@ -79,18 +79,12 @@ impl<B: Backend> Scans<B> {
         caller.throttle().await;
         let (memory, deadline) = (Arc::new(self.replies.lease(caller)), request.deadline);
         let read = || async {
-            loop {
-                let (slot, read) = (self.slots.lease(caller), |request| self.backend.snapshot(request));
-                let snapshot = read_in_slot(request.clone(), deadline, caller, &slot, read).await?;
-                // One change can wake many long polls. Only those that get the memory spend time on the encoding.
-                let estimate = snapshot.rows.bytes() + snapshot.rows.len() * ROW_OVERHEAD_BYTES;
-                if estimate <= SMALL_REPLY_BYTES || memory.try_reserve(estimate) {
-                    return Ok((encode(&snapshot), snapshot.index));
-                }
-                drop((snapshot, slot));
-                memory.release();
-                memory.reserve(estimate, deadline.into()).await?;
-            }
+            let (slot, read) = (self.slots.lease(caller), |request| self.backend.snapshot(request));
+            let snapshot = read_in_slot(request.clone(), deadline, caller, &slot, read).await?;
+            // One change can wake many long polls. Only those that get the memory spend time on the encoding.
+            let estimate = snapshot.rows.bytes() + snapshot.rows.len() * ROW_OVERHEAD_BYTES;
+            let fits = estimate <= SMALL_REPLY_BYTES || memory.try_reserve(estimate);
+            Ok(if fits { Page::Encoded(encode(&snapshot), snapshot.index) } else { Page::Needs(estimate) })
         };
         let (bytes, index) = read_within_budget(&memory, &self.rereads, caller, deadline, read).await?;
         Ok((bytes, index, memory))
@@ -167,7 +161,8 @@ impl<B: Backend> ActiveScan<B> {
         let deadline = Instant::now() + self.timeout;
         let read = || async move {
             let mut reply = self.read(rest, deadline).await?;
-            Ok((self.query.encode(self.format, &std::mem::take(&mut reply.rows), reply.rest.as_ref()), reply))
+            let bytes = self.query.encode(self.format, &std::mem::take(&mut reply.rows), reply.rest.as_ref());
+            Ok(Page::Encoded(bytes, reply))
         };
         let page = read_within_budget(&self.memory, &self.rereads, &self.caller, deadline, read).await;
         page.map_err(|problem| problem.with_cursor(self.query.cursor(rest)))
@@ -214,8 +209,15 @@ pub(crate) fn page_response(body: Body, format: Format, memory: Arc<Lease>) -> R
     response
 }
 
+/// The result of one read of [`read_within_budget`].
+enum Page<T> {
+    Encoded(Vec<u8>, T),
+    /// The page was not encoded, because this many bytes were not available.
+    Needs(usize),
+}
+
 /// Calls `read` for an encoded page, and reserves the page's size in `memory`.
-async fn read_within_budget<T, F: Future<Output = Result<(Vec<u8>, T), Problem>>>(
+async fn read_within_budget<T, F: Future<Output = Result<Page<T>, Problem>>>(
     memory: &Lease,
     rereads: &Budget,
     caller: &Caller,
@@ -224,15 +226,17 @@ async fn read_within_budget<T, F: Future<Output = Result<(Vec<u8>, T), Problem>>
 ) -> Result<(Vec<u8>, T), Problem> {
     let mut reread = None;
     loop {
-        let page = read().await?;
-        let length = page.0.len();
-        if length <= SMALL_REPLY_BYTES || memory.try_reserve(length) {
-            memory.start_transfer();
-            return Ok(page);
-        }
+        let length = match read().await? {
+            Page::Encoded(bytes, rest) if bytes.len() <= SMALL_REPLY_BYTES || memory.try_reserve(bytes.len()) => {
+                memory.start_transfer();
+                return Ok((bytes, rest));
+            }
+            Page::Encoded(bytes, _) => bytes.len(),
+            Page::Needs(length) => length,
+        };
         // The page does not fit in the memory budget for replies. A request must not hold memory while it waits for
-        // that budget, so drop the page and read it again once the memory is reserved.
-        drop((page, reread.take()));
+        // that budget, so the page is dropped, and read again once the memory is reserved.
+        drop(reread.take());
         memory.release();
         memory.reserve(length, deadline.into()).await?;
         reread.insert(rereads.lease(caller)).reserve(length, deadline.into()).await?;

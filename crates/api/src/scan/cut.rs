@@ -1,6 +1,6 @@
 //! The pages of a cut (`GET /v1/cuts/{id}`). They have the formats and limits of a scan's pages.
 
-use super::{Format, Scans, json, page_response, protobuf, read_in_slot, read_within_budget};
+use super::{Format, Page, Scans, json, page_response, protobuf, read_in_slot, read_within_budget};
 use crate::backend::{Backend, CutPageRequest};
 use crate::cuts::query::cursor_text;
 use http::Response;
@@ -29,7 +29,10 @@ impl<B: Backend> Scans<B> {
         caller: &Caller,
     ) -> Result<Response<Body>, Problem> {
         let (format, memory) = (Format::accepted(headers), Arc::new(self.replies.lease(caller)));
-        let read = || self.read_cut_page(&request, format, caller);
+        let read = || async {
+            let (bytes, summary) = self.read_cut_page(&request, format, caller).await?;
+            Ok(Page::Encoded(bytes, summary))
+        };
         let (bytes, summary) = read_within_budget(&memory, &self.rereads, caller, request.deadline, read).await?;
         let mut response = page_response(Body::from(bytes), format, memory);
         response.headers_mut().insert(KEYS, summary.keys.into());
