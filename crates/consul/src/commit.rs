@@ -12,7 +12,7 @@ use scatter_protocol::txn::{
     Action, InvalidTransaction, MAX_TRANSACTION_BYTES, OpErrorKind, OpResult, Test, Transaction, TxnResult,
 };
 use scatter_service::{Kind, Problem, WriteOutcome};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 const FIRST_BACKOFF: Duration = Duration::from_millis(1);
@@ -48,11 +48,14 @@ impl Call<'_> {
             }
         }
         let (before, is_atomic) = self.read_inputs(grant).await?;
-        for op in ops.iter().filter(|op| matches!(op.verb, Verb::Delete | Verb::DeleteCas(_))) {
-            let holder = before[&layout::marker(&op.key)].as_ref().and_then(|marker| marker.session);
-            if let Some(id) = holder.filter(|id| !sessions.contains_key(id)) {
-                sessions.extend(Box::pin(self.terms_of_holder(id)).await?.map(|terms| (id, terms)));
-            }
+        let holders: BTreeSet<_> = ops
+            .iter()
+            .filter(|op| matches!(op.verb, Verb::Delete | Verb::DeleteCas(_)))
+            .filter_map(|op| before[&layout::marker(&op.key)].as_ref()?.session)
+            .filter(|id| !sessions.contains_key(id))
+            .collect();
+        for id in holders {
+            sessions.extend(Box::pin(self.terms_of_holder(id)).await?.map(|terms| (id, terms)));
         }
         let mut plan = plan(ops, &before, &sessions);
         self.reserve_results(&plan)?;
@@ -114,7 +117,13 @@ impl Call<'_> {
         }
         let mut bytes = 0;
         for (key, input) in &mut state {
-            *input = self.read(grant, key).await?.map(|entry| self.trimmed(ops, key, entry));
+            let found = if layout::is_marker(key) {
+                // A point read does not show whether the marker has a TTL.
+                self.transact(grant, Vec::new(), vec![(key.clone(), Action::Get)]).await?.results.pop().and_then(entry)
+            } else {
+                self.read(grant, key).await?
+            };
+            *input = found.map(|entry| self.trimmed(ops, key, entry));
             bytes += input.as_ref().map_or(0, Entry::value_bytes);
             check_read_bytes(bytes)?;
         }

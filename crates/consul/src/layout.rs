@@ -47,6 +47,10 @@ pub(crate) fn marker(key: &Key) -> Key {
     Key::new([key.bytes(), &[0][..]].concat()).expect("a Consul key leaves room for its marker")
 }
 
+pub(crate) fn is_marker(key: &Key) -> bool {
+    key.bytes().ends_with(&[0])
+}
+
 /// Returns the key of a session's description.
 pub(crate) fn description(id: SessionId) -> Key {
     Key::new(format!("{SESSIONS}{id}")).expect("a short key")
