@@ -78,7 +78,7 @@ impl<'a> SessionOperation<'a> {
         }
         let reply = backend.session(caller.authorize(SessionRequest { action, owner, deadline })?).await;
         let document = match reply.map_err(|failure| reply::failure(failure, access))? {
-            SessionReply::Ended | SessionReply::Passed => return Ok(reply::no_content()),
+            SessionReply::Ended | SessionReply::Checked(_) => return Ok(reply::no_content()),
             SessionReply::Alive { id, ttl } => {
                 let document = json!({ "id": id.to_string(), "ttl_ms": ttl.as_millis() as u64 });
                 if matches!(self, Self::Create) {
@@ -124,7 +124,10 @@ pub(crate) async fn check_bindings(
     let action = SessionAction::Check(id, ranges.into_iter().map(|(start, end)| (start.into(), end.into())).collect());
     let request = caller.authorize(SessionRequest { action, owner: caller.session_owner().into(), deadline })?;
     let checked = Box::pin(backend.session(request)).await;
-    checked.map(drop).map_err(|failure| reply::failure(failure, Access::Write { is_idempotent: true }))
+    match checked.map_err(|failure| reply::failure(failure, Access::Write { is_idempotent: true }))? {
+        SessionReply::Checked(true) => Ok(()),
+        _ => Err(caller.forbid("the session has bound a key that anonymous clients may not write").into()),
+    }
 }
 
 fn parse_ttl(text: &str) -> Result<Duration, Problem> {

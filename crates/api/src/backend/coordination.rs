@@ -46,7 +46,7 @@ pub enum SessionAction {
     End(SessionId),
     /// Describes a session.
     Inspect(SessionId),
-    /// Reports a session as absent if it has a binding outside these sorted key ranges. An ended session passes.
+    /// Checks that a session has no binding outside these sorted key ranges. An ended session passes.
     Check(SessionId, Vec<(Bytes, Bytes)>),
     /// Reads one page of sessions.
     List {
@@ -69,8 +69,8 @@ pub enum SessionReply {
     },
     /// The session has ended.
     Ended,
-    /// The session has passed a check.
-    Passed,
+    /// Whether the session has passed a check.
+    Checked(bool),
     /// The description of a session.
     Found(SessionInfo),
     /// One page of sessions.

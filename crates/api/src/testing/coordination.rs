@@ -63,10 +63,8 @@ impl State {
             SessionAction::Inspect(id) => SessionReply::Found(self.find_session(id, &owner)?.clone()),
             SessionAction::Check(id, writable) => {
                 let mut bound = self.keys.iter().filter(|(_, it)| it.attributes.session() == Some(id));
-                if !bound.all(|(key, _)| writable.iter().any(|(start, end)| (start..end).contains(&key.bytes()))) {
-                    return Err(Failure::rejected(Reason::SessionNotFound, "the session has other keys"));
-                }
-                SessionReply::Passed
+                let is_writable = |key: &Bytes| writable.iter().any(|(start, end)| (start..end).contains(&key));
+                SessionReply::Checked(bound.all(|(key, _)| is_writable(key.bytes())))
             }
             SessionAction::List { from, limit } => {
                 let all = self.sessions.range(from.unwrap_or_else(Position::first)..);

@@ -9,20 +9,20 @@ use scatter_wire::{ClientBody, ReplyBody};
 use std::time::Duration;
 
 impl Sessions {
-    /// Fails with [`SessionError::NotFound`] if the session has a binding outside the sorted ranges `writable`. This
-    /// method is not part of the stable interface.
+    /// Returns false if the session has a binding outside the sorted ranges `writable`. This method is not part of the
+    /// stable interface.
     #[doc(hidden)]
     pub async fn check(
         &self,
         id: SessionId,
         writable: Vec<(Bytes, Bytes)>,
         timeout: Option<Duration>,
-    ) -> Result<(), SessionError> {
+    ) -> Result<bool, SessionError> {
         let (client, key, work) = (&self.client, id.key(), CheckWork(ClientBody::CheckSession { id, writable }));
         let _permit = client.admit_read().map_err(|error| SessionError::refused(error.reason))?;
         let deadline = client.deadline(timeout);
         let retry = RetryLoop::new(&client.shared, RoutingKey::Key(&key), ReplicaChoice::Leader, deadline, work);
-        retry.traced(client.trace.as_ref()).run().await?.then_some(()).ok_or(SessionError::NotFound)
+        Ok(retry.traced(client.trace.as_ref()).run().await?)
     }
 }
 

@@ -17,9 +17,7 @@ pub(super) async fn run(client: &Client, request: SessionRequest) -> Result<Sess
         }
         SessionAction::End(id) => sessions.end(id, timeout).await.map(|_| SessionReply::Ended),
         SessionAction::Inspect(id) => sessions.inspect(id, timeout).await.map(SessionReply::Found),
-        SessionAction::Check(id, writable) => {
-            sessions.check(id, writable, timeout).await.map(|()| SessionReply::Passed)
-        }
+        SessionAction::Check(id, writable) => sessions.check(id, writable, timeout).await.map(SessionReply::Checked),
         SessionAction::List { from, limit } => sessions.list(from, limit, timeout).await.map(SessionReply::Page),
     }
 }

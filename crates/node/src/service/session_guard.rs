@@ -6,15 +6,12 @@
 use super::NodeService;
 use crate::apply::TxnJob;
 use crate::events::{Event, Waiter};
-use crate::serving::ReplicaView;
 use bytes::Bytes;
 use scatter_auth::{Caller, Permission};
 use scatter_core::group::StateMachine;
-use scatter_core::session::{SessionId, SessionOutcome};
+use scatter_core::session::SessionId;
 use scatter_core::store::Store;
-use scatter_core::txn::TxnOutcome;
-use scatter_wire::{Refusal, ReplyBody};
-use std::sync::Arc;
+use scatter_wire::{FORBIDDEN, Refusal, ReplyBody};
 use tokio::sync::oneshot;
 
 /// The maximum number of checks that queue in front of the apply thread's writes.
@@ -46,14 +43,16 @@ impl SessionCheck {
 }
 
 impl NodeService {
-    /// Proposes the command of a client that may write only some keys, or answers that the session is absent.
+    /// Proposes the command of a client that may write only some keys, unless the session has other keys.
     pub(super) fn guard_session(&self, id: SessionId, caller: Caller, command: Bytes, waiter: Waiter) {
-        let (service, check) = (self.clone(), SessionCheck { id, caller: Some(caller), writable: None });
+        let (service, check) = (self.clone(), SessionCheck { id, caller: Some(caller.clone()), writable: None });
         tokio::spawn(async move {
-            let absent = TxnOutcome::Session { outcome: SessionOutcome::NotFound };
             match service.run_session_check(check, &waiter).await {
-                Ok((_, true)) => service.txn_command(command, waiter),
-                Ok((replica, false)) => waiter.answer(service.txn_reply(&replica, absent)),
+                Ok(true) => service.txn_command(command, waiter),
+                Ok(false) => {
+                    let rejection = caller.forbid("the session has bound a key that this certificate may not write");
+                    waiter.answer(ReplyBody::refused(Refusal::Malformed { text: format!("{FORBIDDEN}{rejection}") }));
+                }
                 Err(refused) => waiter.answer(refused),
             }
         });
@@ -65,24 +64,20 @@ impl NodeService {
         let (service, check) = (self.clone(), SessionCheck { id, caller, writable: Some(writable) });
         tokio::spawn(async move {
             match service.run_session_check(check, &waiter).await {
-                Ok((_, is_writable)) => waiter.answer(ReplyBody::SessionChecked { is_writable }),
+                Ok(is_writable) => waiter.answer(ReplyBody::SessionChecked { is_writable }),
                 Err(refused) => waiter.answer(refused),
             }
         });
     }
 
-    async fn run_session_check(
-        &self,
-        check: SessionCheck,
-        waiter: &Waiter,
-    ) -> Result<(Arc<ReplicaView>, bool), ReplyBody> {
+    async fn run_session_check(&self, check: SessionCheck, waiter: &Waiter) -> Result<bool, ReplyBody> {
         let replica = self.confirmed_leader(&check.id.key().position()).await?;
         let _permit = self.session_checks.acquire().await;
         if waiter.is_expired() {
             return Err(self.serving.drop_expired());
         }
         let (sender, passes) = oneshot::channel();
-        self.inbox.push(Event::Txn(Box::new(TxnJob::CheckSession(replica.clone(), check, sender))));
-        Ok((replica, passes.await.ok().flatten().ok_or(ReplyBody::refused(Refusal::Sealed))?))
+        self.inbox.push(Event::Txn(Box::new(TxnJob::CheckSession(replica, check, sender))));
+        passes.await.ok().flatten().ok_or(ReplyBody::refused(Refusal::Sealed))
     }
 }

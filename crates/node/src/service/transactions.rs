@@ -153,7 +153,7 @@ impl NodeService {
         }
     }
 
-    pub(super) fn txn_reply(&self, replica: &ReplicaView, outcome: TxnOutcome) -> ReplyBody {
+    fn txn_reply(&self, replica: &ReplicaView, outcome: TxnOutcome) -> ReplyBody {
         self.serving.counts.transactions.on_outcome(&outcome);
         ReplyBody::Txn { outcome, group: replica.group, epoch: replica.epoch(), stamp: replica.revision() }
     }

@@ -360,8 +360,17 @@ async fn certificate_ends_and_binds_only_sessions_whose_keys_it_may_write() -> R
     other.put(&Key::new("private/1")?, "").await?;
     let id = edge.get_with_attributes(&open, Default::default()).await?.1.session().ok_or("no holder")?;
     assert_eq!(sessions.keep_alive(id, None).await, Ok(ttl));
-    assert_eq!(edge.commit(Txn::new().then([Op::put_bound(&open, "", id)])).await, Err(TxnError::SessionNotFound));
-    assert_eq!(sessions.end(id, None).await, Err(SessionError::NotFound));
+    let bound = edge.commit(Txn::new().then([Op::put_bound(&open, "", id)])).await;
+    assert!(matches!(&bound, Err(TxnError::NotApplied { reason }) if reason.forbidden().is_some()), "{bound:?}");
+    // A holder also gets the error, once a client with wider permissions has bound a key to its session.
+    let widened = edge.session(ttl).await?;
+    gateway.commit(Txn::new().then([Op::put_bound(&Key::new("private/2")?, "", widened.id())])).await?;
+    let put = || widened.put(&open, "");
+    // The second put would report `NotFound` if the first one had lost the session.
+    for error in [sessions.end(id, None).await.err(), put().await.err(), put().await.err(), widened.end().await.err()] {
+        let Some(SessionError::NotApplied { reason }) = &error else { panic!("{error:?}") };
+        assert!(reason.forbidden().is_some(), "{reason}");
+    }
     assert!(sessions.end(own.id(), None).await? && gateway.sessions("").end(id, None).await?);
     Ok(())
 }
@@ -391,7 +400,7 @@ async fn anonymous_client_ends_and_binds_only_sessions_whose_keys_it_may_write()
             let request = Request::new(method, path).with_body(body.as_bytes()).with_credentials(&anonymous);
             request.call(server).expect("a reply").status
         });
-        assert_eq!(statuses, if is_writable { [200, 200, 200, 204] } else { [404, 404, 200, 404] }, "{key}");
+        assert_eq!(statuses, if is_writable { [200, 200, 200, 204] } else { [403, 403, 200, 403] }, "{key}");
     }
     Ok(())
 }
