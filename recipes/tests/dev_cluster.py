@@ -2,12 +2,13 @@
 
 import json
 import os
+import select
 import signal
 import subprocess
 from contextlib import closing, suppress
 from http.client import HTTPConnection, HTTPException
 
-from harness import PROGRAMS, TIMEOUT, TOP, Process, Terminal, is_listening, until
+from harness import PROGRAMS, TIMEOUT, TOP, Process, Terminal, until
 
 
 def free_offset() -> int:
@@ -58,11 +59,14 @@ def merge(terminal: Terminal, key: str) -> None:
 
 
 def kill_node(cluster: Terminal, number: int, how: signal.Signals = signal.SIGKILL) -> None:
-    os.kill(int((cluster.directory / f"data/node-{number}.pid").read_text()), how)
+    """Sends a signal to a node, and waits until it has exited."""
+    pid = int((cluster.directory / f"data/node-{number}.pid").read_text())
+    with os.fdopen(os.pidfd_open(pid)) as process:
+        os.kill(pid, how)
+        assert select.select([process], [], [], TIMEOUT)[0], "the node did not exit"
 
 
 def restart_node(cluster: Terminal, number: int) -> None:
     port = 7100 + number + cluster.offset
-    until(lambda: not is_listening(port), "the node's exit")
     run_script(cluster, "run.sh", "node", str(number))
     until(lambda: send(port, "GET", "/readyz")[0] == 200, "the node's start")

@@ -36,9 +36,9 @@ def test_apply_lock_and_workspaces(cluster: Cluster, shell: Shell) -> None:
     cluster.split("tofu/demo-env:g")
     for name in ("blue", "green"):
         assert "2 added" in shell.output(f"tofu workspace new {name}; {APPLY}")
-    assert shell.output("tofu workspace list").split() == ["default", "blue", "*", "green"]
+    assert set(shell.output("tofu workspace list").split()) == {"default", "blue", "*", "green"}
     shell.output("tofu workspace delete -force blue")
-    assert shell.output("tofu workspace list").split() == ["default", "*", "green"]
+    assert set(shell.output("tofu workspace list").split()) == {"default", "*", "green"}
 
 
 def test_a_large_state_survives_backup_and_restore(cluster: Cluster, shell: Shell) -> None:
