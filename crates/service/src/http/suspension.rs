@@ -56,6 +56,8 @@ pub(super) fn drive(mut io: TrackedStream, adapter: Arc<dyn Adapter>) -> Driving
     };
     Box::pin(async move {
         let current = Arc::new(Mutex::new(None::<Current>));
+        // Many clients connect or wake at once. If each frees its buffers after the reply, the next one reuses them.
+        let mut parks_when_idle = state.is_unused();
         loop {
             let (slot, start) = (Arc::clone(&current), start.clone());
             let service = service_fn(move |request| {
@@ -68,9 +70,9 @@ pub(super) fn drive(mut io: TrackedStream, adapter: Arc<dyn Adapter>) -> Driving
                     Poll::Ready(Ok::<_, Infallible>(response))
                 })
             });
-            let suspends = || {
-                state.is_flushed.load(Ordering::Relaxed)
-                    && current.lock().as_ref().is_some_and(|it| it.placeholder.is_some())
+            let suspends = || match &*current.lock() {
+                Some(request) => request.placeholder.is_some() && state.is_flushed.load(Ordering::Relaxed),
+                None => parks_when_idle && state.is_idle(),
             };
             let outcome;
             (outcome, io) = Box::pin(drive_service(io, service, suspends)).await;
@@ -86,6 +88,7 @@ pub(super) fn drive(mut io: TrackedStream, adapter: Arc<dyn Adapter>) -> Driving
             let Some(finished) = finished.await else { return (DriveOutcome::Closed, io) };
             *current.lock() = Some(Current { response: Box::pin(ready(finished)), placeholder: None });
             io.read_ahead = [&placeholder[..], &io.read_ahead].concat().into();
+            parks_when_idle = true;
         }
     })
 }
