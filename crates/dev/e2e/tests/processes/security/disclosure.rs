@@ -83,6 +83,8 @@ fn no_route_reveals_more_than_the_role_allows() {
     session.put("lock");
     // Like a session of the client library, this one has no named owner.
     let unowned = bind(data, &callers[1], "app/own/2");
+    // Reads show the holder of a key, so only a session without a readable key stays hidden.
+    bind(data, &callers[1], "app/own/2");
     let partition = Key::new(BOUNDARIES[3]).expect("a key").position().0;
     let secrets = [b"canary", &partition[..8], session.id.as_bytes(), unowned.as_bytes()];
     for (server, path) in [(operator.admin, "/v1/ring"), (data, "/v1/kv?prefix=app/own/&limit=1")] {
