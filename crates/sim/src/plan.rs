@@ -370,6 +370,7 @@ impl Plan {
         }
         if is_current {
             plan = integrity::raise(plan);
+            plan.config.has_ttls_after_sessions = true;
             if plan.coordination.is_some() && ranges::is_drawn(seed) {
                 plan = ranges::adapt(plan);
             }
