@@ -17,7 +17,14 @@ pub(super) async fn run(client: &Client, request: SessionRequest) -> Result<Sess
         }
         SessionAction::End(id) => sessions.end(id, timeout).await.map(|_| SessionReply::Ended),
         SessionAction::Inspect(id) => sessions.inspect(id, timeout).await.map(SessionReply::Found),
-        SessionAction::Check(id, writable) => sessions.check(id, writable, timeout).await.map(SessionReply::Checked),
+        SessionAction::Check(id, writable) => {
+            let is_writable = sessions.check(id, writable, timeout).await?;
+            if !is_writable {
+                // The check ignores the owner, but another user's session must look absent.
+                sessions.inspect(id, time_left(request.deadline)).await?;
+            }
+            Ok(SessionReply::Checked(is_writable))
+        }
         SessionAction::List { from, limit } => sessions.list(from, limit, timeout).await.map(SessionReply::Page),
     }
 }
