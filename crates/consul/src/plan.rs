@@ -70,7 +70,7 @@ impl RequiresPermissions for Ops<'_> {
     }
 }
 
-/// What happens to the locks of a live session when it ends.
+/// The release behaviour and lock delay that apply to the locks of a session when it ends.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Terms {
     pub(crate) on_end: OnEnd,

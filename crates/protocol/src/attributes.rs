@@ -136,7 +136,7 @@ fn decode_marked<T: Decode>(from: &mut Bytes) -> Result<Option<T>, DecodeError> 
     T::decode(from).map(Some)
 }
 
-/// What happens to a bound key when its session ends.
+/// The action on a bound key when its session ends.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 #[non_exhaustive]
 pub enum OnEnd {
@@ -176,7 +176,7 @@ pub enum Lifetime {
         session: SessionId,
         /// The revision of a [`crate::session::Permit`]. The coordinator fills it in.
         permit: Version,
-        /// What happens to the key when the session ends.
+        /// The action on the key when the session ends.
         on_end: OnEnd,
     },
     /// A bound key keeps its session and its [`OnEnd`]. Any other key is written without a time to live.

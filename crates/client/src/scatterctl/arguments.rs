@@ -147,7 +147,7 @@ pub(crate) struct Put {
     /// Binds the key to this session, so that the key is deleted when the session ends
     #[arg(long, value_name = "ID", value_parser = session_id, conflicts_with = "ttl")]
     pub(crate) session: Option<String>,
-    /// What the end of the session does to the key: delete, keep, or keep it for a time such as 15s [default: delete]
+    /// Action on the key when its session ends: delete, keep, or a TTL such as 15s [default: delete]
     #[arg(long, value_name = "ACTION", value_parser = on_end, requires = "session", conflicts_with = "ttl")]
     pub(crate) on_end: Option<String>,
     /// Leaves the key bound to its current session, if it has one
