@@ -147,6 +147,7 @@ pub struct WatchSection {
 #[serde(deny_unknown_fields)]
 #[allow(missing_docs, reason = "the sample explains each key")]
 pub struct PolicySection {
+    pub short_lived_nodes: bool,
     pub resilience: bool,
     pub zones: bool,
     pub split: bool,
