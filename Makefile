@@ -21,7 +21,7 @@ ARGS ?=
 MODEL ?=
 
 .PHONY: help deps deps-lint run test unified verify fmt-check fmt shellcheck clippy doc deny fix chart manifests
-.PHONY: monitor dashboards settings sim compare processes planted model loom openapi scale churn clean browser
+.PHONY: monitor dashboards settings sim compare processes planted model loom openapi scale churn soak clean browser
 .PHONY: bench bench-full paper recipes external-test consul-test deps-test
 .PHONY: images containers package package-test chirp chirp-test fuzz
 .PHONY: build-tests verify-all lint script-test released upgrade-test interface-test interface-list pods
@@ -29,8 +29,9 @@ MODEL ?=
 # The steps of `verify` run in sequence, because each of them uses every core.
 .NOTPARALLEL:
 
+SHIPPED := -p scatter-node -p scatter-gateway -p scatter-admin -p scatter-client
 # scatter-unify enables the dependency features that the tests use, so `make test` does not recompile dependencies.
-PROGRAMS := -p scatter-node -p scatter-gateway -p scatter-admin -p scatter-client -p scatter-unify
+PROGRAMS := $(SHIPPED) -p scatter-unify
 
 # `make run` builds as little as it can. OPTIMISE=1 builds the faster programs that the tests use.
 QUICK := $(if $(filter 1,$(OPTIMISE)),,$(addprefix --config profile.dev., \
@@ -159,6 +160,11 @@ processes: build-tests ## Runs only the tests that start real processes: kills, 
 churn: deps ## Kills and replaces real nodes under load for two minutes; ARGS="--duration 1h --median-lifetime 10m"
 	@$(BUILD) -p scatter-churn $(PROGRAMS)
 	@exec "$(TARGET)/debug/scatter-churn" --out "$(TARGET)/churn" $(ARGS)
+
+soak: deps ## Runs the release programs for an hour with faults; checks histories and that resource use levels off
+	@$(BUILD) --release $(SHIPPED)
+	@$(BUILD) -p scatter-churn -p scatter-unify
+	@exec "$(TARGET)/debug/scatter-churn" soak --programs "$(TARGET)/release" --out "$(TARGET)/soak" $(ARGS)
 
 upgrade-test: deps ## Upgrades a cluster of the last release under load, with kills, and checks the histories
 	@$(BUILD) $(PROGRAMS)

@@ -12,6 +12,9 @@ ARG RUNTIME_IMAGE=gcr.io/distroless/cc-debian13:nonroot
 ARG SHELL_IMAGE=debian:12-slim
 # `compile` builds from source. `prebuilt` uses the programs that scripts/dist.sh put into dist/.
 ARG BINARIES=compile
+# The version and commit in the labels. Compiled programs also report this commit, because the context has no .git.
+ARG VERSION=unknown
+ARG REVISION=unknown
 
 FROM ${RUST_IMAGE} AS compile
 # Generating the RocksDB bindings needs libclang. Any version works.
@@ -24,7 +27,8 @@ COPY Cargo.toml Cargo.lock ./
 COPY scripts scripts
 COPY crates crates
 COPY examples examples
-RUN scripts/dist.sh
+ARG REVISION
+RUN SCATTER_COMMIT="${REVISION}" scripts/dist.sh
 
 FROM scratch AS prebuilt
 COPY dist /scatter/dist
@@ -32,7 +36,11 @@ COPY dist /scatter/dist
 FROM ${BINARIES} AS binaries
 
 FROM ${SHELL_IMAGE} AS setup
+ARG VERSION
+ARG REVISION
 LABEL org.opencontainers.image.title="scatter-setup" \
+      org.opencontainers.image.version="${VERSION}" \
+      org.opencontainers.image.revision="${REVISION}" \
       org.opencontainers.image.description="Generates certificates and tokens for Scatter's Compose cluster"
 COPY --from=binaries /scatter/dist/scatterctl /usr/local/bin/
 COPY docker/setup.sh /usr/local/bin/scatter-setup
@@ -40,8 +48,8 @@ USER 65532:65532
 ENTRYPOINT ["scatter-setup"]
 
 FROM ${RUNTIME_IMAGE} AS runtime
-ARG VERSION=unknown
-ARG REVISION=unknown
+ARG VERSION
+ARG REVISION
 LABEL org.opencontainers.image.version="${VERSION}" \
       org.opencontainers.image.revision="${REVISION}" \
       org.opencontainers.image.licenses="Apache-2.0"

@@ -26,6 +26,9 @@ x-program: &program
 x-build: &build
   context: ..
   dockerfile: docker/Dockerfile
+  args:
+    VERSION: ${SCATTER_VERSION:?see docker/.env}
+    REVISION: ${SCATTER_COMMIT:-unknown}
 
 x-healthy: &healthy
   interval: 5s

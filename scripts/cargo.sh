@@ -1,20 +1,39 @@
 #!/usr/bin/env bash
-# Runs cargo with the cached RocksDB build, for example `scripts/cargo.sh test -p scatter-node`.
+# Runs cargo with the cached RocksDB build and the commit, for example `scripts/cargo.sh test -p scatter-node`.
 #
 # Plain `cargo` would spend minutes compiling RocksDB for each profile and target directory. The variables below are
 # build inputs, so alternating between this script and plain `cargo` causes rebuilds. Crates that do not depend on the
 # node (scatter-core, scatter-sim) need only plain `cargo`.
 set -euo pipefail
 scripts=$(cd "$(dirname "$0")" && pwd)
+
+# Remaps source paths, so that panic and log messages do not reveal the build host's directories.
+remap_paths() {
+    local top=${scripts%/*} flags index target
+    target=${CARGO_TARGET_DIR:-$top/target}
+    read -ra flags <<<"${RUSTFLAGS:-}"
+    cargo fetch --locked --manifest-path "$top/Cargo.toml"
+    for index in "${CARGO_HOME:-$HOME/.cargo}"/registry/src/*/; do
+        flags+=("--remap-path-prefix=${index%/}=crates")
+    done
+    mkdir -p "$target"
+    flags+=("--remap-path-prefix=$(cd "$target" && pwd)=target" "--remap-path-prefix=$top=.")
+    # Unlike RUSTFLAGS, the encoded form allows spaces in paths.
+    CARGO_ENCODED_RUSTFLAGS=$(IFS=$'\x1f'; echo "${flags[*]}")
+    export CARGO_ENCODED_RUSTFLAGS
+}
+
 kind=quick
 for argument; do
     case $argument in
         --) break ;;
-        --release | -r | --profile* | install | bench) kind=tuned ;;
+        --release | -r) kind=tuned; remap_paths ;;
+        --profile* | install | bench) kind=tuned ;;
     esac
 done
 ROCKSDB_LIB_DIR=$("$scripts/rocksdb.sh" $kind)
-export ROCKSDB_LIB_DIR ROCKSDB_STATIC=1
+SCATTER_COMMIT=$("$scripts/commit.sh")
+export SCATTER_COMMIT ROCKSDB_LIB_DIR ROCKSDB_STATIC=1
 # A prebuilt library is linked dynamically, because it needs other libraries from its directory.
 [ ! -e "$ROCKSDB_LIB_DIR/librocksdb.so" ] || unset ROCKSDB_STATIC
 # Rust ships a fast linker on x86-64. On other architectures, use mold if it is installed. `mold -run` needs no compiler

@@ -13,21 +13,6 @@ target=${CARGO_TARGET_DIR:-target}
 
 fail() { echo "dist: $*" >&2; exit 1; }
 
-# Remaps source paths, so that panic and log messages do not reveal the build host's directories.
-build_release() {
-    local flags index
-    read -ra flags <<<"${RUSTFLAGS:-}"
-    cargo fetch --locked
-    for index in "${CARGO_HOME:-$HOME/.cargo}"/registry/src/*/; do
-        flags+=("--remap-path-prefix=${index%/}=crates")
-    done
-    mkdir -p "$target"
-    flags+=("--remap-path-prefix=$(cd "$target" && pwd)=target" "--remap-path-prefix=$PWD=.")
-    # Unlike RUSTFLAGS, the encoded form allows spaces in paths.
-    CARGO_ENCODED_RUSTFLAGS=$(IFS=$'\x1f'; echo "${flags[*]}") \
-        scripts/cargo.sh build --release --locked "${packages[@]}"
-}
-
 case ${1:-} in
     "" | --release) profile=release ;;
     --debug) profile=debug ;;
@@ -37,7 +22,7 @@ from=${SCATTER_PROGRAMS:-$target/$profile}
 if [ -n "${SCATTER_PROGRAMS:-}" ]; then
     echo "dist: taking the programs from $from"
 elif [ "$profile" = release ]; then
-    build_release
+    scripts/cargo.sh build --release --locked "${packages[@]}"
 else
     # Debug builds use the tuned static RocksDB once it is cached.
     scripts/rocksdb.sh >/dev/null

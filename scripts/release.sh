@@ -69,7 +69,7 @@ if [ ! -d "$result" ]; then
     mkdir "$work"
     # With the commit's old timestamps, cargo would take the output of another release as up to date.
     git archive "$commit" | tar --extract --touch --directory "$work"
-    "build_$kind" >&2 9>&-
+    SCATTER_COMMIT=${commit:0:8} "build_$kind" >&2 9>&-
     mv "$work/result" "$result"
 fi
 echo "$result"

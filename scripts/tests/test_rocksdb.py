@@ -24,7 +24,7 @@ def stubs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("PATH", f"{tmp_path}/bin:{os.environ['PATH']}")
     monkeypatch.setenv("SCATTER_CACHE", "cache")
     monkeypatch.delenv("ROCKSDB_PREBUILT", raising=False)
-    stub("cargo", '[ "$1" = build ] && echo "$ROCKSDB_LIB_DIR static=$ROCKSDB_STATIC."')
+    stub("cargo", '[ "$1" = fetch ] || { [ "$1" = build ] && echo "$ROCKSDB_LIB_DIR static=$ROCKSDB_STATIC."; }')
     stub("pkg-config", "false")
     stub("micromamba", 'until [ "$1" = -p ]; do shift; done; mkdir -p "$2/lib"; touch "$2"/lib/librocksdb.{a,so}')
 
