@@ -186,6 +186,17 @@ const EXTRA_DESCRIPTORS: u64 = 512;
 /// The default seed in the sample file.
 const DEFAULT_SEED: &str = "127.0.0.1:7001";
 
+/// The defaults that `policy.short_lived_nodes` changes.
+const SHORT_LIVED_DEFAULTS: &[(&str, u64)] = &[
+    ("gossip.probe_period_ms", 300),
+    ("gossip.suspect_for_ms", 300),
+    ("policy.replace_dead_after_ms", 200),
+    ("policy.retry_ms", 200),
+    ("policy.operations_per_node", 32),
+    ("policy.max_incoming_per_node", 8),
+    ("policy.target_size", 5),
+];
+
 impl Settings for NodeSettings {
     const SAMPLE: &'static str = include_str!("../scatter-node.sample.toml");
 
@@ -203,6 +214,10 @@ impl Settings for NodeSettings {
 
     fn drain(&self) -> Duration {
         self.http.shutdown_timeout()
+    }
+
+    fn implied_defaults(&self) -> &'static [(&'static str, u64)] {
+        if self.policy.short_lived_nodes { SHORT_LIVED_DEFAULTS } else { &[] }
     }
 
     fn check(&self) -> Result<(), InvalidSetting> {
@@ -244,7 +259,7 @@ impl Settings for NodeSettings {
         share_or_within("watch.history_bytes", self.watch.history_bytes as u64, 1 << 20..=1 << 40)?;
         within("watch.retention_ms", self.watch.retention_ms, MIN_RETENTION.as_millis() as u64..=86_400_000)?;
         within("policy.node_operations_per_second", self.policy.node_operations_per_second, 1..=u64::MAX)?;
-        within("policy.replace_dead_after_ms", self.policy.replace_dead_after_ms, 1000..=1 << 40)?;
+        within("policy.replace_dead_after_ms", self.policy.replace_dead_after_ms, 100..=1 << 40)?;
         let policy = &self.policy;
         let max = MAX_MEMBERS as u64;
         let target = policy.target_size as u64;
@@ -276,6 +291,16 @@ impl Settings for NodeSettings {
 }
 
 impl NodeSettings {
+    /// Returns the keys whose explicit values differ from those of `policy.short_lived_nodes`. A copy of the sample
+    /// file sets all of them, which cancels most of that setting's effect.
+    #[must_use]
+    pub fn overridden_defaults(&self) -> Vec<&'static str> {
+        let values = serde_json::to_value(self).unwrap_or_default();
+        let value = |key: &str| key.split('.').fold(&values, |table, name| &table[name]).as_u64();
+        let overridden = self.implied_defaults().iter().filter(|(key, default)| value(key) != Some(*default));
+        overridden.map(|(key, _)| *key).collect()
+    }
+
     /// Returns the TLS and authentication settings.
     #[must_use]
     pub fn guarded(&self) -> SecuritySettings<'_> {
@@ -499,6 +524,24 @@ pub(crate) mod tests {
         let key = refused(|policy| policy.merge_operations_per_second = policy.split_operations_per_second);
         assert_eq!(key, "policy.merge_operations_per_second");
         assert_eq!(refused(|policy| policy.max_replicas_per_node = 0), "policy.max_replicas_per_node");
+    }
+
+    #[test]
+    fn copied_sample_overrides_short_lived_defaults() {
+        let mut settings = sample();
+        assert_eq!(settings.overridden_defaults(), [""; 0]);
+        settings.policy.short_lived_nodes = true;
+        assert_eq!(settings.overridden_defaults().len(), SHORT_LIVED_DEFAULTS.len());
+    }
+
+    #[test]
+    fn short_lived_defaults_are_documented() {
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/how-to/operate.md");
+        let document = std::fs::read_to_string(path).expect("the document");
+        for (key, value) in SHORT_LIVED_DEFAULTS {
+            let row = format!("| `{key}` | {value} |");
+            assert!(document.contains(&row), "operate.md lacks the row {row}");
+        }
     }
 
     #[test]

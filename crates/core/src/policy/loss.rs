@@ -33,6 +33,12 @@ fn binomial(trials: usize, hits: usize, probability: f64) -> f64 {
     choices * power(probability, hits) * power(1.0 - probability, trials - hits)
 }
 
+/// Returns the assumed time in which a new replica receives `bytes`.
+#[must_use]
+pub fn copy_time(bytes: u64) -> Duration {
+    Duration::from_millis(bytes.saturating_mul(1000) / super::resilience::CATCH_UP_BYTES_PER_SECOND)
+}
+
 /// A loss probability with its inputs, for display in a proposal's reason.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub struct Loss {

@@ -171,6 +171,11 @@ fn split(list: &str) -> Vec<Value> {
 }
 
 impl Merged<'_> {
+    /// Returns true if the file or an override sets `key`.
+    pub(super) fn is_set(&self, key: &str) -> bool {
+        self.origins.contains_key(key)
+    }
+
     /// Deserializes the merged settings.
     pub(super) fn read<T: serde::de::DeserializeOwned>(&self) -> Result<T, ConfigurationError> {
         serde_path_to_error::deserialize(self.config.clone()).map_err(|error| {

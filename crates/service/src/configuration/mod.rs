@@ -65,6 +65,11 @@ pub trait Settings: DeserializeOwned {
     /// Returns the time that in-flight requests get to finish after SIGTERM.
     fn drain(&self) -> Duration;
 
+    /// Returns the keys whose defaults these settings change, with the new defaults.
+    fn implied_defaults(&self) -> &'static [(&'static str, u64)] {
+        &[]
+    }
+
     /// Validates value ranges and dependencies between keys.
     fn check(&self) -> Result<(), InvalidSetting> {
         Ok(())
@@ -102,6 +107,10 @@ pub fn load<T: Settings>(
     let file = matches.get_one::<PathBuf>("config").map(|path| File::read(path)).transpose()?;
     let mut overrides = from_environment(&schema, environment)?;
     overrides.extend(from_flags(program, &matches)?);
+    let explicit = layers::merge(&schema, file.as_ref(), &overrides)?;
+    for (key, value) in explicit.read::<T>()?.implied_defaults().iter().filter(|(key, _)| !explicit.is_set(key)) {
+        overrides.push(Override { key: (*key).to_owned(), value: value.to_string(), origin: Origin::Default });
+    }
     let merged = layers::merge(&schema, file.as_ref(), &overrides)?;
     let settings: T = merged.read()?;
     settings.check().map_err(|invalid| merged.invalid_value(invalid.key, &invalid.problem))?;
