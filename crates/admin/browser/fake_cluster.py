@@ -29,6 +29,8 @@ class Node:
     host: str
     zone: str
     state: str = "alive"
+    version: str = "0.2.0"
+    commit: str | None = "0123abcd"
     is_full: bool = False
     # None simulates a release that does not measure load.
     load_permille: int | None = 240
@@ -222,6 +224,8 @@ class Cluster:
                     "http": node.host + ":7100",
                     "zone": node.zone,
                     "state": node.state,
+                    "version": node.version,
+                    "commit": node.commit,
                     "load": self.load(node),
                     "degraded": node.degraded,
                     "replicas": hosted[node.id],
@@ -233,7 +237,6 @@ class Cluster:
     def health(self) -> dict:
         disk = {"bytes": 2 * 10**12, "available_bytes": 13 * 10**11}
         fields = {
-            "version": "0.1.0",
             "disk": disk,
             "clock": {"ahead_ms": 1, "within_ms": 2},
             "problem": None,
@@ -241,7 +244,7 @@ class Cluster:
         nodes = [
             {"id": id, "disk_full": node.is_full, **fields} for id, node in self.nodes.items() if self.is_reachable(id)
         ]
-        return {"version": "0.1.0", "nodes": nodes}
+        return {"nodes": nodes}
 
     def operations(self) -> dict:
         began, operations = now_ms(), []

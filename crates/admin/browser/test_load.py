@@ -46,6 +46,16 @@ def test_waiting_is_shown_with_advice(page: Page, fake: Serve) -> None:
     page.screenshot("load-waiting")
 
 
+def test_the_node_table_follows_an_upgrade(page: Page, fake: Serve) -> None:
+    server = fake(3)
+    _, node, _ = server.cluster.nodes.values()
+    node.version, node.commit = "0.1.0", None
+    page.open(server.address)
+    page.expect("#nodes", "0.1.0", "0.2.0 0123abcd")
+    node.version, node.commit = "0.2.0", "4567cdef"
+    page.expect("#nodes", "0.2.0 4567cdef")
+
+
 def test_a_degraded_node_is_a_warning_until_it_recovers(page: Page, fake: Serve) -> None:
     server = fake(3)
     page.open(server.address)

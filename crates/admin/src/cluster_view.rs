@@ -9,6 +9,7 @@ use crate::cluster_view::json::{
     Epoch, Group, GroupDetail, Member, Node, Nodes, Ring, node_state_name, operation_json, range_json, replica_json,
 };
 use crate::load::NodeLoad;
+use crate::node_status::Release;
 use scatter_client::Survey;
 use scatter_client::cache::{RingCache, RingView};
 use scatter_protocol::group::{Descriptor, Role};
@@ -30,6 +31,7 @@ pub struct ClusterView {
     /// The replicas of each group, as a node and an index into that node's replica list.
     replica_index: BTreeMap<GroupId, Vec<(NodeId, usize)>>,
     loads: Arc<BTreeMap<NodeId, NodeLoad>>,
+    releases: Arc<BTreeMap<NodeId, Release>>,
     /// True if every ring position has a known owner group. In that case the view contains all groups, so `members`
     /// lists every node that belongs to any group.
     is_covered: bool,
@@ -67,6 +69,7 @@ impl ClusterView {
             members,
             replica_index,
             loads: Arc::default(),
+            releases: Arc::default(),
             is_covered: false,
             departed: BTreeSet::new(),
             ring,
@@ -82,6 +85,11 @@ impl ClusterView {
     /// Adds the load that the nodes reported.
     pub(crate) fn with_loads(self, loads: Arc<BTreeMap<NodeId, NodeLoad>>) -> Self {
         Self { loads, ..self }
+    }
+
+    /// Adds the releases that the nodes report.
+    pub(crate) fn with_releases(self, releases: Arc<BTreeMap<NodeId, Release>>) -> Self {
+        Self { releases, ..self }
     }
 
     /// Adds the nodes that were draining when they stopped.
@@ -313,6 +321,7 @@ impl ClusterView {
                 (None, _) => "unreachable",
                 (Some(description), _) => node_state_name(description.node.state),
             },
+            release: self.releases.get(&id).cloned().unwrap_or_default(),
             load: load.and_then(|load| load.node.clone()),
             degraded: load.and_then(|load| load.degraded.clone()),
             replicas: answered

@@ -2,7 +2,7 @@
 //! backup.
 
 use crate::history::now_ms;
-use crate::node_status::{Disk, LastBackup, NodeStatus, POLL_CONCURRENCY};
+use crate::node_status::{Disk, LastBackup, NodeStatus, POLL_CONCURRENCY, Release};
 use futures::StreamExt as _;
 use scatter_client::Client;
 use scatter_protocol::types::NodeId;
@@ -14,6 +14,8 @@ use std::time::Duration;
 pub(crate) struct Health {
     /// The version of the admin server.
     version: &'static str,
+    /// The commit of the admin server.
+    commit: &'static str,
     /// The admin server's Unix time, in milliseconds.
     at_ms: u64,
     /// The newest backup that any reachable node knows of.
@@ -26,8 +28,8 @@ pub(crate) struct Health {
 #[derive(Serialize)]
 struct Node {
     id: String,
-    /// The node's software version.
-    version: Option<String>,
+    #[serde(flatten)]
+    release: Release,
     disk: Option<Disk>,
     /// True if the node rejects writes for lack of disk space.
     disk_full: Option<bool>,
@@ -59,7 +61,13 @@ impl Health {
             futures::stream::iter(nodes).map(|node| node_health(client, node, timeout)).buffered(POLL_CONCURRENCY);
         let (nodes, backups): (Vec<_>, Vec<_>) = replies.unzip().await;
         let last_backup = backups.into_iter().flatten().max_by_key(|backup| backup.time_ms);
-        Self { version: env!("CARGO_PKG_VERSION"), at_ms: now_ms(), last_backup, nodes }
+        Self {
+            version: env!("CARGO_PKG_VERSION"),
+            commit: scatter_service::commit(),
+            at_ms: now_ms(),
+            last_backup,
+            nodes,
+        }
     }
 }
 
@@ -67,11 +75,12 @@ async fn node_health(client: &Client, node: NodeId, timeout: Duration) -> (Node,
     let before = now_ms();
     let status = NodeStatus::fetch(client, node, timeout).await.unwrap_or_default();
     let clock = status.at_ms.map(|at| clock(before, at, now_ms()));
+    let release = status.release();
     let failed_checks = status.failed_checks();
-    let NodeStatus { version, disk, disk_full, min_size, problem, unready, short_timeouts, last_backup, .. } = status;
+    let NodeStatus { disk, disk_full, min_size, problem, unready, short_timeouts, last_backup, .. } = status;
     let id = node.to_string();
     (
-        Node { id, version, disk, disk_full, clock, min_size, problem, unready, short_timeouts, failed_checks },
+        Node { id, release, disk, disk_full, clock, min_size, problem, unready, short_timeouts, failed_checks },
         last_backup,
     )
 }

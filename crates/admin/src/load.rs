@@ -65,7 +65,7 @@ pub(crate) fn or_unknown<'de, D: Deserializer<'de>, T: DeserializeOwned>(field: 
     Ok(serde_json::from_value(Value::deserialize(field)?).ok())
 }
 
-/// Returns the OpenAPI schema of the load fields in `GET /v1/nodes`.
+/// Returns the OpenAPI schema of the load and release fields in `GET /v1/nodes`.
 pub(crate) fn nodes_schema() -> Value {
     let number = |description: &str| json!({ "type": ["integer", "null"], "minimum": 0, "description": description });
     let text = |description: &str| json!({ "type": "string", "description": description });
@@ -116,6 +116,9 @@ pub(crate) fn nodes_schema() -> Value {
         },
     } });
     let replicas = json!({ "type": "array", "items": replica });
-    let node = json!({ "type": "object", "properties": { "load": load, "degraded": degraded, "replicas": replicas } });
+    let release = json!({ "type": ["string", "null"], "description": "Null if the node does not report it." });
+    let node = json!({ "type": "object", "properties": {
+        "version": release, "commit": release, "load": load, "degraded": degraded, "replicas": replicas,
+    } });
     json!({ "type": "object", "properties": { "nodes": { "type": "array", "items": node } } })
 }

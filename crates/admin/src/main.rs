@@ -3,5 +3,5 @@
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
-    scatter_service::process::run(scatter_admin::PROGRAM, scatter_admin::run)
+    scatter_service::process::run(scatter_admin::PROGRAM, option_env!("SCATTER_COMMIT"), scatter_admin::run)
 }

@@ -18,6 +18,7 @@ pub(crate) const POLL_CONCURRENCY: usize = 16;
 pub(crate) struct NodeStatus {
     /// The node's software version. Older releases do not report a version.
     pub(crate) version: Option<String>,
+    commit: Option<String>,
     pub(crate) at_ms: Option<u64>,
     pub(crate) up_ms: Option<u64>,
     pub(crate) disk: Option<Disk>,
@@ -41,6 +42,10 @@ impl NodeStatus {
     pub(crate) async fn fetch(client: &Client, node: NodeId, timeout: Duration) -> Option<Self> {
         let answer = client.node_status(node, Some(timeout)).await.ok()?;
         serde_json::from_str(&answer).ok()
+    }
+
+    pub(crate) fn release(&self) -> Release {
+        Release { version: self.version.clone(), commit: self.commit.clone() }
     }
 
     /// Returns the load of the node and its replicas, as far as the node's release reports it.
@@ -73,6 +78,13 @@ impl NodeStatus {
     pub(crate) fn ranges(&self) -> Vec<KeyRange> {
         self.replicas.iter().filter_map(ReplicaStatus::range).collect()
     }
+}
+
+/// The software that a node runs. A field is `None` if the node did not reply or is too old to report it.
+#[derive(Clone, Default, PartialEq, Eq, Debug, Serialize)]
+pub struct Release {
+    version: Option<String>,
+    commit: Option<String>,
 }
 
 /// The disk that holds a node's data.

@@ -189,6 +189,7 @@ impl Admin {
         let own = self.guard.problems().into_iter().filter_map(|problem| to_cluster_problem(problem, None));
         view.with_problems(last.problems.iter().cloned().chain(own).collect())
             .with_loads(Arc::clone(&last.loads))
+            .with_releases(Arc::clone(&last.releases))
             .with_departed(last.departed.clone())
     }
 

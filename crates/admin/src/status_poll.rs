@@ -1,9 +1,9 @@
-//! Polls the status documents of all nodes. Collects their load, their security problems, and the nodes that were
-//! draining when they stopped.
+//! Polls the status documents of all nodes. Collects their releases, load and security problems, and the nodes that
+//! were draining when they stopped.
 
 use crate::cluster_view::json::Problem;
 use crate::load::NodeLoad;
-use crate::node_status::{NodeStatus, POLL_CONCURRENCY};
+use crate::node_status::{NodeStatus, POLL_CONCURRENCY, Release};
 use futures::StreamExt as _;
 use scatter_client::Client;
 use scatter_protocol::types::NodeId;
@@ -20,6 +20,7 @@ pub(crate) struct Statuses {
     pub(crate) nodes: Vec<NodeId>,
     pub(crate) problems: Vec<Problem>,
     pub(crate) loads: Arc<BTreeMap<NodeId, NodeLoad>>,
+    pub(crate) releases: Arc<BTreeMap<NodeId, Release>>,
     pub(crate) departed: BTreeSet<NodeId>,
 }
 
@@ -28,12 +29,21 @@ impl Statuses {
         let fetch = |node| async move { (node, NodeStatus::fetch(client, node, timeout).await.unwrap_or_default()) };
         let mut answers = futures::stream::iter(nodes.clone()).map(fetch).buffered(POLL_CONCURRENCY);
         let (mut problems, mut loads, mut departed) = (Vec::new(), BTreeMap::new(), BTreeSet::new());
+        let mut releases = BTreeMap::new();
         while let Some((node, status)) = answers.next().await {
+            releases.insert(node, status.release());
             loads.insert(node, status.load());
             departed.extend(status.departed.iter().filter_map(|id| id.parse::<NodeId>().ok()));
             problems.extend(status.security.into_iter().filter_map(|problem| to_cluster_problem(problem, Some(node))));
         }
-        Self { at: Some(Instant::now()), nodes, problems, loads: Arc::new(loads), departed }
+        Self {
+            at: Some(Instant::now()),
+            nodes,
+            problems,
+            loads: Arc::new(loads),
+            releases: Arc::new(releases),
+            departed,
+        }
     }
 }
 

@@ -53,6 +53,7 @@ fn document(program: &Program, mut paths: Map<String, Value>, more: &Value, sche
             "title": program.name,
             "summary": program.about,
             "version": program.version,
+            "x-commit": scatter_service::commit(),
             "description": ANY_REQUEST,
         },
         "paths": paths,
@@ -164,7 +165,7 @@ fn service_paths() -> Map<String, Value> {
         ("/livez", path("Liveness check", text, None)),
         ("/readyz", path("Readiness check", text, Some(not_ready))),
         ("/metrics", path("Metrics in the Prometheus text format", text, None)),
-        ("/version", path("The program's name and version", json, None)),
+        ("/version", path("The program's name, version and commit", json, None)),
         ("/openapi.json", path("This document", json, None)),
         ("/v1/auth", path("The current user's roles, admin permissions and token expiry", json, None)),
     ]

@@ -29,6 +29,8 @@ struct Cluster {
     problems: Vec<Value>,
     /// The nodes in `/v1/health`, or `None` to mimic an older release without that route.
     health: Option<Value>,
+    /// The reply to `/version`, for tests that use the mock as a gateway.
+    version: Value,
     /// The load fields to add to each node's entry in `/v1/nodes`, by node ID.
     loads: BTreeMap<&'static str, Value>,
     /// The error message for each path whose admin operation is rejected.
@@ -76,6 +78,7 @@ async fn answer(State(admin): State<Admin>, request: axum::extract::Request) -> 
     let mut cluster = admin.cluster.lock();
     let (status, kind, document) = match (head.method.as_str(), head.uri.path()) {
         ("POST", path) => cluster.operation(path, head.uri.query() == Some("dry_run=true"), &body),
+        ("GET", "/version") => (200, "json", cluster.version.clone()),
         ("GET", "/v1/nodes") => (200, "json", cluster.poll_nodes()),
         ("GET", "/v1/ring") => {
             let member = |node: &&str| json!({ "node": node, "role": "follower", "reachable": true });
@@ -264,23 +267,14 @@ async fn doctor_reports_problems_with_commands() {
     let printed: Value = serde_json::from_slice(&run.stdout).expect("JSON");
     let findings = printed["findings"].as_array().expect("a list");
     let kinds: Vec<_> = findings.iter().map(|finding| finding["kind"].as_str().expect("a kind")).collect();
-    let expected = [
-        "no_majority",
-        "disk_full",
-        "dead_node",
-        "below_target",
-        "disk_low",
-        "clocks",
-        "mixed_releases",
-        "idle_node",
-        "something_new",
-    ];
+    let expected =
+        ["no_majority", "disk_full", "dead_node", "below_target", "disk_low", "clocks", "idle_node", "something_new"];
     assert_eq!(kinds, expected, "the most severe finding comes first");
     let commands: Vec<_> = findings.iter().map(|finding| finding["command"].as_str().expect("a command")).collect();
     let scatterctl = format!("scatterctl --admin {}", admin.url);
     assert_eq!(commands[0], format!("{scatterctl} recover def --dry-run"));
     assert_eq!(commands[2], format!("{scatterctl} remove-node 3"));
-    assert_eq!(commands[7], format!("{scatterctl} undrain 4"));
+    assert_eq!(commands[6], format!("{scatterctl} undrain 4"));
     let run = admin.run(&["doctor"]).await;
     let message = text(&run.stdout);
     for line in [
@@ -289,6 +283,31 @@ async fn doctor_reports_problems_with_commands() {
         &format!("{scatterctl} undrain 4"),
     ] {
         assert!(message.contains(line), "`{line}` is missing in:\n{message}");
+    }
+}
+
+#[tokio::test]
+async fn doctor_warns_of_mixed_releases_and_succeeds() {
+    let admin = Admin::start(&FOUR).await;
+    admin.cluster.lock().health = Some(json!([{ "id": "1", "version": "1" }, { "id": "2", "version": "2" }]));
+    let (code, kinds, message) = admin.notes().await;
+    assert_eq!((code, kinds.join(" ").as_str()), (Some(0), "mixed_releases"), "{message}");
+    assert!(message.starts_with("all keys are available, with warnings"), "{message}");
+    assert!(message.contains("Release 1: the admin server, node 1.\nRelease 2: node 2.\n"), "{message}");
+}
+
+#[tokio::test]
+async fn doctor_compares_the_release_of_a_gateway_that_replies() {
+    let admin = Admin::start(&FOUR).await;
+    for (version, expected) in [
+        (json!({ "name": "scatter-gateway", "version": "2", "commit": "a" }), "Release 2 (a): the gateway."),
+        (json!({ "name": "scatter-gateway", "version": "1" }), "nothing is wrong"),
+        (json!({ "name": "scatter-node", "version": "2" }), "nothing is wrong"),
+        (Value::Null, "nothing is wrong"),
+    ] {
+        admin.cluster.lock().version = version;
+        let run = admin.run(&["doctor", "--gateway", &admin.url]).await;
+        assert!(run.status.success() && text(&run.stdout).contains(expected), "{run:?}");
     }
 }
 
@@ -442,7 +461,7 @@ async fn nodes_are_listed_with_their_load_on_request() {
         let printed = text(&admin.run(line).await.stdout);
         printed.lines().map(|row| row.split_whitespace().collect::<Vec<_>>().join(" ")).collect()
     };
-    assert_eq!(rows(&["nodes"]).await[0], "NODE STATE ZONE PEER HTTP REPLICAS");
+    assert_eq!(rows(&["nodes"]).await[0], "NODE STATE ZONE PEER HTTP VERSION COMMIT REPLICAS");
     let expected = [
         "1 scatter-0.peers.ns.svc:7000 93% cpu 93% 12% 30% 0.25 1 1 saturated",
         "2 scatter-1.peers.ns.svc:7000 unknown - unknown unknown unknown unknown 0 0 -",

@@ -7,5 +7,5 @@ use std::process::ExitCode;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
-    scatter_service::process::run(scatter_gateway::PROGRAM, scatter_gateway::run)
+    scatter_service::process::run(scatter_gateway::PROGRAM, option_env!("SCATTER_COMMIT"), scatter_gateway::run)
 }

@@ -55,7 +55,7 @@ const PROGRAM: Program = Program {
 };
 
 fn main() -> ExitCode {
-    process::run(PROGRAM, run)
+    process::run(PROGRAM, option_env!("SCATTER_COMMIT"), run)
 }
 
 async fn run(mut settings: NodeSettings, process: Process) -> Result<(), Failure> {

@@ -57,6 +57,7 @@ pub fn paths() -> Value {
                 "description": "The `time_ms`, `keys` and `bytes` of the last complete backup that the node knows of.",
             },
             "version": { "type": "string", "description": "The node's release." },
+            "commit": { "type": "string", "description": "The Git commit from which the node was built." },
             "at_ms": { "type": "integer", "description": "The node's clock, in milliseconds since the Unix epoch." },
             "up_ms": { "type": "integer", "description": "Milliseconds since the process began to serve." },
             "security": {
@@ -161,6 +162,7 @@ pub fn status(serving: &ServingState, identity: &Identity) -> Value {
             json!({ "time_ms": backup.time_ms, "keys": backup.keys, "bytes": backup.bytes })
         }),
         "version": env!("CARGO_PKG_VERSION"),
+        "commit": scatter_service::commit(),
         "at_ms": milliseconds(std::time::SystemTime::now()),
         "up_ms": u64::try_from(serving.since.elapsed().as_millis()).unwrap_or(u64::MAX),
         "problem": view.problem,

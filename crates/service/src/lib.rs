@@ -25,7 +25,7 @@ pub use configuration::{InvalidSetting, Settings};
 pub use log::LogSettings;
 pub use problem::{Kind, Problem, WriteOutcome};
 pub use process::Process;
-pub use program::{Flag, Program};
+pub use program::{Flag, Program, commit};
 pub use security::{SecurityContext, SecuritySettings};
 pub use shutdown::Shutdown;
 pub use trace::TraceSettings;

@@ -22,21 +22,23 @@ pub fn registry() -> prometheus::Registry {
         "Log lines that could not be written to standard error.",
         |dropped: &u64| *dropped as f64,
     );
-    // This crate's version is also the program's version, because all crates in the workspace share one version number.
-    let build = SampledMetric::gauges(
-        "scatter_build_info",
-        "Always 1. The label holds the running version.",
-        "version",
-        |_| vec![(env!("CARGO_PKG_VERSION").to_owned(), 1.0)],
-    );
     let registered = registry
         .register(Box::new(process::OwnProcess::new()))
-        .and_then(|()| SamplingCollector::register(&registry, vec![build, lost], crate::log::dropped))
+        .and_then(|()| registry.register(Box::new(build_info()?)))
+        .and_then(|()| SamplingCollector::register(&registry, vec![lost], crate::log::dropped))
         .and_then(|()| SamplingCollector::register(&registry, spans(), crate::trace::counts));
     if let Err(error) = registered {
         tracing::warn!(%error, "cannot register the process metrics");
     }
     registry
+}
+
+fn build_info() -> prometheus::Result<prometheus::IntGauge> {
+    // This crate's version is also the program's version, because all crates in the workspace share one version number.
+    let options = prometheus::Opts::new("scatter_build_info", "Always 1. The labels identify the running release.")
+        .const_label("version", env!("CARGO_PKG_VERSION"))
+        .const_label("commit", crate::commit());
+    prometheus::IntGauge::with_opts(options).inspect(|gauge| gauge.set(1))
 }
 
 /// Returns the counters of sent and dropped spans.

@@ -37,7 +37,8 @@ pub struct Process {
 /// The Rust runtime already ignores SIGPIPE.
 const IGNORED_SIGNALS: [libc::c_int; 5] = [libc::SIGHUP, libc::SIGUSR1, libc::SIGUSR2, libc::SIGTTOU, libc::SIGXFSZ];
 
-/// Loads the settings, starts logging, a multi-threaded runtime and signal handling, and then runs `main`.
+/// Loads the settings, starts logging, a multi-threaded runtime and signal handling, and then runs `main`. `commit`
+/// is the executable's `option_env!("SCATTER_COMMIT")`.
 ///
 /// Returns the exit code:
 ///
@@ -46,11 +47,14 @@ const IGNORED_SIGNALS: [libc::c_int; 5] = [libc::SIGHUP, libc::SIGUSR1, libc::SI
 /// - 2 if the settings, or the files that they name, are invalid.
 ///
 /// A second SIGTERM or SIGINT makes the process exit immediately.
-pub fn run<T, F>(program: Program, main: impl FnOnce(T, Process) -> F) -> ExitCode
+pub fn run<T, F>(program: Program, commit: Option<&'static str>, main: impl FnOnce(T, Process) -> F) -> ExitCode
 where
     T: Settings,
     F: Future<Output = Result<(), Box<dyn std::error::Error + Send + Sync>>>,
 {
+    if let Some(commit) = commit {
+        crate::program::COMMIT.get_or_init(|| commit);
+    }
     ignore_signals();
     restrict_umask();
     let code = match configuration::load::<T>(&program, std::env::args_os(), std::env::vars_os()) {
@@ -109,6 +113,7 @@ where
     F: Future<Output = Result<(), Box<dyn std::error::Error + Send + Sync>>>,
 {
     log::start(settings.log());
+    tracing::info!(version = %program.version, commit = %crate::commit(), "starting {}", program.name);
     let runtime = match tokio::runtime::Builder::new_multi_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => {

@@ -1,4 +1,15 @@
-//! A program's name, version and command-line flags.
+//! A program's name, version, commit and command-line flags.
+
+use std::sync::OnceLock;
+
+/// Set by [`crate::process::run`]. The commit is not compiled into a library, so that a new commit rebuilds none.
+pub(crate) static COMMIT: OnceLock<&'static str> = OnceLock::new();
+
+/// Returns the Git commit from which the running program was built, or `unknown`.
+#[must_use]
+pub fn commit() -> &'static str {
+    COMMIT.get().copied().unwrap_or("unknown")
+}
 
 /// Program metadata for `--help`, `--version` and `/version`.
 #[derive(Clone, Copy, Debug)]

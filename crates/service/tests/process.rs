@@ -77,7 +77,7 @@ async fn child(settings: ChildSettings, process: Process) -> Result<(), Box<dyn 
 
 fn main() -> ExitCode {
     if std::env::var_os(CHILD).is_some() {
-        return process::run(PROGRAM, child);
+        return process::run(PROGRAM, Some("0123abcd"), child);
     }
     // nextest runs only what is listed here, and asks separately for ignored tests.
     if std::env::args().any(|argument| argument == "--list") {
@@ -127,7 +127,7 @@ fn bad_settings_exit_with_2() {
 }
 
 fn prints_version_help_and_config() {
-    assert_eq!(run_to_exit(&["--version"]), (Some(0), "scatter-child 4.5.6\n".to_owned(), String::new()));
+    assert_eq!(run_to_exit(&["--version"]), (Some(0), "scatter-child 4.5.6 (0123abcd)\n".to_owned(), String::new()));
     for (flag, part) in [("--help", "http.drain_ms"), ("--print-config", "drain_ms = 5000")] {
         let (code, stdout, stderr) = run_to_exit(&[flag]);
         assert!(code == Some(0) && stdout.contains(part) && stderr.is_empty(), "{code:?} {stdout} {stderr}");

@@ -125,7 +125,7 @@ async fn every_program_has_the_common_routes() {
     };
     assert!(get("/livez").await.ends_with("\r\n\r\nok\n"));
     assert!(get("/readyz").await.starts_with("HTTP/1.1 200 "));
-    assert!(get("/version").await.ends_with(r#"{"name":"scatter-test","version":"9.8.7"}"#));
+    assert!(get("/version").await.ends_with(r#"{"name":"scatter-test","version":"9.8.7","commit":"unknown"}"#));
     let metrics = get("/metrics").await;
     for name in ["scatter_http_connections 1", "process_resident_memory_bytes", "process_cpu_seconds_total"] {
         assert!(metrics.contains(name), "`{name}` is missing in {metrics}");

@@ -1,6 +1,7 @@
 //! The JSON response types that describe groups, nodes and problems.
 
 use crate::load::{Degraded, Load, NodeLoad, ReplicaLoad};
+use crate::node_status::Release;
 use scatter_protocol::ring::KeyRange;
 use scatter_protocol::types::NodeId;
 use scatter_service::security::SECURITY_PROBLEM_KINDS;
@@ -128,7 +129,7 @@ pub struct Nodes {
     pub nodes: Vec<Node>,
 }
 
-/// A node's addresses, state, load and replicas.
+/// A node's addresses, state, release, load and replicas.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 #[allow(missing_docs, reason = "the fields are documented as part of the admin API")]
 pub struct Node {
@@ -138,6 +139,8 @@ pub struct Node {
     pub zone: String,
     /// One of [`NODE_STATES`]. `unreachable` means that the node did not reply to the admin server.
     pub state: &'static str,
+    #[serde(flatten)]
+    pub release: Release,
     /// The node's load, or `None` if the node is unreachable or does not measure load.
     pub load: Option<Load>,
     /// Set while the node is much slower than its peers. This is not a [`Problem`], because problems block rollouts.

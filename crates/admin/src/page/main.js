@@ -98,7 +98,7 @@ async function refresh() {
   if (!document.hidden && model.nodes.some((node) => node.load)) refreshSoon(loadIntervalMs());
   return undefined;
 }
-// Fetches disk space, versions and clock offsets. This runs rarely because the server queries every node.
+// Fetches disk space and clock offsets. This runs rarely because the server queries every node.
 async function refreshHealth() {
   healthAt = performance.now();
   const health = await api("/v1/health").catch(() => null);

@@ -224,7 +224,7 @@ function nodeFacts(node) {
       node.degraded && fact("Degraded", degradedText(node.degraded)),
       node.load && fact("CPU", permille(node.load.cpu_permille) + " of " + node.load.cpu_millicores / 1000 + " cores"),
       node.load && fact("Disk time", permille(node.load.disk_time_permille)),
-      fact("Version", health.version || "–"),
+      fact("Version", releaseOf(node)),
       fact(
         "Clock",
         health.clock

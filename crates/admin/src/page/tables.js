@@ -2,14 +2,15 @@
 const MAX_ROWS = 100;
 const badge = (state, word) => make("span", { class: "badge " + state }, icon(state), word);
 const code8 = (id) => make("code", { title: id }, id.slice(0, 8));
+const releaseOf = (node) => [node.version, node.commit].join(" ").trim() || "–";
 const offlineOf = (group) => group.members.filter((member) => !member.reachable);
 
 // Each column is [title, sort key, cell content, isNumber].
 const TABLES = {
   nodes: {
     all: () => model.nodes,
-    words: (node) => [node.id, node.peer, "zone " + node.zone, node.zone, nodeState(node)[1]],
-    signature: (node) => nodeState(node)[1],
+    words: (node) => [node.id, node.peer, "zone " + node.zone, node.zone, nodeState(node)[1], releaseOf(node)],
+    signature: (node) => nodeState(node)[1] + releaseOf(node),
     order: (node) => SEVERITY.indexOf(nodeState(node)[0]),
     columns: [
       [
@@ -24,6 +25,7 @@ const TABLES = {
       ["Leads", (node) => -node.leads, (node) => count(node.leads), true],
       ["Data", (node) => -node.bytes, (node) => bytes(node.bytes), true],
       ["Disk free", (node) => diskOf(node) || 2, (node) => (diskOf(node) === null ? "–" : percent(diskOf(node))), true],
+      ["Version", releaseOf, releaseOf],
       ["ID", (node) => node.id, (node) => code8(node.id)],
     ],
   },

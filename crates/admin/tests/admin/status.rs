@@ -90,7 +90,7 @@ async fn health_reports_version_disk_and_clock() {
     // Node 1 simulates an older release that omits most fields.
     let silent = json!({
         "id": id(1), "version": null, "disk": null, "disk_full": null, "clock": null, "min_size": 3, "problem": null,
-        "unready": null, "short_timeouts": null, "failed_checks": [],
+        "unready": null, "short_timeouts": null, "failed_checks": [], "commit": null,
     });
     assert_eq!(nodes[0], silent);
     let node = &nodes[1];
@@ -98,6 +98,18 @@ async fn health_reports_version_disk_and_clock() {
     assert_eq!(node["short_timeouts"]["round_trip_ms"], 200);
     assert_eq!(node["disk"], json!({ "bytes": 100, "available_bytes": 7 }));
     assert!(node["clock"]["ahead_ms"].as_i64().is_some_and(|ahead| ahead < -1_000_000_000), "{node}");
+}
+
+#[tokio::test]
+async fn nodes_have_the_version_and_commit_that_they_report() {
+    let admin = Admin::start().await;
+    admin.cluster.extra_status.lock().insert(NodeId(2), r#","version":"0.1.0""#.to_owned());
+    admin.cluster.extra_status.lock().insert(NodeId(3), r#","version":"9.1.0","commit":"0123abcd""#.to_owned());
+    for path in ["/v1/nodes", "/v1/health"] {
+        let (_, reply) = admin.get(path).await;
+        let releases = [0, 1, 2].map(|node| ["version", "commit"].map(|field| reply["nodes"][node][field].clone()));
+        assert_eq!(json!(releases), json!([[null, null], ["0.1.0", null], ["9.1.0", "0123abcd"]]), "{path}");
+    }
 }
 
 #[tokio::test]

@@ -25,7 +25,7 @@ A false condition exits with 4 if the transaction has no "else"."#;
 
 /// Reads and writes keys, and inspects and administers a Scatter cluster.
 #[derive(Parser, Debug)]
-#[command(name = "scatterctl", version, after_help = EXIT_CODES, max_term_width = 100)]
+#[command(name = "scatterctl", version = crate::RELEASE.as_str(), after_help = EXIT_CODES, max_term_width = 100)]
 pub(crate) struct Arguments {
     #[command(flatten)]
     pub(crate) connections: Connections,

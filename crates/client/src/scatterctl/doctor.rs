@@ -3,6 +3,7 @@
 mod advice;
 mod degraded;
 mod load;
+mod releases;
 mod replicas;
 mod timeouts;
 
@@ -33,6 +34,9 @@ const STARTUP_GRACE_MS: u64 = 60_000;
 /// The kinds of problem that a starting node can cause.
 const STARTUP_KINDS: [&str; 7] =
     ["no_ring", "gap", "no_majority", "dead_node", "unreachable", "under_replicated", "silent_seed"];
+
+/// The kinds of note that change the verdict, though not the exit code.
+const WARNING_KINDS: &[&str] = &[degraded::KIND, releases::KIND];
 
 /// All problems of one kind, with the affected groups and nodes.
 #[derive(Default)]
@@ -74,7 +78,7 @@ impl Findings {
 pub(crate) async fn doctor(connections: &Connections, output: &Output) -> Result<(), Failure> {
     let remote = connections.admin()?;
     let (mut findings, mut notes, mut summary) = (Findings::default(), Findings::default(), String::new());
-    match examine(&remote, &mut findings, &mut notes).await {
+    match examine(connections, &remote, &mut findings, &mut notes).await {
         Ok(counts) => summary = counts,
         Err(failure) if failure.exit == Exit::Denied => return Err(failure),
         Err(failure) => findings.add("no_admin", failure.text, None, None),
@@ -90,7 +94,12 @@ pub(crate) async fn doctor(connections: &Connections, output: &Output) -> Result
 }
 
 /// Runs all checks. Returns a summary such as "3 nodes, 1 group".
-async fn examine(remote: &Remote, findings: &mut Findings, notes: &mut Findings) -> Result<String, Failure> {
+async fn examine(
+    connections: &Connections,
+    remote: &Remote,
+    findings: &mut Findings,
+    notes: &mut Findings,
+) -> Result<String, Failure> {
     let ring = query(remote, remote.get("/v1/ring"), "groups").await?;
     let nodes = query(remote, remote.get("/v1/nodes"), "nodes").await?;
     let (groups, nodes) = (list(&ring, "groups"), list(&nodes, "nodes"));
@@ -114,12 +123,12 @@ async fn examine(remote: &Remote, findings: &mut Findings, notes: &mut Findings)
     }
     replicas::check(statuses, findings);
     check_disks(statuses, findings);
-    check_releases(statuses, findings);
     check_clocks(statuses, findings);
     timeouts::check(statuses, findings);
     check_group_sizes(groups, statuses, findings);
     *notes = load::notes(nodes, statuses);
     degraded::check(nodes, notes);
+    releases::check(&health, releases::gateway_version(connections).await.as_ref(), notes);
     let counted = |count: usize, what: &str| format!("{count} {what}{}", if count == 1 { "" } else { "s" });
     Ok(format!(
         "{}, {}",
@@ -198,24 +207,6 @@ fn size(bytes: u64) -> String {
     format!("{gib:.1} GiB")
 }
 
-fn check_releases(nodes: &[Value], findings: &mut Findings) {
-    let mut releases: BTreeMap<Option<&str>, usize> = BTreeMap::new();
-    for node in nodes {
-        *releases.entry(node["version"].as_str()).or_default() += 1;
-    }
-    if releases.len() > 1 {
-        let count = |(release, count): (&Option<&str>, &usize)| {
-            format!(
-                "{count} of {} nodes run {}",
-                nodes.len(),
-                release.unwrap_or("an earlier release, which does not report its version")
-            )
-        };
-        let text = releases.iter().map(count).collect::<Vec<_>>().join(", ");
-        findings.add("mixed_releases", text, None, None);
-    }
-}
-
 /// Reports clock skew, but only if network delay cannot explain the difference.
 fn check_clocks(nodes: &[Value], findings: &mut Findings) {
     let read = |node: &Value| {
@@ -273,11 +264,11 @@ fn print_report(
         }
         return output.json(&report);
     }
-    let has_warning = notes.iter().any(|(_, kind, _)| kind == degraded::KIND);
+    let has_warning = notes.iter().any(|(_, kind, _)| WARNING_KINDS.contains(&kind.as_str()));
     let verdict = if has_warning { "all keys are available, with warnings" } else { "nothing is wrong" };
     let mut text = if is_healthy { format!("{verdict}: {summary}\n\n") } else { paragraphs(findings, scatterctl) };
     if !notes.is_empty() {
-        text.push_str(&format!("Notes on performance:\n\n{}", paragraphs(notes, scatterctl)));
+        text.push_str(&format!("Notes:\n\n{}", paragraphs(notes, scatterctl)));
     }
     output.line(text.trim_end())
 }
@@ -352,17 +343,6 @@ mod tests {
         assert!(found(&[node("1", 0, 5), node("2", 900, 5), json!({ "id": "3", "clock": null })]).is_empty());
         assert!(found(&[node("1", 0, 5), node("2", 5000, 4000)]).is_empty());
         assert_eq!(found(&[node("1", 0, 5), node("2", -5000, 5)]), ["clocks"]);
-    }
-
-    #[test]
-    fn detects_mixed_releases() {
-        let found = |versions: &[Value]| {
-            let nodes: Vec<Value> = versions.iter().map(|version| json!({ "version": version })).collect();
-            kinds(|findings| check_releases(&nodes, findings))
-        };
-        assert!(found(&[Value::Null, Value::Null]).is_empty());
-        assert!(found(&["1".into(), "1".into()]).is_empty());
-        assert_eq!(found(&["1".into(), Value::Null]), ["mixed_releases"]);
     }
 
     #[test]

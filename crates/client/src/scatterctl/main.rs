@@ -46,6 +46,11 @@ use clap::{CommandFactory as _, Parser as _};
 use error::{Exit, Failure};
 use output::Output;
 use std::process::ExitCode;
+use std::sync::LazyLock;
+
+/// The version and commit that `--version` prints.
+static RELEASE: LazyLock<String> =
+    LazyLock::new(|| format!("{} ({})", env!("CARGO_PKG_VERSION"), option_env!("SCATTER_COMMIT").unwrap_or("unknown")));
 
 #[cfg(feature = "fuzz")]
 libfuzzer_sys::fuzz_target!(|input: &[u8]| {

@@ -1,4 +1,4 @@
-//! `scatterctl doctor`, `drain` and `dev` against real processes.
+//! `--version`, `scatterctl doctor`, `drain` and `dev` against real processes.
 
 use scatter_e2e::cluster::{Cluster, RESILIENCE_ONLY, get_with_retries, put_with_retries};
 use scatter_e2e::operator::Operator;
@@ -22,6 +22,47 @@ fn problem_kinds(admin: SocketAddr) -> Vec<String> {
     assert_eq!(run.status.code(), Some(i32::from(!findings.is_empty())), "{run:?}");
     let kinds = findings.iter().map(|finding| finding["kind"].as_str().expect("a kind").to_owned());
     kinds.filter(|kind| kind != "disk_low").collect()
+}
+
+#[test]
+fn all_programs_report_the_same_version_and_commit() {
+    let printed = |name: &str| {
+        let run = Command::new(programs::path(name)).arg("--version").output().expect("the program starts");
+        String::from_utf8_lossy(&run.stdout).into_owned()
+    };
+    let (version, line) = (env!("CARGO_PKG_VERSION"), printed("scatterctl"));
+    let commit = line.strip_prefix(&format!("scatterctl {version} (")).and_then(|rest| rest.strip_suffix(")\n"));
+    let commit = commit.unwrap_or_else(|| panic!("no commit in {line}"));
+    let get = |address: SocketAddr, path: &str| http::get(address, path).expect("a reply");
+    let is_release = |report: &Value| report["version"] == version && report["commit"] == commit;
+
+    let mut cluster = Cluster::start(1);
+    let (gateway, admin) = (cluster.start_gateway(), cluster.start_admin());
+    for (name, server) in [
+        ("scatter-node", cluster.nodes.first()),
+        ("scatter-gateway", cluster.gateway.as_ref()),
+        ("scatter-admin", cluster.admin.as_ref()),
+    ] {
+        let server = server.expect("the server was started");
+        assert_eq!(printed(name), format!("{name} {version} ({commit})\n"));
+        server.wait_for_log(&format!("starting {name} version={version} commit={commit}"));
+        assert!(is_release(&get(server.http, "/version").json()), "{name}");
+        let info = &get(server.http, "/openapi.json").json()["info"];
+        assert!(info["version"] == version && info["x-commit"] == commit, "{info}");
+        let series = format!(r#"scatter_build_info{{commit="{commit}",version="{version}"}}"#);
+        assert_eq!(http::metric(server.http, &series), Some(1), "{name}");
+    }
+    assert!(is_release(&get(cluster.nodes[0].http, "/v1/status").json()));
+    assert!(is_release(&get(admin, "/v1/health").json()));
+    wait::until_true("the node is listed with its release", || {
+        let table = String::from_utf8_lossy(&scatterctl(admin, &["nodes"]).stdout).into_owned();
+        table.contains(version) && table.contains(commit)
+    });
+    wait::until_true("doctor finds one release", || {
+        let run = scatterctl(admin, &["doctor", "-o", "json", "--gateway", &gateway.to_string()]);
+        let report = String::from_utf8_lossy(&run.stdout);
+        report.contains("below_target") && !report.contains("mixed_releases")
+    });
 }
 
 #[test]

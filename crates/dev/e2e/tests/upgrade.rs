@@ -26,6 +26,8 @@ const COUNTERS: usize = 12;
 /// The pause between two background transactions.
 const TRANSACTION_PAUSE: Duration = Duration::from_millis(100);
 
+/// The version number that the last release reports.
+const RELEASED_VERSION: &str = "0.1.0";
 /// The setting that holds the last release's feature level. That release does not know the setting.
 const HOLD: (&str, &str) = ("cluster.max_feature_level", "6");
 
@@ -218,6 +220,24 @@ impl Upgrade {
         start_node(node, CURRENT, &id);
     }
 
+    /// Waits until `doctor`, given the last release's gateway, notes a mix in which exactly `servers` and `nodes` run
+    /// the last release.
+    fn check_doctor_shows_released(&self, servers: &str, nodes: &[usize]) {
+        let mut nodes = Vec::from_iter(nodes.iter().map(|&node| format!(", node {}", self.cluster.nodes[node].id())));
+        nodes.sort();
+        let released = format!("release {RELEASED_VERSION}: {servers}{}", nodes.concat());
+        let current = concat!("release ", env!("CARGO_PKG_VERSION"));
+        let gateway = self.released_gateway.http.to_string();
+        wait::until_true(&format!("doctor notes `{released}` and `{current}`"), || {
+            let run = self.operator.scatterctl(&["doctor", "-o", "json", "--gateway", &gateway]);
+            let report: Value = serde_json::from_slice(&run.stdout).expect("JSON");
+            assert!(!report["findings"].to_string().contains("mixed_releases"), "a mix fails doctor: {report}");
+            report["notes"].as_array().into_iter().flatten().any(|note| {
+                note["what"][0] == released && note["what"][1].as_str().is_some_and(|line| line.starts_with(current))
+            })
+        });
+    }
+
     fn check_followers_serve_reads(&self) {
         wait::until_true("a follower serves a linearizable read", || {
             let reads = |node: &Member| http::metric(node.http, "scatter_replica_reads_total{path=\"member\"}");
@@ -364,6 +384,7 @@ fn a_rolling_upgrade_with_kills_is_linearizable() {
     // One of three voters is upgraded. The upgraded node becomes leader, splits and merges groups, and is killed and
     // restarted. A node that runs the last release then goes through the same steps.
     replace_node(&mut upgrade.cluster.nodes[0], CURRENT);
+    upgrade.check_doctor_shows_released("the admin server, the gateway", &[1, 2]);
     for (node, version) in [(0, CURRENT), (1, RELEASED)] {
         upgrade.lead_from(node);
         upgrade.check_cut_has_fixed_keys();
@@ -377,6 +398,7 @@ fn a_rolling_upgrade_with_kills_is_linearizable() {
     admin.set_executable(CURRENT("scatter-admin"));
     admin.restart();
     admin.wait_ready();
+    upgrade.check_doctor_shows_released("the gateway", &[2]);
     upgrade.kill_and_start(0, CURRENT);
     upgrade.lead_from(0);
     let added = upgrade.send_snapshot_to(RELEASED);
@@ -384,6 +406,7 @@ fn a_rolling_upgrade_with_kills_is_linearizable() {
     upgrade.kill_and_start(2, CURRENT);
 
     // The gateway and `scatterctl` of the last release keep working after the upgrade.
+    upgrade.check_doctor_shows_released("the gateway", &[]);
     upgrade.export_and_import();
     upgrade.check_followers_serve_reads();
     upgrade.check_released_gateway_sees_transactions();

@@ -99,6 +99,9 @@ pub fn load<T: Settings>(
     let matches = match command(program, &schema).try_get_matches_from(arguments) {
         Ok(matches) => matches,
         Err(error) if error.use_stderr() => return Err(ConfigurationError::Usage(error.to_string())),
+        Err(shown) if shown.kind() == clap::error::ErrorKind::DisplayVersion => {
+            return Ok(Invocation::Print(format!("{} {} ({})\n", program.name, program.version, crate::commit())));
+        }
         Err(shown) => return Ok(Invocation::Print(shown.to_string())),
     };
     if let Some(document) = matches.get_one(generate::FLAG) {

@@ -232,7 +232,7 @@ fn help_and_version_are_printed() {
     ] {
         assert!(help.contains(part), "`{part}` is missing in: {help}");
     }
-    assert_eq!(print(&["--version"], &[]), "scatter-sample 1.2.3\n");
+    assert_eq!(print(&["--version"], &[]), "scatter-sample 1.2.3 (unknown)\n");
 }
 
 #[test]

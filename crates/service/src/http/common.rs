@@ -44,6 +44,7 @@ pub struct CommonHandler {
 struct Version {
     name: &'static str,
     version: &'static str,
+    commit: &'static str,
 }
 
 impl CommonHandler {
@@ -56,12 +57,12 @@ impl CommonHandler {
         openapi: impl Into<Bytes>,
         shutdown: Shutdown,
     ) -> Self {
-        let version = Version { name: program.name, version: program.version };
+        let version = Version { name: program.name, version: program.version, commit: crate::commit() };
         Self {
             registry,
             readiness,
             shutdown,
-            // Serializing two strings cannot fail.
+            // Serializing strings cannot fail.
             version: serde_json::to_vec(&version).unwrap_or_default().into(),
             openapi: openapi.into(),
             body_idle: Duration::from_secs(10),

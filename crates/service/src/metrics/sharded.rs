@@ -255,7 +255,7 @@ mod tests {
             "scatter_test_seconds_bucket{operation=\"put\",le=\"+Inf\"} 48",
             "scatter_test_seconds_count{operation=\"put\"} 48",
             "process_open_fds ",
-            concat!("scatter_build_info{version=\"", env!("CARGO_PKG_VERSION"), "\"} 1"),
+            concat!("scatter_build_info{commit=\"unknown\",version=\"", env!("CARGO_PKG_VERSION"), "\"} 1"),
         ] {
             assert!(text.contains(line), "`{line}` is missing in:\n{text}");
         }

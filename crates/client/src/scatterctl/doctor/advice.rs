@@ -136,8 +136,8 @@ const ALL: [(&str, &str, &str, &str); 37] = [
     (
         "mixed_releases",
         "The newer release's features are enabled only when all nodes run it.",
-        "Finish the upgrade one node at a time, waiting for each to become ready. Check the progress:",
-        "scatterctl doctor",
+        "Finish the upgrade one server at a time, waiting for each to become ready. List the nodes:",
+        "scatterctl nodes",
     ),
     (
         "idle_node",

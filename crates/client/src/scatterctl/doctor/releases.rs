@@ -1,0 +1,99 @@
+//! Warns if the servers run different versions or commits.
+//!
+//! The warning does not change the exit code, because rolling upgrades wait for `doctor` to succeed after each node.
+
+use super::{Findings, MAX_LISTED};
+use crate::admin_api::{list, query};
+use crate::connections::Connections;
+use crate::output::cell;
+use crate::server::Server;
+use serde_json::Value;
+use std::collections::BTreeMap;
+
+pub(super) const KIND: &str = "mixed_releases";
+
+/// Returns `/version` of the user's gateway, if it replies. A cluster does not know its gateways, and may have none.
+pub(super) async fn gateway_version(connections: &Connections) -> Option<Value> {
+    if !connections.named_servers().contains(&Server::Gateway) {
+        return None;
+    }
+    let remote = connections.gateway().ok()?;
+    let reply = query(&remote, remote.get("/version"), "version").await.ok()?;
+    // `--gateway` may name a node.
+    (reply["name"] == "scatter-gateway").then_some(reply)
+}
+
+/// Adds one line for each release, unless the gateway and all servers in `/v1/health` run the same one.
+pub(super) fn check(health: &Value, gateway: Option<&Value>, notes: &mut Findings) {
+    let others = [("the admin server", health.get("version").and(Some(health))), ("the gateway", gateway)];
+    let others = others.into_iter().filter_map(|(name, report)| Some((name.to_owned(), report?)));
+    let nodes = list(health, "nodes").iter().map(|node| (format!("node {}", cell(&node["id"])), node));
+    let mut releases: BTreeMap<String, Vec<String>> = BTreeMap::new();
+    for (name, report) in others.chain(nodes) {
+        releases.entry(release(report)).or_default().push(name);
+    }
+    if releases.len() == 1 {
+        return;
+    }
+    for (release, mut servers) in releases {
+        let unlisted = servers.len().saturating_sub(MAX_LISTED);
+        servers.truncate(MAX_LISTED);
+        let rest = if unlisted == 0 { String::new() } else { format!(" and {unlisted} more") };
+        notes.add(KIND, format!("{release}: {}{rest}", servers.join(", ")), None, None);
+    }
+}
+
+fn release(report: &Value) -> String {
+    match (&report["version"], &report["commit"]) {
+        // The node is too old to report a version, or its status request failed.
+        (Value::Null, _) => "no version reported".to_owned(),
+        (version, Value::Null) => format!("release {}", cell(version)),
+        (version, commit) => format!("release {} ({})", cell(version), cell(commit)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    fn lines(health: &Value, gateway: Option<&Value>) -> Vec<String> {
+        let mut notes = Findings::default();
+        check(health, gateway, &mut notes);
+        notes.0.into_values().flat_map(|note| note.what).collect()
+    }
+
+    fn health(nodes: usize) -> Value {
+        let nodes = Vec::from_iter((1..=nodes).map(|id| json!({ "id": id, "version": "2", "commit": "a" })));
+        json!({ "version": "2", "commit": "a", "nodes": nodes })
+    }
+
+    #[test]
+    fn one_release_is_no_mix() {
+        let gateway = json!({ "version": "2", "commit": "a" });
+        assert!(lines(&health(3), Some(&gateway)).is_empty());
+        assert!(lines(&json!({}), Some(&gateway)).is_empty(), "an admin server without a report does not count");
+    }
+
+    #[test]
+    fn servers_are_grouped_by_version_and_commit() {
+        let mut health = health(4);
+        health["nodes"][0] = json!({ "id": 1, "version": null });
+        health["nodes"][1] = json!({ "id": 2, "version": "1" });
+        health["nodes"][2]["commit"] = "b".into();
+        let expected = [
+            "no version reported: node 1",
+            "release 1: node 2",
+            "release 2 (a): the admin server, node 4",
+            "release 2 (b): node 3",
+        ];
+        assert_eq!(lines(&health, None), expected);
+    }
+
+    #[test]
+    fn long_lists_are_shortened() {
+        let expected =
+            ["release 1: the gateway", "release 2 (a): the admin server, node 1, node 2, node 3, node 4 and 96 more"];
+        assert_eq!(lines(&health(100), Some(&json!({ "version": "1" }))), expected);
+    }
+}
