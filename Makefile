@@ -23,7 +23,7 @@ MODEL ?=
 .PHONY: help deps deps-lint run test unified verify fmt-check fmt shellcheck clippy doc deny fix chart manifests
 .PHONY: monitor dashboards settings sim compare processes planted model loom openapi scale churn soak clean browser
 .PHONY: bench bench-full paper recipes external-test consul-test deps-test
-.PHONY: images containers package package-test chirp chirp-test fuzz
+.PHONY: dist images containers package package-test chirp chirp-test fuzz
 .PHONY: build-tests verify-all lint script-test released upgrade-test interface-test interface-list pods
 
 # The steps of `verify` run in sequence, because each of them uses every core.
@@ -106,6 +106,10 @@ clean: ## Removes build output but keeps data/
 	cargo clean
 
 ##@ Artefacts and generated files
+
+dist: deps ## Builds and checks all artefacts of a release in dist/release (as root); ARGS=--debug uses the debug build
+	@scripts/artefacts.sh $(ARGS)
+	@exec packaging/test-artefacts.sh $(ARGS)
 
 images: deps ## Builds and checks the images; FROM_SOURCE=1 compiles in a container, ARGS=--debug uses the debug build
 	@exec scripts/images.sh $(ARGS)

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Checks the contents of the four images and that they form a working cluster, without a container engine.
 #
-#   docker/check.sh VERSION RUNTIME_IMAGE
+#   docker/check.sh TAG RUNTIME_IMAGE
 #
 # Each program runs with its image's user and environment on a read-only root. The programs share a private network.
 #   PRIVATE_PATHS   colon-separated local paths that must not appear in any image

@@ -2,7 +2,7 @@
 # Tests the Debian package on three machines (systemd-nspawn containers) in an isolated network. The machines install
 # the package, form a cluster and are upgraded in turn, with a read after each upgrade. One machine then takes backups
 # and removes the package. The first machine generates the certificates and tokens for all three. The last step upgrades
-# an installation without security.
+# the last release's package, installed without security.
 #
 #   packaging/test.sh            builds the release package first
 #   packaging/test.sh --debug    uses the debug build
@@ -53,6 +53,17 @@ install_tools() {
     [ ${#missing[@]} = 0 ] && return
     say "installing with apt-get: ${missing[*]}"
     DEBIAN_FRONTEND=noninteractive apt-get install -y -q --no-install-recommends "${missing[@]}" >/dev/null
+}
+
+# Packs the last release with its own scripts.
+make_released_package() {
+    local commit programs
+    commit=$(sed -n 's/^RELEASE := //p' Makefile)
+    programs=$(scripts/release.sh "$commit")
+    mkdir "$work/released"
+    git archive "$commit" | tar --extract --directory "$work/released"
+    SCATTER_PROGRAMS=$programs "$work/released/scripts/package.sh" --debug >/dev/null
+    mv "$work"/released/dist/*.deb "$work/released.deb"
 }
 
 make_packages() {
@@ -144,6 +155,7 @@ start_machine() {
     tar -C "$disk" -xf "$base" --exclude='./dev/*'
     cp "$before" "$disk/root/before.deb"
     cp "$after" "$disk/root/after.deb"
+    cp "$work/released.deb" "$disk/root"
     make_cgroups "$name"
     start_in "$name" systemd-nspawn --quiet "${registered[@]}" --machine="$name" --directory="$disk" --boot \
         --network-namespace-path="/proc/$network/ns/net" --console=read-only </dev/null >"$work/console-$i" 2>&1 &
@@ -217,10 +229,10 @@ check_secured() {
     on 2 test ! -e /etc/scatter/authority || fail "a machine with provided credentials generated its own CA"
 }
 
-# Upgrades machine 3 as a one-node cluster, set up like a release without security support.
+# Upgrades machine 3 from the last release, as a one-node cluster without security.
 upgrade_keeps_security_off() {
     access=()
-    install_on 3 before
+    install_on 3 released
     on 3 sh -c 'rm -rf /etc/scatter/*.env /etc/scatter/security /etc/scatter/authority'
     founders='["127.0.0.3:7000"]' configure 3
     on 3 sh -c "echo 'name = \"alone\"' >>/etc/scatter/node.toml"
@@ -228,6 +240,8 @@ upgrade_keeps_security_off() {
     access=(SCATTER_GATEWAY=http://127.0.0.3:7100)
     until_true "the key is written" on 3 sh -c 'scatterctl put greeting hello >/dev/null'
     install_on 3 after
+    on 3 cmp /usr/bin/scatter-node "/proc/$(on 3 systemctl show --property MainPID --value scatter-node)/exe" \
+        || fail "machine 3 runs the old program"
     until_true "the key is read without TLS and token" on 3 sh -c 'scatterctl get greeting >/dev/null'
     on 3 test ! -e /etc/scatter/node.env || fail "an upgrade turns security on"
 }
@@ -390,6 +404,7 @@ remove_and_purge() {
 
 install_tools
 make_packages "$@"
+make_released_package
 make_base
 make_network
 for i in "${machines[@]}"; do start_machine "$i"; done
@@ -413,5 +428,5 @@ remove_and_purge
 backups_outlive_the_package
 say "removed and purged the package on machine 3; the cluster still serves"
 upgrade_keeps_security_off
-say "an upgrade left security off"
+say "an upgrade from $(dpkg-deb --field "$work/released.deb" Version) kept the key and left security off"
 say "passed"

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Copies the four programs, stripped, into dist/ for the images and the package.
+# Copies the four programs, stripped, into dist/ for the images, the package and the tarball.
 #
 #   scripts/dist.sh            makes a release build
 #   scripts/dist.sh --debug    uses the debug build, which compiles faster but runs several times slower
@@ -30,8 +30,14 @@ else
 fi
 # This empty directory becomes the data directory of the node image.
 mkdir -p dist/data
+first=
 for program in "${programs[@]}"; do
     [ -x "$from/$program" ] || fail "$from/$program is missing"
+    reported=$("$from/$program" --version)
+    : "${first:=$reported}"
+    [ "${reported#* }" = "${first#* }" ] || fail "$from holds different builds: $first and $reported"
+done
+for program in "${programs[@]}"; do
     [[ $(readelf --dynamic "$from/$program") != *librocksdb* ]] \
         || fail "$from/$program needs this host's RocksDB; run scripts/rocksdb.sh and build it again"
     # Replace the file by renaming, because the old program may be running.

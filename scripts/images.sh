@@ -7,6 +7,7 @@
 #   FROM_SOURCE=1                compiles inside a container, as `docker build` does (many minutes)
 #   RUNTIME_IMAGE, RUST_IMAGE, SHELL_IMAGE    base images (default: substitutes built from Debian packages)
 #   SCATTER_PROGRAMS             a directory of prebuilt programs; skips the build
+#   IMAGE_TAG                    the tag (default: the version)
 #
 #   scripts/images.sh --archives SOURCE PROGRAMS TAG OUT
 #       only writes archives of the four programs' images into OUT, from the Dockerfile of the checkout SOURCE
@@ -17,8 +18,6 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 out=${CARGO_TARGET_DIR:-target}/images
 cache=${SCATTER_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/scatter}
-version=$(sed -n '/^\[workspace.package\]/,/^\[/s/^version = "\(.*\)"$/\1/p' Cargo.toml)
-revision=$(git rev-parse HEAD 2>/dev/null || echo unknown)
 targets=(node gateway admin ctl setup)
 declare -A image_of=([node]=scatter-node [gateway]=scatter-gateway [admin]=scatter-admin [ctl]=scatterctl
     [setup]=scatter-setup)
@@ -27,6 +26,9 @@ base_days=7
 
 say() { echo "images: $*" >&2; }
 fail() { say "$*"; exit 1; }
+
+# identify DIRECTORY: sets `version` and `revision`, for the labels, to what the programs report.
+identify() { IFS=' ()' read -r _ version revision < <("$1/scatterctl" --version); }
 
 # base NAME IMAGE: prints the name of a base image. Pulls IMAGE if given, or else builds one with docker/NAME.sh.
 base() {
@@ -80,15 +82,16 @@ build() {
 save() {
     local name=${image_of[$1]}
     rm -f "$out/$name.tar"
-    buildah push --quiet "$2" "docker-archive:$out/$name.tar:$name:$version" 2>"$out/$1.log" \
+    buildah push --quiet "$2" "docker-archive:$out/$name.tar:$name:$tag" 2>"$out/$1.log" \
         || fail "$(cat "$out/$1.log")"
 }
 
 archives() {
-    local source=$1 programs=$2 version=$3 out=$4 context=$4/context image=scatter-archive-$$ target
+    local source=$1 programs=$2 tag=$3 out=$4 context=$4/context image=scatter-archive-$$ target
     local binaries=prebuilt rust=scratch shell=scratch runtime
     scripts/tools.sh buildah mmdebstrap >/dev/null
     runtime=$(base runtime "${RUNTIME_IMAGE:-}")
+    identify "$programs"
     for target in node gateway admin ctl; do
         mkdir -p "$context"/{docker,dist/data}
         cp "$source/docker/Dockerfile" "$context/docker"
@@ -111,7 +114,7 @@ private_paths() {
 sizes() {
     local target image
     for target in "${targets[@]}"; do
-        image=${image_of[$target]}:$version
+        image=${image_of[$target]}:$tag
         printf '%-26s %6s\n' "$image" "$(buildah images --format '{{.Size}}' "$image")"
     done
 }
@@ -121,8 +124,6 @@ if [ "${1:-}" = --archives ]; then
     archives "${@:2}"
     exit
 fi
-grep -q -x "SCATTER_VERSION=$version" docker/.env \
-    || fail "the version in docker/.env differs from $version in Cargo.toml"
 mkdir -p "$out"
 scripts/tools.sh buildah mmdebstrap >/dev/null
 "$(scripts/tools.sh hadolint)" docker/Dockerfile
@@ -130,15 +131,19 @@ runtime=$(base runtime "${RUNTIME_IMAGE:-}")
 shell=$(base shell "${SHELL_IMAGE:-}")
 if [ "${FROM_SOURCE:-0}" = 1 ]; then
     binaries=compile
+    version=$(sed -n '/^\[workspace.package\]/,/^\[/s/^version = "\(.*\)"$/\1/p' Cargo.toml)
+    revision=$(scripts/commit.sh)
     rust=$(base rust "${RUST_IMAGE:-}")
 else
     binaries=prebuilt rust=scratch
     scripts/dist.sh "$@"
+    identify dist
 fi
+tag=${IMAGE_TAG:-$version}
 began=$SECONDS
-for target in "${targets[@]}"; do build "$target" "${image_of[$target]}:$version" .; done
+for target in "${targets[@]}"; do build "$target" "${image_of[$target]}:$tag" .; done
 say "built in $((SECONDS - began)) s"
-PRIVATE_PATHS=$(private_paths "$@") docker/check.sh "$version" "$runtime"
-for target in "${targets[@]}"; do save "$target" "${image_of[$target]}:$version"; done
+PRIVATE_PATHS=$(private_paths "$@") docker/check.sh "$tag" "$runtime"
+for target in "${targets[@]}"; do save "$target" "${image_of[$target]}:$tag"; done
 sizes
 say "for Docker: docker load --input $out/NAME.tar"

@@ -4,30 +4,13 @@
 #   scripts/package.sh            builds the programs for release first (scripts/dist.sh)
 #   scripts/package.sh --debug    uses the debug build
 #   SCATTER_PROGRAMS              a directory of prebuilt programs
-#   PACKAGE_VERSION               overrides the workspace version, in Debian's format: 0.1.0-1
+#   PACKAGE_VERSION               overrides the programs' version, in Debian's format: 1.2.3-1
 #   DEBFULLNAME, DEBEMAIL         the package maintainer
-#   SCATTER_CACHE                 where cargo-deb is kept if it has to be installed (default: ~/.cache/scatter)
 set -euo pipefail
 cd "$(dirname "$0")/.."
-cache=${SCATTER_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/scatter}
 servers=(node gateway admin)
 # Staging directory for sample settings, manual pages and shell completions.
 extras=dist/package
-
-say() { echo "package: $*" >&2; }
-fail() { say "$*"; exit 1; }
-
-find_cargo_deb() {
-    command -v cargo-deb && return
-    local found="$cache/tools/bin/cargo-deb"
-    if [ ! -x "$found" ]; then
-        say "installing cargo-deb into $cache/tools, once for this machine"
-        # Use a temporary target directory to keep this one-off build out of the project's.
-        CARGO_TARGET_DIR=$(mktemp -d) cargo install --quiet --locked --root "$cache/tools" cargo-deb >&2 \
-            || fail "cargo could not install cargo-deb"
-    fi
-    echo "$found"
-}
 
 # Writes the sample settings with every default commented out, so that a copy picks up the defaults of later releases.
 # Only the data directory is set.
@@ -56,13 +39,14 @@ write_extras() {
     gzip -9 -n "$extras"/man?/*
 }
 
-command -v dpkg-shlibdeps >/dev/null || fail "dpkg-shlibdeps is missing; install Debian's package dpkg-dev"
+cargo_deb=$(scripts/tools.sh dpkg-shlibdeps cargo-deb | tail -n 1)
 scripts/dist.sh "$@" >&2
 write_extras
-cargo_deb=$(find_cargo_deb)
+IFS=' ()' read -r _ version commit < <(dist/scatterctl --version)
+sed "s/@COMMIT@/$commit/" packaging/description.txt >"$extras/description.txt"
 options=(--package scatter-node --no-build --no-strip --output dist/
+    --deb-version "${PACKAGE_VERSION:-${version//-/\~}-1}"
     --maintainer "${DEBFULLNAME:-Scatter} <${DEBEMAIL:-scatter@localhost}>")
 # Debug packages are only used locally, so prefer fast compression.
 [ "${1:-}" != --debug ] || options+=(--fast)
-[ -z "${PACKAGE_VERSION:-}" ] || options+=(--deb-version "$PACKAGE_VERSION")
 "$cargo_deb" deb "${options[@]}"

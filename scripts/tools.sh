@@ -79,6 +79,19 @@ debian() {
     fi
 }
 
+find_dpkg-shlibdeps() { debian dpkg-shlibdeps dpkg-dev; }
+
+find_cargo-deb() {
+    on_path cargo-deb && return
+    if [ ! -x "$cache/bin/cargo-deb" ]; then
+        say "compiling cargo-deb, once for this machine"
+        # Without the variable, cargo builds in a temporary directory instead of the project's.
+        env -u CARGO_TARGET_DIR cargo install --quiet --locked --root "$cache" cargo-deb >&2 \
+            || fail "cargo could not install cargo-deb"
+    fi
+    echo "$cache/bin/cargo-deb"
+}
+
 find_buildah() { debian buildah buildah; }
 
 find_mmdebstrap() { debian mmdebstrap mmdebstrap; }

@@ -1,0 +1,122 @@
+#!/usr/bin/env bash
+# Checks the output of scripts/artefacts.sh: the checksums, the version and commit of every artefact, and that the
+# tarball runs a cluster in a root that has only Debian 12's C and C++ libraries.
+#
+#   packaging/test-artefacts.sh            checks dist/release
+#   packaging/test-artefacts.sh --debug    checks dist/debug
+set -euo pipefail
+cd "$(dirname "$0")/.."
+programs=(scatter-node scatter-gateway scatter-admin scatterctl)
+# docs/how-to/tarball.md lists these libraries.
+libraries='ld-linux.*|libc\.so\.6|libm\.so\.6|libgcc_s\.so\.1|libstdc\+\+\.so\.6'
+
+fail() { echo "artefacts test: $*" >&2; exit 1; }
+
+# expect WHAT ACTUAL EXPECTED
+expect() { [ "$2" = "$3" ] || fail "$1: expected '$3', found '$2'"; }
+
+check_checksums() {
+    (cd "$out" && sha256sum --check --strict --quiet SHA256SUMS)
+    expect "files without a checksum" "$(find "$out" -mindepth 1 -printf '%P\n' \
+        | grep -v -x -F -f <(awk '{print $2}' "$out/SHA256SUMS"))" SHA256SUMS
+    expect "artefacts" "$(wc -l <"$out/SHA256SUMS")" 8
+}
+
+check_tarball() {
+    local name
+    mkdir "$unpacked"
+    tar --extract --file "$out/scatter-$tag-linux-$(uname -m).tar.gz" --directory "$unpacked" --strip-components=1
+    for name in LICENSE CHANGELOG.md; do cmp $name "$unpacked/$name"; done
+    for name in scatter-{node,gateway,admin}; do
+        env -i "$unpacked/bin/$name" --config "$unpacked/settings/$name.sample.toml" --print-config >/dev/null
+    done
+    for name in "${programs[@]}"; do
+        expect "$name --version" "$("$unpacked/bin/$name" --version)" "$name $version ($commit)"
+    done
+    expect "undocumented libraries" "$(readelf --dynamic "$unpacked"/bin/* \
+        | sed -n 's/.*(NEEDED).*\[\(.*\)\]/\1/p' | grep -v -x -E "$libraries")" ""
+}
+
+check_package() {
+    local name package=("$out"/*.deb)
+    expect "the package's version" "$(dpkg-deb --field "${package[0]}" Version)" "${tag//-/\~}-1"
+    [[ $(dpkg-deb --field "${package[0]}" Description) = *"commit $commit."* ]] || fail "the package lacks the commit"
+    dpkg-deb --extract "${package[0]}" "$work/package"
+    for name in "${programs[@]}"; do cmp "$work/package/usr/bin/$name" "$unpacked/bin/$name"; done
+}
+
+# Loads each archive, and compares its program with the tarball's.
+check_images() {
+    local name archive container program label='index .OCIv1.Config.Labels "org.opencontainers.image'
+    for name in "${programs[@]}" scatter-setup; do
+        archive=$out/$name-$tag-image-$(uname -m).tar.gz program=${name/scatter-setup/scatterctl}
+        [[ $(tar --extract --to-stdout --file "$archive" manifest.json) = *"$name:$tag\""* ]] \
+            || fail "$archive lacks the tag $name:$tag"
+        container=$(store from --quiet "docker-archive:$archive")
+        expect "the labels of $name" \
+            "$(store inspect --format "{{$label.version\"}} {{$label.revision\"}}" "$container")" "$version $commit"
+        cmp "$(store mount "$container")/usr/local/bin/$program" "$unpacked/bin/$program"
+    done
+}
+
+# Runs buildah with an image store that starts empty.
+store() { buildah --root "$work/store" --runroot "$work/run" --storage-driver vfs "$@"; }
+
+check_chart() {
+    local helm line metadata chart=$out/scatter-$tag.tgz
+    helm=$(scripts/tools.sh helm)
+    metadata=$("$helm" show chart "$chart" | tr -d '"')
+    for line in "version: $tag" "appVersion: $tag" "  org.opencontainers.image.revision: $commit"; do
+        grep -q -x -F "$line" <<<"$metadata" || fail "the chart lacks '$line'"
+    done
+    expect "the chart's image tags" \
+        "$({ echo "$metadata"; "$helm" template "$chart"; } | tr -d '"' | sed -n 's/.* image: .*://p' | sort -u)" "$tag"
+}
+
+# run_cluster ROOT: runs in private namespaces, as an ordinary user without environment variables.
+run_cluster() {
+    local root=$1 pid ctl=(env -i "$(command -v chroot)" --userspec=65532:65532 "$1" /scatter/bin/scatterctl)
+    ip link set lo up
+    install -d "$root"/{proc,dev}
+    install -d -o 65532 "$root/data"
+    touch "$root"/{dev/null,log}
+    mount --bind /dev/null "$root/dev/null"
+    mount -t proc proc "$root/proc"
+    "${ctl[@]}" dev >"$root/log" 2>&1 &
+    pid=$!
+    # The command exits if the cluster does not become ready.
+    until grep -q '^Scatter is ready' "$root/log"; do
+        kill -0 $pid 2>/dev/null || fail "scatterctl dev exited: $(cat "$root/log")"
+        sleep 0.2
+    done
+    "${ctl[@]}" put greeting hello >/dev/null
+    expect "the value" "$("${ctl[@]}" get greeting)" hello
+    kill -TERM $pid
+    wait $pid || fail "scatterctl dev did not exit cleanly: $(cat "$root/log")"
+}
+
+version=$(sed -n '/^\[workspace.package\]/,/^\[/s/^version = "\(.*\)"$/\1/p' Cargo.toml)
+commit=$(scripts/commit.sh)
+case ${1:-} in
+    "") out=dist/release tag=$version ;;
+    --debug) out=dist/debug tag=$version-debug ;;
+    --inside) run_cluster "$2"; exit ;;
+    *) fail "usage: packaging/test-artefacts.sh [--debug]" ;;
+esac
+[ -d "$out" ] || fail "$out is missing; \`make dist\` builds it"
+umask 022
+work=$(mktemp -d)
+trap 'rm -rf "$work"' EXIT
+unpacked=$work/root/scatter
+runtime=${SCATTER_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/scatter}/images/runtime.tar
+[ -f "$runtime" ] || docker/runtime.sh "$runtime"
+mkdir "$work/root"
+tar --extract --file "$runtime" --directory "$work/root"
+
+check_checksums
+check_tarball
+check_package
+check_images
+check_chart
+unshare --net --mount --pid --fork --kill-child packaging/test-artefacts.sh --inside "$work/root"
+echo "artefacts test: all report $version ($commit), and the tarball runs a cluster"
