@@ -270,6 +270,13 @@ pub enum Input {
         /// the unresponsive source group of a range transfer.
         links: Vec<Link>,
     },
+    /// A peer's process appears to be gone. Leaders abandon the membership changes that wait for it as a learner, and
+    /// remove it without waiting for their ring neighbours. A wrong hint is safe. Later leaders and changes do not know
+    /// of the hint, so it should be repeated.
+    PeerDown {
+        /// The peer.
+        node: NodeId,
+    },
     /// A node has replied to a handshake that the core requested.
     Discovered {
         /// The contacted address.

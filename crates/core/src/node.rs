@@ -331,6 +331,7 @@ impl Node {
                     replica.if_leading(|leading| leading.on_routing_hints(&links, cx))
                 });
             }
+            Input::PeerDown { node } => self.on_peer_down(now, node, effects),
             Input::Fence { request, nodes } => {
                 self.fence(&nodes, effects);
                 self.force_write(effects);
@@ -524,6 +525,19 @@ impl Node {
         self.request(now, group, request, effects, |replica, cx| replica.serve_as_leader(request, cx, act));
     }
 
+    fn on_peer_down(&mut self, now: Now, node: NodeId, effects: &mut Effects) {
+        let is_affected = |replica: &Replica| {
+            replica.as_leader().is_some_and(|leader| leader.change.is_some() || leader.peers.contains_key(&node))
+        };
+        let groups: Vec<GroupId> =
+            self.replicas.iter().filter(|(_, replica)| is_affected(replica)).map(|(group, _)| *group).collect();
+        for group in groups {
+            self.with_replica(now, group, effects, |replica, cx| {
+                replica.if_leading(|leading| leading.on_peer_down(node, cx))
+            });
+        }
+    }
+
     fn on_tick(&mut self, now: Now, effects: &mut Effects) {
         self.tick_bootstrap(now, effects);
         let due: BTreeSet<GroupId> =
@@ -556,6 +570,7 @@ fn from_outside(input: &Input) -> bool {
         | Input::Reshape { .. }
         | Input::Recover { .. }
         | Input::RoutingHints { .. }
+        | Input::PeerDown { .. }
         | Input::Fence { .. } => true,
         Input::Synced { .. }
         | Input::DiskSpace { .. }

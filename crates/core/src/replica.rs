@@ -201,6 +201,16 @@ impl Replica {
         while self.state.decided < to {
             let slot = self.state.decided.next();
             let Some((_, entry)) = self.state.log.get(slot) else { break };
+            // The leader may wait for the members to apply these entries. A no-op tests their disks.
+            if (entry.kind.is_structural() || entry.kind == EntryKind::Noop) && self.state.advances_on_events(cx) {
+                match &mut self.role {
+                    Role::Leader(leader) => {
+                        leader.rounds.wanted |= entry.kind == EntryKind::Noop && leader.change.is_some()
+                    }
+                    Role::Follower(_) => self.state.unreported = Some(slot),
+                    Role::Candidate(_) | Role::Retired(_) | Role::Merged(_) => {}
+                }
+            }
             if entry.kind == EntryKind::Configuration
                 && let Ok(configuration) = Configuration::from_all(entry.body.clone())
             {
@@ -327,6 +337,8 @@ impl Replica {
         if let Some(how) = self.leading().and_then(|leading| leading.flush(cx)) {
             self.resign(how, cx);
         }
+        self.serve_early_pulls(cx);
+        self.state.answer_membership_queries(cx);
         self.flush_member_reads(cx);
         self.state.flush_hard_state(cx);
         self.state.flush_ack(cx);

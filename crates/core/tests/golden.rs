@@ -16,6 +16,7 @@
 //! save A, restore A               backs up or restores the log and the store
 //! pause A, resume A               suspends or resumes a process
 //! run MS, quiet MS                advances time with or without a trace
+//! replies MS                      advances time, and traces only the replies to requests
 //!
 //! propose A [G] x=1 y             writes x and deletes y
 //! fill A [G] x BYTES              writes a value of the given size
@@ -50,6 +51,7 @@
 //!
 //! load A [G] BYTES RATE           reports G's size and operations per second
 //! far-links A B                   enables far links on these nodes
+//! peer-down A B                   tells A that B's process is gone
 //! degraded A B                    tells A that B is degraded
 //! gossip                          lets peer discovery find all nodes, not only the seeds
 //! hint A G [G ..]                 gives the first group routing hints about the others
@@ -222,6 +224,10 @@ impl Runner {
                 cluster.run(millis.parse().unwrap());
                 cluster.quiet = false;
             }
+            ["replies", millis] => {
+                cluster.run(millis.parse().unwrap());
+                cluster.trace.retain(|line| line.contains(" reply "));
+            }
             ["crash", nodes @ ..] => nodes.iter().for_each(|node| cluster.crash(node_letter(node))),
             ["pause", node] => cluster.pause(node_letter(node), true),
             ["resume", node] => cluster.pause(node_letter(node), false),
@@ -233,6 +239,9 @@ impl Runner {
             }
             ["congested", node] => cluster.input(node_letter(node), Input::Congested { congested: true }),
             ["disk-ok", node] => cluster.input(node_letter(node), Input::DiskSpace { disk_space: DiskSpace::Enough }),
+            ["peer-down", node, peer] => {
+                cluster.input(node_letter(node), Input::PeerDown { node: crate::harness::id(node_letter(peer)) })
+            }
             ["flush", node] => cluster.flush(node_letter(node)),
             ["hold-fsync", node] => cluster.hold_fsync(node_letter(node), true),
             ["hold-apply", node] => cluster.hold_apply(node_letter(node), true),

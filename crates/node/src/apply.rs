@@ -37,7 +37,7 @@ use progress::Progress;
 use scatter_core::Input;
 use scatter_core::applier::{Applier, ApplyOutput};
 use scatter_core::effects::{ApplierTask, Apply};
-use scatter_core::entry::{DiskSpace, Entry};
+use scatter_core::entry::{DiskSpace, Entry, EntryKind};
 use scatter_core::group::read_gate::ReadGate;
 use scatter_core::group::read_set;
 use scatter_core::ring::Key;
@@ -561,7 +561,10 @@ impl Worker {
     /// Applies the entries decided in one event loop iteration, group by group, and reports the results together.
     fn apply_all(&mut self, applies: &[Apply], waiters: Vec<(RequestId, GroupId, Waiter)>, since: Instant) {
         self.waiters.extend(waiters.into_iter().map(|(request, group, waiter)| (request, (group, waiter))));
-        let mut results = JobResults { quiet: true, ..JobResults::default() };
+        // The driver is woken for internal entries, because a group operation may wait for them.
+        let mut entries = applies.iter().flat_map(|apply| &apply.entries);
+        let quiet = entries.all(|(_, entry)| matches!(entry.kind, EntryKind::Commands | EntryKind::Expire));
+        let mut results = JobResults { quiet, ..JobResults::default() };
         let batches = |(index, apply)| split_into_batches(apply).into_iter().map(move |batch| (index, batch));
         for (index, run) in applies.iter().enumerate().flat_map(batches) {
             let begun = Instant::now();

@@ -323,6 +323,7 @@ fn kind_of(input: &Input) -> u64 {
         Input::Recover { .. } => 23,
         Input::Fence { .. } => 24,
         Input::RoutingHints { .. } => 25,
+        Input::PeerDown { .. } => 29,
     }
 }
 

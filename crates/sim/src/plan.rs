@@ -371,6 +371,7 @@ impl Plan {
         if is_current {
             plan = integrity::raise(plan);
             plan.config.has_ttls_after_sessions = true;
+            plan.config.advances_on_events = true;
             if plan.coordination.is_some() && ranges::is_drawn(seed) {
                 plan = ranges::adapt(plan);
             }
@@ -540,7 +541,7 @@ fn draw_quality(random: &mut Random, profile: Profile) -> Quality {
 }
 
 fn draw_config(random: &mut Random, profile: Profile, quality: &Quality) -> Config {
-    let mut config = Config { has_ttls_after_sessions: false, ..Config::default() };
+    let mut config = Config { has_ttls_after_sessions: false, advances_on_events: false, ..Config::default() };
     let round = 2 * (quality.min_delay + quality.delay_jitter);
     let heartbeat = (round * 2).max(random.spread(20 * MILLISECOND, 100 * MILLISECOND));
     let lease = heartbeat * random.between(3, 8);

@@ -150,6 +150,9 @@ impl Leading<'_> {
             AdminOperation::Transfer { .. } => AdminStage::Preparing,
         };
         self.leader.operations.woken = true;
+        if self.state.advances_on_events(cx) {
+            self.leader.operations.resend_at = now;
+        }
         self.leader.operations.admin_task = Some(AdminTask {
             request,
             operation,
@@ -298,6 +301,20 @@ impl Leading<'_> {
         order.inspected = None;
         reason.clone_into(&mut order.reason);
         order.pause_until = cx.now.instant.after(cx.rng.duration_between(Duration::ZERO, most));
+    }
+
+    /// Inspects the source of a planned range transfer again if its link update shows this group's members. The source
+    /// sends such an update after each step of `Align`: the membership change and the election.
+    pub(super) fn inspect_if_aligned(&mut self, state: &GroupState, link: &Link, cx: &mut Context<'_>) {
+        if let Some(order) = &mut self.leader.operations.admin_task
+            && matches!(order.stage, AdminStage::Preparing)
+            && order.neighbour == Some(link.group)
+            && super::transitions::same_voters(&state.configuration.members, &link.members)
+            && self.state.advances_on_events(cx)
+        {
+            (order.pause_until, order.inspected) = (cx.now.instant, None);
+            self.send_to_group(link, &GroupMessage::Inspect, cx);
+        }
     }
 
     /// Records the neighbour's reply to `Inspect`.

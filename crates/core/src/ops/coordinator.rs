@@ -15,7 +15,7 @@ use crate::planted::{self, Bug, OrBug};
 use crate::replica::{Context, ReplicaState};
 use crate::time::Instant;
 use crate::types::{FeatureLevel, GroupId, NodeId, Slot};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// A range transfer's commit entry holds at most this many bytes of lanes (clients' write deduplication records). On a
@@ -56,7 +56,13 @@ pub(crate) struct Operations {
     /// this leader's latest message and this leader's decided slot. Both are recorded when the query first arrives.
     queries: BTreeMap<OperationId, (Instant, Slot)>,
     /// The time at which unanswered messages are resent.
-    resend_at: Instant,
+    pub(super) resend_at: Instant,
+    /// The operations in the outbox whose outcome this leader has sent at least once.
+    sent_outcomes: BTreeSet<OperationId>,
+    /// The last range change that all voters were seen to have applied.
+    imported: Slot,
+    /// The requests of other groups that this leader will answer shortly.
+    pub(super) held: Vec<super::held::HeldRequest>,
     /// True while an operation or an outbox item is unfinished.
     outstanding: bool,
     /// True if an event, such as the arrival of a vote, may let an operation advance before `resend_at`.
@@ -129,6 +135,8 @@ impl Leading<'_> {
         if self.is_busy_with(Activity::PAUSING) {
             return;
         }
+        self.answer_held_requests(cx);
+        self.wake_if_imported(&state, cx);
         let operations = &mut self.leader.operations;
         let changed = operations.seen.as_ref().is_none_or(|seen| !Arc::ptr_eq(seen, &state));
         let due = now >= operations.resend_at;
@@ -158,6 +166,18 @@ impl Leading<'_> {
         operations.outstanding = state.pending.is_some() || !state.outbox.is_empty() || operations.admin_task.is_some();
     }
 
+    /// Lets the outbox advance as soon as the last voter has imported the range.
+    fn wake_if_imported(&mut self, state: &GroupState, cx: &Context<'_>) {
+        let at = state.range_changed_at;
+        if !state.outbox.is_empty()
+            && self.leader.operations.imported < at
+            && self.state.advances_on_events(cx)
+            && all_applied(self.leader, self.state.configuration.as_ref(), self.state.durably_applied(cx), at)
+        {
+            (self.leader.operations.imported, self.leader.operations.woken) = (at, true);
+        }
+    }
+
     /// Returns the time since this leader first saw the operation.
     pub(crate) fn pending_for(&mut self, operation: OperationId, now: Instant) -> std::time::Duration {
         match self.leader.operations.since {
@@ -181,6 +201,8 @@ impl Leading<'_> {
         due: bool,
         cx: &mut Context<'_>,
     ) {
+        let is_new = self.leader.operations.since.is_none_or(|(known, _)| known != operation);
+        let due = due || is_new && self.state.advances_on_events(cx);
         let waited = self.pending_for(operation, cx.now.instant);
         if self.is_in_flight(EntryKind::TransferDecide) {
             return;
@@ -251,8 +273,11 @@ impl Leading<'_> {
         if !state.outbox.iter().any(|item| matches!(item, OutboxItem::Deliver { .. })) {
             (self.leader.operations.deliveries, self.leader.operations.hinted) = (0, Vec::new());
         }
+        self.leader.operations.sent_outcomes.retain(|sent| state.outbox.iter().any(|item| item.operation() == *sent));
         let first = Slot(0).or_bug(Bug::OutboxNotInherited, || self.leader.barrier);
         for item in state.outbox.iter().filter(|item| item.operation().slot >= first) {
+            let is_new = !self.leader.operations.sent_outcomes.contains(&item.operation());
+            let due = due || is_new && self.state.advances_on_events(cx);
             match item {
                 // Do not report the committed transfer yet. The source group must keep the data until every voter of
                 // this group has imported it from the source replica on the same node.
@@ -264,6 +289,7 @@ impl Leading<'_> {
                         local_commit_slot(self.state.name.group, operation, *at),
                     ) => {}
                 OutboxItem::Deliver { operation, source, committed } if due => {
+                    self.leader.operations.sent_outcomes.insert(*operation);
                     let committed = (*committed)
                         .or_bug(Bug::DecisionLostAtLeaderChange, || committed.filter(|at| *at >= self.leader.barrier));
                     let message = GroupMessage::Resolve { operation: *operation, committed };

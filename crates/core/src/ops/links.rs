@@ -157,7 +157,9 @@ impl Leading<'_> {
         let known = (!ends && !news && (adjacent || old)).or_bug(Bug::LinkAckedUnapplied, || true);
         if news && !ends {
             self.propose_link(link.clone());
+            self.hold_request((node, (link.group, state.group), GroupMessage::Neighbour { link: link.clone() }), cx);
         }
+        self.inspect_if_aligned(&state, &link, cx);
         let (group, own) = (link.group, state.link());
         self.state.send_to_node(node, None, group, GroupMessage::NeighbourAck { of: link, known, link: own }, cx);
     }

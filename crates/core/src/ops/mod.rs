@@ -21,6 +21,7 @@ pub mod admin;
 pub mod claims;
 pub mod coordinator;
 mod entries;
+mod held;
 pub mod links;
 pub mod messages;
 pub mod neighbour_probes;

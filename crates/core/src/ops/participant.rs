@@ -23,10 +23,17 @@ impl Leading<'_> {
     ) {
         let behind = self.is_busy_with(&[Activity::Barrier]).or_bug(Bug::NoRecordIsAbort, || false);
         if behind || self.state.report.is_none() {
-            // Ignore the message, because this leader's applied state may be stale. The sender will retry.
+            // This leader's applied state may be stale.
+            if message.is_redirectable() {
+                self.hold_request((node, (from, to), message), cx);
+            }
             return;
         }
         match message {
+            // The reply would be "busy", and the sender would back off although the change is about to end.
+            GroupMessage::Inspect if self.is_announcing() && self.state.advances_on_events(cx) => {
+                self.hold_request((node, (from, to), message), cx);
+            }
             GroupMessage::Inspect => self.on_inspect(node, from, cx),
             GroupMessage::Inspected { link, operations, leader, busy } if link.group == from => {
                 self.on_inspected(link, operations, leader, busy);

@@ -392,10 +392,12 @@ impl ReplicaState {
     pub(crate) fn flush_ack(&mut self, cx: &mut Context<'_>) {
         let Some(ack) = self.pending_ack else { return };
         let Some(through) = self.cursor.durable else { return };
-        if !ack.due || ack.to.node != self.cursor.ballot.node {
+        let has_news = self.unreported.is_some_and(|slot| slot <= self.durably_applied(cx));
+        if !(ack.due || has_news) || ack.to.node != self.cursor.ballot.node {
             return;
         }
         self.pending_ack = Some(Acknowledgement { due: false, resend_from: None, ..ack });
+        self.unreported.take_if(|_| has_news);
         let freshness_request = self.freshness.next_request(cx);
         let applied = self.durably_applied(cx);
         let accepted = Message::Accepted {

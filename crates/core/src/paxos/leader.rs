@@ -43,7 +43,7 @@ use crate::types::{Ballot, FeatureLevel, NodeId, ReplicaName, RequestId, Slot};
 use bytes::Bytes;
 use holds::Holds;
 use reads::PendingRead;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 /// The size of a command's length prefix, and of the command count at the start of an entry.
@@ -118,6 +118,8 @@ pub(crate) struct Leader {
     expiry_asked: bool,
     pub(crate) count: Count,
     pub(crate) change: Option<MembershipChange>,
+    /// The learners of `change` whose first snapshot request waits; see [`Leading::is_joining`].
+    pub(super) early_pulls: BTreeSet<ReplicaName>,
     /// A replica that was invited to the group but whose addition was never decided. The `Instant` is the time at which
     /// that replica last asked whether it is a member.
     pub(super) never_added: Option<(ReplicaName, Instant)>,
@@ -173,6 +175,7 @@ impl Leader {
             expiry_asked: false,
             count: Count::Idle,
             change: None,
+            early_pulls: BTreeSet::new(),
             never_added: None,
             leader_transfer: None,
             applied_at: None,

@@ -68,6 +68,8 @@ pub(crate) struct MembershipChange {
     probed: Option<Instant>,
     /// A node that is being added but has refused to host a replica of this group.
     rejected_by: Option<NodeId>,
+    /// A node that is being added but was reported as down.
+    down: Option<NodeId>,
     /// True while writes are paused so that all entries before the next configuration get decided.
     pauses_writes: bool,
     /// Members whose disks are full, but without which the change has no quorum. They must catch up by writing into
@@ -91,6 +93,7 @@ impl MembershipChange {
             asked: None,
             probed: None,
             rejected_by: None,
+            down: None,
             pauses_writes: false,
             needed: Vec::new(),
             stage: ChangeStage::Inviting,
@@ -101,6 +104,10 @@ impl MembershipChange {
     /// is proposed.
     pub(crate) fn waits_for_decisions(&self) -> bool {
         self.pauses_writes
+    }
+
+    fn adds(&self, node: NodeId) -> bool {
+        self.add.iter().any(|(added, _)| *added == node)
     }
 
     /// Returns true if the change waits for `node` to catch up by using its disk reserve.
@@ -231,6 +238,21 @@ impl Replica {
 }
 
 impl Leading<'_> {
+    /// Returns true if a membership change is decided, and waits only for the members' confirmations.
+    pub(crate) fn is_announcing(&self) -> bool {
+        self.leader.change.as_ref().is_some_and(|change| matches!(change.stage, ChangeStage::Announcing(_)))
+    }
+
+    /// Returns true until a new learner's addition is decided and the learner has replied. Its snapshot waits for both.
+    /// The snapshot then includes the addition, and the reply shows the learner's feature level and that its creation
+    /// is fsynced. The learner would drop a chunk that arrived before that fsync.
+    pub(super) fn is_joining(&self, name: ReplicaName, cx: &Context<'_>) -> bool {
+        let has_joined = |peer: &Peer| peer.has_replied() && self.state.member_name(name.node).is_some();
+        self.leader.change.as_ref().is_some_and(|change| change.adds(name.node))
+            && self.state.advances_on_events(cx)
+            && self.leader.peers.get(&name.node).is_some_and(|peer| peer.name == name && !has_joined(peer))
+    }
+
     /// Proposes a configuration, after closing the read gate.
     fn propose_configuration(&mut self, configuration: &Configuration, cx: &mut Context<'_>) {
         if !planted::on(Bug::GateNotClosed) {

@@ -3,6 +3,7 @@
 use crate::durable::{MergeTarget, Write};
 use crate::effects::Reply;
 use crate::group::Configuration;
+use crate::group::state::MAX_MEMBERS;
 use crate::message::Message;
 use crate::paxos::leader::Leader;
 use crate::paxos::quorum::Quorum;
@@ -84,21 +85,9 @@ impl Replica {
     pub(crate) fn on_ask_membership(&mut self, from: ReplicaName, version: ConfigurationVersion, cx: &mut Context<'_>) {
         self.if_leading(|leading| leading.on_never_added(from, cx));
         self.catch_up_from_peer(from, version, cx);
-        let Some(report) = &self.state.report else { return };
-        let configuration = report.state.configuration.clone();
-        // This reply makes a removed replica delete its data, so confirm a removal only after persisting that the
-        // removal is decided. Otherwise, after a crash, the local replica could see the configuration as undecided and
-        // need votes from replicas that no longer exist.
-        let newest = self.state.configuration.as_ref().is_some_and(|known| known.version == configuration.version);
-        let has_imported = self.state.durably_applied(cx) >= report.applied;
-        let confirmed = newest && self.state.is_configuration_durable() && has_imported;
-        if !configuration.has(from) && !confirmed {
-            return;
-        }
-        // Reply only if the sender has an older configuration or is not a member. A removed replica needs the reply as
-        // confirmation, even if it already knows this version.
-        if configuration.version > version || !configuration.has(from) {
-            self.state.send(from, Message::Membership { configuration }, cx);
+        let is_final = self.state.answer_membership_query(from, version, cx);
+        if !is_final && self.state.advances_on_events(cx) && self.state.membership_queries.len() < MAX_MEMBERS {
+            self.state.membership_queries.insert(from, version);
         }
     }
 
@@ -293,6 +282,38 @@ impl Replica {
 }
 
 impl ReplicaState {
+    /// Answers `AskMembership`. Returns false if this replica cannot confirm the sender's configuration yet.
+    fn answer_membership_query(&self, from: ReplicaName, version: ConfigurationVersion, cx: &mut Context<'_>) -> bool {
+        let Some(report) = &self.report else { return true };
+        let configuration = report.state.configuration.clone();
+        // This reply makes a removed replica delete its data, so confirm a removal only after persisting that the
+        // removal is decided. Otherwise, after a crash, the local replica could see the configuration as undecided and
+        // need votes from replicas that no longer exist.
+        let newest = self.configuration.as_ref().is_some_and(|known| known.version == configuration.version);
+        let has_imported = self.durably_applied(cx) >= report.applied;
+        let confirmed = newest && self.is_configuration_durable() && has_imported;
+        if !configuration.has(from) && !confirmed {
+            return false;
+        }
+        // Reply only if the sender has an older configuration or is not a member. A removed replica needs the reply as
+        // confirmation, even if it already knows this version.
+        if configuration.version > version || !configuration.has(from) {
+            self.send(from, Message::Membership { configuration }, cx);
+        }
+        version <= report.state.configuration.version
+    }
+
+    /// Answers the waiting queries that this replica can now confirm.
+    pub(crate) fn answer_membership_queries(&mut self, cx: &mut Context<'_>) {
+        if self.membership_queries.is_empty() {
+            return;
+        }
+        let applied = self.report.as_ref().map(|report| report.state.configuration.version);
+        let mut queries = std::mem::take(&mut self.membership_queries);
+        queries.retain(|from, version| applied < Some(*version) || !self.answer_membership_query(*from, *version, cx));
+        self.membership_queries = queries;
+    }
+
     /// Asks all known members for their applied configuration.
     pub(crate) fn ask_membership(&mut self, cx: &mut Context<'_>) {
         for other in self.others() {

@@ -48,6 +48,8 @@ impl Replica {
             grant: Grant::default(),
             no_promise_before: Instant(0),
             pending_ack: None,
+            unreported: None,
+            membership_queries: BTreeMap::new(),
 
             fetch: None,
             awaits: None,

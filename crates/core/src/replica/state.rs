@@ -16,7 +16,7 @@ use crate::paxos::log::Log;
 use crate::paxos::member_reads::MemberReads;
 use crate::paxos::retirement::Removal;
 use crate::time::Instant;
-use crate::types::{Ballot, GroupId, NodeId, ReplicaName, Slot, WriteId};
+use crate::types::{Ballot, FeatureLevel, GroupId, NodeId, ReplicaName, Slot, WriteId};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
@@ -77,6 +77,11 @@ pub(crate) struct ReplicaState {
     pub(crate) no_promise_before: Instant,
     /// The next acknowledgement to send to the leader.
     pub(crate) pending_ack: Option<Acknowledgement>,
+    /// A decided slot that this replica reports to the leader as soon as it is durably applied.
+    pub(crate) unreported: Option<Slot>,
+    /// The replicas whose `AskMembership` waits until this replica can confirm their configuration version. There are
+    /// at most [`crate::group::state::MAX_MEMBERS`].
+    pub(crate) membership_queries: BTreeMap<ReplicaName, crate::types::ConfigurationVersion>,
 
     /// The leadership transfer for which this replica has stepped down. The field stays set until a new leader is
     /// known.
@@ -129,6 +134,12 @@ pub(crate) struct ReplicaState {
 }
 
 impl ReplicaState {
+    /// Returns true if each step of an operation triggers the next one. Otherwise some steps wait for a timer.
+    pub(crate) fn advances_on_events(&self, cx: &Context<'_>) -> bool {
+        cx.config.advances_on_events
+            && self.report.as_ref().is_some_and(|report| report.feature_level >= FeatureLevel::INTEGRITY)
+    }
+
     /// Returns the name of the replica on `node`, if the node is a member of the newest known configuration.
     pub(crate) fn member_name(&self, node: NodeId) -> Option<ReplicaName> {
         let member = self.configuration.as_ref()?.member(node)?;

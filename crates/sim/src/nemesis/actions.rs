@@ -68,6 +68,8 @@ pub enum Action {
     ReplaceWitnesses(membership::UnawareMembers),
     /// Wipe a node's disk, unless a group still needs the node.
     WipeNode(NodeId),
+    /// Tell a host that a node is down, if that is true and sometimes if it is not.
+    ReportDown(usize, NodeId),
 }
 
 /// A reason why a follower might stop honouring a lease too early.
@@ -152,6 +154,7 @@ impl World {
             Action::PowerOn(hosts) => return hosts.into_iter().try_for_each(|host| self.power_on(host)),
             Action::ReplaceWitnesses(unaware) if !self.nemesis.stopped => return self.replace_witnesses(unaware),
             Action::ChangeChildMembers if !self.nemesis.stopped => return self.change_child_members(),
+            Action::ReportDown(host, node) => return self.report_down(host, node),
             Action::WipeNode(node) if !self.nemesis.stopped => self.wipe_node(node),
             Action::InjectStepFault(..)
             | Action::PollTrigger(_)

@@ -75,7 +75,19 @@ impl World {
             return Ok(());
         };
         self.note([22, host as u64, group.0], || format!("admin request to {group}: add {add:?}, remove {remove:?}"));
+        if self.plan.config.advances_on_events {
+            for node in add.iter().map(|(node, _)| node).chain(&remove) {
+                let delay = self.nemesis.random.spread(MILLISECOND / 10, SECOND);
+                self.at(self.now + delay, Event::Action(Action::ReportDown(host, *node)));
+            }
+        }
         self.input(host, Input::ChangeMembers { request, group, add, remove, version: None })
+    }
+
+    pub(super) fn report_down(&mut self, host: usize, node: NodeId) -> CheckResult {
+        let is_up = self.hosts.iter().any(|host| host.process.as_ref().is_some_and(|it| it.node.id() == node));
+        let errs = !self.nemesis.stopped && self.nemesis.random.permille(200);
+        if is_up && !errs { Ok(()) } else { self.input(host, Input::PeerDown { node }) }
     }
 
     pub(super) fn request_random_members(&mut self) -> CheckResult {

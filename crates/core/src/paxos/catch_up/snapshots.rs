@@ -71,6 +71,10 @@ impl Replica {
         cx: &mut Context<'_>,
     ) {
         let Some(level) = self.state.report.as_ref().map(|report| report.feature_level) else { return };
+        if let Some(leading) = self.leading().filter(|leading| snapshot == 0 && leading.is_joining(from, cx)) {
+            leading.leader.early_pulls.insert(from);
+            return;
+        }
         if let Some(mut leading) = self.leading()
             && let Some(peer) = leading.leader.peers.get_mut(&from.node).filter(|peer| peer.name == from)
         {
@@ -99,6 +103,14 @@ impl Replica {
             cursor,
             bytes: cx.config.snapshot_chunk_bytes,
         });
+    }
+
+    /// Starts the snapshots that new learners requested before they had joined.
+    pub(crate) fn serve_early_pulls(&mut self, cx: &mut Context<'_>) {
+        let Some(leading) = self.leading().filter(|leading| !leading.leader.early_pulls.is_empty()) else { return };
+        for from in std::mem::take(&mut leading.leader.early_pulls) {
+            self.on_snapshot_pull(from, 0, None, cx);
+        }
     }
 
     /// Sends a snapshot chunk that the applier has read.

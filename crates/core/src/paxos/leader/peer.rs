@@ -28,6 +28,8 @@ pub(crate) struct Peer {
     /// two nodes covers many groups ([`crate::heartbeats`]).
     pub(crate) coalesced_until: Instant,
     pub(crate) replied_at: Instant,
+    /// The time of the last [`crate::Input::PeerDown`] for the member. A later reply refutes that hint.
+    pub(in crate::paxos) down_at: Option<Instant>,
     /// The time at which the member last acknowledged a new entry of this ballot.
     pub(in crate::paxos) wrote_at: Option<Instant>,
     /// The time at which the member last reported applying a new entry of this ballot.
@@ -79,6 +81,7 @@ impl Peer {
             granted_until: Instant(0),
             coalesced_until: Instant(0),
             replied_at: now,
+            down_at: None,
             wrote_at: None,
             applied_at: None,
             level: FeatureLevel(0),

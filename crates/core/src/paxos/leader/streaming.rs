@@ -76,6 +76,10 @@ impl Leading<'_> {
             peer.sent(Slot(first.0 + entries.len() as u64 - 1), weight);
             self.send_accept(name, first, entries, cx);
             sent = true;
+            if self.is_joining(name, cx) && self.state.member_name(node).is_none() {
+                // This `Accept` creates the learner. Announcing the snapshot now saves it the round trip of `CatchUp`.
+                self.state.send(name, Message::Truncated { through: truncated }, cx);
+            }
         }
         // If reads are waiting for this ReadIndex round, send an empty `Accept` even if entries were just sent. The
         // member acknowledges entries only after an fsync, which would delay the reads.

@@ -117,7 +117,13 @@ impl Leading<'_> {
     /// Takes the next step of the membership change, and replies to the operator once the change has ended.
     pub(crate) fn advance_change(&mut self, cx: &mut Context<'_>) {
         let Some(mut change) = self.leader.change.take() else { return };
-        match self.step_change(&mut change, cx) {
+        let before = (change.stage, change.asked);
+        let mut reply = self.step_change(&mut change, cx);
+        // A step may advance without sending anything. No reply would then trigger the next step.
+        if reply.is_none() && before != (change.stage, change.asked) && self.state.advances_on_events(cx) {
+            reply = self.step_change(&mut change, cx);
+        }
+        match reply {
             Some(reply) => cx.reply_to(change.request, reply),
             None => self.leader.change = Some(change),
         }
@@ -204,6 +210,10 @@ impl Leading<'_> {
         configuration: &Configuration,
         cx: &Context<'_>,
     ) -> Option<String> {
+        // The group would reject the next change as long as the learners' entry is unapplied.
+        if let Some(node) = change.down.filter(|_| !self.is_operation_in_flight()) {
+            return Some(format!("node {node} is down"));
+        }
         if let Some(node) = change.silent_learner(&self.leader.peers, cx).filter(|_| self.is_connected(cx)) {
             return Some(format!("node {node} does not reply"));
         }
@@ -255,7 +265,10 @@ impl Leading<'_> {
     /// Otherwise a lost neighbour would delay every repair, and this group could lose its majority too.
     fn stays_reachable(&self, change: &MembershipChange, configuration: &Configuration, cx: &Context<'_>) -> bool {
         let is_late = change.deadline.since(cx.now.instant) < cx.config.change_timeout / 2;
-        let is_dead = |peer: &Peer| cx.now.instant.since(peer.replied_at) >= cx.config.replace_after;
+        let is_dead = |peer: &Peer| {
+            cx.now.instant.since(peer.replied_at) >= cx.config.replace_after
+                || peer.down_at > Some(peer.replied_at) && change.remove.contains(&peer.name.node)
+        };
         is_late.or_bug(Bug::RemovalNeverTimesOut, || false)
             || configuration.voters().filter_map(|voter| self.leader.peers.get(&voter.node)).any(is_dead)
             || self.is_reachable_with(&with_voters(configuration, &change.add, &change.remove))
@@ -282,13 +295,33 @@ impl Leading<'_> {
         }
         if let Some(next) = with_learners(configuration, &change.add) {
             self.propose_configuration(&next, cx);
+            if self.state.advances_on_events(cx) {
+                // This entry tests the disks as well as a no-op would.
+                change.probed = Some(cx.now.instant);
+            }
+        }
+    }
+
+    /// Handles [`crate::Input::PeerDown`]. The hint has no effect on a final configuration that is already proposed.
+    pub(crate) fn on_peer_down(&mut self, node: NodeId, cx: &Context<'_>) {
+        if !self.state.advances_on_events(cx) {
+            return;
+        }
+        if let Some(peer) = self.leader.peers.get_mut(&node) {
+            peer.down_at = Some(cx.now.instant);
+        }
+        if let Some(change) = &mut self.leader.change
+            && change.adds(node)
+            && matches!(change.stage, ChangeStage::Inviting | ChangeStage::Learning)
+        {
+            change.down = Some(node);
         }
     }
 
     /// Records that a new learner's node has refused to host a replica of this group.
     pub(crate) fn on_replica_rejected(&mut self, node: NodeId) {
         let change = self.leader.change.as_mut().filter(|change| change.stage == ChangeStage::Learning);
-        if let Some(change) = change.filter(|change| change.add.iter().any(|(learner, _)| *learner == node)) {
+        if let Some(change) = change.filter(|change| change.adds(node)) {
             change.rejected_by = Some(node);
         }
     }

@@ -26,6 +26,10 @@ impl Leading<'_> {
         cx: &mut Context<'_>,
     ) {
         let next = with_voters(configuration, &change.add, &change.remove);
+        if change.asked.is_none() && !cx.is_recent(self.leader.applied_at) && self.state.advances_on_events(cx) {
+            // An idle group needs the probe in any case, so the probe shares the round trip of the heartbeat round.
+            self.probe_disks(change, cx);
+        }
         // A member that replied a moment ago may be dead by now, so start a new heartbeat round and ignore replies to
         // earlier rounds.
         let asked = *change.asked.get_or_insert_with(|| {
