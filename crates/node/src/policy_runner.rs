@@ -24,6 +24,9 @@ use std::time::{Duration, SystemTime};
 /// The upper limit on the average interval at which the policies evaluate a group.
 const MAX_DECISION_INTERVAL: Duration = Duration::from_secs(5);
 
+/// The lower limit on the time between two polls, each of which reads the hints of all nodes.
+const MIN_POLL_INTERVAL: Duration = Duration::from_millis(40);
+
 /// The number of recent decisions kept for the status page.
 const MAX_RECORDS: usize = 256;
 
@@ -38,6 +41,8 @@ pub struct PolicySettings {
     pub cpu_millicores: u32,
     /// The directory of the file that records how long each absent group member has been down.
     pub data_dir: PathBuf,
+    /// True if a node counts as dead as soon as its host refuses a connection.
+    pub trusts_refusals: bool,
 }
 
 /// A policy decision, recorded for the status page.
@@ -164,6 +169,8 @@ pub struct PolicyRunner {
     pub runner: Runner,
     /// The time between two calls of [`Self::poll`].
     pub poll_interval: Duration,
+    /// See [`PolicySettings::trusts_refusals`].
+    pub trusts_refusals: bool,
     capacity: u64,
     absence_file: AbsenceFile,
 }
@@ -174,11 +181,12 @@ impl PolicyRunner {
     pub fn new(settings: PolicySettings, seed: u64) -> Self {
         let interval = (settings.policy.replace_dead_after / 4).min(MAX_DECISION_INTERVAL);
         // A decision that is due waits for the next poll, so polls must be more frequent than decisions.
-        let poll_interval = (interval / 4).min(POLL_INTERVAL);
+        let poll_interval = (interval / 4).clamp(MIN_POLL_INTERVAL, POLL_INTERVAL);
         let absence_file = AbsenceFile::open(&settings.data_dir);
         let mut runner = Runner::new(settings.policy, interval, seed);
         runner.absences = Absences::restore(absence_file.stored());
-        Self { runner, poll_interval, capacity: settings.capacity, absence_file }
+        let PolicySettings { trusts_refusals, capacity, .. } = settings;
+        Self { runner, poll_interval, trusts_refusals, capacity, absence_file }
     }
 
     /// See [`PolicySettings::capacity`].

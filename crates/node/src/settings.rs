@@ -411,7 +411,13 @@ impl NodeSettings {
             ..defaults
         };
         let (capacity, cpu_millicores) = (policy.node_operations_per_second, self.node.cpu_millicores);
-        PolicySettings { policy: settings, capacity, cpu_millicores, data_dir: self.node.data_dir.clone() }
+        PolicySettings {
+            policy: settings,
+            capacity,
+            cpu_millicores,
+            data_dir: self.node.data_dir.clone(),
+            trusts_refusals: policy.short_lived_nodes,
+        }
     }
 
     /// Returns the gossip settings.

@@ -8,10 +8,12 @@ use crate::policy_runner::{GroupCommand, LocalHost};
 use crate::serving::NodeView;
 use scatter_core::Input;
 use scatter_core::entry::DiskSpace;
+use scatter_core::group::Role;
 use scatter_core::message::PeerMessage;
-use scatter_core::policy::Health;
-use scatter_core::time::Instant;
+use scatter_core::policy::{Health, NodeHint};
+use scatter_core::time::{Instant, nanos};
 use scatter_wire::{Channel, Frame};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// The interval at which far links (routes to distant groups) are refreshed in the routing table, to prevent their
@@ -106,9 +108,32 @@ impl Driver {
         for hint in hints.iter_mut().filter(|hint| self.node.is_fenced(hint.node)) {
             hint.health = Health::Dead { since: Instant(0) };
         }
+        if self.policy_runner.trusts_refusals {
+            self.mark_refusing_nodes(now, &mut hints);
+        }
+        let Some(gossip) = &self.gossip else { return };
         let host = LocalHost { now, node: &self.node, serving: &self.serving, gossip };
         for command in self.policy_runner.poll(&host, hints, &round_trips) {
             self.spawn_policy_command(command);
+        }
+    }
+
+    /// Marks the nodes whose hosts refuse connections as dead, and ends the membership changes that wait for them.
+    ///
+    /// This evidence arrives within two round trips of a process's exit. It is not gossiped, because a firewall or a
+    /// stale address may affect this node alone.
+    fn mark_refusing_nodes(&mut self, now: Instant, hints: &mut [NodeHint]) {
+        let Some(transport) = self.transport.clone() else { return };
+        for hint in hints {
+            let Some(refused_for) = transport.refused_for(hint.node) else { continue };
+            if !matches!(hint.health, Health::Dead { since } if now.since(since) >= refused_for) {
+                hint.health = Health::Dead { since: Instant(now.0.saturating_sub(nanos(refused_for))) };
+            }
+        }
+        let learners = self.node.members().filter(|(member, _)| member.role == Role::Learner);
+        let dead = learners.map(|(member, _)| member.node).filter(|node| transport.refused_for(*node).is_some());
+        for node in dead.collect::<BTreeSet<_>>() {
+            self.step(Input::PeerDown { node });
         }
     }
 

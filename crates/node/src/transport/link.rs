@@ -46,6 +46,8 @@ pub(super) struct Link {
     wake: Notify,
     /// True if the last connection attempt failed or reached the wrong node.
     failed: Cell<bool>,
+    /// The time of the first refused connection attempt since the last successful one.
+    refused_at: Cell<Option<Instant>>,
     /// The time of the last attempt to send a frame.
     last_send: Cell<Instant>,
     /// Cuts the backoff short, so that the next connection attempt starts immediately.
@@ -84,6 +86,7 @@ impl Link {
             blocked: Cell::new(false),
             wake: Notify::new(),
             failed: Cell::new(false),
+            refused_at: Cell::new(None),
             last_send: Cell::new(Instant::now()),
             skip_backoff: Notify::new(),
             address_changed: Notify::new(),
@@ -117,6 +120,10 @@ impl Link {
     /// Returns true if the node was not reachable at its known address.
     pub(super) fn has_failed(&self) -> bool {
         self.failed.get()
+    }
+
+    pub(super) fn refused_for(&self) -> Option<Duration> {
+        self.refused_at.get().map(|at| at.elapsed())
     }
 
     pub(super) fn is_connected(&self) -> bool {
@@ -217,6 +224,7 @@ impl Link {
             match connected {
                 Ok(stream) => {
                     self.failed.set(false);
+                    self.refused_at.set(None);
                     failures = 0;
                     let error = self.serve(stream).await;
                     self.disconnected();
@@ -224,6 +232,11 @@ impl Link {
                 }
                 Err(error) => {
                     self.failed.set(true);
+                    if let ConnectError::Io { error, .. } = &error
+                        && error.kind() == io::ErrorKind::ConnectionRefused
+                    {
+                        self.refused_at.update(|at| at.or_else(|| Some(Instant::now())));
+                    }
                     self.inner.metrics.connect_failures.add(1);
                     self.drop_queue();
                     let what = format!("{} {:?} {error}", self.node, self.channel);

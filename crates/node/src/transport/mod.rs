@@ -286,6 +286,12 @@ impl Transport {
         self.inner.links.borrow().get(&(node, channel)).is_some_and(|link| link.is_connected())
     }
 
+    /// Returns the time since the host of `node` first refused a control connection, unless one has succeeded since.
+    #[must_use]
+    pub fn refused_for(&self, node: NodeId) -> Option<Duration> {
+        self.inner.links.borrow().get(&(node, Channel::Control))?.refused_for()
+    }
+
     /// Returns the remote address of the open control connection. The handshake has verified the node's ID at that
     /// address.
     #[must_use]

@@ -42,6 +42,33 @@ async fn introduce_bob(to: &Node, listener: &Node) -> String {
 }
 
 #[test]
+fn refusal_is_reported_until_a_connection_succeeds() {
+    local(async {
+        let (alice, bob) = (Node::start(ALICE, config()), Node::start(BOB, config()));
+        let not_listening = tokio::net::TcpSocket::new_v4().expect("a socket");
+        not_listening.bind(([127, 0, 0, 1], 0).into()).expect("a free port");
+        alice.transport.set_address(BOB, not_listening.local_addr().expect("bound").to_string());
+        alice.transport.send(BOB, Channel::Control, payload(1, 1));
+        until(|| alice.transport.refused_for(BOB).is_some()).await;
+        alice.knows(&bob);
+        until(|| alice.transport.is_connected(BOB, Channel::Control)).await;
+        assert_eq!(alice.transport.refused_for(BOB), None);
+    });
+}
+
+#[test]
+fn timeout_is_no_refusal() {
+    local(async {
+        let alice = Node::start(ALICE, TransportConfig { connect_timeout: Duration::from_millis(50), ..config() });
+        let silent = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+        alice.transport.set_address(BOB, silent.local_addr().expect("bound").to_string());
+        alice.transport.send(BOB, Channel::Control, payload(1, 1));
+        until(|| alice.transport.metrics().connect_failures.get() > 0).await;
+        assert_eq!(alice.transport.refused_for(BOB), None);
+    });
+}
+
+#[test]
 fn unresponsive_peer_is_retried() {
     local(async {
         let quick = TransportConfig { connect_timeout: Duration::from_millis(50), ..config() };
