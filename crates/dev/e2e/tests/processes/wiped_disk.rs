@@ -76,7 +76,7 @@ fn wiped_node_replaces_old_member_without_delay() {
 fn refused_connection_starts_the_repair_of_a_short_lived_node() {
     // Gossip needs longer than the test's timeout to declare a node dead.
     let settings =
-        [("policy.short_lived_nodes", "true"), ("policy.group_size", "3"), ("gossip.suspect_for_ms", "300000")];
+        [("policy.short_lived_nodes", "true"), ("policy.target_size", "3"), ("gossip.suspect_for_ms", "300000")];
     let mut cluster = Cluster::start_with(3, &settings);
     put_with_retries(cluster.nodes[0].http, "a", b"1");
     for is_leader in [false, true] {
@@ -86,7 +86,6 @@ fn refused_connection_starts_the_repair_of_a_short_lived_node() {
         let spare = cluster.push_node(&settings);
         cluster.nodes[spare].start();
         expect_three_voters(&cluster, &dead, &cluster.nodes[spare].id());
-        // A decided write shows that the removed member is no longer needed.
         put_with_retries(cluster.nodes[spare].http, "b", b"2");
         assert_eq!(get_with_retries(cluster.nodes[spare].http, "a").as_deref(), Some(&b"1"[..]));
     }
