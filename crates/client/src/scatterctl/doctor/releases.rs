@@ -27,7 +27,10 @@ pub(super) async fn gateway_version(connections: &Connections) -> Option<Value> 
 pub(super) fn check(health: &Value, gateway: Option<&Value>, notes: &mut Findings) {
     let others = [("the admin server", health.get("version").and(Some(health))), ("the gateway", gateway)];
     let others = others.into_iter().filter_map(|(name, report)| Some((name.to_owned(), report?)));
-    let nodes = list(health, "nodes").iter().map(|node| (format!("node {}", cell(&node["id"])), node));
+    // Every release reports `min_size`, so a node with neither field has not replied.
+    let has_replied = |node: &&Value| !node["version"].is_null() || !node["min_size"].is_null();
+    let nodes =
+        list(health, "nodes").iter().filter(has_replied).map(|node| (format!("node {}", cell(&node["id"])), node));
     let mut releases: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for (name, report) in others.chain(nodes) {
         releases.entry(release(report)).or_default().push(name);
@@ -45,8 +48,7 @@ pub(super) fn check(health: &Value, gateway: Option<&Value>, notes: &mut Finding
 
 fn release(report: &Value) -> String {
     match (&report["version"], &report["commit"]) {
-        // The node is too old to report a version, or its status request failed.
-        (Value::Null, _) => "no version reported".to_owned(),
+        (Value::Null, _) => "an early release that reports no version".to_owned(),
         (version, Value::Null) => format!("release {}", cell(version)),
         (version, commit) => format!("release {} ({})", cell(version), cell(commit)),
     }
@@ -73,16 +75,19 @@ mod tests {
         let gateway = json!({ "version": "2", "commit": "a" });
         assert!(lines(&health(3), Some(&gateway)).is_empty());
         assert!(lines(&json!({}), Some(&gateway)).is_empty(), "an admin server without a report does not count");
+        let mut health = health(3);
+        health["nodes"][0] = json!({ "id": 1, "version": null, "min_size": null });
+        assert!(lines(&health, None).is_empty(), "a node that has not replied does not count");
     }
 
     #[test]
     fn servers_are_grouped_by_version_and_commit() {
         let mut health = health(4);
-        health["nodes"][0] = json!({ "id": 1, "version": null });
+        health["nodes"][0] = json!({ "id": 1, "version": null, "min_size": 3 });
         health["nodes"][1] = json!({ "id": 2, "version": "1" });
         health["nodes"][2]["commit"] = "b".into();
         let expected = [
-            "no version reported: node 1",
+            "an early release that reports no version: node 1",
             "release 1: node 2",
             "release 2 (a): the admin server, node 4",
             "release 2 (b): node 3",
