@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 /// The paths to search for Markdown files, relative to the repository root.
-const SEARCH_PATHS: [&str; 6] = ["README.md", "SECURITY.md", "CONTRIBUTING.md", "docs", "crates", "k8s"];
+const SEARCH_PATHS: [&str; 7] =
+    ["README.md", "CHANGELOG.md", "SECURITY.md", "CONTRIBUTING.md", "docs", "crates", "k8s"];
 
 fn documents(path: &Path, found: &mut Vec<PathBuf>) {
     if path.is_dir() {
