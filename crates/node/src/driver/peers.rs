@@ -3,6 +3,7 @@
 use super::Driver;
 use crate::events::Event;
 use crate::gossip::GossipState;
+use crate::transport::MAX_UNUSED_ADDRESSES;
 use bytes::Bytes;
 use rand::seq::IteratorRandom as _;
 use scatter_core::Input;
@@ -43,6 +44,12 @@ impl Driver {
         }
         if let Some(gossip) = &mut self.gossip {
             gossip.on_handshake(crate::clock::instant(), theirs.node, &theirs.peer_address);
+        }
+        if let Some(transport) = &self.transport
+            && self.peers.len() > MAX_UNUSED_ADDRESSES
+            && !self.peers.contains_key(&theirs.node)
+        {
+            self.peers.retain(|node, _| transport.address(*node).is_some());
         }
         self.peers.insert(theirs.node, theirs.clone());
         Ok(())

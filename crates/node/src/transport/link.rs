@@ -19,8 +19,7 @@ use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{Notify, mpsc};
 use tokio::task::AbortHandle;
 
-/// If the node has had no new frame to send to an unreachable peer for this long, it stops reconnecting and removes the
-/// peer's `Link`.
+/// If the node has had no new frame to send to an unreachable peer for this long, it removes the peer's `Link`.
 const UNUSED_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// The result of passing a frame to the transport.
@@ -50,6 +49,8 @@ pub(super) struct Link {
     refused_at: Cell<Option<Instant>>,
     /// The time of the last attempt to send a frame.
     last_send: Cell<Instant>,
+    /// Resumes the connection attempts when a frame is queued for an unreachable peer.
+    has_frame: Notify,
     /// Cuts the backoff short, so that the next connection attempt starts immediately.
     skip_backoff: Notify,
     /// Cancels a connection attempt to an outdated address.
@@ -88,6 +89,7 @@ impl Link {
             failed: Cell::new(false),
             refused_at: Cell::new(None),
             last_send: Cell::new(Instant::now()),
+            has_frame: Notify::new(),
             skip_backoff: Notify::new(),
             address_changed: Notify::new(),
             task: RefCell::new(None),
@@ -150,6 +152,9 @@ impl Link {
     /// Queues a frame.
     pub(super) fn push(&self, frame: Frame) -> SendResult {
         self.last_send.set(Instant::now());
+        if self.failed.get() {
+            self.has_frame.notify_waiters();
+        }
         let metrics = &self.inner.metrics;
         if frame.payload_len() > self.inner.config.frame_limit {
             metrics.dropped_oversized.add(1);
@@ -259,6 +264,10 @@ impl Link {
                     super::referral::find(&self.inner, self.node).await;
                 }
                 tokio::time::sleep(self.inner.backoff(failures)).await;
+                let is_unused = self.last_send.get().elapsed() >= self.inner.config.reconnect_for;
+                if self.failed.get() && is_unused && self.queue.borrow().is_empty() {
+                    _ = tokio::time::timeout(UNUSED_TIMEOUT, self.has_frame.notified()).await;
+                }
             };
             tokio::select! {
                 () = pause => {}
@@ -268,8 +277,7 @@ impl Link {
     }
 
     async fn connect(&self) -> Result<Stream, ConnectError> {
-        let address = self.inner.addresses.borrow().get(&self.node).cloned();
-        let Some(address) = address else {
+        let Some(address) = self.inner.address(self.node) else {
             let error = io::Error::new(io::ErrorKind::AddrNotAvailable, "no address is known");
             return Err(ConnectError::Io { address: self.node.to_string(), error });
         };

@@ -58,9 +58,13 @@ use std::io;
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use time_slices::TimeSlices;
 use tokio::task::AbortHandle;
+
+/// The maximum number of addresses of nodes to which this node sends nothing. Most such nodes have left the cluster. A
+/// new address replaces the oldest of these, which gossip or a handshake can supply again.
+pub const MAX_UNUSED_ADDRESSES: usize = 1024;
 
 /// The transport's limits and timeouts.
 #[derive(Clone, Debug)]
@@ -85,6 +89,8 @@ pub struct TransportConfig {
     pub min_backoff: Duration,
     /// The maximum reconnect backoff.
     pub max_backoff: Duration,
+    /// How long after the last frame for an unreachable peer connection attempts continue. A new frame resumes them.
+    pub reconnect_for: Duration,
     /// The limits of each peer's control queue. On overflow, the oldest frames are dropped.
     pub control_queue: QueueLimits,
     /// The limits of each peer's bulk queue. On overflow, the new frame is dropped.
@@ -116,6 +122,7 @@ impl Default for TransportConfig {
             stall_timeout: Duration::from_secs(5),
             min_backoff: Duration::from_millis(20),
             max_backoff: Duration::from_secs(1),
+            reconnect_for: Duration::from_secs(5),
             control_queue: QueueLimits { frames: 4096, bytes: 64 << 20 },
             bulk_queue: QueueLimits { frames: 64, bytes: 8 << 20 },
             max_connections: 4096,
@@ -155,7 +162,8 @@ struct Inner {
     bulk_io: BulkThread,
     intake: Intake,
     time_slices: TimeSlices,
-    addresses: RefCell<HashMap<NodeId, String>>,
+    /// The address of each node, and the time when it was last set.
+    addresses: RefCell<HashMap<NodeId, (String, Instant)>>,
     sources: RefCell<Sources>,
     links: RefCell<HashMap<(NodeId, Channel), Rc<Link>>>,
     random: RefCell<SmallRng>,
@@ -245,7 +253,7 @@ impl Transport {
     /// Returns a peer's last known address, which either the driver set or the peer announced in its handshake.
     #[must_use]
     pub fn address(&self, node: NodeId) -> Option<String> {
-        self.inner.addresses.borrow().get(&node).cloned()
+        self.inner.address(node)
     }
 
     /// Closes the connections to a node, drops its queued frames and forgets its address.
@@ -333,10 +341,32 @@ impl Transport {
 }
 
 impl Inner {
+    fn address(&self, node: NodeId) -> Option<String> {
+        self.addresses.borrow().get(&node).map(|(address, _)| address.clone())
+    }
+
     fn set_address(&self, node: NodeId, address: String) {
-        let old = self.addresses.borrow_mut().insert(node, address.clone());
-        if old.as_ref() != Some(&address) {
+        let old = self.addresses.borrow_mut().insert(node, (address.clone(), Instant::now()));
+        if old.is_none() {
+            self.evict_unused_addresses();
+        }
+        if old.is_none_or(|(old, _)| old != address) {
             self.for_links(node, Link::readdress);
+        }
+    }
+
+    fn evict_unused_addresses(&self) {
+        let (mut addresses, links) = (self.addresses.borrow_mut(), self.links.borrow());
+        if addresses.len() <= MAX_UNUSED_ADDRESSES {
+            return;
+        }
+        let is_used =
+            |node| [Channel::Control, Channel::Bulk].iter().any(|channel| links.contains_key(&(node, *channel)));
+        let mut unused: Vec<_> =
+            addresses.iter().map(|(node, (_, set_at))| (*set_at, *node)).filter(|(_, node)| !is_used(*node)).collect();
+        unused.sort_unstable();
+        for (_, node) in unused.iter().rev().skip(MAX_UNUSED_ADDRESSES) {
+            addresses.remove(node);
         }
     }
 
@@ -400,7 +430,7 @@ impl Inner {
         let welcomed = handshake::connect(&mut stream, &hello).await.map_err(|error| {
             if let HandshakeError::Refused(refused) = &error {
                 self.metrics.refused_by_peers.add(1);
-                if self.log_limiter.borrow_mut().should_log(format!("{address} {refused}"), std::time::Instant::now()) {
+                if self.log_limiter.borrow_mut().should_log(format!("{address} {refused}"), Instant::now()) {
                     tracing::warn!(address, reason = %refused, "a peer rejected this node's handshake");
                 }
                 self.gatekeeper.refused(address, refused);

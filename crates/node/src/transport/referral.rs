@@ -17,7 +17,7 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 /// Asks a random peer for the IP address of `node`, and records that address so that the next connection attempt tries
 /// it.
 pub(super) async fn find(inner: &Inner, node: NodeId) {
-    let address = inner.addresses.borrow().get(&node).cloned();
+    let address = inner.address(node);
     let Some(name) = address.filter(|address| address.parse::<SocketAddr>().is_err()) else { return };
     if let Ok(Some(socket)) = tokio::time::timeout(TIMEOUT, ask(inner, node)).await {
         inner.sources.borrow_mut().record(node, &name, socket);

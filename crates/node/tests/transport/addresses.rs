@@ -3,7 +3,7 @@
 use super::nodes::{Node, config, identity, local, payload, until};
 use super::{ALICE, BOB, raw_peer_as};
 use scatter_core::types::NodeId;
-use scatter_node::transport::TransportConfig;
+use scatter_node::transport::{MAX_UNUSED_ADDRESSES, TransportConfig};
 use scatter_wire::handshake;
 use scatter_wire::{Channel, ConnectError, Dialler, DnsLookup, Resolver};
 use std::sync::Arc;
@@ -259,5 +259,39 @@ fn port_in_use_is_named_in_error() {
         let error =
             Node::try_start(identity(BOB), TransportConfig { listen: vec![listen], ..config() }).err().expect("in use");
         assert!(error.to_string().contains(&listen.to_string()), "{error}");
+    });
+}
+
+#[test]
+fn a_dead_peer_is_dialled_only_while_frames_are_sent_to_it() {
+    local(async {
+        let refusing = tokio::net::TcpSocket::new_v4().expect("a socket");
+        refusing.bind(([127, 0, 0, 1], 0).into()).expect("a free port");
+        let brief = Node::start(ALICE, TransportConfig { reconnect_for: Duration::ZERO, ..config() });
+        let persistent = Node::start(ALICE, config());
+        let failures = |node: &Node| node.transport.metrics().connect_failures.get();
+        for frames in 1..=2 {
+            for node in [&brief, &persistent] {
+                node.transport.set_address(BOB, refusing.local_addr().expect("bound").to_string());
+                node.transport.send(BOB, Channel::Control, payload(1, 1));
+            }
+            until(|| failures(&brief) >= frames && failures(&persistent) >= 5 * frames).await;
+            assert_eq!(failures(&brief), frames);
+        }
+    });
+}
+
+#[test]
+fn the_oldest_unused_addresses_are_evicted() {
+    local(async {
+        let (alice, bob) = (Node::start(ALICE, config()), Node::start(BOB, config()));
+        alice.knows(&bob);
+        alice.transport.send(BOB, Channel::Control, payload(1, 1));
+        let others: Vec<NodeId> = (1 << 20..).take(MAX_UNUSED_ADDRESSES + 3).map(NodeId).collect();
+        others.iter().for_each(|node| alice.transport.set_address(*node, bob.address()));
+        let evicted: Vec<NodeId> =
+            others.iter().copied().filter(|node| alice.transport.address(*node).is_none()).collect();
+        assert_eq!(evicted, others[..3]);
+        assert_eq!(alice.transport.address(BOB), Some(bob.address()));
     });
 }

@@ -50,6 +50,7 @@ pub(crate) fn config() -> TransportConfig {
         stall_timeout: Duration::from_secs(60),
         min_backoff: Duration::from_millis(2),
         max_backoff: Duration::from_millis(50),
+        reconnect_for: Duration::from_secs(60),
         ..TransportConfig::default()
     }
 }
