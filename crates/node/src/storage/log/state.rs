@@ -140,7 +140,7 @@ impl<T: Decode> Decode for UnboundedList<T> {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Checkpoint {
     node: Option<NodeRecord>,
-    peers: Vec<PeerRecord>,
+    peers: UnboundedList<PeerRecord>,
     replicas: Vec<CheckpointReplica>,
     tombstones: UnboundedList<Tombstone>,
     /// The older segments that are still needed.
@@ -183,7 +183,7 @@ impl State {
         };
         Self {
             node: checkpoint.node,
-            peers: checkpoint.peers.into_iter().map(|peer| (peer.node, peer)).collect(),
+            peers: checkpoint.peers.0.into_iter().map(|peer| (peer.node, peer)).collect(),
             replicas: checkpoint.replicas.into_iter().map(|from| (from.name.group, replica(from))).collect(),
             tombstones: checkpoint.tombstones.0.into_iter().collect(),
             segments: BTreeMap::new(),
@@ -195,7 +195,7 @@ impl State {
     pub(super) fn checkpoint(&self) -> Bytes {
         let checkpoint = Checkpoint {
             node: self.node.clone(),
-            peers: self.peers.values().copied().collect(),
+            peers: UnboundedList(self.peers.values().copied().collect()),
             replicas: self
                 .replicas
                 .values()
@@ -402,4 +402,18 @@ fn discharge(segments: &mut BTreeMap<u32, Segment>, run: &Run) {
 
 pub(super) fn decode_checkpoint(body: &[u8]) -> Option<Checkpoint> {
     Checkpoint::from_all(Bytes::copy_from_slice(body)).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use scatter_core::codec::MAX_LIST;
+
+    #[test]
+    fn a_checkpoint_holds_more_peers_than_a_message_can() {
+        let peer = |node| (node, PeerRecord { node, boot: 1, nonce: 1, fenced: false });
+        let state = State { peers: (0..=MAX_LIST as u64).map(NodeId).map(peer).collect(), ..State::default() };
+        let checkpoint = decode_checkpoint(&state.checkpoint()).expect("a valid checkpoint");
+        assert_eq!(checkpoint.peers.0.len(), MAX_LIST + 1);
+    }
 }

@@ -13,6 +13,9 @@ pub(super) const LEVELS: usize = 7;
 const MEMTABLE_FILTER_SHARE: f64 = 0.01;
 /// A stall threshold that RocksDB never reaches, because the write throttle acts earlier.
 const NEVER: i32 = 1000;
+/// The size from which RocksDB rewrites a manifest that consists mostly of obsolete records. Every flush and compaction
+/// adds a record, and RocksDB's default is 1 GiB.
+pub(super) const MANIFEST_BYTES: usize = 1 << 20;
 /// The lowest limit on open files that RocksDB accepts.
 pub(super) const MIN_OPEN_FILES: i32 = 20;
 
@@ -119,6 +122,7 @@ pub(super) fn options(settings: &RocksSettings, shape: &Shape, cache: &Cache) ->
     options.set_compression_per_level(&levels);
     // Write SST files to disk incrementally, so that an fsync of the log never waits for a whole SST file.
     options.set_bytes_per_sync(1 << 20);
+    options.set_max_manifest_file_size(MANIFEST_BYTES);
     options.set_log_level(LogLevel::Warn);
     options.set_keep_log_file_num(2);
     options.set_max_log_file_size(4 << 20);

@@ -680,3 +680,19 @@ fn obsolete_tables_stay_in_trash_until_reopen() {
     let store = open(directory.path());
     assert_eq!((trashed(), keys(&store, "k", "l").len()), (0, 8000));
 }
+
+#[test]
+fn a_large_manifest_is_rewritten() {
+    let directory = tempfile::tempdir().unwrap();
+    let store = open(directory.path());
+    let manifest = || std::fs::read_to_string(directory.path().join("CURRENT")).unwrap();
+    // The manifest records the first and the last key of each SST file.
+    let (first, key) = (manifest(), "k".repeat(opening::MANIFEST_BYTES / 20));
+    for round in 1..=15 {
+        put(&store, &[(&key, &round.to_string())]);
+        store.flush().unwrap();
+    }
+    assert_ne!(manifest(), first);
+    drop(store);
+    assert_eq!(get(&open(directory.path()), &key).as_deref(), Some("15"));
+}
