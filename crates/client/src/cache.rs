@@ -79,6 +79,22 @@ impl RingView {
         }
     }
 
+    /// Evicts the oldest groups that are not used for routing, beyond [`routing::MAX_SHADOWED`]. Splits and merges
+    /// leave such groups behind, and every change of the cache copies and sorts them.
+    fn evict_superseded(&mut self) {
+        if self.groups.len() <= self.routes.len() + routing::MAX_SHADOWED {
+            return;
+        }
+        let is_route =
+            |known: &Descriptor| self.owner(&known.range.start).is_some_and(|owner| owner.group == known.group);
+        let mut superseded: Vec<_> =
+            self.groups().filter(|known| !is_route(known)).map(|known| (known.range_version, known.group)).collect();
+        superseded.sort_unstable();
+        for (_, group) in superseded.iter().rev().skip(routing::MAX_SHADOWED) {
+            self.groups.remove(group);
+        }
+    }
+
     /// Evicts groups until at most `capacity` remain. The groups in `keep` are evicted last.
     fn evict(&mut self, capacity: usize, keep: &BTreeSet<GroupId>) {
         if self.groups.len() <= capacity {
@@ -137,6 +153,7 @@ impl RingCache {
         drop(view);
         let mut keep = BTreeSet::new();
         self.change(|view| {
+            view.evict_superseded();
             for descriptor in incoming {
                 if let Some(merged) = view.merged(descriptor) {
                     keep.insert(merged.group);
@@ -384,6 +401,18 @@ mod tests {
         assert_eq!(leader(&cache), Some(NodeId(2)));
         cache.leader_says(GroupId(1), NodeId(1));
         assert_eq!(leader(&cache), Some(NodeId(2)), "a deposed leader's report is ignored");
+    }
+
+    #[test]
+    fn keeps_only_the_newest_superseded_groups() {
+        let (cache, last) = (RingCache::default(), routing::MAX_SHADOWED as u64 + 50);
+        cache.learn(&[descriptor(1, (0, 100), 1)]);
+        for group in 2..=last {
+            cache.learn(&[descriptor(group, (100, 0), group)]);
+        }
+        let kept: Vec<u64> = cache.view().groups().map(|known| known.group.0).collect();
+        assert_eq!(kept, Vec::from_iter([1].into_iter().chain(49..=last)));
+        assert_eq!((owner(&cache, 9), owner(&cache, 200)), (Some(1), Some(last)));
     }
 
     #[test]

@@ -170,10 +170,20 @@ impl Nodes {
         same
     }
 
-    /// Removes the addresses of a node that is unreachable and unknown to all other nodes.
+    /// Removes the addresses and the closed connection of a node that has left, unless its connection is still open.
     pub(crate) fn forget(&self, node: NodeId) {
         self.drop_closed(node);
-        self.book.lock().addresses.remove(&node);
+        if self.existing(node).is_some() {
+            return;
+        }
+        let mut book = self.book.lock();
+        book.confirmed.remove(&node);
+        for address in book.addresses.remove(&node).unwrap_or_default() {
+            // An open connection belongs to another node, which has taken over the address.
+            if self.pool.existing(&address).is_none() {
+                self.pool.forget(&address);
+            }
+        }
     }
 
     /// Records an address that another node reported for `node`.
@@ -470,5 +480,23 @@ mod tests {
         let both = async { tokio::join!(nodes.connect(NodeId(1)), accept_handshake(&answering)) };
         let (connection, _stream) = tokio::time::timeout(Duration::from_secs(60), both).await.expect("no timeout");
         assert_eq!(connection.expect("connected").identity().node, NodeId(1));
+    }
+
+    #[tokio::test]
+    async fn forgets_a_node_completely_once_its_connection_has_closed() {
+        let (nodes, listener) = (nodes(), TcpListener::bind("127.0.0.1:0").await.expect("a free port"));
+        let address = listener.local_addr().expect("bound").to_string();
+        let (connection, stream) = tokio::join!(nodes.connect_to(&address), accept_handshake(&listener));
+        let connection = connection.expect("connected");
+        assert!(nodes.confirm(NodeId(1), Some(ClusterId(1))));
+        nodes.forget(NodeId(1));
+        assert_eq!(nodes.known(), [NodeId(1)], "nothing would release the socket of an unknown node");
+        drop(stream);
+        while !connection.is_closed() {
+            tokio::task::yield_now().await;
+        }
+        nodes.forget(NodeId(1));
+        assert!(nodes.book.lock().confirmed.is_empty());
+        assert!(!format!("{nodes:?}").contains(&address), "{nodes:?}");
     }
 }

@@ -2,7 +2,7 @@
 //! requests that need the same information.
 
 use crate::shared::Shared;
-use crate::survey::mentioned_nodes;
+use crate::survey::{dead_nodes, mentioned_nodes};
 use crate::walk::walk;
 use futures::StreamExt as _;
 use futures::future::BoxFuture;
@@ -134,15 +134,21 @@ impl Shared {
         }
     }
 
-    /// Forgets an unresponsive node if neither a cached route nor any of the other nodes' `descriptions` names it.
-    /// Under churn, dead nodes would otherwise crowd the live ones out of the samples that searches query.
-    fn forget_if_gone(&self, node: NodeId, descriptions: &[&Description]) {
+    /// Forgets the `silent` nodes and those that `descriptions` report as dead, except group members and nodes that a
+    /// description reports as alive. Under churn, dead nodes would otherwise crowd the live ones out of the samples
+    /// that searches query.
+    fn forget_departed(&self, silent: &[NodeId], descriptions: &[&Description]) {
+        if descriptions.is_empty() {
+            return;
+        }
+        let mut departed: HashSet<NodeId> = silent.iter().copied().collect();
+        departed.extend(descriptions.iter().copied().flat_map(dead_nodes).map(|info| info.node));
         let view = self.cache.view();
         let members = view.routes().iter().flat_map(|route| &route.configuration.members).map(|member| member.node);
-        let mut named = descriptions.iter().copied().flat_map(mentioned_nodes).chain(members);
-        if !descriptions.is_empty() && named.all(|other| other != node) {
-            self.nodes.forget(node);
+        for node in descriptions.iter().copied().flat_map(mentioned_nodes).chain(members) {
+            departed.remove(&node);
         }
+        self.nodes.known().into_iter().filter(|node| departed.contains(node)).for_each(|node| self.nodes.forget(node));
     }
 
     fn begin_search(self: &Arc<Self>, topic: Topic, suspect: Option<Suspect>) {
@@ -286,12 +292,14 @@ pub(crate) async fn refresh_periodically(client: Weak<Shared>, interval: Duratio
                     shared.search_ring();
                 }
                 let descriptions = Vec::from_iter(answers.iter().filter_map(|(_, answer)| answer.as_ref()));
+                let mut silent = Vec::new();
                 for answer in &answers {
                     if let (Recipient::Node(node), None) = *answer {
                         shared.distrust_node(node);
-                        shared.forget_if_gone(node, &descriptions);
+                        silent.push(node);
                     }
                 }
+                shared.forget_departed(&silent, &descriptions);
             }
             shared.cache.view().routes().len()
         };

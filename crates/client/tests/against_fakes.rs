@@ -14,7 +14,7 @@ use scatter_client::{
 };
 use scatter_protocol::command::Outcome;
 use scatter_protocol::types::GroupId;
-use scatter_wire::{AdminRequest, Refusal};
+use scatter_wire::{AdminRequest, NodeState, Refusal};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -387,6 +387,37 @@ async fn forgets_a_dead_node_once_the_cluster_has() {
     cluster.non_members.lock().clear();
     stalled::until(|| client.address(NodeId(9)).is_none()).await;
     assert_eq!(client.address(NodeId(3)), Some(dead), "a dead member stays known");
+}
+
+#[tokio::test]
+async fn forgets_a_non_member_that_is_reported_dead() {
+    let cluster = Cluster::start(3).await;
+    let dead = cluster.kill(3).await;
+    cluster.add_non_member(9, &dead);
+    let config = ClientConfig { refresh: Duration::from_millis(10), ..config(vec![cluster.address(2)]) };
+    let client = Client::connect(config).await.expect("a ring");
+    assert_eq!(client.address(NodeId(9)), Some(dead.clone()));
+    cluster.set_state(3, NodeState::Dead);
+    cluster.set_state(9, NodeState::Dead);
+    stalled::until(|| client.address(NodeId(9)).is_none()).await;
+    assert_eq!(client.address(NodeId(3)), Some(dead), "a dead member stays known");
+}
+
+#[tokio::test]
+async fn survey_dials_few_of_many_dead_nodes() {
+    let cluster = Cluster::start(3).await;
+    let dead = cluster.kill(3).await;
+    let partitioned = cluster.run_node(NodeId(100), "127.0.0.1:0").await;
+    for node in 100..300 {
+        cluster.add_non_member(node, if node == 100 { &partitioned } else { &dead });
+        cluster.set_state(node, NodeState::Dead);
+    }
+    let config = ClientConfig { refresh: LONG_TIMEOUT, ..config(vec![cluster.address(2)]) };
+    let client = Client::connect(config).await.expect("a ring");
+    let survey = client.survey(LONG_TIMEOUT).await;
+    assert_eq!(survey.descriptions.keys().map(|node| node.0).collect::<Vec<_>>(), [1, 2, 100]);
+    assert_eq!((survey.unreached.len(), survey.hearsay.len(), survey.incomplete), (32, 203, false));
+    assert!((101..300).all(|node| client.address(NodeId(node)).is_none()));
 }
 
 #[tokio::test]
