@@ -6,6 +6,9 @@ fullnameOverride: ""
 labels: {}
 # Annotations for every object; pods have `podAnnotations`.
 annotations: {}
+# Prepares the nodes for hosts that often vanish, such as spot instances, by setting `policy.short_lived_nodes`. Groups
+# then have five voters, so raise `node.replicas` to at least 6.
+shortLivedNodes: false
 
 image:
   # Image registry, such as registry.example.com/team. If empty, the images must already be on the hosts.

@@ -590,6 +590,27 @@ def test_notes_warn_about_unprotected_release(tmp_path: Path) -> None:
     assert r"get secret scatter-node-tls -o jsonpath='{.data.ca\.crt}' | base64 -d" in output
 
 
+def test_short_lived_nodes_need_a_spare(tmp_path: Path) -> None:
+    assert "SPARE" not in notes({}, tmp_path / "off")
+    assert "at least 6" in notes({"shortLivedNodes": True, "node": {"replicas": 5}}, tmp_path / "five")
+    assert "SPARE" not in notes({"shortLivedNodes": True, "node": {"replicas": 6}}, tmp_path / "six")
+    larger = {"replicas": 6, "config": {"policy": {"target_size": 7}}}
+    assert "at least 8" in notes({"shortLivedNodes": True, "node": larger}, tmp_path / "larger")
+
+
+def test_short_lived_nodes_can_be_enabled_in_an_upgrade() -> None:
+    values = {"shortLivedNodes": True}
+    assert immutable_fields(objects(Values(values))) == immutable_fields(objects(Values()))
+
+
+def test_short_lived_nodes_change_only_defaults(programs: Path) -> None:
+    found = objects(Values({"shortLivedNodes": True, "node": {"config": {"policy": {"retry_ms": 777}}}}))
+    variables = environment_of(found, "StatefulSet", "node")
+    printed = subprocess.check_output([programs / "scatter-node", "--print-config"], env=variables, text=True)
+    policy = tomllib.loads(printed)["policy"]
+    assert (policy["short_lived_nodes"], policy["target_size"], policy["retry_ms"]) == (True, 5, 777)
+
+
 def test_the_chart_has_the_version_of_the_programs() -> None:
     version = tomllib.loads((TOP / "Cargo.toml").read_text())["workspace"]["package"]["version"]
     metadata = yaml.safe_load((CHART / "Chart.yaml").read_text())

@@ -99,6 +99,10 @@ pub fn boot(settings: &NodeSettings) -> Result<BootedNode, BootError> {
 
 /// Like [`boot`], but passes a description of each slow step to `progress`.
 pub fn boot_with_progress(settings: &NodeSettings, progress: &dyn Fn(&str)) -> Result<BootedNode, BootError> {
+    let keys = settings.overridden_defaults();
+    if !keys.is_empty() {
+        tracing::warn!(?keys, "explicit settings override policy.short_lived_nodes");
+    }
     let directory = &settings.node.data_dir;
     if directory.join(ASIDE_STAGING).exists() {
         set_aside(directory)?;

@@ -59,6 +59,7 @@ pub mod gossip;
 mod host_limits;
 pub mod huge_pages;
 pub mod last_backup;
+pub mod lifetimes;
 pub mod memory;
 pub mod metrics;
 pub mod peer_admission;

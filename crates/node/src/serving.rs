@@ -301,6 +301,8 @@ pub struct NodeView {
     pub round_trips: BTreeMap<NodeId, Duration>,
     /// Set if a member of a local group is too distant for the consensus timeouts.
     pub short_timeouts: Option<crate::timeouts::ShortTimeouts>,
+    /// The observed lifetimes of other nodes, once this node belongs to a cluster.
+    pub lifetimes: Option<crate::lifetimes::LifetimeReport>,
     /// Set while the node is much slower than its peers.
     pub degraded: Option<scatter_core::degradation::Degraded>,
     /// True while client writes are rejected. The cause is either low disk space or, despite the field's name, a log or

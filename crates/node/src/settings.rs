@@ -190,7 +190,7 @@ const DEFAULT_SEED: &str = "127.0.0.1:7001";
 const SHORT_LIVED_DEFAULTS: &[(&str, u64)] = &[
     ("gossip.probe_period_ms", 300),
     ("gossip.suspect_for_ms", 300),
-    ("policy.replace_dead_after_ms", 200),
+    ("policy.replace_dead_after_ms", 100),
     ("policy.retry_ms", 200),
     ("policy.operations_per_node", 32),
     ("policy.max_incoming_per_node", 8),

@@ -79,6 +79,10 @@ pub fn paths() -> Value {
                 "type": ["object", "null"],
                 "description": "A `peer` too distant for the timeouts, its `round_trip_ms`, and `settings` that suit.",
             },
+            "lifetimes": {
+                "type": ["object", "null"],
+                "description": "The `departures` seen in `node_seconds`; a repair's `wait_seconds` and `copy_seconds`.",
+            },
             "unready": { "type": ["string", "null"], "description": "The reason why the node is not ready." },
             "departed": {
                 "type": "array",
@@ -168,6 +172,7 @@ pub fn status(serving: &ServingState, identity: &Identity) -> Value {
         "problem": view.problem,
         "degraded": view.degraded.map(degraded),
         "short_timeouts": view.short_timeouts,
+        "lifetimes": view.lifetimes,
         "unready": ready(serving).err(),
         "departed": names(&view.departed),
         "security": serving.guard.problems(),

@@ -57,6 +57,9 @@ storage: {cache_bytes: 0}
 # Nodes need no seeds, because they also contact the initial members (`founders`). The headless Service would be a poor
 # seed, since it may resolve to the node itself.
 cluster: {}
+{{- if .Values.shortLivedNodes }}
+policy: {short_lived_nodes: true}
+{{- end }}
 {{- end -}}
 
 {{/* The seeds of gateways and the admin server: the initial members, then the headless Service as a fallback. */}}

@@ -182,6 +182,12 @@ const ALL: [(&str, &str, &str, &str); 37] = [
         "scatterctl doctor",
     ),
     (
+        "short_lifetimes",
+        "A group that loses its majority for good needs an unsafe recovery. Nodes that fail together raise the risk.",
+        "Change the settings on all nodes and restart them one at a time. Check the group sizes:",
+        "scatterctl groups",
+    ),
+    (
         "degraded_node",
         "Other nodes take over its leaderships and reads. If one of them fails, requests become slow.",
         "The node gets work back after it has recovered. If it stays slow, see whether its replicas can move:",

@@ -42,6 +42,7 @@ mod scans;
 mod security;
 mod serving;
 mod sessions;
+mod short_lived;
 mod shutdown;
 mod startup;
 mod tracing;
