@@ -43,6 +43,8 @@ struct Node {
     unready: Option<String>,
     /// The node's report of a member that is too distant for its timeouts, with the settings to raise.
     short_timeouts: Option<serde_json::Value>,
+    /// The departures that the node has observed, and its estimate of the repair time.
+    lifetimes: Option<serde_json::Value>,
     /// The latest checks of the node's groups whose replicas differed.
     failed_checks: Vec<serde_json::Value>,
 }
@@ -77,10 +79,22 @@ async fn node_health(client: &Client, node: NodeId, timeout: Duration) -> (Node,
     let clock = status.at_ms.map(|at| clock(before, at, now_ms()));
     let release = status.release();
     let failed_checks = status.failed_checks();
-    let NodeStatus { disk, disk_full, min_size, problem, unready, short_timeouts, last_backup, .. } = status;
+    let NodeStatus { disk, disk_full, min_size, problem, unready, short_timeouts, lifetimes, last_backup, .. } = status;
     let id = node.to_string();
     (
-        Node { id, release, disk, disk_full, clock, min_size, problem, unready, short_timeouts, failed_checks },
+        Node {
+            id,
+            release,
+            disk,
+            disk_full,
+            clock,
+            min_size,
+            problem,
+            unready,
+            short_timeouts,
+            lifetimes,
+            failed_checks,
+        },
         last_backup,
     )
 }

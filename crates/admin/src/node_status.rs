@@ -27,6 +27,7 @@ pub(crate) struct NodeStatus {
     pub(crate) problem: Option<String>,
     pub(crate) unready: Option<String>,
     pub(crate) short_timeouts: Option<serde_json::Value>,
+    pub(crate) lifetimes: Option<serde_json::Value>,
     pub(crate) last_backup: Option<LastBackup>,
     pub(crate) departed: Vec<String>,
     #[serde(deserialize_with = "crate::load::or_unknown")]

@@ -29,6 +29,7 @@ mod write_pacer;
 use crate::apply::ApplyHandle;
 use crate::events::{Inbox, Reader, Waiter};
 use crate::gossip::GossipState;
+use crate::lifetimes::Lifetimes;
 use crate::policy_runner::{PolicyRunner, PolicySettings};
 use crate::request_trace::{Step, UnsyncedTraces};
 use crate::resources::Resources;
@@ -172,6 +173,7 @@ pub struct Driver {
     /// The time at which the far links (routes to distant groups) are next refreshed in the routing table.
     far_routes_at: Instant,
     policy_runner: PolicyRunner,
+    lifetimes: Lifetimes,
     next_policy_run: Instant,
     log_space: DiskSpace,
     store_space: DiskSpace,
@@ -259,6 +261,7 @@ impl Driver {
             transfers: BTreeMap::new(),
             next_unhealthy_transfer: None,
             catching_up,
+            lifetimes: Lifetimes::default(),
             warning_timer: status_view::WarningTimer::default(),
             exit_reason: None,
             last_write: None,

@@ -84,7 +84,7 @@ impl Lifetimes {
             (_, Some((load, _))) if load.replicas > 0 => Presence::Hosting,
             _ => Presence::Empty,
         };
-        // A node can stop before it reports the end of its drain. The flag alone proves no drain, since SIGTERM sets it.
+        // A node can stop before it reports the end of its drain. The flag is not enough: SIGTERM also sets it.
         let is_drained = |node| {
             gossip.node(node).and_then(|node| node.profile()).is_some_and(|it| it.flags.has(Flags::DRAINING))
                 && gossip.descriptors().all(|group| group.configuration.member(node).is_none())
@@ -111,7 +111,8 @@ impl Lifetimes {
         nodes: impl Iterator<Item = (NodeId, Presence)>,
         is_drained: impl Fn(NodeId) -> bool,
     ) {
-        let is_over = |period: &Period| now.since(period.start) >= PERIOD || period.departures.len() >= PERIOD_DEPARTURES;
+        let is_over =
+            |period: &Period| now.since(period.start) >= PERIOD || period.departures.len() >= PERIOD_DEPARTURES;
         if self.periods.back().is_none_or(is_over) {
             if self.periods.len() == MAX_PERIODS {
                 self.periods.pop_front();

@@ -197,6 +197,9 @@ const SHORT_LIVED_DEFAULTS: &[(&str, u64)] = &[
     ("policy.target_size", 5),
 ];
 
+/// How long gossip remembers a dead node with `policy.short_lived_nodes`. Dead nodes would otherwise fill its table.
+const SHORT_LIVED_FORGET_AFTER: Duration = Duration::from_secs(300);
+
 impl Settings for NodeSettings {
     const SAMPLE: &'static str = include_str!("../scatter-node.sample.toml");
 
@@ -424,13 +427,17 @@ impl NodeSettings {
     #[must_use]
     pub fn gossip(&self) -> scatter_gossip::Settings {
         let probe_period = Duration::from_millis(self.gossip.probe_period_ms);
+        let suspect_for = Duration::from_millis(self.gossip.suspect_for_ms);
+        let defaults = scatter_gossip::Settings::default();
+        let forget_after = if self.policy.short_lived_nodes { SHORT_LIVED_FORGET_AFTER } else { defaults.forget_after };
         scatter_gossip::Settings {
             max_groups: self.gossip.max_groups,
             probe_period,
             // Leave enough of the period for indirect probes.
             probe_timeout: probe_period * 3 / 10,
-            suspect_for: Duration::from_millis(self.gossip.suspect_for_ms),
-            ..scatter_gossip::Settings::default()
+            suspect_for,
+            forget_after: forget_after.max(suspect_for * 10),
+            ..defaults
         }
     }
 
@@ -548,6 +555,15 @@ pub(crate) mod tests {
             let row = format!("| `{key}` | {value} |");
             assert!(document.contains(&row), "operate.md lacks the row {row}");
         }
+    }
+
+    #[test]
+    fn short_lived_nodes_are_forgotten_sooner() {
+        let mut settings = sample();
+        settings.policy.short_lived_nodes = true;
+        assert!(settings.gossip().forget_after < sample().gossip().forget_after);
+        settings.gossip.suspect_for_ms = 300_000;
+        assert_eq!(settings.gossip().check(), Ok(()));
     }
 
     #[test]

@@ -3,6 +3,7 @@
 fullnameOverride: ''
 labels: {}
 annotations: {}
+shortLivedNodes: false
 image:
   registry: ''
   tag: ''

@@ -90,7 +90,7 @@ async fn health_reports_version_disk_and_clock() {
     // Node 1 simulates an older release that omits most fields.
     let silent = json!({
         "id": id(1), "version": null, "disk": null, "disk_full": null, "clock": null, "min_size": 3, "problem": null,
-        "unready": null, "short_timeouts": null, "failed_checks": [], "commit": null,
+        "unready": null, "short_timeouts": null, "lifetimes": null, "failed_checks": [], "commit": null,
     });
     assert_eq!(nodes[0], silent);
     let node = &nodes[1];

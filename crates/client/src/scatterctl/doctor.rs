@@ -2,6 +2,7 @@
 
 mod advice;
 mod degraded;
+mod lifetimes;
 mod load;
 mod releases;
 mod replicas;
@@ -36,7 +37,7 @@ const STARTUP_KINDS: [&str; 7] =
     ["no_ring", "gap", "no_majority", "dead_node", "unreachable", "under_replicated", "silent_seed"];
 
 /// The kinds of note that change the verdict, though not the exit code.
-const WARNING_KINDS: &[&str] = &[degraded::KIND, releases::KIND];
+const WARNING_KINDS: &[&str] = &[degraded::KIND, lifetimes::KIND, releases::KIND];
 
 /// All problems of one kind, with the affected groups and nodes.
 #[derive(Default)]
@@ -128,6 +129,7 @@ async fn examine(
     check_group_sizes(groups, statuses, findings);
     *notes = load::notes(nodes, statuses);
     degraded::check(nodes, notes);
+    lifetimes::check(groups, statuses, notes);
     releases::check(&health, releases::gateway_version(connections).await.as_ref(), notes);
     let counted = |count: usize, what: &str| format!("{count} {what}{}", if count == 1 { "" } else { "s" });
     Ok(format!(

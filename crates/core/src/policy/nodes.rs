@@ -138,7 +138,6 @@ pub struct Nodes {
     fewest_bytes: Option<u64>,
     least_disk_space_permille: Option<u32>,
     load_spread_permille: u32,
-    median_lifetime: Option<Duration>,
     distances: OnceCell<Distances>,
 }
 
@@ -148,8 +147,7 @@ impl Nodes {
     pub fn new(mut hints: Vec<NodeHint>) -> Self {
         hints.sort_by_key(|hint| hint.node);
         hints.dedup_by_key(|hint| hint.node);
-        let median_lifetime = median_lifetime(&hints);
-        let mut nodes = Self { hints, median_lifetime, ..Self::default() };
+        let mut nodes = Self { hints, ..Self::default() };
         nodes.update_aggregates();
         nodes
     }
@@ -212,14 +210,6 @@ impl Nodes {
     /// Returns the round trips between zones. They are computed on first use, because only one policy needs them.
     pub(super) fn distances(&self) -> &Distances {
         self.distances.get_or_init(|| Distances::new(&self.hints))
-    }
-
-    /// Estimates the median node lifetime, or returns `None` if no node is dead. For exponentially distributed
-    /// lifetimes, the most likely failure rate is the number of deaths divided by the total uptime. The median is `ln
-    /// 2` divided by that rate.
-    #[must_use]
-    pub fn median_lifetime(&self) -> Option<Duration> {
-        self.median_lifetime
     }
 
     /// Updates the local hints with the expected effect of an action that this node starts, without waiting for gossip
@@ -293,12 +283,4 @@ impl Nodes {
 pub(super) fn random_below(rng: &mut Rng, bound: usize) -> usize {
     // The remainder is below `bound`, so it always fits in a `usize`.
     usize::try_from(rng.next() % bound.max(1) as u64).unwrap_or(0)
-}
-
-fn median_lifetime(hints: &[NodeHint]) -> Option<Duration> {
-    let dead = |hint: &&NodeHint| matches!(hint.health, Health::Dead { .. });
-    let deaths = hints.iter().filter(dead).count();
-    let lived: f64 = hints.iter().map(|hint| hint.age.as_secs_f64()).sum();
-    (deaths > 0 && lived > 0.0)
-        .then(|| Duration::try_from_secs_f64(std::f64::consts::LN_2 * lived / deaths as f64).ok())?
 }

@@ -18,7 +18,7 @@
 //! | one group per node: the group has its maximum size | split; each half keeps half of the members |
 
 use super::damping::{Condition, Damping};
-use super::loss::Loss;
+use super::loss::{Loss, copy_time};
 use super::nodes::{Health, NodeHint};
 use super::placement::{Placement, may_host, pick, pick_many};
 use super::roster::{Roster, Voter, VoterState};
@@ -52,13 +52,10 @@ pub(super) fn improve(
         .or_else(|| merge_thin(situation, roster, memory, rng))
 }
 
-/// Returns the probability that a group of `size` voters loses its majority before a repair finishes. The estimate uses
-/// the observed median node lifetime, or the configured lifetime if no node has died.
+/// Returns the probability that a group of `size` voters loses its majority before a repair finishes.
 fn loss(situation: &Situation<'_>, size: usize) -> Loss {
-    let Situation { group, nodes, settings, .. } = *situation;
-    let catch_up = Duration::from_secs(group.load.bytes / CATCH_UP_BYTES_PER_SECOND);
-    let median_lifetime = nodes.median_lifetime().unwrap_or(settings.median_lifetime);
-    Loss::new(size, median_lifetime, settings.replace_dead_after.saturating_add(catch_up))
+    let Situation { group, settings, .. } = *situation;
+    Loss::new(size, settings.median_lifetime, settings.replace_dead_after.saturating_add(copy_time(group.load.bytes)))
 }
 
 fn proposal(action: Result<Action, Reason>, reason: Reason) -> Proposal {

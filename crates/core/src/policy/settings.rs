@@ -74,7 +74,7 @@ pub struct Settings {
     /// How long a member must be dead before it is replaced. Set this above the time that a node needs to restart, or
     /// every restart causes its replicas to be copied to other nodes.
     pub replace_dead_after: Duration,
-    /// The median node lifetime to assume while no node has died, so that there is no observed value. It is used only
+    /// The median node lifetime to assume. A node replaces it with its estimate once it has one. It is used only
     /// in the explanations shown to operators, and affects no decision.
     pub median_lifetime: Duration,
     /// The disk space that must stay free after placing a replica, in bytes.

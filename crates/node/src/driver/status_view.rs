@@ -3,6 +3,7 @@
 use super::{Driver, PendingRequest};
 use crate::apply::{Job, TxnJob};
 use crate::gossip::GossipState;
+use crate::lifetimes::LifetimeReport;
 use crate::serving::{NodeView, Queues};
 use crate::timeouts::ShortTimeouts;
 use crate::transport::Transport;
@@ -91,6 +92,7 @@ impl Driver {
             queues: self.queues(),
             round_trips,
             short_timeouts,
+            lifetimes: self.update_lifetimes(),
             degraded: self.gossip.as_ref().and_then(GossipState::degraded),
             disk_full: self.disk_space() < DiskSpace::Enough,
             leader_changes: self.leader_changes,
@@ -102,6 +104,14 @@ impl Driver {
         };
         self.publish_gossip(&view);
         self.serving.view.store(Arc::new(view));
+    }
+
+    fn update_lifetimes(&mut self) -> Option<LifetimeReport> {
+        let (gossip, policy) = (self.gossip.as_mut()?.engine(), &mut self.policy_runner.runner.settings);
+        let report =
+            self.lifetimes.update(crate::clock::instant(), gossip, &self.serving, &self.gossip_settings, policy);
+        policy.median_lifetime = report.median().unwrap_or(scatter_core::policy::Settings::default().median_lifetime);
+        Some(report)
     }
 
     pub(super) fn view_interval(&self) -> Duration {

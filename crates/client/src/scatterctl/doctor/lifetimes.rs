@@ -123,9 +123,9 @@ fn remedy(mut model: Model, sets: usize, wait_seconds: f64) -> String {
         model.repair_seconds -= wait_seconds - SHORT_WAIT_SECONDS;
     }
     steps.push(match model.safe_size(sets) {
-        Some(size) => format!(
-            "run more than {size} nodes, with `policy.target_size` and `policy.max_size` of at least {size}"
-        ),
+        Some(size) => {
+            format!("run more than {size} nodes, with `policy.target_size` and `policy.max_size` of at least {size}")
+        }
         None => format!("use nodes that live longer or hold less data, since {MAX_SUGGESTED_SIZE} voters are too few"),
     });
     format!("to extend that to a year, {}", steps.join(", and "))
