@@ -127,8 +127,7 @@ fn run(options: &Options) -> Result<bool, Error> {
         std::fs::write(&path, text).map_err(at(&path))
     };
     write("churn.json", format!("{:#}\n", report::json(options, &results)))?;
-    let figure = plot::draw(&results.stats);
-    write("churn.svg", figure.clone())?;
+    write("churn.svg", plot::draw(&results.stats))?;
     let mut text = report::table(options, &results);
     for detail in results.details() {
         text.push_str(&format!("\n{detail}\n"));
@@ -142,10 +141,6 @@ fn run(options: &Options) -> Result<bool, Error> {
     }
     // Ignore a closed stdout, because the results are also in the output files.
     let _ = write!(io::stdout(), "{text}");
-    // Do not publish an interrupted run, because the command shown with the results would not reproduce it.
-    if options.write && failures.is_empty() && !interrupt::requested() {
-        report::SECTION.write(&options.docs, &report::section(options, &results), &figure)?;
-    }
     Ok(failures.is_empty())
 }
 

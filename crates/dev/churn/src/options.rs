@@ -92,10 +92,10 @@ pub(crate) struct Options {
     #[arg(long, default_value_t = 3)]
     pub lock_holders: usize,
     /// Also check the bank's accounts in a cut every second. Each cut pauses all writes briefly.
-    #[arg(long, conflicts_with = "write")]
+    #[arg(long)]
     pub cuts: bool,
     /// Plant a bug in the transaction clients, to show that the checks detect it. The run should then fail.
-    #[arg(long, value_enum, conflicts_with = "write")]
+    #[arg(long, value_enum)]
     pub plant: Option<Plant>,
     /// Mean pause between a client's operations.
     #[arg(long, default_value = "5ms", value_parser = parse_duration)]
@@ -144,12 +144,6 @@ pub(crate) struct Options {
     /// Output directory for the report, the plot and the event log.
     #[arg(long, default_value = "target/churn")]
     pub out: PathBuf,
-    /// Write the results and the plot into the documentation, unless the run failed or was interrupted.
-    #[arg(long)]
-    pub write: bool,
-    /// Directory of the documentation.
-    #[arg(long, default_value = "docs")]
-    pub docs: PathBuf,
     /// Keep the data and logs of the processes even if the run passes.
     #[arg(long)]
     pub keep: bool,

@@ -1,20 +1,15 @@
-//! Decides whether a run passed, and renders its results as text, Markdown and JSON.
+//! Decides whether a run passed, and renders its results as text and JSON.
 
 use crate::admin_ops::Tally;
 use crate::client::TIMEOUT_MS;
 use crate::coordination::CoordinationResults;
 use crate::fleet::Counts;
 use crate::histories::CheckResults;
-use crate::lifetime::Lifetimes;
 use crate::options::{Options, Replace};
 use crate::timeline::{self, Mark, Statistics};
 use crate::txn::TxnResults;
-use scatter_figure::document::Section;
 use serde_json::{Value, json};
 use std::fmt::Write;
-use std::time::Duration;
-
-pub(crate) const SECTION: Section = Section { name: "churn" };
 
 /// Minimum number of successful operations per second. A run with fewer has tested too little to be conclusive.
 const MIN_RATE: f64 = 10.0;
@@ -215,54 +210,6 @@ fn rows(options: &Options, results: &Results) -> Vec<(String, String)> {
     rows
 }
 
-/// Returns the command that repeats this run.
-fn command(options: &Options) -> String {
-    let seconds = |name: &str, time: Duration| format!("--{name} {}ms", time.as_millis());
-    let mut words = vec![
-        seconds("duration", options.duration),
-        seconds("median-lifetime", options.median_lifetime),
-        seconds("absence", options.absence),
-        format!("--nodes {} --groups {} --group-size {}", options.nodes, options.groups, options.group_size),
-        format!("--clients {} --txn-clients {} --keys {}", options.clients, options.txn_clients, options.keys),
-        format!("--watchers {} --lock-holders {}", options.watchers, options.lock_holders),
-        seconds("order-every", options.order_every),
-        seconds("replace-dead-after", options.replace_dead_after),
-    ];
-    if options.replace == Replace::ByHand {
-        words.push("--replace by-hand".into());
-    }
-    if options.lifetimes != Lifetimes::Weibull {
-        words.push(format!("--lifetimes {}", options.lifetimes.name().to_lowercase()));
-    }
-    if !options.mercy {
-        words.push("--mercy false".into());
-    }
-    if !options.member_reads {
-        words.push("--member-reads false".into());
-    }
-    words.extend(options.node_set.iter().map(|(key, value)| format!("--node-set {key}={value}")));
-    words.push(format!("--seed {} --write", options.seed));
-    format!("make churn ARGS=\"{}\"", words.join(" ").replace("000ms", "s"))
-}
-
-/// Returns the generated section of the benchmarks page, without the HTML comments that mark its start and end.
-pub(crate) fn section(options: &Options, results: &Results) -> String {
-    let mut out = String::new();
-    let cores = std::thread::available_parallelism().map_or(0, usize::from);
-    let build = if cfg!(debug_assertions) { "optimised, with assertions on" } else { "release" };
-    let _ = writeln!(
-        out,
-        "```sh\n{}\n```\n\nAll processes ran on one host with {cores} cores; build: {build}.\n\n\
-         ![availability, latencies, rate, nodes and groups over time]({})\n\n| figure | value |\n| --- | --- |",
-        command(options),
-        SECTION.figure()
-    );
-    for (name, text) in rows(options, results) {
-        let _ = writeln!(out, "| {name} | {text} |");
-    }
-    out
-}
-
 /// Returns the full results as JSON.
 pub(crate) fn json(options: &Options, results: &Results) -> Value {
     let Results { stats, nodes, checks, .. } = results;
@@ -337,7 +284,7 @@ mod tests {
     use super::*;
     use crate::timeline::{Kind, Outcome, Timeline};
     use clap::Parser;
-    use std::time::Instant;
+    use std::time::{Duration, Instant};
 
     fn results() -> Results {
         let timeline = Timeline::new(Duration::from_secs(1));
@@ -383,19 +330,6 @@ mod tests {
         let options = Options::parse_from(["scatter-churn"]);
         assert_eq!(json(&options, &found)["passed"], false);
         assert!(table(&options, &found).contains("0 committed"));
-    }
-
-    #[test]
-    fn documented_command_reproduces_the_options() {
-        let given = ["--median-lifetime", "60s", "--duration", "90m", "--absence", "250ms", "--replace", "by-hand"];
-        let options = Options::parse_from(["scatter-churn"].iter().chain(&given));
-        let section = section(&options, &results());
-        let line = section.lines().nth(1).expect("a command");
-        let arguments = line.trim_start_matches("make churn ARGS=\"").trim_end_matches('"').split(' ');
-        let again = Options::parse_from(["scatter-churn"].into_iter().chain(arguments));
-        assert!(again.write, "{line}");
-        assert_eq!(format!("{options:?}"), format!("{:?}", Options { write: false, ..again }), "{line}");
-        assert!(section.contains("| violations | 0 |") && section.contains("](../figures/churn.svg)"), "{section}");
     }
 
     #[test]
