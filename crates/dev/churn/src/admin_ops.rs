@@ -31,6 +31,8 @@ pub(crate) type Tally = BTreeMap<(&'static str, &'static str), u64>;
 /// Sends admin operations and counts their outcomes.
 #[derive(Debug)]
 pub(crate) struct AdminOps<'a> {
+    /// The ID of a node that is kept in every group.
+    pub pinned: Option<String>,
     operator: Operator,
     options: &'a Options,
     events: &'a Events,
@@ -70,7 +72,7 @@ fn outcome(reply: &Reply) -> &'static str {
 
 impl<'a> AdminOps<'a> {
     pub(crate) const fn new(operator: Operator, options: &'a Options, events: &'a Events) -> Self {
-        Self { operator, options, events, tally: Mutex::new(Tally::new()), stop: AtomicBool::new(false) }
+        Self { pinned: None, operator, options, events, tally: Mutex::new(Tally::new()), stop: AtomicBool::new(false) }
     }
 
     /// Returns the counts of all operations so far.
@@ -85,6 +87,10 @@ impl<'a> AdminOps<'a> {
 
     fn stopped(&self) -> bool {
         self.stop.load(Ordering::Relaxed)
+    }
+
+    fn is_pinned(&self, node: &str) -> bool {
+        self.pinned.as_deref() == Some(node)
     }
 
     fn ring(&self) -> Option<Ring> {
@@ -137,9 +143,10 @@ impl<'a> AdminOps<'a> {
     /// nodes. Returns true if the group needs no change.
     fn spread(&self, ring: &Ring, number: usize) -> bool {
         let Some(group) = ring.groups.get(number) else { return false };
-        let nodes: Vec<String> = self.events.alive().into_iter().collect();
+        let nodes: Vec<String> = self.events.alive().into_iter().filter(|node| !self.is_pinned(node)).collect();
         let size = self.options.group_size;
-        let wanted: Vec<&String> = (0..size).map(|step| &nodes[(number * size + step) % nodes.len()]).collect();
+        let others = (0..size).map(|step| &nodes[(number * size + step) % nodes.len()]);
+        let wanted: Vec<&String> = self.pinned.iter().chain(others).take(size).collect();
         let add: Vec<&&String> = wanted.iter().filter(|node| !group.voters.contains(node)).collect();
         let remove: Vec<&String> = group.members.iter().filter(|member| !wanted.contains(member)).collect();
         let leader = wanted[number % size];
@@ -210,6 +217,14 @@ impl<'a> AdminOps<'a> {
     /// Runs one random admin operation. Returns true if it succeeded.
     fn run_one_random(&self, ring: &Ring, random: &mut Random) -> bool {
         let groups = &ring.groups;
+        // A policy can remove the pinned node, for example when it shrinks a group after a failed swap.
+        if let Some(pinned) = self.pinned.as_ref().filter(|pinned| self.events.alive().contains(*pinned))
+            && let Some(group) = groups.iter().find(|group| !group.has(pinned))
+        {
+            let leaves = group.voters.iter().find(|voter| **voter != group.leader);
+            let body = json!({ "add": [pinned], "remove": leaves.as_slice() }).to_string();
+            return self.run("pin", "members", group, &body);
+        }
         let group = random.pick(groups);
         let (from, to) = group.span;
         let count = groups.len();
@@ -236,7 +251,8 @@ impl<'a> AdminOps<'a> {
             }
             3 | 4 => {
                 let alive = self.events.alive();
-                let leaves = group.members.iter().find(|member| alive.contains(*member) && random.permille(400));
+                let mut movable = group.members.iter().filter(|member| !self.is_pinned(member));
+                let leaves = movable.find(|member| alive.contains(*member) && random.permille(400));
                 let comes = ring.candidates(group, &alive).into_iter().next();
                 let (Some(leaves), Some(comes)) = (leaves, comes) else { return false };
                 self.run("swap", "members", group, &json!({ "add": [comes], "remove": [leaves] }).to_string())

@@ -3,7 +3,6 @@
 mod locks;
 mod mirror;
 mod results;
-mod scatterctl;
 mod watches;
 
 pub(crate) use results::CoordinationResults;
@@ -48,7 +47,7 @@ impl<'a> Coordination<'a> {
             }
             for prefix in watches::WRITER_PREFIXES {
                 let random = random.fork();
-                scope.spawn(move || watches.run_writer(prefix, random, is_over));
+                scope.spawn(move || watches.run_writer(prefix, self.options.pace, random, is_over));
             }
         }
         if let Some(locks) = &self.locks {
@@ -59,12 +58,18 @@ impl<'a> Coordination<'a> {
         }
     }
 
+    /// Describes the first violations so far.
+    pub(crate) fn violations(&self) -> Vec<String> {
+        let locks = self.locks.iter().flat_map(|locks| locks.results(Ok(())).violations.details);
+        self.watches.iter().flat_map(Watches::violations).chain(locks).collect()
+    }
+
     /// Runs the final checks.
     pub(crate) fn finish(self) -> CoordinationResults {
         let deadline = || Instant::now() + self.options.patience;
         CoordinationResults {
             watches: self.watches.map(|watches| watches.finish(deadline())),
-            locks: self.locks.map(|locks| locks.finish(retry(deadline(), || locks.check_leftovers()))),
+            locks: self.locks.map(|locks| locks.results(retry(deadline(), || locks.check_leftovers()))),
         }
     }
 }

@@ -102,6 +102,9 @@ impl<'a> Fleet<'a> {
                 member_reads::assign_zone(node, number, options);
             }
         }
+        if options.slow_disks {
+            cluster.slow_disks();
+        }
         cluster.start_nodes();
         cluster.wait_ready();
         let site_gateways = sites.iter().map(|site| cluster.start_gateway_at(site)).collect();
@@ -163,6 +166,15 @@ impl<'a> Fleet<'a> {
         }
     }
 
+    /// Kills a node now, unless that is unsafe, and schedules a replacement. Returns true if the node was killed.
+    pub(crate) fn replace(&mut self, index: usize, timeline: &Timeline) -> bool {
+        let before = self.len();
+        self.cancel_kills();
+        self.states[index].ends = Some(Instant::now());
+        self.kill_due(timeline);
+        self.len() < before
+    }
+
     /// Cancels the scheduled kills, and makes all pending node starts due immediately.
     pub(crate) fn cancel_kills(&mut self) {
         self.states.iter_mut().for_each(|state| state.ends = None);
@@ -181,10 +193,15 @@ impl<'a> Fleet<'a> {
 
     /// Polls the processes, then starts and kills nodes as scheduled.
     pub(crate) fn tick(&mut self, timeline: &Timeline) {
+        self.maintain(timeline);
+        self.kill_due(timeline);
+    }
+
+    /// Like [`Self::tick`], but kills no node.
+    pub(crate) fn maintain(&mut self, timeline: &Timeline) {
         self.detect_exits();
         self.poll_new_nodes();
         self.start_due(timeline);
-        self.kill_due(timeline);
     }
 
     /// Records unexpected process exits, which fail the run. A node that has exited is replaced by a new node, and a
@@ -238,7 +255,13 @@ impl<'a> Fleet<'a> {
             let settings: Vec<(&str, &str)> =
                 settings.iter().map(|(key, value)| (key.as_str(), value.as_str())).collect();
             let index = self.cluster.push_node(&settings);
+            let dir = self.cluster.dir().to_owned();
             let node = &mut self.cluster.nodes[index];
+            if self.options.slow_disks
+                && let Err(error) = node.attach_disk(&dir)
+            {
+                self.events.show(&format!("{} has no slow disk: {error}", node.name));
+            }
             if self.options.member_reads {
                 member_reads::assign_zone(node, self.counts.arrivals, self.options);
             }

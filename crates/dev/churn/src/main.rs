@@ -18,6 +18,7 @@
 //! report, plot  decide whether the run passed, and render the results
 //! external      runs only the clients and the checker, against an external cluster
 //! paper         runs the paper's churn experiment across three sites
+//! soak          adds workloads and faults, and checks that the use of resources levels off
 //! ```
 
 mod admin_ops;
@@ -35,6 +36,8 @@ mod options;
 mod paper;
 mod plot;
 mod report;
+mod scatterctl;
+mod soak;
 mod timeline;
 mod txn;
 
@@ -86,10 +89,8 @@ fn main() -> ExitCode {
     let outcome = match &command.mode {
         Some(Mode::Judge(options)) => Ok(external::run(options)),
         Some(Mode::Paper(options)) => paper::run(options),
-        None => {
-            interrupt::listen();
-            run(&command.options)
-        }
+        Some(Mode::Soak(options)) => soak::run(options),
+        None => run(&command.options),
     };
     match outcome {
         Ok(true) => ExitCode::SUCCESS,
@@ -104,36 +105,44 @@ fn main() -> ExitCode {
 
 /// Runs the churn and writes the reports. Returns true if the run passed.
 fn run(options: &Options) -> Result<bool, Error> {
+    let events = prepare(options)?;
+    let mut random = Random::new(options.seed);
+    let mut fleet = Fleet::start(options, &events, &[], random.fork());
+    let results = churn(options, &events, &mut fleet, &mut random, |fleet, workloads| {
+        run_churn(options, &events, fleet, workloads.shared);
+    });
+    let path = options.out.join("churn.json");
+    let written = std::fs::write(&path, format!("{:#}\n", report::json(options, &results))).map_err(at(&path));
+    let passed = conclude(options, &mut fleet, &results, report::table(options, &results), &results.failures());
+    written.and(passed)
+}
+
+/// Checks the options and the programs, and creates the event log.
+fn prepare(options: &Options) -> Result<Events, Error> {
     if let Some(problem) = options.problem() {
         return Err(Error::Options(problem));
     }
+    interrupt::listen();
     scatter_testbed::programs::set_dir(programs(options.programs.clone(), &["scatterctl"])?);
     std::fs::create_dir_all(&options.out).map_err(at(&options.out))?;
     let path = options.out.join("events.log");
-    let events = Events::create(&path).map_err(at(&path))?;
-    let mut random = Random::new(options.seed);
-    let mut fleet = Fleet::start(options, &events, &[], random.fork());
-    events.show(&format!("{} nodes are ready; their data and logs: {}", options.nodes, fleet.cluster.dir().display()));
-    if options.member_reads && options.group_size > 1 {
-        events.show("waiting until followers serve reads");
-        member_reads::wait_until_served(&fleet.cluster);
-    }
-    let results = churn(options, &events, &mut fleet, &mut random);
-    let failures = results.failures();
-    fleet.cluster.keep_dir(options.keep || !failures.is_empty());
+    Events::create(&path).map_err(at(&path))
+}
 
-    let write = |name: &str, text: String| {
-        let path = options.out.join(name);
-        std::fs::write(&path, text).map_err(at(&path))
-    };
-    write("churn.json", format!("{:#}\n", report::json(options, &results)))?;
-    write("churn.svg", plot::draw(&results.stats))?;
-    let mut text = report::table(options, &results);
+/// Prints and saves a report that starts with `text`, and saves the plot. Returns true if the run passed.
+fn conclude(
+    options: &Options,
+    fleet: &mut Fleet<'_>,
+    results: &Results,
+    mut text: String,
+    failures: &[String],
+) -> Result<bool, Error> {
+    fleet.cluster.keep_dir(options.keep || !failures.is_empty());
     for detail in results.details() {
         text.push_str(&format!("\n{detail}\n"));
     }
     text.push_str(&format!("\nreport, plot and event log: {}\n", options.out.display()));
-    for failure in &failures {
+    for failure in failures {
         text.push_str(&format!("FAILED: {failure}\n"));
     }
     if !failures.is_empty() {
@@ -141,6 +150,10 @@ fn run(options: &Options) -> Result<bool, Error> {
     }
     // Ignore a closed stdout, because the results are also in the output files.
     let _ = write!(io::stdout(), "{text}");
+    for (name, content) in [("report.txt", text), ("churn.svg", plot::draw(&results.stats))] {
+        let path = options.out.join(name);
+        std::fs::write(&path, content).map_err(at(&path))?;
+    }
     Ok(failures.is_empty())
 }
 
@@ -153,17 +166,46 @@ fn programs(chosen: Option<PathBuf>, tools: &[&str]) -> Result<PathBuf, Error> {
     }
 }
 
-/// Prepares the ring, runs the clients while killing nodes and performing admin operations, and collects the results.
-fn churn(options: &Options, events: &Events, fleet: &mut Fleet<'_>, random: &mut Random) -> Results {
+/// The running workloads.
+struct Workloads<'a> {
+    shared: &'a Shared,
+    transactions: Option<&'a Transactions<'a>>,
+    coordination: &'a Coordination<'a>,
+}
+
+impl Workloads<'_> {
+    /// Describes the first violations and unexpected replies of each workload so far.
+    fn violations(&self) -> Vec<String> {
+        let unexpected = txn::lock(&self.shared.unexpected).clone();
+        let transactions = self.transactions.map(Transactions::violations).unwrap_or_default();
+        [self.shared.histories.checks().violations, unexpected, transactions, self.coordination.violations()].concat()
+    }
+}
+
+/// Prepares the ring, runs the workloads and admin operations until `faults` returns, and collects the results.
+fn churn(
+    options: &Options,
+    events: &Events,
+    fleet: &mut Fleet<'_>,
+    random: &mut Random,
+    faults: impl FnOnce(&mut Fleet<'_>, &Workloads<'_>),
+) -> Results {
+    events.show(&format!("{} nodes are ready; their data and logs: {}", options.nodes, fleet.cluster.dir().display()));
+    if options.member_reads && options.group_size > 1 {
+        events.show("waiting until followers serve reads");
+        member_reads::wait_until_served(&fleet.cluster);
+    }
     // Wait for transactions before the ring is split, so that the new groups inherit the feature level.
     let transactions = (options.txn_clients > 0).then(|| {
         events.show("waiting until the cluster accepts transactions");
         Transactions::prepare(options, fleet.gateway())
     });
     let coordination = Coordination::prepare(options, fleet.gateway(), fleet.cluster.dir());
-    let admin_ops = AdminOps::new(fleet.operator(), options, events);
+    let pinned = fleet.cluster.nodes.first().filter(|_| options.pin_first_node);
+    let mut admin_ops = AdminOps::new(fleet.operator(), options, events);
+    admin_ops.pinned = pinned.map(|node| node.id());
     admin_ops.prepare();
-    let shared = Shared::new(options, vec![fleet.gateway()]);
+    let shared = Shared::new(options, [fleet.gateway()].into_iter().chain(pinned.map(|node| node.http)).collect());
     // The replacement of dead members uses a separate `AdminOps`, because it continues after the random operations
     // stop.
     let repairs = AdminOps::new(fleet.operator(), options, events);
@@ -192,7 +234,8 @@ fn churn(options: &Options, events: &Events, fleet: &mut Fleet<'_>, random: &mut
             scope.spawn(move || admin_ops.run_random(random, timeline));
         }
         events.show("starting the clients and the churn");
-        let seconds = run_churn(options, events, fleet, &shared);
+        faults(fleet, &Workloads { shared: &shared, transactions: transactions.as_ref(), coordination: &coordination });
+        let seconds = shared.timeline.seconds();
         shared.stop.store(true, Ordering::Relaxed);
         admin_ops.stop();
         events.show("the churn is over");
@@ -234,8 +277,8 @@ impl Drop for Stop<'_> {
     }
 }
 
-/// Kills and starts nodes for the configured duration. Returns the elapsed seconds.
-fn run_churn(options: &Options, events: &Events, fleet: &mut Fleet<'_>, shared: &Shared) -> f64 {
+/// Kills and starts nodes for the configured duration.
+fn run_churn(options: &Options, events: &Events, fleet: &mut Fleet<'_>, shared: &Shared) {
     let began = Instant::now();
     let (mut next, mut samples) = (began, 0_u64);
     fleet.schedule_kills();
@@ -251,7 +294,6 @@ fn run_churn(options: &Options, events: &Events, fleet: &mut Fleet<'_>, shared: 
         }
         std::thread::sleep(TICK);
     }
-    began.elapsed().as_secs_f64()
 }
 
 fn progress(fleet: &Fleet<'_>, shared: &Shared) -> String {

@@ -2,6 +2,7 @@
 
 use crate::lifetime::Lifetimes;
 use crate::paper::PaperOptions;
+use crate::soak::SoakOptions;
 use clap::{ArgAction, Args, Parser, Subcommand, ValueEnum};
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -33,6 +34,8 @@ pub(crate) enum Mode {
     Judge(JudgeOptions),
     /// Reproduce figures 13 and 14 of the Scatter paper: Chirp under churn across three sites. Needs root.
     Paper(PaperOptions),
+    /// Run all workloads and faults on a constant amount of data, and check that the use of resources levels off.
+    Soak(SoakOptions),
 }
 
 /// The options of `judge`.
@@ -147,6 +150,12 @@ pub(crate) struct Options {
     /// Keep the data and logs of the processes even if the run passes.
     #[arg(long)]
     pub keep: bool,
+    /// True if every node has a disk with adjustable latency.
+    #[arg(skip)]
+    pub slow_disks: bool,
+    /// True if the first node stays a member of every group, and serves half of the clients.
+    #[arg(skip)]
+    pub pin_first_node: bool,
 }
 
 /// The mechanism that replaces dead members.
@@ -189,7 +198,7 @@ impl Options {
 }
 
 /// Parses a duration such as `250ms`, `90s`, `2m` or `1h`. A bare number means seconds.
-fn parse_duration(text: &str) -> Result<Duration, String> {
+pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
     let digits = text.trim_end_matches(|letter: char| letter.is_ascii_alphabetic());
     let unit = match &text[digits.len()..] {
         "ms" => 0.001,
@@ -202,7 +211,7 @@ fn parse_duration(text: &str) -> Result<Duration, String> {
     Duration::try_from_secs_f64(number * unit).map_err(|error| error.to_string())
 }
 
-fn parse_setting(text: &str) -> Result<(String, String), String> {
+pub(crate) fn parse_setting(text: &str) -> Result<(String, String), String> {
     let (key, value) = text.split_once('=').ok_or("expected `key=value`")?;
     Ok((key.to_owned(), value.to_owned()))
 }

@@ -9,7 +9,6 @@ use crate::options::{Options, Replace};
 use crate::timeline::{self, Mark, Statistics};
 use crate::txn::TxnResults;
 use serde_json::{Value, json};
-use std::fmt::Write;
 
 /// Minimum number of successful operations per second. A run with fewer has tested too little to be conclusive.
 const MIN_RATE: f64 = 10.0;
@@ -105,19 +104,18 @@ const fn replaced_by(replace: Replace) -> &'static str {
 
 /// Renders the results as a plain-text table.
 pub(crate) fn table(options: &Options, results: &Results) -> String {
-    let mut out = String::new();
-    for (name, text) in rows(options, results) {
-        let _ = writeln!(out, "{name:<28} {text}");
-    }
-    out
+    kill_rows(options, results) + &workload_rows(results)
 }
 
-/// Returns the results as pairs of label and text.
-fn rows(options: &Options, results: &Results) -> Vec<(String, String)> {
-    let Results { stats, nodes, checks, .. } = results;
-    let mut rows = Vec::new();
-    let mut row = |name: &str, text: String| rows.push((name.to_owned(), text));
-    let answered = stats.answered();
+/// Returns one row of the table.
+pub(crate) fn line(name: &str, text: &str) -> String {
+    format!("{name:<28} {text}\n")
+}
+
+fn kill_rows(options: &Options, results: &Results) -> String {
+    let nodes = &results.nodes;
+    let mut rows = String::new();
+    let mut row = |name: &str, text: String| rows.push_str(&line(name, &text));
     row(
         "run",
         format!(
@@ -152,6 +150,15 @@ fn rows(options: &Options, results: &Results) -> Vec<(String, String)> {
             "none (--mercy false): groups can lose their majority and their data".into()
         },
     );
+    rows
+}
+
+/// Returns the rows that do not depend on the lifetimes of the nodes.
+pub(crate) fn workload_rows(results: &Results) -> String {
+    let Results { stats, nodes, checks, .. } = results;
+    let mut rows = String::new();
+    let mut row = |name: &str, text: String| rows.push_str(&line(name, &text));
+    let answered = stats.answered();
     row("dead voters replaced", replaced(nodes));
     row("groups without a majority", format!("in {} of {} polls", nodes.polls_without_majority, nodes.polls));
     row("operations answered", format!("{answered}, {:.0} per second", answered as f64 / results.seconds.max(0.001)));

@@ -241,6 +241,13 @@ impl Timeline {
         answered as f64 * 100.0 / requests.max(1) as f64
     }
 
+    /// Returns the p99 latency of the latest bucket whose requests have had time to complete, if any succeeded.
+    pub(crate) fn recent_p99_us(&self) -> Option<u64> {
+        let mut recent = bucket(&mut self.stats(), self.began.elapsed().saturating_sub(CLOSE_DELAY)).clone();
+        recent.close();
+        (recent.answered > 0).then_some(recent.p99_us)
+    }
+
     /// Returns the operation counts so far.
     pub(crate) fn outcome_counts(&self) -> OutcomeCounts {
         let stats = self.stats();

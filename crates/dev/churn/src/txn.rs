@@ -19,6 +19,7 @@ use gateway::{Failure, Gateway};
 use lists::Lists;
 use scatter_e2e::{http, wait};
 use scatter_sim::random::Random;
+use serde_json::Value;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -78,6 +79,16 @@ impl<'a> Transactions<'a> {
             let _ = self.bank.audit_cut(&mut gateway);
             std::thread::sleep(CUT_INTERVAL);
         }
+    }
+
+    /// Checks the accounts among the rows of a backup.
+    pub(crate) fn audit_backup(&self, rows: &[Value]) {
+        self.bank.audit_backup(rows);
+    }
+
+    /// Describes the first violations so far.
+    pub(crate) fn violations(&self) -> Vec<String> {
+        [self.bank.results().details, self.lists.violations()].concat()
     }
 
     /// Runs the final checks. `nodes` are the HTTP addresses of all running nodes.

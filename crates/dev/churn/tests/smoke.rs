@@ -32,3 +32,28 @@ fn short_run_kills_nodes_and_checks_histories() {
     assert!(report["coordination"]["locks"]["holders"].as_u64() > Some(0), "{output}");
     assert!(out.join("churn.svg").is_file() && out.join("events.log").is_file());
 }
+
+#[test]
+fn short_soak_runs_every_workload_and_samples_the_survivors() {
+    let out = std::path::Path::new(env!("CARGO_TARGET_TMPDIR")).join("soak");
+    let run = Command::new(env!("CARGO_BIN_EXE_scatter-churn"))
+        .args(["soak", "--duration", "6s", "--fault-every", "1500ms", "--pace", "50ms", "--data-mib", "1"])
+        .args(["--node-set", "gossip.probe_period_ms=300", "--node-set", "gossip.suspect_for_ms=1000"])
+        .arg("--programs")
+        .arg(programs::path("scatter-node").parent().expect("a parent directory"))
+        .arg("--out")
+        .arg(&out)
+        .output()
+        .expect("the program starts");
+    let output = String::from_utf8_lossy(&run.stdout).into_owned() + &String::from_utf8_lossy(&run.stderr);
+    // The run fails if any workload or fault is missing.
+    assert!(run.status.success() && output.contains("not judged"), "{}: {output}", run.status);
+    let samples = std::fs::read_to_string(out.join("samples.csv")).expect("the samples");
+    let rows: Vec<Vec<&str>> = samples.lines().map(|line| line.split(',').collect()).collect();
+    for (index, name) in rows[0].iter().enumerate().filter(|(_, name)| !name.starts_with("host")) {
+        assert!(
+            rows[1..].iter().any(|row| row[index].parse().is_ok_and(|value: f64| value > 0.0)),
+            "{name}: {samples}"
+        );
+    }
+}

@@ -2,8 +2,8 @@
 
 use super::list;
 use super::results::{LockResults, Violations};
-use super::scatterctl::{LOCK_LOST, Output, Scatterctl};
 use crate::client::PAUSE;
+use crate::scatterctl::{LOCK_LOST, Output, Scatterctl};
 use crate::txn::lock;
 use scatter_e2e::cuts::expect_status;
 use scatter_sim::random::Random;
@@ -80,11 +80,13 @@ impl Locks {
         check_leftovers(|path, field| list(self.gateway, path, field))
     }
 
-    pub(super) fn finish(&self, leftovers: Result<(), String>) -> LockResults {
+    pub(super) fn results(&self, leftovers: Result<(), String>) -> LockResults {
         let mut results = lock(&self.results).clone();
         // Without a journal there are no holders, which fails the run.
         let journal = std::fs::read_to_string(self.dir.join(JOURNAL)).unwrap_or_default();
-        results.holders = check_journal(&journal, &mut results.violations);
+        // A holder may be writing the last line.
+        let (complete, _) = journal.rsplit_once('\n').unwrap_or_default();
+        results.holders = check_journal(complete, &mut results.violations);
         if let Err(leftovers) = leftovers {
             results.violations.add(leftovers);
         }

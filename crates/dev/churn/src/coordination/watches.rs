@@ -3,7 +3,7 @@
 use super::list;
 use super::mirror::{Mirror, Put};
 use super::results::WatchResults;
-use super::scatterctl::{Output, Scatterctl, UNAVAILABLE};
+use crate::scatterctl::{Output, Scatterctl, UNAVAILABLE};
 use crate::txn::{lock, retry};
 use scatter_sim::random::Random;
 use scatter_testbed::http::{Connection, Request};
@@ -19,7 +19,8 @@ const WATCHER_PREFIXES: [&str; 2] = ["watched", "watched/"];
 pub(super) const WRITER_PREFIXES: [&str; 3] = ["watched-a", "watched-b", "watched/"];
 const KEYS_PER_WRITER: u64 = 12;
 const DELETE_PERMILLE: u32 = 250;
-const MAX_WRITE_PAUSE_MS: u64 = 60;
+/// The lowest mean pause between the requests of a writer.
+const MIN_PACE: Duration = Duration::from_millis(30);
 /// The range of a watcher process's lifetime.
 const LIFETIME_MS: (u64, u64) = (500, 30_000);
 const MAX_ABSENCE_MS: u64 = 1_000;
@@ -36,7 +37,7 @@ impl Watches {
         Self { gateway, dir: dir.to_owned(), mirrors }
     }
 
-    pub(super) fn run_writer(&self, prefix: &str, mut random: Random, is_over: impl Fn() -> bool) {
+    pub(super) fn run_writer(&self, prefix: &str, pace: Duration, mut random: Random, is_over: impl Fn() -> bool) {
         let mut connection = Connection::new(self.gateway);
         while !is_over() {
             let key = format!("{prefix}{}", random.below(KEYS_PER_WRITER));
@@ -49,7 +50,7 @@ impl Watches {
                 let put = Put { value, created: status == 201 };
                 self.mirrors.iter().for_each(|mirror| lock(mirror).acknowledge(&key, version, &put, sent));
             }
-            std::thread::sleep(Duration::from_millis(random.below(MAX_WRITE_PAUSE_MS)));
+            std::thread::sleep(Duration::from_millis(random.below(2 * pace.max(MIN_PACE).as_millis() as u64)));
         }
     }
 
@@ -78,6 +79,10 @@ impl Watches {
         mirror.results.resumptions += u64::from(mirror.cursor.is_some());
         let start = mirror.cursor.as_ref().map_or_else(|| "--from=state".into(), |cursor| format!("--cursor={cursor}"));
         Scatterctl::start(self.gateway, &self.dir, &["watch", "--prefix", mirror.prefix, &start, "-o", "json"])
+    }
+
+    pub(super) fn violations(&self) -> Vec<String> {
+        self.mirrors.iter().flat_map(|mirror| lock(mirror).results.violations.details.clone()).collect()
     }
 
     /// Resumes each watcher until its mirror equals a scan. The scan is repeated, because a write of unknown outcome

@@ -83,6 +83,13 @@ impl Bank {
         Ok(())
     }
 
+    pub(super) fn audit_backup(&self, rows: &[Value]) {
+        let row = |key: &String| rows.iter().find(|row| row["key"] == *key).cloned().unwrap_or_default();
+        if let Err(failure) = self.check("a backup", &self.keys.each_ref().map(row)) {
+            lock(&self.results).report_unexpected(&failure);
+        }
+    }
+
     fn check(&self, source: &str, rows: &[Value]) -> Result<Vec<i64>, Failure> {
         let balances: Option<Vec<i64>> = rows.iter().map(|row| row["value"].as_str()?.parse().ok()).collect();
         let balances = balances.ok_or_else(|| Failure::Unexpected(format!("a balance is missing: {}", json!(rows))))?;

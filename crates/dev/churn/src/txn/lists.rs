@@ -124,6 +124,10 @@ impl Lists {
         Ok(())
     }
 
+    pub(super) fn violations(&self) -> Vec<String> {
+        lock(&self.results).details.clone()
+    }
+
     /// Returns the results. Rounds whose lists were unreadable are first checked without a final read.
     pub(super) fn results(self) -> WorkloadResults {
         for round in &lock(&self.rounds).ended {

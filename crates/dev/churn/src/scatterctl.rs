@@ -11,8 +11,8 @@ use std::process::Command;
 use std::time::Duration;
 
 /// Exit codes of `scatterctl`.
-pub(super) const UNAVAILABLE: i32 = 6;
-pub(super) const LOCK_LOST: i32 = 9;
+pub(crate) const UNAVAILABLE: i32 = 6;
+pub(crate) const LOCK_LOST: i32 = 9;
 
 const READ_TIMEOUT: Duration = Duration::from_millis(100);
 
@@ -20,13 +20,13 @@ const READ_TIMEOUT: Duration = Duration::from_millis(100);
 const SWAP_STREAMS: &str = r#"exec "$0" "$@" 3>&1 1>&2 2>&3 3>&-"#;
 
 /// A process that gets SIGKILL on drop.
-pub(super) struct Scatterctl {
+pub(crate) struct Scatterctl {
     process: Process,
     output: BufReader<UnixStream>,
     line: Vec<u8>,
 }
 
-pub(super) enum Output {
+pub(crate) enum Output {
     Line(String),
     Pending,
     Exited(Option<i32>),
@@ -34,7 +34,7 @@ pub(super) enum Output {
 
 impl Scatterctl {
     /// Starts the process in `dir`, and appends its errors to `scatterctl.log` there.
-    pub(super) fn start(gateway: SocketAddr, dir: &Path, arguments: &[&str]) -> Self {
+    pub(crate) fn start(gateway: SocketAddr, dir: &Path, arguments: &[&str]) -> Self {
         let (output, other_end) = UnixStream::pair().expect("a socket pair");
         output.set_read_timeout(Some(READ_TIMEOUT)).expect("a valid timeout");
         let program = std::path::absolute(programs::path("scatterctl")).expect("a working directory");
@@ -47,7 +47,7 @@ impl Scatterctl {
     }
 
     /// Waits briefly for the next line.
-    pub(super) fn read(&mut self) -> Output {
+    pub(crate) fn read(&mut self) -> Output {
         match self.output.read_until(b'\n', &mut self.line) {
             Ok(_) if self.line.ends_with(b"\n") => {
                 Output::Line(String::from_utf8_lossy(&std::mem::take(&mut self.line)).trim_end().to_owned())

@@ -1,0 +1,167 @@
+//! `scatter-churn soak`: runs all workloads and faults on a constant amount of data, and checks that the resources of
+//! the *survivors* level off. The survivors are the first node, the gateway and the admin server.
+
+mod abandoned;
+mod backups;
+mod base_data;
+mod context;
+mod expiry;
+mod faults;
+mod idempotency;
+mod samples;
+mod trend;
+
+use crate::fleet::Fleet;
+use crate::options::{Options, parse_duration, parse_setting};
+use crate::{Error, Stop, at, report};
+use base_data::BaseData;
+use clap::{Args, Parser, value_parser};
+use context::Context;
+use expiry::Expiry;
+use samples::Samples;
+use scatter_sim::random::Random;
+use std::io;
+use std::net::{Ipv4Addr, TcpListener, TcpStream};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+/// This limit bounds the samples, the saved metrics and the logs.
+const MAX_DURATION: Duration = Duration::from_secs(12 * 3600);
+
+const NODE_SETTINGS: [(&str, &str); 13] = [
+    // The base data alone fills each of these limits within a few minutes.
+    ("node.memory_bytes", "268435456"),
+    ("storage.cache_bytes", "8388608"),
+    ("storage.memtable_bytes", "4194304"),
+    ("storage.segment_bytes", "4194304"),
+    ("consensus.log_memory_bytes", "4194304"),
+    ("consensus.log_retain_slots", "500"),
+    ("watch.history_bytes", "4194304"),
+    ("storage.index_bytes", "524288"),
+    // These timers expire several times during the warm-up.
+    ("watch.retention_ms", "120000"),
+    ("storage.check_interval_ms", "300000"),
+    // On a busy host, these policies would add groups and move replicas off the surviving node.
+    ("policy.split", "false"),
+    ("policy.share", "false"),
+    ("policy.migrate", "false"),
+];
+
+/// The options of `soak`.
+#[derive(Debug, Args)]
+#[command(args_override_self = true)]
+pub(crate) struct SoakOptions {
+    /// Directory with Scatter's binaries [default: the directory of this program].
+    #[arg(long)]
+    programs: Option<PathBuf>,
+    /// Output directory for the report, the samples, the saved metrics and the event log.
+    #[arg(long, default_value = "target/soak")]
+    out: PathBuf,
+    /// Duration of the run, at most 12h. A run of less than 30m does not judge growth.
+    #[arg(long, default_value = "1h", value_parser = parse_duration)]
+    duration: Duration,
+    /// Interval between faults. A fault lasts for up to half of it.
+    #[arg(long, default_value = "30s", value_parser = parse_duration)]
+    fault_every: Duration,
+    /// Mean pause between the operations of each client of single keys, transactions and watched keys.
+    #[arg(long, default_value = "250ms", value_parser = parse_duration)]
+    pace: Duration,
+    /// Size of the base data in MiB.
+    #[arg(long, default_value_t = 32, value_parser = value_parser!(u16).range(1..=1024))]
+    data_mib: u16,
+    /// An additional node setting, as `key=value`; may be repeated.
+    #[arg(long, value_parser = parse_setting)]
+    node_set: Vec<(String, String)>,
+    /// Random seed.
+    #[arg(long, default_value_t = 1)]
+    seed: u64,
+    /// Keep the data and logs of the processes even if the run passes.
+    #[arg(long)]
+    keep: bool,
+}
+
+impl SoakOptions {
+    fn churn_options(&self) -> Options {
+        let settings = NODE_SETTINGS.map(|(key, value)| (key.to_owned(), value.to_owned()));
+        Options {
+            duration: self.duration,
+            absence: Duration::ZERO,
+            nodes: 4,
+            groups: 3,
+            txn_clients: 2,
+            watchers: 2,
+            lock_holders: 2,
+            pace: self.pace,
+            keys: 16,
+            turns_per_key: 100,
+            kept_keys: 100,
+            seed: self.seed,
+            order_every: self.fault_every,
+            replace_dead_after: (self.fault_every / 10).max(Duration::from_secs(1)),
+            node_set: [&settings[..], &self.node_set].concat(),
+            programs: self.programs.clone(),
+            out: self.out.clone(),
+            keep: self.keep,
+            slow_disks: true,
+            pin_first_node: true,
+            ..Options::parse_from(["scatter-churn"])
+        }
+    }
+}
+
+/// Runs the soak test and writes the reports. Returns true if the run passed.
+pub(crate) fn run(soak: &SoakOptions) -> Result<bool, Error> {
+    if soak.duration > MAX_DURATION {
+        return Err(Error::Options("--duration must be at most 12h"));
+    }
+    if soak.fault_every.is_zero() || soak.fault_every > soak.duration / faults::KINDS.len() as u32 {
+        return Err(Error::Options("--fault-every must be positive, and at most a quarter of --duration"));
+    }
+    let options = soak.churn_options();
+    let events = crate::prepare(&options)?;
+    scatter_testbed::run(Command::new("zstd").arg("--version")).map_err(at(Path::new("zstd")))?;
+    enable_loopback().map_err(at(Path::new("lo")))?;
+    let mut random = Random::new(options.seed);
+    let mut fleet = Fleet::start(&options, &events, &[], random.fork());
+    let mut samples = Samples::create(&options.out, &fleet.cluster).map_err(at(&options.out))?;
+    let context = Context::new(&events, [fleet.gateway(), fleet.cluster.nodes[0].http]);
+    events.show("writing the base data");
+    let mut base_data = BaseData::load(&context, soak.data_mib.into(), random.fork());
+    let mut expiry = Expiry::new(&context);
+    let (dir, base_keys) = (fleet.cluster.dir().to_owned(), base_data.keys());
+
+    let results = crate::churn(&options, &events, &mut fleet, &mut random.fork(), |fleet, workloads| {
+        let (context, shared) = (&context, workloads.shared);
+        std::thread::scope(|scope| {
+            let _stop = Stop { shared, admin_ops: &[] };
+            scope.spawn(|| samples.run(context, workloads));
+            scope.spawn(|| base_data.run(shared));
+            scope.spawn(|| expiry.run(shared));
+            scope.spawn(|| abandoned::run(context, shared));
+            scope.spawn(|| backups::run(context, workloads, &dir, base_keys));
+            for number in 0..idempotency::WRITERS {
+                scope.spawn(move || idempotency::run(context, shared, number));
+            }
+            faults::run(context, &options, soak.fault_every, fleet, shared, random);
+        });
+    });
+    base_data.finish(options.patience);
+    expiry.finish();
+
+    let (table, growth) = samples.judge();
+    let workloads = [base_data::CHECKED, expiry::KEYS, expiry::SESSIONS, abandoned::OPENED, idempotency::REPEATED];
+    let required = [&workloads[..], &[backups::VERIFIED], &faults::KINDS.map(|(_, name)| name)].concat();
+    let failures = [results.failures(), context.failures(&required), growth].concat();
+    let run = report::line("run", &format!("{:.0} s, {} MiB of base data", results.seconds, soak.data_mib));
+    let text = format!("{run}{}{}\n{table}", report::workload_rows(&results), context.rows());
+    crate::conclude(&options, &mut fleet, &results, text, &failures)
+}
+
+/// Brings the loopback device up if it is down, as it is in a new network namespace.
+fn enable_loopback() -> io::Result<()> {
+    match TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).and_then(|listener| TcpStream::connect(listener.local_addr()?)) {
+        Ok(_) => Ok(()),
+        Err(_) => scatter_testbed::run(Command::new("ip").args(["link", "set", "lo", "up"])),
+    }
+}
