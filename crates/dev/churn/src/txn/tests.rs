@@ -181,3 +181,13 @@ fn leftovers_and_missing_gauges_fail_the_run() {
         }
     }
 }
+
+#[test]
+fn backup_must_have_all_accounts_and_their_sum() {
+    for (accounts, balance, violations) in [(10, "100", 0), (10, "99", 1), (8, "125", 1)] {
+        let bank = Run::new(Fault::None).bank;
+        let row = |account| serde_json::json!({ "key": format!("account-{account}"), "value": balance });
+        bank.audit_backup(&(0..accounts).map(row).collect::<Vec<_>>());
+        assert_eq!(bank.results().violations, violations, "{accounts} accounts of {balance}");
+    }
+}
