@@ -10,6 +10,8 @@ const CELL: (f64, f64) = (400.0, 300.0);
 const LEGEND_ROW: f64 = 18.0;
 /// The part of a category's width that its bars fill.
 const BARS_WIDTH: f64 = 0.8;
+/// Half the width of the ends of a whisker, in pixels.
+const WHISKER_CAP: f64 = 5.0;
 const MAX_DISTRIBUTION_STEPS: usize = 100;
 
 /// The way in which a series is drawn.
@@ -31,12 +33,20 @@ pub struct Series {
     label: String,
     style: Style,
     points: Vec<(f64, f64)>,
+    /// The two ends of each range.
+    ranges: Vec<[(f64, f64); 2]>,
 }
 
 impl Series {
     /// Creates a series. Points that are not finite are not drawn.
     pub fn new(label: impl Into<String>, style: Style, points: impl IntoIterator<Item = (f64, f64)>) -> Self {
-        Self { label: label.into(), style, points: points.into_iter().collect() }
+        Self { label: label.into(), style, points: points.into_iter().collect(), ranges: Vec::new() }
+    }
+
+    /// Adds a vertical whisker for each `(x, minimum, maximum)`.
+    #[must_use]
+    pub fn with_ranges(self, ranges: impl IntoIterator<Item = (f64, f64, f64)>) -> Self {
+        Self { ranges: ranges.into_iter().map(|(x, min, max)| [(x, min), (x, max)]).collect(), ..self }
     }
 
     /// Creates the cumulative distribution of `values`, in percent.
@@ -73,13 +83,14 @@ impl Chart {
         Self { title: title.into(), x_label: x_label.into(), series: series.into_iter().collect(), ..Self::default() }
     }
 
-    fn positions(&self, series: &Series) -> Vec<(f64, f64)> {
-        let positions = series.points.iter().map(|(x, y)| (self.x.position(*x), self.y.position(*y)));
+    fn positions(&self, points: &[(f64, f64)]) -> Vec<(f64, f64)> {
+        let positions = points.iter().map(|(x, y)| (self.x.position(*x), self.y.position(*y)));
         positions.filter(|(x, y)| x.is_finite() && y.is_finite()).collect()
     }
 
     fn draw(&self, figure: &mut Figure, left: f64) {
-        let all: Vec<_> = self.series.iter().flat_map(|series| self.positions(series)).collect();
+        let all = self.series.iter().flat_map(|series| [series.points.as_slice(), series.ranges.as_flattened()]);
+        let all: Vec<_> = all.flat_map(|points| self.positions(points)).collect();
         let (x, x_ticks) = self.x.layout(all.iter().map(|point| point.0));
         let (y, y_ticks) = self.y.layout(all.iter().map(|point| point.1));
         let (title, x_label, width, height) = (&self.title, &self.x_label, CELL.0 - 80.0, CELL.1 - 100.0);
@@ -89,7 +100,8 @@ impl Chart {
         let legend = Panel { top: CELL.1 - 14.0, left: left + 46.0, ..panel };
         let bars = |series: &[Series]| series.iter().filter(|series| series.style == Style::Bars).count() as f64;
         for (row, (series, colour)) in self.series.iter().zip(COLOURS.iter().cycle()).enumerate() {
-            let (points, dashes) = (self.positions(series), if series.style == Style::Reference { "4" } else { "0" });
+            let (points, dashes) =
+                (self.positions(&series.points), if series.style == Style::Reference { "4" } else { "0" });
             figure.out += &format!("<g stroke-dasharray=\"{dashes}\">\n");
             legend.legend(figure, row, colour, &series.label);
             if series.style == Style::Bars {
@@ -104,6 +116,11 @@ impl Chart {
             }
             if matches!(series.style, Style::Line | Style::Reference) {
                 panel.dots(figure, &points, colour);
+            }
+            for range in &series.ranges {
+                let ends = self.positions(range).into_iter().map(|(x, y)| panel.to_pixels(x, y));
+                let whisker = ends.flat_map(|(x, y)| [0.0, -WHISKER_CAP, WHISKER_CAP, 0.0].map(|side| (x + side, y)));
+                figure.line(&Vec::from_iter(whisker), colour, 1.0);
             }
             figure.out += "</g>\n";
         }
@@ -133,6 +150,13 @@ mod tests {
         let points = Series::distribution("", (1..=1_234).map(f64::from)).points;
         assert_eq!((points.len(), points[99], points[199]), (200, (617.0, 50.0), (1_234.0, 100.0)));
         assert!(Series::distribution("", []).points.is_empty());
+    }
+
+    #[test]
+    fn ranges_are_drawn_within_the_axes() {
+        let series = Series::new("", Style::Line, [(10.0, 1.0)]).with_ranges([(10.0, 0.0, 100.0)]);
+        let svg = render(&[Chart::new("", "", [series])]);
+        assert!(svg.contains("385.0,240.0 380.0,240.0 380.0,40.0 375.0,40.0"), "{svg}");
     }
 
     #[test]

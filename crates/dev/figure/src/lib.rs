@@ -1,9 +1,11 @@
 //! Deterministic SVG plots: panels with axes, curves and marks.
 //!
 //! [`chart`] lays out whole charts, and [`document`] writes plots and generated text into the documentation.
+//! [`publication`] checks beforehand that the results can be repeated from a commit.
 
 pub mod chart;
 pub mod document;
+pub mod publication;
 
 use std::fmt::Write;
 

@@ -4,8 +4,8 @@ mod report;
 mod trials;
 
 use clap::{Args, value_parser};
-use scatter_figure::chart;
 use scatter_figure::document::Section;
+use scatter_figure::{chart, publication};
 use std::error::Error;
 use std::io::Write;
 use std::path::PathBuf;
@@ -38,6 +38,7 @@ pub(crate) struct Options {
 
 /// Runs the experiment, and publishes its results.
 pub(crate) fn run(options: &Options) -> Result<(), Box<dyn Error>> {
+    publication::check(options.write.as_deref(), &[])?;
     let (repairs, origin) = match &options.repair_times {
         Some(path) => {
             let text = std::fs::read_to_string(path).map_err(|error| error.to_string());

@@ -27,6 +27,7 @@ mod traffic;
 mod world;
 
 use clap::{Parser, Subcommand};
+use scatter_figure::publication;
 use std::io::Write;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -85,6 +86,10 @@ fn main() -> ExitCode {
     if let Err(error) = shape.check() {
         return failed(&error);
     }
+    let commit = match publication::check(arguments.write.then_some(arguments.docs.as_path()), &[]) {
+        Ok(commit) => commit,
+        Err(refusal) => return failed(&refusal),
+    };
     progress("traffic and memory");
     let traffic = traffic::run(&shape);
     // Measure memory before other threads start, because the allocator's count is process-wide.
@@ -104,6 +109,7 @@ fn main() -> ExitCode {
         return ExitCode::FAILURE;
     }
     if arguments.write {
+        let section = format!("- Commit: {commit}.\n{section}");
         let plot = plot::draw(&results);
         if let Err(error) = report::SECTION.write(&arguments.docs, &section, &plot) {
             return failed(&error);

@@ -1,10 +1,8 @@
 //! Divides a generated Markdown report into the text for the page and the data files that this text links to.
 
 /// The sections whose first table stays on the page.
-const WITH_TABLE: [&str; 9] = [
+const WITH_TABLE: [&str; 7] = [
     "compare",
-    "cold",
-    "degraded",
     "paper-balance",
     "paper-churn",
     "paper-elections",
