@@ -28,7 +28,7 @@ pub const SECTION: &str = "backup";
 #[command(args_override_self = true)]
 pub struct BackupOptions {
     /// Number of keys in Scatter. Speed and memory are also measured with a tenth of them.
-    #[arg(long, default_value_t = 10_000_000, value_parser = value_parser!(u64).range(10..=MAX_KEYS))]
+    #[arg(long, default_value_t = 1_000_000, value_parser = value_parser!(u64).range(10..=MAX_KEYS))]
     keys: u64,
     /// Number of keys in etcd; 0 skips etcd. etcdctl and etcdutl must be in the same directory as --etcd.
     #[arg(long, default_value_t = 1_000_000, value_parser = value_parser!(u64).range(..=MAX_KEYS))]
@@ -46,7 +46,7 @@ pub struct BackupOptions {
     #[arg(long, default_value_t = 20_000_000, value_parser = value_parser!(u64).range(1..))]
     rate: u64,
     /// How long the steady client runs before each backup, and at most beside the throttled backup.
-    #[arg(long, default_value = "8s", value_parser = parse_duration)]
+    #[arg(long, default_value = "5s", value_parser = parse_duration)]
     duration: Duration,
     /// The longest wait for compactions after the keys are written.
     #[arg(long, default_value = "20s", value_parser = parse_duration)]

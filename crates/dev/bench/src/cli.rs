@@ -8,7 +8,7 @@ use crate::options::{CompareOptions, FullOptions, GroupsOptions, LoadOptions, Sc
 
 /// Benchmarks Scatter against etcd.
 #[derive(Parser, Debug)]
-#[command(name = "scatter-bench", version)]
+#[command(name = "scatter-bench")]
 pub struct Options {
     /// The subcommand to run.
     #[command(subcommand)]
@@ -26,7 +26,7 @@ pub enum Command {
     Groups(GroupsOptions),
     /// Compare scan pages with etcd, and measure the effect of one long scan on other requests.
     Scans(ScansOptions),
-    /// Compare Scatter and etcd with data sets larger than their caches.
+    /// Compare Scatter and etcd with millions of keys.
     Full(FullOptions),
     /// Measure the cost of TLS and authentication.
     Security(SecurityOptions),
@@ -48,6 +48,15 @@ pub enum Command {
     Chirp(crate::chirp::ChirpOptions),
     /// Reproduce an experiment of the Scatter paper. Needs root.
     Paper(crate::paper::PaperOptions),
+    /// Check that results may be written to the page of --write, and print the conditions of a run as CSV.
+    Conditions {
+        /// Paths of the binaries and the data.
+        #[command(flatten)]
+        paths: crate::options::PathOptions,
+        /// Output options.
+        #[command(flatten)]
+        tables: crate::options::TableOptions,
+    },
     /// Serve an in-memory map over HTTP, for tests of the load generator.
     Floor {
         /// Address to listen on.

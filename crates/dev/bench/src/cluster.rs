@@ -130,6 +130,14 @@ pub struct Programs {
     pub bench: PathBuf,
 }
 
+impl Programs {
+    /// Returns those of Scatter's programs on which results depend, beginning with the node.
+    pub fn measured(&self) -> Vec<PathBuf> {
+        let names = ["scatter-node", "scatter-gateway", "scatter-admin", "scatterctl"];
+        names.iter().map(|name| self.scatter.join(name)).chain([self.bench.clone()]).collect()
+    }
+}
+
 impl Cluster {
     /// Starts `system` with its data and logs in `dir`, and waits until it is ready.
     pub fn start(system: System, programs: &Programs, dir: &Path) -> Result<Self, BoxError> {

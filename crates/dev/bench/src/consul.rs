@@ -33,7 +33,7 @@ pub struct ConsulOptions {
     #[arg(long, default_value_t = 3)]
     rounds: usize,
     /// Measured duration of each run.
-    #[arg(long, default_value = "5s", value_parser = parse_duration)]
+    #[arg(long, default_value = "2s", value_parser = parse_duration)]
     duration: Duration,
     /// Number of blocking queries.
     #[arg(long, default_value_t = 1_000, value_parser = clap::value_parser!(u16).range(1..))]
@@ -56,7 +56,7 @@ pub fn run(options: &ConsulOptions, programs: &Programs, dir: &Path) -> Result<(
     rlimit::increase_nofile_limit(u64::MAX)?;
     let ConsulOptions { rounds, duration, queries, changes, consul, tables, .. } = options;
     let load = format!("{rounds} rounds of {duration:?}; {changes} changes to {queries} blocking queries.");
-    let mut text = Provenance::gather(tables.command(), load, Some(consul), dir)?.markdown();
+    let mut text = Provenance::gather(tables, programs, load, Some(consul), dir)?.markdown();
     let start = |route| Servers::start(route, consul, programs, dir);
     if *rounds > 0 {
         let systems = Route::ALL.into_iter().map(start).collect::<Result<Vec<_>, _>>()?;

@@ -38,7 +38,7 @@ pub fn run(options: &CoordinationOptions, programs: &Programs, dir: &Path) -> Re
         return Err(format!("--fan-out needs {needed} open files, but the limit (ulimit -Hn) is {files}").into());
     }
     let etcd = options.systems.contains(&System::Etcd).then_some(programs.etcd.as_path());
-    let facts = Provenance::gather(options.tables.command(), options.describe(), etcd, dir)?;
+    let facts = Provenance::gather(&options.tables, programs, options.describe(), etcd, dir)?;
     let mut results = Results::default();
     for &part in Part::value_variants().iter().filter(|part| options.selects(**part)) {
         Bench { options, programs, dir }.measure(part, &mut results);

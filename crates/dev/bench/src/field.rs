@@ -7,6 +7,7 @@ mod degraded;
 mod queue;
 mod rig;
 
+use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -14,17 +15,20 @@ use clap::{Args, ValueEnum, value_parser};
 
 use crate::cluster::Programs;
 use crate::error::BoxError;
-use crate::host::Provenance;
-use crate::options::{TableOptions, parse_duration};
+use crate::options::parse_duration;
 use crate::workload::MAX_KEYS;
 
 const VALUE_BYTES: usize = 256;
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
 enum Part {
+    /// Requests for uncached keys, while disk reads and fsyncs are delayed by up to 1 ms.
     Cold,
+    /// Writes while one node has slow reads, slow fsyncs, packet loss or little CPU time.
     Degraded,
+    /// Scans for the first job of a queue, while deleted jobs leave tombstones.
     Queue,
+    /// The latency of a steady client during a replica check.
     Checks,
 }
 
@@ -68,30 +72,22 @@ pub struct FieldOptions {
     /// Directory with Scatter's binaries [default: the directory of this program].
     #[arg(long)]
     pub binaries: Option<PathBuf>,
-    /// Output options.
-    #[command(flatten)]
-    tables: TableOptions,
 }
 
-/// Measures the chosen parts, and publishes each in its own section.
+/// Measures the chosen parts, and prints a table for each.
 pub fn run(options: &FieldOptions, programs: &Programs, dir: &Path) -> Result<(), BoxError> {
-    let FieldOptions { keys, duration, interval, .. } = options;
+    let FieldOptions { duration, interval, .. } = options;
     if duration.is_zero() || interval.is_zero() {
         return Err("--duration and --interval must not be zero".into());
     }
     for part in &options.parts {
-        let load = match part {
-            Part::Queue => format!("jobs of {VALUE_BYTES} bytes, intervals of {interval:?}."),
-            _ => format!("closed loop, {keys} values of {VALUE_BYTES} bytes, runs of {duration:?}."),
+        let table = match part {
+            Part::Checks => checks::measure(options, programs, dir)?,
+            Part::Cold => cold::measure(options, programs, dir)?,
+            Part::Degraded => degraded::measure(options, programs, dir)?,
+            Part::Queue => queue::measure(options, programs, dir)?,
         };
-        let facts = Provenance::gather(options.tables.command(), load, None, dir)?;
-        let (section, table) = match part {
-            Part::Checks => ("checks", checks::measure(options, programs, dir)?),
-            Part::Cold => ("cold", cold::measure(options, programs, dir)?),
-            Part::Degraded => ("degraded", degraded::measure(options, programs, dir)?),
-            Part::Queue => ("queue", queue::measure(options, programs, dir)?),
-        };
-        options.tables.publish(section, &format!("{}\n{}", facts.markdown(), table.text()))?;
+        writeln!(std::io::stdout(), "### {part:?}\n\n{}", table.text())?;
     }
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! `scatter-bench full`: compares Scatter and etcd with data sets larger than their caches.
+//! `scatter-bench full`: compares Scatter and etcd with millions of keys.
 //!
 //! A nearly empty ("fresh") Scatter cluster serves as the baseline. Clusters without load are suspended with SIGSTOP,
 //! so that none can compact while another is measured.
@@ -18,7 +18,7 @@ use contender::{Comparison, Contender, Distribution, Run};
 /// Number of keys in the baseline cluster.
 const FRESH_KEYS: u64 = 10_000;
 /// Duration of the reads that warm the caches.
-const CACHE_WARM_UP: Duration = Duration::from_secs(20);
+const CACHE_WARM_UP: Duration = Duration::from_secs(5);
 /// Number of Zipf-distributed keys drawn in advance. This exceeds the number of requests in a run.
 const ZIPF_DRAWS: usize = 4_000_000;
 
@@ -30,10 +30,8 @@ const CASES: [(Op, Distribution); 4] = [
     (Op::Put, Distribution::Uniform),
 ];
 
-/// Returns the name of the generated section in the benchmarks page.
-pub fn part(options: &FullOptions) -> String {
-    format!("full-{}", options.value_bytes)
-}
+/// Name of the generated section in the benchmarks page.
+pub const SECTION: &str = "full";
 
 /// Fills and measures the clusters. Returns Markdown tables.
 pub fn measure(options: &FullOptions, programs: &Programs, dir: &Path) -> Result<String, BoxError> {

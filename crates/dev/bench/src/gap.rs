@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::cluster::{Cluster, System};
 use crate::error::BoxError;
 use crate::interrupt;
-use crate::load::{self, Length, Plan, Target};
+use crate::load::{self, Length, LoadHandle, Plan, Target};
 use crate::measure::longest_gap;
 use crate::workload::Workload;
 
@@ -15,10 +15,14 @@ use crate::workload::Workload;
 pub const WRITERS: usize = 16;
 /// Request timeout, after which a writer switches to the next node.
 pub const WRITER_DEADLINE: Duration = Duration::from_millis(100);
-const BEFORE: Duration = Duration::from_secs(2);
+/// Duration of the load before the failure.
+const BEFORE: Duration = Duration::from_millis(500);
+/// Duration of the load after writes have resumed, so that a second outage is noticed.
+const RESUMED: Duration = Duration::from_secs(1);
+/// The longest duration of the load after the failure.
 const AFTER: Duration = Duration::from_secs(6);
 /// Pause before each failover, so that the cluster has recovered from the previous one.
-const RECOVERY_PAUSE: Duration = Duration::from_secs(3);
+const RECOVERY_PAUSE: Duration = Duration::from_secs(1);
 
 /// A kind of leader failure.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
@@ -67,7 +71,8 @@ fn trial(cluster: &mut Cluster, loss: LeaderFault) -> Result<Failover, BoxError>
         LeaderFault::Kill => cluster.nodes[leader].process().kill()?,
         LeaderFault::Stop => cluster.nodes[leader].process_ref().signal(libc::SIGSTOP)?,
     }
-    let end = running.window().until;
+    let end = wait_for_writes(&running)?;
+    running.cancel();
     let tally = running.finish()?;
     match loss {
         LeaderFault::Kill => cluster.nodes[leader].launch()?,
@@ -79,6 +84,19 @@ fn trial(cluster: &mut Cluster, loss: LeaderFault) -> Result<Failover, BoxError>
     let resumed = timings.last().is_some_and(|last| end.duration_since(last.done) < Duration::from_secs(1));
     let seconds = longest_gap(timings, event, end).as_secs_f64();
     Ok(Failover { system: cluster.system, loss, seconds, resumed })
+}
+
+/// Waits until writes have succeeded throughout [`RESUMED`], or until the load ends. Returns that time.
+fn wait_for_writes(running: &LoadHandle) -> Result<Instant, BoxError> {
+    let mut stalled = Instant::now();
+    while stalled.elapsed() < RESUMED && !running.is_finished() {
+        let written = running.progress();
+        interrupt::sleep(WRITER_DEADLINE)?;
+        if running.progress() == written {
+            stalled = Instant::now();
+        }
+    }
+    Ok(Instant::now().min(running.window().until))
 }
 
 fn plan(cluster: &Cluster) -> Plan {

@@ -6,8 +6,15 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use scatter_figure::publication;
 use serde::{Deserialize, Serialize};
 
+use crate::cluster::Programs;
+use crate::error::BoxError;
+use crate::options::TableOptions;
+
+/// The time over which the host's idle share is measured. The load average would still reflect the previous command.
+const IDLE_WINDOW: Duration = Duration::from_secs(1);
 const APPENDS: usize = 400;
 const APPEND_BYTES: usize = 512;
 
@@ -18,7 +25,7 @@ pub struct Provenance {
     pub command: String,
     /// Date and time, in UTC.
     pub date: String,
-    /// The commit, with the suffix `-dirty` if the work tree had changes.
+    /// The commit that the measured node reports.
     pub commit: String,
     /// CPU model, core count, memory and kernel version.
     pub machine: String,
@@ -28,19 +35,31 @@ pub struct Provenance {
     pub synced_append_ms: (f64, f64),
     /// etcd's version, if it is measured.
     pub etcd: Option<String>,
-    /// The host's one-minute load average before the start.
-    pub load_average: String,
+    /// The percentage of the host's CPU time that was idle just before the start.
+    pub idle_percent: f64,
     /// Description of the load.
     pub load: String,
 }
 
 impl Provenance {
     /// Inspects the host and the data directory `dir`. Values that cannot be determined are "unknown".
-    pub fn gather(command: String, load: String, etcd: Option<&Path>, dir: &Path) -> io::Result<Self> {
+    ///
+    /// Fails if `tables` asks to publish results that [`publication::check`] refuses.
+    pub fn gather(
+        tables: &TableOptions,
+        programs: &Programs,
+        load: String,
+        etcd: Option<&Path>,
+        dir: &Path,
+    ) -> Result<Self, BoxError> {
+        let commit = publication::check(tables.document(), &programs.measured())?;
+        let before = cpu_ticks()?;
+        std::thread::sleep(IDLE_WINDOW);
+        let idle_percent = 100.0 * idle_share(before, cpu_ticks()?);
         Ok(Self {
-            command,
+            command: tables.command(),
             date: output_of("date", &["-u", "+%Y-%m-%d %H:%M UTC"]),
-            commit: output_of("git", &["describe", "--always", "--dirty"]),
+            commit,
             machine: machine(),
             // Use `df` to get the file system type, because the magic number from `statfs` does not distinguish ext4
             // from ext2.
@@ -49,7 +68,7 @@ impl Provenance {
             etcd: etcd.map(|etcd| {
                 output_of(&etcd.to_string_lossy(), &["--version"]).lines().next().unwrap_or_default().to_owned()
             }),
-            load_average: load_average(),
+            idle_percent,
             load,
         })
     }
@@ -60,23 +79,42 @@ impl Provenance {
         let peer = self.etcd.iter().map(|etcd| format!("- Peer: {etcd}.\n"));
         format!(
             "- Command: `{}`\n- Date: {}, commit {}.\n- Host: {}, {}.\n  \
-             fsync {median:.2} ms (p99 {tail:.2} ms), initial load average {}.\n{}- Load: {}\n",
+             fsync {median:.2} ms (p99 {tail:.2} ms), CPUs {:.0} % idle before the run.\n{}- Load: {}\n",
             self.command,
             self.date,
             self.commit,
             self.machine,
             self.file_system,
-            self.load_average,
+            self.idle_percent,
             peer.collect::<String>(),
             self.load
         )
     }
+
+    /// Renders the command, date, commit, host, idle share and etcd's version as CSV fields.
+    pub fn csv(&self) -> String {
+        let (idle, etcd) = (format!("{:.0} %", self.idle_percent), self.etcd.clone().unwrap_or_default());
+        let fields = [&self.command, &self.date, &self.commit, &self.machine, &idle, &etcd];
+        fields.map(|field| format!("\"{}\"", field.replace('"', "\"\""))).join(",")
+    }
 }
 
-/// Returns the one-minute load average.
-pub fn load_average() -> String {
-    let text = std::fs::read_to_string("/proc/loadavg").unwrap_or_default();
-    text.split_ascii_whitespace().next().unwrap_or("unknown").to_owned()
+/// Returns the host's idle and total clock ticks.
+pub(crate) fn cpu_ticks() -> Result<(u64, u64), BoxError> {
+    Ok(ticks(&std::fs::read_to_string("/proc/stat")?).ok_or("/proc/stat has no CPU times")?)
+}
+
+/// Returns the share of the CPU time that was idle between two results of [`cpu_ticks`].
+pub(crate) fn idle_share(from: (u64, u64), to: (u64, u64)) -> f64 {
+    to.0.saturating_sub(from.0) as f64 / to.1.saturating_sub(from.1).max(1) as f64
+}
+
+/// Returns the idle and the total ticks in `/proc/stat`. I/O wait counts as idle time, but time stolen by the
+/// hypervisor does not.
+fn ticks(stat: &str) -> Option<(u64, u64)> {
+    let fields = stat.lines().next()?.split_whitespace().skip(1).take(8);
+    let ticks: Vec<u64> = fields.map(|field| field.parse().ok()).collect::<Option<_>>()?;
+    Some((ticks.get(3)? + ticks.get(4)?, ticks.iter().sum()))
 }
 
 fn output_of(program: &str, arguments: &[&str]) -> String {
@@ -133,13 +171,21 @@ mod tests {
     use super::*;
 
     #[test]
+    fn idle_time_includes_iowait_and_not_steal() {
+        assert_eq!(ticks("cpu  10 0 5 70 5 0 0 10 3 0\ncpu0 1"), Some((75, 100)));
+        assert_eq!(ticks("cpu 1 2"), None);
+    }
+
+    #[test]
     fn provenance_is_gathered_and_rendered() {
         let dir = tempfile::tempdir().unwrap();
+        let programs = Programs { etcd: "/nonexistent".into(), scatter: dir.path().into(), bench: "".into() };
+        let tables = TableOptions { write: None, made_by: Some("the \"command\"".into()) };
         let facts =
-            Provenance::gather("the command".into(), "the load".into(), Some(Path::new("/nonexistent")), dir.path())
-                .unwrap();
+            Provenance::gather(&tables, &programs, "the load".into(), Some(&programs.etcd), dir.path()).unwrap();
+        assert!(facts.csv().starts_with(r#""the ""command""","#));
         assert_eq!(facts.etcd.as_deref(), Some("unknown"));
         let text = facts.markdown();
-        assert!(text.contains("`the command`") && text.contains("the load"), "{text}");
+        assert!(text.contains("`the \"command\"`") && text.contains("the load"), "{text}");
     }
 }

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use clap::Parser;
+use clap::{CommandFactory as _, FromArgMatches as _};
 use scatter_bench::cli::{Command, Options};
 use scatter_bench::cluster::Programs;
 use scatter_bench::error::BoxError;
@@ -21,7 +21,9 @@ use scatter_bench::{
 };
 
 fn main() -> ExitCode {
-    let outcome = match Options::parse().command {
+    let version = format!("{} ({})", env!("CARGO_PKG_VERSION"), option_env!("SCATTER_COMMIT").unwrap_or("unknown"));
+    let matches = Options::command().version(&*version.leak()).get_matches();
+    let outcome = match Options::from_arg_matches(&matches).unwrap_or_else(|error| error.exit()).command {
         Command::Load(options) => run_load(&options),
         Command::Compare(options) => run_compare(&options),
         Command::Groups(options) => run_groups(&options),
@@ -37,6 +39,7 @@ fn main() -> ExitCode {
         Command::Consul(options) => run_consul(&options),
         Command::Chirp(options) => chirp::run(&options),
         Command::Paper(options) => run_paper(&options),
+        Command::Conditions { paths, tables } => print_conditions(&paths, &tables),
         Command::Floor { listen } => floor::serve(listen).map_err(Into::into),
     };
     match outcome {
@@ -151,12 +154,23 @@ fn prepare(paths: &options::PathOptions) -> Result<(Programs, tempfile::TempDir)
     Ok((programs, dir))
 }
 
+fn print_conditions(paths: &options::PathOptions, tables: &options::TableOptions) -> Result<(), BoxError> {
+    let (programs, dir) = prepare(paths)?;
+    let facts = host::Provenance::gather(tables, &programs, String::new(), Some(&programs.etcd), dir.path())?;
+    Ok(writeln!(std::io::stdout(), "{}", facts.csv())?)
+}
+
 fn run_compare(options: &CompareOptions) -> Result<(), BoxError> {
     interrupt::listen()?;
     let settings = options.settings()?;
     let (programs, dir) = prepare(&options.paths)?;
-    let command = options.tables.command();
-    let facts = host::Provenance::gather(command, options::describe(&settings), Some(&programs.etcd), dir.path())?;
+    let facts = host::Provenance::gather(
+        &options.tables,
+        &programs,
+        options::describe(&settings),
+        Some(&programs.etcd),
+        dir.path(),
+    )?;
     let findings = compare::compare(&settings, &programs, dir.path())?;
     let report = Report { facts, runs: findings.runs, memory: findings.memory, gaps: findings.gaps };
     if let Some(path) = &options.json {
@@ -170,11 +184,10 @@ fn run_groups(options: &GroupsOptions) -> Result<(), BoxError> {
     let settings = options.settings()?;
     let programs = programs(Path::new("etcd"), options.binaries.as_deref())?;
     let dir = work_dir(&programs, options.work.as_deref())?;
-    let command = options.tables.command();
     let load = "closed loop, 256-byte values, through one gateway to three nodes.".to_owned();
-    let facts = host::Provenance::gather(command, load, None, dir.path())?;
+    let facts = host::Provenance::gather(&options.tables, &programs, load, None, dir.path())?;
     let findings = groups::measure(&settings, &programs, dir.path())?;
-    let report = groups::report::Report { facts, findings, load_after: host::load_average() };
+    let report = groups::report::Report { facts, findings };
     if let Some(path) = &options.json {
         serde_json::to_writer_pretty(File::create(path)?, &report)?;
     }
@@ -185,12 +198,11 @@ fn run_security(options: &SecurityOptions) -> Result<(), BoxError> {
     interrupt::listen()?;
     let programs = programs("etcd".as_ref(), None)?;
     let dir = work_dir(&programs, None)?;
-    let command = options.tables.command();
     let load = format!(
         "closed loop, 64 connections, values of 256 bytes, {} rounds of {:?}.",
         options.rounds, options.duration
     );
-    let mut text = host::Provenance::gather(command, load, None, dir.path())?.markdown();
+    let mut text = host::Provenance::gather(&options.tables, &programs, load, None, dir.path())?.markdown();
     let measured = security::measure(&programs, dir.path(), options.rounds, options.duration);
     text += &measured?;
     options.tables.publish(security::SECTION, &text)
@@ -201,7 +213,7 @@ fn run_neighbours(options: &neighbours::NeighbourOptions) -> Result<(), BoxError
     let programs = programs("etcd".as_ref(), options.binaries.as_deref())?;
     let dir = work_dir(&programs, None)?;
     let load = format!("{:?} without the neighbour, then equally long with it.", options.duration);
-    let facts = host::Provenance::gather(options.tables.command(), load, None, dir.path())?;
+    let facts = host::Provenance::gather(&options.tables, &programs, load, None, dir.path())?;
     let table = neighbours::measure(options, &programs, dir.path())?;
     options.tables.publish(neighbours::SECTION, &(facts.markdown() + &table))
 }
@@ -215,7 +227,7 @@ fn run_field(options: &field::FieldOptions) -> Result<(), BoxError> {
 fn run_transactions(options: &transactions::TransactionOptions) -> Result<(), BoxError> {
     interrupt::listen()?;
     let (programs, dir) = prepare(&options.paths)?;
-    let facts = host::Provenance::gather(options.tables.command(), options.describe(), options.peer(), dir.path())?;
+    let facts = host::Provenance::gather(&options.tables, &programs, options.describe(), options.peer(), dir.path())?;
     let tables = transactions::measure(options, &programs, dir.path())?;
     options.tables.publish(transactions::SECTION, &(facts.markdown() + &tables))
 }
@@ -223,7 +235,7 @@ fn run_transactions(options: &transactions::TransactionOptions) -> Result<(), Bo
 fn run_backup(options: &backup::BackupOptions) -> Result<(), BoxError> {
     interrupt::listen()?;
     let (programs, dir) = prepare(&options.paths)?;
-    let facts = host::Provenance::gather(options.tables.command(), options.describe(), options.peer(), dir.path())?;
+    let facts = host::Provenance::gather(&options.tables, &programs, options.describe(), options.peer(), dir.path())?;
     let tables = backup::measure(options, &programs, dir.path())?;
     options.tables.publish(backup::SECTION, &(facts.markdown() + &tables))
 }
@@ -256,10 +268,10 @@ fn run_scans(options: &ScansOptions) -> Result<(), BoxError> {
     interrupt::listen()?;
     let programs = programs(&options.etcd, None)?;
     let dir = work_dir(&programs, None)?;
-    let command = options.tables.command();
     let ScansOptions { connections, rounds, duration, .. } = options;
     let load = format!("closed loop, {connections} connections and {rounds} rounds of {duration:?} for the pages.");
-    let mut text = host::Provenance::gather(command, load, Some(&options.etcd), dir.path())?.markdown();
+    let mut text =
+        host::Provenance::gather(&options.tables, &programs, load, Some(&options.etcd), dir.path())?.markdown();
     if options.rounds > 0 {
         text += "\n### Pages\n\n";
         text += &scans::pages::measure(options, &programs, dir.path())?;
@@ -275,12 +287,12 @@ fn run_full(options: &FullOptions) -> Result<(), BoxError> {
     interrupt::listen()?;
     let programs = programs(&options.etcd, None)?;
     let dir = work_dir(&programs, None)?;
-    let command = options.tables.command();
     let FullOptions { keys, value_bytes, rounds, duration, .. } = options;
     let load = format!(
         "closed loop, 64 connections, {keys} keys, {value_bytes}-byte values, {rounds} rounds of {duration:?}."
     );
-    let mut text = host::Provenance::gather(command, load, Some(&options.etcd), dir.path())?.markdown();
+    let mut text =
+        host::Provenance::gather(&options.tables, &programs, load, Some(&options.etcd), dir.path())?.markdown();
     text += &full::measure(options, &programs, dir.path())?;
-    options.tables.publish(&full::part(options), &text)
+    options.tables.publish(full::SECTION, &text)
 }

@@ -33,7 +33,7 @@ pub struct NeighbourOptions {
     #[arg(long, value_delimiter = ',')]
     neighbours: Vec<Neighbour>,
     /// How long the steady client runs alone, and then beside the neighbour.
-    #[arg(long, default_value = "10s", value_parser = parse_duration)]
+    #[arg(long, default_value = "5s", value_parser = parse_duration)]
     pub duration: Duration,
     /// Directory with Scatter's binaries [default: the directory of this program].
     #[arg(long)]

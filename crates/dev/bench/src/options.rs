@@ -33,10 +33,10 @@ pub struct PathOptions {
 pub struct TableOptions {
     /// Also write the results to their section of this Markdown file, and their data files to ../data.
     #[arg(long)]
-    write: Option<PathBuf>,
+    pub(crate) write: Option<PathBuf>,
     /// Command to record with the tables [default: this command line].
     #[arg(long)]
-    made_by: Option<String>,
+    pub(crate) made_by: Option<String>,
 }
 
 impl TableOptions {
@@ -64,13 +64,13 @@ pub struct ScansOptions {
     #[arg(long, default_value_t = 5)]
     pub rounds: usize,
     /// Measured duration of each run.
-    #[arg(long, default_value = "2s", value_parser = parse_duration)]
+    #[arg(long, default_value = "1s", value_parser = parse_duration)]
     pub duration: Duration,
     /// Number of connections that request pages.
     #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u16).range(1..=64))]
     pub connections: u16,
     /// Number of keys in the long scan; 0 skips it.
-    #[arg(long, default_value_t = 10_000_000, value_parser = clap::value_parser!(u64).range(0..=MAX_KEYS))]
+    #[arg(long, default_value_t = 2_000_000, value_parser = clap::value_parser!(u64).range(0..=MAX_KEYS))]
     pub keys: u64,
     /// Path of the etcd binary.
     #[arg(long, default_value = "etcd")]
@@ -85,7 +85,7 @@ pub struct ScansOptions {
 #[command(args_override_self = true)]
 pub struct FullOptions {
     /// Number of keys.
-    #[arg(long, default_value_t = 10_000_000, value_parser = clap::value_parser!(u64).range(1..=MAX_KEYS))]
+    #[arg(long, default_value_t = 2_000_000, value_parser = clap::value_parser!(u64).range(1..=MAX_KEYS))]
     pub keys: u64,
     /// Size of each value, in bytes.
     #[arg(long, default_value_t = 256)]
@@ -94,10 +94,10 @@ pub struct FullOptions {
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..))]
     pub rounds: u64,
     /// Measured duration of each run.
-    #[arg(long, default_value = "10s", value_parser = parse_duration)]
+    #[arg(long, default_value = "2s", value_parser = parse_duration)]
     pub duration: Duration,
     /// Duration of the final sustained write load on Scatter.
-    #[arg(long, default_value = "5m", value_parser = parse_duration)]
+    #[arg(long, default_value = "1m", value_parser = parse_duration)]
     pub steady: Duration,
     /// Run only one system at a time, for hosts without enough memory for both.
     #[arg(long)]
@@ -117,7 +117,7 @@ pub struct FullOptions {
 #[derive(Args, Debug)]
 pub struct SecurityOptions {
     /// Number of times that each case is measured.
-    #[arg(long, default_value_t = 7)]
+    #[arg(long, default_value_t = 5)]
     pub rounds: usize,
     /// Measured duration of each run.
     #[arg(long, default_value = "1s", value_parser = parse_duration)]
@@ -179,22 +179,22 @@ pub struct LoadOptions {
 #[command(args_override_self = true)]
 pub struct CompareOptions {
     /// Systems to measure.
-    #[arg(long, value_delimiter = ',', default_values = ["etcd", "scatter", "scatter-lease"])]
+    #[arg(long, value_delimiter = ',', default_values = ["etcd", "scatter"])]
     pub systems: Vec<System>,
     /// Operations to measure.
     #[arg(long, value_delimiter = ',', default_values = ["put", "get"])]
     pub operations: Vec<Op>,
     /// Number of times that each case is measured.
-    #[arg(long, default_value_t = 3)]
+    #[arg(long, default_value_t = 5)]
     pub rounds: usize,
     /// Connection counts to measure.
-    #[arg(long, short = 'c', value_delimiter = ',', default_values = ["64", "1"])]
+    #[arg(long, short = 'c', value_delimiter = ',', default_values = ["64"])]
     pub connections: Vec<usize>,
     /// Measured duration of each run.
     #[arg(long, default_value = "5s", value_parser = parse_duration)]
     pub duration: Duration,
     /// Duration of the unmeasured load before each run.
-    #[arg(long, default_value = "1s", value_parser = parse_duration)]
+    #[arg(long, default_value = "500ms", value_parser = parse_duration)]
     pub warm_up: Duration,
     /// Number of keys.
     #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u64).range(1..=MAX_KEYS))]
@@ -212,7 +212,7 @@ pub struct CompareOptions {
     #[arg(long, default_value_t = 1)]
     pub channels: usize,
     /// Number of failovers for each kind of leader failure; 0 skips them.
-    #[arg(long, default_value_t = 0)]
+    #[arg(long, default_value_t = 5)]
     pub gap_trials: usize,
     /// Write the full results to this JSON file.
     #[arg(long)]
@@ -230,7 +230,7 @@ pub struct CompareOptions {
 #[command(args_override_self = true)]
 pub struct GroupsOptions {
     /// Parts to run.
-    #[arg(long, value_delimiter = ',', default_values = ["idle", "many", "moves", "replace"])]
+    #[arg(long, value_delimiter = ',', default_values = ["idle", "many", "replace"])]
     pub parts: Vec<Part>,
     /// Number of groups in the `idle` part.
     #[arg(long, default_value_t = 1_000, value_parser = clap::value_parser!(u64).range(2..=10_000))]
@@ -248,10 +248,10 @@ pub struct GroupsOptions {
     #[arg(long, default_value_t = 3)]
     pub rounds: usize,
     /// Measured duration of each run.
-    #[arg(long, default_value = "5s", value_parser = parse_duration)]
+    #[arg(long, default_value = "2s", value_parser = parse_duration)]
     pub duration: Duration,
     /// Number of split and merge cycles.
-    #[arg(long, default_value_t = 100)]
+    #[arg(long, default_value_t = 10)]
     pub trials: usize,
     /// Size of the group that is split, merged or copied, in MiB.
     #[arg(long, default_value_t = 1_024, value_parser = clap::value_parser!(u64).range(1..=65_536))]
@@ -431,7 +431,8 @@ mod tests {
         let options = Options::try_parse_from(["scatter-bench", "compare"]).unwrap();
         let Command::Compare(options) = options.command else { panic!("not a comparison") };
         let settings = options.settings().unwrap();
-        assert_eq!((settings.connections.as_slice(), settings.rounds), ([64, 1].as_slice(), 3));
+        assert_eq!((settings.connections.as_slice(), settings.rounds), ([64].as_slice(), 5));
+        assert_eq!((settings.duration, settings.gap_trials), (Duration::from_secs(5), 5));
         assert_eq!((settings.keys, settings.value_bytes), (10_000, 256));
     }
 

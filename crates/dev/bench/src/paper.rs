@@ -10,6 +10,7 @@ use std::time::Duration;
 use clap::{Args, ValueEnum, value_parser};
 use scatter_figure::chart::{self, Chart};
 use scatter_figure::document::Section;
+use scatter_figure::publication;
 
 use crate::cluster::Programs;
 use crate::error::BoxError;
@@ -95,6 +96,7 @@ struct Findings {
 
 /// Runs one experiment, and publishes its results.
 pub fn run(options: &PaperOptions, programs: &Programs, dir: &Path) -> Result<(), BoxError> {
+    publication::check(options.write.as_deref(), &programs.measured())?;
     let (sender, failures) = mpsc::channel();
     let context = Context { options, programs, dir, failures: &sender };
     let (name, Findings { text, charts }) = match options.part {

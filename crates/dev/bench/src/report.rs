@@ -10,7 +10,7 @@ use crate::cluster::System;
 use crate::gap::{Failover, LeaderFault};
 use crate::host::Provenance;
 use crate::measure::Latency;
-use crate::table::{Spread, Table, cell, spread};
+use crate::table::{Spread, Table, cell, rate_cell, spread};
 use crate::workload::Op;
 
 /// The entry point of requests into a system.
@@ -160,9 +160,11 @@ impl Report {
     /// Renders the main results. The JSON output has all percentiles and processes.
     pub fn markdown(&self) -> String {
         let tables = [
+            ("Median and range of all rounds", main_table(&self.runs, &self.gaps)),
             ("Ratios to etcd", ratio_table(&self.runs)),
             ("Lease reads", lease_table(&self.runs)),
             ("Every case", case_table(&self.runs)),
+            ("Every round", round_table(&self.runs)),
             ("Failover", gap_table(&self.gaps)),
             ("Resident memory", memory_table(&self.memory)),
         ];
@@ -174,6 +176,49 @@ impl Report {
 /// Returns the pairs of connection count and operation with which `system` was measured.
 fn loads(runs: &[Run], system: System) -> BTreeSet<(usize, Op)> {
     runs.iter().filter(|run| run.case.system == system).map(|run| (run.case.connections, run.case.op)).collect()
+}
+
+/// Renders the rates of each system's fastest route without a gateway, and the failover gaps.
+fn main_table(runs: &[Run], gaps: &[Failover]) -> String {
+    const SYSTEMS: [System; 2] = [System::Scatter, System::Etcd];
+    let mut table = Table::new(&["", "Scatter", "etcd", "Ratio"]);
+    for (connections, op) in loads(runs, System::Scatter) {
+        let direct = |system: System| {
+            move |case: &Case| {
+                (case.system, case.connections, case.op) == (system, connections, op) && case.route != Route::Gateway
+            }
+        };
+        let [scatter, etcd] = SYSTEMS.map(|system| {
+            let fastest = rounds_of(runs).into_iter().filter_map(|round| best(runs, round, direct(system)));
+            rate_cell(spread(fastest.map(RATE)))
+        });
+        let name = if op == Op::Put { "Writes" } else { "Linearizable reads" };
+        let ratio = cell(ratio(runs, RATE, direct(System::Scatter)));
+        table.row([format!("{name}/s, {connections} in flight"), scatter, etcd, ratio]);
+    }
+    for loss in BTreeSet::from_iter(gaps.iter().map(|gap| gap.loss)) {
+        let [scatter, etcd] = SYSTEMS.map(|system| {
+            cell(spread(gaps.iter().filter(|gap| (gap.system, gap.loss) == (system, loss)).map(|gap| gap.seconds)))
+        });
+        let name = if loss == LeaderFault::Kill { "killed" } else { "frozen" };
+        table.row([format!("Failover, {name} leader, s"), scatter, etcd, String::new()]);
+    }
+    table.text_unless_empty()
+}
+
+fn round_table(runs: &[Run]) -> String {
+    let mut table = Table::new(&["round", "connections", "operation", "system", "ops/s", "generator CPU µs/op"]);
+    for run @ Run { round, case, generator_cpu_us, .. } in runs {
+        table.row([
+            (round + 1).to_string(),
+            case.connections.to_string(),
+            case.op.to_string(),
+            case.label(),
+            with_commas(RATE(run)),
+            format!("{generator_cpu_us:.1}"),
+        ]);
+    }
+    table.text_unless_empty()
 }
 
 fn ratio_table(runs: &[Run]) -> String {
@@ -215,7 +260,7 @@ fn case_table(runs: &[Run]) -> String {
             case.connections.to_string(),
             case.op.to_string(),
             case.label(),
-            with_commas(median(RATE)),
+            rate_cell(spread(runs.iter().copied().map(RATE))),
             milliseconds(median(P50)),
             milliseconds(median(P99)),
             format!("{:.1}", median(|run| run.server_cpu_us)),
@@ -297,6 +342,10 @@ mod tests {
             runs.push(run(round, System::Scatter, Route::All, Op::Put, 64, 20_000.0 * speed));
             runs.push(run(round, System::Scatter, Route::Gateway, Op::Put, 64, 29_000.0 * speed));
         }
+        let gap = |seconds| Failover { system: System::Etcd, loss: LeaderFault::Kill, seconds, resumed: true };
+        let table = main_table(&runs, &[1.0, 6.0, 2.0].map(gap));
+        assert!(table.contains("| 25,000 (12,500–50,000) | 5,000 (2,500–10,000) | 5.00 (5.00–5.00) |"), "{table}");
+        assert!(table.contains("killed leader, s | – | 2.00 (1.00–6.00) |"), "{table}");
         let table = ratio_table(&runs);
         assert!(table.contains("| 64 | PUT | ops/s | 5.00 (5.00–5.00) | 2.90 (2.90–2.90) |"), "{table}");
         assert!(table.contains("| 64 | PUT | p99 | 0.20 (0.20–0.20) |"), "{table}");
@@ -344,7 +393,7 @@ mod tests {
             let widths: Vec<usize> = table.lines().map(|line| line.matches('|').count()).collect();
             assert!(widths.len() > 2 && widths.iter().all(|width| *width == widths[0]), "{table}");
         }
-        assert!(tables[0].contains("| 64 | PUT | etcd, all nodes | 12,346 | 0.08 |"));
+        assert!(tables[0].contains("| 64 | PUT | etcd, all nodes | 12,346 (12,346–12,346) | 0.08 |"));
         assert!(tables[0].contains("| 3 |\n"));
         assert!(tables[2].contains("| etcd | killed (SIGKILL) | 1.00 (0.75–1.25) | 2 of 2 |"));
         assert!(tables[3].contains("| scatter node | 30 | 90 |"));

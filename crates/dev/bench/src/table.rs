@@ -2,6 +2,8 @@
 
 use std::fmt::Write as _;
 
+use scatter_figure::with_commas;
+
 /// Median and extremes of repeated measurements.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub struct Spread {
@@ -56,6 +58,12 @@ impl Table {
 /// Formats a spread as "median (min–max)", or as a dash if nothing was measured.
 pub(crate) fn cell(spread: Option<Spread>) -> String {
     spread.map_or_else(|| "–".to_owned(), |Spread { median, min, max, .. }| format!("{median:.2} ({min:.2}–{max:.2})"))
+}
+
+/// Formats a spread like [`cell`], but as whole numbers.
+pub(crate) fn rate_cell(spread: Option<Spread>) -> String {
+    let numbers = spread.map(|Spread { median, min, max, .. }| [median, min, max].map(with_commas));
+    numbers.map_or_else(|| "–".to_owned(), |[median, min, max]| format!("{median} ({min}–{max})"))
 }
 
 #[cfg(test)]

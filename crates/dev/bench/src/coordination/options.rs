@@ -31,7 +31,7 @@ pub struct CoordinationOptions {
     #[arg(long, default_value = "100")]
     pub(super) changes: NonZeroUsize,
     /// Numbers of watchers in fan-out.
-    #[arg(long, value_delimiter = ',', default_values = ["1000", "10000"], value_name = "WATCHERS")]
+    #[arg(long, value_delimiter = ',', default_values = ["10000"], value_name = "WATCHERS")]
     pub(super) fan_out: Vec<NonZeroUsize>,
     /// Number of watchers in events.
     #[arg(long, default_value = "100")]
@@ -46,7 +46,7 @@ pub struct CoordinationOptions {
     #[arg(long, default_value = "15s", value_parser = parse_ttl)]
     pub(super) session_ttl: Duration,
     /// TTL of the dead holders' sessions in expiry.
-    #[arg(long, default_value = "40s", value_parser = parse_ttl)]
+    #[arg(long, default_value = "20s", value_parser = parse_ttl)]
     pub(super) expiry_ttl: Duration,
     /// Number of clients that compete for the lock.
     #[arg(long, default_value = "100")]

@@ -14,10 +14,10 @@ use crate::probe::metric;
 use crate::workload::{Op, Workload};
 use crate::{interrupt, process};
 
-/// Pause between changing the ring and measuring.
-const SETTLE: Duration = Duration::from_secs(20);
+/// Pause between changing the ring and measuring. It includes a periodic flush.
+const SETTLE: Duration = Duration::from_secs(12);
 /// Period over which the CPU usage of idle nodes is measured.
-const IDLE_WINDOW: Duration = Duration::from_secs(30);
+const IDLE_WINDOW: Duration = Duration::from_secs(10);
 const KEYS: Workload = Workload { keys: 10_000, value_bytes: 256, put_percent: 100 };
 
 /// Resource usage of an idle cluster.

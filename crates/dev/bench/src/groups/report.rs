@@ -28,8 +28,6 @@ pub struct Report {
     pub facts: Provenance,
     /// The measurements.
     pub findings: Measurements,
-    /// The host's load average at the end.
-    pub load_after: String,
 }
 
 impl Report {

@@ -25,7 +25,10 @@ pub(super) struct QuotaOptions {
     /// The systems that `scaling` measures.
     #[arg(long, value_delimiter = ',', default_values = ["scatter", "zookeeper", "etcd"])]
     systems: Vec<scaling::System>,
-    /// The numbers of nodes [default: 3,5,15 for primaries; 12 for balance; 5,10,15 for scaling].
+    /// The number of times that `scaling` measures each case.
+    #[arg(long, default_value_t = 3, value_parser = value_parser!(u8).range(1..))]
+    runs: u8,
+    /// The numbers of nodes [default: 3,15 for primaries; 12 for balance; 5,10,15 for scaling].
     #[arg(long, value_delimiter = ',', value_parser = value_parser!(u8).range(3..=60))]
     nodes: Vec<u8>,
     /// Path of ZooKeeper's jar, which `java` from the PATH runs.

@@ -140,12 +140,6 @@ impl Stage {
         shares.iter().copied().fold(0.0, f64::max) * shares.len() as f64 / shares.iter().sum::<f64>()
     }
 
-    /// Returns the cluster's operations per CPU second of its busiest node, at the end of the stage.
-    pub fn rate_per_busiest_core(&self) -> f64 {
-        let cores = |node: usize| per_second(self.end(), |sample| sample.node_cpu[node]);
-        rate(self.end()) / (0..self.nodes()).map(cores).fold(0.0, f64::max)
-    }
-
     /// Returns the nodes' CPU time per operation at the end of the stage, in microseconds.
     pub fn cpu_per_operation(&self) -> f64 {
         1e6 * per_second(self.end(), |sample| sample.node_cpu.iter().sum()) / rate(self.end())
@@ -175,11 +169,11 @@ pub fn ratio(rate: Option<f64>, base: Option<f64>) -> Option<f64> {
 }
 
 #[cfg(test)]
-pub(super) mod tests {
+pub(crate) mod tests {
     use super::*;
 
     /// Builds a valid stage from (seconds, rate) pairs. Every node uses half of its quota.
-    pub(in crate::scale) fn stage(phase: Phase, nodes: usize, stretches: &[(usize, u64)]) -> Stage {
+    pub(crate) fn stage(phase: Phase, nodes: usize, stretches: &[(usize, u64)]) -> Stage {
         let sample =
             |done| Sample { span: 1.0, done, node_cpu: vec![0.05; nodes], idle: 0.5, groups: 1, ..Sample::default() };
         let samples = stretches.iter().flat_map(|(seconds, rate)| vec![sample(*rate); *seconds]).collect();
@@ -193,7 +187,6 @@ pub(super) mod tests {
         assert_eq!(step.time_to_90_percent(), Some(45.0), "a spike of one second does not count");
         assert_eq!(step.rate(), Some(300.0));
         assert!((step.cpu_per_operation() - 500.0).abs() < 1e-6);
-        assert!((step.rate_per_busiest_core() - 6_000.0).abs() < 1e-6);
     }
 
     #[test]

@@ -88,7 +88,7 @@ impl Fleet {
             if status["replicas"].as_array().is_some_and(|all| !all.is_empty() && all.iter().all(all_vote)) {
                 return Ok(());
             }
-            interrupt::sleep(Duration::from_secs(1))?;
+            interrupt::sleep(Duration::from_millis(200))?;
         }
         Err(format!("the cluster did not reach {} voters in {VOTERS_TIMEOUT:?}", nodes.len()).into())
     }

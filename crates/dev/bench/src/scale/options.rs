@@ -7,7 +7,7 @@ use clap::{Args, value_parser};
 
 use super::results::{Generator, Part, Work};
 use crate::cluster::NODES;
-use crate::options::{PathOptions, TableOptions, parse_duration};
+use crate::options::{PathOptions, parse_duration};
 use crate::workload::MAX_KEYS;
 
 /// Maximum number of nodes in one run.
@@ -68,15 +68,6 @@ pub struct ScaleOptions {
     /// Copy the servers' logs into this directory.
     #[arg(long, value_name = "DIR")]
     pub keep_logs: Option<PathBuf>,
-    /// Add the results to this file. A run replaces an earlier run of the same case.
-    #[arg(long)]
-    pub json: Option<PathBuf>,
-    /// Measure nothing, and render the results of --json.
-    #[arg(long, requires = "json")]
-    pub render_only: bool,
-    /// Output options. Plots are written to `../figures`, relative to the document.
-    #[command(flatten)]
-    pub tables: TableOptions,
     /// Paths of the binaries and the data.
     #[command(flatten)]
     pub paths: PathOptions,

@@ -1,6 +1,7 @@
 //! Runs the experiments that `--parts` selects.
 
 use std::path::Path;
+use std::process::Command;
 use std::time::Duration;
 
 use scatter_testbed::quota::Quota;
@@ -12,7 +13,6 @@ use super::recorder::{Recorder, StageEnd};
 use super::results::{Case, Generator, Load, Part, Phase, Results, Run, Work, name};
 use crate::cluster::{Cluster, NODES, Programs};
 use crate::error::BoxError;
-use crate::host::Provenance;
 use crate::interrupt;
 
 /// The time in seconds that a newly started workload has to open its connections before its request rate is measured.
@@ -21,23 +21,20 @@ const SMALL_CLIENTS: usize = 256;
 const OPEN_FILES: u64 = 65_536;
 const NO_SPLITS: &str = "policy.split=false";
 
-/// Runs the requested parts of the benchmark, and saves `results` after every run.
+/// Runs the requested parts of the benchmark, and adds each run to `results`.
 pub(super) fn measure(
     options: &ScaleOptions,
     programs: &Programs,
     dir: &Path,
     results: &mut Results,
 ) -> Result<(), BoxError> {
-    // Report missing permissions or an unwritable file before anything starts.
+    // Report missing permissions or a missing etcd before anything starts.
     drop(Quota::new(100)?);
-    options.json.iter().try_for_each(|path| results.save(path))?;
     rlimit::increase_nofile_limit(OPEN_FILES)?;
-    let etcd = options.parts.contains(&Part::Etcd).then_some(programs.etcd.as_path());
-    let facts = Provenance::gather(options.tables.command(), String::new(), etcd, dir)?;
-    if facts.etcd.as_deref() == Some("unknown") {
+    if options.parts.contains(&Part::Etcd) && Command::new(&programs.etcd).arg("--version").output().is_err() {
         return Err(format!("{} does not run; pass --etcd \"$(scripts/etcd.sh)\"", programs.etcd.display()).into());
     }
-    let mut bench = Bench { options, programs, dir, facts, results };
+    let mut bench = Bench { options, programs, dir, results };
     for &part in &options.parts {
         let mut each_workload =
             |counts: &[usize]| options.workloads.iter().try_for_each(|work| bench.growth(part, *work, counts));
@@ -56,7 +53,6 @@ struct Bench<'a> {
     options: &'a ScaleOptions,
     programs: &'a Programs,
     dir: &'a Path,
-    facts: Provenance,
     results: &'a mut Results,
 }
 
@@ -92,7 +88,8 @@ impl Bench<'_> {
             run.read_back = Some(read_back);
             run.errors.extend((failed > 0).then(|| ("write of a known value".to_owned(), failed)));
         }
-        self.keep(run)
+        self.keep(run);
+        Ok(())
     }
 
     /// Measures independent three-node clusters as a baseline. The clusters start together and are reused for all
@@ -167,7 +164,8 @@ impl Bench<'_> {
         let mut recorder = self.recorder(case, clusters)?;
         recorder.stage(clusters, Phase::Base, self.until_steady(0))?;
         let run = self.finish(case, settings, recorder)?;
-        self.keep(run)
+        self.keep(run);
+        Ok(())
     }
 
     fn until_steady(&self, warm_up: usize) -> StageEnd {
@@ -201,10 +199,10 @@ impl Bench<'_> {
 
     fn finish(&self, case: Case, settings: &[String], recorder: Recorder) -> Result<Run, BoxError> {
         let (stages, errors) = recorder.finish()?;
-        Ok(Run { case, facts: self.facts.clone(), settings: settings.to_vec(), stages, errors, read_back: None })
+        Ok(Run { case, settings: settings.to_vec(), stages, errors, read_back: None })
     }
 
-    fn keep(&mut self, run: Run) -> Result<(), BoxError> {
+    fn keep(&mut self, run: Run) {
         if run.failed() > 0 {
             eprintln!("{}: failed requests: {:?}", run.case, run.errors);
         }
@@ -215,7 +213,6 @@ impl Bench<'_> {
         if run.case.part == Part::Control && groups * NODES != run.case.nodes {
             eprintln!("{}: the control has {groups} groups, but needs exactly one per cluster", run.case);
         }
-        self.results.add(run);
-        self.options.json.iter().try_for_each(|path| self.results.save(path))
+        self.results.runs.push(run);
     }
 }

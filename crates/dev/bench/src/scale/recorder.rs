@@ -13,7 +13,7 @@ use super::results::{Phase, Sample, Stage};
 use crate::cluster::{Cluster, System};
 use crate::error::BoxError;
 use crate::load::{self, LoadHandle, Plan};
-use crate::{interrupt, process};
+use crate::{host, interrupt, process};
 
 /// Samples between two progress lines.
 const PROGRESS_INTERVAL: usize = 5;
@@ -190,7 +190,7 @@ impl Recorder {
             nodes: clusters.iter_mut().flat_map(Recorded::nodes).map(cpu_time).collect::<Result<_, _>>()?,
             gateways: clusters.iter_mut().filter_map(Recorded::gateway).map(cpu_time).sum::<Result<_, _>>()?,
             generator: process::cpu_time(std::process::id())?,
-            ticks: ticks(&std::fs::read_to_string("/proc/stat")?).ok_or("/proc/stat has no CPU times")?,
+            ticks: host::cpu_ticks()?,
         })
     }
 
@@ -204,8 +204,7 @@ impl Recorder {
             node_cpu: from.nodes.iter().zip(&to.nodes).map(|(from, to)| used(*from, *to)).collect(),
             gateway_cpu: used(from.gateways, to.gateways),
             generator_cpu: used(from.generator, to.generator),
-            idle: to.ticks.0.saturating_sub(from.ticks.0) as f64
-                / to.ticks.1.saturating_sub(from.ticks.1).max(1) as f64,
+            idle: host::idle_share(from.ticks, to.ticks),
             groups,
             moves,
         }
@@ -242,14 +241,6 @@ fn scatter_nodes(clusters: &[impl Recorded]) -> Vec<Vec<SocketAddr>> {
     clusters.iter().filter_map(Recorded::status_endpoints).collect()
 }
 
-/// Returns the idle and the total ticks in `/proc/stat`. I/O wait counts as idle time, but time stolen by the
-/// hypervisor does not.
-fn ticks(stat: &str) -> Option<(u64, u64)> {
-    let fields = stat.lines().next()?.split_whitespace().skip(1).take(8);
-    let ticks: Vec<u64> = fields.map(|field| field.parse().ok()).collect::<Option<_>>()?;
-    Some((ticks.get(3)? + ticks.get(4)?, ticks.iter().sum()))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -266,11 +257,5 @@ mod tests {
         assert_eq!(end(until, &[]), Some(45));
         assert_eq!(end(until, &[4]), Some(25));
         assert_eq!(end(until, &[4, 20, 39, 58, 77]), Some(90));
-    }
-
-    #[test]
-    fn idle_time_includes_iowait_and_not_steal() {
-        assert_eq!(ticks("cpu  10 0 5 70 5 0 0 10 3 0\ncpu0 1"), Some((75, 100)));
-        assert_eq!(ticks("cpu 1 2"), None);
     }
 }

@@ -1,19 +1,13 @@
-//! The raw results, which accumulate in one JSON file over several invocations.
+//! The raw results.
 
 use std::collections::BTreeMap;
-use std::io::ErrorKind;
-use std::path::Path;
 
 use clap::ValueEnum;
-use serde::{Deserialize, Serialize};
 
 pub use super::layout::Moves;
-use crate::error::BoxError;
-use crate::host::Provenance;
 
 /// An experiment.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize, ValueEnum)]
-#[serde(rename_all = "kebab-case")]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, ValueEnum)]
 pub enum Part {
     /// One cluster grows through all counts of --nodes.
     Steps,
@@ -31,8 +25,7 @@ pub enum Part {
 pub(super) const GROWTH: [Part; 2] = [Part::Steps, Part::Direct];
 
 /// A workload.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize, ValueEnum)]
-#[serde(rename_all = "kebab-case")]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, ValueEnum)]
 pub enum Work {
     /// Writes of uniformly chosen keys.
     Put,
@@ -57,7 +50,7 @@ impl Work {
         }
     }
 
-    /// Returns the workload's name in tables and plots.
+    /// Returns the workload's name in tables.
     pub fn title(self) -> &'static str {
         match self {
             Self::Put => "PUT",
@@ -70,8 +63,7 @@ impl Work {
 }
 
 /// The load generator for Scatter.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize, ValueEnum)]
-#[serde(rename_all = "kebab-case")]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, ValueEnum)]
 pub enum Generator {
     /// HTTP through a gateway.
     Gateway,
@@ -85,7 +77,7 @@ pub(super) fn name(value: impl ValueEnum) -> String {
 }
 
 /// The conditions that two runs must share for their rates to be compared.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Load {
     /// The workload.
     pub work: Work,
@@ -102,9 +94,8 @@ pub struct Load {
     pub clients: usize,
 }
 
-/// The parameters that identify a run. In the results, a new run replaces any earlier run with the same parameters.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
+/// The parameters that identify a run.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Case {
     /// The experiment.
     pub part: Part,
@@ -125,7 +116,7 @@ impl std::fmt::Display for Case {
 }
 
 /// One sample, about a second long. CPU times are in seconds.
-#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Debug, Default)]
 pub struct Sample {
     /// Exact duration, in seconds.
     pub span: f64,
@@ -148,8 +139,7 @@ pub struct Sample {
 }
 
 /// The purpose of a stage.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Phase {
     /// The cluster has its initial nodes.
     Base,
@@ -160,7 +150,7 @@ pub enum Phase {
 }
 
 /// A period of a run with a fixed set of nodes.
-#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Debug)]
 pub struct Stage {
     /// Purpose of the stage.
     pub phase: Phase,
@@ -175,7 +165,7 @@ pub struct Stage {
 }
 
 /// The result of reading all acknowledged keys at the end of a run.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ReadBack {
     /// Keys read.
     pub keys: usize,
@@ -184,12 +174,10 @@ pub struct ReadBack {
 }
 
 /// Results of one run.
-#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Debug)]
 pub struct Run {
     /// The measured case.
     pub case: Case,
-    /// Command, commit and hardware.
-    pub facts: Provenance,
     /// Node settings that are not defaults.
     pub settings: Vec<String>,
     /// The stages, in time order.
@@ -200,40 +188,14 @@ pub struct Run {
     pub read_back: Option<ReadBack>,
 }
 
-/// All runs, ordered by case.
-#[derive(Debug, Default, Serialize, Deserialize)]
+/// All runs.
+#[derive(Debug, Default)]
 pub struct Results {
     /// The runs.
     pub runs: Vec<Run>,
 }
 
 impl Results {
-    /// Reads the results file. A missing file yields empty results.
-    pub fn load(path: Option<&Path>) -> Result<Self, BoxError> {
-        let Some(path) = path else { return Ok(Self::default()) };
-        let parsed = match std::fs::read(path) {
-            Ok(bytes) => serde_json::from_slice(&bytes).map_err(BoxError::from),
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(Self::default()),
-            Err(error) => Err(error.into()),
-        };
-        parsed.map_err(|error| format!("{} is not a valid results file: {error}", path.display()).into())
-    }
-
-    /// Replaces the file atomically.
-    pub fn save(&self, path: &Path) -> Result<(), BoxError> {
-        let fresh = path.with_extension("new");
-        let written = std::fs::write(&fresh, serde_json::to_vec(self)?).and_then(|()| std::fs::rename(fresh, path));
-        written.map_err(|error| format!("writing {}: {error}", path.display()).into())
-    }
-
-    /// Adds a run, replacing any earlier run of the same case.
-    pub fn add(&mut self, run: Run) {
-        match self.runs.binary_search_by_key(&run.case, |run| run.case) {
-            Ok(at) => self.runs[at] = run,
-            Err(at) => self.runs.insert(at, run),
-        }
-    }
-
     /// Returns the runs of these parts.
     pub fn of<'a>(&'a self, parts: &'a [Part]) -> impl Iterator<Item = &'a Run> {
         self.runs.iter().filter(|run| parts.contains(&run.case.part))

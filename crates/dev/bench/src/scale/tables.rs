@@ -2,38 +2,20 @@
 
 use std::collections::BTreeSet;
 
-use scatter_figure::document::Section;
 use scatter_figure::with_commas;
 
 use super::analysis::{self, ratio};
-use super::plots::Plot;
 use super::results::{Case, GROWTH, Generator, Load, Part, Results, Run, Stage, name};
 
 const NONE: &str = "–";
 
-pub(super) fn markdown(results: &Results, plots: &[Plot]) -> String {
-    let images =
-        plots.iter().map(|plot| format!("\n![{}]({})\n", plot.description, Section { name: plot.name }.figure()));
-    let tables = [growth, holds, hot].map(|table| table(results));
-    [provenance(results)].into_iter().chain(images).chain(tables).chain([invalid(results)]).collect()
+pub(super) fn markdown(results: &Results) -> String {
+    [settings, growth, holds, hot, invalid].map(|part| part(results)).concat()
 }
 
-fn provenance(results: &Results) -> String {
-    let (mut machines, mut commands, mut settings) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
-    for run in &results.runs {
-        let facts = &run.facts;
-        machines.insert(format!("- Host: {}, {}.\n", facts.machine, facts.file_system));
-        machines.extend(facts.etcd.iter().map(|etcd| format!("- Peer: {etcd}.\n")));
-        commands.insert(format!("- {}, commit {}: `{}`\n", facts.date, facts.commit, facts.command));
-        if !run.settings.is_empty() {
-            settings.insert(format!(
-                "- Node settings in `{}`: `{}`.\n",
-                name(run.case.part),
-                run.settings.join("`, `")
-            ));
-        }
-    }
-    machines.into_iter().chain(commands).chain(settings).collect()
+fn settings(results: &Results) -> String {
+    let line = |run: &Run| format!("- Node settings in `{}`: `{}`.\n", name(run.case.part), run.settings.join("`, `"));
+    BTreeSet::from_iter(results.runs.iter().filter(|run| !run.settings.is_empty()).map(line)).into_iter().collect()
 }
 
 /// Returns a table with a heading, or nothing if it has no rows. Columns are separated by ` | `.
@@ -159,14 +141,13 @@ fn invalid(results: &Results) -> String {
 }
 
 #[cfg(test)]
-pub(super) mod tests {
+mod tests {
     use super::*;
-    use crate::host::Provenance;
     use crate::scale::analysis::tests::stage;
     use crate::scale::results::{Phase, Work};
 
     /// Returns a run of PUTs with one stage for each (nodes, rate).
-    pub(in crate::scale) fn run(part: Part, steps: &[(usize, u64)]) -> Run {
+    fn run(part: Part, steps: &[(usize, u64)]) -> Run {
         let load = Load {
             work: Work::Put,
             connections: 1_024,
@@ -175,21 +156,8 @@ pub(super) mod tests {
             generator: Generator::Gateway,
             clients: 1,
         };
-        let text = String::new;
-        let facts = Provenance {
-            command: text(),
-            date: text(),
-            commit: text(),
-            machine: text(),
-            file_system: text(),
-            synced_append_ms: (0.0, 0.0),
-            etcd: None,
-            load_average: text(),
-            load: text(),
-        };
         Run {
             case: Case { part, load, nodes: steps[steps.len() - 1].0 },
-            facts,
             settings: Vec::new(),
             stages: steps.iter().map(|(nodes, rate)| stage(Phase::Grow, *nodes, &[(20, *rate)])).collect(),
             errors: std::collections::BTreeMap::new(),
@@ -198,31 +166,21 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn separate_invocations_accumulate_and_the_latest_run_of_a_case_wins() {
-        let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join("results.json");
-        let runs = [
-            run(Part::Control, &[(9, 1)]),
+    fn a_grown_cluster_is_compared_with_the_control_and_etcd() {
+        let runs = vec![
             run(Part::Direct, &[(3, 1_000), (9, 2_400)]),
             run(Part::Etcd, &[(9, 100)]),
             run(Part::Control, &[(9, 3_000)]),
         ];
-        for run in runs {
-            let mut results = Results::load(Some(&path)).unwrap();
-            results.add(run);
-            results.save(&path).unwrap();
-        }
-        let text = markdown(&Results::load(Some(&path)).unwrap(), &[]);
+        let text = markdown(&Results { runs });
         assert!(text.contains("| 9 | 2,400 | 2.40 | 80 % | 24.00 |"), "{text}");
-        std::fs::write(&path, "[").unwrap();
-        assert!(Results::load(Some(&path)).is_err());
     }
 
     #[test]
     fn an_invalid_stage_shows_its_reason_and_no_rate() {
         let mut run = run(Part::Direct, &[(3, 1_000), (9, 2_400)]);
         run.stages[1].samples.iter_mut().for_each(|sample| sample.idle = 0.0);
-        let text = markdown(&Results { runs: vec![run] }, &[]);
+        let text = markdown(&Results { runs: vec![run] });
         assert!(text.contains("| 9 | invalid | – |") && text.contains("the host was 0 % idle"), "{text}");
         assert!(!text.contains("2,400") && !text.contains("2.40") && !text.contains("240 %"), "{text}");
     }

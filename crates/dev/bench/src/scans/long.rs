@@ -16,15 +16,15 @@ use crate::table::spread;
 use crate::workload::{Op, Values, Workload};
 use crate::{batches, interrupt, process};
 
-const VALUE_BYTES: usize = 64;
+const VALUE_BYTES: usize = 34;
 const QUERY: &str = "prefix=text/";
 /// Duration of each run of single-key requests.
 const RUN: Duration = Duration::from_secs(2);
 /// Number of baseline runs before the scan, and again after it.
-const RUNS_ALONE: usize = 6;
+const RUNS_ALONE: usize = 3;
 /// Interval between memory samples.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
-/// Pause after the bulk load, so that compactions can finish.
+/// The longest wait for compactions after the bulk load.
 const SETTLE: Duration = Duration::from_secs(20);
 
 /// Starts Scatter, writes `keys` keys and scans them. Returns Markdown tables.
@@ -35,7 +35,7 @@ pub fn measure(programs: &Programs, dir: &Path, keys: u64) -> Result<String, Box
     let pair = |number| (Values::Text.key(number), Values::Text.value(VALUE_BYTES));
     batches::fill(cluster.nodes[0].http, keys, pair)?;
     load::start(plan(gateway, Length::EachOnce))?.finish()?;
-    interrupt::sleep(SETTLE)?;
+    process::wait_idle(&cluster.pids(false), SETTLE)?;
     let memory = watch_memory(&cluster, gateway, keys)?;
     let run = || -> Result<Summary, BoxError> {
         interrupt::check()?;
@@ -53,7 +53,7 @@ pub fn measure(programs: &Programs, dir: &Path, keys: u64) -> Result<String, Box
         alone.push(run()?);
     }
     let mut text = format!(
-        "Under load, the scan of {} keys with {VALUE_BYTES}-byte values took {:.0} s.\n\n",
+        "Under load, the scan of {} keys with {VALUE_BYTES}-byte values took {:.1} s.\n\n",
         with_commas(keys as f64),
         took.as_secs_f64()
     );
@@ -83,7 +83,7 @@ fn watch_memory(cluster: &Cluster, gateway: SocketAddr, keys: u64) -> Result<Str
         samples.push(sample()?);
     }
     let took = scanning.join().map_err(|_| "the scan panicked")??;
-    let mut text = format!("Without other load, the scan took {:.0} s.\n\n", took.as_secs_f64());
+    let mut text = format!("Without other load, the scan took {:.1} s.\n\n", took.as_secs_f64());
     text += "### Memory\n\n| resident MiB | before the scan | peak |\n| --- | --- | --- |\n";
     for (index, member) in members.iter().enumerate() {
         let before = samples[0][index];

@@ -18,7 +18,7 @@ use crate::{interrupt, probe, process};
 
 const IDLE: usize = 10_000;
 const FLOOD_CONNECTIONS: usize = 200;
-const GAPS: usize = 5;
+const GAPS: usize = 3;
 
 /// Connections opened per batch. The pause after each batch lets idle connections release their buffers, as in a
 /// long-running server.

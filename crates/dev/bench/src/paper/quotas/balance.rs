@@ -16,10 +16,10 @@ use crate::table::{Table, spread};
 use crate::workload::Trace;
 
 /// Seconds of load before the measurement, without and with the policies.
-const SETTLE_FIXED: u64 = 6;
-const SETTLE_POLICIES: u64 = 45;
+const SETTLE_FIXED: u64 = 3;
+const SETTLE_POLICIES: u64 = 35;
 /// Seconds over which the load is measured.
-const WINDOW: u64 = 30;
+const WINDOW: u64 = 20;
 const MEASURES: [&str; 2] = ["requests", "CPU time"];
 
 struct Outcome {

@@ -17,15 +17,15 @@ const REQUESTS: usize = 1_024;
 /// The number of clients that read the hot key. The reads of one large client cost the generator as much as the nodes.
 const READERS: usize = 64;
 /// Seconds of load before the measurement, and of the measurement.
-const READ_SECONDS: (u64, u64) = (7, 8);
-const WRITE_SECONDS: (u64, u64) = (12, 15);
+const READ_SECONDS: (u64, u64) = (5, 5);
+const WRITE_SECONDS: (u64, u64) = (12, 10);
 const LOADS: [&str; 2] = ["writes", "reads of one key"];
 /// The paper's gain in writes from primaries, by group size.
 const PAPER_GAINS: [(usize, f64); 2] = [(3, 15_000.0 / 9_000.0), (15, 11_000.0 / 1_300.0)];
 
 pub(in crate::paper) fn primaries(context: Context<'_>) -> Result<Findings, BoxError> {
     let rig = Rig::new(context)?;
-    let (sizes, mut results) = (rig.node_counts(&[3, 5, 15]), BTreeMap::<(usize, bool), [Stage; 2]>::new());
+    let (sizes, mut results) = (rig.node_counts(&[3, 15]), BTreeMap::<(usize, bool), [Stage; 2]>::new());
     for (size, share) in sizes.iter().flat_map(|&size| [(size, false), (size, true)]) {
         let name = format!("{}-{size}", if share { "shared" } else { "leader" });
         results.extend(rig.tolerate(&name, measure(&rig, &name, size, share))?.map(|stages| ((size, share), stages)));

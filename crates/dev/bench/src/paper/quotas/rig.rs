@@ -23,7 +23,7 @@ pub(super) const REQUESTS_PER_NODE: usize = 256;
 const SMOKE_REQUESTS: usize = 16;
 const SMOKE_USERS: usize = 100;
 const OPEN_FILES: u64 = 65_536;
-/// A running node reads its quota every 3 s.
+/// A Scatter node reads its quota every 3 s.
 const QUOTA_NOTICED_AFTER: Duration = Duration::from_secs(4);
 /// A stage lasts about a minute, so the policies wait a sixth of their default times.
 const QUICK_POLICIES: [&str; 2] = ["policy.damping_ms=5000", "policy.cool_down_ms=10000"];
@@ -101,7 +101,10 @@ impl<'a> Rig<'a> {
     pub(super) fn throttle(&self, clusters: &[impl Recorded]) -> Result<(), BoxError> {
         let percent = self.sized(self.context.options.quotas.quota, UNTHROTTLED);
         clusters.iter().flat_map(Recorded::quotas).flatten().try_for_each(|quota| quota.set(percent))?;
-        Ok(interrupt::sleep(self.sized(QUOTA_NOTICED_AFTER, Duration::ZERO))?)
+        if clusters.iter().any(|cluster| cluster.status_endpoints().is_some()) {
+            interrupt::sleep(self.sized(QUOTA_NOTICED_AFTER, Duration::ZERO))?;
+        }
+        Ok(())
     }
 
     /// Runs a load for `settle` seconds, and then for the `window` seconds that determine its rate.

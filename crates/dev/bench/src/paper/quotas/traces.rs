@@ -14,7 +14,7 @@ const FETCHES_PER_POST: usize = 9;
 const TRENDING_EVERY: usize = 3;
 const TRENDING_USERS: usize = 10;
 
-/// The two halves of the load. They are the same in every run.
+/// The two variants of the load. They are the same in every run.
 pub(super) struct Traces {
     /// Fetches and posts with the skew of the social graph.
     pub(super) steady: Trace,

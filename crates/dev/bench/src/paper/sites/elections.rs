@@ -18,7 +18,7 @@ use crate::table::Table;
 const ROUND_TRIP_MS: u64 = 80;
 const GROUPS: usize = 6;
 /// The number of periods of load. An equally long idle period follows each.
-const PERIODS: usize = 10;
+const PERIODS: usize = 3;
 const PERIOD_SECONDS: u64 = 30;
 /// The number of concurrent writes during the failover. They are enough to reach every group.
 const FAILOVER_WRITES: usize = 48;

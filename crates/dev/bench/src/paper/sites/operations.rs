@@ -20,7 +20,7 @@ use crate::table::Table;
 const OPERATIONS: [&str; 4] = ["join", "removal", "split", "merge"];
 const GROUPS: usize = 6;
 /// The number of times that each group runs each operation. The joining node comes from each site equally often.
-const CYCLES: u32 = 18;
+const CYCLES: u32 = 6;
 /// The least pause before an operation, so that its time does not include the clean-up of the previous one.
 const PAUSE: Duration = Duration::from_millis(300);
 /// The time limit of an operation, including retries.

@@ -22,15 +22,12 @@ use crate::workload::{MAX_KEYS, key_text};
 const SIZE: usize = 12;
 const SMOKE_SIZE: usize = 4;
 /// Writes to each group from each site.
-const WRITES: u32 = 10;
+const WRITES: u32 = 5;
 /// The least pause between the writes to a group. It keeps the host mostly idle.
 const PAUSE: Duration = Duration::from_millis(300);
 /// The name and the setting of each case.
-const CASES: [(&str, &str); 3] = [
-    ("no latency policy", "policy.latency=false"),
-    ("near leaders", "policy.latency=true"),
-    ("near leaders and replicas", "policy.proximity=true"),
-];
+const CASES: [(&str, &str); 2] =
+    [("no latency policy", "policy.latency=false"), ("near leaders and replicas", "policy.proximity=true")];
 /// The paper's medians without and with its policy.
 const PAPER: (f64, f64) = (124.0, 68.0);
 const CLIENTS: [&str; 2] = ["at the leader's site", "at all sites"];
@@ -106,19 +103,18 @@ fn owns(group: &Group, key: &str) -> bool {
 }
 
 fn latency_table(outcomes: &[Outcome]) -> String {
-    let [first, second, third] = CASES.map(|case| case.0);
-    let mut table = Table::new(&["write, ms", first, second, third, "gain, %"]);
+    let [first, second] = CASES.map(|case| case.0);
+    let mut table = Table::new(&["write, ms", first, second, "gain, %"]);
     let (before, after, quoted) = (PAPER.0.to_string(), PAPER.1.to_string(), number(gain(PAPER.0, PAPER.1)));
-    table.row(["the paper's median".to_owned(), before, String::new(), after, quoted]);
+    table.row(["the paper's median".to_owned(), before, after, quoted]);
     for (name, statistic) in [("median", median as fn(&[f64]) -> f64), ("mean", mean)] {
         for (index, clients) in CLIENTS.iter().enumerate() {
-            let [first, second, third] = std::array::from_fn(|case| statistic(&outcomes[case].times[index]));
+            let [first, second] = std::array::from_fn(|case| statistic(&outcomes[case].times[index]));
             table.row([
                 format!("{name}, clients {clients}"),
                 number(first),
                 number(second),
-                number(third),
-                number(gain(first, third)),
+                number(gain(first, second)),
             ]);
         }
     }
