@@ -57,6 +57,11 @@ impl Worker {
                 continue;
             };
             let state = machine.state();
+            let version = state.configuration.version;
+            if self.serving.group(group).is_none_or(|published| published.configuration.version != version) {
+                let voters = Vec::from_iter(state.configuration.voters().map(|voter| voter.node.to_string()));
+                tracing::info!(%group, version = version.0, voters = %voters.join(","), "configuration");
+            }
             let stats = self.stats.entry(group).or_default().clone();
             let held = state.pending.as_ref().map(|pending| {
                 let known = self
