@@ -5,20 +5,23 @@
 //! namespaces have no names, so the kernel removes them even if the harness is killed.
 
 mod delay_line;
+mod vanish;
 
 use crate::namespace::{Namespace, ip};
 use delay_line::DelayLine;
+use std::collections::BTreeSet;
 use std::io;
 use std::net::{Ipv4Addr, UdpSocket};
 use std::process::Command;
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 /// The paper's round trips in milliseconds: a to b, a to c, and b to c.
 pub const PAPER_ROUND_TRIPS: [u64; 3] = [38, 79, 82];
 const NAMES: [&str; 3] = ["a", "b", "c"];
 const HUB: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 254);
-/// The sites' outgoing connections avoid the default range, so a port that is free at the hub is free at every site.
-const EPHEMERAL_PORTS: &str = "61000 65535";
+/// The ports of the sites' outgoing connections, which lie above those that [`crate::ports`] reserves for servers.
+const EPHEMERAL_PORTS: &str = "32768 65535";
 const MAX_PROBES: usize = 100;
 const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 const ROUND_TRIP_TOLERANCE: Duration = Duration::from_millis(3);
@@ -31,6 +34,8 @@ pub struct Site {
     /// The address on which the site's servers listen.
     pub address: Ipv4Addr,
     namespace: Namespace,
+    /// The ephemeral ports of vanished servers. They are not reused, because their packets are dropped.
+    retired_ports: Arc<Mutex<BTreeSet<u16>>>,
 }
 
 impl Site {
@@ -54,7 +59,7 @@ impl Site {
             ip(&format!("address add {address} peer {HUB} dev hub"))?;
             ip("link set hub up")
         })??;
-        Ok(Self { name, address, namespace })
+        Ok(Self { name, address, namespace, retired_ports: Arc::default() })
     }
 }
 
