@@ -77,6 +77,8 @@ enum Error {
     Io { path: PathBuf, error: io::Error },
     #[error("the documentation was not written: {0}")]
     Documentation(#[from] WriteError),
+    #[error("{0}")]
+    Publication(#[from] scatter_figure::publication::Refusal),
 }
 
 /// Returns a function that adds `path` to an I/O error.

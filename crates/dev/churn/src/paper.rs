@@ -2,28 +2,27 @@
 
 mod case;
 mod chirp;
+mod kills;
+mod plan;
+mod repairs;
 mod report;
 
-use crate::events::Events;
-use crate::lifetime::Lifetimes;
-use crate::options::Options;
+use crate::options::{Options, parse_duration, parse_setting};
 use crate::{Error, at};
 use clap::{Args, Parser, value_parser};
-use scatter_figure::chart;
+use plan::Case;
 use scatter_figure::document::Section;
+use scatter_figure::{chart, publication};
 use scatter_testbed::sites::{PAPER_ROUND_TRIPS, Sites};
 use std::io::{self, Write};
-use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::time::Duration;
 
 const SECTION: Section<'_> = Section { name: "paper-churn" };
-const LIFETIMES: [Lifetimes; 2] = [Lifetimes::Exponential, Lifetimes::Pareto];
 const CASE_DURATION: Duration = Duration::from_secs(75);
-/// With these settings, a group acts on a death after about 2 s, as in the paper.
-const NODE_SETTINGS: [(&str, &str); 3] =
-    [("gossip.probe_period_ms", "300"), ("gossip.suspect_for_ms", "300"), ("policy.merge", "false")];
-const REPLACE_DEAD_AFTER: Duration = Duration::from_secs(1);
+/// The options that depart from the plan. Only the whole plan can be published.
+const SELECTIONS: [&str; 5] = ["medians", "seeds", "vanish", "duration", "node_set"];
 
 /// The options of `paper`.
 #[derive(Debug, Args)]
@@ -32,87 +31,113 @@ pub(crate) struct PaperOptions {
     /// Directory with Scatter's binaries [default: the directory of this program].
     #[arg(long)]
     programs: Option<PathBuf>,
-    /// Output directory for the plot, the event logs and repair-times.txt.
+    /// Output directory for the tables, the plot, repair-times.txt, and the logs of runs that fail or lose a group.
     #[arg(long, default_value = "target/churn")]
     out: PathBuf,
-    /// Median lifetimes in seconds. Each runs with exponential and with Pareto lifetimes.
-    #[arg(long, default_value = "30,100,300", value_delimiter = ',', value_parser = value_parser!(u32).range(1..))]
+    /// Run only these median lifetimes, in seconds [default: 30 with --seeds or --vanish, otherwise 30,15,100].
+    #[arg(long, value_delimiter = ',', value_parser = value_parser!(u32).range(1..))]
     medians: Vec<u32>,
+    /// Run only these seeds. Odd seeds draw exponential lifetimes, and even seeds Pareto lifetimes [default: 1 to 10
+    /// at 30 s, 1 with --vanish, otherwise 1,2].
+    #[arg(long, value_delimiter = ',')]
+    seeds: Vec<u64>,
+    /// Let the nodes of all runs vanish without closing their connections. Needs nftables.
+    #[arg(long)]
+    vanish: bool,
+    /// Shorten each run [default: 75s].
+    #[arg(long, value_parser = parse_duration, conflicts_with = "stretch")]
+    duration: Option<Duration>,
     /// Multiply the duration of each run.
     #[arg(long, default_value_t = 1, value_parser = value_parser!(u32).range(1..=100))]
     stretch: u32,
-    /// Random seed.
-    #[arg(long, default_value_t = 1)]
-    seed: u64,
+    /// An additional node setting, as `key=value`; may be repeated.
+    #[arg(long, value_parser = parse_setting)]
+    node_set: Vec<(String, String)>,
     /// Run a tiny version, which only shows that the experiment works.
-    #[arg(long)]
+    #[arg(long, conflicts_with_all = ["medians", "seeds"])]
     smoke: bool,
-    /// Keep the data and logs of the processes even if a run passes.
+    /// Keep the logs of every run.
     #[arg(long)]
     keep: bool,
-    /// Also write the results to their section of this Markdown file, and the plot to ../figures.
-    #[arg(long, value_name = "FILE")]
+    /// Also write the results of the whole plan to their section of this Markdown file, and the plot to ../figures.
+    #[arg(long, value_name = "FILE", conflicts_with_all = SELECTIONS)]
     write: Option<PathBuf>,
 }
 
 impl PaperOptions {
-    fn cases(&self) -> Vec<Options> {
-        let case = |lifetimes, median: u32| Options {
-            duration: CASE_DURATION * self.stretch,
-            median_lifetime: Duration::from_secs(median.into()),
-            lifetimes,
-            absence: Duration::ZERO,
-            nodes: 24,
-            group_size: 9,
-            groups: 3,
+    fn cases(&self) -> Vec<Case> {
+        if self.smoke {
+            // This seed kills two of the six nodes, so at least one voter dies and a majority survives.
+            let kinds = [false, true].into_iter().filter(|vanish| *vanish || !self.vanish);
+            return kinds.map(|vanish| Case { vanish, median: 15, seed: 10 }).collect();
+        }
+        plan::select(&self.medians, &self.seeds, self.vanish)
+    }
+
+    /// Returns the layout and the load, which all runs share.
+    fn shared(&self) -> Options {
+        let (nodes, group_size, groups, duration) =
+            if self.smoke { (6, 5, 1, Duration::from_secs(4)) } else { (24, 9, 3, CASE_DURATION * self.stretch) };
+        Options {
+            duration: self.duration.unwrap_or(duration),
+            nodes,
+            group_size,
+            groups,
             clients: 6,
             keys: 12,
             pace: Duration::from_millis(100),
-            seed: self.seed,
-            replace_dead_after: REPLACE_DEAD_AFTER,
-            mercy: false,
-            // The sites provide the zones.
-            member_reads: false,
-            node_set: NODE_SETTINGS.map(|(key, value)| (key.to_owned(), value.to_owned())).into(),
+            node_set: self.node_set.clone(),
             patience: Duration::from_secs(60),
-            keep: self.keep,
             ..Options::parse_from(["scatter-churn"])
-        };
-        if self.smoke {
-            let duration = Duration::from_secs(5);
-            return vec![Options { duration, nodes: 6, group_size: 5, groups: 1, ..case(Lifetimes::Pareto, 15) }];
         }
-        self.medians.iter().flat_map(|median| LIFETIMES.map(|lifetimes| case(lifetimes, *median))).collect()
     }
 }
 
-/// Runs all cases and publishes their results. Returns true if every case finished without a wrong answer.
+/// Runs all cases and publishes their results. Returns true if every case finished without an error.
 pub(crate) fn run(options: &PaperOptions) -> Result<bool, Error> {
+    let (cases, shared) = (options.cases(), options.shared());
+    if options.duration.is_some_and(|duration| duration.is_zero() || duration > CASE_DURATION) {
+        return Err(Error::Options("--duration must be positive and at most 75s; --stretch makes runs longer"));
+    }
+    if cases.iter().any(|case| case.vanish) && scatter_testbed::run(Command::new("nft").arg("--version")).is_err() {
+        return Err(Error::Options("vanishing nodes need the program nft; install nftables"));
+    }
     scatter_e2e::programs::set_dir(crate::programs(options.programs.clone(), &[])?);
-    std::fs::create_dir_all(&options.out).map_err(at(&options.out))?;
-    let mut random = scatter_sim::random::Random::new(options.seed);
+    publication::check(options.write.as_deref(), &crate::SERVERS.map(scatter_e2e::programs::path))?;
     let (mut results, mut failures) = (Vec::new(), String::new());
-    for case in options.cases() {
-        let name = format!("{}-{}", case.lifetimes.name(), case.median_lifetime.as_secs());
-        let path = options.out.join(format!("events-{name}.log"));
-        let events = Events::create(&path).map_err(at(&path))?;
-        events.show(&format!("starting {name}"));
-        let run = |sites: &Sites| catch_unwind(AssertUnwindSafe(|| case::run(&case, &events, sites, random.fork())));
+    print(&report::runs_header());
+    for case in cases {
+        let name = case.name();
+        let logs = new_directory(&options.out.join("churn-logs"), &name).map_err(at(&options.out))?;
+        let (mut keep, run) = (options.keep, |sites: &Sites| case::run(case, &shared, sites.all(), &logs));
         let errors = match Sites::with(PAPER_ROUND_TRIPS, run) {
-            Ok(Ok((result, errors))) => {
+            Ok(Ok(Some(result))) => {
+                print(&report::run_row(&result));
+                keep |= result.repairs.lost > 0;
+                let errors = result.errors.clone();
                 results.push(result);
                 errors
             }
-            Ok(Err(_)) => vec!["the run did not finish".to_owned()],
+            Ok(Ok(None)) => vec!["the run did not finish".to_owned()],
+            Ok(Err(error)) => vec![error.to_string()],
             Err(error) => vec![error.to_string()],
         };
-        failures.extend(errors.iter().map(|error| format!("\nFAILED: {name}: {error}\n")));
+        let errors = String::from_iter(errors.iter().map(|error| format!("\nFAILED: {name}: {error}\n")));
+        if keep || !errors.is_empty() {
+            print(&format!("{errors}The logs of {name} are in {}\n", logs.display()));
+        } else {
+            std::fs::remove_dir_all(&logs).map_err(at(&logs))?;
+        }
+        failures += &errors;
     }
-    let (text, figure) = (report::tables(&results) + &failures, chart::render(&report::charts(&results)));
-    // Ignore a closed stdout.
-    let _ = write!(io::stdout(), "{text}");
-    let repairs = results.iter().flat_map(|result| &result.repairs).map(|seconds| format!("{seconds:.2}\n"));
-    for (name, content) in [("repair-times.txt", &repairs.collect()), ("paper-churn.svg", &figure)] {
+    results.sort_by_key(|result| result.case);
+    let (summary, figure) = (report::summary(&results), chart::render(&report::charts(&results)));
+    print(&format!("\n{summary}{failures}"));
+    let rows = String::from_iter(results.iter().map(report::run_row));
+    let text = format!("{summary}\n### Runs\n\n{}{rows}{failures}", report::runs_header());
+    let repairs = results.iter().flat_map(|result| &result.repairs.seconds);
+    let repairs = String::from_iter(repairs.map(|seconds| format!("{:.3}\n", seconds.max(0.001))));
+    for (name, content) in [("repair-times.txt", &repairs), ("paper-churn.md", &text), ("paper-churn.svg", &figure)] {
         let path = options.out.join(name);
         std::fs::write(&path, content).map_err(at(&path))?;
     }
@@ -121,4 +146,37 @@ pub(crate) fn run(options: &PaperOptions) -> Result<bool, Error> {
         SECTION.write_figure(document, &figure).map_err(at(document))?;
     }
     Ok(failures.is_empty())
+}
+
+fn print(text: &str) {
+    // Ignore a closed stdout.
+    let _ = io::stdout().write_all(text.as_bytes());
+}
+
+/// Creates the first of `name.1`, `name.2` and so on that `parent` does not contain yet.
+fn new_directory(parent: &Path, name: &str) -> io::Result<PathBuf> {
+    std::fs::create_dir_all(parent)?;
+    let mut number = 1;
+    loop {
+        let path = parent.join(format!("{name}.{number}"));
+        match std::fs::create_dir(&path) {
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => number += 1,
+            created => return created.map(|()| path),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::options::Command;
+    use clap::Parser as _;
+
+    #[test]
+    fn only_the_whole_plan_can_be_published() {
+        let is_valid = |line: &str| Command::try_parse_from(format!("churn paper {line}").split(' ')).is_ok();
+        assert!(is_valid("--stretch 2 --write page"));
+        for option in ["--medians 30", "--seeds 1,2", "--vanish", "--duration 9s", "--node-set a=b"] {
+            assert!(is_valid(option) && !is_valid(&format!("{option} --write page")), "{option}");
+        }
+    }
 }

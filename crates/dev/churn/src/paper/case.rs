@@ -1,122 +1,137 @@
 //! Runs one cluster under churn, with the Chirp load and the clients whose histories are checked.
 
 use super::chirp::{Chirp, Freshness};
-use crate::Stop;
+use super::kills::{Kill, Killer};
+use super::plan::Case;
+use super::repairs::{Memberships, Repairs};
 use crate::admin_ops::AdminOps;
 use crate::client::{self, Client, Shared};
 use crate::events::Events;
-use crate::fleet::Fleet;
-use crate::lifetime::Lifetimes;
 use crate::options::Options;
-use crate::timeline::{Statistics, Timeline};
+use crate::timeline::Statistics;
+use crate::{Error, Stop, at};
+use scatter_e2e::cluster::{Cluster, Member};
 use scatter_sim::random::Random;
-use scatter_testbed::ring::{Group, Ring};
-use scatter_testbed::sites::Sites;
+use scatter_testbed::operator::Operator;
+use scatter_testbed::sites::Site;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::path::Path;
 use std::sync::PoisonError;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
-/// The pause between two polls of the ring, which limits the precision of the repair times.
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The pause between two readings of the logs after the churn. It does not affect the repair times.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The time limit of the final reads if a group is lost, whose keys stay unreadable.
 const READ_TIME_AFTER_LOSS: Duration = Duration::from_secs(8);
 
 /// The measurements of one run.
 pub(super) struct CaseResult {
-    pub lifetimes: Lifetimes,
-    pub median_seconds: u64,
-    pub kills: u64,
-    pub leader_kills: u64,
+    pub case: Case,
+    pub kills: usize,
+    /// The longest delay of a kill.
+    pub lateness: Duration,
     /// Fetches count as reads, and posts as writes.
     pub chirp: Statistics,
     pub freshness: Freshness,
     /// The number of operations that the linearizability checker has seen.
     pub checked: u64,
     pub violations: u64,
-    /// `None` if the groups were neither repaired nor lost in time.
-    pub lost_groups: Option<usize>,
-    /// The seconds from each voter's death to its replacement, sorted.
-    pub repairs: Vec<f64>,
-    /// The number of dead voters that were never replaced.
-    pub unrepaired: usize,
+    pub repairs: Repairs,
+    /// A lost group is no error.
+    pub errors: Vec<String>,
 }
 
-/// Returns the measurements and the errors. A lost group is no error.
-///
-/// # Panics
-/// If the cluster does not start.
-pub(super) fn run(options: &Options, events: &Events, sites: &Sites, mut random: Random) -> (CaseResult, Vec<String>) {
-    let mut fleet = Fleet::start(options, events, sites.all(), random.fork());
-    AdminOps::new(fleet.operator(), options, events).prepare();
-    events.show(&format!("the churn begins; data and logs: {}", fleet.cluster.dir().display()));
-    let shared = Shared::new(options, fleet.site_gateways.iter().map(|gateway| gateway.http).collect());
-    let chirp = Chirp::new(&shared, options.duration, options.seed);
-    let lost_groups = std::thread::scope(|scope| {
-        let stop = Stop { shared: &shared, admin_ops: &[] };
+/// Runs a case, and leaves all logs in the directory `logs`. Returns `None` if the run did not finish.
+pub(super) fn run(case: Case, options: &Options, sites: &[Site], logs: &Path) -> Result<Option<CaseResult>, Error> {
+    let events = Events::create(&logs.join("events.log")).map_err(at(logs))?;
+    let size = options.group_size.to_string();
+    let mut settings = vec![
+        ("policy.short_lived_nodes", "true"),
+        ("policy.target_size", size.as_str()),
+        ("policy.max_size", size.as_str()),
+        ("policy.merge", "false"),
+    ];
+    settings.extend(options.node_set.iter().map(|(key, value)| (key.as_str(), value.as_str())));
+    let mut cluster = Cluster::prepare_at(sites, options.group_size, &settings);
+    let killer = Killer { case, sites, settings: &settings, events: &events };
+    let result = catch_unwind(AssertUnwindSafe(|| measure(&mut cluster, options, &killer))).ok();
+    for file in std::fs::read_dir(cluster.dir()).map_err(at(cluster.dir()))?.flatten() {
+        if file.path().extension().is_some_and(|extension| extension == "log") {
+            std::fs::copy(file.path(), logs.join(file.file_name())).map_err(at(logs))?;
+        }
+    }
+    Ok(result)
+}
+
+/// Starts the nodes and lays out the groups. Returns the sites' gateways.
+fn start(cluster: &mut Cluster, options: &Options, killer: &Killer<'_>) -> Vec<Member> {
+    for _ in options.group_size..options.nodes {
+        cluster.push_node(killer.settings);
+    }
+    cluster.start_nodes();
+    cluster.wait_ready();
+    cluster.nodes.iter().for_each(|node| killer.events.record_start(&node.id()));
+    killer.events.log("the nodes are ready");
+    let operator = Operator { admin: cluster.start_admin() };
+    let gateways = std::thread::scope(|scope| {
+        scope.spawn(|| AdminOps::new(operator, options, killer.events).prepare());
+        killer.sites.iter().map(|site| cluster.start_gateway_at(site)).collect()
+    });
+    // The admin server's surveys would add load.
+    cluster.admin = None;
+    gateways
+}
+
+fn measure(cluster: &mut Cluster, options: &Options, killer: &Killer<'_>) -> CaseResult {
+    let (origin, case, events) = (SystemTime::now(), killer.case, killer.events);
+    let mut gateways = start(cluster, options, killer);
+    events.log("the churn begins");
+    let shared = Shared::new(options, gateways.iter().map(|gateway| gateway.http).collect());
+    let (chirp, mut random) = (Chirp::new(&shared, options.duration, case.seed), Random::new(!case.seed));
+    let (kills, mut errors) = std::thread::scope(|scope| {
+        let _stop = Stop { shared: &shared, admin_ops: &[] };
         for number in 0..options.clients {
             let mut client = Client::new(number, &shared, random.fork());
             scope.spawn(move || client.run());
         }
         scope.spawn(|| chirp.run());
-        fleet.schedule_kills();
-        let began = Instant::now();
-        while began.elapsed() < options.duration {
-            fleet.tick(&shared.timeline);
-            fleet.observe();
-            std::thread::sleep(POLL_INTERVAL);
-        }
-        drop(stop);
-        finish_repairs(options, events, &mut fleet, &shared.timeline)
+        killer.run(cluster, options.duration)
     });
-    let is_whole = lost_groups == Some(0);
-    let unread =
-        client::read_everything(&shared, if is_whole { options.patience } else { READ_TIME_AFTER_LOSS }, || ());
-    fleet.detect_exits();
-    events.log(&format!("the run is over after {} polls of the ring", fleet.counts.polls));
+    events.log("the churn is over");
 
-    let ((chirp, freshness), checks, counts) = (chirp.finish(), shared.histories.checks(), fleet.counts);
-    let unexpected = shared.unexpected.into_inner().unwrap_or_else(PoisonError::into_inner);
-    let mut errors = [checks.violations, unexpected, counts.ended].concat();
+    let (ended, evaluate) = (Instant::now(), || memberships(cluster, &kills, origin).repairs(options.group_size));
+    let read_time = if evaluate().lost == 0 { options.patience } else { READ_TIME_AFTER_LOSS };
+    let unread = client::read_everything(&shared, read_time, || ());
+    let mut repairs = evaluate();
+    while repairs.stalled > 0 && ended.elapsed() < options.patience {
+        std::thread::sleep(POLL_INTERVAL);
+        repairs = evaluate();
+    }
+    repairs.details.iter().for_each(|line| events.log(line));
+
+    let ((chirp, freshness), checks, is_whole) = (chirp.finish(), shared.histories.checks(), repairs.lost == 0);
+    errors.extend(checks.violations);
+    errors.extend(shared.unexpected.into_inner().unwrap_or_else(PoisonError::into_inner));
+    errors.extend(cluster.nodes.iter_mut().chain(&mut gateways).filter_map(Member::exit_report));
     let problems = [
-        (lost_groups.is_none(), "a group with a live majority did not replace its dead voters"),
-        (is_whole && unread > 0, "keys are unreadable although no group is lost"),
+        (repairs.groups < options.groups, "the nodes' logs lack the configurations of a group"),
+        (repairs.details.is_empty(), "no voter died, so the run is inconclusive"),
+        (repairs.stalled > 0, "a group with a live majority did not replace its dead voters"),
+        (is_whole && unread > 0, "keys are unreadable although every group has a live majority"),
         (is_whole && (chirp.reads.answered == 0 || chirp.writes.answered == 0), "no fetch or no post succeeded"),
     ];
     errors.extend(problems.iter().filter(|(holds, _)| *holds).map(|(_, text)| (*text).to_owned()));
-    fleet.cluster.keep_dir(options.keep || !is_whole || !errors.is_empty());
-    let unrepaired = counts.dead_voters.open().count();
-    let mut repairs = counts.dead_voters.replaced;
-    repairs.sort_by(f64::total_cmp);
-    let result = CaseResult {
-        lifetimes: options.lifetimes,
-        median_seconds: options.median_lifetime.as_secs(),
-        kills: counts.kills,
-        leader_kills: counts.leaders,
-        chirp,
-        freshness,
-        checked: checks.operations,
-        violations: checks.violated,
-        lost_groups,
-        repairs,
-        unrepaired,
-    };
-    (result, errors)
+    let lateness = kills.iter().map(|kill| kill.lateness).max().unwrap_or_default();
+    let (checked, violations) = (checks.operations, checks.violated);
+    CaseResult { case, kills: kills.len(), lateness, chirp, freshness, checked, violations, repairs, errors }
 }
 
-/// Waits until every group is either repaired or lost. Returns the number of lost groups, or `None` after a timeout.
-fn finish_repairs(options: &Options, events: &Events, fleet: &mut Fleet<'_>, timeline: &Timeline) -> Option<usize> {
-    let began = Instant::now();
-    while began.elapsed() < options.patience {
-        fleet.cancel_kills();
-        fleet.tick(timeline);
-        if let Some(ring) = fleet.observe().filter(Ring::is_complete) {
-            let alive = events.alive();
-            let lost = ring.without_majority(&alive);
-            let is_repaired = |group: &Group| group.voters.iter().all(|voter| alive.contains(voter));
-            if ring.groups.iter().all(|group| lost.contains(&group.id) || is_repaired(group)) {
-                return Some(lost.len());
-            }
-        }
-        std::thread::sleep(POLL_INTERVAL);
+fn memberships(cluster: &Cluster, kills: &[Kill], origin: SystemTime) -> Memberships {
+    let mut memberships = Memberships::new(origin);
+    cluster.nodes.iter().for_each(|node| memberships.read(&node.output(), None));
+    for kill in kills {
+        let log = std::fs::read(cluster.dir().join(format!("{}.log", kill.node))).expect("every node has a log");
+        memberships.read(&String::from_utf8_lossy(&log), Some(kill.at));
     }
-    None
+    memberships
 }
