@@ -1,12 +1,15 @@
 #!/usr/bin/env bash
-# Prints the path of the etcd server for benchmarks and tests: Debian 13's etcd 3.5, with etcdctl and etcdutl beside it.
+# Prints the path of Debian's etcd server, which has etcdctl and etcdutl beside it.
+#
+#   scripts/etcd.sh           the newest etcd, from sid, for benchmarks; delete its directory to update it
+#   scripts/etcd.sh trixie    that of a release, for tests, because sid can change or need a newer libc at any time
 #
 # The first call downloads etcd's packages from the Debian mirror that apt already uses and unpacks them into
 # the cache. apt runs with its own source list and state, so nothing is installed and root is not needed.
 #   ETCD            another etcd server to use instead
 #   SCATTER_CACHE   cache directory (default: $XDG_CACHE_HOME/scatter or ~/.cache/scatter)
 set -euo pipefail
-suite=trixie
+suite=${1:-sid}
 keyring=/usr/share/keyrings/debian-archive-keyring.gpg
 cache=${SCATTER_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/scatter}
 etcd="$cache/etcd-$suite-$(uname -m)/etcd"

@@ -3,7 +3,9 @@
 #
 #   --parts A,B   only these parts (default: all; the page names them)
 #   --stretch N   multiplies the durations and sample sizes
-#   --smoke       runs tiny versions with the debug build, and writes a copy of the page into the target directory
+#   --no-publish  writes to a copy of the page in the target directory, and so accepts a modified tree and any build
+#   --smoke       runs tiny versions with the debug build; implies --no-publish
+#   PREBUILT=1    uses the programs in the target directory without building them
 #
 # A part that fails does not stop the others. The logs are in the target directory, under paper/.
 set -euo pipefail
@@ -11,16 +13,17 @@ cd "$(dirname "$0")/.."
 say() { echo "paper.sh: $*" >&2; }
 fail() { say "$*"; exit 2; }
 
-# `elections` is almost idle and runs beside `churn`. `loss` uses the repair times that `churn` has measured.
-all=(elections churn loss rounds zone-reads placement operations scaling balance primaries)
+# `elections` is almost idle and runs beside `placement`. `loss` uses the repair times that `churn` has measured.
+all=(elections placement churn loss rounds zone-reads operations scaling balance primaries)
 command="make paper${*:+ ARGS=\"$*\"}"
-parts=("${all[@]}") options=() profile=release
+parts=("${all[@]}") options=() profile=release publish=--publish
 while (($#)); do
     case $1 in
         --parts) IFS=, read -ra parts <<<"${2:?--parts needs a list}"; shift ;;
         --stretch) options+=(--stretch "${2:?--stretch needs a number}"); shift ;;
-        --smoke) options+=(--smoke); profile=debug ;;
-        *) fail "unknown argument $1; usage: scripts/paper.sh [--parts A,B] [--stretch N] [--smoke]" ;;
+        --no-publish) publish= ;;
+        --smoke) options+=(--smoke); profile=debug publish= ;;
+        *) fail "unknown argument $1; usage: scripts/paper.sh [--parts A,B] [--stretch N] [--no-publish] [--smoke]" ;;
     esac
     shift
 done
@@ -28,15 +31,21 @@ for part in "${parts[@]}"; do
     [[ " ${all[*]} " = *" $part "* ]] || fail "unknown part $part; the parts are: ${all[*]}"
 done
 selected() { [[ " ${parts[*]} " = *" $1 "* ]]; }
+if selected loss && ! selected churn; then fail "loss needs the repair times of this run; use --parts churn,loss"; fi
 [ "$(id -u)" = 0 ] || fail "network namespaces and CPU quotas need root"
 
 scripts/tools.sh ip >/dev/null
 if selected scaling; then scripts/tools.sh zookeeper >/dev/null; fi
-etcd=$(scripts/etcd.sh)
-packages=(-p scatter-node -p scatter-gateway -p scatter-admin -p scatter-bench)
-if [ -z "${PREBUILT:-}" ]; then
-    scripts/cargo.sh build -p scatter-churn -p scatter-scale -p scatter-unify
-    if [ $profile = release ]; then packages+=(--release); else packages+=(-p scatter-unify); fi
+if selected churn; then scripts/tools.sh nft >/dev/null; fi
+packages=(-p scatter-churn -p scatter-scale -p scatter-unify)
+if [ $profile = release ]; then
+    etcd=$(scripts/etcd.sh)
+    scripts/bench-build.sh "$publish"
+else
+    etcd=$(scripts/tools.sh etcd)
+    packages+=(-p scatter-node -p scatter-gateway -p scatter-admin -p scatter-bench)
+fi
+if [ -z "${PREBUILT:-}" ] && { [ $profile = debug ] || selected churn; }; then
     scripts/cargo.sh build "${packages[@]}"
 fi
 
@@ -44,9 +53,8 @@ target=$(realpath "${CARGO_TARGET_DIR:-target}")
 programs=$target/$profile
 out=$target/paper/$profile
 page=docs/reference/evaluation.md
-commit=$(git rev-parse --short HEAD)$(git diff --quiet HEAD -- crates Cargo.* || echo -dirty)
 mkdir -p "$out/reference" "$out/data"
-if [ $profile = debug ]; then
+if [ -z "$publish" ]; then
     cp $page "$out/reference"
     cp docs/data/paper-runs.csv "$out/data"
     page=$out/reference/evaluation.md
@@ -60,12 +68,13 @@ section() {
 
 # Runs one part in its own network namespace, links its plot, and records the run in paper-runs.csv.
 run() {
-    local part=$1 started=$SECONDS status=0 program before
+    local part=$1 started=$SECONDS status=0 program before conditions
     case $part in
         churn) program=("$target/debug/scatter-churn" paper --programs "$programs" --out "$out") ;;
         loss) program=("$target/debug/scatter-scale" loss --repair-times "$out/repair-times.txt") ;;
         *) program=("$programs/scatter-bench" paper "$part" --etcd "$etcd") ;;
     esac
+    conditions=$("$programs/scatter-bench" conditions --etcd "$etcd" --made-by "$command" --write "$page") || exit
     say "running $part"
     before=$(section "$part")
     # shellcheck disable=SC2016  # the inner shell expands "$@"
@@ -77,9 +86,7 @@ run() {
         [ "$(section "$part")" != "$before" ] || return 1
         status=1
     fi
-    local build=$commit${CARGO_PROFILE_RELEASE_LTO:+, LTO $CARGO_PROFILE_RELEASE_LTO} cpu row
-    cpu=$(lscpu | sed -n 's/^Model name: *//p' | head -n 1)
-    row="$part,\"${command//\"/\"\"}\",$(date -u +%F),\"$build\",\"$(nproc) × $cpu\",$((SECONDS - started)) s"
+    local row="$part,$conditions,$((SECONDS - started)) s"
     flock "$(dirname "$page")" sed -i "/^$part,/c\\$row" "$data/paper-runs.csv"
     local plot=../figures/paper-$part.svg
     [ ! -f "$(dirname "$page")/$plot" ] \
@@ -87,12 +94,10 @@ run() {
     return $status
 }
 
-if selected loss && ! selected churn && [ ! -s "$out/repair-times.txt" ]; then
-    fail "loss needs measured repair times; use --parts churn,loss"
-fi
+if selected churn; then rm -f "$out/repair-times.txt"; fi
 failed=()
 if selected elections; then run elections & fi
-if selected churn; then run churn || failed+=(churn); fi
+if selected placement; then run placement || failed+=(placement); fi
 if selected elections; then wait $! || failed+=(elections); fi
 for part in "${all[@]:2}"; do
     if selected "$part"; then run "$part" || failed+=("$part"); fi

@@ -166,6 +166,8 @@ find_cni() { unpacked containernetworking-plugins usr/lib/cni; }
 
 find_ip() { debian ip iproute2; }
 
+find_nft() { debian nft nftables; }
+
 find_iptables() { debian iptables iptables; }
 
 find_zstd() { debian zstd zstd; }
@@ -174,7 +176,7 @@ find_curl() { debian curl curl; }
 
 find_jq() { debian jq jq; }
 
-find_etcd() { "$(dirname "$0")/etcd.sh"; }
+find_etcd() { "$(dirname "$0")/etcd.sh" trixie; }
 
 find_etcdctl() {
     local etcd

@@ -1,0 +1,41 @@
+"""The commands that the benchmark scripts run. `scatter-figure` tests the rules for publishing."""
+
+import subprocess
+from pathlib import Path
+
+import pytest
+
+
+@pytest.fixture(autouse=True)
+def programs(repository: None, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Replaces cargo and the benchmark with scripts that print their arguments."""
+    for path in map(Path, ("scripts/cargo.sh", "target/release/scatter-bench")):
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.write_text('#!/bin/sh\necho "$@"\n')
+        path.chmod(0o755)
+    monkeypatch.setenv("ETCD", "true")
+    monkeypatch.setenv("SCATTER_COMMIT", "12345678")
+    monkeypatch.delenv("PREBUILT", raising=False)
+
+
+def bench(*arguments: str) -> list[str]:
+    return subprocess.check_output(["scripts/bench.sh", *arguments], text=True).splitlines()
+
+
+def test_all_benchmarks_share_one_build(monkeypatch: pytest.MonkeyPatch) -> None:
+    *builds, run = bench()
+    assert len(builds) == 2
+    assert "--write docs/reference/benchmarks.md" in run
+    for name in ("backup", "groups", "field"):
+        assert bench(name)[:-1] == builds
+    monkeypatch.setenv("PREBUILT", "1")
+    assert bench() == [run]
+
+
+def test_a_modified_tree_is_measured_only_without_publishing(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("SCATTER_COMMIT", "12345678-modified")
+    with pytest.raises(subprocess.CalledProcessError) as refusal:
+        bench("scans")
+    assert refusal.value.output == ""
+    assert bench("scans", "--no-publish", "--keys", "1")[-1] == "scans --etcd true --keys 1"
+    assert bench("field")[-1] == "field"
