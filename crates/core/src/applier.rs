@@ -157,12 +157,20 @@ impl<S: Store> Applier<S> {
         StateMachines { live, merged: self.merged.clone() }
     }
 
+    /// Returns the read gate that was last attached for `group`.
+    #[must_use]
+    pub fn read_gate(&self, group: GroupId) -> Option<&Arc<ReadGate>> {
+        self.read_gates.get(&group)
+    }
+
     /// Registers a replica's read gate, the shared state that tells reader threads whether they may serve reads. The
     /// applier then keeps the gate up to date.
     pub fn attach(&mut self, group: GroupId, gate: Arc<ReadGate>) {
         if let Some(machine) = self.machines.get(&group) {
             gate.set_applied(machine.state().applied);
         }
+        // The gate of a removed replica is dropped once no other thread holds it.
+        self.read_gates.retain(|group, gate| Arc::strong_count(gate) > 1 || self.machines.contains_key(group));
         let former = self.read_gates.insert(group, Arc::clone(&gate)).filter(|former| !Arc::ptr_eq(former, &gate));
         if let Some(former) = former {
             // Close the read gate that was just replaced, so that it admits no more reads. That gate belongs to an
@@ -269,5 +277,21 @@ fn merger_of(input: &Input) -> Option<(ReplicaName, MergeTarget)> {
     match input {
         Input::Merged { source, into, at } => Some((*source, MergeTarget { into: *into, at: *at })),
         _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::store::map::MapStore;
+
+    #[test]
+    fn drops_the_gates_of_removed_replicas() {
+        let mut applier =
+            Applier::open(MapStore::new(), Limits::default(), &BTreeSet::new(), 1, Duration::ZERO).expect("an applier");
+        let joining = Arc::new(ReadGate::closed());
+        applier.attach(GroupId(1), Arc::clone(&joining));
+        (2..=9).for_each(|group| applier.attach(GroupId(group), Arc::new(ReadGate::closed())));
+        assert_eq!(Vec::from_iter(applier.read_gates.keys().map(|group| group.0)), [1, 9]);
     }
 }

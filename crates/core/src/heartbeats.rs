@@ -39,6 +39,10 @@ use std::time::Duration;
 /// The minimum size of a heartbeat set. A smaller set would save no messages.
 const MIN_SET_SIZE: usize = 2;
 
+/// The number of incoming heartbeat sets from which a new set evicts those whose sender leads none of their groups.
+/// Nothing else removes the set of a dead node.
+const MAX_STALE_SETS: usize = 256;
+
 /// The number of heartbeat intervals between two searches for idle groups.
 const SCAN_HEARTBEATS: u32 = 10;
 
@@ -180,10 +184,14 @@ impl Node {
         if proposal < known || groups.len() > self.config.max_replicas {
             return;
         }
-        let follows = |member: &HeartbeatGroup| {
+        let follows = |from, member: &HeartbeatGroup| {
             self.replicas.get(&member.group).is_some_and(|replica| replica.follows(from, member))
         };
-        let (groups, without): (Vec<HeartbeatGroup>, Vec<HeartbeatGroup>) = groups.into_iter().partition(follows);
+        if self.heartbeats.incoming.len() >= MAX_STALE_SETS {
+            self.heartbeats.incoming.retain(|node, held| held.groups.iter().any(|member| follows(*node, member)));
+        }
+        let (groups, without): (Vec<HeartbeatGroup>, Vec<HeartbeatGroup>) =
+            groups.into_iter().partition(|member| follows(from, member));
         let without = without.into_iter().map(|member| member.group).collect();
         let generation = self.heartbeats.number(&self.record);
         let asked = self.heartbeats.next_freshness_request(&self.record, now.instant);
@@ -532,5 +540,23 @@ impl Leader {
             ReadMode::Quorum => cx.now.instant.since(peer.replied_at) < suppression_time(cx.config),
         };
         settled && answers && peer.holds_all(state.decided)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::node::Boot;
+
+    #[test]
+    fn the_sets_of_former_leaders_do_not_accumulate() {
+        let (now, boot) = (Now::default(), Boot { fresh_id: NodeId(1), nonce: 1, seed: 1, origin: Default::default() });
+        let (mut node, mut effects) =
+            Node::recover(Config::default(), boot, Default::default(), Default::default(), now).expect("a new node");
+        for peer in (2..).take(2 * MAX_STALE_SETS).map(NodeId) {
+            node.on_heartbeat_set(now, peer, 1, Vec::new(), &mut effects);
+            assert!(node.heartbeats.incoming.contains_key(&peer));
+            assert!(node.heartbeats.incoming.len() <= MAX_STALE_SETS);
+        }
     }
 }

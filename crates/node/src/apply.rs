@@ -262,7 +262,6 @@ struct Worker {
     lookahead: Lookahead,
     /// The handle of this worker, once it has a thread.
     handle: Option<ApplyHandle>,
-    gates: BTreeMap<GroupId, Arc<ReadGate>>,
     stats: BTreeMap<GroupId, Arc<ReplicaStats>>,
     /// Each group's pending operation, with the group's range version when the operation began.
     pending_operations: BTreeMap<GroupId, (PendingOperation, RangeVersion)>,
@@ -311,7 +310,6 @@ impl Worker {
             store,
             serving,
             inbox,
-            gates: BTreeMap::new(),
             stats: BTreeMap::new(),
             pending_operations: BTreeMap::new(),
             waiters: HashMap::new(),
@@ -381,8 +379,7 @@ impl Worker {
                 Job::Watch(job) => self.handle_watch_job(*job),
                 Job::Deposed(group) => self.on_deposed(group),
                 Job::Attach(group, gate) => {
-                    self.applier.attach(group, gate.clone());
-                    self.gates.insert(group, gate);
+                    self.applier.attach(group, gate);
                     self.publish();
                 }
                 Job::Ingested => self.store_deferred(),
@@ -626,7 +623,8 @@ impl Worker {
     /// Returns true if `gate` belongs to the group's current replica. A replica that was removed and re-added since a
     /// read was confirmed may hold older data.
     fn is_same_replica(&self, group: GroupId, gate: &Arc<ReadGate>) -> bool {
-        self.gates.get(&group).is_some_and(|current| Arc::ptr_eq(current, gate)) && !self.applier.is_quarantined(group)
+        self.applier.read_gate(group).is_some_and(|current| Arc::ptr_eq(current, gate))
+            && !self.applier.is_quarantined(group)
     }
 
     fn leads(&self, group: GroupId) -> bool {

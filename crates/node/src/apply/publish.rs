@@ -84,7 +84,7 @@ impl Worker {
                 pending: held,
                 recovered: state.recovered.clone(),
                 absorbed: state.absorbed.iter().map(|(group, _)| *group).collect(),
-                gate: self.gates.get(&group).cloned().unwrap_or_else(|| Arc::new(ReadGate::closed())),
+                gate: self.applier.read_gate(group).cloned().unwrap_or_else(|| Arc::new(ReadGate::closed())),
                 stats,
             }));
         }

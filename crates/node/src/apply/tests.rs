@@ -162,7 +162,7 @@ fn answered(mut answer: Answer) -> ReplyBody {
 fn read_confirmed_by_previous_incarnation_is_rejected() {
     let mut fixture = Fixture::new();
     let (earlier, current) = (Arc::new(ReadGate::closed()), Arc::new(ReadGate::closed()));
-    fixture.worker.gates.insert(TARGET, current.clone());
+    fixture.worker.applier.attach(TARGET, current.clone());
     let in_target = |key: &Key| key.position().0[0] < 0x80;
     let key = (0..).map(|number| Key::new(format!("k{number}")).unwrap()).find(in_target).unwrap();
     let mut read = |gate| {

@@ -43,7 +43,7 @@ impl Fixture {
     /// Creates a leader at which attempt 1 has locked [`key`].
     fn locked() -> Self {
         let mut fixture = Self::new();
-        fixture.worker.gates.insert(TARGET, Arc::default());
+        fixture.worker.applier.attach(TARGET, Arc::default());
         fixture.set_leader(NodeId(1));
         fixture.apply(TARGET, entry(EntryKind::FeatureLevel, FeatureLevel::TRANSACTIONS.to_bytes()));
         fixture.apply(TARGET, commands(vec![prepare(1)]));
@@ -69,7 +69,7 @@ impl Fixture {
     }
 
     fn read(&mut self, wait: Duration) -> Answer {
-        let ((waiter, answer), gate) = (waiter(wait), self.worker.gates[&TARGET].clone());
+        let ((waiter, answer), gate) = (waiter(wait), self.worker.applier.read_gate(TARGET).expect("a gate").clone());
         self.worker.read(TARGET, &gate, &key(), waiter);
         answer
     }

@@ -9,7 +9,7 @@ use scatter_core::watch::{Cursor, Poll, Query};
 fn leader() -> Fixture {
     let mut fixture = Fixture::new();
     fixture.apply(TARGET, entry(EntryKind::FeatureLevel, FeatureLevel::SESSIONS.to_bytes()));
-    fixture.worker.gates.insert(TARGET, Arc::default());
+    fixture.worker.applier.attach(TARGET, Arc::default());
     fixture.worker.publish();
     fixture.set_leader(NodeId(1));
     fixture
@@ -37,6 +37,6 @@ fn deposed_leader_answers_its_polls_and_redirects_new_ones() {
 #[test]
 fn poll_confirmed_by_previous_incarnation_is_rejected() {
     let mut fixture = leader();
-    fixture.worker.gates.insert(TARGET, Arc::default());
+    fixture.worker.applier.attach(TARGET, Arc::default());
     assert_eq!(poll(&mut fixture).try_recv().unwrap().unwrap_err(), refused(Refusal::Sealed));
 }
