@@ -14,7 +14,6 @@ use scatter_sim::random::Random;
 use scatter_testbed::http::Request;
 use scatter_testbed::operator::Operator;
 use scatter_testbed::ring::Ring;
-use scatter_testbed::sites::Site;
 use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -31,8 +30,6 @@ const MAX_DEAD: usize = 200;
 /// The running cluster, and the schedule for killing and starting its nodes.
 pub(crate) struct Fleet<'a> {
     pub cluster: Cluster,
-    /// One gateway for each site. A cluster without sites has its own gateway instead.
-    pub site_gateways: Vec<Member>,
     options: &'a Options,
     events: &'a Events,
     /// State of each node, in the order of `cluster.nodes`.
@@ -84,14 +81,14 @@ pub(crate) struct Counts {
 }
 
 impl<'a> Fleet<'a> {
-    /// Starts the nodes, the gateways and the admin server, and waits until all are ready. `sites` may be empty.
+    /// Starts the nodes, the gateway and the admin server, and waits until all are ready.
     ///
     /// # Panics
     /// If a process is not ready in time.
-    pub(crate) fn start(options: &'a Options, events: &'a Events, sites: &[Site], random: Random) -> Self {
+    pub(crate) fn start(options: &'a Options, events: &'a Events, random: Random) -> Self {
         let settings = settings(options);
         let settings: Vec<(&str, &str)> = settings.iter().map(|(key, value)| (key.as_str(), value.as_str())).collect();
-        let mut cluster = Cluster::prepare_at(sites, options.group_size, &settings);
+        let mut cluster = Cluster::prepare(options.group_size, &settings);
         // Keep data and logs until the run is known to have passed.
         cluster.keep_dir(true);
         for _ in options.group_size..options.nodes {
@@ -107,15 +104,12 @@ impl<'a> Fleet<'a> {
         }
         cluster.start_nodes();
         cluster.wait_ready();
-        let site_gateways = sites.iter().map(|site| cluster.start_gateway_at(site)).collect();
-        if sites.is_empty() {
-            let gateway = cluster.prepare_gateway();
-            if options.member_reads {
-                gateway.set("client.zone", &member_reads::zone(0));
-            }
-            gateway.start();
-            gateway.wait_ready();
+        let gateway = cluster.prepare_gateway();
+        if options.member_reads {
+            gateway.set("client.zone", &member_reads::zone(0));
         }
+        gateway.start();
+        gateway.wait_ready();
         // Use a short timeout for admin operations, because the nodes involved can be killed at any time.
         cluster.start_admin_with(&[("admin.order_ms", "10000"), ("admin.survey_ms", "1000")]);
         let began = Instant::now();
@@ -126,7 +120,7 @@ impl<'a> Fleet<'a> {
             events.log(&format!("{} is node {}", node.name, state.id.as_deref().unwrap_or_default()));
         }
         let (arrivals, dead, counts) = (Vec::new(), VecDeque::new(), Counts::default());
-        Self { cluster, site_gateways, options, events, states, arrivals, dead, random, counts }
+        Self { cluster, options, events, states, arrivals, dead, random, counts }
     }
 
     /// Returns the gateway's HTTP address.
@@ -213,7 +207,7 @@ impl<'a> Fleet<'a> {
             self.remove_node(index);
         }
         let mut ended = Vec::new();
-        for member in self.cluster.gateway.iter_mut().chain(&mut self.cluster.admin).chain(&mut self.site_gateways) {
+        for member in self.cluster.gateway.iter_mut().chain(&mut self.cluster.admin) {
             if let Some(exit_report) = member.exit_report() {
                 ended.push(exit_report);
                 member.restart();

@@ -109,7 +109,7 @@ fn main() -> ExitCode {
 fn run(options: &Options) -> Result<bool, Error> {
     let events = prepare(options)?;
     let mut random = Random::new(options.seed);
-    let mut fleet = Fleet::start(options, &events, &[], random.fork());
+    let mut fleet = Fleet::start(options, &events, random.fork());
     let results = churn(options, &events, &mut fleet, &mut random, |fleet, workloads| {
         run_churn(options, &events, fleet, workloads.shared);
     });

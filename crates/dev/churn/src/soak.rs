@@ -123,7 +123,7 @@ pub(crate) fn run(soak: &SoakOptions) -> Result<bool, Error> {
     scatter_testbed::run(Command::new("zstd").arg("--version")).map_err(at(Path::new("zstd")))?;
     enable_loopback().map_err(at(Path::new("lo")))?;
     let mut random = Random::new(options.seed);
-    let mut fleet = Fleet::start(&options, &events, &[], random.fork());
+    let mut fleet = Fleet::start(&options, &events, random.fork());
     let mut samples = Samples::create(&options.out, &fleet.cluster).map_err(at(&options.out))?;
     let context = Context::new(&events, [fleet.gateway(), fleet.cluster.nodes[0].http]);
     events.show("writing the base data");
