@@ -22,7 +22,7 @@ MODEL ?=
 
 .PHONY: help deps deps-lint run test unified verify fmt-check fmt shellcheck clippy doc deny fix chart manifests
 .PHONY: monitor dashboards settings sim compare processes planted model loom openapi scale churn soak clean browser
-.PHONY: bench bench-full paper recipes external-test consul-test deps-test
+.PHONY: bench paper recipes external-test consul-test deps-test
 .PHONY: dist images containers package package-test chirp chirp-test fuzz
 .PHONY: build-tests verify-all lint script-test released upgrade-test interface-test interface-list pods
 
@@ -269,17 +269,14 @@ deny:
 	    echo "deny: cargo-deny is not installed; licences and sources of dependencies were not checked"; \
 	fi
 
-##@ Benchmarks, which rewrite their sections in docs/reference
+##@ Benchmarks (see docs/reference/benchmarks.md)
 
-bench-%: deps ## scans, transactions, coordination, backup, security, neighbours, groups, consul; as root: field, scale
+bench-%: deps ## transactions, coordination, consul, neighbours, full, scans, backup, security, groups, field, scale
 	@exec scripts/bench.sh $* $(ARGS)
 
-bench-full: deps ## Measures 10 million keys, then larger values, against etcd; updates benchmarks.md
-	@scripts/bench.sh full --apart $(ARGS)
-	@exec scripts/bench.sh full --keys 2500000 --value-bytes 1024 $(ARGS)
-
 scale: deps ## Models a ring of 100,000 groups; updates benchmarks.md
-	@exec cargo run --release -p scatter-scale -- --write $(ARGS)
+	@$(BUILD) -p scatter-scale -p scatter-unify
+	@exec "$(TARGET)/debug/scatter-scale" --write $(ARGS)
 
 paper: deps ## Reproduces the experiments of the Scatter paper (as root); updates docs/reference/evaluation.md
 	@exec scripts/paper.sh $(ARGS)
