@@ -8,7 +8,6 @@ use crate::policy_runner::{GroupCommand, LocalHost};
 use crate::serving::NodeView;
 use scatter_core::Input;
 use scatter_core::entry::DiskSpace;
-use scatter_core::group::Role;
 use scatter_core::message::PeerMessage;
 use scatter_core::policy::{Health, NodeHint};
 use scatter_core::time::{Instant, nanos};
@@ -118,7 +117,7 @@ impl Driver {
         }
     }
 
-    /// Marks the nodes whose hosts refuse connections as dead, and ends the membership changes that wait for them.
+    /// Marks the nodes whose hosts refuse connections as dead, so that no membership change waits for them.
     ///
     /// This evidence arrives within two round trips of a process's exit. It is not gossiped, because a firewall or a
     /// stale address may affect this node alone.
@@ -130,8 +129,8 @@ impl Driver {
                 hint.health = Health::Dead { since: Instant(now.0.saturating_sub(nanos(refused_for))) };
             }
         }
-        let learners = self.node.members().filter(|(member, _)| member.role == Role::Learner);
-        let dead = learners.map(|(member, _)| member.node).filter(|node| transport.refused_for(*node).is_some());
+        let members = self.node.members().map(|(member, _)| member.node);
+        let dead = members.filter(|node| transport.refused_for(*node).is_some());
         for node in dead.collect::<BTreeSet<_>>() {
             self.step(Input::PeerDown { node });
         }
