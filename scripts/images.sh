@@ -115,7 +115,7 @@ sizes() {
     local target image
     for target in "${targets[@]}"; do
         image=${image_of[$target]}:$tag
-        printf '%-26s %6s\n' "$image" "$(buildah images --format '{{.Size}}' "$image")"
+        printf '%-28s %6s\n' "$image" "$(buildah images --format '{{.Size}}' "$image")"
     done
 }
 

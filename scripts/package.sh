@@ -44,9 +44,11 @@ scripts/dist.sh "$@" >&2
 write_extras
 IFS=' ()' read -r _ version commit < <(dist/scatterctl --version)
 sed "s/@COMMIT@/$commit/" packaging/description.txt >"$extras/description.txt"
-options=(--package scatter-node --no-build --no-strip --output dist/
+options=(--package scatter-node --no-build --no-strip --output "$PWD/dist/"
     --deb-version "${PACKAGE_VERSION:-${version//-/\~}-1}"
     --maintainer "${DEBFULLNAME:-Scatter} <${DEBEMAIL:-scatter@localhost}>")
 # Debug packages are only used locally, so prefer fast compression.
 [ "${1:-}" != --debug ] || options+=(--fast)
-"$cargo_deb" deb "${options[@]}"
+# cargo-deb resolves the description's path from the current directory, and the other paths from the manifest.
+env --chdir=crates/node CARGO_TARGET_DIR="$(realpath -m "${CARGO_TARGET_DIR:-target}")" \
+    "$cargo_deb" deb "${options[@]}"
