@@ -17,6 +17,9 @@ pub(crate) const MAX_OPERATIONS: usize = 256;
 /// The maximum number of policy decisions. The limit is separate so that busy policies cannot evict admin operations.
 const MAX_DECISIONS: usize = 256;
 
+/// The maximum number of nodes that are remembered as polled. The set is cleared at this size.
+const MAX_POLLED_NODES: usize = 1 << 14;
+
 /// A policy decision and an observed operation count as the same operation only if their start times differ by less
 /// than this many milliseconds.
 const MATCH_WINDOW_MS: u64 = 60_000;
@@ -168,6 +171,9 @@ impl History {
 
     /// Records the policy decisions that a node reported.
     pub(crate) fn record_decisions(&mut self, node: NodeId, decisions: Vec<Decision>) {
+        if self.polled_nodes.len() >= MAX_POLLED_NODES {
+            self.polled_nodes.clear();
+        }
         let is_old = self.polled_nodes.insert(node);
         for decision in decisions {
             self.record_decision(node, decision, is_old);
@@ -355,5 +361,12 @@ mod tests {
         history.record_decisions(NodeId(3), vec![decision(1, now_ms(), "merge", None)]);
         let entries = history.entries();
         assert_eq!((entries.len(), entries[0].id, entries[0].by), (1, seen, Some("policy")));
+    }
+
+    #[test]
+    fn polled_nodes_are_bounded() {
+        let mut history = History::default();
+        (0..=MAX_POLLED_NODES as u64).for_each(|node| history.record_decisions(NodeId(node), Vec::new()));
+        assert!(history.polled_nodes.len() <= MAX_POLLED_NODES);
     }
 }
