@@ -145,8 +145,9 @@ impl<'a> AdminOps<'a> {
         let Some(group) = ring.groups.get(number) else { return false };
         let nodes: Vec<String> = self.events.alive().into_iter().filter(|node| !self.is_pinned(node)).collect();
         let size = self.options.group_size;
-        let others = (0..size).map(|step| &nodes[(number * size + step) % nodes.len()]);
-        let wanted: Vec<&String> = self.pinned.iter().chain(others).take(size).collect();
+        let free = size - usize::from(self.pinned.is_some());
+        let others = (0..free).map(|step| &nodes[(number * free + step) % nodes.len()]);
+        let wanted: Vec<&String> = self.pinned.iter().chain(others).collect();
         let add: Vec<&&String> = wanted.iter().filter(|node| !group.voters.contains(node)).collect();
         let remove: Vec<&String> = group.members.iter().filter(|member| !wanted.contains(member)).collect();
         let leader = wanted[number % size];

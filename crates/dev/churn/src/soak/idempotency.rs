@@ -9,7 +9,7 @@ use scatter_testbed::http::{Connection, Request};
 use std::time::Duration;
 
 pub(super) const REPEATED: &str = "idempotent writes repeated";
-pub(super) const WRITERS: u32 = 40;
+pub(super) const WRITERS: u32 = 48;
 const PERIOD: Duration = Duration::from_millis(200);
 /// A writer repeats one in this many writes, at once and again after this many periods.
 const REPEAT_EVERY: u64 = 100;

@@ -23,8 +23,7 @@ const MEMORY_MIB: Rule = Rule::Level { amount: 1.0, percent: 4.0 };
 const DISK_MIB: Rule = Rule::Level { amount: 4.0, percent: 8.0 };
 const DESCRIPTORS: Rule = Rule::Level { amount: 5.0, percent: 0.0 };
 const THREADS: Rule = Rule::Level { amount: 2.0, percent: 0.0 };
-/// A rare event, such as a new kind of error, adds its series late.
-const SERIES: Rule = Rule::Level { amount: 10.0, percent: 0.0 };
+const SERIES: Rule = Rule::Level { amount: 3.0, percent: 0.0 };
 const P99_MS: Rule = Rule::Level { amount: 5.0, percent: 50.0 };
 
 pub(super) struct Samples {
@@ -117,7 +116,7 @@ impl Samples {
                 add(name, "replicas", Rule::Positive, sum(&metrics, "scatter_replicas "));
                 let reads = sum(&metrics, "scatter_replica_reads_total{");
                 add(name, "reads", Rule::Positive, reads.map(|all| all - std::mem::replace(&mut self.reads, all)));
-                sample.sources.push(("files", files));
+                sample.sources.extend([("files", files), ("threads", thread_names(pid))]);
             }
             sample.sources.push((name, metrics));
         }
@@ -167,6 +166,11 @@ impl Samples {
 fn sum(text: &str, prefix: &str) -> Option<f64> {
     let lines = text.lines().filter(|line| line.starts_with(prefix));
     lines.filter_map(|line| line.split_whitespace().nth(1)?.parse::<f64>().ok()).reduce(|sum, value| sum + value)
+}
+
+fn thread_names(pid: u32) -> String {
+    let threads = fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
+    threads.filter_map(|thread| fs::read_to_string(thread.path().join("comm")).ok()).collect()
 }
 
 /// Returns the space that `path` and its contents occupy, and appends a line for each of them to `listing`.
