@@ -46,9 +46,8 @@ impl ClusterView {
     pub fn new(cluster: &str, survey: Survey) -> Self {
         // Use the client's ring cache to select the newest version of each descriptor.
         let cache = RingCache::default();
-        for description in survey.descriptions.values() {
-            cache.learn(&description.descriptors);
-        }
+        // A single call keeps all superseded groups, which a recovery needs.
+        cache.learn(survey.descriptions.values().flat_map(|description| &description.descriptors));
         let routing = Arc::clone(&cache.view());
         let descriptors = current_groups(&routing, &survey);
         let cluster_id =

@@ -2,7 +2,7 @@
 //! requests that need the same information.
 
 use crate::shared::Shared;
-use crate::survey::{dead_nodes, mentioned_nodes};
+use crate::survey::mentioned_nodes;
 use crate::walk::walk;
 use futures::StreamExt as _;
 use futures::future::BoxFuture;
@@ -134,21 +134,18 @@ impl Shared {
         }
     }
 
-    /// Forgets the `silent` nodes and those that `descriptions` report as dead, except group members and nodes that a
-    /// description reports as alive. Under churn, dead nodes would otherwise crowd the live ones out of the samples
-    /// that searches query.
-    fn forget_departed(&self, silent: &[NodeId], descriptions: &[&Description]) {
+    /// Forgets the disconnected nodes that neither a cached route nor any of the `descriptions` names. Under churn,
+    /// dead nodes would otherwise crowd the live ones out of the samples that searches query.
+    ///
+    /// A node that is reported dead stays known. It may only be partitioned, which an unsafe recovery must find out.
+    fn forget_departed(&self, known: Vec<NodeId>, descriptions: &[&Description]) {
         if descriptions.is_empty() {
             return;
         }
-        let mut departed: HashSet<NodeId> = silent.iter().copied().collect();
-        departed.extend(descriptions.iter().copied().flat_map(dead_nodes).map(|info| info.node));
         let view = self.cache.view();
         let members = view.routes().iter().flat_map(|route| &route.configuration.members).map(|member| member.node);
-        for node in descriptions.iter().copied().flat_map(mentioned_nodes).chain(members) {
-            departed.remove(&node);
-        }
-        self.nodes.known().into_iter().filter(|node| departed.contains(node)).for_each(|node| self.nodes.forget(node));
+        let named: HashSet<NodeId> = descriptions.iter().copied().flat_map(mentioned_nodes).chain(members).collect();
+        known.into_iter().filter(|node| !named.contains(node)).for_each(|node| self.nodes.forget(node));
     }
 
     fn begin_search(self: &Arc<Self>, topic: Topic, suspect: Option<Suspect>) {
@@ -285,21 +282,20 @@ pub(crate) async fn refresh_periodically(client: Weak<Shared>, interval: Duratio
             if shared.cache.view().routes().is_empty() {
                 shared.search_ring();
             } else {
-                let nodes = sample(&shared.nodes.known());
+                let known = shared.nodes.known();
+                let nodes = sample(&known);
                 let asks = nodes.into_iter().map(|node| query(Arc::clone(&shared), Recipient::Node(node)));
                 let answers = futures::future::join_all(asks).await;
                 if answers.iter().all(|(_, answer)| answer.is_none()) {
                     shared.search_ring();
                 }
                 let descriptions = Vec::from_iter(answers.iter().filter_map(|(_, answer)| answer.as_ref()));
-                let mut silent = Vec::new();
                 for answer in &answers {
                     if let (Recipient::Node(node), None) = *answer {
                         shared.distrust_node(node);
-                        silent.push(node);
                     }
                 }
-                shared.forget_departed(&silent, &descriptions);
+                shared.forget_departed(known, &descriptions);
             }
             shared.cache.view().routes().len()
         };

@@ -18,8 +18,7 @@ use crate::write_windows::WriteWindows;
 use scatter_protocol::group::Descriptor;
 use scatter_protocol::types::{ClientId, GroupId, NodeId, Version};
 use scatter_wire::{
-    Boundary, ClientBody, Connection, ConnectionMetrics, ConnectionOptions, Description, Epoch, NodeState, ReplicaRole,
-    ReplyBody,
+    Boundary, ClientBody, Connection, ConnectionMetrics, ConnectionOptions, Description, Epoch, ReplicaRole, ReplyBody,
 };
 use std::sync::Arc;
 use std::time::Duration;
@@ -113,7 +112,7 @@ impl Shared {
     /// Caches the addresses, zones, routes and leaders in a node's description.
     pub(crate) fn learn_description(&self, description: &Description) {
         self.nodes.learn_advertised_address(description.node.node, &description.node.peer_address);
-        for other in description.nodes.iter().filter(|other| other.state != NodeState::Dead) {
+        for other in &description.nodes {
             self.nodes.learn_address(other.node, &other.peer_address);
         }
         self.reads.learn_zones(description);

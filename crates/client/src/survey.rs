@@ -14,10 +14,6 @@ use tokio::time::Instant;
 /// The maximum number of concurrent queries.
 const CONCURRENCY: usize = 64;
 
-/// The maximum number of dead non-members that one poll discovers. Such a node may only be partitioned from its peers,
-/// but under churn there are thousands, and their timeouts must not delay the other queries.
-const MAX_DEAD_NODES: usize = CONCURRENCY / 2;
-
 /// The maximum number of nodes in one poll.
 const MAX_NODES: usize = 10_000;
 
@@ -53,7 +49,7 @@ pub(crate) async fn survey(shared: &Arc<Shared>, limit: Duration) -> Survey {
     let mut waiting: VecDeque<Recipient> = shared.config.seeds.iter().cloned().map(Recipient::Seed).collect();
     waiting.extend(shared.cache.view().members().map(|member| Recipient::Node(member.node)));
     waiting.extend(shared.nodes.known().into_iter().map(Recipient::Node));
-    let (mut queried, mut dead) = (BTreeSet::new(), BTreeSet::new());
+    let mut queried = BTreeSet::new();
     let mut queries = FuturesUnordered::new();
     loop {
         while queries.len() < CONCURRENCY
@@ -70,12 +66,6 @@ pub(crate) async fn survey(shared: &Arc<Shared>, limit: Duration) -> Survey {
         match tokio::time::timeout_at(deadline, queries.next()).await {
             Ok(Some((_, Ok(description)))) => {
                 waiting.extend(mentioned_nodes(&description).map(Recipient::Node));
-                for info in dead_nodes(&description) {
-                    if dead.len() < MAX_DEAD_NODES && dead.insert(info.node) {
-                        shared.nodes.learn_address(info.node, &info.peer_address);
-                        waiting.push_back(Recipient::Node(info.node));
-                    }
-                }
                 queried.insert(description.node.node);
                 survey.take(description);
             }
@@ -117,16 +107,10 @@ async fn query(shared: Arc<Shared>, recipient: Recipient) -> (Recipient, Result<
     (recipient, answer)
 }
 
-/// Returns the nodes that a description reports as dead.
-pub(crate) fn dead_nodes(description: &Description) -> impl Iterator<Item = &NodeInfo> {
-    description.nodes.iter().filter(|info| info.state == NodeState::Dead)
-}
-
-/// Returns the group members in a description, and the other nodes that it does not report as dead.
+/// Returns every node that a description mentions.
 pub(crate) fn mentioned_nodes(description: &Description) -> impl Iterator<Item = NodeId> {
     let members = description.descriptors.iter().flat_map(|descriptor| &descriptor.configuration.members);
-    let living = description.nodes.iter().filter(|info| info.state != NodeState::Dead);
-    members.map(|member| member.node).chain(living.map(|info| info.node))
+    members.map(|member| member.node).chain(description.nodes.iter().map(|node| node.node))
 }
 
 /// Ranks node states from healthy (0) to dead (2).

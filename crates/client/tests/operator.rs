@@ -461,7 +461,7 @@ async fn nodes_are_listed_with_their_load_on_request() {
         let printed = text(&admin.run(line).await.stdout);
         printed.lines().map(|row| row.split_whitespace().collect::<Vec<_>>().join(" ")).collect()
     };
-    assert_eq!(rows(&["nodes"]).await[0], "NODE STATE ZONE PEER HTTP VERSION COMMIT REPLICAS");
+    assert_eq!(rows(&["nodes"]).await[0], "NODE STATE ZONE PEER HTTP REPLICAS");
     let expected = [
         "1 scatter-0.peers.ns.svc:7000 93% cpu 93% 12% 30% 0.25 1 1 saturated",
         "2 scatter-1.peers.ns.svc:7000 unknown - unknown unknown unknown unknown 0 0 -",

@@ -103,6 +103,12 @@ impl GossipState {
         })
     }
 
+    /// Returns the time since gossip started.
+    #[must_use]
+    pub fn uptime(&self, now: Instant) -> Duration {
+        now.since(self.started)
+    }
+
     /// Returns the gossip engine.
     pub fn engine(&mut self) -> &mut Gossip {
         &mut self.gossip

@@ -73,12 +73,12 @@ pub(crate) async fn nodes(remote: &Remote, output: &Output, arguments: Nodes) ->
         let replicas: Vec<_> =
             replicas.map(|replica| format!("{}:{}", cell(&replica["group"]), cell(&replica["role"]))).collect();
         let mut row: Vec<String> =
-            ["id", "state", "zone", "peer", "http", "version", "commit"].iter().map(|name| cell(&node[name])).collect();
+            ["id", "state", "zone", "peer", "http"].iter().map(|name| cell(&node[name])).collect();
         row.push(if replicas.is_empty() { "-".into() } else { replicas.join(" ") });
         row
     };
     let rows: Vec<Vec<String>> = list(&nodes, "nodes").iter().map(row).collect();
-    output.table(&["node", "state", "zone", "peer", "http", "version", "commit", "replicas"], &rows)
+    output.table(&["node", "state", "zone", "peer", "http", "replicas"], &rows)
 }
 
 pub(crate) async fn lookup(remote: &Remote, output: &Output, arguments: Lookup) -> Result<(), Failure> {

@@ -55,8 +55,8 @@ fn all_programs_report_the_same_version_and_commit() {
     assert!(is_release(&get(cluster.nodes[0].http, "/v1/status").json()));
     assert!(is_release(&get(admin, "/v1/health").json()));
     wait::until_true("the node is listed with its release", || {
-        let table = String::from_utf8_lossy(&scatterctl(admin, &["nodes"]).stdout).into_owned();
-        table.contains(version) && table.contains(commit)
+        let list = String::from_utf8_lossy(&scatterctl(admin, &["nodes", "-o", "json"]).stdout).into_owned();
+        list.contains(version) && list.contains(commit)
     });
     wait::until_true("doctor finds one release", || {
         let run = scatterctl(admin, &["doctor", "-o", "json", "--gateway", &gateway.to_string()]);

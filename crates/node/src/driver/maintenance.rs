@@ -19,6 +19,10 @@ use std::time::Duration;
 /// eviction.
 const FAR_ROUTES_INTERVAL: Duration = Duration::from_secs(5);
 
+/// A restarted short-lived node runs no policies for this long. After a restart of the whole cluster, it would
+/// otherwise replace the members that start a moment later, or that gossip does not list yet.
+const RESTART_GRACE: Duration = Duration::from_secs(10);
+
 impl Driver {
     /// Starts gossip once the node belongs to a cluster, runs its timers and sends its datagrams.
     pub(super) fn run_gossip(&mut self) {
@@ -108,6 +112,9 @@ impl Driver {
             hint.health = Health::Dead { since: Instant(0) };
         }
         if self.policy_runner.trusts_refusals {
+            if self.identity.boot > 1 && gossip.uptime(now) < RESTART_GRACE {
+                return;
+            }
             self.mark_refusing_nodes(now, &mut hints);
         }
         let Some(gossip) = &self.gossip else { return };

@@ -45,7 +45,7 @@ pub(super) struct Link {
     wake: Notify,
     /// True if the last connection attempt failed or reached the wrong node.
     failed: Cell<bool>,
-    /// The time of the first refused connection attempt since the last successful one.
+    /// The time of the first refused connection attempt since the last handshake in either direction.
     refused_at: Cell<Option<Instant>>,
     /// The time of the last attempt to send a frame.
     last_send: Cell<Instant>,
@@ -107,7 +107,9 @@ impl Link {
         self.disconnected();
     }
 
+    /// Reconnects immediately, because the peer has connected to this node.
     pub(super) fn skip_backoff(&self) {
+        self.refused_at.set(None);
         self.skip_backoff.notify_waiters();
     }
 
@@ -115,7 +117,7 @@ impl Link {
     /// whose DNS lookup may be slow.
     pub(super) fn readdress(&self) {
         self.failed.set(false);
-        self.skip_backoff();
+        self.skip_backoff.notify_waiters();
         self.address_changed.notify_waiters();
     }
 

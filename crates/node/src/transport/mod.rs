@@ -294,7 +294,8 @@ impl Transport {
         self.inner.links.borrow().get(&(node, channel)).is_some_and(|link| link.is_connected())
     }
 
-    /// Returns the time since the host of `node` first refused a control connection, unless one has succeeded since.
+    /// Returns the time since the host of `node` first refused a control connection. A handshake in either
+    /// direction resets the time.
     #[must_use]
     pub fn refused_for(&self, node: NodeId) -> Option<Duration> {
         self.inner.links.borrow().get(&(node, Channel::Control))?.refused_for()
