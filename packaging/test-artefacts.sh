@@ -49,7 +49,7 @@ check_package() {
 check_images() {
     local name archive container program label='index .OCIv1.Config.Labels "org.opencontainers.image'
     for name in "${programs[@]}" scatter-setup; do
-        archive=$out/$name-$tag-image-$(uname -m).tar.gz program=${name/scatter-setup/scatterctl}
+        archive=$out/$name-$tag-image-$(uname -m).tar program=${name/scatter-setup/scatterctl}
         [[ $(tar --extract --to-stdout --file "$archive" manifest.json) = *"$name:$tag\""* ]] \
             || fail "$archive lacks the tag $name:$tag"
         container=$(store from --quiet "docker-archive:$archive")

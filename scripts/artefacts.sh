@@ -35,10 +35,11 @@ pack_programs() {
         --owner=0 --group=0 --numeric-owner "$name"
 }
 
+# The archives are not compressed, because Debian 12's buildah could not load them.
 pack_images() {
     local name
     for name in "${programs[@]}" scatter-setup; do
-        gzip <"${CARGO_TARGET_DIR:-target}/images/$name.tar" >"$work/out/$name-$tag-image-$(uname -m).tar.gz"
+        cp "${CARGO_TARGET_DIR:-target}/images/$name.tar" "$work/out/$name-$tag-image-$(uname -m).tar"
     done
 }
 
