@@ -271,8 +271,8 @@ pub enum Input {
         links: Vec<Link>,
     },
     /// A peer's process appears to be gone. Leaders abandon the membership changes that wait for it as a learner, and
-    /// remove it without waiting for their ring neighbours. A wrong hint is safe. Later leaders and changes do not know
-    /// of the hint, so it should be repeated.
+    /// remove it without waiting for their ring neighbours. Snapshots from it may switch to another sender. A wrong
+    /// hint is safe. Later leaders and changes do not know of the hint, so it should be repeated.
     PeerDown {
         /// The peer.
         node: NodeId,

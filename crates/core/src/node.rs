@@ -526,6 +526,9 @@ impl Node {
     }
 
     fn on_peer_down(&mut self, now: Now, node: NodeId, effects: &mut Effects) {
+        for fetch in self.replicas.values_mut().filter_map(|replica| replica.state.fetch.as_mut()) {
+            fetch.on_peer_down(node);
+        }
         let is_affected = |replica: &Replica| {
             replica.as_leader().is_some_and(|leader| leader.change.is_some() || leader.peers.contains_key(&node))
         };

@@ -130,12 +130,12 @@ impl Leading<'_> {
 
     /// Advances group operations after a state change, a message or a timeout.
     pub(crate) fn advance_operations(&mut self, cx: &mut Context<'_>) {
+        self.answer_held_requests(cx);
         let Some(state) = self.state.report.as_ref().map(|report| report.state.clone()) else { return };
         let now = cx.now.instant;
         if self.is_busy_with(Activity::PAUSING) {
             return;
         }
-        self.answer_held_requests(cx);
         self.wake_if_imported(&state, cx);
         let operations = &mut self.leader.operations;
         let changed = operations.seen.as_ref().is_none_or(|seen| !Arc::ptr_eq(seen, &state));

@@ -4,7 +4,7 @@
 
 use super::messages::GroupMessage;
 use crate::entry::EntryKind;
-use crate::paxos::leader::Leading;
+use crate::paxos::leader::{Activity, Leading};
 use crate::replica::Context;
 use crate::types::{GroupId, NodeId};
 
@@ -15,17 +15,23 @@ const MAX_HELD: usize = 8;
 pub(super) type HeldRequest = (NodeId, (GroupId, GroupId), GroupMessage);
 
 impl Leading<'_> {
-    /// Keeps a request for [`Self::answer_held_requests`].
-    pub(super) fn hold_request(&mut self, request: HeldRequest, cx: &Context<'_>) {
+    /// Keeps a request for [`Self::answer_held_requests`]. Returns false if it is already held, or cannot be held.
+    pub(super) fn hold_request(&mut self, request: HeldRequest, cx: &Context<'_>) -> bool {
         let held = &mut self.leader.operations.held;
-        if self.state.advances_on_events(cx) && held.len() < MAX_HELD && !held.contains(&request) {
+        let holds = self.state.advances_on_events(cx) && held.len() < MAX_HELD && !held.contains(&request);
+        if holds {
             held.push(request);
         }
+        holds
     }
 
     /// Handles the held requests once their answers are final.
     pub(super) fn answer_held_requests(&mut self, cx: &mut Context<'_>) {
-        if self.leader.operations.held.is_empty() || self.is_in_flight(EntryKind::Links) || self.is_announcing() {
+        if self.leader.operations.held.is_empty()
+            || self.is_busy_with(Activity::PAUSING)
+            || self.is_in_flight(EntryKind::Links)
+            || self.is_announcing()
+        {
             return;
         }
         for (node, groups, message) in std::mem::take(&mut self.leader.operations.held) {
@@ -33,5 +39,7 @@ impl Leading<'_> {
         }
         // No request is held twice, so that one message cannot cause an endless series of entries.
         self.leader.operations.held.clear();
+        // An `Align` may have started a membership change.
+        self.advance_change(cx);
     }
 }

@@ -30,11 +30,12 @@ impl Leading<'_> {
             return;
         }
         match message {
-            // The reply would be "busy", and the sender would back off although the change is about to end.
-            GroupMessage::Inspect if self.is_announcing() && self.state.advances_on_events(cx) => {
-                self.hold_request((node, (from, to), message), cx);
+            GroupMessage::Inspect => {
+                // A "busy" reply would make the sender back off although the change is about to end.
+                if !(self.is_announcing() && self.hold_request((node, (from, to), message), cx)) {
+                    self.on_inspect(node, from, cx);
+                }
             }
-            GroupMessage::Inspect => self.on_inspect(node, from, cx),
             GroupMessage::Inspected { link, operations, leader, busy } if link.group == from => {
                 self.on_inspected(link, operations, leader, busy);
             }

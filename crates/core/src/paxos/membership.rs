@@ -68,8 +68,8 @@ pub(crate) struct MembershipChange {
     probed: Option<Instant>,
     /// A node that is being added but has refused to host a replica of this group.
     rejected_by: Option<NodeId>,
-    /// A node that is being added but was reported as down.
-    down: Option<NodeId>,
+    /// The nodes of `add` that were reported as down, each with the time of the last report.
+    down: BTreeMap<NodeId, Instant>,
     /// True while writes are paused so that all entries before the next configuration get decided.
     pauses_writes: bool,
     /// Members whose disks are full, but without which the change has no quorum. They must catch up by writing into
@@ -93,7 +93,7 @@ impl MembershipChange {
             asked: None,
             probed: None,
             rejected_by: None,
-            down: None,
+            down: BTreeMap::new(),
             pauses_writes: false,
             needed: Vec::new(),
             stage: ChangeStage::Inviting,
@@ -159,6 +159,14 @@ impl MembershipChange {
             ChangeStage::Learning | ChangeStage::Switching => Reply::Lost,
             ChangeStage::Announcing(_) => Reply::Lost.or_bug(Bug::ChangeDoneEarly, || Reply::Done),
         }
+    }
+
+    /// Returns a new learner that was reported as down and has not replied since.
+    fn down_learner(&self, peers: &BTreeMap<NodeId, Peer>) -> Option<NodeId> {
+        let has_replied = |node: &NodeId, since: Instant| {
+            peers.get(node).is_some_and(|peer| peer.has_replied() && peer.replied_at > since)
+        };
+        self.down.iter().find(|(node, at)| !has_replied(node, **at)).map(|(node, _)| *node)
     }
 
     /// Returns a new learner that has stopped replying. The change must not keep waiting for that learner, because a

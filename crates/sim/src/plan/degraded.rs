@@ -22,7 +22,7 @@ pub(super) fn draw(seed: u64) -> Plan {
     // With a group per host, a host that leads none has two fewer than some other host.
     (plan.hosts, plan.groups, plan.keys) = (plan.founders, plan.founders, 12);
     (plan.clients, plan.lanes, plan.think_time) = (2, 1, 300 * MILLISECOND);
-    plan.config = Config { read_mode: plan.config.read_mode, ..Config::default() };
+    plan.config = Config { read_mode: plan.config.read_mode, advances_on_events: false, ..Config::default() };
     plan.quality.delay_jitter = plan.quality.delay_jitter.min(2 * MILLISECOND);
     plan.speed.apply_jitter = plan.speed.apply_jitter.min(MILLISECOND);
     let mut policies = PolicyPlan::draw(&mut random, &plan);

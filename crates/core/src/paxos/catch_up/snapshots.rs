@@ -9,7 +9,7 @@ use crate::message::{Message, SnapshotPiece};
 use crate::planted::{Bug, OrBug};
 use crate::replica::{Context, Replica, ReplicaState, Role};
 use crate::time::Instant;
-use crate::types::{FeatureLevel, GroupId, Incarnation, NodeId, ReplicaName, Slot};
+use crate::types::{Ballot, FeatureLevel, GroupId, Incarnation, NodeId, ReplicaName, Slot};
 use bytes::Bytes;
 use std::time::Duration;
 
@@ -33,14 +33,29 @@ pub(crate) struct Fetch {
     /// The time at which the request is retried.
     pub(crate) deadline: Instant,
     attempts: u32,
+    /// The promised ballot when the transfer began.
+    ballot: Ballot,
+}
+
+impl Fetch {
+    /// Treats the open request as timed out if `node` is the sender, so that another member can take over.
+    pub(crate) fn on_peer_down(&mut self, node: NodeId) {
+        if self.from.node == node && !self.storing {
+            self.attempts = self.attempts.max(1);
+        }
+    }
 }
 
 impl Replica {
     /// Starts a snapshot transfer, because this replica lacks entries that `from` has already truncated from its log.
     pub(crate) fn on_truncated(&mut self, from: ReplicaName, through: Slot, cx: &mut Context<'_>) {
         let barred = self.ignores_catch_up();
-        // A transfer switches to a new sender only after the current sender has timed out.
-        let answers = |fetch: &Fetch| fetch.from == from || fetch.attempts == 0;
+        // A new leader takes over a transfer without data, because its predecessor may never answer. Otherwise a
+        // transfer switches to a new sender only after the current sender has timed out.
+        let may_take_over =
+            cx.config.advances_on_events && self.state.report.is_none() && self.followed_leader() == Some(from);
+        let is_orphaned = |fetch: &Fetch| may_take_over && fetch.snapshot == 0 && fetch.ballot < self.state.promised;
+        let answers = |fetch: &Fetch| (fetch.from == from || fetch.attempts == 0) && !is_orphaned(fetch);
         if through <= self.state.decided || self.state.fetch.as_ref().is_some_and(answers) || barred {
             return;
         }
@@ -241,6 +256,7 @@ impl ReplicaState {
             ready: None,
             deadline: cx.now.instant,
             attempts: 0,
+            ballot: self.promised,
         });
         self.pull(cx);
     }

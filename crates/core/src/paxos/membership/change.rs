@@ -211,7 +211,7 @@ impl Leading<'_> {
         cx: &Context<'_>,
     ) -> Option<String> {
         // The group would reject the next change as long as the learners' entry is unapplied.
-        if let Some(node) = change.down.filter(|_| !self.is_operation_in_flight()) {
+        if let Some(node) = change.down_learner(&self.leader.peers).filter(|_| !self.is_operation_in_flight()) {
             return Some(format!("node {node} is down"));
         }
         if let Some(node) = change.silent_learner(&self.leader.peers, cx).filter(|_| self.is_connected(cx)) {
@@ -314,7 +314,7 @@ impl Leading<'_> {
             && change.adds(node)
             && matches!(change.stage, ChangeStage::Inviting | ChangeStage::Learning)
         {
-            change.down = Some(node);
+            change.down.insert(node, cx.now.instant);
         }
     }
 
