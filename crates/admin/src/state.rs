@@ -147,6 +147,15 @@ impl Admin {
         self.poll().await.view
     }
 
+    /// Returns a new view that is incomplete unless the query of every node has ended. An ordinary poll does not wait
+    /// for the nodes that gossip reports as dead, although they may only be partitioned from their peers.
+    pub(crate) async fn exhaustive_view(&self, limit: Duration) -> ClusterView {
+        let began = Instant::now();
+        let mut survey = self.client.survey(limit).await;
+        survey.incomplete |= began.elapsed() >= limit;
+        ClusterView::new(&self.cluster, survey)
+    }
+
     /// Returns the cached poll, or polls all nodes if the cache has expired.
     pub(crate) async fn poll(&self) -> Poll {
         let mut last = self.last.lock().await;

@@ -134,18 +134,18 @@ impl Shared {
         }
     }
 
-    /// Forgets the disconnected nodes that neither a cached route nor any of the `descriptions` names. Under churn,
+    /// Forgets the `candidates` that neither a cached route nor any of the `descriptions` names. Under churn,
     /// dead nodes would otherwise crowd the live ones out of the samples that searches query.
     ///
     /// A node that is reported dead stays known. It may only be partitioned, which an unsafe recovery must find out.
-    fn forget_departed(&self, known: Vec<NodeId>, descriptions: &[&Description]) {
+    fn forget_departed(&self, candidates: Vec<NodeId>, descriptions: &[&Description]) {
         if descriptions.is_empty() {
             return;
         }
         let view = self.cache.view();
         let members = view.routes().iter().flat_map(|route| &route.configuration.members).map(|member| member.node);
         let named: HashSet<NodeId> = descriptions.iter().copied().flat_map(mentioned_nodes).chain(members).collect();
-        known.into_iter().filter(|node| !named.contains(node)).for_each(|node| self.nodes.forget(node));
+        candidates.into_iter().filter(|node| !named.contains(node)).for_each(|node| self.nodes.forget(node));
     }
 
     fn begin_search(self: &Arc<Self>, topic: Topic, suspect: Option<Suspect>) {
@@ -271,6 +271,10 @@ fn sample<T: Clone>(from: &[T]) -> Vec<T> {
 /// groups. Refreshes cost more on a large ring, because every reply lists all known groups.
 const GROUPS_PER_INTERVAL: usize = 256;
 
+/// The number of nodes unknown to gossip above which a refresh forgets them without querying them first. Nodes can die
+/// faster than the refreshes sample them.
+const MAX_UNLISTED_NODES: usize = 256;
+
 /// The maximum factor by which the refresh interval grows.
 const MAX_INTERVAL_FACTOR: u32 = 8;
 
@@ -290,12 +294,16 @@ pub(crate) async fn refresh_periodically(client: Weak<Shared>, interval: Duratio
                     shared.search_ring();
                 }
                 let descriptions = Vec::from_iter(answers.iter().filter_map(|(_, answer)| answer.as_ref()));
+                let mut silent = Vec::new();
                 for answer in &answers {
                     if let (Recipient::Node(node), None) = *answer {
                         shared.distrust_node(node);
+                        silent.push(node);
                     }
                 }
-                shared.forget_departed(known, &descriptions);
+                let listed = descriptions.iter().map(|description| description.nodes.len()).max().unwrap_or(0);
+                let candidates = if known.len() > listed + MAX_UNLISTED_NODES { known } else { silent };
+                shared.forget_departed(candidates, &descriptions);
             }
             shared.cache.view().routes().len()
         };

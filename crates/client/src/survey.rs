@@ -66,6 +66,9 @@ pub(crate) async fn survey(shared: &Arc<Shared>, limit: Duration) -> Survey {
         match tokio::time::timeout_at(deadline, queries.next()).await {
             Ok(Some((_, Ok(description)))) => {
                 waiting.extend(mentioned_nodes(&description).map(Recipient::Node));
+                // Live nodes go first, because the timeouts of the dead ones may use up the time limit.
+                let living = description.nodes.iter().filter(|info| info.state != NodeState::Dead);
+                living.for_each(|info| waiting.push_front(Recipient::Node(info.node)));
                 queried.insert(description.node.node);
                 survey.take(description);
             }
@@ -79,6 +82,7 @@ pub(crate) async fn survey(shared: &Arc<Shared>, limit: Duration) -> Survey {
             Err(_) => {
                 let answered =
                     |node: &NodeId| survey.descriptions.contains_key(node) || survey.unreached.contains_key(node);
+                waiting.retain(|recipient| !matches!(recipient, Recipient::Node(node) if queried.contains(node)));
                 let open = queried.iter().filter(|node| !answered(node)).copied().map(Recipient::Node);
                 survey.incomplete = open.chain(waiting).any(|recipient| survey.needs_reply_from(&recipient));
                 break;

@@ -92,8 +92,7 @@ pub(crate) async fn recover(
              applied: preview with `?dry_run=true`, confirm with `\"unsafe\": true`",
         ));
     }
-    admin.invalidate_view().await;
-    let view = admin.view().await;
+    let view = admin.exhaustive_view(admin.timeout(dry_run)).await;
     let mut plan = plan(&view, group, named)?;
     query_base(&admin, &view, &mut plan).await?;
     let summary = plan_json(&view, &plan, dry_run);

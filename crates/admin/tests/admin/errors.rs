@@ -58,6 +58,25 @@ async fn permanent_conflicts_are_not_retryable() {
 }
 
 #[tokio::test]
+async fn recovery_needs_a_poll_of_all_dead_nodes() {
+    let admin = Admin::start_with("admin.order_ms=2000").await;
+    for node in [2, 3] {
+        admin.cluster.kill(node).await;
+        admin.cluster.set_state(node, NodeState::Dead);
+    }
+    // The timeouts of these nodes add up to more than the limit. Any of them might hold a newer state of the group.
+    let silent = [(); 300].map(|()| std::net::TcpListener::bind("127.0.0.1:0").expect("a free port"));
+    for (node, listener) in (100..).zip(&silent) {
+        admin.cluster.add_non_member(node, &listener.local_addr().expect("bound").to_string());
+        admin.cluster.set_state(node, NodeState::Dead);
+    }
+    let (status, problem) = admin.post("/v1/recover", json!({ "group": GROUP, "unsafe": true }).to_string()).await;
+    assert_eq!(status, StatusCode::CONFLICT, "{problem}");
+    assert!(problem["detail"].as_str().is_some_and(|text| text.contains("poll of the nodes timed out")), "{problem}");
+    assert!(admin.cluster.group.lock().admin_requests.is_empty());
+}
+
+#[tokio::test]
 async fn failed_dry_run_reports_no_change() {
     let admin = Admin::start().await;
     admin.cluster.group.lock().rejections.extend([Refusal::Unknown, Refusal::Unknown]);
