@@ -198,6 +198,16 @@ impl Nodes {
         book.learn_address(node, address);
     }
 
+    /// Drops all closed connections, each of which holds a file descriptor.
+    pub(crate) fn release_closed(&self) {
+        for (node, connection) in self.connections.load_full().iter() {
+            if connection.is_closed() {
+                self.drop_closed(*node);
+            }
+        }
+        self.pool.release_closed();
+    }
+
     /// Removes the connection to `node` if it has closed.
     pub(crate) fn drop_closed(&self, node: NodeId) {
         let closed =
@@ -495,6 +505,9 @@ mod tests {
         while !connection.is_closed() {
             tokio::task::yield_now().await;
         }
+        nodes.release_closed();
+        assert!(nodes.existing(NodeId(1)).is_none() && nodes.known() == [NodeId(1)]);
+        assert!(!format!("{:?}", nodes.pool).contains("Remote"), "the pool still holds the socket");
         nodes.forget(NodeId(1));
         assert!(nodes.book.lock().confirmed.is_empty());
         assert!(!format!("{nodes:?}").contains(&address), "{nodes:?}");

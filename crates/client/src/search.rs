@@ -283,6 +283,7 @@ pub(crate) async fn refresh_periodically(client: Weak<Shared>, interval: Duratio
     loop {
         let groups = {
             let Some(shared) = client.upgrade() else { return };
+            shared.nodes.release_closed();
             if shared.cache.view().routes().is_empty() {
                 shared.search_ring();
             } else {

@@ -1,4 +1,4 @@
-//! A pool of named threads for blocking work, which grows on demand.
+//! A pool of named threads for blocking work, which grows on demand and shrinks slowly.
 //!
 //! Submitting a job starts no thread and takes no lock that busy workers use, so the event loop may do it. Tokio's
 //! blocking pool does both, and panics if it cannot start a thread.
@@ -7,6 +7,12 @@ use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, Sender, channel};
+use std::time::{Duration, Instant};
+
+/// A thread may exit after a job if at least this many others are idle.
+const SPARE_THREADS: usize = 2;
+/// The least time between two such exits. Each thread retains a stack and an allocator heap.
+const SHRINK_INTERVAL: Duration = Duration::from_secs(5);
 
 type Job = Box<dyn FnOnce() + Send>;
 
@@ -23,13 +29,16 @@ struct Shared {
     threads: AtomicUsize,
     idle: AtomicUsize,
     queued: AtomicUsize,
+    may_shrink_at: Mutex<Instant>,
 }
 
 impl ThreadPool {
     /// Creates a pool and starts its first thread.
     pub(crate) fn new(name: &'static str, max_threads: usize) -> std::io::Result<Self> {
         let ((jobs, receiver), (threads, idle, queued)) = (channel(), Default::default());
-        let shared = Arc::new(Shared { name, max_threads, jobs: Mutex::new(receiver), threads, idle, queued });
+        let may_shrink_at = Mutex::new(Instant::now() + SHRINK_INTERVAL);
+        let shared =
+            Arc::new(Shared { name, max_threads, jobs: Mutex::new(receiver), threads, idle, queued, may_shrink_at });
         shared.add_thread()?;
         Ok(Self { jobs, shared })
     }
@@ -68,6 +77,13 @@ impl Shared {
                 let _ = self.add_thread();
             }
             job();
+            if self.idle.load(Ordering::Relaxed) >= SPARE_THREADS
+                && let Some(mut at) = self.may_shrink_at.try_lock().filter(|at| **at <= Instant::now())
+            {
+                *at = Instant::now() + SHRINK_INTERVAL;
+                self.threads.fetch_sub(1, Ordering::Relaxed);
+                return;
+            }
         }
     }
 }
@@ -77,8 +93,23 @@ mod tests {
     use super::*;
 
     #[test]
+    fn surplus_threads_exit() {
+        let (pool, (done, results)) = (ThreadPool::new("test", 8).unwrap(), channel());
+        (1..8).for_each(|_| pool.shared.add_thread().unwrap());
+        while pool.shared.threads.load(Ordering::Relaxed) > SPARE_THREADS + 1 {
+            *pool.shared.may_shrink_at.lock() = Instant::now();
+            let done = done.clone();
+            pool.spawn(move || done.send(()).unwrap());
+            results.recv().unwrap();
+        }
+        pool.spawn(move || done.send(()).unwrap());
+        assert_eq!(results.recv(), Ok(()));
+    }
+
+    #[test]
     fn blocked_jobs_run_in_parallel_up_to_the_limit() {
         let (pool, (done, results)) = (ThreadPool::new("test", 5).unwrap(), channel());
+        *pool.shared.may_shrink_at.lock() += Duration::from_secs(3600);
         let all = Arc::new(std::sync::Barrier::new(5));
         for _ in 0..20 {
             let (all, done) = (all.clone(), done.clone());

@@ -89,6 +89,11 @@ impl Pool {
         self.inner.addresses.lock().remove(address);
     }
 
+    /// Drops the closed connections, each of which holds a file descriptor.
+    pub fn release_closed(&self) {
+        self.inner.addresses.lock().values().for_each(|entry| drop(entry.open_connection()));
+    }
+
     fn entry(&self, address: &str) -> Arc<Address> {
         let mut addresses = self.inner.addresses.lock();
         if let Some(entry) = addresses.get(address) {
