@@ -24,6 +24,7 @@ RUN apt-get update \
     && rm -rf /var/lib/apt/lists/*
 WORKDIR /scatter
 COPY Cargo.toml Cargo.lock ./
+COPY .cargo .cargo
 COPY scripts scripts
 COPY crates crates
 COPY examples examples

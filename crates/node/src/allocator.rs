@@ -27,6 +27,16 @@ pub(crate) fn set_purge_delay(milliseconds: usize) {
 mod tests {
     use super::*;
 
+    // SAFETY: the signature matches mimalloc.h, and the function only computes.
+    unsafe extern "C" {
+        safe fn mi_good_size(size: usize) -> usize;
+    }
+
+    #[test]
+    fn large_values_have_no_per_thread_size_classes() {
+        assert_eq!(mi_good_size(260 << 10), 260 << 10, "the flags in .cargo/config.toml have no effect");
+    }
+
     #[test]
     fn purge_delay_option_number_is_unchanged() {
         assert_eq!(mi_option_get(PURGE_DELAY), DEFAULT_PURGE_DELAY_MS, "mimalloc's option numbers have changed");

@@ -97,7 +97,8 @@ impl SoakOptions {
             turns_per_key: 100,
             kept_keys: 100,
             seed: self.seed,
-            order_every: self.fault_every,
+            // At this rate, the admin server's history fills during the warm-up.
+            order_every: (self.fault_every / 10).max(Duration::from_secs(1)),
             replace_dead_after: (self.fault_every / 10).max(Duration::from_secs(1)),
             node_set: [&settings[..], &self.node_set].concat(),
             programs: self.programs.clone(),
