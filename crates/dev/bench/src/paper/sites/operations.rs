@@ -74,11 +74,18 @@ fn measure(context: Context<'_>, deployment: &mut Deployment<'_>) -> Result<Vec<
         client.survey(TIMEOUT).await;
         futures::future::try_join_all(groups.iter().map(|group| cycle(context, &client, group, &spare))).await
     })?;
-    let after = operator(&deployment.cluster)?.wait_stable(GROUPS)?;
-    if groups.iter().zip(after).any(|(before, after)| before.span != after.span || before.members != after.members) {
-        return Err("the operations have not restored the groups".into());
+    // The admin server's cached view may predate the last operations.
+    let ended = Instant::now();
+    loop {
+        let after = operator(&deployment.cluster)?.wait_stable(GROUPS)?;
+        if groups.iter().zip(&after).all(|(old, new)| old.span == new.span && old.members == new.members) {
+            return Ok(times);
+        }
+        if ended.elapsed() > TIMEOUT {
+            return Err(format!("the operations have changed the groups from {groups:?} to {after:?}").into());
+        }
+        interrupt::sleep(PAUSE)?;
     }
-    Ok(times)
 }
 
 /// Repeatedly adds a spare node to `group`, removes that node, splits the group and merges the halves.
