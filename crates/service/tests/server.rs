@@ -249,7 +249,7 @@ async fn pipelined_requests_wait_for_a_slow_request() {
         server.test.go.add_permits(1);
         let all = rest(&mut stream).await;
         assert_eq!(all.split_once("waited").expect("the first").1.matches("\r\n\r\nok\n").count(), count);
-        assert!(all.ends_with(r#""9.8.7"}"#));
+        assert!(all.ends_with(r#""9.8.7","commit":"unknown"}"#));
     }
 }
 
