@@ -83,7 +83,7 @@ pub(super) struct ApplyContext<'a, S: Store> {
     pub(super) tablets: &'a TabletMap,
     pub(super) state: &'a mut GroupState,
     pub(super) idempotency_records: &'a mut u64,
-    pub(super) idempotency_front: &'a mut (LogTime, Version),
+    pub(super) idempotency_fronts: &'a mut idempotency::Fronts,
     pub(super) fingerprint: &'a mut u64,
     pub(super) lanes: &'a mut Lanes,
     pub(super) transactions: &'a mut TxnTable,

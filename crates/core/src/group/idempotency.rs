@@ -30,6 +30,15 @@ const FORMAT: u8 = 1;
 /// whole excess at once would make one command slow.
 const MAX_EVICTED: usize = 16;
 
+/// For each location, a lower bound on the deadline and version of its records.
+///
+/// Locations can share a tablet's deadline index. With one common bound, every eviction would scan that whole index for
+/// a location that has no records.
+pub(super) type Fronts = BTreeMap<Location, (LogTime, Version)>;
+
+/// The bound of a location without records.
+pub(super) const NO_RECORDS: (LogTime, Version) = (LogTime(u64::MAX), Version(u64::MAX));
+
 /// The record of one idempotency key.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Record {
@@ -105,6 +114,8 @@ pub(super) struct Changes {
     records: BTreeMap<Vec<u8>, Option<Record>>,
     /// The records that this batch created and has not removed, oldest first.
     created: BTreeMap<Age, Location>,
+    /// The bounds of the records that this batch created.
+    fronts: Fronts,
     /// The records that this batch removed, including records that the store still shows.
     removed: BTreeSet<Age>,
 }
@@ -113,6 +124,7 @@ impl Changes {
     pub(super) fn clear(&mut self) {
         self.records.clear();
         self.created.clear();
+        self.fronts.clear();
         self.removed.clear();
     }
 }
@@ -259,10 +271,11 @@ impl<S: Store> ApplyContext<'_, S> {
         self.batch.put(&located.index_key(deadline, version), &[]);
         *self.idempotency_records = self.idempotency_records.wrapping_add(1);
         self.earliest = self.earliest.into_iter().chain([deadline]).min();
-        // `idempotency_front` must remain a lower bound on the deadline and version of every record. Records received
-        // from another group can have slightly later deadlines than this new record, so the new record can come first
-        // in eviction order.
-        *self.idempotency_front = (*self.idempotency_front).min((deadline, version));
+        // The new record can be its location's first, or precede records that were received from another group.
+        let created = self.scratch.idempotency.fronts.entry(located.location).or_insert(NO_RECORDS);
+        for front in self.idempotency_fronts.get_mut(&located.location).into_iter().chain([created]) {
+            *front = (*front).min((deadline, version));
+        }
         self.scratch.idempotency.created.insert(located.age(deadline, version), located.location);
         self.scratch.idempotency.records.insert(located.at, Some(Record { deadline, ..record }));
     }
@@ -289,17 +302,16 @@ impl<S: Store> ApplyContext<'_, S> {
         };
         let at = layout::data_key(location.tablet, Keyspace::Idempotency, &suffix);
         self.delete_record(RecordLocation { at, location }, deadline, version);
-        // The next search for the oldest record starts at the evicted record, so it does not iterate over earlier,
-        // deleted index entries.
-        *self.idempotency_front = (deadline, version);
         Ok(true)
     }
 
-    /// Returns the oldest stored record that this batch has not removed, with its tablet.
-    fn oldest_stored(&self) -> Result<Option<(Age, Location)>, StoreError> {
+    /// Returns the oldest stored record that this batch has not removed, with its tablet. Advances the
+    /// [`Fronts`], so that later searches skip the deleted and foreign index entries that this one has passed.
+    fn oldest_stored(&mut self) -> Result<Option<(Age, Location)>, StoreError> {
         let mut oldest: Option<(Age, Location)> = None;
-        let (deadline, version) = *self.idempotency_front;
         for location in self.tablets.locations() {
+            let (deadline, version) = self.idempotency_fronts.get(&location).copied().unwrap_or_default();
+            let mut front = self.scratch.idempotency.fronts.get(&location).copied().unwrap_or(NO_RECORDS);
             let end = layout::keyspace_end(location.tablet, Keyspace::IdempotencyDeadlines);
             let start = index_key(location.tablet, (location.stored_bound(deadline), version), &[]);
             self.store.scan(&start, &end, &mut |key, _| {
@@ -313,11 +325,13 @@ impl<S: Store> ApplyContext<'_, S> {
                 if !ours || self.scratch.idempotency.removed.contains(&age) {
                     return Visit::Continue;
                 }
+                front = front.min((age.deadline, version));
                 if oldest.as_ref().is_none_or(|(known, _)| age < *known) {
                     oldest = Some((age, location));
                 }
                 Visit::Stop
             })?;
+            self.idempotency_fronts.insert(location, front);
         }
         Ok(oldest)
     }

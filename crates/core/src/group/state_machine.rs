@@ -61,8 +61,8 @@ pub struct StateMachine<S: Store> {
     /// The group state as of its last metadata change, for sharing with other threads.
     shared_state: Arc<GroupState>,
     idempotency_records: u64,
-    /// A lower bound on the deadline and version of all idempotency records.
-    idempotency_front: (LogTime, Version),
+    /// Where the next search for the oldest idempotency record starts. A missing location is searched in full.
+    idempotency_fronts: super::idempotency::Fronts,
     fingerprint: u64,
     lanes: Lanes,
     transactions: TxnTable,
@@ -147,7 +147,7 @@ impl<S: Store> StateMachine<S> {
             state,
             shared_state,
             idempotency_records: apply_state.idempotency_records,
-            idempotency_front: (LogTime(0), Version(0)),
+            idempotency_fronts: Default::default(),
             fingerprint: apply_state.fingerprint,
             lanes,
             transactions,
@@ -301,7 +301,7 @@ impl<S: Store> StateMachine<S> {
             tablets: &self.tablets,
             state: &mut self.state,
             idempotency_records: &mut self.idempotency_records,
-            idempotency_front: &mut self.idempotency_front,
+            idempotency_fronts: &mut self.idempotency_fronts,
             fingerprint: &mut self.fingerprint,
             lanes: &mut self.lanes,
             transactions: &mut self.transactions,
@@ -485,7 +485,7 @@ impl<S: Store> StateMachine<S> {
         assert!(holds, "the tablet map must cover exactly the group's range");
         self.tablets = tablets;
         self.scratch.recent.clear();
-        self.idempotency_front = (LogTime(0), Version(0));
+        self.idempotency_fronts.clear();
     }
 
     pub(super) fn apply_state(&self) -> ApplyState {

@@ -24,7 +24,7 @@ pub(super) const MAX_DEADLINE: LogTime = LogTime(1 << 62);
 
 /// The place where one part of a replica's range is stored: a tablet, and the offset that converts the tablet's stored
 /// timestamps to the group's log time.
-#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Debug)]
 pub(super) struct Location {
     pub(super) tablet: TabletId,
     pub(super) offset_micros: i64,

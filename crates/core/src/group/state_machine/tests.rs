@@ -102,6 +102,21 @@ fn replica_spans_several_tablets() {
 }
 
 #[test]
+fn eviction_scans_the_index_of_a_location_without_records_once() {
+    let byte = |index| key(index).position().0[0];
+    let gap = (50..1000).map(byte).find(|gap| (1..0xff).contains(gap) && (0..50).all(|at| byte(at) != *gap)).unwrap();
+    let pieces = vec![(range(gap, gap + 1), 3, 500), (range(gap + 1, gap), 3, 0)];
+    let mut machine = replica(&MapStore::new(), 1, range(gap, gap), pieces);
+    let mut plain = replica(&MapStore::new(), 1, range(gap, gap), vec![(range(gap, gap), 3, 0)]);
+    assert_eq!(fill(&mut machine, 50), fill(&mut plain, 50));
+    let empty = machine.tablets().locations().next().unwrap();
+    assert_eq!(machine.idempotency_fronts[&empty], crate::group::idempotency::NO_RECORDS);
+    // The location's later records are still evicted in their turn.
+    assert_eq!(fill(&mut machine, 1100), fill(&mut plain, 1100));
+    assert_eq!(machine.full_fingerprint().unwrap(), plain.full_fingerprint().unwrap());
+}
+
+#[test]
 fn two_replicas_share_a_tablet_without_seeing_each_other() {
     let store = MapStore::new();
     let mut low = replica(&store, 1, range(0x00, 0x80), vec![(range(0x00, 0x80), 3, 0)]);
