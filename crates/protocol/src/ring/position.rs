@@ -146,6 +146,21 @@ impl Encode for Position {
 
 impl Decode for Position {
     fn decode(from: &mut Bytes) -> Result<Self, DecodeError> {
-        Bytes::decode(from).map(Self)
+        // Routing caches retain positions, and a slice would pin the whole receive buffer.
+        Bytes::decode(from).map(|bytes| Self(Bytes::copy_from_slice(&bytes)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn decoded_position_does_not_pin_its_buffer() {
+        let position = Position(Bytes::from_static(b"boundary"));
+        let buffer = position.to_bytes();
+        let decoded = Position::from_all(buffer.clone()).unwrap();
+        assert!(buffer.is_unique());
+        assert_eq!(decoded, position);
     }
 }
