@@ -30,7 +30,7 @@ pub struct Survey {
     /// node. If the reports differ, the least healthy state is kept, because news of a failure might not have reached
     /// all nodes yet.
     pub hearsay: BTreeMap<NodeId, NodeInfo>,
-    /// True if the poll timed out before all nodes were queried.
+    /// True if the poll timed out, or reached its size limit, before all nodes were queried.
     pub incomplete: bool,
 }
 
@@ -89,6 +89,7 @@ pub(crate) async fn survey(shared: &Arc<Shared>, limit: Duration) -> Survey {
             }
         }
     }
+    survey.incomplete |= queried.len() >= MAX_NODES;
     survey.reconcile_errors(&queried);
     let silent: BTreeSet<Arc<str>> = survey.unreached.keys().flat_map(|node| shared.nodes.addresses(*node)).collect();
     survey.silent_seeds.retain(|seed, _| !silent.contains(seed.as_str()));

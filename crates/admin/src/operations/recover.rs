@@ -92,7 +92,10 @@ pub(crate) async fn recover(
              applied: preview with `?dry_run=true`, confirm with `\"unsafe\": true`",
         ));
     }
-    let view = admin.exhaustive_view(admin.timeout(dry_run)).await;
+    let view = admin.exhaustive_view(admin.operation_timeout).await;
+    if view.is_incomplete() {
+        return Err(retryable_conflict("the poll of the nodes timed out, so the lost voters cannot be determined"));
+    }
     let mut plan = plan(&view, group, named)?;
     query_base(&admin, &view, &mut plan).await?;
     let summary = plan_json(&view, &plan, dry_run);
@@ -100,6 +103,7 @@ pub(crate) async fn recover(
         return Ok(json_response(&summary));
     }
     check_safe_to_fence(&view, &plan)?;
+    check_still_unreachable(&admin, &plan).await?;
     tracing::warn!(%group, plan = %summary, "unsafe recovery requested");
     let entry_id = admin.history().record_group_operation("recover", group, summary.clone());
     let (client, timeout) = (admin.client.clone(), admin.operation_timeout);
@@ -180,10 +184,17 @@ fn check_safe_to_fence(view: &ClusterView, plan: &Plan) -> Result<(), Problem> {
             plan.base
         )));
     }
-    if view.is_incomplete() {
-        return Err(retryable_conflict("the poll of the nodes timed out, so the lost voters cannot be determined"));
-    }
     Ok(())
+}
+
+/// Rejects the recovery if a lost voter has returned since its query. A poll of many dead nodes can take a minute.
+async fn check_still_unreachable(admin: &Admin, plan: &Plan) -> Result<(), Problem> {
+    let queries = plan.fenced.iter().map(|node| NodeStatus::fetch(&admin.client, *node, admin.poll_timeout));
+    let statuses = futures::future::join_all(queries).await;
+    match plan.fenced.iter().zip(statuses).find(|(_, status)| status.is_some()) {
+        Some((node, _)) => Err(retryable_conflict(format!("node {node} is reachable again: review the plan"))),
+        None => Ok(()),
+    }
 }
 
 /// Fetches the status of `plan.base`, the surviving node that will create the new group. Then finds the claims (records

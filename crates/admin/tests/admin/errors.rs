@@ -70,10 +70,41 @@ async fn recovery_needs_a_poll_of_all_dead_nodes() {
         admin.cluster.add_non_member(node, &listener.local_addr().expect("bound").to_string());
         admin.cluster.set_state(node, NodeState::Dead);
     }
-    let (status, problem) = admin.post("/v1/recover", json!({ "group": GROUP, "unsafe": true }).to_string()).await;
-    assert_eq!(status, StatusCode::CONFLICT, "{problem}");
-    assert!(problem["detail"].as_str().is_some_and(|text| text.contains("poll of the nodes timed out")), "{problem}");
+    for path in ["/v1/recover", "/v1/recover?dry_run=true"] {
+        let (status, problem) = admin.post(path, json!({ "group": GROUP, "unsafe": true }).to_string()).await;
+        assert_eq!(status, StatusCode::CONFLICT, "{problem}");
+        assert!(problem["detail"].as_str().is_some_and(|text| text.contains("nodes timed out")), "{problem}");
+    }
     assert!(admin.cluster.group.lock().admin_requests.is_empty());
+}
+
+#[tokio::test]
+async fn recovery_does_not_fence_voters_that_return_during_its_poll() {
+    let admin = Admin::start_with("admin.order_ms=60000").await;
+    for node in [2, 3] {
+        admin.cluster.freeze(node, true);
+        admin.cluster.set_state(node, NodeState::Dead);
+    }
+    let mut silent = Vec::new();
+    for node in 100..400 {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+        admin.cluster.add_non_member(node, &listener.local_addr().expect("bound").to_string());
+        admin.cluster.set_state(node, NodeState::Dead);
+        silent.push(listener);
+    }
+    let voters_return = async {
+        // The queries of the voters time out before the poll reaches the last of these nodes.
+        let connections = futures::future::join_all(silent[..200].iter().map(|listener| listener.accept())).await;
+        for node in [2, 3] {
+            admin.cluster.freeze(node, false);
+        }
+        connections
+    };
+    let recovery = admin.post("/v1/recover", json!({ "group": GROUP, "unsafe": true }).to_string());
+    let ((status, problem), _connections) = tokio::join!(recovery, voters_return);
+    assert_eq!(status, StatusCode::CONFLICT, "{problem}");
+    assert!(problem["detail"].as_str().is_some_and(|text| text.contains(" reachable")), "{problem}");
+    assert!(admin.changes().is_empty());
 }
 
 #[tokio::test]
