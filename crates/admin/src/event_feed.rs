@@ -18,7 +18,8 @@ const MAX_EVENTS: usize = 1024;
 pub(crate) struct Event {
     id: u64,
     kind: &'static str,
-    data: Value,
+    /// Compact JSON, which needs much less memory than a `Value`.
+    data: String,
 }
 
 /// Identifies a problem by kind, group and node.
@@ -78,7 +79,7 @@ impl Feed {
         if self.events.len() == MAX_EVENTS {
             self.events.pop_front();
         }
-        self.events.push_back(Event { id: self.next, kind, data });
+        self.events.push_back(Event { id: self.next, kind, data: data.to_string() });
         self.next += 1;
     }
 
@@ -193,7 +194,7 @@ impl Feed {
     pub(crate) fn after(&self, last: u64) -> (Vec<Event>, u64) {
         let oldest = self.events.front().map_or(self.next, |event| event.id);
         if last.saturating_add(1) < oldest || last >= self.next {
-            let data = json!({ "text": "some events are no longer available; reload /v1/ring" });
+            let data = json!({ "text": "some events are no longer available; reload /v1/ring" }).to_string();
             let id = self.next - 1;
             return (vec![Event { id, kind: "reset", data }], id);
         }

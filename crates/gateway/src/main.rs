@@ -7,5 +7,7 @@ use std::process::ExitCode;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
+    // A gateway holds little data. Partly used huge pages would multiply its resident memory over time.
+    scatter_service::process::set_huge_pages_disabled(true);
     scatter_service::process::run(scatter_gateway::PROGRAM, option_env!("SCATTER_COMMIT"), scatter_gateway::run)
 }

@@ -70,6 +70,13 @@ where
     code
 }
 
+/// Turns transparent huge pages off for this process, or restores the host's policy.
+pub fn set_huge_pages_disabled(is_disabled: bool) {
+    let unused: libc::c_ulong = 0;
+    // SAFETY: the call takes only integers. If it fails, the process keeps its setting.
+    unsafe { libc::prctl(libc::PR_SET_THP_DISABLE, libc::c_ulong::from(is_disabled), unused, unused, unused) };
+}
+
 fn ignore_signals() {
     for signal in IGNORED_SIGNALS {
         // SAFETY: `SIG_IGN` runs no code, and no handler has been installed yet. The call fails only for invalid signal

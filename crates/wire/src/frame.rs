@@ -265,7 +265,12 @@ impl FrameBuffer {
             return Ok(None);
         }
         self.bytes.advance(HEADER_BYTES);
-        Ok(Some(self.bytes.split_to(length).freeze()))
+        let frame = self.bytes.split_to(length).freeze();
+        if length > *READ_BYTES.end() {
+            // Otherwise the connection would keep the memory of its largest frame until it closes.
+            self.bytes = BytesMut::from(&self.bytes[..]);
+        }
+        Ok(Some(frame))
     }
 
     /// Returns the length of the next frame if its length prefix has arrived.
@@ -434,6 +439,15 @@ mod tests {
         let mut buffer = FrameBuffer::new(limit);
         buffer.space().extend_from_slice(bytes);
         buffer
+    }
+
+    #[test]
+    fn buffer_releases_memory_of_large_frame() {
+        let payloads = [Bytes::from(vec![7; LIMIT]), Bytes::from_static(b"next")];
+        let mut buffer = received(&payloads.each_ref().map(Encode::to_bytes).concat(), LIMIT);
+        let large = buffer.next_frame().unwrap().unwrap();
+        assert!(large.is_unique());
+        assert_eq!([large, buffer.next_frame().unwrap().unwrap()], payloads);
     }
 
     #[test]

@@ -365,7 +365,11 @@ impl Lanes {
     }
 
     /// Inserts or replaces a lane and makes it the most recently used.
-    fn set(&mut self, lane: Lane) {
+    fn set(&mut self, mut lane: Lane) {
+        if let CommandOutcome::Txn(TxnOutcome::Decided { verdict }) = &mut lane.outcome {
+            // A slice would pin a whole merge entry or snapshot chunk.
+            verdict.results = Bytes::copy_from_slice(&verdict.results);
+        }
         self.bytes += lane.weight();
         let at = match self.index.get(&lane.key) {
             Some(at) => {
@@ -505,6 +509,16 @@ mod tests {
             at = lanes.nodes[at as usize].newer;
         }
         order
+    }
+
+    #[test]
+    fn lane_does_not_pin_buffer_of_its_verdict() {
+        let (mut lanes, buffer) = (Lanes::new(), Bytes::from(vec![7; 1024]));
+        let results = buffer.slice(..8);
+        let verdict = crate::txn::Verdict { version: Version(10), failed: None, error: None, replayed: false, results };
+        lanes.record(&attempt(1, 1), Version(10), &CommandOutcome::Txn(TxnOutcome::Decided { verdict }), &limits(2, 0));
+        assert!(buffer.is_unique());
+        assert_eq!(lanes.bytes, LANE_BYTES + 8);
     }
 
     #[test]
