@@ -34,6 +34,10 @@ const STARTUP_GRACE: Duration = Duration::from_secs(60);
 /// The retry delay while the base (the survivor that creates the new group) is fetching missing log entries.
 const FETCH_RETRY_DELAY: Duration = Duration::from_millis(200);
 
+/// The timeout of the last two queries of a lost voter, and the delay between them. It covers the client's longest
+/// reconnection backoff, during which a query fails without a connection attempt.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
+
 /// The timeout of a fencing request.
 const FENCE_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -103,7 +107,6 @@ pub(crate) async fn recover(
         return Ok(json_response(&summary));
     }
     check_safe_to_fence(&view, &plan)?;
-    check_still_unreachable(&admin, &plan).await?;
     tracing::warn!(%group, plan = %summary, "unsafe recovery requested");
     let entry_id = admin.history().record_group_operation("recover", group, summary.clone());
     let (client, timeout) = (admin.client.clone(), admin.operation_timeout);
@@ -188,13 +191,17 @@ fn check_safe_to_fence(view: &ClusterView, plan: &Plan) -> Result<(), Problem> {
 }
 
 /// Rejects the recovery if a lost voter has returned since its query. A poll of many dead nodes can take a minute.
-async fn check_still_unreachable(admin: &Admin, plan: &Plan) -> Result<(), Problem> {
-    let queries = plan.fenced.iter().map(|node| NodeStatus::fetch(&admin.client, *node, admin.poll_timeout));
-    let statuses = futures::future::join_all(queries).await;
-    match plan.fenced.iter().zip(statuses).find(|(_, status)| status.is_some()) {
-        Some((node, _)) => Err(retryable_conflict(format!("node {node} is reachable again: review the plan"))),
-        None => Ok(()),
+async fn check_still_unreachable(client: &Client, plan: &Plan) -> Result<(), AdminError> {
+    for delay in [Duration::ZERO, RECHECK_INTERVAL] {
+        tokio::time::sleep(delay).await;
+        let queries = plan.fenced.iter().map(|node| client.node_status(*node, Some(RECHECK_INTERVAL)));
+        let replies = futures::future::join_all(queries).await;
+        if let Some((node, _)) = plan.fenced.iter().zip(replies).find(|(_, reply)| reply.is_ok()) {
+            let text = format!("node {node} is reachable again, so the recovery has not started");
+            return Err(AdminError::Refused { reason: Reason::Unavailable(text) });
+        }
     }
+    Ok(())
 }
 
 /// Fetches the status of `plan.base`, the surviving node that will create the new group. Then finds the claims (records
@@ -287,6 +294,7 @@ async fn fence_and_recover(client: &Client, plan: Plan, timeout: Duration) -> Re
             tokio::time::sleep(FETCH_RETRY_DELAY).await;
         }
     }
+    check_still_unreachable(client, &plan).await?;
     let mut fencing: FuturesUnordered<_> = plan
         .reachable_nodes
         .iter()

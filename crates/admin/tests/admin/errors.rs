@@ -4,7 +4,7 @@ use crate::fake::Neighbour;
 use crate::harness::{Admin, GROUP, id, urn};
 use reqwest::StatusCode;
 use scatter_protocol::types::NodeId;
-use scatter_wire::{NodeState, Refusal};
+use scatter_wire::{AdminRequest, NodeState, Refusal};
 use serde_json::json;
 
 #[tokio::test]
@@ -101,10 +101,12 @@ async fn recovery_does_not_fence_voters_that_return_during_its_poll() {
         connections
     };
     let recovery = admin.post("/v1/recover", json!({ "group": GROUP, "unsafe": true }).to_string());
-    let ((status, problem), _connections) = tokio::join!(recovery, voters_return);
-    assert_eq!(status, StatusCode::CONFLICT, "{problem}");
+    let voters_return = tokio::time::timeout(std::time::Duration::from_secs(60), voters_return);
+    let ((_, problem), _connections) = tokio::join!(recovery, voters_return);
+    assert_eq!(problem["outcome"], "not_applied", "{problem}");
     assert!(problem["detail"].as_str().is_some_and(|text| text.contains(" reachable")), "{problem}");
-    assert!(admin.changes().is_empty());
+    let is_fencing = |request: &AdminRequest| matches!(request, AdminRequest::Condemn { .. });
+    assert!(!admin.cluster.group.lock().admin_requests.iter().any(is_fencing));
 }
 
 #[tokio::test]
