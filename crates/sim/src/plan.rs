@@ -321,6 +321,8 @@ pub struct Plan {
     /// The number of lanes that a group retains for deduplication. A lane is a sequential stream of a client's writes,
     /// for which the group stores the last outcome.
     pub max_lanes: usize,
+    /// True if all lanes but the newest expire within a second.
+    pub has_short_lane_ttl: bool,
     /// The number of groups at which the operator stops requesting splits.
     pub max_groups: usize,
     /// True if leaders maintain far links.
@@ -372,6 +374,7 @@ impl Plan {
             plan = integrity::raise(plan);
             plan.config.has_ttls_after_sessions = true;
             plan.config.advances_on_events = true;
+            plan.has_short_lane_ttl = plan.max_lanes < 100 && seed.is_multiple_of(2);
             if plan.coordination.is_some() && ranges::is_drawn(seed) {
                 plan = ranges::adapt(plan);
             }
@@ -466,6 +469,7 @@ impl Plan {
             reader_pause_permille: if random.permille(500) { 0 } else { random.spread(5, 300) as u32 },
             value_bytes: random.spread(16, 2_000) as usize,
             max_lanes: if random.permille(300) { random.between(4, 10) as usize } else { 10_000 },
+            has_short_lane_ttl: false,
             max_groups: 7,
             far_links: false,
             lifetimes: None,

@@ -222,7 +222,7 @@ impl World {
         // store.
         let recent_keys = if plan.seed.is_multiple_of(2) { 2 } else { Limits::default().recent_keys };
         let max_transaction_bytes = plan.txn.max_intent_bytes.unwrap_or(Limits::default().max_transaction_bytes);
-        let limits = Limits {
+        let mut limits = Limits {
             max_lanes: plan.max_lanes,
             lane_log_slack: 32,
             snapshot_buffer,
@@ -230,6 +230,9 @@ impl World {
             max_transaction_bytes,
             ..plan.coordination.map_or_else(Limits::default, CoordinationPlan::limits)
         };
+        if plan.has_short_lane_ttl {
+            (limits.min_lanes, limits.lane_ttl_micros) = (1, 1_000_000);
+        }
         let mut world = Self {
             now: 0,
             queue: BinaryHeap::new(),

@@ -197,7 +197,10 @@ impl<S: Store> ApplyContext<'_, S> {
 
     /// Records an outcome in the deduplication table, under the group's current revision.
     pub(super) fn record_in_lane(&mut self, lane: &LaneUse, outcome: &CommandOutcome) {
-        let forgotten = self.lanes.record(lane, self.state.revision, outcome, self.limits);
+        let mut forgotten = self.lanes.record(lane, self.state.revision, outcome, self.limits);
+        if self.state.has_integrity_level() {
+            forgotten = forgotten.max(self.lanes.expire(self.state.revision, self.limits));
+        }
         if let Some(forgotten) = forgotten.or_bug(Bug::LaneEvictedSilently, || None) {
             self.state.evicted_revision = self.state.evicted_revision.max(forgotten);
         }

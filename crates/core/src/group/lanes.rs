@@ -26,6 +26,8 @@ const LANE_BYTES: usize = 128;
 const COMPACTION_STEP: usize = 32;
 /// The maximum number of lane log records that one batch deletes after a compaction has superseded them.
 const DELETE_STEP: usize = 64;
+/// The maximum number of lanes that one operation expires. All replicas must use the same value.
+const EXPIRY_STEP: usize = 8;
 /// The null index in the LRU list.
 const NONE: u32 = u32::MAX;
 
@@ -177,15 +179,27 @@ impl Lanes {
             if self.oldest == self.newest {
                 break;
             }
-            let lane = &self.nodes[self.oldest as usize].lane;
-            let (key, stamp) = (lane.key, lane.revision);
-            evicted = evicted.max(Some(stamp));
-            self.unsaved.put_u8(2);
-            key.encode(&mut self.unsaved);
-            self.unsaved_count += 1;
-            self.remove(key);
+            evicted = evicted.max(Some(self.evict_oldest()));
         }
         evicted
+    }
+
+    /// Evicts a few lanes whose TTL has passed at `revision`. Returns the highest evicted revision.
+    pub(super) fn expire(&mut self, revision: Version, limits: &Limits) -> Option<Version> {
+        let cutoff = Version(revision.0.saturating_sub(limits.lane_ttl_micros));
+        let candidates = self.len().saturating_sub(limits.min_lanes).min(EXPIRY_STEP);
+        let expired = self.lru_order().take(candidates).take_while(|lane| lane.revision < cutoff).count();
+        (0..expired).map(|_| self.evict_oldest()).max()
+    }
+
+    /// Evicts the least recently used lane, which must exist, and returns its revision.
+    fn evict_oldest(&mut self) -> Version {
+        let Lane { key, revision, .. } = self.nodes[self.oldest as usize].lane;
+        self.unsaved.put_u8(2);
+        key.encode(&mut self.unsaved);
+        self.unsaved_count += 1;
+        self.remove(key);
+        revision
     }
 
     /// Writes any lane changes since the last call into `batch`, as the record at `slot` in the lane log.

@@ -8,6 +8,10 @@ use crate::session::{MAX_BINDING_BYTES, MAX_BINDINGS, MAX_SESSIONS};
 pub struct Limits {
     /// The maximum number of lanes (entries in the deduplication table) in a group.
     pub max_lanes: usize,
+    /// The number of most recently used lanes that never expire. They keep recent writes retryable after a clock jump.
+    pub min_lanes: usize,
+    /// The amount by which the group's revision must exceed a lane's before the lane expires.
+    pub lane_ttl_micros: u64,
     /// The maximum memory size of a group's deduplication table (its lanes), in bytes. The encoded table is smaller
     /// than this size, and must fit in one log entry of a range transfer.
     pub max_lane_bytes: usize,
@@ -45,6 +49,8 @@ impl Default for Limits {
     fn default() -> Self {
         Self {
             max_lanes: 1 << 16,
+            min_lanes: 1 << 10,
+            lane_ttl_micros: 600_000_000,
             max_lane_bytes: 12 << 20,
             max_revision_ahead_micros: 3_600_000_000,
             idempotency_ttl_micros: 24 * 3_600_000_000,

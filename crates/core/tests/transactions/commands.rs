@@ -51,6 +51,23 @@ fn abort_outlasts_its_lane() {
 }
 
 #[test]
+fn old_lanes_expire_from_level_7_and_their_retries_are_not_applied() {
+    for (level, min_lanes, revision, is_expired) in [
+        (FeatureLevel::INTEGRITY, 1, 700_000_000, true),
+        (FeatureLevel::INTEGRITY, 1, 500_000_000, false),
+        (FeatureLevel::INTEGRITY, 2, 700_000_000, false),
+        (FeatureLevel::SESSIONS, 1, 700_000_000, false),
+    ] {
+        let mut ring = Ring::with(&[], Limits { min_lanes, ..Limits::default() }, level);
+        let first = ring.send(&commit(id(1), &[], &[9]));
+        ring.send(&commit(TxnId { revision: Version(revision), ..id(2) }, &[], &[0]));
+        let retry = ring.send(&commit(id(1), &[], &[9]));
+        assert!(if is_expired { matches!(retry, TxnOutcome::Stale { .. }) } else { retry == first }, "{retry:?}");
+        assert_eq!(ring.values(&[9]), ["1"]);
+    }
+}
+
+#[test]
 fn repeated_commit_keeps_its_outcome_when_ranges_change() {
     let mut ring = Ring::new(&[]);
     let decided = ring.send(&commit(id(1), &[], &[1, 9]));
