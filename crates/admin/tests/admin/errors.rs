@@ -73,7 +73,8 @@ async fn recovery_needs_a_poll_of_all_dead_nodes() {
     for path in ["/v1/recover", "/v1/recover?dry_run=true"] {
         let (status, problem) = admin.post(path, json!({ "group": GROUP, "unsafe": true }).to_string()).await;
         assert_eq!(status, StatusCode::CONFLICT, "{problem}");
-        assert!(problem["detail"].as_str().is_some_and(|text| text.contains("nodes timed out")), "{problem}");
+        let detail = problem["detail"].as_str();
+        assert!(detail.is_some_and(|text| text.contains("poll of the nodes timed out")), "{problem}");
     }
     assert!(admin.cluster.group.lock().admin_requests.is_empty());
 }

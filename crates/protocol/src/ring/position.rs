@@ -147,7 +147,7 @@ impl Encode for Position {
 impl Decode for Position {
     fn decode(from: &mut Bytes) -> Result<Self, DecodeError> {
         // Routing caches retain positions, and a slice would pin the whole receive buffer.
-        Bytes::decode(from).map(|bytes| Self(Bytes::copy_from_slice(&bytes)))
+        Bytes::decode(from).map(|bytes| Self(bytes).detached())
     }
 }
 
