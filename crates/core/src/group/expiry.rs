@@ -176,9 +176,15 @@ impl<S: Store> StateMachine<S> {
         scan: &mut DeadlineScan,
         skipped: &mut Vec<Vec<u8>>,
     ) -> Result<(), StoreError> {
-        let from = location.stored_bound(self.next_indexed_expiry().unwrap_or_default());
-        let start = layout::deadline_key(location.tablet, space, (from, Version(0)), &[]);
-        let end = layout::keyspace_end(location.tablet, space);
+        let bound = |time| layout::deadline_key(location.tablet, space, (location.stored_bound(time), Version(0)), &[]);
+        let start = bound(self.next_indexed_expiry().unwrap_or_default());
+        // The scan ends at `scan.next` unless a later item could still be listed. Otherwise, the expiry of every key
+        // would iterate over the tombstones of evicted idempotency records, whose deadlines are far in the future.
+        let next = scan.next.filter(|next| *next > until || scan.due.len() >= limit);
+        let end = next.map_or_else(|| layout::keyspace_end(location.tablet, space), bound);
+        if start >= end {
+            return Ok(());
+        }
         let sealed = self.state().pending.as_ref().and_then(Pending::sealed);
         let (mut foreign, mut last, mut failed) = (0, LogTime(0), false);
         self.store().scan(&start, &end, &mut |key, _| {

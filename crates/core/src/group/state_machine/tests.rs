@@ -117,6 +117,23 @@ fn eviction_scans_the_index_of_a_location_without_records_once() {
 }
 
 #[test]
+fn expiry_scan_ends_at_the_next_known_deadline() {
+    let store = MapStore::new();
+    let mut machine = replica(&store, 1, range(0, 0), vec![(range(0, 0), 3, 500)]);
+    fill_expiring(&mut machine, 200, 1);
+    // This store has no tombstones. A malformed entry stands in for them, because a scan that reaches it fails. The
+    // clock offset places it after all keys.
+    let first = machine.next_expiry().unwrap();
+    let mut batch = <MapStore as Store>::Batch::default();
+    batch.put(&crate::group::idempotency::index_key(TabletId(3), (first, Version(0)), &[]), &[]);
+    store.write(batch).unwrap();
+    assert_eq!(machine.expired_at(first, 1_000).unwrap().len(), 100);
+    machine.find_next_expiry().unwrap();
+    assert_eq!(machine.next_expiry(), Some(first));
+    assert!(machine.expired_at(LogTime(u64::MAX), 1_000).is_err(), "a scan past the last key reaches the entry");
+}
+
+#[test]
 fn two_replicas_share_a_tablet_without_seeing_each_other() {
     let store = MapStore::new();
     let mut low = replica(&store, 1, range(0x00, 0x80), vec![(range(0x00, 0x80), 3, 0)]);
