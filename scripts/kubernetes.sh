@@ -212,12 +212,24 @@ make_network() {
     echo 1 >/proc/sys/net/bridge/bridge-nf-call-iptables
 }
 
+# Moves this process into a CPU cgroup beside the pods' cgroup, as systemd does with a host's services. Otherwise each
+# thread of the control plane competes with all pods together, and a burst of its work can starve them.
+enter_system_cgroup() {
+    local shares
+    for shares in /sys/fs/cgroup/*/cpu.shares; do
+        [ -f "$shares" ] || continue
+        mkdir "${shares%/*}/system"
+        echo $$ >"${shares%/*}/system/cgroup.procs"
+    done
+}
+
 start() { "$@" >"log/$1.log" 2>&1 & }
 
 # The first process in the namespaces. When it exits, the kernel kills the others and removes their mounts.
 inside() {
     local client=(--kubeconfig=kubeconfig --secure-port=0 --leader-elect=false)
     make_mounts
+    enter_system_cgroup
     make_network
     start etcd --data-dir=/var/lib/etcd --unsafe-no-fsync --listen-client-urls=http://127.0.0.1:2379 \
         --advertise-client-urls=http://127.0.0.1:2379 --listen-peer-urls=http://127.0.0.1:2380
