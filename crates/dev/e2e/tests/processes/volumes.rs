@@ -3,8 +3,7 @@
 use scatter_e2e::cluster::{Cluster, Member, get_with_retries, put_with_retries};
 use scatter_e2e::small_disk;
 use std::collections::BTreeMap;
-use std::os::unix::fs::PermissionsExt;
-use std::os::unix::process::CommandExt;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
@@ -100,30 +99,25 @@ fn volume_of_other_user_is_reported_and_unchanged() {
     let mut cluster = Cluster::prepare(1, &SMALL);
     let node = &mut cluster.nodes[0];
     prepare(node);
-    let open = std::fs::Permissions::from_mode(0o755);
-    std::fs::set_permissions(cluster.dir(), open.clone()).expect("the mode is set");
-    let node = &mut cluster.nodes[0];
-    let (log, own) = (node.data.join("log"), node.command());
-    // Copy the executable, because the other user may not have access to the build directory.
-    let program = node.data.with_file_name("program");
-    std::fs::copy(own.get_program(), &program).and_then(|_| std::fs::set_permissions(&program, open)).expect("a copy");
-    let mut command = Command::new(program);
-    command.args(own.get_args());
-    let is_root = std::fs::metadata("/proc/self").is_ok_and(|own| std::os::unix::fs::MetadataExt::uid(&own) == 0);
-    if is_root {
-        command.uid(65_532);
+    let (data, mut command) = (node.data.display().to_string(), node.command());
+    let change_files = |program: &str, argument: &str| {
+        assert!(Command::new(program).args(["-R", argument, &data]).status().expect("the program starts").success());
+    };
+    let mut words = vec!["ermission denied", &data];
+    if std::fs::metadata("/proc/self").is_ok_and(|own| own.uid() == 0) {
+        // The node runs as root without the capability to ignore file modes. Another user may be unable to read the
+        // executable or its shared libraries.
+        change_files("chown", "65532");
+        let mut restricted = Command::new("setpriv");
+        restricted.args(["--bounding-set=-dac_override", "--inh-caps=-dac_override"]);
+        restricted.arg(command.get_program()).args(command.get_args());
+        command = restricted;
+        words.push("belongs to user 65532");
+    } else {
+        // Only root can change a file's owner, so the test removes its own write permission instead.
+        change_files("chmod", "u-w");
     }
-    let allow = |mode| std::fs::set_permissions(&log, std::fs::Permissions::from_mode(mode)).expect("the mode is set");
-    // Root ignores file modes, so a test that runs as root starts the node as another user. A test that does not run as
-    // root removes its own write permission from the log directory instead.
-    if !is_root {
-        allow(0o500);
-    }
-    expect_startup_failure(
-        command,
-        &node.data,
-        &["ermission denied", &node.data.display().to_string(), "belongs to user"],
-    );
-    allow(0o755);
+    expect_startup_failure(command, &node.data, &words);
+    change_files("chmod", "u+w");
     expect_data_intact(node);
 }
