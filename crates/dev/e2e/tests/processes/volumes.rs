@@ -63,7 +63,9 @@ fn read_only_volume_is_reported_and_unchanged() {
     node.set("node.data_dir", &node.data.display().to_string());
     prepare(node);
     let mount = |how: &str| {
-        let status = Command::new("mount").args(["-o", &format!("remount,{how}")]).arg(&disk).status();
+        // The current options name the owner's ID outside the user namespace, so `mount` must not repeat them.
+        let options = format!("remount,{how}");
+        let status = Command::new("mount").args(["--options-mode=ignore", "-o", &options]).arg(&disk).status();
         assert!(status.expect("mount").success());
     };
     mount("ro");
