@@ -2,6 +2,7 @@
 
 import argparse
 import contextlib
+import itertools
 import os
 import signal
 import subprocess
@@ -16,6 +17,8 @@ POLL_SECONDS = 0.05
 # The time between SIGTERM and SIGKILL, in which a step removes its containers and mounts.
 CLEANUP_SECONDS = 60
 FAILURE_LINES = 30
+# The summary repeats this many lines of a failed step's first panic.
+PANIC_LINES = 20
 
 
 @dataclass
@@ -86,6 +89,10 @@ class Job:
     def output(self) -> list[str]:
         return self.log.read_text(errors="replace").splitlines()
 
+    def first_panic(self) -> list[str]:
+        lines = itertools.dropwhile(lambda line: " panicked at " not in line, self.output())
+        return list(itertools.islice(lines, PANIC_LINES))
+
 
 def children_cpu_seconds() -> float:
     times = os.times()
@@ -136,6 +143,8 @@ def summarize(jobs: list[Job], began: float) -> None:
         times = f"{job.started - began:6.0f}{job.seconds:6.0f}{job.cpu_seconds:6.0f}" if job.process else ""
         print(f"{job.step.name:14}{times:18}  {job.result}")
     for job in jobs:
+        if job.process and job.failed and (panic := job.first_panic()):
+            print(f"== ci: first panic of {job.step.name} ==", *panic, sep="\n")
         if job.process and job.step.closing_lines:
             print(f"== ci: closing lines of {job.step.name} ==", *job.output()[-job.step.closing_lines :], sep="\n")
     failed = [job.step.name for job in jobs if job.failed]

@@ -45,6 +45,14 @@ def test_a_failure_blocks_only_the_steps_that_need_it() -> None:
     assert re.search(r"==\nall well\nci: FAILED \(bad, blocked\) in \d+ s; did not run: blocked\n$", output)
 
 
+def test_the_summary_repeats_the_first_panic_of_a_failed_step() -> None:
+    Path("log").write_text("noise\nthread 't' panicked at a.rs:1:1:\nthe cause\n" + "later\n" * 100)
+    define('good.run = "cat log"', 'bad = {run = "cat log; false", closing_lines = 1}')
+    summary = ci(code=1).split("CPU  result\n")[1]
+    assert "== ci: first panic of bad ==\nthread 't' panicked at a.rs:1:1:\nthe cause\n" in summary
+    assert "panic of good" not in summary
+
+
 def test_named_steps_run_with_their_needs() -> None:
     define('a.run = "true"', 'b = {run = "true", needs = ["a"]}', 'c = {run = "true", needs = ["b"]}', 'd.run = "true"')
     assert list(results(ci("c"))) == ["a", "b", "c"]
