@@ -33,7 +33,9 @@ const SETS: [(&str, Option<&str>); 15] = [
     ("1/one-group-b", Some(NEW)),
     ("0/two-groups", Some(OLD)),
     ("2/two-groups", Some(NEW)),
-    ("1/idempotent", Some(OLD)),
+    // This set shares the group of "0/expiry". Its long keys fill many blocks of a deadline index, which the apply
+    // thread reads itself. After an expiry, a group scans past the entries of other groups, but stops at its own first.
+    ("0/idempotent", Some(OLD)),
     ("2/session", None),
     ("0/batch", Some(OLD)),
     ("1/batch", Some(OLD)),
@@ -56,7 +58,7 @@ fn apply_thread_does_not_read_cold_keys() {
     let fill = |set| run(gateway, keys(set).flat_map(|key| [put(&key, OLD), put(&format!("{key}~"), &filler)]));
     let versions = BTreeMap::from(SETS.map(|(set, _)| (set, fill(set)["version"].clone())));
     let put_once = |key: String| send(200, "PUT", &key, &["Idempotency-Key: \"once\""], OLD).version().unwrap();
-    let first_outcomes: Vec<_> = keys("1/idempotent").map(put_once).collect();
+    let first_outcomes: Vec<_> = keys("0/idempotent").map(put_once).collect();
     let session = Session::create(gateway, "1h");
     run(gateway, keys("2/session").map(|key| json!({"op": "put", "key": key, "value": filler, "session": session.id})));
     rig.wait_for("applied");
@@ -97,7 +99,7 @@ fn apply_thread_does_not_read_cold_keys() {
             rig.ring.wait_until_no_records_remain();
         });
     }
-    rig.count("idempotency keys", |_| assert_eq!(Vec::from_iter(keys("1/idempotent").map(put_once)), first_outcomes));
+    rig.count("idempotency keys", |_| assert_eq!(Vec::from_iter(keys("0/idempotent").map(put_once)), first_outcomes));
     rig.count("session cleanup", |rig| {
         session.expect_status(204, "DELETE");
         rig.ring.wait_for_gauge("scatter_session_bindings", 0);
@@ -135,7 +137,7 @@ fn apply_thread_does_not_read_cold_keys() {
 
 fn keys(set: &str) -> impl Iterator<Item = String> {
     // No filler separates the idempotency records. They contain their keys, so long keys spread them over many blocks.
-    let padding = "-".repeat(if set == "1/idempotent" { 4000 } else { 0 });
+    let padding = "-".repeat(if set == "0/idempotent" { 4000 } else { 0 });
     (0..KEYS).map(move |number| format!("k/{set}/{number:02}{padding}"))
 }
 
