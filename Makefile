@@ -263,10 +263,11 @@ doc: deps
 	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --workspace --no-deps
 
 deny:
-	@if cargo deny --version >/dev/null 2>&1; then \
-	    cargo deny check bans licenses sources; \
+	@if deny=$$(scripts/tools.sh cargo-deny); then \
+	    "$$deny" --locked --log-level error check bans licenses sources; \
 	else \
 	    echo "deny: cargo-deny is not installed; licences and sources of dependencies were not checked"; \
+	    test -z "$${SCATTER_RUN_ALL:-}"; \
 	fi
 
 ##@ Benchmarks (see docs/reference/benchmarks.md)

@@ -229,6 +229,8 @@ find_node() {
     fi
 }
 
+find_cargo-deny() { conda cargo-deny=0.19.0 cargo-deny; }
+
 # SeaweedFS is the S3 server of the tests.
 find_weed() { conda seaweedfs=4.18 weed; }
 
