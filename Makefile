@@ -13,7 +13,7 @@ BUILD := $(if $(PREBUILT),true,$(CARGO) build)
 TARGET := $(or $(CARGO_TARGET_DIR),target)
 
 # The last release.
-RELEASE := ef1fd35b
+RELEASE := 8f92a4f8
 
 SEEDS ?= 200
 SEED ?=

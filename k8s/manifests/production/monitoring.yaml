@@ -6,7 +6,7 @@ metadata:
     app.kubernetes.io/component: monitoring
     app.kubernetes.io/instance: scatter
     app.kubernetes.io/name: scatter
-    app.kubernetes.io/version: 0.2.0
+    app.kubernetes.io/version: 0.3.0
   name: scatter
 spec:
   groups:
@@ -354,7 +354,7 @@ metadata:
     app.kubernetes.io/component: admin
     app.kubernetes.io/instance: scatter
     app.kubernetes.io/name: scatter
-    app.kubernetes.io/version: 0.2.0
+    app.kubernetes.io/version: 0.3.0
   name: scatter-admin
 spec:
   endpoints:
@@ -395,7 +395,7 @@ metadata:
     app.kubernetes.io/component: gateway
     app.kubernetes.io/instance: scatter
     app.kubernetes.io/name: scatter
-    app.kubernetes.io/version: 0.2.0
+    app.kubernetes.io/version: 0.3.0
   name: scatter-gateway
 spec:
   endpoints:
@@ -436,7 +436,7 @@ metadata:
     app.kubernetes.io/component: node
     app.kubernetes.io/instance: scatter
     app.kubernetes.io/name: scatter
-    app.kubernetes.io/version: 0.2.0
+    app.kubernetes.io/version: 0.3.0
   name: scatter-node
 spec:
   endpoints:

@@ -26,10 +26,10 @@ const COUNTERS: usize = 12;
 /// The pause between two background transactions.
 const TRANSACTION_PAUSE: Duration = Duration::from_millis(100);
 
-/// The version number that the last release reports.
-const RELEASED_VERSION: &str = "0.1.0";
-/// The setting that holds the last release's feature level. That release does not know the setting.
-const HOLD: (&str, &str) = ("cluster.max_feature_level", "6");
+/// The version number and the commit that the last release reports.
+const RELEASED_VERSION: &str = "0.2.0 (8f92a4f8)";
+/// The setting that holds the last release's feature level.
+const HOLD: (&str, &str) = ("cluster.max_feature_level", "7");
 
 /// Maps a program name to the executable of one version.
 type Version = fn(&str) -> PathBuf;
@@ -208,18 +208,6 @@ impl Upgrade {
         }
     }
 
-    /// Checks that the last release exits on a store of the new level, and leaves the node's data usable.
-    fn check_late_rollback_is_rejected(&mut self) {
-        let node = &mut self.cluster.nodes[0];
-        let id = node.id();
-        assert!(node.terminate().success());
-        install(node, RELEASED);
-        node.start();
-        assert!(!node.wait().success());
-        node.wait_for_log("it has format 4");
-        start_node(node, CURRENT, &id);
-    }
-
     /// Waits until `doctor`, given the last release's gateway, notes a mix in which exactly `servers` and `nodes` run
     /// the last release.
     fn check_doctor_shows_released(&self, servers: &str, nodes: &[usize]) {
@@ -256,7 +244,7 @@ impl Upgrade {
         assert_eq!(get_with_retries(self.released_gateway.http, "bound"), None);
     }
 
-    /// Checks that the last release reads a value that has metadata, and rejects files with metadata.
+    /// Checks that the last release reads a value that has metadata, and files with metadata.
     fn check_release_meets_metadata(&self) {
         let (current, released) = (self.current_gateway, self.released_gateway.http);
         let [backups, export] = ["backups", "export"].map(|name| self.cluster.dir().join(name).display().to_string());
@@ -271,18 +259,8 @@ impl Upgrade {
 
         scatterctl(CURRENT, current, &["backup", "create", &backups]);
         scatterctl(CURRENT, current, &["export", "typed", "--file", &export]);
-        for (version, line, message) in [
-            (RELEASED, &["restore", &backups][..], "has format 2"),
-            (RELEASED, &["import", &export], "unknown field `meta`"),
-            (CURRENT, &["restore", &backups, "--overwrite"], "cannot write the metadata"),
-            (CURRENT, &["import", &export], "`meta` is unknown"),
-        ] {
-            let output = try_scatterctl(version, released, line);
-            assert!(
-                !output.status.success() && String::from_utf8_lossy(&output.stderr).contains(message),
-                "{output:?}"
-            );
-        }
+        scatterctl(RELEASED, released, &["backup", "verify", &backups]);
+        scatterctl(RELEASED, released, &["import", &export]);
     }
 
     /// Checks that a cut contains the keys from before the upgrade.
@@ -427,7 +405,9 @@ fn a_rolling_upgrade_with_kills_is_linearizable() {
     upgrade.operator.wait_for_agreement();
     upgrade.check_watches_and_sessions_work();
     upgrade.check_release_meets_metadata();
-    upgrade.check_late_rollback_is_rejected();
+
+    // This version has no new feature level, so a rollback remains possible.
+    upgrade.kill_and_start(0, RELEASED);
     upgrade.transactions.finish(upgrade.current_gateway);
     upgrade.workload.finish(&upgrade.addresses);
 }
