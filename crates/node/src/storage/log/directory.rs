@@ -140,11 +140,16 @@ impl Directory {
     /// Creates a zero-filled file of `capacity` bytes, which is slow for a large file. Later appends change no
     /// metadata, so their fsync writes only data.
     pub(super) fn create_segment(&self, capacity: u64) -> Result<SegmentFile, LogError> {
-        self.create_segment_pausing(capacity, &|| {})
+        self.create_segment_pausing(capacity, &|_| true)
     }
 
-    /// Like [`Self::create_segment`], but calls `pause` after every [`FILL_STEP_BYTES`].
-    pub(super) fn create_segment_pausing(&self, capacity: u64, pause: &dyn Fn()) -> Result<SegmentFile, LogError> {
+    /// Like [`Self::create_segment`], but calls `pause` with the size so far after every [`FILL_STEP_BYTES`]. If that
+    /// call returns false, the file keeps this size.
+    pub(super) fn create_segment_pausing(
+        &self,
+        capacity: u64,
+        pause: &dyn Fn(u64) -> bool,
+    ) -> Result<SegmentFile, LogError> {
         let within = |taken: u64| taken.checked_add(capacity).filter(|taken| *taken <= self.max_bytes);
         if self.total_bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, within).is_err() {
             return Err(LogError::NoSpace);
@@ -164,7 +169,7 @@ impl Directory {
         unfinished: &Path,
         path: PathBuf,
         capacity: u64,
-        pause: &dyn Fn(),
+        pause: &dyn Fn(u64) -> bool,
     ) -> Result<SegmentFile, LogError> {
         let failed = |error: std::io::Error| LogError::from_io("prepare", unfinished, &error);
         let mut how = OpenOptions::new();
@@ -178,13 +183,16 @@ impl Directory {
             offset += length as u64;
             if offset % FILL_STEP_BYTES == 0 {
                 file.sync_data().map_err(failed)?;
-                pause();
+                if !pause(offset) {
+                    break;
+                }
             }
         }
         file.sync_all().map_err(failed)?;
         std::fs::rename(unfinished, &path).map_err(failed)?;
         self.fsync()?;
-        Ok(SegmentFile { file, path, capacity, is_copied: false })
+        self.total_bytes.fetch_sub(capacity - offset, Ordering::Relaxed);
+        Ok(SegmentFile { file, path, capacity: offset, is_copied: false })
     }
 
     /// Deletes a segment file.

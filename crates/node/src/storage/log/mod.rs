@@ -152,9 +152,10 @@ pub struct LogSettings {
     /// `segment_bytes`. This rewrite lets the segment be freed.
     pub rewrite_percent: u64,
     /// The number of newer segments that must be closed before an old segment's live entries can be copied to the end
-    /// of the log.
+    /// of the log. A segment that is shorter than `segment_bytes` needs proportionally more.
     pub rewrite_after: u32,
-    /// The maximum number of bytes copied from old segments to the end of the log between two fsyncs.
+    /// The size of one read of an old segment. The log makes one such read between two fsyncs, and one more each time
+    /// it has written this many bytes.
     pub rewrite_step_bytes: u64,
 }
 

@@ -131,6 +131,9 @@ impl Pool {
         self.last_take = Some((Instant::now(), self.last_take.map_or(Duration::ZERO, |(at, _)| at.elapsed())));
         self.release_unpinned();
         if !self.free.iter().any(|file| file.capacity >= bytes) {
+            // All writes of the node wait here, and filling a whole segment can take a second.
+            let enough = bytes.max(self.settings.first_segment_bytes).max(self.reserve_bytes);
+            self.preallocation.iter().for_each(|preallocation| preallocation.settle_for(enough));
             self.finish_preallocation();
         }
         let fitting = self.free.iter().enumerate().filter(|(_, file)| file.capacity >= bytes);

@@ -15,6 +15,9 @@ use std::sync::Arc;
 /// The maximum number of runs in one read. A run is a sequence of consecutive entries from one write.
 const MAX_RUNS: usize = 4096;
 
+/// The maximum size of a disk read that covers several runs.
+const MAX_SPAN_BYTES: u64 = 256 << 10;
+
 /// Reads log entries from any thread, concurrently with appends.
 #[derive(Clone, Debug)]
 pub struct LogReader {
@@ -29,8 +32,8 @@ impl LogReader {
     pub fn read(&self, group: GroupId, first: Slot, max_bytes: usize) -> Result<Vec<(Slot, Ballot, Entry)>, LogError> {
         let mut found = Vec::new();
         let mut bytes = 0;
-        for (run, file) in self.runs(group, first, max_bytes) {
-            for (slot, ballot, entry) in read_run(&run, &file)? {
+        for entries in read_runs(&self.runs(group, first, max_bytes)) {
+            for (slot, ballot, entry) in entries? {
                 if slot < first {
                     continue;
                 }
@@ -54,8 +57,8 @@ impl LogReader {
             replica.unapplied(applied).filter_map(file).collect()
         };
         let mut found = Vec::new();
-        for (run, file) in runs {
-            found.extend(read_run(&run, &file)?);
+        for entries in read_runs(&runs) {
+            found.extend(entries?);
         }
         Ok(found)
     }
@@ -87,10 +90,53 @@ impl LogReader {
     }
 }
 
-/// Reads the entries of one run.
-pub(super) fn read_run(run: &Run, file: &SegmentFile) -> Result<Vec<(Slot, Ballot, Entry)>, LogError> {
+/// The bytes of one disk read, which cover the frames of several runs. A read per run would take seconds per megabyte
+/// on a network disk.
+#[derive(Default)]
+pub(super) struct Span {
+    segment: u32,
+    offset: u32,
+    bytes: Vec<u8>,
+}
+
+impl Span {
+    /// Reads the first of `runs` from `file`, and those that follow it within `max_bytes`. The span is empty if only
+    /// one run qualifies or the read fails. Each run is then read separately, and reports its own error.
+    pub(super) fn read(file: &SegmentFile, mut runs: impl Iterator<Item = Run>, max_bytes: u64) -> Self {
+        let Some(first @ Run { segment, offset, .. }) = runs.next() else { return Self::default() };
+        let end = |run: &Run| u64::from(run.offset) + u64::from(run.length) - u64::from(offset);
+        let nearby = runs.take_while(|run| run.segment == segment && run.offset >= offset && end(run) <= max_bytes);
+        let length = nearby.map(|run| end(&run).max(end(&first))).max();
+        let bytes = length.and_then(|length| file.read_at(offset.into(), length as usize).ok());
+        Self { segment, offset, bytes: bytes.unwrap_or_default() }
+    }
+
+    /// Returns the frame of `run`, if the span contains it.
+    pub(super) fn frame(&self, run: &Run) -> Option<&[u8]> {
+        let start = run.offset.checked_sub(self.offset).filter(|_| run.segment == self.segment)? as usize;
+        self.bytes.get(start..start + run.length as usize)
+    }
+}
+
+/// Reads the entries of each run.
+fn read_runs(runs: &[(Run, Arc<SegmentFile>)]) -> impl Iterator<Item = Result<Vec<(Slot, Ballot, Entry)>, LogError>> {
+    let mut span = Span::default();
+    runs.iter().enumerate().map(move |(index, (run, file))| {
+        if span.frame(run).is_none() {
+            span = Span::read(file, runs[index..].iter().map(|(run, _)| *run), MAX_SPAN_BYTES);
+        }
+        read_run(run, file, &span)
+    })
+}
+
+/// Reads the entries of one run, from `span` if possible.
+pub(super) fn read_run(run: &Run, file: &SegmentFile, span: &Span) -> Result<Vec<(Slot, Ballot, Entry)>, LogError> {
     let corrupt = || LogError::Corrupt(format!("{} at {}: invalid entry", file.path.display(), run.offset));
-    let frame = file.read_at(u64::from(run.offset), run.length as usize)?;
+    let frame = match span.frame(run) {
+        // The copy keeps an entry from pinning the whole span.
+        Some(frame) => frame.to_vec(),
+        None => file.read_at(u64::from(run.offset), run.length as usize)?,
+    };
     let body = frame_body(&frame).ok_or_else(corrupt)?;
     let (start, length) = (frame.len() - body.len(), body.len());
     let body = Bytes::from(frame).slice(start..start + length);

@@ -6,14 +6,15 @@ use super::format::{
     SegmentHeader, aligned, frame_crc,
 };
 use super::pool::{Pool, ReserveAccess};
-use super::reader::{LogReader, read_run};
-use super::state::{Extent, FrameLocation, Segment, State};
+use super::reader::{LogReader, Span, read_run};
+use super::state::{Extent, FrameLocation, Run, Segment, State};
 use super::{Log, LogError, LogSettings, Space, recovery};
 use bytes::{BufMut, BytesMut};
 use parking_lot::Mutex;
 use scatter_core::codec::Encode;
 use scatter_core::durable::{Recovered, Write};
-use scatter_core::types::GroupId;
+use scatter_core::entry::Entry;
+use scatter_core::types::{Ballot, GroupId, Slot};
 use std::collections::VecDeque;
 use std::path::Path;
 use std::sync::Arc;
@@ -34,8 +35,8 @@ pub(super) struct ActiveSegment {
 #[derive(Clone, Copy, Debug)]
 struct Rewrite {
     group: GroupId,
-    first: u64,
-    segment: u32,
+    /// The run when it was chosen. It may since have been truncated or overwritten.
+    run: Run,
 }
 
 /// The consensus log, stored in preallocated segments. See the [module documentation](super).
@@ -62,6 +63,8 @@ pub struct SegmentLog {
     /// The segments that become free once the newest checkpoint is fsynced.
     freeing: Vec<Arc<SegmentFile>>,
     rewrites: VecDeque<Rewrite>,
+    /// The bytes written since the last call of `maintain`.
+    recent_bytes: u64,
     /// True after a fatal I/O error. All later appends and fsyncs fail.
     failed: bool,
     /// Declared last, so that the directory lock is released after all other fields are dropped.
@@ -105,6 +108,7 @@ impl SegmentLog {
             frames: Vec::new(),
             freeing: Vec::new(),
             rewrites: VecDeque::new(),
+            recent_bytes: 0,
             failed: false,
             directory,
         }
@@ -379,6 +383,7 @@ impl SegmentLog {
             }
             Err(error) => return Err(fatal(&mut self.failed, error)),
         }
+        self.recent_bytes += (end - active.written) as u64;
         active.written = end;
         self.state.lock().written = (active.header.id, to_u32(active.written));
         self.pending.clear();
@@ -395,32 +400,56 @@ impl SegmentLog {
             return;
         }
         let state = self.state.lock();
-        let old_enough = self.last_id.saturating_sub(self.settings.rewrite_after);
-        for (id, segment) in state.segments.range(..old_enough) {
-            if segment.live_bytes.saturating_mul(100)
-                <= self.settings.segment_bytes.saturating_mul(self.settings.rewrite_percent)
+        let LogSettings { segment_bytes, rewrite_after, rewrite_percent, .. } = self.settings;
+        for (id, segment) in &state.segments {
+            // Short segments follow each other quickly, and are often still needed as a whole.
+            let min_age = u64::from(rewrite_after) * (segment_bytes / segment.file.capacity.max(1)).max(1);
+            if u64::from(self.last_id - id) > min_age
+                && segment.live_bytes.saturating_mul(100) <= segment_bytes.saturating_mul(rewrite_percent)
             {
                 let runs = state.runs_in(*id).into_iter();
-                self.rewrites.extend(runs.map(|(group, first)| Rewrite { group, first, segment: *id }));
+                self.rewrites.extend(runs.map(|(group, run)| Rewrite { group, run }));
             }
         }
     }
 
-    /// Copies one run of consecutive entries from an old segment to the end of the log. Returns the run's size in
-    /// bytes, or zero if the old segment's copy of the run is no longer needed.
-    fn rewrite(&mut self, rewrite: Rewrite) -> Result<u64, LogError> {
-        let found = {
-            let state = self.state.lock();
-            let run = state.run_from(rewrite.group, rewrite.first).filter(|run| run.segment == rewrite.segment);
-            run.and_then(|run| Some((run, state.segments.get(&run.segment)?.file.clone())))
-        };
-        let Some((run, file)) = found else { return Ok(0) };
-        let entries = read_run(&run, &file)?;
-        drop(file);
-        let Some((first, ballot)) = entries.first().map(|(slot, ballot, _)| (*slot, *ballot)) else { return Ok(0) };
+    /// Copies the queued runs that one disk read covers. The next fsync waits for this step.
+    fn rewrite_step(&mut self) -> Result<(), LogError> {
+        let mut span = None::<Span>;
+        while let Some(rewrite) = self.rewrites.front().copied() {
+            if span.as_ref().is_some_and(|span| span.frame(&rewrite.run).is_none()) {
+                break;
+            }
+            if let Some((run, file)) = self.live_part(rewrite) {
+                let queued = self.rewrites.iter().map(|rewrite| rewrite.run);
+                let span = span.get_or_insert_with(|| Span::read(&file, queued, self.settings.rewrite_step_bytes));
+                let entries = read_run(&run, &file, span);
+                drop(file);
+                match entries.and_then(|entries| self.append_copy(rewrite.group, entries)) {
+                    Ok(()) => {}
+                    // Skip these entries for now. `choose_rewrites` will queue them for copying again.
+                    Err(error @ LogError::Transient(_)) => tracing::warn!(%error, "cannot rewrite old log entries"),
+                    Err(error) if error.is_rejection() => break,
+                    Err(error) => return Err(error),
+                }
+            }
+            self.rewrites.pop_front();
+        }
+        Ok(())
+    }
+
+    /// Returns the run to copy and its file, or `None` if the old segment's copy is no longer needed.
+    fn live_part(&self, Rewrite { group, run: old }: Rewrite) -> Option<(Run, Arc<SegmentFile>)> {
+        let state = self.state.lock();
+        let run = state.run_from(group, old.first).filter(|run| run.segment == old.segment)?;
+        Some((run, state.segments.get(&run.segment)?.file.clone()))
+    }
+
+    /// Appends the entries of one run again.
+    fn append_copy(&mut self, group: GroupId, entries: Vec<(Slot, Ballot, Entry)>) -> Result<(), LogError> {
+        let Some((first, ballot)) = entries.first().map(|(slot, ballot, _)| (*slot, *ballot)) else { return Ok(()) };
         let entries = entries.into_iter().map(|(_, _, entry)| entry).collect();
-        self.append_writes(&[Write::Accept { group: rewrite.group, ballot, first, entries }], false)?;
-        Ok(u64::from(run.length))
+        self.append_writes(&[Write::Accept { group, ballot, first, entries }], false)
     }
 }
 
@@ -460,23 +489,12 @@ impl Log for SegmentLog {
             self.pool.unthrottle();
         }
         ignore_rejection(self.restore_reserves())?;
-        let mut rewritten = 0;
-        while rewritten < self.settings.rewrite_step_bytes
-            && let Some(rewrite) = self.rewrites.pop_front()
-        {
-            match self.rewrite(rewrite) {
-                Ok(bytes) => rewritten += bytes,
-                // Skip these entries for now. `choose_rewrites` will queue them for copying again.
-                Err(error @ LogError::Transient(_)) => tracing::warn!(%error, "cannot rewrite old log entries"),
-                Err(error) if error.is_rejection() => {
-                    self.rewrites.push_front(rewrite);
-                    break;
-                }
-                Err(error) => return Err(error),
-            }
-        }
+        // Old segments must be read as fast as new ones are filled, or the log would grow.
+        (0..=self.recent_bytes / self.settings.rewrite_step_bytes.max(1)).try_for_each(|_| self.rewrite_step())?;
         // Write the copied entries from the buffer to the file, so that readers can read them. They need no fsync yet.
-        ignore_rejection(self.write_pending())
+        let written = ignore_rejection(self.write_pending());
+        self.recent_bytes = 0;
+        written
     }
 
     fn on_idle(&mut self) -> Result<(), LogError> {

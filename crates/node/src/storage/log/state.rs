@@ -372,14 +372,12 @@ impl State {
         runs.get(runs.partition_point(|run| run.end() <= slot)).copied()
     }
 
-    /// Returns the group and first slot of each live run in `segment`.
-    pub(super) fn runs_in(&self, segment: u32) -> Vec<(GroupId, u64)> {
-        let of = |(group, replica): (&GroupId, &Replica)| {
-            let group = *group;
-            let runs = replica.runs.iter().filter(|run| run.segment == segment);
-            runs.map(|run| (group, run.first)).collect::<Vec<_>>()
-        };
-        self.replicas.iter().flat_map(of).collect()
+    /// Returns the live runs in `segment` and their groups, in file order.
+    pub(super) fn runs_in(&self, segment: u32) -> Vec<(GroupId, Run)> {
+        let runs = self.replicas.iter().flat_map(|(group, replica)| replica.runs.iter().map(|run| (*group, *run)));
+        let mut runs: Vec<_> = runs.filter(|(_, run)| run.segment == segment).collect();
+        runs.sort_by_key(|(_, run)| run.offset);
+        runs
     }
 
     /// Returns true if the entries of `run` have been written to their segment file.

@@ -126,6 +126,32 @@ fn idle_group_pins_no_segment() {
     assert_eq!(open(directory.path()).1, model.recovered());
 }
 
+/// Returns the number of read calls that this thread has made.
+fn read_calls() -> u64 {
+    let counters = std::fs::read_to_string("/proc/thread-self/io").unwrap();
+    counters.lines().find_map(|line| line.strip_prefix("syscr: ")).unwrap().parse().unwrap()
+}
+
+#[test]
+fn rewrites_and_replays_read_many_entries_at_once() {
+    let directory = scratch();
+    let settings = LogSettings { segment_bytes: 1 << 20, first_segment_bytes: 1 << 20, ..LogSettings::default() };
+    let (mut log, _) = recover(directory.path(), settings).unwrap();
+    let mut model = Model::default();
+    append_to_both(&mut log, &mut model, &[create(1, 1, 0), create(2, 1, 0), create(3, 1, 0)]);
+    for slot in 1..=500 {
+        append_to_both(&mut log, &mut model, &[accept(2, 1, slot, 1, 50), accept(3, 1, slot, 1, 50)]);
+    }
+    let (before, first) = (read_calls(), log.last_id);
+    for slot in 1..100_u64 {
+        append_to_both(&mut log, &mut model, &[accept(1, 1, slot, 1, 100_000), truncate(1, slot - 1)]);
+    }
+    assert!(!log.state.lock().segments.contains_key(&first), "the idle groups' entries were not copied");
+    assert_eq!(log.reader().unapplied(GroupId(2), Slot(0)).unwrap(), model.recovered().replicas[1].entries);
+    let reads = read_calls() - before;
+    assert!(reads < 50, "{reads} reads");
+}
+
 #[test]
 fn group_with_long_log_pins_only_its_own_segments() {
     let directory = scratch();
