@@ -285,7 +285,8 @@ impl io::Write for NonBlockingWriter<'_> {
     }
 
     fn write_vectored(&mut self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
-        self.0.try_write_vectored(slices)
+        // A small reply is one record, and `send` is cheaper in the kernel than `writev`.
+        if let [only] = slices { self.0.try_write(only) } else { self.0.try_write_vectored(slices) }
     }
 
     fn flush(&mut self) -> io::Result<()> {
