@@ -17,6 +17,8 @@ pub struct Load {
     disk_space_permille: Option<u32>,
     cpu_millicores: Option<u64>,
     saturated: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    shed_per_second: Option<u32>,
     blocked: Option<Blocked>,
 }
 
@@ -78,7 +80,10 @@ pub(crate) fn nodes_schema() -> Value {
                 "type": "integer", "minimum": 0,
                 "description": "Utilization of the busiest resource, smoothed over a few seconds. May exceed 1000.",
             },
-            "resource": text("The busiest resource: `cpu`, `cpu_wait`, `disk_time`, `disk_reads` or `operations`."),
+            "resource": text(
+                "The busiest resource: `cpu`, `cpu_wait`, `disk_time`, `disk_reads`, `admission` or `operations`.",
+            ),
+            "shed_per_second": number("Requests that the node refuses because of overload. Absent before 0.3.0."),
             "cpu_permille": number("Utilization of the CPU capacity available to the node."),
             "disk_time_permille": number("The share of time that the disk is busy."),
             "disk_space_permille": number("The share of disk space in use."),

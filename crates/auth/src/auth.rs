@@ -293,6 +293,7 @@ impl Auth {
             user,
             account,
             is_enforced,
+            flow: Default::default(),
         }))
     }
 

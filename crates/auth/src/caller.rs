@@ -9,8 +9,9 @@ use crate::settings::Mode;
 use crate::user::{ANYONE, User};
 use crate::{time, token};
 use serde_json::{Value, json};
+use std::hash::{BuildHasher as _, RandomState};
 use std::net::IpAddr;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock, OnceLock};
 use std::time::Duration;
 
 /// The maximum interval between expiry checks for a stream or long poll, in case the wall clock is adjusted.
@@ -21,7 +22,7 @@ const MAX_OWNER_BYTES: usize = 256;
 
 /// An authorized request. Each one stems from [`Caller::authorize`], and the request inside is immutable.
 #[derive(Clone, Debug)]
-pub struct Authorized<T>(T);
+pub struct Authorized<T>(T, u32);
 
 impl<T> Authorized<T> {
     /// Returns the request for execution.
@@ -32,7 +33,12 @@ impl<T> Authorized<T> {
     /// Authorizes a step that the server takes to execute this request. Nothing is checked, so the caller must ensure
     /// that the step reveals and changes no more than this request may.
     pub const fn derive<S>(&self, step: S) -> Authorized<S> {
-        Authorized(step)
+        Authorized(step, self.1)
+    }
+
+    /// Returns the [`Caller::flow`] of the request's sender.
+    pub const fn flow(&self) -> u32 {
+        self.1
     }
 }
 
@@ -59,6 +65,7 @@ pub(crate) struct CallerInner {
     pub(crate) account: Option<Arc<Account>>,
     /// True if rejections are enforced. In `observe` mode they are only logged.
     pub(crate) is_enforced: bool,
+    pub(crate) flow: OnceLock<u32>,
 }
 
 impl std::fmt::Debug for Caller {
@@ -82,7 +89,7 @@ impl Caller {
                 .check_permissions(|permission| self.check_permission(permission))
                 .or_else(|rejection| self.reject(rejection))?;
         }
-        Ok(Authorized(request))
+        Ok(Authorized(request, self.flow()))
     }
 
     /// Checks a permission ahead of [`Caller::authorize`], to avoid reading the body of a request that will be
@@ -192,6 +199,13 @@ impl Caller {
     #[must_use]
     pub fn identity(&self) -> (&str, Option<IpAddr>) {
         (self.name(), self.0.address.filter(|_| !self.0.user.is_authenticated || self.name() == ANYONE))
+    }
+
+    /// Returns a hash of [`Self::identity`]. Admission control shares a busy cluster equally between these flows.
+    #[must_use]
+    pub fn flow(&self) -> u32 {
+        static HASHER: LazyLock<RandomState> = LazyLock::new(RandomState::new);
+        *self.0.flow.get_or_init(|| HASHER.hash_one(self.identity()) as u32)
     }
 
     /// Waits until the user is back within the bandwidth limit. Streams call this between pages.

@@ -132,7 +132,7 @@ impl Client {
         let work = AdminWork::new(request);
         let deadline = self.deadline(timeout);
         Ok(RetryLoop::new(&self.shared, RoutingKey::Group(group), ReplicaChoice::Leader, deadline, work)
-            .traced(self.trace.as_ref())
+            .sent_by(self)
             .run()
             .await?)
     }

@@ -3,7 +3,7 @@
 use crate::cache::RingView;
 use crate::config::ClientConfig;
 use crate::error::{ReadError, Reason, StartError, WriteError};
-use crate::lanes::OpenLane;
+use crate::fair_semaphore::Permit;
 use crate::limits::InFlightPermit;
 use crate::metrics::ClientMetrics;
 use crate::requests::{
@@ -16,14 +16,14 @@ use crate::trace::Trace;
 use crate::work::{ReadWork, WriteWork};
 use crate::write_windows::{WriteWindows, large_bytes};
 use bytes::Bytes;
+use scatter_protocol::admission::{Demand, Waiting};
 use scatter_protocol::attributes::Attributes;
 use scatter_protocol::command::{Condition, Idempotency, Operation, Write};
 use scatter_protocol::ring::Key;
-use scatter_protocol::types::NodeId;
+use scatter_protocol::types::{GroupId, NodeId};
 use scatter_wire::{ConnectionMetrics, Consistency, Description};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 
 /// The retry delay that is suggested for a request rejected by load shedding.
@@ -44,6 +44,8 @@ pub struct Client {
     pub(crate) trace: Option<Trace>,
     /// True if linearizable reads may go to voters other than the leader.
     pub(crate) member_reads: bool,
+    /// Identifies the user for whom this clone sends requests.
+    pub(crate) flow: u32,
 }
 
 impl Client {
@@ -71,7 +73,7 @@ impl Client {
         }
         let shared = Arc::new(Shared::new(config, tls));
         tokio::spawn(refresh_periodically(Arc::downgrade(&shared), shared.config.refresh));
-        Ok(Self { shared, trace: None, member_reads: true })
+        Ok(Self { shared, trace: None, member_reads: true, flow: 0 })
     }
 
     /// Registers the node that embeds this client. Requests to that node then bypass the network.
@@ -91,7 +93,16 @@ impl Client {
     /// `trace`. Nodes that do not support tracing get the plain request.
     #[must_use]
     pub fn traced(&self, trace: &Trace) -> Self {
-        Self { shared: Arc::clone(&self.shared), trace: Some(trace.clone()), member_reads: self.member_reads }
+        Self { shared: Arc::clone(&self.shared), trace: Some(trace.clone()), ..*self }
+    }
+
+    /// Marks the requests of this clone as those of one user. Under overload, all flows get an equal share. This method
+    /// is not part of the stable interface.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn with_flow(mut self, flow: u32) -> Self {
+        self.flow = flow;
+        self
     }
 
     /// Returns a clone for background work that outlives the traced request.
@@ -189,7 +200,7 @@ impl Client {
         let work = ReadWork { key: key.clone(), consistency };
         let reply = RetryLoop::new(&self.shared, RoutingKey::Key(key), ReplicaChoice::of(consistency), deadline, work)
             .or_member(self.member_reads)
-            .traced(self.trace.as_ref())
+            .sent_by(self)
             .run()
             .await?;
         Ok(reply)
@@ -236,8 +247,8 @@ impl Client {
         };
         let shared = &self.shared;
         shared.metrics.writes.add();
-        let _permit = shared.in_flight.admit().ok_or_else(|| self.shed_write())?;
-        let deadline = self.deadline(timeout);
+        let (demand, deadline) = (Demand::of_operation(&operation), self.deadline(timeout));
+        let _permit = shared.in_flight.admit_at(demand.priority).ok_or_else(|| self.shed_write())?;
         let mut _blocked_permit = None;
         if let Some(bytes) = large_bytes(&operation) {
             let window = self.reserve_window(&shared.write_windows, &key, bytes, deadline).await;
@@ -263,14 +274,15 @@ impl Client {
         key: &Key,
         operation: Operation,
         idempotency: Option<Idempotency>,
-        window: Option<OwnedSemaphorePermit>,
+        window: Option<Permit>,
         deadline: Instant,
     ) -> Result<WriteReply, WriteError> {
         let shared = &self.shared;
-        let lane = self.open_lane(deadline).await.ok_or_else(|| self.shed_write())?;
+        let waiting = || self.waiting(Some(key), Demand::of_operation(&operation), deadline);
+        let lane = shared.lanes.open(waiting).await.ok_or_else(|| self.shed_write())?;
         let work = WriteWork::new(operation, idempotency, lane, window);
         let result = RetryLoop::new(shared, RoutingKey::Key(key), ReplicaChoice::Leader, deadline, work)
-            .traced(self.trace.as_ref())
+            .sent_by(self)
             .run()
             .await;
         result.map_err(|failure| {
@@ -344,12 +356,18 @@ impl Client {
         })
     }
 
-    /// Acquires a lane. Returns `None` if none becomes free before `deadline`.
-    pub(crate) async fn open_lane(&self, deadline: Instant) -> Option<OpenLane> {
-        match self.shared.lanes.try_open() {
-            None => tokio::time::timeout_at(deadline, self.shared.lanes.open()).await.ok(),
-            lane => lane,
-        }
+    /// Returns the group that probably owns `key`.
+    pub(crate) fn owner(&self, key: &Key) -> Option<GroupId> {
+        self.shared.cache.view().owner(&key.position()).map(|route| route.group)
+    }
+
+    /// Describes a request that has to wait in the client. A user has one flow for each group, so that a slow group
+    /// does not delay the others.
+    pub(crate) fn waiting(&self, key: Option<&Key>, demand: Demand, deadline: Instant) -> Waiting {
+        let group = key.and_then(|key| self.owner(key)).unwrap_or_default();
+        // A write that is sent just before its deadline would end with an unknown outcome.
+        let max_wait = deadline.saturating_duration_since(Instant::now()) / 4 * 3;
+        Waiting { flow: (self.flow.into(), group), demand, size: 1, max_wait }
     }
 
     /// Reserves `bytes` in the write window of the key's group. Returns `None` if the window stays full.
@@ -359,17 +377,17 @@ impl Client {
         key: &Key,
         bytes: usize,
         deadline: Instant,
-    ) -> Option<OwnedSemaphorePermit> {
-        let shared = &self.shared;
-        let group = shared.cache.view().owner(&key.position()).map(|route| route.group);
-        tokio::time::timeout(self.max_queue_wait(deadline), windows.reserve(group, bytes)).await.ok()?
+    ) -> Option<Permit> {
+        let waiting = || {
+            let request = self.waiting(None, Demand::of_bytes(bytes), deadline);
+            Waiting { max_wait: self.max_queue_wait(deadline), ..request }
+        };
+        windows.reserve(self.owner(key), bytes, waiting).await
     }
 
-    /// Returns how long a write may wait in the client before it is shed.
+    /// Returns how long a write may wait for the limit of one group or one key before it is shed.
     pub(crate) fn max_queue_wait(&self, deadline: Instant) -> Duration {
-        // Wait for at most three quarters of the remaining time, because a write that is sent just before its
-        // deadline would end with an unknown outcome.
-        let max_wait = deadline.saturating_duration_since(Instant::now()) / 4 * 3;
+        let max_wait = self.waiting(None, Demand::READ, deadline).max_wait;
         // Do not wait at all if the client has used half of its limit on requests in flight. A write counts
         // towards that limit while it waits, so writes to one slow group could otherwise exhaust the limit.
         if self.shared.in_flight.is_half_full() { Duration::ZERO } else { max_wait }

@@ -15,7 +15,7 @@ pub enum Reason {
     /// The group's members could not be reached.
     #[error("no connection: {0}")]
     Unreachable(String),
-    /// The client or the node has too many requests in flight.
+    /// The client or the node has too many requests in flight to serve this one in time.
     #[error("too many requests are in flight")]
     Overloaded {
         /// The suggested delay before a retry.

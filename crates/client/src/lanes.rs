@@ -2,13 +2,14 @@
 //!
 //! Free lanes are reused in LIFO order, so a lightly loaded client uses few lanes and groups store few records.
 
+use crate::fair_semaphore::{FairSemaphore, Permit};
 use parking_lot::Mutex;
+use scatter_protocol::admission::Waiting;
 use scatter_protocol::command::LaneUse;
 use scatter_protocol::types::{ClientId, Version};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{SystemTime, UNIX_EPOCH};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 #[derive(Clone, Copy, Debug)]
 struct Lane {
@@ -23,20 +24,20 @@ pub(crate) struct Lanes {
     session: ClientId,
     count: u32,
     free: Mutex<Vec<Lane>>,
-    permits: Arc<Semaphore>,
+    permits: Arc<FairSemaphore>,
     /// The highest group revision seen in any reply. Each new write carries this revision, so that a group can tell
     /// whether it might already have evicted the write's deduplication record.
     stamp: AtomicU64,
 }
 
 impl Lanes {
-    pub(crate) fn new(session: ClientId, count: u32) -> Self {
+    pub(crate) fn new(session: ClientId, count: u32, max_waiters: usize) -> Self {
         let free = (0..count).rev().map(|number| Lane { number, sequence: 0 }).collect();
         Self {
             session,
             count,
             free: Mutex::new(free),
-            permits: Arc::new(Semaphore::new(count as usize)),
+            permits: FairSemaphore::new(count as usize, max_waiters),
             stamp: AtomicU64::new(0),
         }
     }
@@ -49,23 +50,13 @@ impl Lanes {
         }
     }
 
-    /// Acquires a free lane with a new sequence number. Returns `None` if all lanes are in use.
-    pub(crate) fn try_open(self: &Arc<Self>) -> Option<OpenLane> {
-        let permit = Arc::clone(&self.permits).try_acquire_owned().ok()?;
-        Some(self.open_with(permit))
-    }
-
-    /// Waits for a free lane and acquires it with a new sequence number.
-    pub(crate) async fn open(self: &Arc<Self>) -> OpenLane {
-        let permits = Arc::clone(&self.permits);
-        self.open_with(permits.acquire_owned().await.expect("the semaphore is never closed"))
-    }
-
-    fn open_with(self: &Arc<Self>, permit: OwnedSemaphorePermit) -> OpenLane {
+    /// Acquires a lane with a new sequence number. Returns `None` if all lanes are in use and the request is shed.
+    pub(crate) async fn open(self: &Arc<Self>, request: impl FnOnce() -> Waiting) -> Option<OpenLane> {
+        let permit = self.permits.acquire(1, request).await?;
         let mut lane = self.free.lock().pop().expect("each permit has a free lane");
         lane.sequence = next_sequence(lane.sequence);
         let stamp = Version(self.stamp.load(Ordering::Relaxed));
-        OpenLane { lanes: Arc::clone(self), lane, stamp, _permit: permit }
+        Some(OpenLane { lanes: Arc::clone(self), lane, stamp, _permit: permit })
     }
 
     /// Returns true if at least half of the lanes are in use.
@@ -74,7 +65,7 @@ impl Lanes {
     }
 
     pub(crate) fn in_use(&self) -> usize {
-        (self.count as usize).saturating_sub(self.permits.available_permits())
+        self.permits.used()
     }
 }
 
@@ -94,7 +85,7 @@ pub(crate) struct OpenLane {
     lanes: Arc<Lanes>,
     lane: Lane,
     stamp: Version,
-    _permit: OwnedSemaphorePermit,
+    _permit: Permit,
 }
 
 impl OpenLane {
@@ -133,18 +124,19 @@ impl Drop for OpenLane {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::fair_semaphore::tests::patient;
     use std::collections::HashSet;
 
     #[tokio::test]
     async fn lane_is_exclusive_and_sequence_increases() {
-        let lanes = Arc::new(Lanes::new(ClientId(1), 2));
-        let (first, second) = (lanes.open().await, lanes.open().await);
+        let lanes = Arc::new(Lanes::new(ClientId(1), 2, 1000));
+        let (first, second) = (lanes.open(patient).await.unwrap(), lanes.open(patient).await.unwrap());
         assert_ne!(first.lane_use().lane, second.lane_use().lane);
         assert_eq!(lanes.in_use(), 2);
         let lane = first.lane_use();
         let waiting = tokio::spawn({
             let lanes = Arc::clone(&lanes);
-            async move { lanes.open().await.lane_use() }
+            async move { lanes.open(patient).await.unwrap().lane_use() }
         });
         drop(first);
         let reused = waiting.await.expect("the waiter ends");
@@ -156,22 +148,23 @@ mod tests {
 
     #[tokio::test]
     async fn restored_process_does_not_reuse_sequences() {
-        let before = Arc::new(Lanes::new(ClientId(1), 1));
-        drop(before.open().await);
-        let copy = Lanes { free: Mutex::new(before.free.lock().clone()), ..Lanes::new(ClientId(1), 1) };
-        let (first, again) = (before.open().await.lane_use(), Arc::new(copy).open().await.lane_use());
+        let before = Arc::new(Lanes::new(ClientId(1), 1, 1000));
+        drop(before.open(patient).await.unwrap());
+        let copy = Lanes { free: Mutex::new(before.free.lock().clone()), ..Lanes::new(ClientId(1), 1, 1000) };
+        let (first, again) =
+            (before.open(patient).await.unwrap().lane_use(), Arc::new(copy).open(patient).await.unwrap().lane_use());
         assert_eq!((first.client_id, first.lane), (again.client_id, again.lane));
         assert_ne!(first.sequence, again.sequence);
     }
 
     #[tokio::test]
     async fn concurrent_writes_get_unique_sequences() {
-        let lanes = Arc::new(Lanes::new(ClientId(1), 3));
+        let lanes = Arc::new(Lanes::new(ClientId(1), 3, 1000));
         let tasks: Vec<_> = (0..200)
             .map(|_| {
                 let lanes = Arc::clone(&lanes);
                 tokio::spawn(async move {
-                    let open = lanes.open().await;
+                    let open = lanes.open(patient).await.unwrap();
                     tokio::task::yield_now().await;
                     (open.lane_use().lane, open.lane_use().sequence)
                 })
@@ -186,10 +179,10 @@ mod tests {
 
     #[tokio::test]
     async fn revision_is_fixed_at_first_attempt() {
-        let lanes = Arc::new(Lanes::new(ClientId(1), 1));
+        let lanes = Arc::new(Lanes::new(ClientId(1), 1, 1000));
         lanes.observe_revision(Version(5));
         lanes.observe_revision(Version(3));
-        let mut open = lanes.open().await;
+        let mut open = lanes.open(patient).await.unwrap();
         assert_eq!(open.lane_use().revision, Version(5));
         lanes.observe_revision(Version(9));
         assert_eq!(open.lane_use().revision, Version(5), "a retry carries the same revision");

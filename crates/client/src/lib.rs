@@ -37,6 +37,7 @@
 //! * `retry` runs the retry loop of each request, and `work` defines the types of request.
 //! * `search` finds a group's leader when a reply is late, and `walk` finds the owner of an uncached position.
 //! * `lanes` deduplicates retries, and [`attempts`] decides whether a failed write may have been applied.
+//! * `fair_semaphore` and `throttle` shed load.
 
 mod admin;
 pub mod cache;
@@ -44,6 +45,7 @@ mod client;
 mod config;
 mod cuts;
 mod error;
+mod fair_semaphore;
 mod lanes;
 mod limits;
 mod metrics;
@@ -60,6 +62,7 @@ pub mod session;
 mod shared;
 mod shared_reads;
 mod survey;
+mod throttle;
 mod trace;
 pub mod txn;
 mod wait;

@@ -2,6 +2,7 @@
 //! so that their requests can be shed before they starve other requests.
 
 use parking_lot::Mutex;
+use scatter_protocol::admission::Priority;
 use scatter_protocol::types::GroupId;
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -82,7 +83,13 @@ impl InFlight {
 
     /// Admits a request, or returns `None` at the limit.
     pub(crate) fn admit(self: &Arc<Self>) -> Option<InFlightPermit> {
-        if self.now.fetch_add(1, Ordering::Relaxed) >= self.limit {
+        self.admit_at(Priority::Normal)
+    }
+
+    /// Like [`Self::admit`], but a request that frees a lock or ends a session may exceed the limit by an eighth.
+    pub(crate) fn admit_at(self: &Arc<Self>, priority: Priority) -> Option<InFlightPermit> {
+        let reserve = if priority < Priority::Normal { self.limit / 8 } else { 0 };
+        if self.now.fetch_add(1, Ordering::Relaxed) >= self.limit.saturating_add(reserve) {
             self.now.fetch_sub(1, Ordering::Relaxed);
             return None;
         }

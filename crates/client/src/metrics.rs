@@ -47,7 +47,7 @@ counters! {
     member_reads,
     /// Linearizable reads and scan pages that fell back to the leader after a follower failed to serve them.
     member_fallbacks,
-    /// Requests that the client rejected because too many were in flight.
+    /// Requests refused because of overload, by this client or by a node's admission control.
     shed,
     /// Requests abandoned after too many retries under overload.
     budget_exhausted,

@@ -21,11 +21,13 @@ mod reply;
 mod target;
 
 use crate::attempts::Certainty;
+use crate::client::Client;
 use crate::error::Reason;
 use crate::limits::backoff;
 use crate::nodes::NodeError;
 use crate::read_routing::OpenRead;
-use crate::shared::{NO_FORWARDING, Shared};
+use crate::shared::Shared;
+use crate::throttle::Route;
 use crate::trace::Trace;
 use crate::work::{Failure, NextStep, Work};
 use futures::future::BoxFuture;
@@ -110,6 +112,8 @@ enum RetryTiming {
     Now,
     After(Duration),
     GiveUp(Reason),
+    /// Admission control has refused the attempt, and suggests this delay.
+    Shed(Duration),
 }
 
 pub(crate) struct RetryLoop<'a, W> {
@@ -126,6 +130,7 @@ pub(crate) struct RetryLoop<'a, W> {
     deadline: Instant,
     work: W,
     trace: Option<&'a Trace>,
+    flow: u32,
     open: OpenCalls,
     connecting: Option<(Target, BoxFuture<'static, Result<Connection, NodeError>>)>,
     /// The leader that was tried last. The group is included because after a split a node may lead several groups under
@@ -169,6 +174,7 @@ impl<'a, W: Work> RetryLoop<'a, W> {
             deadline,
             work,
             trace: None,
+            flow: 0,
             open: OpenCalls::new(),
             connecting: None,
             last_target: None,
@@ -188,9 +194,9 @@ impl<'a, W: Work> RetryLoop<'a, W> {
         }
     }
 
-    /// Attaches `trace` to each attempt, if the node supports tracing.
-    pub(crate) fn traced(mut self, trace: Option<&'a Trace>) -> Self {
-        self.trace = trace;
+    /// Attaches the flow of `client` to each attempt, and its trace if the node supports tracing.
+    pub(crate) fn sent_by(mut self, client: &'a Client) -> Self {
+        (self.trace, self.flow) = (client.trace.as_ref(), client.flow);
         self
     }
 
@@ -319,10 +325,19 @@ impl<'a, W: Work> RetryLoop<'a, W> {
             self.is_unsupported = true;
             return;
         }
+        // A request whose earlier attempt may have been applied needs this one to learn its outcome.
+        if self.work.give_up() == Certainty::NotApplied
+            && let Err(retry_after) = self.shared.throttle.check(self.throttle_route(target), &body, left)
+        {
+            if target.is_member {
+                return self.fall_back_to_leader(Some(target.group));
+            }
+            return self.schedule_retry(RetryTiming::Shed(retry_after));
+        }
         if let Some(trace) = self.trace.filter(|_| connection.supports_traces()) {
             body = trace.wrap(body);
         }
-        match connection.call(body, budget_ms, NO_FORWARDING) {
+        match connection.call(body, budget_ms, self.flow as u8) {
             Ok(call) => {
                 if let Some(trace) = self.trace {
                     trace.sent(target.node, target.group, now.into_std());
@@ -453,6 +468,10 @@ impl<'a, W: Work> RetryLoop<'a, W> {
             RetryTiming::Now => self.send(),
             RetryTiming::After(pause) => self.back_off(pause),
             RetryTiming::GiveUp(reason) => self.stop_reason = Some(reason),
+            RetryTiming::Shed(retry_after) => {
+                let timing = self.on_shed(retry_after);
+                self.schedule_retry(timing);
+            }
         }
     }
 
@@ -498,6 +517,10 @@ impl<'a, W: Work> RetryLoop<'a, W> {
     fn may_shed(&self) -> bool {
         let is_half_full = self.shared.in_flight.is_half_full() || self.shared.lanes.is_half_full();
         is_half_full && self.open.is_empty() && self.work.give_up() == Certainty::NotApplied
+    }
+
+    const fn throttle_route(&self, target: Target) -> Route {
+        Route { node: target.node, group: target.group, flow: self.flow }
     }
 
     fn failure(&self, reason: Reason) -> Failure {

@@ -65,7 +65,7 @@ impl Client {
         let (edge, choice, deadline) =
             (scan.edge(), ReplicaChoice::of(options.consistency), self.deadline(options.timeout));
         let retry = RetryLoop::new(&self.shared, RoutingKey::Position(&edge), choice, deadline, work);
-        Ok(retry.or_member(self.member_reads).traced(self.trace.as_ref()).run().await?)
+        Ok(retry.or_member(self.member_reads).sent_by(self).run().await?)
     }
 
     /// Returns a stream that reads the pages of a scan on demand. The stream continues across splits, merges and leader

@@ -12,6 +12,7 @@ use crate::read_routing::ReadRouting;
 use crate::search::Searches;
 use crate::session::KeepAliveQueues;
 use crate::shared_reads::SharedReads;
+use crate::throttle::Throttle;
 use crate::txn::{Admission, ReadBudget, SupportingGroups};
 use crate::watch::{Hub, MAX_POLLS};
 use crate::write_windows::WriteWindows;
@@ -26,8 +27,7 @@ use std::time::Duration;
 /// The timeout for a describe or locate request, and the minimum timeout for connecting before such a request.
 pub(crate) const DESCRIBE_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// The value that the client sends in the `hops` field of a request. Nodes ignore that field: the client follows
-/// redirects itself instead of having its requests forwarded.
+/// The value of the `hops` field for a request that belongs to no user's flow.
 pub(crate) const NO_FORWARDING: u8 = u8::MAX;
 
 /// The state shared by all clones of a client.
@@ -41,6 +41,7 @@ pub(crate) struct Shared {
     pub(crate) waiting: Arc<InFlight>,
     pub(crate) leaderless: LeaderlessGroups,
     pub(crate) budget: RetryBudget,
+    pub(crate) throttle: Throttle,
     pub(crate) metrics: Arc<ClientMetrics>,
     pub(crate) connections: Arc<ConnectionMetrics>,
     pub(crate) searches: Searches,
@@ -73,14 +74,16 @@ impl Shared {
             dialler: scatter_wire::Dialler::default().with_tls(tls),
             ..ConnectionOptions::default()
         };
+        let max_waiters = config.max_in_flight.saturating_sub(config.lanes as usize);
         Self {
             cache: RingCache::default(),
             nodes: Nodes::new(options),
-            lanes: Arc::new(Lanes::new(ClientId(rand::random()), config.lanes)),
+            lanes: Arc::new(Lanes::new(ClientId(rand::random()), config.lanes, max_waiters)),
             in_flight: Arc::new(InFlight::new(config.max_in_flight)),
             waiting: Arc::new(InFlight::new(MAX_WAITING)),
             leaderless: LeaderlessGroups::default(),
             budget: RetryBudget::default(),
+            throttle: Throttle::default(),
             metrics: Arc::default(),
             connections,
             searches: Searches::default(),
@@ -88,7 +91,7 @@ impl Shared {
             shared_reads: SharedReads::default(),
             write_windows: WriteWindows::default(),
             blocked_windows: WriteWindows::default(),
-            txn_admission: Admission::new(config.lanes as usize),
+            txn_admission: Admission::new(config.lanes as usize, config.max_in_flight),
             txn_reads: ReadBudget::default(),
             supporting_groups: SupportingGroups::default(),
             cuts: CutState::default(),

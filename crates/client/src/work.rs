@@ -4,6 +4,7 @@
 use crate::attempts::{Answer, Attempts, Certainty, Step};
 use crate::client::SHED_RETRY_AFTER;
 use crate::error::{AdminError, ReadError, Reason, WriteError};
+use crate::fair_semaphore::Permit;
 use crate::lanes::OpenLane;
 use crate::requests::{ReadReply, Served, WriteReply};
 use scatter_protocol::attributes::Attributes;
@@ -12,7 +13,6 @@ use scatter_protocol::ring::Key;
 use scatter_protocol::types::Version;
 use scatter_wire::{AdminRequest, ClientBody, Connection, Consistency, Refusal, ReplyBody};
 use std::time::Duration;
-use tokio::sync::OwnedSemaphorePermit;
 
 /// The result of one attempt.
 pub(crate) enum AttemptResult {
@@ -128,7 +128,7 @@ pub(crate) struct WriteWork {
     attempts: Attempts,
     /// A large write's share of its group's write window. A `Sealed` reply releases it, and also ends the write unless
     /// the write may have been applied.
-    window: Option<OwnedSemaphorePermit>,
+    window: Option<Permit>,
 }
 
 impl WriteWork {
@@ -136,7 +136,7 @@ impl WriteWork {
         operation: Operation,
         idempotency: Option<Idempotency>,
         lane: OpenLane,
-        window: Option<OwnedSemaphorePermit>,
+        window: Option<Permit>,
     ) -> Self {
         let command = Command { lane: Some(lane.lane_use()), idempotency, operation };
         Self { body: ClientBody::write(&command), command, lane, attempts: Attempts::default(), window }

@@ -1,15 +1,15 @@
 //! Limits the bytes of large writes that a client has in flight to one group. This per-group limit is called a window.
 //!
-//! The connection, the leader's queue and the log are all first in, first out, so a small write cannot overtake large
-//! writes that have been sent. Large writes beyond the window therefore wait in the client, where small writes can
-//! overtake them.
+//! A connection is first in, first out, so a small write cannot overtake large writes before the node has received
+//! them. Large writes beyond the window therefore wait in the client.
 
+use crate::fair_semaphore::{FairSemaphore, Permit};
 use parking_lot::Mutex;
+use scatter_protocol::admission::Waiting;
 use scatter_protocol::command::{Operation, Write};
 use scatter_protocol::types::GroupId;
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// Writes up to this size do not count towards the per-group limit on bytes in flight, and never wait for it.
 pub(crate) const SMALL_WRITE_BYTES: usize = 16 << 10;
@@ -21,19 +21,25 @@ const WINDOW_BYTES: usize = 4 << 20;
 /// The windows of the groups that have large writes in flight or waiting. A window is a semaphore that limits the total
 /// size of one group's large writes in flight.
 #[derive(Debug, Default)]
-pub(crate) struct WriteWindows(Mutex<HashMap<Option<GroupId>, Weak<Semaphore>>>);
+pub(crate) struct WriteWindows(Mutex<HashMap<Option<GroupId>, Weak<FairSemaphore>>>);
 
 impl WriteWindows {
     /// Waits until `bytes` fit into the group's window, and reserves them until the permit is dropped. `group` is
     /// `None` if the key's owner is unknown.
-    pub(crate) async fn reserve(&self, group: Option<GroupId>, bytes: usize) -> Option<OwnedSemaphorePermit> {
-        self.window(group).acquire_many_owned(bytes.min(WINDOW_BYTES) as u32).await.ok()
+    pub(crate) async fn reserve(
+        &self,
+        group: Option<GroupId>,
+        bytes: usize,
+        request: impl FnOnce() -> Waiting,
+    ) -> Option<Permit> {
+        self.window(group).acquire(bytes, request).await
     }
 
-    fn window(&self, group: Option<GroupId>) -> Arc<Semaphore> {
+    fn window(&self, group: Option<GroupId>) -> Arc<FairSemaphore> {
         let mut windows = self.0.lock();
         windows.get(&group).and_then(Weak::upgrade).unwrap_or_else(|| {
-            let window = Arc::new(Semaphore::new(WINDOW_BYTES));
+            // The client's limit on requests in flight bounds the waiters.
+            let window = FairSemaphore::new(WINDOW_BYTES, usize::MAX);
             windows.retain(|_, other| other.strong_count() > 0);
             windows.insert(group, Arc::downgrade(&window));
             window
@@ -58,12 +64,13 @@ pub(crate) fn large_bytes(operation: &Operation) -> Option<usize> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::fair_semaphore::tests::patient;
     use futures::FutureExt as _;
 
-    #[test]
-    fn a_full_window_delays_only_its_own_group() {
+    #[tokio::test]
+    async fn a_full_window_delays_only_its_own_group() {
         let windows = WriteWindows::default();
-        let reserve = |group, bytes| windows.reserve(Some(GroupId(group)), bytes).now_or_never();
+        let reserve = |group, bytes| windows.reserve(Some(GroupId(group)), bytes, patient).now_or_never();
         let oversized = reserve(1, 2 * WINDOW_BYTES).expect("the window is empty");
         assert!(reserve(1, 1).is_none() && reserve(2, 1).is_some());
         drop(oversized);

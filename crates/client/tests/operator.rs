@@ -395,6 +395,17 @@ async fn doctor_has_advice_for_nodes_that_wait() {
 }
 
 #[tokio::test]
+async fn doctor_names_a_node_that_sheds_requests() {
+    let admin = Admin::start(&FOUR).await;
+    let mut loads = [800, 10, 10, 10].map(loaded);
+    (loads[0]["load"]["shed_per_second"], loads[1]["load"]["shed_per_second"]) = (120.into(), 0.into());
+    admin.set_loads(loads);
+    let (code, kinds, message) = admin.notes().await;
+    assert_eq!((code, kinds.join(" ").as_str()), (Some(0), "shedding"), "{message}");
+    assert!(message.contains("Node 1 is overloaded, and refuses 120 requests per second."), "{message}");
+}
+
+#[tokio::test]
 async fn doctor_warns_of_a_degraded_node_and_succeeds() {
     let admin = Admin::start(&FOUR).await;
     let mut slow = loaded(20);

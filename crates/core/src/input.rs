@@ -80,6 +80,13 @@ pub enum Input {
         /// The encoded command.
         command: Bytes,
     },
+    /// The clients of these writes have stopped waiting. Those that are not in the log yet get the reply `Overloaded`.
+    Withdraw {
+        /// The addressed group.
+        group: GroupId,
+        /// The IDs of the writes.
+        requests: std::collections::BTreeSet<RequestId>,
+    },
     /// A client requests a linearizable read that could not be served under the leader's lease.
     Read {
         /// The id for the reply.
@@ -292,4 +299,13 @@ pub enum Input {
         /// The rejecting peer.
         by: NodeId,
     },
+}
+
+impl Input {
+    /// Returns false for an encoded command that is useful without its client, because it frees locks, renews sessions
+    /// or belongs to a cut.
+    #[must_use]
+    pub fn may_withdraw(command: &[u8]) -> bool {
+        !crate::txn::TxnCommand::is_finishing(command) && !crate::cut::CutCommand::is_encoded_in(command)
+    }
 }

@@ -51,6 +51,7 @@
 //! `docs/internals/adding-a-request.md` lists the files that a new request touches, and `docs/internals/messages.md`
 //! lists all messages. Readers can skip every `.or_bug(…)` suffix: it injects a [`planted`] bug in simulator builds.
 
+pub mod admission;
 pub mod applier;
 pub mod bootstrap;
 pub mod check;

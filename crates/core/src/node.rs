@@ -273,6 +273,11 @@ impl Node {
                     leading.on_propose(request, command, cx)
                 });
             }
+            Input::Withdraw { group, requests } => {
+                self.with_replica(now, group, effects, |replica, cx| {
+                    replica.if_leading(|leading| leading.on_withdraw(&requests, cx))
+                });
+            }
             Input::Read { request, group } => {
                 self.leader_request(now, group, request, effects, |leading, cx| leading.on_read(request, cx));
             }
@@ -566,6 +571,7 @@ fn from_outside(input: &Input) -> bool {
         | Input::Message { .. }
         | Input::Discovered { .. }
         | Input::Propose { .. }
+        | Input::Withdraw { .. }
         | Input::Read { .. }
         | Input::MemberRead { .. }
         | Input::ChangeMembers { .. }

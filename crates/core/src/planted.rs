@@ -812,6 +812,8 @@ bugs! {
     RangeFloorSkipped => "range-floor-skipped" in protocol,
     RangeIndexAfterScan => "range-index-after-scan" in protocol,
     SnapshotUnchecked => "snapshot-unchecked" in protocol,
+    /// A leader refuses an expired write that is already in its log.
+    LoggedWriteWithdrawn => "logged-write-withdrawn",
 }
 
 scatter_protocol::bug_switch!();

@@ -49,7 +49,7 @@ impl Backend for ClientBackend {
     async fn read(&self, request: Authorized<ReadRequest>) -> Result<ReadReply, Failure> {
         let options =
             ReadOptions { consistency: consistency(request.consistency), timeout: time_left(request.deadline) };
-        let request_client = RequestClient::new(&self.client);
+        let request_client = RequestClient::new(&self.client, request.flow());
         let reply = request_client.client().get_with_attributes(&request.key, options).await;
         request_client.end();
         read(reply, request.consistency)
@@ -57,19 +57,18 @@ impl Backend for ClientBackend {
 
     async fn write(&self, request: Authorized<WriteRequest>) -> Result<WriteReply, Failure> {
         if request.extras.is_some() {
-            return Box::pin(sessions::put(&self.client, request.into_inner(), Instant::now(), std::future::pending()))
-                .await;
+            return Box::pin(sessions::put(&self.client, request, Instant::now(), std::future::pending())).await;
         }
+        let request_client = RequestClient::new(&self.client, request.flow());
         let WriteRequest { operation, extras: _, idempotency, deadline } = request.into_inner();
-        let request_client = RequestClient::new(&self.client);
         let reply = request_client.client().execute(operation, idempotency, time_left(deadline)).await;
         request_client.end();
         write_result(reply)
     }
 
     async fn transact(&self, request: Authorized<TxnRequest>) -> Result<TxnResult, Failure> {
+        let request_client = RequestClient::new(&self.client, request.flow());
         let TxnRequest { transaction, owner, idempotency_key, deadline } = request.into_inner();
-        let request_client = RequestClient::new(&self.client);
         let result =
             request_client.client().sessions(owner).transact(transaction, idempotency_key, time_left(deadline)).await;
         request_client.end();
@@ -77,10 +76,10 @@ impl Backend for ClientBackend {
     }
 
     async fn scan(&self, request: Authorized<ScanRequest>) -> Result<ScanReply, Failure> {
+        let request_client = RequestClient::new(&self.client, request.flow());
         let ScanRequest { scan, limit, keys_only, consistency: requested, deadline } = request.into_inner();
         let options =
             ScanOptions { limit, keys_only, consistency: consistency(requested), timeout: time_left(deadline) };
-        let request_client = RequestClient::new(&self.client);
         let page = request_client.client().page(&scan, options).await;
         request_client.end();
         let PageReply { rows, rest, served, staleness, .. } = page.map_err(|ReadError { reason }| refused(reason))?;
@@ -141,7 +140,7 @@ impl Backend for ClientBackend {
     }
 
     async fn session(&self, request: Authorized<SessionRequest>) -> Result<SessionReply, Failure> {
-        let request_client = RequestClient::new(&self.client);
+        let request_client = RequestClient::new(&self.client, request.flow());
         let reply = sessions::run(request_client.client(), request.into_inner()).await;
         request_client.end();
         reply.map_err(sessions::failure)
@@ -154,7 +153,7 @@ impl Backend for ClientBackend {
         until: Instant,
     ) -> Result<ReadReply, Failure> {
         let (wait, timeout) = wait_and_timeout(until, request.deadline);
-        let request_client = RequestClient::new(&self.client);
+        let request_client = RequestClient::new(&self.client, request.flow());
         let reply = request_client.client().get_with_attributes_when(&request.key, is_wanted, wait, timeout).await;
         request_client.end();
         read(reply, Consistency::Linearizable)
@@ -167,11 +166,11 @@ impl Backend for ClientBackend {
         stop: impl Future<Output = ()> + Send,
     ) -> Result<WriteReply, Failure> {
         if request.extras.is_some() {
-            return Box::pin(sessions::put(&self.client, request.into_inner(), until, stop)).await;
+            return Box::pin(sessions::put(&self.client, request, until, stop)).await;
         }
+        let request_client = RequestClient::new(&self.client, request.flow());
         let WriteRequest { operation, extras: _, idempotency, deadline } = request.into_inner();
         let (wait, timeout) = wait_and_timeout(until, deadline);
-        let request_client = RequestClient::new(&self.client);
         let reply = request_client.client().execute_when(operation, idempotency, wait, timeout, stop).await;
         request_client.end();
         write_result(reply)

@@ -5,36 +5,36 @@ use scatter_service::trace::{self, Annotation, ClientSpan, Context, RequestTrace
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// The client for one HTTP request. If the request is traced, this client sends the trace context to the nodes.
-pub(crate) struct RequestClient<'a> {
-    client: &'a Client,
+/// The client for one HTTP request. It sends the user's flow to the nodes, and the trace context of a traced request.
+pub(crate) struct RequestClient {
+    client: Client,
     active: Option<ActiveTrace>,
 }
 
 struct ActiveTrace {
     request: Arc<RequestTrace>,
     trace: Trace,
-    client: Client,
     started: Instant,
     _call: Option<ClientSpan>,
 }
 
-impl<'a> RequestClient<'a> {
+impl RequestClient {
     /// Wraps `client` for the HTTP request that the current task is handling.
-    pub(crate) fn new(client: &'a Client) -> Self {
+    pub(crate) fn new(client: &Client, flow: u32) -> Self {
         let active = trace::current_trace().and_then(|request| {
             let id = TraceId::new(request.id().to_owned().into())?;
             let call = request.call("call node");
             let parent = call.as_ref().map(ClientSpan::context).or(request.context());
             let span = parent.map(|Context { trace, span }| SpanContext { trace, span });
             let trace = Trace::new(id, span, request.wants_timings());
-            Some(ActiveTrace { request, client: client.traced(&trace), trace, started: Instant::now(), _call: call })
+            Some(ActiveTrace { request, trace, started: Instant::now(), _call: call })
         });
-        Self { client, active }
+        let client = active.as_ref().map_or_else(|| client.clone(), |active| client.traced(&active.trace));
+        Self { client: client.with_flow(flow), active }
     }
 
-    pub(crate) fn client(&self) -> &Client {
-        self.active.as_ref().map_or(self.client, |active| &active.client)
+    pub(crate) const fn client(&self) -> &Client {
+        &self.client
     }
 
     /// Records the timings of a traced request. Call this after the request has succeeded or failed.

@@ -50,11 +50,12 @@ impl NodeBackend {
     }
 
     /// Reads a page from the local replica. Returns `None` if the replica cannot serve it at the requested consistency.
-    async fn scan_local(&self, request: ScanRequest) -> Option<ScanReply> {
+    async fn scan_local(&self, request: ScanRequest, flow: u8) -> Option<ScanReply> {
         let begun = Instant::now();
         let limits = PageLimits { rows: request.limit, keys_only: request.keys_only, ..PageLimits::default() };
         let timeout = request.deadline.saturating_duration_since(begun);
-        let reply = self.service.scan_local(request.scan, limits, consistency(request.consistency), timeout).await?;
+        let reply =
+            self.service.scan_local(request.scan, limits, consistency(request.consistency), timeout, flow).await?;
         let ReplyBody::Page { page, group, epoch: versions, staleness_ms, .. } = reply else {
             return None;
         };
@@ -82,7 +83,8 @@ impl Backend for NodeBackend {
             let next = if self.service.is_voter_for(&key) { &self.leader } else { &self.routed };
             Box::pin(next.read(request))
         };
-        let mut local = pin!(self.service.read_local(&key, consistency(request.consistency), within));
+        let timeout = deadline.saturating_duration_since(begun);
+        let mut local = pin!(self.service.read_local(&key, consistency(request.consistency), within, timeout));
         let is_linearizable = request.consistency == Consistency::Linearizable;
         let local = tokio::select! {
             biased;
@@ -122,7 +124,7 @@ impl Backend for NodeBackend {
         if request.consistency == Consistency::Linearizable && !self.service.is_follower_for(&request.scan.edge()) {
             return self.routed.scan(request).await;
         }
-        let mut local = pin!(self.scan_local(ScanRequest::clone(&request)));
+        let mut local = pin!(self.scan_local(ScanRequest::clone(&request), request.flow() as u8));
         match tokio::time::timeout(local_timeout(request.deadline), &mut local).await {
             Ok(Some(page)) => Ok(page),
             Ok(None) => self.leader.scan(request).await,

@@ -24,14 +24,14 @@ mod reads;
 mod requests;
 mod shutdown;
 mod status_view;
-mod write_pacer;
+mod withdrawal;
 
 use crate::apply::ApplyHandle;
 use crate::events::{Inbox, Reader, Waiter};
 use crate::gossip::GossipState;
 use crate::lifetimes::Lifetimes;
 use crate::policy_runner::{PolicyRunner, PolicySettings};
-use crate::request_trace::{Step, UnsyncedTraces};
+use crate::request_trace::UnsyncedTraces;
 use crate::resources::Resources;
 use crate::serving::{Leadership, ServingState};
 use crate::storage::fsync::LogHandle;
@@ -39,7 +39,6 @@ use crate::storage::log::LogReader;
 use crate::storage::read_probe::ReadProbe;
 use crate::transport::Transport;
 use backpressure::Backpressure;
-use bytes::Bytes;
 use deferred_apply::DeferredApplies;
 use longest_iteration::LongestIteration;
 use reads::PendingReads;
@@ -57,7 +56,6 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::rc::Rc;
 use std::sync::Arc;
 use tokio::sync::Notify;
-use write_pacer::WritePacer;
 
 /// A request that is waiting for the core's reply.
 enum PendingRequest {
@@ -65,14 +63,6 @@ enum PendingRequest {
     /// All reads of one group from one event loop iteration.
     Read(Vec<Reader>, GroupId),
     Admin(Waiter, GroupId),
-}
-
-/// A client command that has not been proposed yet.
-struct QueuedCommand {
-    request: RequestId,
-    group: GroupId,
-    command: Bytes,
-    is_traced: bool,
 }
 
 /// The components from which a [`Driver`] is built.
@@ -147,15 +137,8 @@ pub struct Driver {
     /// The peak number of in-flight reads and writes since the last load measurement.
     peak_requests: usize,
     next_request: u64,
-    /// The client commands held until the next log write, in arrival order.
-    queued_commands: Vec<QueuedCommand>,
     unsynced: UnsyncedTraces,
     readers: PendingReads,
-    write_pacer: WritePacer,
-    /// True if the log thread reported an fsync in this iteration.
-    synced: bool,
-    /// True if client commands or log batches are being delayed by `write_pacer`, so that more of them share one fsync.
-    is_paced: bool,
     attached: BTreeSet<GroupId>,
     /// The groups that were added, were removed or changed leader in this iteration.
     changed: BTreeSet<GroupId>,
@@ -175,6 +158,7 @@ pub struct Driver {
     policy_runner: PolicyRunner,
     lifetimes: Lifetimes,
     next_policy_run: Instant,
+    next_withdrawal: Instant,
     log_space: DiskSpace,
     store_space: DiskSpace,
     /// True while the apply backlog or the log backlog is over its limit.
@@ -209,7 +193,6 @@ impl Driver {
     /// Creates a driver that has no transport yet.
     #[must_use]
     pub fn new(parts: DriverParts) -> SharedDriver {
-        let write_pacer = WritePacer::new(parts.node.config().linger);
         let backpressure = Backpressure::new(parts.queue_bytes, parts.node.config().disk_stall);
         let catching_up = CatchUpTracker::new(parts.node.groups());
         let mut driver = Self {
@@ -231,12 +214,8 @@ impl Driver {
             pending: HashMap::new(),
             peak_requests: 0,
             next_request: 0,
-            queued_commands: Vec::new(),
             unsynced: UnsyncedTraces::default(),
             readers: PendingReads::default(),
-            write_pacer,
-            synced: false,
-            is_paced: false,
             attached: BTreeSet::new(),
             changed: BTreeSet::new(),
             peers: BTreeMap::new(),
@@ -251,6 +230,7 @@ impl Driver {
             far_routes_at: crate::clock::instant(),
             policy_runner: PolicyRunner::new(parts.policies, rand::random()),
             next_policy_run: crate::clock::instant(),
+            next_withdrawal: Instant(0),
             log_space: DiskSpace::Enough,
             store_space: DiskSpace::Enough,
             is_backlogged: false,
@@ -288,30 +268,16 @@ impl Driver {
     }
 
     /// Finishes an event loop iteration and executes its effects.
-    ///
-    /// Queued client commands are proposed if the next log write is due. They are also proposed if an fsync completed
-    /// in this iteration, because the node then sends messages to its peers anyway.
     fn finish_iteration(&mut self) {
         // Take the maximum of the pending requests and the waiting reads. Their sum would count some reads twice,
         // because each batch of waiting reads also appears in `pending` as one request.
         self.peak_requests = self.peak_requests.max(self.pending.len()).max(self.readers.waiting);
         self.submit_reads();
-        let due = self.write_pacer.due() <= crate::clock::instant();
-        if std::mem::take(&mut self.synced) || due {
-            for QueuedCommand { request, group, command, is_traced } in std::mem::take(&mut self.queued_commands) {
-                if is_traced {
-                    self.record_step(request, Step::Submitted);
-                    self.unsynced.add(request, group);
-                }
-                self.step(Input::Propose { request, group, command });
-            }
-        }
+        self.withdraw_expired();
         self.execute_effects();
-        if !self.is_backpressured() && due {
+        if !self.is_backpressured() {
             self.submit_backlog();
         }
-        let waits = !self.queued_commands.is_empty() || !self.backlog.is_empty();
-        self.is_paced = waits && !due;
     }
 }
 
@@ -364,7 +330,8 @@ pub async fn run(shared: SharedDriver) -> ExitReason {
                 view_at = tokio::time::Instant::now() + driver.view_interval();
             }
             let gossip = driver.gossip.as_ref().and_then(GossipState::deadline);
-            let deadlines = [driver.node.deadline(), gossip, driver.write_deadline(), driver.deferred.deadline()];
+            let deadlines =
+                [driver.node.deadline(), gossip, driver.backpressure.deadline(), driver.deferred.deadline()];
             driver.deadline = deadlines.into_iter().flatten().min();
             driver.serving.counts.set_longest_iteration(longest_iteration.record(begun, tokio::time::Instant::now()));
             driver.deadline.map_or(VIEW_INTERVAL, |at| at.since(crate::clock::instant()))

@@ -1,5 +1,6 @@
 //! The driver's inbox, its events, and the reply handles of waiting requests.
 
+use crate::admission::{Origin, Permit};
 use crate::apply::{LongPollJob, TxnJob, ViewRequest, WatchJob};
 use crate::request_trace::{Step, TracedWaiter};
 use crate::storage::fsync::LogEvent;
@@ -32,24 +33,53 @@ pub(crate) fn plain_lock_wait(timeout: Duration) -> Duration {
 pub enum Waiter {
     /// A client on a connection.
     Client(Responder),
-    /// A task in this process, and the time until which its request may wait for locked keys.
-    Task(LocalReply, Instant),
+    /// A task in this process, the time until which its request may wait for locked keys, and the request's origin.
+    Task(LocalReply, Instant, Origin),
+    /// A client or task whose request has a place in a window of the admission control.
+    Admitted(Box<(Permit, Waiter)>),
     /// A client or task whose request is traced.
     Traced(Box<TracedWaiter>),
 }
 
 impl Waiter {
-    /// Creates the waiter of a task in this process. `timeout` limits only the wait for locked keys.
+    /// Creates the waiter of a task in this process. `timeout` limits only the waits for admission and locked keys.
     pub(crate) fn task(reply: LocalReply, timeout: Duration) -> Self {
-        Self::Task(reply, Instant::now() + plain_lock_wait(timeout))
+        Self::task_of_flow(reply, timeout, 0)
+    }
+
+    /// Like [`Self::task`], for the request of one user.
+    pub(crate) fn task_of_flow(reply: LocalReply, timeout: Duration, flow: u8) -> Self {
+        let now = Instant::now();
+        Self::Task(
+            reply,
+            now + plain_lock_wait(timeout),
+            Origin { flow: flow.into(), deadline: now + timeout, rounds: 1 },
+        )
+    }
+
+    pub(crate) fn origin(&mut self) -> &mut Origin {
+        match self {
+            Self::Client(Responder { origin, .. }) | Self::Task(_, _, origin) => origin,
+            Self::Admitted(admitted) => admitted.1.origin(),
+            Self::Traced(traced) => traced.waiter.origin(),
+        }
+    }
+
+    /// Frees the request's places in the admission windows. Call this before a wait that does not depend on the load.
+    pub(crate) fn leave_admission(&mut self) {
+        if let Self::Admitted(admitted) = self {
+            admitted.0.finish(false);
+            admitted.1.leave_admission();
+        }
     }
 
     /// Returns how much longer the request may wait for locked keys.
     pub(crate) fn lock_wait(&self) -> Duration {
         match self {
-            Self::Client(Responder { lock_deadline, .. }) | Self::Task(_, lock_deadline) => {
+            Self::Client(Responder { lock_deadline, .. }) | Self::Task(_, lock_deadline, _) => {
                 lock_deadline.saturating_duration_since(Instant::now())
             }
+            Self::Admitted(admitted) => admitted.1.lock_wait(),
             Self::Traced(traced) => traced.waiter.lock_wait(),
         }
     }
@@ -57,9 +87,10 @@ impl Waiter {
     /// Lets the request wait for locked keys until `wait` from now.
     pub(crate) fn set_lock_wait(&mut self, wait: Duration) {
         match self {
-            Self::Client(Responder { lock_deadline, .. }) | Self::Task(_, lock_deadline) => {
+            Self::Client(Responder { lock_deadline, .. }) | Self::Task(_, lock_deadline, _) => {
                 *lock_deadline = Instant::now() + wait;
             }
+            Self::Admitted(admitted) => admitted.1.set_lock_wait(wait),
             Self::Traced(traced) => traced.waiter.set_lock_wait(wait),
         }
     }
@@ -68,7 +99,11 @@ impl Waiter {
     pub fn answer(self, body: ReplyBody) {
         match self {
             Self::Client(responder) => responder.send(body),
-            Self::Task(sender, _) => drop(sender.send(Ok(body))),
+            Self::Task(sender, ..) => drop(sender.send(Ok(body))),
+            Self::Admitted(mut admitted) => {
+                admitted.0.finish(!matches!(body, ReplyBody::Refused { .. }));
+                admitted.1.answer(body);
+            }
             Self::Traced(traced) => traced.answer(body),
         }
     }
@@ -78,7 +113,8 @@ impl Waiter {
     pub(crate) fn is_expired(&self) -> bool {
         match self {
             Self::Client(responder) => responder.is_expired(),
-            Self::Task(sender, _) => sender.is_closed(),
+            Self::Task(sender, ..) => sender.is_closed(),
+            Self::Admitted(admitted) => admitted.1.is_expired(),
             Self::Traced(traced) => traced.waiter.is_expired(),
         }
     }
@@ -88,6 +124,7 @@ impl Waiter {
         match self {
             Self::Client(responder) => Some(responder),
             Self::Task(..) => None,
+            Self::Admitted(admitted) => admitted.1.responder(),
             Self::Traced(traced) => traced.waiter.responder(),
         }
     }
@@ -99,19 +136,22 @@ impl Waiter {
 
     /// Calls [`Responder::reserve`], and returns the rejection if it fails.
     pub(crate) async fn reserve(&mut self, bytes: usize) -> Result<(), ReplyBody> {
+        self.leave_admission();
         let Some(responder) = self.responder() else { return Ok(()) };
         responder.reserve(bytes).await.then_some(()).ok_or(ReplyBody::refused(Refusal::Overloaded))
     }
 
     /// Returns true if the request is traced.
-    pub(crate) const fn is_traced(&self) -> bool {
-        matches!(self, Self::Traced(_))
+    pub(crate) fn is_traced(&self) -> bool {
+        if let Self::Admitted(admitted) = self { admitted.1.is_traced() } else { matches!(self, Self::Traced(_)) }
     }
 
     /// Records that the request has reached `step`, if it is traced.
     pub(crate) fn record_step(&mut self, step: Step) {
-        if let Self::Traced(traced) = self {
-            traced.record_step(step);
+        match self {
+            Self::Admitted(admitted) => admitted.1.record_step(step),
+            Self::Traced(traced) => traced.record_step(step),
+            Self::Client(_) | Self::Task(..) => {}
         }
     }
 }

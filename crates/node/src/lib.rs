@@ -3,7 +3,7 @@
 //! # The path of a write
 //!
 //! 1. [`backend`] (HTTP) or [`transport`] (peer port) passes the request to [`service`], which queues it in the
-//!    [`events::Inbox`].
+//!    [`events::Inbox`] once [`admission`] lets it pass.
 //! 2. The [`driver`] proposes the command to the core, sends the core's messages and submits its log writes.
 //! 3. **The write becomes durable in [`storage::fsync`]**, where the log thread appends all queued batches and calls
 //!    fsync once. The driver then gives the core `Input::Synced`. Only then does the core acknowledge the entry.
@@ -45,6 +45,7 @@
 
 mod absence_file;
 pub mod admin_plans;
+pub mod admission;
 pub mod advertise;
 pub mod apply;
 pub mod backend;

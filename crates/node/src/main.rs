@@ -8,6 +8,7 @@ use scatter_client::{Client, ClientConfig, StartError};
 use scatter_consul::Consul;
 use scatter_core::txn::Call;
 use scatter_gateway::{ClientBackend, register_client};
+use scatter_node::admission::{self, Admission};
 use scatter_node::advertise::LocalInfo;
 use scatter_node::backend::NodeBackend;
 use scatter_node::boot::{BootedNode, DRAIN_MARKER, boot_with_progress};
@@ -117,8 +118,15 @@ async fn run(mut settings: NodeSettings, process: Process) -> Result<(), Failure
     booted.node.set_advertised_address(settings.peer_address());
     let identity = identity(&settings, &booted);
     tracing::info!(node = %identity.node, boot = identity.boot, "started");
-    let serving =
-        Arc::new(ServingState::new(store.clone(), NodeCounts::new()?, settings.policy.min_size, guard.clone()));
+    // A connection pauses at `budget.entries`, which would also delay its urgent requests. A queue must fill up first.
+    let admission = Admission::new(budget.entries / 2);
+    let serving = Arc::new(ServingState::new(
+        store.clone(),
+        NodeCounts::new()?,
+        admission,
+        settings.policy.min_size,
+        guard.clone(),
+    ));
     tokio::spawn(scatter_node::last_backup::load(&serving, settings.node.data_dir.clone()));
     let inbox = Inbox::new();
     let drain_marker = settings.node.data_dir.join(DRAIN_MARKER);
@@ -331,6 +339,7 @@ fn start_consensus(
         // Run in a spawned task, because every wake-up of the `block_on` future costs a system call.
         let running = runtime.spawn_local(async move {
             let driver = Driver::new(parts);
+            tokio::spawn(admission::dispatch(service.clone()));
             let gate = Rc::new(PeerAdmission(driver.clone()));
             match Transport::start(config, gate.clone(), gate, Rc::new(service)) {
                 Ok(transport) => {

@@ -63,6 +63,15 @@ pub struct DiskCounters {
     pub space: Option<(u64, u64)>,
 }
 
+/// The counters of the admission control for one measurement.
+#[derive(Clone, Copy, Default, Debug)]
+pub struct AdmissionCounters {
+    /// The time in which writes, reads and scans have waited for admission.
+    pub time_full: [Duration; 3],
+    /// The number of refused requests.
+    pub refused: u64,
+}
+
 /// The node's use of its resources in thousandths, smoothed over a few seconds.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Utilisation {
@@ -83,6 +92,10 @@ pub struct Utilisation {
     pub quota_millicores: u32,
     /// The share of time in which the disk was busy.
     pub disk_time_permille: u32,
+    /// The share of time in which new requests had to wait for admission, or were refused.
+    pub admission_permille: u32,
+    /// The number of requests that the admission control refuses per second.
+    pub shed_per_second: u32,
     /// The share of disk space in use.
     pub disk_space_permille: u32,
     /// The CPU limit in thousandths of a core.
@@ -94,12 +107,13 @@ pub struct Utilisation {
 impl Utilisation {
     /// Returns the name and the use of each resource that counts as load.
     #[must_use]
-    pub const fn by_resource(&self) -> [(&'static str, u32); 4] {
+    pub const fn by_resource(&self) -> [(&'static str, u32); 5] {
         [
             ("cpu", self.cpu_permille),
             ("cpu_wait", self.runnable_permille),
             ("disk_time", self.disk_time_permille),
             ("disk_reads", self.disk_reads_permille),
+            ("admission", self.admission_permille),
         ]
     }
 
@@ -120,6 +134,7 @@ struct Reading {
     process: Duration,
     threads: [ThreadTimes; SERIAL_THREADS.len()],
     disk: DiskCounters,
+    admission: AdmissionCounters,
 }
 
 /// The time that a thread has spent on a core, and waiting for one.
@@ -156,7 +171,7 @@ impl Resources {
     }
 
     /// Takes a reading. Call this about once per second.
-    pub fn measure(&mut self, now: Instant, disk: DiskCounters) {
+    pub fn measure(&mut self, now: Instant, disk: DiskCounters, admission: AdmissionCounters) {
         if self.last.is_none() {
             self.thread_files = SERIAL_THREADS.map(schedstat_file);
         }
@@ -169,7 +184,7 @@ impl Resources {
             crate::huge_pages::fit_to_quota(detected);
         }
         let threads = self.thread_files.each_ref().map(|file| file.as_ref().and_then(thread_time).unwrap_or_default());
-        self.take(Reading { at: now, process: crate::clock::process_time(), threads, disk });
+        self.take(Reading { at: now, process: crate::clock::process_time(), threads, disk, admission });
     }
 
     fn take(&mut self, reading: Reading) {
@@ -206,6 +221,11 @@ impl Resources {
         utilisation.disk_reads_permille = smooth(utilisation.disk_reads_permille, disk_reads.min(1.0));
         utilisation.cpu_wait_permille = smooth(utilisation.cpu_wait_permille, cpu_wait);
         utilisation.disk_time_permille = smooth(utilisation.disk_time_permille, disk_time);
+        let full = reading.admission.time_full.iter().zip(last.admission.time_full);
+        let full = full.map(|(now, before)| rate(*now, before)).fold(0.0, f64::max);
+        utilisation.admission_permille = smooth(utilisation.admission_permille, full);
+        let shed = (reading.admission.refused - last.admission.refused) as f64 / elapsed;
+        utilisation.shed_per_second = utilisation.shed_per_second.midpoint(shed.ceil() as u32);
         let is_high = utilisation.usage().load_permille >= SATURATED_PERMILLE;
         self.high_since = is_high.then(|| self.high_since.unwrap_or(reading.at));
         utilisation.saturated = self.high_since.is_some_and(|since| reading.at.since(since) >= SATURATED_AFTER);
@@ -244,6 +264,9 @@ impl NodeLoad {
     #[must_use]
     pub fn scarcest(&self) -> (&'static str, u32) {
         let all = self.utilisation.by_resource().into_iter().chain([("operations", self.operations_permille)]);
+        // A full window is only a symptom if the resource behind it is known to be nearly exhausted.
+        let is_explained = all.clone().any(|(name, permille)| name != "admission" && permille >= SATURATED_PERMILLE);
+        let all = all.filter(|(name, _)| !is_explained || *name != "admission");
         let (name, permille) = all.fold(("cpu", 0), |max, other| if other.1 > max.1 { other } else { max });
         // A busy thread always waits a little, and so does a process at its quota. Neither indicates a crowded host.
         let is_own_work = name == "cpu_wait" && self.utilisation.cpu_permille >= permille * 3 / 4;
@@ -268,6 +291,7 @@ mod tests {
                 process: total(process),
                 threads: [0, apply].map(|millis| ThreadTimes { running: total(millis), waiting: Duration::ZERO }),
                 disk,
+                admission: AdmissionCounters::default(),
             }
         };
         let take = |second| {
@@ -299,6 +323,7 @@ mod tests {
                     process: total(2 * running),
                     threads: [ThreadTimes { running: total(running), waiting: total(waiting) }; 2],
                     disk: DiskCounters { reads, ..DiskCounters::default() },
+                    admission: AdmissionCounters::default(),
                 });
             }
             let (name, permille) = NodeLoad { utilisation: resources.utilisation(), ..NodeLoad::default() }.scarcest();

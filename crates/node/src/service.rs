@@ -23,11 +23,12 @@ use crate::apply::{LongPollJob, LongPollWaiter, WatchJob};
 use crate::batcher::Batcher;
 use crate::events::{Event, Inbox, ReadAt, Reader, Waiter};
 use crate::request_trace::TracedWaiter;
-use crate::serving::{PendingOperation, ReadDepth, ReplicaView, ServingState};
+use crate::serving::{PendingOperation, ReplicaView, ServingState};
 use crate::transport::{ClientService, IncomingRequest};
 use bytes::Bytes;
 use drain_marker::DrainMarker;
 use pages::PageReaders;
+use scatter_core::admission::Demand;
 use scatter_core::codec::Decode;
 use scatter_core::command::Command;
 use scatter_core::ring::{Key, Position};
@@ -125,12 +126,8 @@ impl NodeService {
     /// Handles a request. `waiter` may receive the reply after this call returns.
     pub fn handle(&self, body: ClientBody, waiter: Waiter) {
         match body {
-            ClientBody::Read { key, consistency } => {
-                self.read(key, consistency, ReadAt::Leader, ReadDepth::Memory, waiter)
-            }
-            ClientBody::MemberRead { key } => {
-                self.read(key, Consistency::Linearizable, ReadAt::Voter, ReadDepth::Memory, waiter)
-            }
+            ClientBody::Read { key, consistency } => self.admit_read(key, consistency, ReadAt::Leader, waiter),
+            ClientBody::MemberRead { key } => self.admit_read(key, Consistency::Linearizable, ReadAt::Voter, waiter),
             ClientBody::Write { command } => self.write(command, waiter),
             ClientBody::Txn { request } => self.txn(request, waiter),
             ClientBody::Cut { command } => self.cut_command(&command, waiter),
@@ -202,9 +199,27 @@ impl NodeService {
         if let Some(key) = keys.first() {
             replica.stats.on_write(key);
         }
+        let group = replica.group;
+        self.submit(group, Demand::of_operation(&command.operation), waiter, move |_, waiter| Event::Propose {
+            group,
+            command: bytes,
+            waiter,
+        });
+    }
+
+    /// Sends the event of a write to the driver, once the write is admitted.
+    fn submit(
+        &self,
+        group: GroupId,
+        demand: Demand,
+        waiter: Waiter,
+        event: impl FnOnce(&Self, Waiter) -> Event + Send + 'static,
+    ) {
         let is_local = matches!(waiter, Waiter::Task(..));
-        let event = Event::Propose { group: replica.group, command: bytes, waiter };
-        if is_local { self.batcher.send(event) } else { self.inbox.push(event) }
+        self.admit(group, demand, waiter, move |service, waiter| {
+            let event = event(service, waiter);
+            if is_local { service.batcher.send(event) } else { service.inbox.push(event) }
+        });
     }
 
     /// Handles a batch whose keys appear to span several groups. First confirms this node's leadership with a ReadIndex
@@ -343,6 +358,10 @@ impl LocalNode for NodeService {
     }
 
     fn serve(&self, body: ClientBody, budget_ms: u32, reply: LocalReply) {
-        self.handle(body, Waiter::task(reply, Duration::from_millis(budget_ms.into())));
+        self.serve_flow(body, budget_ms, 0, reply);
+    }
+
+    fn serve_flow(&self, body: ClientBody, budget_ms: u32, flow: u8, reply: LocalReply) {
+        self.handle(body, Waiter::task_of_flow(reply, Duration::from_millis(budget_ms.into()), flow));
     }
 }

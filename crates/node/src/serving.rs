@@ -11,6 +11,7 @@ mod stats;
 
 pub use stats::ReplicaStats;
 
+use crate::admission::Admission;
 use crate::disk_reads::DiskReads;
 use crate::last_backup::LastBackup;
 use crate::metrics::NodeCounts;
@@ -332,6 +333,8 @@ impl NodeView {
 
 /// The state shared by all threads of the node.
 pub struct ServingState {
+    /// The queues and windows that client requests pass.
+    pub admission: Arc<Admission>,
     /// The data store.
     pub store: RocksStore,
     /// The thread pool for reads that need disk I/O.
@@ -363,8 +366,15 @@ pub struct ServingState {
 impl ServingState {
     /// Creates the shared state with no replicas.
     #[must_use]
-    pub fn new(store: RocksStore, counts: NodeCounts, min_size: usize, guard: SecurityContext) -> Self {
+    pub fn new(
+        store: RocksStore,
+        counts: NodeCounts,
+        admission: Arc<Admission>,
+        min_size: usize,
+        guard: SecurityContext,
+    ) -> Self {
         Self {
+            admission,
             store,
             disk_reads: DiskReads::default(),
             groups: ArcSwap::default(),

@@ -190,6 +190,7 @@ fn load(load: &NodeLoad) -> Value {
         "disk_space_permille": utilisation.disk_space_permille,
         "cpu_millicores": utilisation.cpu_millicores,
         "saturated": utilisation.saturated,
+        "shed_per_second": utilisation.shed_per_second,
         "blocked": blocked.map(|blocked| json!({ "reason": blocked.name(), "text": blocked.to_string() })),
     })
 }

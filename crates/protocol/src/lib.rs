@@ -2,12 +2,14 @@
 //!
 //! * [`ring`] places keys and finds the [`group`] that owns them.
 //! * [`command`] and [`scan`] define writes and scans, and [`codec`] defines their binary format.
+//! * [`admission`] ranks and queues requests under overload.
 //! * [`attempts`], [`txn`], [`cut`], [`watch`], [`session`] and [`wait`] have the messages and the client's state
 //!   machines. The client library and the simulator both run these state machines.
 //!
 //! Consensus and all other server logic are in `scatter-core`, as are the paths under `applier`, `group`, `ops`,
 //! `paxos` and `serving` that these pages name. Applications use `scatter-client`, whose interface is stable.
 
+pub mod admission;
 pub mod attempts;
 pub mod attributes;
 pub mod check;

@@ -274,6 +274,9 @@ impl Problem {
     pub fn response(&self) -> Response<Body> {
         let mut response = Response::new(Body::from(self.document()));
         *response.status_mut() = self.kind.status();
+        if self.kind == Kind::Overloaded {
+            response.extensions_mut().insert(crate::http::Shed);
+        }
         let headers = response.headers_mut();
         headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(MEDIA_TYPE));
         headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));

@@ -324,6 +324,7 @@ fn kind_of(input: &Input) -> u64 {
         Input::Fence { .. } => 24,
         Input::RoutingHints { .. } => 25,
         Input::PeerDown { .. } => 29,
+        Input::Withdraw { .. } => 30,
     }
 }
 

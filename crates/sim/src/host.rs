@@ -258,6 +258,8 @@ pub enum Connection {
 
 /// The in-memory state of a running node. A crash discards it.
 pub struct Process {
+    /// The admission control, which only the `overload` profile uses.
+    pub admission: crate::overload::Admission,
     /// The consensus core.
     pub node: Node,
     /// The state of the readiness check.

@@ -19,6 +19,7 @@ pub mod linearizability;
 pub mod member_reads;
 pub mod nemesis;
 pub mod network;
+pub mod overload;
 pub mod plan;
 pub mod policies;
 pub mod random;

@@ -9,6 +9,7 @@ mod cuts;
 mod degraded;
 mod faults;
 mod integrity;
+mod overload;
 mod ranges;
 mod transactions;
 
@@ -122,6 +123,8 @@ profiles! {
     Ranges => "ranges",
     /// Hosts become slow but stay alive.
     Degraded => "degraded",
+    /// Admission control refuses and withdraws many writes.
+    Overload => "overload",
     /// A mix of nearly all fault kinds.
     Everything => "everything",
 }
@@ -145,6 +148,7 @@ impl Profile {
                         | Self::Integrity
                         | Self::Ranges
                         | Self::Degraded
+                        | Self::Overload
                 )
             })
             .collect()
@@ -396,6 +400,9 @@ impl Plan {
         let profile = profile.unwrap_or(drawn);
         if profile == Profile::Degraded {
             return degraded::draw(seed);
+        }
+        if profile == Profile::Overload {
+            return overload::draw(seed);
         }
         if profile == Profile::Ranges {
             return ranges::adapt(Self::draw_with(seed, Some(Profile::Integrity), reads));

@@ -79,6 +79,7 @@ fn profile_for(bug: Bug) -> Option<Profile> {
             Some(Profile::Integrity)
         }
         Bug::WaitersTimeOut => Some(Profile::Transactions),
+        Bug::LoggedWriteWithdrawn => Some(Profile::Overload),
         Bug::NoElectionBackoff => Some(Profile::Slow),
         Bug::ExpiryOnlyWhenIdle
         | Bug::ReadsDelayTimer

@@ -81,6 +81,7 @@ pub(crate) fn draw(plan: &mut Plan) {
         | Profile::Integrity
         | Profile::Ranges
         | Profile::Degraded
+        | Profile::Overload
         | Profile::Birth => 0,
     };
     if !random.permille(permille) {

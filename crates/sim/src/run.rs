@@ -23,6 +23,8 @@ const CONVERGENCE_BOUND: Time = 30 * SECOND;
 /// The result of a run.
 #[derive(Clone, Debug)]
 pub struct Report {
+    /// The number of writes that admission control refused.
+    pub shed_writes: usize,
     /// The seed.
     pub seed: u64,
     /// The fault profile.
@@ -92,6 +94,7 @@ pub fn run_plan(plan: Plan, text: bool) -> Report {
         operations: history.len() + world.txn.started,
         answered: history.iter().filter(|operation| operation.response().is_some()).count() + world.txn.answered,
         agreed_checks: world.checks.agreed.len(),
+        shed_writes: world.workload.shed.unwrap_or_default(),
         cuts: world.txn.cuts.counts,
         coordination: world.txn.counts(),
         step_faults: world.nemesis.step_faults.clone(),

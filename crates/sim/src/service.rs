@@ -4,7 +4,7 @@ mod reads;
 
 use crate::host::{PendingRequest, Process, ReadStep, Reader};
 use crate::invariants::{CheckResult, is_recorded, require};
-use crate::plan::{MICROSECOND, MILLISECOND, SECOND};
+use crate::plan::{MICROSECOND, MILLISECOND, Profile, SECOND};
 use crate::scan_clients::ScanReply;
 use crate::transport::Packet;
 use crate::workload::{Answer, ClientAction, ClientRequest};
@@ -111,6 +111,9 @@ impl World {
                 self.record_traffic(host, group, position.clone());
                 let pending = PendingRequest::Write { worker, attempt, since: self.now, position };
                 let Some(request) = self.register_request(host, pending) else { return Ok(()) };
+                if self.plan.profile == Profile::Overload && self.now < self.plan.duration {
+                    return self.admit(host, request, group, command);
+                }
                 self.input(host, Input::Propose { request, group, command })
             }
             ClientRequest::Read { key, stale } => {

@@ -159,6 +159,8 @@ pub struct Workload {
     think_time: Time,
     timeout: Time,
     attempt_timeout: Time,
+    /// The number of writes that ended with a refusal for overload, or `None` if clients retry such writes.
+    pub shed: Option<usize>,
     value_bytes: usize,
     next_value: ValueId,
     next_attempt: u64,
@@ -250,6 +252,7 @@ impl Workload {
             next_attempt: 1,
             last_time: 0,
             stopped: false,
+            shed: (plan.profile == crate::plan::Profile::Overload).then_some(0),
             continuous: false,
             ttl_range_ms: (100, 1_000),
             only_reads: false,

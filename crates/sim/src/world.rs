@@ -56,6 +56,8 @@ pub enum Event {
     Loop(usize, u64),
     /// The core's timer fires.
     Timer(usize, u64),
+    /// The admission control of a process is polled.
+    Admission(usize, u64),
     /// An fsync completes.
     SyncEnd(usize, u64),
     /// The applier runs one work item.
@@ -108,6 +110,7 @@ impl Event {
         match self {
             Self::Loop(host, epoch)
             | Self::Timer(host, epoch)
+            | Self::Admission(host, epoch)
             | Self::SyncEnd(host, epoch)
             | Self::Work(host, epoch)
             | Self::LogRead(host, epoch, _)
@@ -432,6 +435,7 @@ impl World {
             Event::Arrive { from, to, packet } => self.arrive(from, to, packet),
             Event::Loop(host, _) => self.run_loop(host),
             Event::Timer(host, _) => self.on_timer(host),
+            Event::Admission(host, _) => self.poll_admission(host),
             Event::SyncEnd(host, _) => self.sync_end(host),
             Event::Work(host, _) => self.run_applier(host),
             Event::LogRead(host, _, read) => self.log_read(host, read),

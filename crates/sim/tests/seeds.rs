@@ -48,6 +48,19 @@ fn replica_checks_finish_under_faults() {
 }
 
 #[test]
+fn refused_writes_are_never_applied() {
+    catch_panics();
+    let mut shed = 0;
+    for seed in 13..=24 {
+        let report = run(seed, Some(Profile::Overload), false);
+        assert_eq!(report.failure, None, "replay: scatter-sim run --seed {seed} --profile overload --trace");
+        shed += report.shed_writes;
+    }
+    println!("{shed} writes were refused");
+    assert!(shed >= 100);
+}
+
+#[test]
 fn regression_seeds_pass() {
     catch_panics();
     for line in REGRESSIONS.lines().filter(|line| !line.starts_with('#') && !line.trim().is_empty()) {

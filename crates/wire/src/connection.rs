@@ -176,6 +176,11 @@ pub trait LocalNode: std::fmt::Debug + Send + Sync + 'static {
 
     /// Handles a request. The reply may be sent from any thread. Dropping `reply` reports an unknown outcome.
     fn serve(&self, body: ClientBody, budget_ms: u32, reply: LocalReply);
+
+    /// Like [`Self::serve`], for a node that distinguishes [flows](ClientRequest::hops).
+    fn serve_flow(&self, body: ClientBody, budget_ms: u32, _flow: u8, reply: LocalReply) {
+        self.serve(body, budget_ms, reply);
+    }
 }
 
 /// The channel for the reply of a [`LocalNode`].
@@ -348,7 +353,7 @@ impl Connection {
             }
             Transport::Local(node) => {
                 let (reply, receiver) = oneshot::channel();
-                node.serve(body, budget_ms, reply);
+                node.serve_flow(body, budget_ms, hops, reply);
                 Ok(Call { remote: None, receiver, frames: 0 })
             }
         }

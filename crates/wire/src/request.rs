@@ -2,6 +2,7 @@
 
 use crate::trace::Traced;
 use bytes::{Bytes, BytesMut};
+use scatter_protocol::admission::Demand;
 use scatter_protocol::codec::{Decode, DecodeError, Encode};
 use scatter_protocol::command::Command;
 use scatter_protocol::cut::{CutCommand, CutCursor};
@@ -24,8 +25,8 @@ pub struct ClientRequest {
     /// The time until the client's deadline, in milliseconds. The node may drop queued work for the request after
     /// this time.
     pub budget_ms: u32,
-    /// An unused hop count. Nodes ignore it, because they never forward requests of this protocol. Removing the field
-    /// would change the wire format.
+    /// The request's flow: a hash of the user for whom a gateway sends it. A busy node serves the flows of all
+    /// connections equally. Releases up to 0.2.0 send a constant and ignore the field, whose name is historical.
     pub hops: u8,
     /// The content of the request.
     pub body: ClientBody,
@@ -195,6 +196,21 @@ impl ClientBody {
             | Self::CheckSession { .. }
             | Self::Sessions { .. } => None,
         }
+    }
+
+    /// Returns the demand of a read, write, transaction or scan, and `None` for other requests. Commands are decoded.
+    #[must_use]
+    pub fn demand(&self) -> Option<Demand> {
+        Some(match self {
+            Self::Read { .. } | Self::MemberRead { .. } => Demand::READ,
+            Self::Write { .. } => Demand::of_operation(&self.command()?.ok()?.operation),
+            Self::Scan { limits, .. } | Self::MemberScan { limits, .. } => Demand::of_page(limits.rows),
+            Self::Txn { request: TxnRequest::Read { read } } => Demand::of_read(read),
+            Self::Txn { request: TxnRequest::Command { command, .. } } => {
+                Demand::of_command(&TxnCommand::from_all(command.clone()).ok()?, command)
+            }
+            _ => return None,
+        })
     }
 
     /// Returns the first wire version that supports this request. A node with an older version closes the connection if

@@ -1,4 +1,4 @@
-//! Deletes keys by prefix (`DELETE /v1/kv?prefix=`), with one transaction for each page of a scan.
+//! Deletes keys by prefix (`DELETE /v1/kv?prefix=`), with a few transactions for each page of a scan.
 
 use super::query::ScanQuery;
 use super::{Scans, read_page};
@@ -16,7 +16,9 @@ use scatter_service::{Kind, Problem, WriteOutcome};
 use std::time::Duration;
 use tokio::time::Instant;
 
-const _: () = assert!(MAX_STEPS * MAX_KEY_BYTES <= MAX_TRANSACTION_BYTES, "any page must fit into a transaction");
+/// The number of keys in one transaction. Other clients' writes wait while a node applies it.
+const BATCH_KEYS: usize = 256;
+const _: () = assert!(BATCH_KEYS * MAX_KEY_BYTES <= MAX_TRANSACTION_BYTES, "any batch must fit into a transaction");
 
 /// The delay after a page that made no progress.
 const STALLED_PAGE_DELAY: Duration = Duration::from_millis(10);
@@ -96,17 +98,17 @@ impl<B: Backend> Scans<B> {
         // The slot is held until the page is deleted, which bounds the memory of all pages.
         let slot = self.slots.lease(caller);
         let page = read_page(&self.backend, request, caller, &slot).await?;
-        let keys = page.rows.iter().flat_map(|row| Key::new(row.key.to_vec()));
-        let transaction =
-            Transaction { then: keys.map(|key| (key, Action::Delete)).collect(), ..Transaction::default() };
-        if transaction.steps() > 0 {
+        let keys: Vec<Key> = page.rows.iter().flat_map(|row| Key::new(row.key.to_vec())).collect();
+        caller.charge_requests(keys.len().saturating_sub(1));
+        for batch in keys.chunks(BATCH_KEYS) {
+            let then = batch.iter().map(|key| (key.clone(), Action::Delete)).collect();
+            let transaction = Transaction { then, ..Transaction::default() };
             let request = caller.authorize(TxnRequest {
                 transaction,
                 owner: bytes::Bytes::new(),
                 idempotency_key: None,
                 deadline: deadline.into(),
             })?;
-            caller.charge_requests(request.transaction.steps() - 1);
             let result = self.backend.transact(request).await;
             let results =
                 result.map_err(|failure| reply::failure(failure, Access::Write { is_idempotent: true }))?.results;

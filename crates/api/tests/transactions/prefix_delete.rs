@@ -50,8 +50,8 @@ async fn interrupted_delete_resumes_from_its_cursor() {
         server.fill("a/", 1500, "").await;
         match cause {
             "outcome-unknown" => {
-                // Two scans and the first transaction run normally.
-                (0..3).for_each(|_| server.memory.inject(InjectedResult::Outcome(Outcome::Unknown)));
+                // Two scans and the four transactions of the first page run normally.
+                (0..6).for_each(|_| server.memory.inject(InjectedResult::Outcome(Outcome::Unknown)));
                 server.memory.inject(InjectedResult::Failure(Failure::unknown(Reason::Deadline, "a test")));
             }
             "not-ready" => server.shutdown.request(),

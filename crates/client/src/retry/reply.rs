@@ -42,6 +42,9 @@ impl<W: Work> RetryLoop<'_, W> {
             Some(trace) => result.map(|reply| trace.record_reply(target.node, reply)),
             None => result,
         };
+        if let Ok(reply) = &result {
+            self.update_throttle(target, reply);
+        }
         let (ended, timing) = match result {
             Ok(ReplyBody::Refused { descriptors, .. }) if target.is_member => {
                 self.on_member_rejected(target, descriptors);
@@ -99,6 +102,17 @@ impl<W: Work> RetryLoop<'_, W> {
                 NextStep::Retry
             }
             verdict @ (NextStep::Done(_) | NextStep::Failed(_)) => verdict,
+        }
+    }
+
+    fn update_throttle(&self, target: Target, reply: &ReplyBody) {
+        let (throttle, route) = (&self.shared.throttle, self.throttle_route(target));
+        match reply {
+            ReplyBody::Refused { refusal: Refusal::Overloaded, retry_after_ms: delay @ 1.., .. } => {
+                let (timeout, retry_after) = (self.deadline - self.begun, Duration::from_millis((*delay).into()));
+                throttle.on_shed(route, &self.work.body(), timeout, retry_after);
+            }
+            _ => throttle.on_served(route, || self.work.body()),
         }
     }
 
@@ -176,7 +190,8 @@ impl<W: Work> RetryLoop<'_, W> {
                 });
                 self.on_redirected(target, retry_after)
             }
-            Refusal::Overloaded => self.on_overloaded(retry_after),
+            Refusal::Overloaded if retry_after.is_zero() => self.on_overloaded(retry_after),
+            Refusal::Overloaded => RetryTiming::Shed(retry_after),
             Refusal::Sealed => {
                 self.shared.metrics.sealed.add();
                 self.last_error = Some(Reason::Sealed { retry_after });
@@ -202,6 +217,18 @@ impl<W: Work> RetryLoop<'_, W> {
         RetryTiming::After(retry_after)
     }
 
+    /// Handles a refusal by admission control, which has found that the request cannot finish in time. A retry would
+    /// only add to the overload.
+    pub(super) fn on_shed(&mut self, retry_after: Duration) -> RetryTiming {
+        if self.work.give_up() == Certainty::Unknown {
+            // Only another attempt can reveal the outcome of an earlier one.
+            return self.on_overloaded(retry_after);
+        }
+        self.shared.metrics.shed.add();
+        RetryTiming::GiveUp(Reason::Overloaded { retry_after })
+    }
+
+    /// Handles a request that has met a fixed limit, which is often reached only briefly.
     pub(super) fn on_overloaded(&mut self, retry_after: Duration) -> RetryTiming {
         self.overloaded += 1;
         let reason = Reason::Overloaded { retry_after: retry_after.max(Duration::from_millis(100)) };

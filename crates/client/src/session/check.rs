@@ -22,7 +22,7 @@ impl Sessions {
         let _permit = client.admit_read().map_err(|error| SessionError::refused(error.reason))?;
         let deadline = client.deadline(timeout);
         let retry = RetryLoop::new(&client.shared, RoutingKey::Key(&key), ReplicaChoice::Leader, deadline, work);
-        Ok(retry.traced(client.trace.as_ref()).run().await?)
+        Ok(retry.sent_by(client).run().await?)
     }
 }
 

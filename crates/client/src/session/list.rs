@@ -55,7 +55,7 @@ impl Sessions {
             let work = ListWork(ListSessions { from: from.clone(), owner: owner.clone(), limit: wanted });
             let retry =
                 RetryLoop::new(&client.shared, RoutingKey::Position(&from), ReplicaChoice::Leader, deadline, work);
-            let page = retry.traced(client.trace.as_ref()).run().await??;
+            let page = retry.sent_by(client).run().await??;
             sessions.extend(page.sessions);
             if let Some(next) = sessions.get(limit).map(|session| session.id.key().position()) {
                 sessions.truncate(limit);

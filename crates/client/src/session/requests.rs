@@ -9,6 +9,7 @@ use crate::requests::ttl_ms;
 use crate::txn::{BindAs, TxnError};
 use crate::work::unexpected_reply;
 use bytes::Bytes;
+use scatter_protocol::admission::Priority;
 use scatter_protocol::session::{MAX_OWNER_BYTES, MAX_TTL, MIN_TTL, SessionCommand, SessionOutcome, SessionRef};
 use scatter_protocol::txn::{Transaction, TxnOutcome, TxnResult};
 use std::time::Duration;
@@ -52,7 +53,7 @@ impl Sessions {
             let text = format!("a session's ttl must be between {MIN_TTL:?} and {}h", MAX_TTL.as_secs() / 3600);
             return Err(SessionError::malformed(text));
         }
-        let (_permit, deadline) = (self.admit()?, self.client.deadline(timeout));
+        let (_permit, deadline) = (self.admit(Priority::Normal)?, self.client.deadline(timeout));
         loop {
             let (owner, ttl_ms) = (self.checked_owner().map_err(SessionError::refused)?, ttl_ms(ttl) as u32);
             let create = SessionCommand::Create { nonce: self.draw_nonce(deadline).await?, owner, ttl_ms };
@@ -67,7 +68,7 @@ impl Sessions {
     /// Ends a session, and waits until its keys are deleted. Returns false if some remain shortly before the timeout.
     /// The cluster then deletes them later.
     pub async fn end(&self, id: SessionId, timeout: Option<Duration>) -> Result<bool, SessionError> {
-        let (_permit, deadline) = (self.admit()?, self.client.deadline(timeout));
+        let (_permit, deadline) = (self.admit(Priority::Urgent)?, self.client.deadline(timeout));
         let wait_until = deadline - deadline.saturating_duration_since(Instant::now()) / 10;
         let end = SessionCommand::End { session: self.reference(id)? };
         let mut outcome = match self.client.session_command(end.clone(), deadline).await? {
@@ -85,7 +86,8 @@ impl Sessions {
 
     /// Describes a session without renewing it.
     pub async fn inspect(&self, id: SessionId, timeout: Option<Duration>) -> Result<SessionInfo, SessionError> {
-        let (_permit, inspect) = (self.admit()?, SessionCommand::Inspect { session: self.reference(id)? });
+        let (_permit, inspect) =
+            (self.admit(Priority::Normal)?, SessionCommand::Inspect { session: self.reference(id)? });
         match self.client.session_command(inspect, self.client.deadline(timeout)).await {
             Ok((SessionOutcome::Alive { info }, _)) => Ok(*info),
             Ok((other, _)) => Err(SessionError::of_outcome(&other)),
@@ -119,9 +121,9 @@ impl Sessions {
         Ok(self.owner.clone())
     }
 
-    fn admit(&self) -> Result<InFlightPermit, SessionError> {
+    fn admit(&self, priority: Priority) -> Result<InFlightPermit, SessionError> {
         self.client.shared.metrics.writes.add();
-        self.client.shared.in_flight.admit().ok_or_else(|| self.shed())
+        self.client.shared.in_flight.admit_at(priority).ok_or_else(|| self.shed())
     }
 
     pub(super) fn shed(&self) -> SessionError {

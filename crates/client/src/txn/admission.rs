@@ -6,28 +6,32 @@
 //! - All transactions together use at most three quarters of the lanes.
 //! - Once they use a quarter, at most a further sixteenth goes to transactions that name the same key.
 
+use crate::fair_semaphore::{FairSemaphore, Permit};
 use parking_lot::Mutex;
+use scatter_protocol::admission::Waiting;
 use scatter_protocol::ring::Key;
 use scatter_protocol::txn::{MAX_STEPS, Transaction};
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::Instant;
 
 /// For each key in use: its semaphore, and the number of its [`KeyClaim`]s.
 type KeyLimits = Arc<Mutex<HashMap<Key, (Arc<Semaphore>, usize)>>>;
 
 #[derive(Debug)]
 pub(crate) struct Admission {
-    slots: Arc<Semaphore>,
-    /// The limit for each key applies when no more than this many slots are free.
-    reserved_slots: usize,
+    slots: Arc<FairSemaphore>,
+    /// The limit for each key applies when at least this many slots are in use.
+    busy_slots: usize,
     slots_per_key: usize,
     keys: KeyLimits,
 }
 
 /// A guard that counts one transaction towards the limits.
 pub(super) struct Admitted {
-    _slot: OwnedSemaphorePermit,
+    _slot: Permit,
     _keys: Vec<(OwnedSemaphorePermit, KeyClaim)>,
 }
 
@@ -45,22 +49,29 @@ impl Drop for KeyClaim {
 }
 
 impl Admission {
-    pub(crate) fn new(lanes: usize) -> Self {
-        let slots = Arc::new(Semaphore::new((lanes * 3 / 4).max(1)));
-        Self { slots, reserved_slots: lanes / 2, slots_per_key: lanes.div_ceil(16), keys: KeyLimits::default() }
+    pub(crate) fn new(lanes: usize, max_in_flight: usize) -> Self {
+        let count = (lanes * 3 / 4).max(1);
+        let slots = FairSemaphore::new(count, max_in_flight.saturating_sub(count));
+        Self { slots, busy_slots: lanes / 4, slots_per_key: lanes.div_ceil(16), keys: KeyLimits::default() }
     }
 
-    /// Waits until the transaction may take a lane.
-    pub(super) async fn admit(&self, transaction: &Transaction) -> Option<Admitted> {
+    /// Waits until the transaction may take a lane. It waits at most `max_key_wait` for the limits of its keys.
+    pub(super) async fn admit(
+        &self,
+        transaction: &Transaction,
+        max_key_wait: Duration,
+        request: impl FnOnce() -> Waiting,
+    ) -> Option<Admitted> {
         let mut held = Vec::new();
-        if self.slots.available_permits() <= self.reserved_slots {
+        if self.slots.used() >= self.busy_slots {
+            let until = Instant::now() + max_key_wait;
             // All transactions wait for their keys in the same order, so they cannot deadlock.
             for key in sorted_keys(transaction) {
                 let (limit, claim) = self.claim(key);
-                held.push((acquire(limit).await?, claim));
+                held.push((tokio::time::timeout_at(until, acquire(limit)).await.ok()??, claim));
             }
         }
-        Some(Admitted { _slot: acquire(Arc::clone(&self.slots)).await?, _keys: held })
+        Some(Admitted { _slot: self.slots.acquire(1, request).await?, _keys: held })
     }
 
     fn claim(&self, key: &Key) -> (Arc<Semaphore>, KeyClaim) {
@@ -86,15 +97,19 @@ fn sorted_keys(transaction: &Transaction) -> BTreeSet<&Key> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::fair_semaphore::tests::patient;
     use futures::FutureExt as _;
     use scatter_protocol::txn::Action;
 
-    #[test]
-    fn hot_key_leaves_lanes_for_other_transactions_and_writes() {
-        let admission = Admission::new(64);
+    #[tokio::test]
+    async fn hot_key_leaves_lanes_for_other_transactions_and_writes() {
+        let admission = Admission::new(64, 1000);
         let admit = |keys: [String; 2]| {
             let then = keys.map(|key| (Key::new(key).expect("a key"), Action::Delete)).into();
-            admission.admit(&Transaction { then, ..Transaction::default() }).now_or_never().flatten()
+            admission
+                .admit(&Transaction { then, ..Transaction::default() }, patient().max_wait, patient)
+                .now_or_never()
+                .flatten()
         };
         let hot: Vec<_> = (0..100).filter_map(|nth| admit([format!("a{nth}"), "hot".into()])).collect();
         let cold: Vec<_> = (0..100).filter_map(|nth| admit([format!("b{nth}"), format!("c{nth}")])).collect();

@@ -9,6 +9,7 @@ use crate::work::{AttemptResult, Failure, NextStep, Work};
 use crate::write_windows::SMALL_WRITE_BYTES;
 use bytes::Bytes;
 use parking_lot::RwLock;
+use scatter_protocol::admission::{Demand, Waiting};
 use scatter_protocol::txn::{Call, Delivery, RESPONSIVE_FOR, TxnOutcome, TxnRequest};
 use scatter_protocol::types::GroupId;
 use scatter_wire::{ClientBody, ReplyBody};
@@ -144,10 +145,11 @@ impl Client {
         if first.0.outcome != Some(TxnOutcome::Blocked) || first.0.in_doubt || wait.is_zero() {
             return Ok(first);
         }
-        let group = self.shared.cache.view().owner(&call.key.position()).map(|route| route.group);
-        match tokio::time::timeout_at(begun + wait, self.shared.blocked_windows.reserve(group, bytes)).await {
-            Ok(_permit) => self.deliver(Call { delay: Duration::ZERO, ..call }, begun, deadline).await,
-            Err(_) => Ok(first),
+        let max_wait = wait.saturating_sub(begun.elapsed());
+        let waiting = || Waiting { max_wait, ..self.waiting(None, Demand::of_bytes(bytes), deadline) };
+        match self.shared.blocked_windows.reserve(self.owner(&call.key), bytes, waiting).await {
+            Some(_permit) => self.deliver(Call { delay: Duration::ZERO, ..call }, begun, deadline).await,
+            None => Ok(first),
         }
     }
 
@@ -162,7 +164,7 @@ impl Client {
             return Err(not_sent(Reason::Deadline));
         }
         RetryLoop::new(&self.shared, RoutingKey::Key(&call.key), ReplicaChoice::Leader, deadline, work)
-            .traced(self.trace.as_ref())
+            .sent_by(self)
             .run()
             .await
     }

@@ -11,10 +11,12 @@ use crate::requests::Served;
 use bytes::Bytes;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
+use scatter_protocol::admission::Demand;
 use scatter_protocol::ring::Key;
 use scatter_protocol::session::{Binding, Permit};
 use scatter_protocol::txn::{
-    Coordinator, Delivery, INTENT_TIMEOUT, OpError, RESPONSIVE_FOR, Routes, Transaction, TxnFailure, TxnResult,
+    Coordinator, Delivery, INTENT_TIMEOUT, OpError, RESPONSIVE_FOR, Routes, Transaction, TxnFailure, TxnRequest,
+    TxnResult,
 };
 use scatter_protocol::types::{GroupId, Version};
 use std::time::Duration;
@@ -70,11 +72,12 @@ impl Client {
     ) -> Ending {
         let (shared, deadline) = (&self.shared, self.deadline(timeout));
         if transaction.is_read_only() { &shared.metrics.reads } else { &shared.metrics.writes }.add();
-        let permit = shared.in_flight.admit().ok_or_else(|| self.shed())?;
-        let admit_by = Instant::now() + self.max_queue_wait(deadline);
-        let admitted = tokio::time::timeout_at(admit_by, shared.txn_admission.admit(&transaction)).await;
-        let admitted = admitted.ok().flatten().ok_or_else(|| self.shed())?;
-        let mut lane = self.open_lane(deadline).await.ok_or_else(|| self.shed())?;
+        let demand = Demand::of_transaction(&transaction);
+        let permit = shared.in_flight.admit_at(demand.priority).ok_or_else(|| self.shed())?;
+        let waiting = || self.waiting(transaction.then.first().map(|(key, _)| key), demand, deadline);
+        let admitted = shared.txn_admission.admit(&transaction, self.max_queue_wait(deadline), waiting).await;
+        let admitted = admitted.ok_or_else(|| self.shed())?;
+        let mut lane = shared.lanes.open(waiting).await.ok_or_else(|| self.shed())?;
         let begun = Instant::now();
         let mut coordinator = {
             let routes = CachedRoutes(&shared.cache.view(), &shared.supporting_groups);
@@ -117,13 +120,18 @@ impl Client {
         let (has_one_part, mut held) = (coordinator.parts() == 1, HeldReads::default());
         let mut in_flight = FuturesUnordered::new();
         let (mut ending, mut reason) = (None, Reason::Forgotten);
+        // The number of commands that a node may have applied. Without any, the transaction has no locks to release. A
+        // shed transaction thus adds no logged command to the overload.
+        let mut commands = 0;
         loop {
             let attempt = coordinator.id().sequence;
             lane.advance_to(attempt);
             for call in coordinator.take_calls() {
                 if let Some(token) = call.token {
-                    in_flight.push(async move { (token, self.deliver_in_window(call, deadline).await) });
-                } else {
+                    let is_command = matches!(call.request, TxnRequest::Command { .. });
+                    commands += usize::from(is_command);
+                    in_flight.push(async move { (token, is_command, self.deliver_in_window(call, deadline).await) });
+                } else if commands > 0 {
                     let client = self.clone();
                     tokio::spawn(async move { client.send_txn_call(call, INTENT_TIMEOUT).await });
                 }
@@ -131,8 +139,10 @@ impl Client {
             if let Some(ending) = ending {
                 return Some(Result::map_err(ending, |failure| self.txn_error(failure, reason)));
             }
-            let (token, result) = in_flight.next().await.expect("an unfinished transaction has a call in flight");
+            let (token, is_command, result) =
+                in_flight.next().await.expect("an unfinished transaction has a call in flight");
             let (mut delivery, served) = result.unwrap_or_else(|failure| {
+                commands -= usize::from(is_command && failure.certainty == Certainty::NotApplied);
                 reason = failure.reason;
                 (Delivery { outcome: None, in_doubt: failure.certainty == Certainty::Unknown }, None)
             });

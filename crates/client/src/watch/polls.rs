@@ -3,9 +3,11 @@
 use super::WatchFailure;
 use crate::attempts::Certainty;
 use crate::client::Client;
+use crate::fair_semaphore::Permit;
 use crate::retry::{ReplicaChoice, RetryLoop, RoutingKey};
 use crate::shared::{DESCRIBE_TIMEOUT, NO_FORWARDING, Shared};
 use crate::work::{AttemptResult, Failure, NextStep, Work, unexpected_reply};
+use scatter_protocol::admission::{Demand, Waiting};
 use scatter_protocol::codec::{Decode as _, Encode as _};
 use scatter_protocol::group::Member;
 use scatter_protocol::txn::TxnOutcome;
@@ -15,7 +17,6 @@ use scatter_protocol::watch::{
 use scatter_wire::{ClientBody, ReplyBody};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 
 /// The maximum number of polls that one client has in flight. They count towards no other limit.
@@ -53,11 +54,13 @@ impl Shared {
     }
 
     /// Waits until the reply to a poll fits into the window of its group.
-    pub(crate) async fn poll_window(&self, poll: &Poll) -> Option<OwnedSemaphorePermit> {
+    pub(crate) async fn poll_window(&self, poll: &Poll) -> Option<Permit> {
         let group = self.cache.view().owner(&poll.position()).map(|route| route.group);
         let is_empty = matches!(poll.query, Query::Start | Query::Read { rows: false });
         let bytes = if is_empty { EMPTY_REPLY_BYTES } else { WatchLimits::default().reply_bytes as usize };
-        self.watches.windows.reserve(group, bytes).await
+        // A watch has no deadline, so its poll is never shed.
+        let request = || Waiting { flow: Default::default(), demand: Demand::READ, size: 1, max_wait: Duration::MAX };
+        self.watches.windows.reserve(group, bytes, request).await
     }
 
     /// Like [`Self::poll`], but limits the bytes of listings and of missed changes that are in flight from one group.

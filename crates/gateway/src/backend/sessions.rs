@@ -3,6 +3,7 @@
 use super::{refused, time_left, wait_and_timeout, write_result};
 use crate::request_client::RequestClient;
 use scatter_api::{Failure, Reason, SessionAction, SessionReply, SessionRequest, WriteReply, WriteRequest};
+use scatter_auth::Authorized;
 use scatter_client::Client;
 use scatter_client::session::{ConditionalPut, SessionError, SessionLimit};
 use scatter_protocol::command::Operation;
@@ -32,18 +33,18 @@ pub(super) async fn run(client: &Client, request: SessionRequest) -> Result<Sess
 /// Applies a put with a session or metadata. The put waits for its condition until the time `until`.
 pub(super) async fn put(
     client: &Client,
-    request: WriteRequest,
+    request: Authorized<WriteRequest>,
     until: Instant,
     stop: impl Future<Output = ()> + Send,
 ) -> Result<WriteReply, Failure> {
-    let WriteRequest { operation, extras, idempotency, deadline } = request;
+    let request_client = RequestClient::new(client, request.flow());
+    let WriteRequest { operation, extras, idempotency, deadline } = request.into_inner();
     let (Operation::Put { key, value, ttl_ms: _, condition }, Some(extras)) = (operation, extras) else {
         return Err(Failure::rejected(Reason::Malformed, "only a put can have a session or metadata"));
     };
     let action = extras.options.action(value);
     let put = ConditionalPut { key, action, condition, idempotency_key: idempotency.map(|it| it.key) };
     let (wait, timeout) = wait_and_timeout(until, deadline);
-    let request_client = RequestClient::new(client);
     let reply = request_client.client().sessions(extras.owner).run_put(put, wait, timeout, stop).await;
     request_client.end();
     write_result(Ok(reply.map_err(failure)?))

@@ -59,7 +59,13 @@ impl Fixture {
         let applier =
             Applier::open(store.clone(), Limits::default(), &Default::default(), 1, STORE_RETRY_DELAY).unwrap();
         store.faults().plan(calls);
-        let serving = Arc::new(ServingState::new(store.clone(), NodeCounts::new().unwrap(), 3, Default::default()));
+        let serving = Arc::new(ServingState::new(
+            store.clone(),
+            NodeCounts::new().unwrap(),
+            crate::admission::Admission::new(1 << 20),
+            3,
+            Default::default(),
+        ));
         let mut worker =
             Worker::new(applier, store, serving, Inbox::new(), unbounded_channel().0, 1 << 40, WatchLimits::default())
                 .unwrap();

@@ -104,6 +104,7 @@ impl Worker {
         // A waiting request must not count towards its connection's limits, because the request that frees the key may
         // have to arrive on the same connection.
         waiter.responder().into_iter().for_each(Responder::exempt_from_limits);
+        waiter.leave_admission();
         if self.leads(group) && !waiter.is_expired() { waiter.lock_wait() } else { Duration::ZERO }
     }
 

@@ -1,7 +1,7 @@
 //! Measures the load of the node and of each replica, and shares the results with the policies and other threads.
 
 use super::{Driver, Phase};
-use crate::resources::{DiskCounters, NodeLoad, Utilisation};
+use crate::resources::{AdmissionCounters, DiskCounters, NodeLoad, Utilisation};
 use crate::transport::Pressure;
 use scatter_core::policy::{ReplicaCounters, Usage};
 use scatter_core::time::Instant;
@@ -29,7 +29,9 @@ impl Driver {
             reads: store.read_waits(),
             space: store.disk_bytes(),
         };
-        self.resources.measure(now, disk);
+        let admission = &self.serving.admission;
+        let refused = admission.refused().map(|(_, count)| count).sum();
+        self.resources.measure(now, disk, AdmissionCounters { time_full: admission.time_full(), refused });
         let load = u64::from(self.resources.utilisation().usage().load_permille);
         let work = runner.meter.work().max(1);
         for replica in groups.iter() {
@@ -40,6 +42,9 @@ impl Driver {
             let (keys, bytes) = (stats.keys.load(Ordering::Relaxed), stats.bytes.load(Ordering::Relaxed));
             self.node.note_load(group, runner.load(group, keys, bytes));
         }
+        self.serving
+            .admission
+            .set_distance(self.round_trips(|time| time.minimum).into_values().max().unwrap_or_default());
         self.adapt_intake();
     }
 

@@ -9,17 +9,14 @@ use crate::storage::log::Space;
 use scatter_core::Input;
 use scatter_core::durable::Write;
 use scatter_core::entry::DiskSpace;
-use scatter_core::time::Instant;
 use scatter_core::types::WriteId;
 
 impl Driver {
     /// Submits the waiting batches to the log thread in order, until that thread's queue is full.
     pub(super) fn submit_backlog(&mut self) {
-        let mut entries = 0;
         while let Some(LogBatch { since, bytes, write, writes, may_use_reserve }) = self.backlog.pop_front() {
-            let accepts = writes.iter().filter(|write| matches!(write, Write::Accept { .. })).count();
             match self.log.submit(write, writes, may_use_reserve) {
-                Ok(()) => entries += accepts,
+                Ok(()) => {}
                 Err(SubmitError::Full(writes)) => {
                     self.backlog.push_front(LogBatch { since, bytes, write, writes, may_use_reserve });
                     break;
@@ -28,16 +25,12 @@ impl Driver {
             }
             self.backlog_bytes -= bytes;
         }
-        if entries > 0 {
-            self.write_pacer.on_write(crate::clock::instant(), entries);
-        }
     }
 
     /// Handles an event from the log thread. After an fsync, `Input::Synced` lets the core acknowledge the writes.
     pub(super) fn on_log(&mut self, event: LogEvent) {
         match event {
             LogEvent::Synced(write) => {
-                self.synced = true;
                 if !self.unsynced.is_empty() {
                     for request in self.unsynced.synced(write) {
                         self.record_step(request, Step::Synced);
@@ -75,11 +68,6 @@ impl Driver {
         let is_hurried = self.phase > Phase::Running || self.disk_space() < DiskSpace::Enough;
         let is_urgent = || is_hurried || self.backlog.iter().any(|batch| batch.may_use_reserve);
         self.backpressure.holds(waiting, is_urgent, crate::clock::instant())
-    }
-
-    /// Returns the time at which to recheck the commands and batches that write pacing or backpressure has delayed.
-    pub(super) fn write_deadline(&self) -> Option<Instant> {
-        self.is_paced.then(|| self.write_pacer.due()).into_iter().chain(self.backpressure.deadline()).min()
     }
 
     /// Records which log write contains each traced command.

@@ -1,7 +1,7 @@
 //! Turns inbox events into inputs for the core, and routes the core's replies to the waiting requests.
 
 use super::shutdown::Phase;
-use super::{Driver, ExitReason, PendingRequest, QueuedCommand};
+use super::{Driver, ExitReason, PendingRequest};
 use crate::admin_plans;
 use crate::apply::Job;
 use crate::events::{Event, Waiter};
@@ -23,9 +23,17 @@ impl Driver {
                     self.serving.counts.on_draining();
                     return waiter.answer(ReplyBody::refused(Refusal::Draining));
                 }
+                if waiter.is_expired() && Input::may_withdraw(&command) {
+                    self.serving.counts.on_failed(&Reply::Refused(Refused::Overloaded));
+                    return waiter.answer(ReplyBody::refused(Refusal::Deadline));
+                }
                 let is_traced = waiter.is_traced();
                 let request = self.register_request(PendingRequest::Write(waiter, group));
-                self.queued_commands.push(QueuedCommand { request, group, command, is_traced });
+                if is_traced {
+                    self.record_step(request, Step::Submitted);
+                    self.unsynced.add(request, group);
+                }
+                self.step(Input::Propose { request, group, command });
             }
             Event::Read { group, at, reader } => self.queue_read(group, at, reader),
             Event::LongPoll(job) => {

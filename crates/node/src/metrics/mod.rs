@@ -46,6 +46,7 @@ struct Scrape {
     jobs: u64,
     waiters: u64,
     inbox: usize,
+    shed: Vec<(String, f64)>,
     store: RocksStatistics,
     /// The total and free bytes of the disk.
     disk: (u64, u64),
@@ -62,6 +63,7 @@ impl Scrape {
             jobs: serving.counts.jobs(),
             waiters: serving.counts.waiters(),
             inbox,
+            shed: serving.admission.refused().map(|(queue, count)| (queue.to_owned(), count as f64)).collect(),
             store: serving.store.statistics(),
             disk: serving.store.disk_bytes().unwrap_or_default(),
         }
@@ -207,6 +209,12 @@ fn load() -> Vec<SampledMetric<Scrape>> {
             "The node's use of each resource, where 1 is its limit.",
             "resource",
             ratios,
+        ),
+        SampledMetric::counters(
+            "scatter_admission_shed_total",
+            "Requests that the node's admission control refused, by queue.",
+            "queue",
+            |scrape: &Scrape| scrape.shed.clone(),
         ),
         SampledMetric::gauge(
             "scatter_node_cpu_limit_cores",

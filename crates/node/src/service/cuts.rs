@@ -3,6 +3,7 @@
 use super::{NodeService, malformed};
 use crate::apply::ViewRequest;
 use crate::events::{Event, Waiter, store_error_reply};
+use scatter_core::admission::Demand;
 use scatter_core::codec::Encode as _;
 use scatter_core::cut::{CutCommand, CutCursor, CutOutcome};
 use scatter_core::scan::PageLimits;
@@ -28,11 +29,17 @@ impl NodeService {
         self.inbox.push(Event::Propose { group: replica.group, command: command.to_bytes(), waiter });
     }
 
-    /// Spawns a task that replies with a page of a cut.
-    pub(super) fn cut_page(&self, cursor: CutCursor, limits: PageLimits, mut waiter: Waiter) {
+    /// Replies with a page of a cut once the request is admitted.
+    pub(super) fn cut_page(&self, cursor: CutCursor, limits: PageLimits, waiter: Waiter) {
         if !cursor.is_well_formed() {
             return waiter.answer(malformed("the cursor exceeds the limits of a cut"));
         }
+        self.admit(cursor.group, Demand::CUT_PAGE, waiter, move |service, waiter| {
+            service.spawn_cut_page(cursor, limits, waiter)
+        });
+    }
+
+    fn spawn_cut_page(&self, cursor: CutCursor, limits: PageLimits, mut waiter: Waiter) {
         let Ok(permit) = self.page_readers.capacity.clone().try_acquire_owned() else {
             return waiter.answer(ReplyBody::refused(Refusal::Overloaded));
         };

@@ -7,6 +7,7 @@ use crate::request_trace::Step;
 use crate::serving::{ReadError, ReplicaView, ServingState};
 use crate::storage::rocks::RocksStore;
 use crate::thread_pool::ThreadPool;
+use scatter_core::admission::Demand;
 use scatter_core::group::txn::PinnedPage;
 use scatter_core::ring::Key;
 use scatter_core::scan::{Page, PageLimits, Scan};
@@ -105,22 +106,25 @@ impl NodeService {
         limits: PageLimits,
         consistency: Consistency,
         timeout: Duration,
+        flow: u8,
     ) -> Option<ReplyBody> {
         let (answer, answered) = oneshot::channel();
         let at = if consistency == Consistency::Linearizable { ReadAt::Voter } else { ReadAt::Leader };
-        self.scan(scan, limits, consistency, at, Waiter::task(answer, timeout));
+        self.scan(scan, limits, consistency, at, Waiter::task_of_flow(answer, timeout, flow));
         answered.await.ok()?.ok()
     }
 
-    /// Spawns a task that replies with the next page of a scan.
-    pub(super) fn scan(
-        &self,
-        scan: Scan,
-        limits: PageLimits,
-        consistency: Consistency,
-        at: ReadAt,
-        mut waiter: Waiter,
-    ) {
+    /// Replies with the next page of a scan once the request is admitted.
+    pub(super) fn scan(&self, scan: Scan, limits: PageLimits, consistency: Consistency, at: ReadAt, waiter: Waiter) {
+        match self.owner_at(&scan.edge()) {
+            Ok(replica) => self.admit(replica.group, Demand::of_page(limits.rows), waiter, move |service, waiter| {
+                service.spawn_page(scan, limits, consistency, at, waiter)
+            }),
+            Err(reply) => waiter.answer(reply),
+        }
+    }
+
+    fn spawn_page(&self, scan: Scan, limits: PageLimits, consistency: Consistency, at: ReadAt, mut waiter: Waiter) {
         let Ok(permit) = self.page_readers.capacity.clone().try_acquire_owned() else {
             return waiter.answer(ReplyBody::refused(Refusal::Overloaded));
         };
@@ -169,6 +173,7 @@ impl NodeService {
         }
         let wait = if page.advances(scan) { waiter.lock_wait().min(SHORT_LOCK_WAIT) } else { waiter.lock_wait() };
         drop(page);
+        waiter.leave_admission();
         let (resolved, resolution) = oneshot::channel();
         self.inbox.push(Event::Txn(Box::new(TxnJob::AwaitKey(replica.group, key.clone(), wait, resolved))));
         let awaited = resolution.await.ok().map(|()| key);

@@ -4,6 +4,7 @@ use super::{NodeService, whole_milliseconds};
 use crate::events::{Event, ReadAt, Reader, Waiter, store_error_reply};
 use crate::serving::{ReadDepth, ReadError, ReplicaView};
 use crate::transport::Responder;
+use scatter_core::admission::Demand;
 use scatter_core::attributes::Attributes;
 use scatter_core::command::Found;
 use scatter_core::group::ValueRead;
@@ -74,14 +75,30 @@ impl NodeService {
     /// Serves a read from this node's replica: at once, or as soon as a majority has confirmed the leader. Returns
     /// `None` if the replica cannot serve the read, or if reading from disk takes longer than `within`. The wait for
     /// the majority has no timeout. Callers detect a stuck read with [`Self::stalled`].
-    pub async fn read_local(&self, key: &Key, consistency: Consistency, within: Duration) -> Option<LocalRead> {
-        let local = self.find_local(key, consistency, within).await?;
+    ///
+    /// The result is also `None` if the read would have to wait for admission. It then takes the path of a client.
+    pub async fn read_local(
+        &self,
+        key: &Key,
+        consistency: Consistency,
+        within: Duration,
+        timeout: Duration,
+    ) -> Option<LocalRead> {
+        let replica = self.serving.find(key)?;
+        let mut permit = self.serving.admission.try_admit_read(replica.group, timeout)?;
+        let local = self.find_local(replica, key, consistency, within).await?;
+        permit.finish(true);
         self.serving.on_read(&local.replica, key, local.path);
         Some(local)
     }
 
-    async fn find_local(&self, key: &Key, consistency: Consistency, within: Duration) -> Option<LocalRead> {
-        let replica = self.serving.find(key)?;
+    async fn find_local(
+        &self,
+        replica: Arc<ReplicaView>,
+        key: &Key,
+        consistency: Consistency,
+        within: Duration,
+    ) -> Option<LocalRead> {
         match self.read_directly(&replica, key, consistency, ReadDepth::Memory) {
             Ok(local) => return Some(local),
             Err(ReadError::NotPermitted) => {}
@@ -186,9 +203,17 @@ impl NodeService {
         Ok(LocalRead { replica: replica.clone(), found, attributes, path: ReadSource::Stale, staleness })
     }
 
+    /// Handles a read request once it is admitted.
+    pub(super) fn admit_read(&self, key: Key, consistency: Consistency, at: ReadAt, waiter: Waiter) {
+        let Some(replica) = self.serving.find(&key) else { return waiter.answer(self.not_owner(Some(&key))) };
+        self.admit(replica.group, Demand::READ, waiter, move |service, waiter| {
+            service.read(key, consistency, at, ReadDepth::Memory, waiter)
+        });
+    }
+
     /// Handles a read request. With `ReadDepth::Memory`, a read that needs disk I/O moves to a reader thread, because
     /// this method often runs on the consensus thread, which must not block.
-    pub(super) fn read(&self, key: Key, consistency: Consistency, at: ReadAt, depth: ReadDepth, mut waiter: Waiter) {
+    fn read(&self, key: Key, consistency: Consistency, at: ReadAt, depth: ReadDepth, mut waiter: Waiter) {
         let Some(replica) = self.serving.find(&key) else { return waiter.answer(self.not_owner(Some(&key))) };
         let again = |key, depth| {
             let service = self.clone();

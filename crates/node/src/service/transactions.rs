@@ -6,6 +6,7 @@ use crate::events::{Event, ReadAt, Waiter, store_error_reply};
 use crate::request_trace::Step;
 use crate::serving::{ReadError, ReplicaView, ServingState};
 use bytes::Bytes;
+use scatter_core::admission::Demand;
 use scatter_core::codec::Decode as _;
 use scatter_core::group::txn::PinnedPart;
 use scatter_core::ring::Position;
@@ -32,10 +33,15 @@ impl NodeService {
                 self.txn_command(command, waiter);
             }
             TxnRequest::Read { read } if read.part.is_well_formed() => {
-                let service = self.clone();
-                tokio::spawn(async move {
-                    let reply = service.txn_read(Arc::new(read), &mut waiter).await;
-                    waiter.answer(reply.unwrap_or_else(|refused| refused));
+                let Some(replica) = self.serving.find(&read.key) else {
+                    return waiter.answer(self.not_owner(Some(&read.key)));
+                };
+                self.admit(replica.group, Demand::of_read(&read), waiter, |service, mut waiter| {
+                    let service = service.clone();
+                    tokio::spawn(async move {
+                        let reply = service.txn_read(Arc::new(read), &mut waiter).await;
+                        waiter.answer(reply.unwrap_or_else(|refused| refused));
+                    });
                 });
             }
             TxnRequest::Read { .. } => waiter.answer(malformed()),
@@ -70,15 +76,16 @@ impl NodeService {
             return;
         }
         replica.stats.on_write(key);
-        let (group, is_local) = (replica.group, matches!(waiter, Waiter::Task(..)));
-        let must_queue =
-            matches!(command, TxnCommand::Prepare { .. }) && self.serving.counts.transactions.has_lock_waiters();
-        let event = if must_queue {
-            Event::Txn(Box::new(TxnJob::Admit(group, bytes, waiter)))
-        } else {
-            Event::Propose { group, command: bytes, waiter }
-        };
-        if is_local { self.batcher.send(event) } else { self.inbox.push(event) }
+        let (group, is_prepare) = (replica.group, matches!(command, TxnCommand::Prepare { .. }));
+        // A `Prepare` must leave time for its `Commit`.
+        waiter.origin().rounds = 1 + u32::from(is_prepare);
+        self.submit(group, Demand::of_command(&command, &bytes), waiter, move |service, waiter| {
+            if is_prepare && service.serving.counts.transactions.has_lock_waiters() {
+                Event::Txn(Box::new(TxnJob::Admit(group, bytes, waiter)))
+            } else {
+                Event::Propose { group, command: bytes, waiter }
+            }
+        });
     }
 
     /// Returns the local replica that owns `position`, once a lease or a ReadIndex round has shown that it is the

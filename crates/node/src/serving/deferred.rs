@@ -25,6 +25,7 @@ impl ServingState {
         read: impl FnOnce(Waiter) + Send + 'static,
     ) {
         let serving = self.clone();
+        waiter.leave_admission();
         tokio::spawn(async move {
             if let Some(responder) = waiter.responder()
                 && !responder.reserve(bytes).await

@@ -5,6 +5,7 @@
 //! its value from memory and waits until earlier values have been sent. Small replies bypass the window.
 
 use super::{PeerPortRequest, TransportConfig, TransportMetrics};
+use crate::admission::Origin;
 use crate::events::plain_lock_wait;
 use crate::service::{poll_weight, read_bytes};
 use parking_lot::Mutex;
@@ -49,8 +50,7 @@ pub struct Responder {
     client: Option<Arc<Client>>,
     id: RequestId,
     weight: usize,
-    /// When the client stops waiting.
-    deadline: Instant,
+    pub(crate) origin: Origin,
     /// The time until which the request may wait for locked keys.
     pub(crate) lock_deadline: Instant,
     /// The capacity that this request holds until its reply is written: either bytes in a flow control window, or one
@@ -74,7 +74,7 @@ impl Responder {
     /// Returns true if the request's deadline has passed or its connection has closed.
     #[must_use]
     pub fn is_expired(&self) -> bool {
-        self.deadline <= Instant::now() || self.client.as_ref().is_none_or(|client| client.is_closed())
+        self.origin.deadline <= Instant::now() || self.client.as_ref().is_none_or(|client| client.is_closed())
     }
 
     /// Returns true if the client's wire version cannot carry attributes.
@@ -100,7 +100,7 @@ impl Responder {
     pub async fn reserve(&mut self, bytes: usize) -> bool {
         let Some(client) = &self.client else { return false };
         let turn = client.watch_turns[window_index(bytes)].acquire_many(self.poll.is_some().into());
-        let Ok(_turn) = tokio::time::timeout_at(self.deadline.into(), turn).await else { return false };
+        let Ok(_turn) = tokio::time::timeout_at(self.origin.deadline.into(), turn).await else { return false };
         let Ok(_waiting) = client.large_waiters.try_acquire_many(u32::from(bytes > MEDIUM_VALUE_BYTES)) else {
             client.metrics.client_values_withheld.add(1);
             return false;
@@ -108,7 +108,8 @@ impl Responder {
         // Reserve extra space by rounding up. A write may replace the value with a larger one during the wait, and the
         // read would have to wait again if its reservation were too small.
         let reservation = client.window(bytes).acquire_many_owned(bytes.next_power_of_two().min(WINDOW_BYTES) as u32);
-        self.reserved = tokio::time::timeout_at(self.deadline.into(), reservation).await.ok().and_then(Result::ok);
+        self.reserved =
+            tokio::time::timeout_at(self.origin.deadline.into(), reservation).await.ok().and_then(Result::ok);
         self.reserved.is_some()
     }
 
@@ -169,6 +170,8 @@ pub(super) struct Client {
     /// Lets only one poll at a time queue for each window. One change can wake thousands of polls, and reads must not
     /// wait behind all of them.
     watch_turns: [Semaphore; 2],
+    /// The first of the connection's 256 flows.
+    first_flow: u64,
     /// The wire version of the connection.
     version: u16,
     max_reply_bytes: usize,
@@ -215,6 +218,7 @@ impl Client {
             waits: Arc::new(Semaphore::new(scatter_core::serving::MAX_WAITERS / 2)),
             watches: Arc::new(Semaphore::new(crate::service::MAX_WATCH_POLLS / 2)),
             watch_turns: [1; 2].map(Semaphore::new),
+            first_flow: rand::random::<u64>() << u8::BITS,
             version,
             max_reply_bytes: config.max_client_reply_bytes,
             metrics,
@@ -325,7 +329,7 @@ impl Client {
                 client,
                 id: request.id,
                 weight,
-                deadline,
+                origin: Origin { flow: self.first_flow + u64::from(request.hops), deadline, rounds: 1 },
                 lock_deadline,
                 reserved: None,
                 poll: None,

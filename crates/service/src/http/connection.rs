@@ -8,7 +8,7 @@ use super::events::{self, ConnectionLimit};
 use super::socket::TrackedStream;
 use super::state::{ConnectionState, Phase, RequestBody};
 use super::table::ServerState;
-use super::{Adapter, Body, Handler, suspension};
+use super::{Adapter, Body, Handler, Shed, suspension};
 use crate::trace;
 use bytes::Bytes;
 use http::header::{CONNECTION, EXPECT, HeaderValue};
@@ -201,7 +201,11 @@ pub(super) async fn handle_request<H: Handler>(
                 request.extensions_mut().insert(ConnectionLimit(shared.max_connections));
             }
             let request = request.map(|body| RequestBody { body: Some(body), state: Arc::clone(state) });
+            shared.busiest.on_request(&admitted.caller);
             let response = handler.handle(request, admitted.caller).await;
+            if response.status().is_server_error() && response.extensions().get::<Shed>().is_some() {
+                shared.busiest.on_shed(shared.tick());
+            }
             if state.has_unread_body.load(Ordering::Relaxed) {
                 let rest = state.unread_body.lock().take();
                 if let Some(rest) = rest.filter(|_| may_discard) {

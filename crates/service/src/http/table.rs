@@ -1,6 +1,7 @@
 //! The table of open connections, with the timeout sweep and eviction at the connection limit.
 
 use super::HttpSettings;
+use super::busiest::BusiestUsers;
 use super::large_writes::LargeWrites;
 use super::metrics::{CloseReason, ServerMetrics};
 use super::state::{ConnectionState, Phase};
@@ -38,6 +39,7 @@ pub(super) struct ServerState {
     /// Notified whenever a connection is removed.
     pub(super) connection_closed: Notify,
     pub(super) large_writes: LargeWrites,
+    pub(super) busiest: BusiestUsers,
     pub(super) metrics: ServerMetrics,
 }
 
@@ -83,6 +85,7 @@ impl ServerState {
             security,
             max_connections,
             large_writes: LargeWrites::new(),
+            busiest: BusiestUsers::default(),
             started: Instant::now(),
             tick: AtomicU64::new(0),
             shutting_down: AtomicBool::new(false),
@@ -148,6 +151,7 @@ impl ServerState {
         let tick = self.started.elapsed().as_millis() / TICK.as_millis();
         let tick = u64::try_from(tick).unwrap_or(u64::MAX);
         self.tick.store(tick, Ordering::Relaxed);
+        self.busiest.report(tick);
         let mut connections = self.connections.lock();
         let late =
             |(id, open): (&u64, &OpenConnection)| self.close_reason(&open.state, tick).map(|reason| (*id, reason));

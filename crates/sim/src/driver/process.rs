@@ -78,6 +78,7 @@ impl World {
             catching_up: CatchUpTracker::new(node.groups()),
             services: Services::new(&mut applier, self.plan.coordination.map(|it| it.watch_limits), clocks.instant),
             txn: TxnService::default(),
+            admission: Default::default(),
             node,
             applier,
             served: BTreeMap::new(),

@@ -128,6 +128,8 @@ impl Workload {
         let key = current.key;
         // `Invalid` means that the keys of a batch belong to different groups, so a retry cannot succeed.
         let is_invalid = matches!(answer, Answer::Refused(Refused::Invalid(_)));
+        let shed = self.shed.as_mut().filter(|_| matches!(answer, Answer::Refused(Refused::Overloaded)));
+        let is_shed = shed.map(|shed| *shed += 1).is_some();
         // The workload sends only valid commands and never reuses an idempotency key for a different write.
         if let Answer::Outcome(outcome @ (Outcome::IdempotencyMismatch | Outcome::Malformed)) = &answer {
             self.invalid_reply = Some(format!("a valid command was answered with {outcome:?}: {:?}", current.write));
@@ -139,7 +141,7 @@ impl Workload {
             Answer::Lost => AttemptResult::Lost,
         };
         let step = match current.attempts.ended(result) {
-            Step::Again if is_invalid => Step::Failed(current.attempts.give_up()),
+            Step::Again if is_invalid || is_shed => Step::Failed(current.attempts.give_up()),
             step => step,
         };
         if step == Step::Again {

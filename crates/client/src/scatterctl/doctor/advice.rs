@@ -12,7 +12,7 @@ pub(super) struct Advice {
 }
 
 /// The kind, impact, next step and command of each problem, the most severe first.
-const ALL: [(&str, &str, &str, &str); 38] = [
+const ALL: [(&str, &str, &str, &str); 39] = [
     (
         "no_admin",
         "Diagnostics and admin operations need the admin server. Reads and writes are not affected.",
@@ -216,6 +216,12 @@ const ALL: [(&str, &str, &str, &str); 38] = [
         "Requests queue at a saturated node although other nodes have spare capacity.",
         "The policies usually move load within seconds. If it lasts, see their decisions:",
         "scatterctl operations",
+    ),
+    (
+        "shedding",
+        "Clients ask for more than the node can do in time. Gateways may refuse many more requests on its behalf.",
+        "Limit the busiest users, whom the gateways log, or add nodes. See the load:",
+        "scatterctl nodes --load",
     ),
     (
         "cpu_wait",

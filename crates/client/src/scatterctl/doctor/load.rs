@@ -1,5 +1,5 @@
-//! The informational notes that `scatterctl doctor` prints about load: saturated nodes, the reasons why idle nodes
-//! cannot take over their load, and hot keys.
+//! The informational notes that `scatterctl doctor` prints about load: shedding, saturated nodes, the reasons why idle
+//! nodes cannot take over their load, and hot keys.
 //!
 //! A saturated cluster still works, so these notes do not change the exit code.
 
@@ -16,6 +16,7 @@ const BUSY_PERMILLE: u64 = 700;
 pub(super) fn notes(nodes: &[Value], health: &[Value]) -> Findings {
     let mut notes = Findings::default();
     let running = nodes.iter().filter(|node| node["state"] != "dead" && node["state"] != "unreachable");
+    running.clone().for_each(|node| note_shedding(node, &mut notes));
     let (saturated, others): (Vec<&Value>, Vec<&Value>) = running.partition(|node| node["load"]["saturated"] == true);
     // Do not count a node as overloaded if its bottleneck is a single hot key or partition. Spare capacity on other
     // nodes cannot relieve such a node.
@@ -61,11 +62,24 @@ fn saturation(node: &Value) -> String {
         Some("disk_time") => "its disk I/O time".to_owned(),
         Some("cpu_wait") => "its limit for CPU waits".to_owned(),
         Some("disk_reads") => "its capacity for disk reads".to_owned(),
+        Some("admission") => "its capacity for requests in progress".to_owned(),
         Some("operations") => "`policy.node_operations_per_second`".to_owned(),
         _ => cell(&load["resource"]),
     };
     let text = format!("node {} is saturated, at {} of {resource}", cell(&node["id"]), percent(&load["permille"]));
     load["blocked"]["text"].as_str().map_or_else(|| text.clone(), |blocked| format!("{text}: {blocked}"))
+}
+
+fn note_shedding(node: &Value, notes: &mut Findings) {
+    if let Some(rate @ 1..) = node["load"]["shed_per_second"].as_u64() {
+        let id = cell(&node["id"]);
+        notes.add(
+            "shedding",
+            format!("node {id} is overloaded, and refuses {rate} requests per second"),
+            None,
+            Some(&id),
+        );
+    }
 }
 
 /// Adds a note if a node is saturated by waiting, which has its own remedies.

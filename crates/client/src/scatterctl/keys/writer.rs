@@ -20,8 +20,8 @@ use serde::Deserialize;
 use std::cell::Cell;
 use tokio::sync::Semaphore;
 
-/// The maximum number of keys in a batch. It is halved if each key also has a condition.
-const MAX_BATCH_KEYS: usize = scatter_protocol::txn::MAX_STEPS;
+/// The maximum number of keys in a batch. Other clients' writes wait while a node applies a batch.
+const MAX_BATCH_KEYS: usize = 256;
 /// The maximum size of a batch's keys and values. The request stays below 1 MiB, a common limit of proxies.
 const MAX_BATCH_BYTES: usize = 256 << 10;
 /// The maximum number of partitions in a batch. Each partition can add a group to the transaction.
@@ -123,7 +123,8 @@ impl<'a> Writer<'a> {
         writes: &[Write],
         mut on_done: impl FnMut(usize, bool),
     ) -> Result<(), (usize, Failure)> {
-        let batches = batches(writes, if self.creates { MAX_BATCH_KEYS / 2 } else { MAX_BATCH_KEYS });
+        // The batches have equal sizes. A node would take a small one for another client's, and slow down the rest.
+        let batches = batches(writes, writes.len().div_ceil(writes.len().div_ceil(MAX_BATCH_KEYS).max(1)));
         if self.has_transactions.get().is_none() && batches.len() < writes.len() {
             // Probe with a read. A server without the route may close the connection on a large body, which would leave
             // the outcome of a write unknown. The condition needs only the permission to write.

@@ -4,6 +4,7 @@ use super::{Activity, COMMAND_OVERHEAD, Leader, Leading};
 use crate::cut::CutCommand;
 use crate::effects::{Refused, Reply};
 use crate::entry::{DiskSpace, Entry, EntryKind, MAX_ENTRY_BYTES};
+use crate::input::Input;
 use crate::paxos::counting::Count;
 use crate::paxos::membership::{MembershipChange, Structural};
 use crate::planted::{self, Bug, OrBug};
@@ -11,6 +12,7 @@ use crate::replica::Context;
 use crate::txn::TxnCommand;
 use crate::types::{RequestId, Slot};
 use bytes::{BufMut, Bytes, BytesMut};
+use std::collections::BTreeSet;
 
 /// On a node with many replicas, the leader waits for a larger batch only if the last entry had at least this many
 /// commands.
@@ -62,6 +64,24 @@ impl Leading<'_> {
             None => {
                 self.leader.queue_bytes = bytes;
                 self.leader.queue.push_back((request, command));
+            }
+        }
+    }
+
+    /// Refuses those of `requests` that are still queued. A command in the log may be decided, so it keeps its client.
+    pub(crate) fn on_withdraw(&mut self, requests: &BTreeSet<RequestId>, cx: &mut Context<'_>) {
+        let Leader { queue, queue_bytes, waiting, .. } = &mut *self.leader;
+        queue.retain(|(request, command)| {
+            let is_withdrawn = requests.contains(request) && Input::may_withdraw(command);
+            if is_withdrawn {
+                *queue_bytes -= command.len();
+                cx.reply(*request, Reply::Refused(Refused::Overloaded));
+            }
+            !is_withdrawn
+        });
+        if planted::on(Bug::LoggedWriteWithdrawn) {
+            for request in waiting.values().flatten().filter(|request| requests.contains(request)) {
+                cx.reply(*request, Reply::Refused(Refused::Overloaded));
             }
         }
     }

@@ -26,6 +26,7 @@ mod memory;
 mod migration;
 mod neighbour_probes;
 mod old_clients;
+mod overload;
 mod pauses;
 mod peer_garbage;
 mod power_cut;

@@ -31,7 +31,9 @@ fn commands(commands: Vec<Bytes>) -> Entry {
 
 fn waiter(wait: Duration) -> (Waiter, Answer) {
     let (reply, answer) = oneshot::channel();
-    (Waiter::Task(reply, Instant::now() + wait), answer)
+    let mut waiter = Waiter::task(reply, Duration::ZERO);
+    waiter.set_lock_wait(wait);
+    (waiter, answer)
 }
 
 fn refusal(answer: Answer) -> Refusal {

@@ -1,0 +1,53 @@
+//! Admission control: more writes than slow disks can log within their timeout.
+
+use scatter_e2e::cluster::{Cluster, NO_POLICIES, get_with_retries, put_with_retries};
+use scatter_e2e::http::{self, Request};
+use scatter_e2e::sessions::Session;
+use scatter_e2e::small_disk::random_bytes;
+use std::time::Duration;
+
+/// Values of this size are bulk writes, which a node admits about one at a time.
+const VALUE_BYTES: usize = 128 << 10;
+const WRITES: usize = 100;
+
+#[test]
+fn refused_writes_are_never_applied_on_any_port() {
+    let mut cluster = Cluster::prepare(3, &NO_POLICIES);
+    let disks = cluster.slow_disks();
+    cluster.prepare_gateway();
+    cluster.start_all();
+    let (gateway, leader) = (cluster.gateway.as_ref().expect("a gateway").http, cluster.nodes[cluster.leader()].http);
+    let session = Session::create(gateway, "1h");
+    put_with_retries(gateway, "first", b"value");
+    disks.iter().for_each(|disk| disk.delay_fsyncs(Duration::from_millis(200)).unwrap());
+
+    let send = |number| {
+        let (path, value) = (format!("/v1/kv/key-{number}"), random_bytes(number, VALUE_BYTES));
+        let request = Request::new("PUT", &path).with_headers(&["Request-Timeout: 2s"]).with_body(&value);
+        request.send([gateway, leader][number % 2]).expect("a connection")
+    };
+    let pending: Vec<_> = (0..WRITES).map(send).collect();
+    session.expect_status(200, "PUT");
+    let replies: Vec<_> = pending.into_iter().map(|pending| pending.reply().expect("a reply")).collect();
+    disks.iter().for_each(|disk| disk.delay_fsyncs(Duration::ZERO).unwrap());
+    put_with_retries(gateway, "last", &random_bytes(0, VALUE_BYTES));
+
+    let mut refused = [0, 0];
+    for (number, reply) in replies.iter().enumerate() {
+        let found = get_with_retries(gateway, &format!("key-{number}"));
+        match reply.status {
+            201 => assert_eq!(found, Some(random_bytes(number, VALUE_BYTES))),
+            503 => {
+                assert!(reply.is_not_applied() && reply.header("retry-after").is_some(), "{}", reply.text());
+                assert!(found.is_none(), "the refused write {number} was applied");
+                refused[number % 2] += 1;
+            }
+            status => assert_eq!(status, 504, "{}", reply.text()),
+        }
+    }
+    assert!(refused.iter().all(|count| *count > 0), "{refused:?}");
+    let shed =
+        cluster.nodes.iter().flat_map(|node| http::metric(node.http, "scatter_admission_shed_total{queue=\"bulk\"}"));
+    assert!(shed.sum::<u64>() > 0);
+    cluster.gateway.as_mut().expect("a gateway").wait_for_log("anyone at 127.");
+}

@@ -1,0 +1,204 @@
+//! The node's admission control: one [`Controller`] per resource, shared by all threads.
+//!
+//! A request that finds room starts on the calling thread. Otherwise it waits, and [`dispatch`] starts or refuses it on
+//! the consensus thread. Bulk requests pass a controller of their own before that of their resource. It
+//! slows them down while small requests are delayed.
+
+use crate::events::Waiter;
+use crate::service::NodeService;
+use parking_lot::Mutex;
+use scatter_core::admission::{Controller, Demand, Priority, Request, Resource, Ticket, WindowLimits};
+use scatter_core::types::GroupId;
+use scatter_wire::{Refusal, ReplyBody};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+use tokio::sync::Notify;
+
+/// The names of the queues. The first three follow the order of `Resource`.
+const QUEUES: [&str; 4] = ["writes", "reads", "scans", "bulk"];
+const BULK: usize = 3;
+
+/// The delay that a refusal suggests. A delay also tells the client that the node sheds load, so it does not retry.
+const RETRY_AFTER_MS: u32 = 100;
+
+/// The dispatcher yields to the event loop after starting this many requests of one queue.
+const MAX_DISPATCH_BATCH: usize = 512;
+
+/// The sender and the deadline of a request.
+#[derive(Clone, Copy, Debug)]
+pub struct Origin {
+    /// Identifies a user of a connection, or of this process. Flows share a busy node equally.
+    pub flow: u64,
+    /// The time at which the client stops waiting.
+    pub deadline: Instant,
+    /// The number of consecutive requests that the client needs before its deadline, including this one.
+    pub rounds: u32,
+}
+
+type Work = Box<dyn FnOnce(&NodeService, Waiter) + Send>;
+
+struct Queue {
+    controller: Mutex<Controller<(Waiter, Work)>>,
+    refused: AtomicU64,
+}
+
+/// The queues and windows of a node.
+pub struct Admission {
+    queues: [Queue; QUEUES.len()],
+    wake: Notify,
+}
+
+/// A request's place in a window. Dropping the permit frees that place.
+pub struct Permit {
+    admission: Arc<Admission>,
+    queue: usize,
+    ticket: Option<Ticket>,
+}
+
+impl std::fmt::Debug for Permit {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("Permit").field(&self.ticket).finish()
+    }
+}
+
+impl Permit {
+    /// Frees the place. See [`Controller::finish`].
+    pub(crate) fn finish(&mut self, was_served: bool) {
+        let Some(ticket) = self.ticket.take() else { return };
+        let (queues, now) = (&self.admission.queues, crate::clock::instant());
+        let mut controller = queues[self.queue].controller.lock();
+        let (due, is_delayed) = (controller.deadline(), controller.finish(now, ticket, was_served));
+        if controller.deadline() < due {
+            self.admission.wake.notify_one();
+        }
+        drop(controller);
+        // The duration of a scan page depends on its size, so it does not reveal a delay.
+        if is_delayed && self.queue < Resource::Scans as usize {
+            queues[BULK].controller.lock().yield_to_others(now);
+        }
+    }
+}
+
+impl Drop for Permit {
+    fn drop(&mut self) {
+        self.finish(false);
+    }
+}
+
+impl Admission {
+    /// Creates the queues. Each holds about `queue_bytes` of requests.
+    #[must_use]
+    pub fn new(queue_bytes: usize) -> Arc<Self> {
+        let queues = std::array::from_fn(|index| {
+            let limits = if index == BULK { WindowLimits::BULK } else { WindowLimits::STANDARD };
+            Queue { controller: Controller::new(limits, queue_bytes).into(), refused: 0.into() }
+        });
+        Arc::new(Self { queues, wake: Notify::new() })
+    }
+
+    /// Returns the name of each queue, and the number of requests that it has refused.
+    pub(crate) fn refused(&self) -> impl Iterator<Item = (&'static str, u64)> {
+        QUEUES.into_iter().zip(self.queues.iter().map(|queue| queue.refused.load(Ordering::Relaxed)))
+    }
+
+    /// Returns the total time in which requests have waited for each resource. Bulk requests wait by design.
+    pub(crate) fn time_full(&self) -> [Duration; BULK] {
+        std::array::from_fn(|index| self.queues[index].controller.lock().time_full(crate::clock::instant()))
+    }
+
+    /// Sets the round trip to the most distant peer.
+    pub(crate) fn set_distance(&self, round_trip: Duration) {
+        self.queues.iter().for_each(|queue| queue.controller.lock().set_distance(round_trip));
+    }
+
+    /// Admits a read that the calling task serves itself, unless it would have to wait.
+    pub(crate) fn try_admit_read(self: &Arc<Self>, group: GroupId, timeout: Duration) -> Option<Permit> {
+        let (queue, request) = (Resource::Reads as usize, Request { sender: 0, group, demand: Demand::READ, timeout });
+        let ticket = self.queues[queue].controller.lock().try_start(crate::clock::instant(), request)?;
+        Some(Permit { admission: self.clone(), queue, ticket: Some(ticket) })
+    }
+
+    fn refuse(&self, queue: usize, waiter: Waiter) {
+        self.queues[queue].refused.fetch_add(1, Ordering::Relaxed);
+        let (refusal, descriptors, stamp) = (Refusal::Overloaded, Vec::new(), Default::default());
+        waiter.answer(ReplyBody::Refused { refusal, retry_after_ms: RETRY_AFTER_MS, descriptors, stamp });
+    }
+
+    fn admitted(self: &Arc<Self>, queue: usize, ticket: Ticket, waiter: Waiter) -> Waiter {
+        Waiter::Admitted(Box::new((Permit { admission: self.clone(), queue, ticket: Some(ticket) }, waiter)))
+    }
+}
+
+impl NodeService {
+    /// Calls `work` once the request is admitted, or refuses the request without calling it.
+    pub(crate) fn admit(
+        &self,
+        group: GroupId,
+        demand: Demand,
+        waiter: Waiter,
+        work: impl FnOnce(&Self, Waiter) + Send + 'static,
+    ) {
+        let queue = demand.resource as usize;
+        match demand.priority {
+            Priority::Urgent => work(self, waiter),
+            Priority::High | Priority::Normal => self.pass(queue, group, demand, waiter, work),
+            Priority::Bulk => self.pass(BULK, group, demand, waiter, move |service, waiter| {
+                service.pass(queue, group, demand, waiter, work)
+            }),
+        }
+    }
+
+    fn pass(
+        &self,
+        queue: usize,
+        group: GroupId,
+        demand: Demand,
+        mut waiter: Waiter,
+        work: impl FnOnce(&Self, Waiter) + Send + 'static,
+    ) {
+        let (admission, origin, now) = (&self.serving().admission, *waiter.origin(), crate::clock::instant());
+        let timeout = origin.deadline.saturating_duration_since(Instant::now()) / origin.rounds;
+        let request = Request { sender: origin.flow, group, demand, timeout };
+        let mut controller = admission.queues[queue].controller.lock();
+        if let Some(ticket) = controller.try_start(now, request) {
+            drop(controller);
+            return work(self, admission.admitted(queue, ticket, waiter));
+        }
+        let due = controller.deadline();
+        let queued = controller.enqueue(now, request, (waiter, Box::new(work)));
+        if controller.deadline() != due {
+            admission.wake.notify_one();
+        }
+        // A waiter may hold a permit, so it must not be answered or dropped under a controller's lock.
+        drop(controller);
+        if let Err((waiter, _)) = queued {
+            admission.refuse(queue, waiter);
+        }
+    }
+}
+
+/// Starts and refuses the waiting requests. Never returns.
+pub async fn dispatch(service: NodeService) {
+    let admission = &service.serving().admission;
+    let (mut started, mut refused) = (Vec::new(), Vec::new());
+    loop {
+        for (index, queue) in admission.queues.iter().enumerate().rev() {
+            {
+                let (mut controller, now) = (queue.controller.lock(), crate::clock::instant());
+                let next = || controller.next(now, |(waiter, _)| refused.push(waiter));
+                started.extend(std::iter::from_fn(next).take(MAX_DISPATCH_BATCH));
+            }
+            refused.drain(..).for_each(|waiter| admission.refuse(index, waiter));
+            for (ticket, (waiter, work)) in started.drain(..) {
+                work(&service, admission.admitted(index, ticket, waiter));
+            }
+        }
+        let deadline = admission.queues.iter().filter_map(|queue| queue.controller.lock().deadline()).min();
+        match deadline.map(|at| at.since(crate::clock::instant())) {
+            None => admission.wake.notified().await,
+            Some(Duration::ZERO) => tokio::task::yield_now().await,
+            Some(wait) => drop(tokio::time::timeout(wait, admission.wake.notified()).await),
+        }
+    }
+}
