@@ -1,9 +1,10 @@
-//! `scatter-bench field`: measures a cold store on slow disks, a degraded node, a work queue and replica checks.
+//! `scatter-bench field`: measures a cold store on slow disks, a degraded node, a queue, replica checks and overload.
 
 mod checks;
 mod clients;
 mod cold;
 mod degraded;
+mod overload;
 mod queue;
 mod rig;
 
@@ -30,24 +31,29 @@ enum Part {
     Queue,
     /// The latency of a steady client during a replica check.
     Checks,
+    /// The rate of nodes with a tenth of a core, at saturation and with ten times the clients.
+    Overload,
 }
 
 /// The options of `field`.
 #[derive(Args, Debug)]
 #[command(args_override_self = true)]
 pub struct FieldOptions {
-    /// Parts to run. `degraded` needs root.
-    #[arg(long, value_delimiter = ',', default_value = "cold,degraded,queue,checks")]
+    /// Parts to run. `degraded` and `overload` need root.
+    #[arg(long, value_delimiter = ',', default_value = "cold,degraded,queue,checks,overload")]
     parts: Vec<Part>,
     /// Number of values in `cold`, `degraded` and `checks`. The cache has a tenth of their size.
     #[arg(long, default_value_t = 400_000, value_parser = value_parser!(u64).range(1_000..=MAX_KEYS))]
     keys: u64,
-    /// Duration over which each rate of `cold`, `degraded` and `checks` is measured.
+    /// Duration over which each rate of `cold`, `degraded`, `checks` and `overload` is measured.
     #[arg(long, default_value = "5s", value_parser = parse_duration)]
     duration: Duration,
     /// Loads of `cold`.
     #[arg(long, value_delimiter = ',', default_value = "get,batch-get,put,counter,transaction,delete")]
     loads: Vec<cold::Load>,
+    /// Loads of `overload`.
+    #[arg(long, value_delimiter = ',', default_value = "put,get,batch,transfer,scan")]
+    overloads: Vec<overload::Load>,
     /// Roles of the degraded node.
     #[arg(long, value_delimiter = ',', default_value = "leader,follower")]
     roles: Vec<degraded::Role>,
@@ -85,6 +91,7 @@ pub fn run(options: &FieldOptions, programs: &Programs, dir: &Path) -> Result<()
             Part::Checks => checks::measure(options, programs, dir)?,
             Part::Cold => cold::measure(options, programs, dir)?,
             Part::Degraded => degraded::measure(options, programs, dir)?,
+            Part::Overload => overload::measure(options, programs, dir)?,
             Part::Queue => queue::measure(options, programs, dir)?,
         };
         writeln!(std::io::stdout(), "### {part:?}\n\n{}", table.text())?;

@@ -1,0 +1,186 @@
+//! The rate of successful requests while clients ask for more than nodes with a small CPU quota can do.
+
+use std::cell::Cell;
+use std::net::SocketAddr;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use clap::ValueEnum;
+use serde_json::{Value, json};
+
+use super::FieldOptions;
+use super::clients::{Clients, put, send};
+use crate::cluster::{Cluster, Programs, Setup};
+use crate::connection::Connection;
+use crate::error::BoxError;
+use crate::groups::setup::{node_ids, operator};
+use crate::table::Table;
+use crate::workload::{Values, key_text};
+use crate::{batches, interrupt, probe};
+
+const KEYS: u64 = 20_000;
+const QUOTA_PERCENT: u32 = 10;
+const TIMEOUT: Duration = Duration::from_millis(500);
+/// The clients start within the first half of this time.
+const WARM_UP: Duration = Duration::from_secs(4);
+/// The time after each step from which latency should be normal again.
+const RECOVERY: Duration = Duration::from_secs(2);
+/// The session's TTL is three times this interval.
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(1);
+/// The number of requests that each load prepares in advance.
+const REQUESTS: usize = 2_000;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
+pub(super) enum Load {
+    Put,
+    Get,
+    Batch,
+    Transfer,
+    Scan,
+}
+
+/// The numbers of replies after the warm-up.
+#[derive(Default)]
+struct Replies {
+    served: Cell<u32>,
+    refused: Cell<u32>,
+    unknown: Cell<u32>,
+}
+
+pub(super) fn measure(options: &FieldOptions, programs: &Programs, dir: &Path) -> Result<Table, BoxError> {
+    let mut table = Table::new(&[
+        "load",
+        "clients",
+        "served/s",
+        "refused/s",
+        "unknown",
+        "PUT afterwards, ms",
+        "new ballots",
+        "session",
+    ]);
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    for &load in &options.overloads {
+        let dir = tempfile::tempdir_in(dir)?;
+        let cluster = start(options, load, programs, dir.path())?;
+        let gateway = cluster.gateway.as_ref().ok_or("there is no gateway")?.http;
+        let ballots = || -> Result<f64, BoxError> {
+            cluster.endpoints().into_iter().map(|node| probe::metric(node, "scatter_ballots_total")).sum()
+        };
+        for clients in [1, 10].map(|factor| factor * load.peak_clients()) {
+            let (before, replies) = (ballots()?, Replies::default());
+            let step = async {
+                tokio::try_join!(load.run(gateway, clients, options, &replies), keep_session(gateway, options))
+            };
+            let ((), has_survived) = runtime.block_on(step)?;
+            interrupt::sleep(RECOVERY)?;
+            let write =
+                async |connection: &mut Connection, ()| send(connection, "PUT /v1/kv/light", b"v").await.map(drop);
+            let light =
+                runtime.block_on(Clients::light(gateway, Duration::from_secs(1)).run(std::iter::repeat(()), write))?;
+            let [served, refused, unknown] =
+                [replies.served, replies.refused, replies.unknown].map(|it| f64::from(it.get()));
+            let row = [
+                format!("{load:?}").to_lowercase(),
+                clients.to_string(),
+                format!("{:.0}", served / options.duration.as_secs_f64()),
+                format!("{:.0}", refused / options.duration.as_secs_f64()),
+                format!("{:.1} %", 100.0 * unknown / (served + refused + unknown)),
+                format!("{:.1}", light.millis.median),
+                (ballots()? - before).to_string(),
+                if has_survived { "alive" } else { "lost" }.to_owned(),
+            ];
+            eprintln!("{}", row.join(", "));
+            table.row(row);
+        }
+    }
+    Ok(table)
+}
+
+fn start(options: &FieldOptions, load: Load, programs: &Programs, dir: &Path) -> Result<Cluster, BoxError> {
+    let all_cores = 100 * u32::try_from(std::thread::available_parallelism()?.get())?;
+    let settings = [&["policy.merge=false".to_owned()], &options.set[..]].concat();
+    let setup = Setup { settings, admin: true, quota: Some(all_cores), ..Setup::default() };
+    let (cluster, _) = Cluster::start_with(&setup, programs, dir)?;
+    batches::fill(cluster.nodes[0].http, KEYS, |number| (key_text(number), Values::Text.value(super::VALUE_BYTES)))?;
+    if load == Load::Transfer {
+        operator(&cluster)?.split_evenly(4, &node_ids(&cluster)?)?;
+    }
+    for node in &cluster.nodes {
+        node.quota().ok_or("the node has no quota")?.set(QUOTA_PERCENT)?;
+    }
+    Ok(cluster)
+}
+
+/// Keeps a session alive during one step. Returns false if the session has ended.
+async fn keep_session(gateway: SocketAddr, options: &FieldOptions) -> Result<bool, BoxError> {
+    let (mut connection, end) = (Connection::open(gateway).await?, Instant::now() + WARM_UP + options.duration);
+    let create = format!("POST /v1/sessions?ttl={}s", 3 * KEEP_ALIVE_INTERVAL.as_secs());
+    let session: Value = serde_json::from_slice(send(&mut connection, &create, b"").await?)?;
+    let renew = format!("PUT /v1/sessions/{}", session["id"].as_str().ok_or("the session has no ID")?);
+    while Instant::now() < end {
+        tokio::time::sleep(KEEP_ALIVE_INTERVAL).await;
+        if connection.exchange(&renew, "", b"").await?.0 == 404 {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+impl Load {
+    /// Returns a number of clients that saturates the cluster within the timeout.
+    const fn peak_clients(self) -> usize {
+        match self {
+            Self::Put | Self::Get => 256,
+            Self::Transfer => 64,
+            Self::Batch | Self::Scan => 32,
+        }
+    }
+
+    fn request(self) -> (String, Vec<u8>) {
+        let key = || key_text(rand::random_range(0..KEYS));
+        let transaction = |steps: Vec<Value>| ("POST /v1/txn".to_owned(), json!({ "then": steps }).to_string().into());
+        let (first, add) = (key(), |_| json!({"op": "add", "key": key() + "/count", "by": 1}));
+        match self {
+            Self::Put => (format!("PUT /v1/kv/{first}"), Values::Binary.value(1024).into()),
+            Self::Get => (format!("GET /v1/kv/{first}"), Vec::new()),
+            Self::Scan => ("GET /v1/kv?limit=100".to_owned(), Vec::new()),
+            Self::Batch => transaction((0..20).map(|nth| put(format!("{first}/{nth}"))).collect()),
+            Self::Transfer => transaction((0..2).map(add).collect()),
+        }
+    }
+
+    /// Runs closed-loop clients. A refused client waits for as long as the timeout.
+    async fn run(
+        self,
+        gateway: SocketAddr,
+        clients: usize,
+        options: &FieldOptions,
+        replies: &Replies,
+    ) -> Result<(), BoxError> {
+        let requests: Vec<_> = (0..REQUESTS).map(|_| self.request()).collect();
+        let headers = format!("request-timeout: {}ms\r\n", TIMEOUT.as_millis());
+        let begin = Instant::now() + WARM_UP;
+        let measured = begin..begin + options.duration;
+        let client = async |_| {
+            tokio::time::sleep(WARM_UP.mul_f64(rand::random::<f64>() / 2.0)).await;
+            let mut connection = Connection::open(gateway).await?;
+            while Instant::now() < measured.end {
+                interrupt::check()?;
+                let (line, body) = &requests[rand::random_range(0..REQUESTS)];
+                let (status, reply) = connection.exchange(line, &headers, body).await?;
+                let count = match status {
+                    200..300 => &replies.served,
+                    409 | 503 => &replies.refused,
+                    504 => &replies.unknown,
+                    _ => return Err(format!("{line}: {}", String::from_utf8_lossy(reply)).into()),
+                };
+                count.update(|count| count + u32::from(measured.contains(&Instant::now())));
+                if status == 503 {
+                    tokio::time::sleep(TIMEOUT).await;
+                }
+            }
+            Ok::<_, BoxError>(())
+        };
+        futures::future::try_join_all((0..clients).map(&client)).await.map(drop)
+    }
+}
