@@ -135,6 +135,7 @@ fn saturated() -> Value {
     json!({
         "permille": 1130, "resource": "cpu", "cpu_permille": 1130, "disk_time_permille": 120,
         "disk_space_permille": 300, "cpu_millicores": 100, "saturated": true,
+        "shed_per_second": 120,
         "blocked": { "reason": "of_a_later_release", "text": "one key takes most operations" },
     })
 }
