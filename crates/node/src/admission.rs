@@ -1,8 +1,8 @@
 //! The node's admission control: one [`Controller`] per resource, shared by all threads.
 //!
 //! A request that finds room starts on the calling thread. Otherwise it waits, and [`dispatch`] starts or refuses it on
-//! the consensus thread. Bulk requests pass a controller of their own before that of their resource. It
-//! slows them down while small requests are delayed.
+//! the consensus thread. Bulk requests pass a controller of their own before that of their resource. It slows them down
+//! while small requests are delayed.
 
 use crate::events::Waiter;
 use crate::service::NodeService;

@@ -1,8 +1,8 @@
 //! Preallocates the next segment file on a background thread.
 //!
 //! Zero-filling the file at full speed would delay log fsyncs for a large part of a second. The thread therefore fills
-//! the file in steps and pauses between them. It stops pausing once the log is about to need the file. If
-//! the log is already waiting, it takes the file at its current size.
+//! the file in steps and pauses between them. It stops pausing once the log is about to need the file. If the log is
+//! already waiting, it takes the file at its current size.
 
 use super::LogError;
 use super::directory::{Directory, FILL_STEP_BYTES, SegmentFile};
