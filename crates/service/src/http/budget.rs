@@ -8,8 +8,10 @@
 //!    proxy.
 //! 3. A request that has waited for [`GRACE`] revokes leases of the client that holds the most. That client keeps at
 //!    least as much as the requesting client will hold.
+//! 4. A request is refused while it still has part of its time left. See [`shedding`].
 
 mod ledger;
+mod shedding;
 #[cfg(test)]
 mod tests;
 
@@ -17,6 +19,7 @@ use crate::problem::{Kind, Problem};
 use ledger::{GRACE, Ledger, Signal};
 use parking_lot::{Mutex, MutexGuard};
 use scatter_auth::Caller;
+use shedding::Shedding;
 use std::hash::{BuildHasher as _, RandomState};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -36,6 +39,7 @@ pub struct Budget(Arc<Shared>);
 
 struct Shared {
     ledger: Mutex<Ledger>,
+    shedding: Mutex<Shedding>,
     hasher: RandomState,
     detail: &'static str,
 }
@@ -50,7 +54,8 @@ impl Budget {
     /// Like [`Self::new`], and adds the units in use to `gauge`.
     #[must_use]
     pub fn with_gauge(capacity: usize, detail: &'static str, gauge: Arc<AtomicUsize>) -> Self {
-        Self(Arc::new(Shared { ledger: Mutex::new(Ledger::new(capacity, gauge)), hasher: RandomState::new(), detail }))
+        let ledger = Mutex::new(Ledger::new(capacity, gauge));
+        Self(Arc::new(Shared { ledger, shedding: Mutex::default(), hasher: RandomState::new(), detail }))
     }
 
     /// Returns a lease (a reservation in this budget) for one request of `caller`. The lease initially holds zero
@@ -108,20 +113,29 @@ impl Lease {
         self.ledger().try_reserve_part(self.id, part, whole)
     }
 
-    /// Grows the lease to `amount`, queuing until `deadline` if necessary. Time in the queue does not count as a stall.
+    /// Grows the lease to `amount`. If necessary, queues for a part of the time until the request's `deadline`. Time in
+    /// the queue does not count as a stall.
     pub async fn reserve(&self, amount: usize, deadline: Instant) -> Result<(), Problem> {
+        let (shedding, begun) = (&self.budget.0.shedding, Instant::now());
+        let timeout = deadline.saturating_duration_since(begun);
         self.ledger().request(self.id, amount);
         loop {
             let changed = self.signal.changed.notified();
             if self.ledger().poll(self.id) {
                 return Ok(());
             }
-            if self.is_revoked() || Instant::now() >= deadline {
+            let expires = begun + shedding.lock().max_wait(self.client, timeout);
+            let is_expired = Instant::now() >= expires;
+            // A light client must be able to wait for `GRACE`, after which it revokes the leases of a heavy one.
+            if is_expired && !self.ledger().is_light(self.client) {
+                shedding.lock().on_expired(self.client, timeout);
+            }
+            if is_expired || self.is_revoked() {
                 self.release();
                 return Err(self.overloaded());
             }
             // A timeout only means that it is time to check again.
-            let _ = tokio::time::timeout_at(deadline.min(Instant::now() + RECHECK_INTERVAL), changed).await;
+            let _ = tokio::time::timeout_at(expires.min(Instant::now() + RECHECK_INTERVAL), changed).await;
         }
     }
 

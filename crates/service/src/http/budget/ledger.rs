@@ -145,6 +145,12 @@ impl Ledger {
         }
     }
 
+    /// Returns true if `client` holds less than half as much as another client.
+    pub(super) fn is_light(&self, client: u64) -> bool {
+        let own = self.held_by(client);
+        self.holdings.values().any(|held| own < held / 2)
+    }
+
     const fn free(&self) -> usize {
         self.capacity - self.used
     }

@@ -68,3 +68,45 @@ async fn preemption_waits_and_spares_committed_and_shared_leases() {
     budget.acquire_now(&client(2), 1).unwrap();
     assert_eq!(leases.iter().map(Lease::is_revoked).collect::<Vec<_>>(), [false, false, true, false, true, false]);
 }
+
+/// Holds one unit for 100 ms. Returns the time until the reply, as an error if the request was refused.
+async fn request(budget: Budget, caller: Caller, timeout: Duration) -> Result<Duration, Duration> {
+    let (lease, begun) = (budget.lease(&caller), Instant::now());
+    lease.reserve(1, begun + timeout).await.map_err(|_| begun.elapsed())?;
+    tokio::time::sleep(Duration::from_millis(100)).await;
+    Ok(begun.elapsed())
+}
+
+#[tokio::test(start_paused = true)]
+async fn overloaded_queue_refuses_early_and_serves_in_time() {
+    let (budget, timeout, mut requests) = (Budget::new(10, "full"), Duration::from_millis(500), Vec::new());
+    for _ in 0..3000 {
+        requests.push(tokio::spawn(request(budget.clone(), client(1), timeout)));
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    }
+    let replies = futures::future::try_join_all(requests).await.unwrap();
+    assert!(replies.iter().flatten().filter(|latency| **latency <= timeout).count() >= 300);
+    assert!(replies[1000..].iter().all(|(Ok(latency) | Err(latency))| *latency < timeout / 2));
+
+    tokio::time::sleep(GRACE).await;
+    let burst = (0..40).map(|_| request(budget.clone(), client(1), timeout));
+    assert!(futures::future::try_join_all(burst).await.is_ok(), "the shedding has ended");
+}
+
+#[tokio::test(start_paused = true)]
+async fn shedding_spares_other_clients_and_longer_timeouts() {
+    let (budget, millis) = (Budget::new(1, "full"), Duration::from_millis);
+    let _held = take_all(&budget, &client(3));
+    let send = |number, timeout| request(budget.clone(), client(number), millis(timeout));
+    assert_eq!(send(1, 400).await, Err(millis(300)));
+    let waits = tokio::join!(send(1, 400), send(2, 400), send(1, 2000));
+    assert_eq!(waits, (Err(millis(100)), Err(millis(300)), Err(millis(1500))));
+}
+
+#[tokio::test(start_paused = true)]
+async fn light_client_still_preempts_after_an_expiry() {
+    let budget = Budget::new(4, "full");
+    let _held = take_all(&budget, &client(1));
+    assert!(request(budget.clone(), client(2), GRACE).await.is_err());
+    assert!(request(budget, client(2), 2 * GRACE).await.is_ok());
+}
