@@ -2,7 +2,7 @@
 
 use super::{Driver, Phase};
 use crate::resources::{AdmissionCounters, DiskCounters, NodeLoad, Utilisation};
-use crate::transport::Pressure;
+use crate::transport::{Pressure, Transport};
 use scatter_core::policy::{ReplicaCounters, Usage};
 use scatter_core::time::Instant;
 use std::sync::atomic::Ordering;
@@ -46,6 +46,7 @@ impl Driver {
             .admission
             .set_distance(self.round_trips(|time| time.minimum).into_values().max().unwrap_or_default());
         self.adapt_intake();
+        self.transport.iter().for_each(Transport::report_busiest);
     }
 
     /// Sets how long the transport delays client requests in order to batch them. A stopping node does not delay

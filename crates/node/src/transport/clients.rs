@@ -36,7 +36,7 @@ pub(super) async fn serve(
     version: u16,
     from: IpAddr,
 ) -> io::Result<()> {
-    let client = &Arc::new(Client::new(&inner.config, version, Arc::clone(&inner.metrics)));
+    let client = &Arc::new(Client::new(inner, version));
     let _open = OpenGuard::new(client, inner);
     let caller = inner.config.guard.auth().peer(stream.peer(), Some(from));
     let (decoded, received_at) = (VecDeque::new(), Instant::now());

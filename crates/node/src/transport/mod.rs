@@ -44,6 +44,7 @@ use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use scatter_core::message::HelloError;
 use scatter_core::types::NodeId;
+use scatter_service::http::BusiestUsers;
 use scatter_tls::Stream;
 use scatter_wire::handshake::{self, HandshakeError};
 use scatter_wire::socket::RoundTrip;
@@ -100,7 +101,8 @@ pub struct TransportConfig {
     /// The maximum number of client connections.
     pub max_clients: usize,
     /// The maximum number of in-flight requests per client connection. At the limit, the node stops reading from the
-    /// connection.
+    /// connection. The default exceeds a gateway's own limit, because admission control can neither reorder nor refuse
+    /// the requests that wait in a socket.
     pub max_client_requests: usize,
     /// The maximum size of the in-flight requests per client connection, in bytes.
     pub max_client_request_bytes: usize,
@@ -127,7 +129,7 @@ impl Default for TransportConfig {
             bulk_queue: QueueLimits { frames: 64, bytes: 8 << 20 },
             max_connections: 4096,
             max_clients: 3072,
-            max_client_requests: 4096,
+            max_client_requests: 10_240,
             max_client_request_bytes: 64 << 20,
             max_client_reply_bytes: 64 << 20,
         }
@@ -160,6 +162,7 @@ struct Inner {
     service: Rc<dyn ClientService>,
     metrics: Arc<TransportMetrics>,
     bulk_io: BulkThread,
+    busiest: Arc<BusiestUsers>,
     intake: Intake,
     time_slices: TimeSlices,
     /// The address of each node, and the time when it was last set.
@@ -204,6 +207,7 @@ impl Transport {
             service,
             metrics,
             bulk_io,
+            busiest: Arc::default(),
             intake: Intake::default(),
             time_slices: TimeSlices::default(),
             addresses: RefCell::default(),
@@ -231,6 +235,11 @@ impl Transport {
     /// Adapts the batching of client requests to the node's load. Call this about once per second.
     pub fn adapt_intake(&self, pressure: Pressure, linger: Duration) {
         self.inner.intake.adapt(pressure, linger);
+    }
+
+    /// Logs the busiest clients while their requests are refused. Call this about once per second.
+    pub fn report_busiest(&self) {
+        self.inner.busiest.report("peer");
     }
 
     /// Sets a node's address. Open connections to the node are kept. A channel that is waiting to reconnect tries the

@@ -4,7 +4,7 @@
 //! flow control *window* therefore limits the total size of the unsent values. If the window is full, a read releases
 //! its value from memory and waits until earlier values have been sent. Small replies bypass the window.
 
-use super::{PeerPortRequest, TransportConfig, TransportMetrics};
+use super::{Inner, PeerPortRequest, TransportConfig, TransportMetrics};
 use crate::admission::Origin;
 use crate::events::plain_lock_wait;
 use crate::service::{poll_weight, read_bytes};
@@ -13,6 +13,7 @@ use scatter_auth::{Authorized, Caller, Keys, Permission};
 use scatter_core::codec::Encode as _;
 use scatter_core::txn::{Step, TxnRequest};
 use scatter_core::types::RequestId;
+use scatter_service::http::BusiestUsers;
 use scatter_wire::{ClientBody, ClientReply, ClientRequest, FORBIDDEN, Refusal, ReplyBody, ReplyQueue, WriteBuffers};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -26,6 +27,9 @@ const MEDIUM_VALUE_BYTES: usize = 64 << 10;
 
 /// The size of one flow control window, which limits the total size of the unsent values in that window.
 const WINDOW_BYTES: usize = 2 << 20;
+
+/// The maximum number of reads that wait for the window of large values.
+const MAX_LARGE_WAITERS: usize = 2048;
 
 /// The node stops reading a client's requests once the unsent replies to that client exceed this many bytes. The limit
 /// is larger than the flow control windows for medium and large values together, so such values alone never reach it.
@@ -96,11 +100,12 @@ impl Responder {
     }
 
     /// Waits for window space after [`Self::try_reserve`] has failed. Returns false if too many reads are already
-    /// waiting or the request expires.
+    /// waiting, or after three quarters of the remaining time. A later reply would use the link and arrive too late.
     pub async fn reserve(&mut self, bytes: usize) -> bool {
         let Some(client) = &self.client else { return false };
+        let until = self.origin.deadline - self.origin.deadline.saturating_duration_since(Instant::now()) / 4;
         let turn = client.watch_turns[window_index(bytes)].acquire_many(self.poll.is_some().into());
-        let Ok(_turn) = tokio::time::timeout_at(self.origin.deadline.into(), turn).await else { return false };
+        let Ok(_turn) = tokio::time::timeout_at(until.into(), turn).await else { return false };
         let Ok(_waiting) = client.large_waiters.try_acquire_many(u32::from(bytes > MEDIUM_VALUE_BYTES)) else {
             client.metrics.client_values_withheld.add(1);
             return false;
@@ -108,8 +113,7 @@ impl Responder {
         // Reserve extra space by rounding up. A write may replace the value with a larger one during the wait, and the
         // read would have to wait again if its reservation were too small.
         let reservation = client.window(bytes).acquire_many_owned(bytes.next_power_of_two().min(WINDOW_BYTES) as u32);
-        self.reserved =
-            tokio::time::timeout_at(self.origin.deadline.into(), reservation).await.ok().and_then(Result::ok);
+        self.reserved = tokio::time::timeout_at(until.into(), reservation).await.ok().and_then(Result::ok);
         self.reserved.is_some()
     }
 
@@ -158,8 +162,7 @@ pub(super) struct Client {
     /// The flow control windows for medium and for large values, with one permit for each free byte. The semaphores are
     /// closed when the connection closes.
     windows: [Arc<Semaphore>; 2],
-    /// Limits how many reads may wait for space in the flow control window for large values. The limit is half of
-    /// `max_client_requests`.
+    /// Limits how many reads may wait for space in the flow control window for large values.
     large_waiters: Semaphore,
     /// These semaphores limit how many scan pages (`pages`) and long polls (`waits`) this connection may have in
     /// flight. Each limit is half of the corresponding limit for the whole node.
@@ -176,6 +179,7 @@ pub(super) struct Client {
     version: u16,
     max_reply_bytes: usize,
     metrics: Arc<TransportMetrics>,
+    busiest: Arc<BusiestUsers>,
 }
 
 #[derive(Debug)]
@@ -198,7 +202,7 @@ struct State {
 }
 
 impl Client {
-    pub(super) fn new(config: &TransportConfig, version: u16, metrics: Arc<TransportMetrics>) -> Self {
+    pub(super) fn new(Inner { config, metrics, busiest, .. }: &Inner, version: u16) -> Self {
         Self {
             state: Mutex::new(State {
                 replies: ReplyQueue::new(config.frame_limit),
@@ -213,7 +217,7 @@ impl Client {
             }),
             wake: Notify::new(),
             windows: [WINDOW_BYTES; 2].map(Semaphore::new).map(Arc::new),
-            large_waiters: Semaphore::new(config.max_client_requests / 2),
+            large_waiters: Semaphore::new(MAX_LARGE_WAITERS.min(config.max_client_requests / 2)),
             pages: Arc::new(Semaphore::new(crate::service::MAX_PAGES / 2)),
             waits: Arc::new(Semaphore::new(scatter_core::serving::MAX_WAITERS / 2)),
             watches: Arc::new(Semaphore::new(crate::service::MAX_WATCH_POLLS / 2)),
@@ -221,7 +225,8 @@ impl Client {
             first_flow: rand::random::<u64>() << u8::BITS,
             version,
             max_reply_bytes: config.max_client_reply_bytes,
-            metrics,
+            metrics: Arc::clone(metrics),
+            busiest: Arc::clone(busiest),
         }
     }
 
@@ -235,6 +240,9 @@ impl Client {
         }
         state.reserved.extend(reserved);
         let body = self.withhold(&state, body);
+        if matches!(body, ReplyBody::Refused { refusal: Refusal::Overloaded, .. }) {
+            self.busiest.on_shed();
+        }
         if let Err(error) = state.replies.push(ClientReply { id, body }) {
             let text = format!("the reply cannot be sent: {error}");
             // A rejection is small, so this push cannot fail.
@@ -321,6 +329,7 @@ impl Client {
         drop(state);
         let mut batch = Vec::with_capacity(requests.len());
         for request in requests {
+            self.busiest.on_request(caller);
             // Add 1 ms, because clients round their remaining time down.
             let timeout = Duration::from_millis(u64::from(request.budget_ms) + 1);
             let (deadline, lock_deadline) = (arrived + timeout, arrived + plain_lock_wait(timeout));

@@ -135,6 +135,21 @@ fn in_flight_requests_per_client_are_bounded() {
 }
 
 #[test]
+fn requests_of_a_full_gateway_do_not_wait_in_the_socket() {
+    local(async {
+        let (node, count) =
+            (Node::start(ALICE, config()), scatter_client::ClientConfig::default().max_in_flight / 8 * 9);
+        node.service.hold();
+        let options = ConnectionOptions { max_in_flight: count, ..client_options() };
+        let connection = Connection::connect(&node.address(), options).await.expect("connected");
+        let _calls: Vec<_> = (0..count).map(|_| connection.call(write(""), 1000, 0).expect("sent")).collect();
+        let metrics = node.transport.metrics();
+        until(|| metrics.client_requests.get() == count as u64 || metrics.client_pauses.get() > 0).await;
+        assert_eq!(metrics.client_pauses.get(), 0);
+    });
+}
+
+#[test]
 fn a_busy_node_answers_all_requests_that_it_holds() {
     local(async {
         let node = Node::start(ALICE, TransportConfig { max_client_requests: 40, ..config() });

@@ -1,10 +1,10 @@
 //! Logs the users with the most requests while the server refuses requests because of overload.
 
-use super::table::TICK;
 use parking_lot::Mutex;
 use scatter_auth::Caller;
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
 
 /// The number of users that are counted at once. Any user with more than one in this many requests is among them.
 const MAX_COUNTED: usize = 64;
@@ -12,31 +12,32 @@ const MAX_COUNTED: usize = 64;
 /// The number of users in a log line.
 const MAX_LOGGED: usize = 5;
 
-/// The number of ticks from the first refusal to the log line, which is 10 s.
-const REPORT_TICKS: u64 = 10_000 / TICK.as_millis() as u64;
+/// The time from the first refusal to the log line.
+const REPORT_AFTER: Duration = Duration::from_secs(10);
 
 /// Marks the response to a request that was refused because of overload.
 #[derive(Clone, Copy)]
 pub(crate) struct Shed;
 
-#[derive(Default)]
+#[derive(Default, Debug)]
 struct Counts {
     /// A Misra-Gries summary: the name and a lower bound on the requests of each user, by [`Caller::flow`].
     users: HashMap<u32, (String, u64)>,
     refused: u64,
+    first_refusal: Option<Instant>,
 }
 
-/// Counts requests from the first refusal to the next log line.
-#[derive(Default)]
-pub(super) struct BusiestUsers {
-    /// The tick at which the log line is due, or zero if nothing is being counted.
-    due: AtomicU64,
+/// Counts the requests on one port from the first refusal to the next log line.
+#[derive(Default, Debug)]
+pub struct BusiestUsers {
+    is_counting: AtomicBool,
     counts: Mutex<Counts>,
 }
 
 impl BusiestUsers {
-    pub(super) fn on_request(&self, caller: &Caller) {
-        if self.due.load(Ordering::Relaxed) != 0 {
+    /// Records a request.
+    pub fn on_request(&self, caller: &Caller) {
+        if self.is_counting.load(Ordering::Relaxed) {
             self.counts.lock().add(caller.flow(), || match caller.identity() {
                 (name, None) => name.to_owned(),
                 (name, Some(address)) => format!("{name} at {address}"),
@@ -44,24 +45,23 @@ impl BusiestUsers {
         }
     }
 
-    pub(super) fn on_shed(&self, tick: u64) {
+    /// Records that a request was refused because of overload.
+    pub fn on_shed(&self) {
         let mut counts = self.counts.lock();
-        if counts.refused == 0 {
-            self.due.store(tick + REPORT_TICKS, Ordering::Relaxed);
-        }
+        counts.first_refusal.get_or_insert_with(Instant::now);
         counts.refused += 1;
+        self.is_counting.store(true, Ordering::Relaxed);
     }
 
-    /// Writes the log line if it is due.
-    pub(super) fn report(&self, tick: u64) {
-        if (1..=tick).contains(&self.due.load(Ordering::Relaxed)) {
-            let counts = {
-                let mut counts = self.counts.lock();
-                self.due.store(0, Ordering::Relaxed);
-                std::mem::take(&mut *counts)
-            };
+    /// Writes the log line if it is due. Call this about once per second.
+    pub fn report(&self, port: &str) {
+        let mut guard = self.counts.lock();
+        if guard.first_refusal.is_some_and(|at| at.elapsed() >= REPORT_AFTER) {
+            self.is_counting.store(false, Ordering::Relaxed);
+            let counts = std::mem::take(&mut *guard);
+            drop(guard);
             let (refused, busiest_users) = (counts.refused, counts.busiest());
-            tracing::warn!(refused, ?busiest_users, "requests were refused because of overload in the last 10 s");
+            tracing::warn!(port, refused, ?busiest_users, "requests were refused because of overload in the last 10 s");
         }
     }
 }

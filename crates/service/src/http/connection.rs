@@ -204,7 +204,7 @@ pub(super) async fn handle_request<H: Handler>(
             shared.busiest.on_request(&admitted.caller);
             let response = handler.handle(request, admitted.caller).await;
             if response.status().is_server_error() && response.extensions().get::<Shed>().is_some() {
-                shared.busiest.on_shed(shared.tick());
+                shared.busiest.on_shed();
             }
             if state.has_unread_body.load(Ordering::Relaxed) {
                 let rest = state.unread_body.lock().take();

@@ -33,6 +33,7 @@ pub use adapter::{Adapter, Responding};
 pub use admission::{SESSIONS_PATH, WATCH_PATH};
 pub use body::Body;
 pub use budget::{Budget, Lease, SMALL_REPLY_BYTES};
+pub use busiest::BusiestUsers;
 pub(crate) use busiest::Shed;
 pub use common::{CommonHandler, Readiness};
 pub use handler::Handler;

@@ -151,7 +151,7 @@ impl ServerState {
         let tick = self.started.elapsed().as_millis() / TICK.as_millis();
         let tick = u64::try_from(tick).unwrap_or(u64::MAX);
         self.tick.store(tick, Ordering::Relaxed);
-        self.busiest.report(tick);
+        self.busiest.report("http");
         let mut connections = self.connections.lock();
         let late =
             |(id, open): (&u64, &OpenConnection)| self.close_reason(&open.state, tick).map(|reason| (*id, reason));
