@@ -43,6 +43,25 @@ async fn invalid_or_forbidden_request_deletes_nothing() {
     assert_eq!(delete(&server, "?prefix=a/0").await, (200, json!({ "deleted": 1 })));
 }
 
+fn unknown() -> InjectedResult {
+    InjectedResult::Failure(Failure::unknown(Reason::Deadline, "a test"))
+}
+
+#[tokio::test]
+async fn partly_failed_page_reports_its_deleted_keys_and_an_unknown_outcome() {
+    let server = Server::new();
+    server.fill("a/", 1000, "").await;
+    let refused = || InjectedResult::Failure(Failure::rejected(Reason::Overloaded, "a test"));
+    // The scan and the last of four transactions run normally.
+    for result in [InjectedResult::Outcome(Outcome::Unknown), refused(), unknown(), refused()] {
+        server.memory.inject(result);
+    }
+    let (_, problem) = delete(&server, "?prefix=a/").await;
+    assert_eq!((&problem["deleted"], &problem["outcome"]), (&json!(232), &json!("unknown")));
+    let rest = format!("?prefix=a/&cursor={}", problem["cursor"].as_str().unwrap());
+    assert_eq!(delete(&server, &rest).await, (200, json!({ "deleted": 768 })));
+}
+
 #[tokio::test(start_paused = true)]
 async fn interrupted_delete_resumes_from_its_cursor() {
     for cause in ["outcome-unknown", "not-ready", "quota", "deadline-exceeded"] {
@@ -52,7 +71,7 @@ async fn interrupted_delete_resumes_from_its_cursor() {
             "outcome-unknown" => {
                 // Two scans and the four transactions of the first page run normally.
                 (0..6).for_each(|_| server.memory.inject(InjectedResult::Outcome(Outcome::Unknown)));
-                server.memory.inject(InjectedResult::Failure(Failure::unknown(Reason::Deadline, "a test")));
+                (0..2).for_each(|_| server.memory.inject(unknown()));
             }
             "not-ready" => server.shutdown.request(),
             "quota" => server.log_in("read = ['*']\nwrite = ['*']", "requests_per_second = 1"),

@@ -142,6 +142,11 @@ impl Problem {
         self.kind.strip_prefix(PROBLEM_TYPE_PREFIX) == Some("upgrade-incomplete")
     }
 
+    /// Returns true if the server has shed the request.
+    pub(crate) fn is_overloaded(&self) -> bool {
+        self.kind.strip_prefix(PROBLEM_TYPE_PREFIX) == Some("overloaded")
+    }
+
     /// For a failed cut: returns true if it was interrupted, or if a group had no budget for another pause.
     pub(crate) fn needs_more_time(&self) -> bool {
         matches!(

@@ -77,6 +77,16 @@ async fn bulk_commands_survive_rate_limits_and_empty_pages() {
 }
 
 #[tokio::test]
+async fn import_outlasts_an_overload() {
+    let server = Server::start().await;
+    let shed = r#"{"type":"urn:scatter:problem:overloaded","status":503,"outcome":"not_applied","retryable":true}"#;
+    let headers = [("content-type", "application/problem+json"), ("retry-after", "0")];
+    (0..20).for_each(|_| server.next_raw(503, &headers, shed));
+    server.accept(1);
+    assert_eq!(server.expect(0, &["import"], row('a')).await.0, "imported 1 key\n");
+}
+
+#[tokio::test]
 async fn honours_retry_after() {
     let waits = async |status| {
         let (server, begun) = (Server::start().await, Instant::now());

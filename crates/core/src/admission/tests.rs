@@ -177,6 +177,20 @@ fn bulk_requests_keep_the_queue_short_and_yield() {
 }
 
 #[test]
+fn slow_bulk_request_lengthens_the_next_pause() {
+    let (mut window, mut now) = (Window::new(WindowLimits::BULK), Instant(0));
+    let request = Request { sender: 1, group: GroupId(1), demand: Demand::CUT_PAGE, timeout: Duration::from_secs(5) };
+    let pauses = [5, 30, 5, 150].map(|millis| {
+        window.yield_to_others(now);
+        let (started, ticket) = (now, window.start(now, request));
+        window.finish(now.after(Duration::from_millis(millis)), ticket, true);
+        now = window.opens_at();
+        now.since(started).as_millis()
+    });
+    assert!(matches!(pauses, [20, 120, 20..30, 200]), "{pauses:?}");
+}
+
+#[test]
 fn stalled_group_does_not_block_the_others() {
     let mut model = Model::new(4, 0);
     (0..50).for_each(|flow| model.send(STALLED_FLOW + flow, 100, 5000));

@@ -34,7 +34,11 @@ const MIN_DELAYED: u32 = 2;
 
 /// A window yields for this long. Meanwhile its requests start this many times their duration apart.
 const YIELD_FOR: Duration = Duration::from_secs(1);
-const YIELD_SPACING: u32 = 3;
+const YIELD_SPACING: u32 = 4;
+
+/// That duration is the base latency, or the last latency up to this limit. The pauses thus grow at once when a flush
+/// or a compaction slows the node, but a stall does not make the waiting requests expire.
+const MAX_LAST_LATENCY: Duration = Duration::from_millis(50);
 
 /// The number of requests over which latencies are averaged.
 const SMOOTHING: u32 = 16;
@@ -93,6 +97,7 @@ pub(super) struct Window {
     pub(super) distance: Duration,
     /// The mean latency of recent requests.
     latency: Duration,
+    last_latency: Duration,
     /// One bit for each of the last small requests, which is set if the request was delayed noticeably.
     delayed: u32,
 }
@@ -111,6 +116,7 @@ impl Window {
             base: None,
             distance: Duration::ZERO,
             latency: Duration::ZERO,
+            last_latency: Duration::ZERO,
             delayed: 0,
         }
     }
@@ -133,7 +139,7 @@ impl Window {
         if self.last_start >= self.yields_until {
             return Instant(0);
         }
-        let work = self.base.unwrap_or_default().saturating_sub(self.distance);
+        let work = self.base.unwrap_or_default().max(self.last_latency).saturating_sub(self.distance);
         self.last_start.after(work * YIELD_SPACING).min(self.yields_until)
     }
 
@@ -207,6 +213,7 @@ impl Window {
             self.base = Some(self.base.map_or(latency, smooth));
         }
         self.latency = smooth(self.latency);
+        self.last_latency = latency.min(MAX_LAST_LATENCY);
         let ratio = self.goal(ticket.timeout).div_duration_f64(latency.max(Duration::from_micros(1)));
         // In one round trip, the limit moves halfway to the value that meets the goal, and at most doubles.
         let (step, used) =

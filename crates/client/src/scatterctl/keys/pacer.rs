@@ -17,8 +17,8 @@ const BACKOFF_MS: [u64; 5] = [100, 300, 600, 1_000, 2_000];
 /// After `BACKOFF_MS`, a persistent pacer retries at this interval until a request has failed for this long.
 const PERSISTENT_PAUSE: Duration = Duration::from_secs(2);
 const PERSISTENT_TIMEOUT: Duration = Duration::from_secs(120);
-/// The maximum number of retries of one request that is rejected with 429. With the `Retry-After` delay that Scatter
-/// sends, this many retries take at least 10 minutes.
+/// The maximum number of retries of one request that is shed or rejected with 429. With the `Retry-After` delay that
+/// Scatter sends, this many retries take at least 10 minutes.
 const MAX_THROTTLED_RETRIES: usize = 600;
 /// The pause after a 429 response that has no `Retry-After` header. If the header is present, its value is clamped
 /// between `MIN_PAUSE` and `MAX_PAUSE`.
@@ -101,7 +101,9 @@ impl<'a> Pacer<'a> {
                     return result;
                 }
             };
-            let pause = if is_throttled {
+            // A busy cluster sheds bulk requests first, so the command has to outlast the overload.
+            let is_shed = failure.problem.as_ref().is_some_and(|problem| problem.is_overloaded());
+            let pause = if is_throttled || is_shed {
                 throttled.next().map(|_| server_delay.unwrap_or(DEFAULT_PAUSE))
             } else if self.is_persistent {
                 let has_time = first_failure.get_or_insert_with(Instant::now).elapsed() < PERSISTENT_TIMEOUT;
