@@ -36,6 +36,12 @@ impl<T> Authorized<T> {
         Authorized(step, self.1)
     }
 
+    /// Moves the request to its sender's second flow, where it does not wait behind the sender's other requests.
+    #[must_use]
+    pub fn in_second_flow(self) -> Self {
+        Self(self.0, !self.1)
+    }
+
     /// Returns the [`Caller::flow`] of the request's sender.
     pub const fn flow(&self) -> u32 {
         self.1

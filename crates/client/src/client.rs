@@ -248,7 +248,7 @@ impl Client {
         let shared = &self.shared;
         shared.metrics.writes.add();
         let (demand, deadline) = (Demand::of_operation(&operation), self.deadline(timeout));
-        let _permit = shared.in_flight.admit_at(demand.priority).ok_or_else(|| self.shed_write())?;
+        let _permit = shared.in_flight.admit_at(demand.priority, self.flow).ok_or_else(|| self.shed_write())?;
         let mut _blocked_permit = None;
         if let Some(bytes) = large_bytes(&operation) {
             let window = self.reserve_window(&shared.write_windows, &key, bytes, deadline).await;
@@ -350,7 +350,7 @@ impl Client {
     /// on requests in flight.
     pub(crate) fn admit_read(&self) -> Result<InFlightPermit, ReadError> {
         self.shared.metrics.reads.add();
-        self.shared.in_flight.admit().ok_or_else(|| {
+        self.shared.in_flight.admit_at(Demand::READ.priority, self.flow).ok_or_else(|| {
             self.shared.metrics.shed.add();
             ReadError { reason: Reason::Overloaded { retry_after: SHED_RETRY_AFTER } }
         })

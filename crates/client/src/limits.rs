@@ -14,6 +14,9 @@ use tokio::time::Instant;
 /// [`ClientConfig::max_in_flight`](crate::ClientConfig).
 pub const MAX_WAITING: usize = 16_384;
 
+/// Flows are counted by the low 8 bits of their hash, as on a node.
+const FLOWS: usize = 256;
+
 /// The tokens that one retry takes from the budget.
 const RETRY_COST: i64 = 1000;
 /// The tokens that one successful request adds to the budget, which allows one retry per ten successes.
@@ -73,27 +76,31 @@ impl LeaderlessGroups {
 #[derive(Debug)]
 pub(crate) struct InFlight {
     now: AtomicUsize,
+    by_flow: [AtomicUsize; FLOWS],
     limit: usize,
 }
 
 impl InFlight {
     pub(crate) fn new(limit: usize) -> Self {
-        Self { now: AtomicUsize::new(0), limit }
+        Self { now: AtomicUsize::new(0), by_flow: [0; FLOWS].map(AtomicUsize::new), limit }
     }
 
     /// Admits a request, or returns `None` at the limit.
     pub(crate) fn admit(self: &Arc<Self>) -> Option<InFlightPermit> {
-        self.admit_at(Priority::Normal)
+        self.admit_at(Priority::Normal, 0)
     }
 
-    /// Like [`Self::admit`], but a request that frees a lock or ends a session may exceed the limit by an eighth.
-    pub(crate) fn admit_at(self: &Arc<Self>, priority: Priority) -> Option<InFlightPermit> {
-        let reserve = if priority < Priority::Normal { self.limit / 8 } else { 0 };
-        if self.now.fetch_add(1, Ordering::Relaxed) >= self.limit.saturating_add(reserve) {
-            self.now.fetch_sub(1, Ordering::Relaxed);
-            return None;
-        }
-        Some(InFlightPermit(Arc::clone(self)))
+    /// Like [`Self::admit`], but a request that frees a lock or ends a session may exceed the limit by an eighth. A
+    /// flow with few requests may exceed it by a sixteenth, so that one user cannot shut out the others.
+    pub(crate) fn admit_at(self: &Arc<Self>, priority: Priority, flow: u32) -> Option<InFlightPermit> {
+        let permit = InFlightPermit(Arc::clone(self), flow as usize % FLOWS);
+        let [all, own] = [&self.now, &self.by_flow[permit.1]].map(|count| count.fetch_add(1, Ordering::Relaxed));
+        let reserve = match priority {
+            Priority::Urgent | Priority::High => self.limit / 8,
+            _ if own < self.limit / FLOWS => self.limit / 16,
+            _ => 0,
+        };
+        (all < self.limit.saturating_add(reserve)).then_some(permit)
     }
 
     pub(crate) fn count(&self) -> usize {
@@ -106,13 +113,14 @@ impl InFlight {
     }
 }
 
-/// A guard that counts one request as in flight.
+/// A guard that counts one request of a flow as in flight.
 #[derive(Debug)]
-pub(crate) struct InFlightPermit(Arc<InFlight>);
+pub(crate) struct InFlightPermit(Arc<InFlight>, usize);
 
 impl Drop for InFlightPermit {
     fn drop(&mut self) {
         self.0.now.fetch_sub(1, Ordering::Relaxed);
+        self.0.by_flow[self.1].fetch_sub(1, Ordering::Relaxed);
     }
 }
 
@@ -167,6 +175,17 @@ mod tests {
         assert_eq!(limit.count(), 2);
         drop(first);
         assert!(limit.admit().is_some());
+    }
+
+    #[test]
+    fn heavy_flow_leaves_room_for_light_flows_and_they_for_releases() {
+        let limit = Arc::new(InFlight::new(8192));
+        let fill = |priority, flow| Vec::from_iter(std::iter::from_fn(|| limit.admit_at(priority, flow)));
+        for _ in 0..2 {
+            let held: Vec<_> = (0..100).map(|flow| fill(Priority::Normal, flow)).collect();
+            assert_eq!((held[0].len(), held[1].len(), limit.count()), (8192, 32, 8192 + 512));
+            assert_eq!(fill(Priority::High, 0).len(), 512);
+        }
     }
 
     #[test]

@@ -2,6 +2,7 @@
 //! addresses.
 
 mod cuts;
+mod shed;
 mod stalled;
 mod txn;
 

@@ -160,7 +160,8 @@ impl Call<'_> {
             _ => malformed(error.to_string()),
         })?;
         let (owner, deadline) = (self.caller.isolated_session_owner().into(), self.deadline);
-        self.host.transact(grant.derive(TxnRequest { transaction, owner, idempotency_key: None, deadline })).await
+        let request = grant.derive(TxnRequest { transaction, owner, idempotency_key: None, deadline });
+        self.host.transact(self.prioritized(request)).await
     }
 }
 

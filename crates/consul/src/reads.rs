@@ -37,7 +37,7 @@ impl Call<'_> {
 
     pub(crate) async fn read<T>(&self, grant: &Authorized<T>, key: &Key) -> Result<Option<Entry>, Problem> {
         let request = ReadRequest { key: key.clone(), consistency: Consistency::Linearizable, deadline: self.deadline };
-        self.host.read(grant.derive(request)).await.map(Entry::of)
+        self.host.read(self.prioritized(grant.derive(request))).await.map(Entry::of)
     }
 
     async fn render_key(&self, name: &str, key: &Key, mut found: Option<Entry>, ready: &Ready<'_>) -> Rendered {

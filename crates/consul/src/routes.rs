@@ -8,7 +8,7 @@ use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use http::request::Parts;
 use http::{Method, Request, Response, Uri};
 use scatter_api::adapter::{Host, RequestKind, malformed};
-use scatter_auth::{Caller, Permission};
+use scatter_auth::{Authorized, Caller, Permission};
 use scatter_service::http::{Adapter, BindError, Body, Lease, Listener, RequestBody, Responding, bind};
 use scatter_service::{Kind, Problem};
 use serde_json::json;
@@ -33,9 +33,16 @@ pub(crate) struct Call<'a> {
     pub(crate) kind: RequestKind,
     /// The reservation for a large reply.
     pub(crate) memory: OnceLock<Lease>,
+    /// True if the request renews a session or releases a lock.
+    pub(crate) is_urgent: bool,
 }
 
 impl Call<'_> {
+    /// Keeps the steps of an urgent request apart from the user's other load. A node cannot tell their purpose.
+    pub(crate) fn prioritized<T>(&self, step: Authorized<T>) -> Authorized<T> {
+        if self.is_urgent { step.in_second_flow() } else { step }
+    }
+
     pub(crate) fn timeout(&self) -> Duration {
         Duration::from_millis(self.host.settings().default_timeout_ms)
     }
@@ -149,7 +156,7 @@ impl Adapter for Consul {
             };
             let (query, headers) = (Query(head.uri.query().unwrap_or_default()), &head.headers);
             let (kind, memory) = (RequestKind::Other, OnceLock::new());
-            let mut call = Call { host, caller, query, headers, deadline: started, kind, memory };
+            let mut call = Call { host, caller, query, headers, deadline: started, kind, memory, is_urgent: false };
             call.deadline += call.timeout();
             let answer = self.route(&mut call, &head, body).await;
             let error = answer.as_ref().err().map(|problem| problem.kind);

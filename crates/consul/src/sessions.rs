@@ -129,7 +129,7 @@ impl Call<'_> {
     }
 
     async fn finds_session(&self, request: Authorized<SessionRequest>) -> Result<bool, Problem> {
-        match self.host.session(request).await {
+        match self.host.session(self.prioritized(request)).await {
             Err(problem) if problem.kind == Kind::SessionNotFound => Ok(false),
             reply => reply.map(|_| true),
         }
@@ -186,7 +186,7 @@ impl Call<'_> {
 
     /// Renews first, so that an outage of the description's group ends no session. Takes no in-flight permit.
     pub(crate) async fn renew_session(&mut self, id: &str) -> Answer {
-        self.kind = RequestKind::KeepAlive;
+        (self.kind, self.is_urgent) = (RequestKind::KeepAlive, true);
         let id = id_in_path(id)?;
         let is_alive = self.try_session(SessionAction::KeepAlive(id)).await?;
         match self.description(id).await? {

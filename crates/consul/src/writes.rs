@@ -118,6 +118,7 @@ impl Call<'_> {
             Some(name @ "release") => Verb::Unlock(session(name)?),
             _ => query.number("cas")?.map_or(Verb::Set, |index| Verb::Cas(Version(index))),
         };
+        self.is_urgent = matches!(verb, Verb::Unlock(_));
         let flags = query.number("flags")?.unwrap_or(0);
         let (value, _memory) = self.upload(body, self.host.settings().maximum_value_bytes, Some(VALUE_SETTING)).await?;
         self.write(Op { verb, key, value, flags }).await

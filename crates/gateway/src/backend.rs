@@ -88,11 +88,13 @@ impl Backend for ClientBackend {
     }
 
     async fn snapshot(&self, request: Authorized<RangeRequest>) -> Result<Arc<Snapshot>, Failure> {
-        self.client.snapshot(&request.scan, request.keys_only, time_left(request.deadline)).await.map_err(range_failure)
+        let client = self.client.clone().with_flow(request.flow());
+        client.snapshot(&request.scan, request.keys_only, time_left(request.deadline)).await.map_err(range_failure)
     }
 
     async fn range_index(&self, request: Authorized<RangeRequest>) -> Result<Version, Failure> {
-        self.client.range_index(&request.scan, time_left(request.deadline)).await.map_err(range_failure)
+        let client = self.client.clone().with_flow(request.flow());
+        client.range_index(&request.scan, time_left(request.deadline)).await.map_err(range_failure)
     }
 
     async fn range_changed(

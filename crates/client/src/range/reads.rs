@@ -6,9 +6,9 @@
 use super::{MAX_SNAPSHOT_BYTES, RangeError, Snapshot, TIMED_OUT};
 use crate::client::Client;
 use crate::limits::InFlightPermit;
-use crate::shared::Shared;
 use crate::watch::WatchSpec;
 use parking_lot::Mutex;
+use scatter_protocol::admission::{Demand, Priority};
 use scatter_protocol::cut::CutOutcome;
 use scatter_protocol::range::{RangeCall, RangeLimit, RangeRead};
 use std::collections::hash_map::{Entry, HashMap};
@@ -64,7 +64,7 @@ impl Client {
                 Entry::Occupied(entry) => entry.into_mut(),
                 Entry::Vacant(entry) => {
                     let _permit = self.admit_read().map_err(|error| RangeError::Failed { reason: error.reason })?;
-                    tokio::spawn(serve(Arc::clone(&self.shared), entry.key().clone()));
+                    tokio::spawn(serve(self.untraced(), entry.key().clone()));
                     entry.insert(Queue { result: Default::default(), deadline, is_contended: Arc::default(), _permit })
                 }
             };
@@ -79,11 +79,11 @@ impl Client {
     }
 }
 
-/// Reads a range until no caller waits for it.
-async fn serve(shared: Arc<Shared>, subject: Subject) {
+/// Reads a range until no caller waits for it. All reads count towards the flow of the first caller.
+async fn serve(client: Client, subject: Subject) {
     loop {
         let (callers, deadline, is_contended) = {
-            let mut queues = shared.range_reads.queues.lock();
+            let mut queues = client.shared.range_reads.queues.lock();
             let Some(queue) = queues.get_mut(&subject).filter(|queue| !queue.result.is_closed()) else {
                 return drop(queues.remove(&subject));
             };
@@ -91,13 +91,14 @@ async fn serve(shared: Arc<Shared>, subject: Subject) {
         };
         let read = RangeRead::new(subject.0.clone(), subject.1);
         tokio::select! {
-            result = run(&shared, read, deadline, &is_contended) => drop(callers.send(Some(result))),
+            result = run(&client, read, deadline, &is_contended) => drop(callers.send(Some(result))),
             () = callers.closed() => {}
         }
     }
 }
 
-async fn run(shared: &Arc<Shared>, mut read: RangeRead, deadline: Instant, is_contended: &AtomicBool) -> ReadResult {
+async fn run(client: &Client, mut read: RangeRead, deadline: Instant, is_contended: &AtomicBool) -> ReadResult {
+    let (shared, mut demand) = (&client.shared, Demand::READ);
     let failed = |reason| RangeError::Failed { reason };
     let reserve = |bytes| shared.range_reads.memory.try_acquire_many(bytes as u32).map_err(|_| shared.shed_range());
     let mut memory = reserve(0)?;
@@ -118,7 +119,10 @@ async fn run(shared: &Arc<Shared>, mut read: RangeRead, deadline: Instant, is_co
         if !delay.is_zero() {
             tokio::time::sleep(delay).await;
         }
-        let _window = shared.poll_window(&poll).await;
+        let window = shared.poll_window(&poll, move || client.waiting(None, demand, deadline)).await;
+        let _window = window.ok_or_else(|| shared.shed_range())?;
+        // A read that has begun goes before new ones, because shedding it would waste its earlier polls.
+        demand.priority = Priority::High;
         match read.on_reply(shared.poll_until(&poll, deadline).await?) {
             Ok(None) => _ = is_contended.fetch_or(read.is_contended(), Ordering::Relaxed),
             Ok(Some(snapshot)) => {

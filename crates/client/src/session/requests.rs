@@ -123,7 +123,7 @@ impl Sessions {
 
     fn admit(&self, priority: Priority) -> Result<InFlightPermit, SessionError> {
         self.client.shared.metrics.writes.add();
-        self.client.shared.in_flight.admit_at(priority).ok_or_else(|| self.shed())
+        self.client.shared.in_flight.admit_at(priority, self.client.flow).ok_or_else(|| self.shed())
     }
 
     pub(super) fn shed(&self) -> SessionError {

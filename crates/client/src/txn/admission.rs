@@ -4,11 +4,12 @@
 //! take all lanes of a gateway. Transactions beyond these limits wait in the client, without a lane:
 //!
 //! - All transactions together use at most three quarters of the lanes.
-//! - Once they use a quarter, at most a further sixteenth goes to transactions that name the same key.
+//! - Once they use a quarter, at most a further sixteenth goes to transactions that name the same key. Lock releases
+//!   count separately, so that they do not wait behind the contenders for their lock.
 
 use crate::fair_semaphore::{FairSemaphore, Permit};
 use parking_lot::Mutex;
-use scatter_protocol::admission::Waiting;
+use scatter_protocol::admission::{Demand, Priority, Waiting};
 use scatter_protocol::ring::Key;
 use scatter_protocol::txn::{MAX_STEPS, Transaction};
 use std::collections::{BTreeSet, HashMap};
@@ -17,8 +18,11 @@ use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
+/// A key, and whether its transactions have a high priority.
+type LimitId = (Key, bool);
+
 /// For each key in use: its semaphore, and the number of its [`KeyClaim`]s.
-type KeyLimits = Arc<Mutex<HashMap<Key, (Arc<Semaphore>, usize)>>>;
+type KeyLimits = Arc<Mutex<HashMap<LimitId, (Arc<Semaphore>, usize)>>>;
 
 #[derive(Debug)]
 pub(crate) struct Admission {
@@ -36,7 +40,7 @@ pub(super) struct Admitted {
 }
 
 /// A guard that keeps a key's semaphore registered while a transaction holds or awaits it.
-struct KeyClaim(KeyLimits, Key);
+struct KeyClaim(KeyLimits, LimitId);
 
 impl Drop for KeyClaim {
     fn drop(&mut self) {
@@ -65,21 +69,22 @@ impl Admission {
         let mut held = Vec::new();
         if self.slots.used() >= self.busy_slots {
             let until = Instant::now() + max_key_wait;
+            let is_release = Demand::of_transaction(transaction).priority < Priority::Normal;
             // All transactions wait for their keys in the same order, so they cannot deadlock.
             for key in sorted_keys(transaction) {
-                let (limit, claim) = self.claim(key);
+                let (limit, claim) = self.claim((key.clone(), is_release));
                 held.push((tokio::time::timeout_at(until, acquire(limit)).await.ok()??, claim));
             }
         }
         Some(Admitted { _slot: self.slots.acquire(1, request).await?, _keys: held })
     }
 
-    fn claim(&self, key: &Key) -> (Arc<Semaphore>, KeyClaim) {
+    fn claim(&self, key: LimitId) -> (Arc<Semaphore>, KeyClaim) {
         let mut keys = self.keys.lock();
         let (limit, claims) =
             keys.entry(key.clone()).or_insert_with(|| (Arc::new(Semaphore::new(self.slots_per_key)), 0));
         *claims += 1;
-        (Arc::clone(limit), KeyClaim(Arc::clone(&self.keys), key.clone()))
+        (Arc::clone(limit), KeyClaim(Arc::clone(&self.keys), key))
     }
 }
 
@@ -99,7 +104,7 @@ mod tests {
     use super::*;
     use crate::fair_semaphore::tests::patient;
     use futures::FutureExt as _;
-    use scatter_protocol::txn::Action;
+    use scatter_protocol::txn::{Action, Test};
 
     #[tokio::test]
     async fn hot_key_leaves_lanes_for_other_transactions_and_writes() {
@@ -112,6 +117,10 @@ mod tests {
                 .flatten()
         };
         let hot: Vec<_> = (0..100).filter_map(|nth| admit([format!("a{nth}"), "hot".into()])).collect();
+        let key = Key::new("hot").expect("a key");
+        let (conditions, then) = (vec![(key.clone(), Test::Exists { exists: true })], vec![(key, Action::Delete)]);
+        let release = Transaction { conditions, then, otherwise: Vec::new() };
+        assert!(admission.admit(&release, Duration::ZERO, patient).await.is_some());
         let cold: Vec<_> = (0..100).filter_map(|nth| admit([format!("b{nth}"), format!("c{nth}")])).collect();
         assert_eq!((hot.len(), hot.len() + cold.len()), (16 + 4, 48));
         drop((hot, cold));

@@ -73,7 +73,7 @@ impl Client {
         let (shared, deadline) = (&self.shared, self.deadline(timeout));
         if transaction.is_read_only() { &shared.metrics.reads } else { &shared.metrics.writes }.add();
         let demand = Demand::of_transaction(&transaction);
-        let permit = shared.in_flight.admit_at(demand.priority).ok_or_else(|| self.shed())?;
+        let permit = shared.in_flight.admit_at(demand.priority, self.flow).ok_or_else(|| self.shed())?;
         let waiting = || self.waiting(transaction.then.first().map(|(key, _)| key), demand, deadline);
         let admitted = shared.txn_admission.admit(&transaction, self.max_queue_wait(deadline), waiting).await;
         let admitted = admitted.ok_or_else(|| self.shed())?;

@@ -53,20 +53,20 @@ impl Shared {
         result.map_err(|Failure { reason, .. }| WatchFailure::Rejected { reason })?
     }
 
-    /// Waits until the reply to a poll fits into the window of its group.
-    pub(crate) async fn poll_window(&self, poll: &Poll) -> Option<Permit> {
+    /// Waits until the reply to a poll fits into the window of its group. Returns `None` if the poll is shed.
+    pub(crate) async fn poll_window(&self, poll: &Poll, request: impl FnOnce() -> Waiting) -> Option<Permit> {
         let group = self.cache.view().owner(&poll.position()).map(|route| route.group);
         let is_empty = matches!(poll.query, Query::Start | Query::Read { rows: false });
         let bytes = if is_empty { EMPTY_REPLY_BYTES } else { WatchLimits::default().reply_bytes as usize };
-        // A watch has no deadline, so its poll is never shed.
-        let request = || Waiting { flow: Default::default(), demand: Demand::READ, size: 1, max_wait: Duration::MAX };
         self.watches.windows.reserve(group, bytes, request).await
     }
 
     /// Like [`Self::poll`], but limits the bytes of listings and of missed changes that are in flight from one group.
     /// A poll waits for new changes only after it has found none, and outside the window.
     pub(super) async fn poll_in_window(self: &Arc<Self>, poll: &Poll) -> PollResult {
-        let window = self.poll_window(poll).await;
+        // A watch has no deadline, so its poll is never shed.
+        let request = || Waiting { flow: Default::default(), demand: Demand::READ, size: 1, max_wait: Duration::MAX };
+        let window = self.poll_window(poll, request).await;
         let reply = self.poll(&Poll { wait_ms: 0, ..poll.clone() }).await?;
         drop(window);
         let batch = reply.as_ref().and_then(|reply| reply.batch.as_ref());

@@ -38,7 +38,7 @@ fn vote(result: OpResult) -> Box<Vote> {
     Box::new(Vote { then: BranchVote { results: vec![(0, result)], ..BranchVote::default() }, ..Vote::default() })
 }
 
-fn prepared(result: OpResult) -> Option<TxnOutcome> {
+pub(super) fn prepared(result: OpResult) -> Option<TxnOutcome> {
     Some(TxnOutcome::Prepared { revision: Version(7), vote: vote(result) })
 }
 

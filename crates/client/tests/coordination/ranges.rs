@@ -52,6 +52,20 @@ async fn large_snapshots_share_bounded_memory_and_spare_small_ones() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn snapshots_behind_a_full_window_are_refused_before_their_deadline() {
+    let (node, client) = start().await;
+    node.inject(|_, body| matches!(body, ClientBody::Watch { .. }).then_some(Fault::Hang));
+    let client = &client;
+    let read = |end: String| async move {
+        let scan = Scan::between(None, Some(end.as_bytes())).unwrap();
+        client.snapshot(&scan, false, Some(Duration::from_secs(20))).await.err()
+    };
+    let mut reads = FuturesUnordered::from_iter((0..300).map(|at| read(format!("k/{at}"))));
+    let first = within(16, reads.next()).await.flatten().flatten();
+    assert!(matches!(first, Some(RangeError::Failed { reason: Reason::Overloaded { .. } })), "{first:?}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn watch_ends_with_its_waiters_and_an_outage_is_not_a_timeout() {
     let ((node, client), scan) = (start().await, prefix());
     let index = client.range_index(&scan, None).await.unwrap();

@@ -56,6 +56,8 @@ pub(crate) enum Fault {
     Disconnect,
     /// Rejects the write without applying it.
     Reject(Refusal),
+    /// Refuses the write as admission control does. It also refuses a transaction's request that has no scripted reply.
+    Shed,
     /// Replies with this outcome without applying or recording the write.
     Answer(Outcome),
     /// Applies the write, but reports an unknown outcome.
@@ -115,6 +117,10 @@ pub(crate) const NEIGHBOUR: GroupId = GroupId(0xabd);
 
 /// The start of the neighbour's range.
 const NEIGHBOUR_START: u8 = 0xf0;
+
+fn shed() -> ReplyBody {
+    ReplyBody::Refused { refusal: Refusal::Overloaded, retry_after_ms: 1, descriptors: Vec::new(), stamp: Version(0) }
+}
 
 struct RunningNode {
     id: NodeId,
@@ -423,6 +429,9 @@ impl Cluster {
             ClientBody::Txn { request } => {
                 let mut group = self.group.lock();
                 group.txn_requests.push(request.clone());
+                if group.txn_outcomes.is_empty() && group.faults.pop_front_if(|fault| *fault == Fault::Shed).is_some() {
+                    return Some(shed());
+                }
                 let outcome = group.txn_outcomes.pop_front().unwrap_or(Some(TxnOutcome::Unsupported))?;
                 Some(ReplyBody::Txn { outcome, group: GROUP, epoch: epoch(), stamp: Version(group.version) })
             }
@@ -528,6 +537,7 @@ impl Cluster {
         match fault {
             Some(Fault::Disconnect) => None,
             Some(Fault::Reject(refusal)) => Some(self.reject(refusal)),
+            Some(Fault::Shed) => Some(shed()),
             Some(Fault::Answer(outcome)) => Some(self.outcome(outcome)),
             Some(Fault::ApplyThenDisconnect) => {
                 self.apply(lane, command.operation);

@@ -1,9 +1,11 @@
-//! Admission control: more writes than slow disks can log within their timeout.
+//! Admission control: refusals and priorities while nodes are too slow for their clients.
 
+use crate::consul::Consul;
 use scatter_e2e::cluster::{Cluster, NO_POLICIES, get_with_retries, put_with_retries};
 use scatter_e2e::http::{self, Request};
 use scatter_e2e::sessions::Session;
 use scatter_e2e::small_disk::random_bytes;
+use scatter_e2e::wait;
 use std::time::Duration;
 
 /// Values of this size are bulk writes, which a node admits about one at a time.
@@ -50,4 +52,35 @@ fn refused_writes_are_never_applied_on_any_port() {
         cluster.nodes.iter().flat_map(|node| http::metric(node.http, "scatter_admission_shed_total{queue=\"bulk\"}"));
     assert!(shed.sum::<u64>() > 0);
     cluster.gateway.as_mut().expect("a gateway").wait_for_log("anyone at 127.");
+    let names_gateway = |line: &str| line.contains("peer") && line.contains("busiest_users") && line.contains("127.");
+    wait::until_true("a node logs its busiest clients", || {
+        cluster.nodes.iter().any(|node| node.output().lines().any(names_gateway))
+    });
+}
+
+#[test]
+fn consul_lock_is_released_while_its_user_fills_the_gateway() {
+    const LIMIT: u64 = 256;
+    let mut cluster = Cluster::prepare(1, &NO_POLICIES);
+    let gateway = cluster.prepare_gateway();
+    gateway.set("client.maximum_in_flight", &LIMIT.to_string());
+    gateway.set("client.patience_ms", "60000");
+    gateway.set("api.default_timeout_ms", "60000");
+    let (consul, gateway) = (Consul::on(gateway), gateway.http);
+    cluster.start_all();
+    consul.wait_writable();
+    let session = consul.session("");
+    assert_eq!(consul.ok(&format!("PUT kv/lock?acquire={session}"), ""), true);
+
+    let wait_for_requests = |count| {
+        wait::until_true("the requests wait", || http::metric(gateway, "scatter_client_in_flight") == Some(count));
+    };
+    cluster.nodes[0].process().pause();
+    let _reads: Vec<_> = (0..LIMIT).map(|_| consul.send("GET kv/lock", "")).collect();
+    wait_for_requests(LIMIT);
+    assert!(consul.expect(500, "GET kv/lock", "").header("retry-after").is_some());
+    let release = consul.send(&format!("PUT kv/lock?release={session}"), "");
+    wait_for_requests(LIMIT + 1);
+    cluster.nodes[0].process().resume();
+    assert_eq!(release.reply().expect("a reply").text(), "true");
 }
