@@ -40,7 +40,7 @@ impl Section<'_> {
         Ok(self.write_figure(&document, svg)?)
     }
 
-    /// Atomically replaces the section's text in `document`. The tables and the conditions of the run in `text` go to
+    /// Atomically replaces the section's text in `document`. Large tables and the conditions of the run in `text` go to
     /// data files, which the section links to.
     pub fn write_text(self, document: &Path, text: &str) -> Result<(), WriteError> {
         // Concurrent writers lock the directory, because the rename replaces the file.
@@ -121,8 +121,8 @@ mod tests {
         assert!(!docs.join("figures").exists() && !docs.join("data").exists());
 
         std::fs::write(docs.join(DOCUMENT), format!("{BEGIN}{END}")).unwrap();
-        SECTION.write(&docs, "| old |", "<svg/>").unwrap();
-        assert_eq!(read("data/x/results.csv"), "old\n");
+        SECTION.write(&docs, &"| old |\n".repeat(100), "<svg/>").unwrap();
+        assert_eq!(read("data/x/results.csv"), "old\n".repeat(100));
         SECTION.write(&docs, "new", "<svg/>").unwrap();
         assert!(!docs.join("data/x/results.csv").exists());
         assert!(read(DOCUMENT).contains("new"));
