@@ -29,6 +29,9 @@ const SWEEP_INTERVAL: Duration = Duration::from_millis(5);
 /// The minimum time over which the drain rate is measured.
 const RATE_INTERVAL: Duration = Duration::from_millis(250);
 
+/// A longer time without a departure is an outage, such as a failover, and says nothing about the drain rate.
+const MAX_RATE_GAP: Duration = Duration::from_secs(1);
+
 /// A flow must leave this fraction of its own size free, so that other flows find room in a nearly full queue.
 /// Requests of high priority may exceed the capacity by this fraction.
 const RESERVE_DIVISOR: usize = 16;
@@ -238,8 +241,11 @@ impl<T> FairQueue<T> {
 
 impl DrainRate {
     fn record(&mut self, now: Instant, cost: u64) {
-        self.cost += cost;
-        self.elapsed += now.since(std::mem::replace(&mut self.last, now));
+        let gap = now.since(std::mem::replace(&mut self.last, now));
+        if gap > MAX_RATE_GAP {
+            return;
+        }
+        (self.cost, self.elapsed) = (self.cost + cost, self.elapsed + gap);
         if self.elapsed >= RATE_INTERVAL {
             let rate = std::mem::take(&mut self.cost) as f64 / std::mem::take(&mut self.elapsed).as_secs_f64();
             self.per_second = Some(self.per_second.map_or(rate, |before| before.midpoint(rate)));
@@ -279,6 +285,15 @@ mod tests {
             |flow| (0..200).filter(|_| queue.push(at(0), request(flow, Priority::Normal, 9), ()).is_ok()).count();
         assert_eq!((fill(1), fill(2)), (160, 10));
         assert!(queue.push(at(0), request(3, Priority::High, 9), ()).is_ok());
+    }
+
+    #[test]
+    fn requests_are_accepted_after_an_outage() {
+        let (mut queue, request) = (FairQueue::new(1000), request(1, Priority::Normal, 3000));
+        [0, 2000].into_iter().for_each(|millis| queue.push(at(millis), request, ()).unwrap());
+        queue.expire(at(3000), drop);
+        assert!(queue.pop(at(3100)).is_some() && queue.is_shedding(at(3100)));
+        assert!((0..100).all(|_| queue.push(at(3100), request, ()).is_ok()));
     }
 
     #[test]

@@ -118,13 +118,13 @@ impl Lease {
     pub async fn reserve(&self, amount: usize, deadline: Instant) -> Result<(), Problem> {
         let (shedding, begun) = (&self.budget.0.shedding, Instant::now());
         let timeout = deadline.saturating_duration_since(begun);
+        let expires = begun + shedding.lock().max_wait(self.client, timeout);
         self.ledger().request(self.id, amount);
         loop {
             let changed = self.signal.changed.notified();
             if self.ledger().poll(self.id) {
                 return Ok(());
             }
-            let expires = begun + shedding.lock().max_wait(self.client, timeout);
             let is_expired = Instant::now() >= expires;
             // A light client must be able to wait for `GRACE`, after which it revokes the leases of a heavy one.
             if is_expired && !self.ledger().is_light(self.client) {

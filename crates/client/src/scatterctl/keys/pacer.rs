@@ -104,6 +104,7 @@ impl<'a> Pacer<'a> {
             // A busy cluster sheds bulk requests first, so the command has to outlast the overload.
             let is_shed = failure.problem.as_ref().is_some_and(|problem| problem.is_overloaded());
             let pause = if is_throttled || is_shed {
+                first_failure = None;
                 throttled.next().map(|_| server_delay.unwrap_or(DEFAULT_PAUSE))
             } else if self.is_persistent {
                 let has_time = first_failure.get_or_insert_with(Instant::now).elapsed() < PERSISTENT_TIMEOUT;

@@ -145,7 +145,7 @@ impl Ledger {
         }
     }
 
-    /// Returns true if `client` holds less than half as much as another client.
+    /// Returns true if `client` holds less than half as much as another client, rounded down.
     pub(super) fn is_light(&self, client: u64) -> bool {
         let own = self.held_by(client);
         self.holdings.values().any(|held| own < held / 2)

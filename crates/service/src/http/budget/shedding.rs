@@ -2,7 +2,7 @@
 //!
 //! In an overloaded queue, every request waits for as long as it may. Without a limit below the timeout, each would
 //! start just before its deadline, and none would finish. A request may normally use three quarters of its time, so
-//! that a burst is served. After one has expired, the queue *sheds* the requests of that client, which then wait less.
+//! that a burst is served. After one has expired, the queue *sheds* that client's new requests, which wait less.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -11,8 +11,9 @@ use tokio::time::Instant;
 /// A client's requests are shed for this long after the last of them has expired.
 const SHEDDING_FOR: Duration = Duration::from_secs(1);
 
-/// While they are shed, they wait for a quarter of their timeout, and at most for this long.
-const MAX_SHEDDING_WAIT: Duration = Duration::from_millis(500);
+/// While they are shed, they wait for a quarter of their timeout, and at most for this long. That still suffices to
+/// detect a stalled transfer.
+const MAX_SHEDDING_WAIT: Duration = Duration::from_millis(1250);
 
 #[derive(Default)]
 pub(super) struct Shedding {

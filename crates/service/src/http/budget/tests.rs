@@ -110,3 +110,16 @@ async fn light_client_still_preempts_after_an_expiry() {
     assert!(request(budget.clone(), client(2), GRACE).await.is_err());
     assert!(request(budget, client(2), 2 * GRACE).await.is_ok());
 }
+
+#[tokio::test(start_paused = true)]
+async fn expiry_during_an_outage_spares_the_waiting_requests() {
+    let budget = Budget::new(1, "full");
+    let (held, send) = (take_all(&budget, &client(1)), || tokio::spawn(request(budget.clone(), client(1), 4 * GRACE)));
+    let first = send();
+    tokio::time::sleep(GRACE).await;
+    let second = send();
+    assert!(first.await.unwrap().is_err());
+    tokio::time::sleep(GRACE / 2).await;
+    drop(held);
+    assert!(second.await.unwrap().is_ok());
+}
