@@ -2,10 +2,10 @@
 
 use super::stalled::{prepared, until};
 use super::txn::validated;
-use super::{config, key, put, start};
+use super::{config, put, start};
 use crate::fake::{Cluster, Fault, Neighbour};
 use scatter_client::txn::TxnError;
-use scatter_client::{Client, ReadOptions, Reason, WriteError};
+use scatter_client::{Client, Key, ReadOptions, Reason, WriteError};
 use scatter_protocol::codec::Decode as _;
 use scatter_protocol::txn::{OpResult, TxnCommand, TxnRequest};
 
@@ -39,7 +39,7 @@ async fn shed_transaction_sends_a_release_only_if_it_may_hold_locks() {
         let client = Client::connect(config(vec![cluster.address(1)])).await.expect("a ring").with_leader_reads();
         until(|| client.ring().routes().len() == 2).await;
         let pairs = [0, u8::MAX].map(|hash| {
-            let mut keys = (0..u32::MAX).map(|nth| key(&nth.to_string()));
+            let mut keys = (0..u32::MAX).flat_map(|nth| Key::new(nth.to_string()));
             (keys.find(|key| key.position().0[0] == hash).expect("a key"), "value".into())
         });
         let may_hold_locks = prepare.is_some();
