@@ -64,7 +64,6 @@ fn consul_lock_is_released_while_its_user_fills_the_gateway() {
     let mut cluster = Cluster::prepare(1, &NO_POLICIES);
     let gateway = cluster.prepare_gateway();
     gateway.set("client.maximum_in_flight", &LIMIT.to_string());
-    gateway.set("client.patience_ms", "60000");
     gateway.set("api.default_timeout_ms", "60000");
     let (consul, gateway) = (Consul::on(gateway), gateway.http);
     cluster.start_all();
@@ -72,15 +71,16 @@ fn consul_lock_is_released_while_its_user_fills_the_gateway() {
     let session = consul.session("");
     assert_eq!(consul.ok(&format!("PUT kv/lock?acquire={session}"), ""), true);
 
-    let wait_for_requests = |count| {
-        wait::until_true("the requests wait", || http::metric(gateway, "scatter_client_in_flight") == Some(count));
-    };
+    let (in_flight, mut reads) = (|| http::metric(gateway, "scatter_client_in_flight").expect("a gauge"), Vec::new());
     cluster.nodes[0].process().pause();
-    let _reads: Vec<_> = (0..LIMIT).map(|_| consul.send("GET kv/lock", "")).collect();
-    wait_for_requests(LIMIT);
+    // The node can answer a few reads before the signal stops it.
+    wait::until_true("the gateway is full", || {
+        reads.extend((in_flight()..LIMIT).take(32).map(|_| consul.send("GET kv/lock", "")));
+        in_flight() == LIMIT
+    });
     assert!(consul.expect(500, "GET kv/lock", "").header("retry-after").is_some());
     let release = consul.send(&format!("PUT kv/lock?release={session}"), "");
-    wait_for_requests(LIMIT + 1);
+    wait::until_true("the release is admitted", || in_flight() > LIMIT);
     cluster.nodes[0].process().resume();
     assert_eq!(release.reply().expect("a reply").text(), "true");
 }
