@@ -45,11 +45,6 @@ pub struct Config {
     pub pipeline_entries: u64,
     /// The limit on command bytes in one entry.
     pub entry_bytes: usize,
-    /// True if keys may use [`crate::attributes::OnEnd::Expire`]. Only the simulator's older profiles turn this off.
-    pub has_ttls_after_sessions: bool,
-    /// True if operations of groups at [`FeatureLevel::INTEGRITY`] use timers only to resend lost messages. Only the
-    /// simulator's older profiles turn this off.
-    pub advances_on_events: bool,
     /// The limit on commands queued at a leader.
     pub queue_commands: usize,
     /// The limit on command bytes queued at a leader.
@@ -118,8 +113,6 @@ impl Default for Config {
             linger: Duration::from_millis(1),
             pipeline_entries: 4,
             entry_bytes: 1 << 20,
-            has_ttls_after_sessions: true,
-            advances_on_events: true,
             queue_commands: 16_384,
             queue_bytes: 64 << 20,
             message_bytes: 4 << 20,

@@ -2,7 +2,6 @@
 
 use crate::codec::{Decode, DecodeError, Encode};
 use crate::command::Command;
-use crate::config::Config;
 use crate::cut::CutCommand;
 use crate::txn::TxnCommand;
 use crate::types::Version;
@@ -189,12 +188,11 @@ impl Entry {
 
     /// Returns true if applying the entry can add a key or record with a TTL.
     #[must_use]
-    pub fn may_set_deadline(&self, config: &Config) -> bool {
+    pub fn may_set_deadline(&self) -> bool {
         let sets = |command: Bytes| {
             if TxnCommand::is_encoded_in(&command) {
-                TxnCommand::from_all(command).is_ok_and(|command| {
-                    command.may_set_deadline() || config.has_ttls_after_sessions && command.may_end_binding()
-                })
+                TxnCommand::from_all(command)
+                    .is_ok_and(|command| command.may_set_deadline() || command.may_end_binding())
             } else {
                 Command::from_all(command).is_ok_and(|command| command.sets_deadline())
             }

@@ -18,8 +18,7 @@
 //! }
 //! ```
 //!
-//! The bugs marked `in protocol` are defined in [`scatter_protocol::planted`]. The list below gives them a name and a
-//! position, from which the simulator chooses their profile.
+//! The bugs marked `in protocol` are defined in [`scatter_protocol::planted`]. The list below gives them a name.
 
 use scatter_protocol::planted as protocol;
 
@@ -47,13 +46,6 @@ macro_rules! bugs {
                 match self {
                     $(Self::$bug => $name,)*
                 }
-            }
-
-            /// Returns true if the simulator tests this bug with several groups by default. These are the bugs from
-            /// `UnalignedTransfer` to the end of the list.
-            #[must_use]
-            pub const fn is_between_groups(self) -> bool {
-                self as usize >= Self::UnalignedTransfer as usize
             }
 
             #[cfg(feature = "planted")]
@@ -814,6 +806,22 @@ bugs! {
     SnapshotUnchecked => "snapshot-unchecked" in protocol,
     /// A leader refuses an expired write that is already in its log.
     LoggedWriteWithdrawn => "logged-write-withdrawn",
+    /// A leader drops the requests that it holds, so their senders wait for a timer.
+    HeldRequestsDropped => "held-requests-dropped",
+    /// A leader handles a held link update before the link is applied, so its sender waits for a timer.
+    HeldLinkAnsweredEarly => "held-link-answered-early",
+    /// A leader handles a held `Inspect` while it still announces a configuration, and so drops it.
+    HeldInspectAnsweredEarly => "held-inspect-answered-early",
+    /// A membership change keeps waiting for a learner that is reported as down.
+    DownLearnerAwaited => "down-learner-awaited",
+    /// A learner's reply does not refute a report that it is down.
+    DownReportNotRefuted => "down-report-not-refuted",
+    /// The removal of a voter that is reported as down waits for a lost neighbour.
+    DownVoterAwaitsNeighbour => "down-voter-awaits-neighbour",
+    /// A snapshot transfer keeps waiting for a sender that is reported as down.
+    DownSenderAwaited => "down-sender-awaited",
+    /// A group forgets an expired lane without raising its evicted revision.
+    LaneExpiredSilently => "lane-expired-silently",
 }
 
 scatter_protocol::bug_switch!();

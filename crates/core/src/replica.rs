@@ -202,7 +202,7 @@ impl Replica {
             let slot = self.state.decided.next();
             let Some((_, entry)) = self.state.log.get(slot) else { break };
             // The leader may wait for the members to apply these entries. A no-op tests their disks.
-            if (entry.kind.is_structural() || entry.kind == EntryKind::Noop) && self.state.advances_on_events(cx) {
+            if (entry.kind.is_structural() || entry.kind == EntryKind::Noop) && self.state.advances_on_events() {
                 match &mut self.role {
                     Role::Leader(leader) => {
                         leader.rounds.wanted |= entry.kind == EntryKind::Noop && leader.change.is_some()

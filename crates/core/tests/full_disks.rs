@@ -7,7 +7,7 @@ use scatter_core::command::Outcome;
 use scatter_core::effects::{Refused, Reply};
 use scatter_core::entry::DiskSpace;
 use scatter_core::ops::admin::AdminOperation;
-use scatter_core::ring::Position;
+use scatter_core::ring::{Key, Position};
 use scatter_core::types::{GroupId, RequestId};
 use scatter_core::{Config, Input};
 
@@ -30,7 +30,8 @@ fn two_groups() -> (Cluster, [char; 3], [GroupId; 2]) {
     (cluster, nodes, [group, child])
 }
 
-/// A majority runs low on space while a large write is undecided. A later delete must still be decided.
+/// A majority runs low on space while two writes are undecided that fit the reserve only one at a time. A later delete
+/// must still be decided.
 #[test]
 fn delete_forces_blocking_write_into_reserve() {
     let mut cluster = Cluster::bootstrap("ABC");
@@ -43,9 +44,9 @@ fn delete_forces_blocking_write_into_reserve() {
     for other in "ABC".chars().filter(|letter| *letter != leader) {
         cluster.input(other, Input::DiskSpace { disk_space: DiskSpace::Removals });
     }
-    let large = cluster.put(leader, "large", &"x".repeat(3 << 19));
+    let large = ["large", "second"].map(|key| cluster.put(leader, key, &"x".repeat(1 << 20)));
     cluster.run(50);
-    assert!(!cluster.outcomes.contains_key(&large), "no follower has space for the write");
+    assert!(!large.iter().any(|put| cluster.outcomes.contains_key(put)), "no follower has space for the writes");
     let removal = cluster.delete_in(leader, group, "small");
     cluster.run(100);
     assert!(
@@ -53,7 +54,7 @@ fn delete_forces_blocking_write_into_reserve() {
         "{:?}",
         cluster.outcomes.get(&removal)
     );
-    assert!(written(&cluster, large));
+    assert!(large.iter().all(|put| written(&cluster, *put)));
 }
 
 /// An undecided write is too large for the space that the log reserves for use on a full disk. The leader abandons the
@@ -125,11 +126,14 @@ fn groups_share_one_reserve() {
         cluster.change_in(leader, group, "", &lost.to_string());
     }
     cluster.run(5000);
-    let count = |cluster: &Cluster| puts.iter().filter(|put| written(cluster, **put)).count();
-    assert_eq!(count(&cluster), 1);
+    assert_eq!(puts.iter().filter(|put| written(&cluster, **put)).count(), 1);
+    assert_eq!(puts.iter().filter(|put| cluster.replies.get(put) == Some(&Reply::Lost)).count(), 1);
     cluster.input(full, Input::DiskSpace { disk_space: DiskSpace::Enough });
     cluster.run(2000);
-    assert_eq!(count(&cluster), 2);
+    for (group, key) in [(group, "b"), (child, "a")] {
+        let stored = cluster.process(leader).applier.read(group, &Key::new(key.as_bytes().to_vec()).unwrap());
+        assert!(stored.unwrap().is_some(), "{key} is written once the disk has space");
+    }
 }
 
 /// A member with a full disk lags in two groups, and its reserved space lets it catch up in only one. The second group

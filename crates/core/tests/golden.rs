@@ -8,6 +8,7 @@
 //! scripts by a part of their path. `GOLDEN_DIR` names another directory of scripts.
 //!
 //! ```text
+//! early-defaults                  uses feature level 1, leases and separate heartbeats, not the shipped defaults
 //! set [NODE] SETTING VALUE        changes a setting for nodes that start later
 //! bootstrap A B C                 starts the initial members, which are also the seeds
 //! add D [at C] [founders ..]      starts a new node, optionally at C's address or as an initial member
@@ -82,6 +83,7 @@ use std::time::Duration;
 struct Runner {
     cluster: Cluster,
     founders: String,
+    has_early_defaults: bool,
     settings: Vec<(Option<char>, String, u64)>,
     saved: BTreeMap<char, (Disk, MapStore)>,
 }
@@ -139,11 +141,22 @@ fn side(word: &str) -> Side {
 
 impl Runner {
     fn new() -> Self {
-        Self { cluster: Cluster::empty(), founders: String::new(), settings: Vec::new(), saved: BTreeMap::new() }
+        Self {
+            cluster: Cluster::empty(),
+            founders: String::new(),
+            has_early_defaults: false,
+            settings: Vec::new(),
+            saved: BTreeMap::new(),
+        }
     }
 
     fn config(&self, letter: char) -> Config {
         let mut config = config(letter);
+        if !self.has_early_defaults {
+            // Fixed election timeouts let a script know which node wins.
+            config =
+                Config { election_min: config.election_min, election_max: config.election_max, ..Config::default() };
+        }
         for (scope, name, value) in &self.settings {
             if scope.is_none_or(|scope| scope == letter) {
                 set(&mut config, name, *value);
@@ -160,6 +173,7 @@ impl Runner {
 
     fn setup_command(&mut self, words: &[&str]) {
         match words {
+            ["early-defaults"] => self.has_early_defaults = true,
             ["set", name, value] => self.settings.push((None, (*name).to_owned(), value.parse().unwrap())),
             ["set", node, name, value] => {
                 self.settings.push((Some(node_letter(node)), (*name).to_owned(), value.parse().unwrap()));
@@ -413,7 +427,7 @@ impl Runner {
 }
 
 /// Runs a script, and returns its text with the actual trace in place of the expected trace.
-fn run_script(script: &str) -> String {
+pub(crate) fn run_script(script: &str) -> String {
     let mut runner = Runner::new();
     let mut text = String::new();
     for line in script.lines().filter(|line| !line.starts_with("  ")) {
@@ -430,8 +444,9 @@ fn run_script(script: &str) -> String {
     text
 }
 
-fn scripts() -> Vec<PathBuf> {
-    let default = || Path::new(env!("CARGO_MANIFEST_DIR")).join("testscripts");
+/// Returns the paths of all scripts. The simulator includes this file to run them with planted bugs.
+pub(crate) fn scripts() -> Vec<PathBuf> {
+    let default = || Path::new(env!("CARGO_MANIFEST_DIR")).join("../core/testscripts");
     let directory = std::env::var_os("GOLDEN_DIR").map_or_else(default, PathBuf::from);
     let mut paths: Vec<PathBuf> = std::fs::read_dir(directory).unwrap().map(|file| file.unwrap().path()).collect();
     paths.retain(|path| path.extension().is_some_and(|extension| extension == "txt"));

@@ -41,7 +41,7 @@ use scatter_core::entry::{DiskSpace, Entry, EntryKind};
 use scatter_core::group::read_gate::ReadGate;
 use scatter_core::group::read_set;
 use scatter_core::ring::Key;
-use scatter_core::serving::{Scope, Services};
+use scatter_core::serving::Services;
 use scatter_core::store::StoreError;
 use scatter_core::txn::Call;
 use scatter_core::types::{GroupId, RangeVersion, RequestId, Slot};
@@ -304,7 +304,7 @@ impl Worker {
             count_thread: ThreadPool::new("count", 1)?,
             lookahead: Lookahead::default(),
             handle: None,
-            services: Services::new(&mut applier, Some(watch_limits), crate::clock::instant()),
+            services: Services::new(&mut applier, watch_limits, crate::clock::instant()),
             resolver_calls,
             applier,
             store,
@@ -398,19 +398,19 @@ impl Worker {
 
     /// Runs the services' timers that are due, and returns the time until the next one.
     fn run_timers(&mut self) -> Option<Duration> {
-        let (due, now) = (self.services.deadline(Scope::All)?, crate::clock::instant());
+        let (due, now) = (self.services.deadline()?, crate::clock::instant());
         if due > now {
             return Some(due.since(now));
         }
         self.take_pages();
-        self.services.tick(Scope::All, &mut self.applier, |applier, group| leads(&self.serving, applier, group), now);
+        self.services.tick(&mut self.applier, |applier, group| leads(&self.serving, applier, group), now);
         self.serving.counts.transactions.set_backlog(self.services.resolver.backlog());
         self.flush_services();
-        self.services.deadline(Scope::All).map(|due| due.since(now))
+        self.services.deadline().map(|due| due.since(now))
     }
 
     fn on_deposed(&mut self, group: GroupId) {
-        self.services.on_deposed(Scope::All, &mut self.applier, group, crate::clock::instant());
+        self.services.on_deposed(&mut self.applier, group, crate::clock::instant());
         self.flush_services();
     }
 

@@ -10,7 +10,7 @@ use scatter_core::check::{CheckResult as Verdict, CheckStep};
 use scatter_core::codec::Encode;
 use scatter_core::cut::{CutAction, CutCommand};
 use scatter_core::ops::Pending;
-use scatter_core::types::{FeatureLevel, GroupId, Slot};
+use scatter_core::types::{GroupId, Slot};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The salt of this module's random stream.
@@ -34,7 +34,7 @@ impl Checks {
 impl World {
     /// Starts checks, and lets some hosts finish their digests. The others keep their views across later entries.
     pub(crate) fn tick_checks(&mut self) -> CheckResult {
-        if self.plan.releases.newest < FeatureLevel::INTEGRITY || self.now > self.plan.duration {
+        if !self.plan.has_integrity_level() || self.now > self.plan.duration {
             return Ok(());
         }
         let pause = self.checks.random.spread(5 * MILLISECOND, 200 * MILLISECOND);

@@ -41,11 +41,6 @@ impl Lifetimes {
     }
 }
 
-/// Returns true for the 3 % of seeds that select the churn profile.
-pub(crate) fn is_drawn(seed: u64) -> bool {
-    Random::new(seed ^ SALT).permille(30)
-}
-
 /// Randomly gives `plan` many hosts and groups, and randomly enables the automatic policies, as far as the plan's fault
 /// profile allows.
 pub(crate) fn draw(plan: &mut Plan) {

@@ -1,6 +1,14 @@
 //! The `scatter-sim` command: runs or replays seeds, and verifies that planted bugs are caught.
 
 #[cfg(feature = "planted")]
+#[path = "../../core/tests/golden.rs"]
+#[allow(dead_code, clippy::unwrap_used, reason = "test code of the core, of which only the interpreter runs here")]
+mod golden;
+#[cfg(feature = "planted")]
+#[path = "../../core/tests/harness/mod.rs"]
+#[allow(dead_code, clippy::unwrap_used, reason = "test code of the core, of which only the interpreter runs here")]
+mod harness;
+#[cfg(feature = "planted")]
 mod planted;
 
 use clap::{Parser, Subcommand};
@@ -61,24 +69,30 @@ struct Run {
 
 #[derive(clap::Args)]
 struct PlantedArguments {
-    /// Test only this bug.
+    /// Test only these bugs.
+    #[arg(long, value_delimiter = ',')]
+    bug: Vec<String>,
+    /// Search for a new seed for each bug that its recorded seed does not catch, and record it.
     #[arg(long)]
-    bug: Option<String>,
-    /// Number of seeds to try before reporting that a bug survived.
+    find: bool,
+    /// Search in this profile instead of the recorded one.
+    #[arg(long, requires_all = ["find", "bug"])]
+    profile: Option<Profile>,
+    /// Keep all hosts at this older feature level during the search.
+    #[arg(long, requires = "profile")]
+    level: Option<u16>,
+    /// Search the golden scripts instead of seeds.
+    #[arg(long, requires_all = ["find", "bug"], conflicts_with = "profile")]
+    scripts: bool,
+    /// Number of seeds to try for each bug before the search gives up.
     #[arg(long, default_value_t = 6000)]
     seeds: u64,
-    /// First seed.
-    #[arg(long, default_value_t = 1)]
+    /// Number of the first attempt. A higher number continues an interrupted search.
+    #[arg(long, default_value_t = 0)]
     from: u64,
-    /// File with a starting seed for each bug, normally the seed that last caught it.
-    #[arg(long)]
-    known: Option<PathBuf>,
-    /// Test only the bugs in the --known file. Other bugs may need a long search.
-    #[arg(long, requires = "known")]
-    listed: bool,
-    /// Write the seeds that catch bugs to this file, in the format of --known.
-    #[arg(long)]
-    note: Option<PathBuf>,
+    /// File with the recorded seeds.
+    #[arg(long, default_value = "crates/sim/planted.txt")]
+    file: PathBuf,
     /// Print every event.
     #[arg(long)]
     trace: bool,
@@ -101,9 +115,8 @@ fn print_line(text: &str) {
     let _ = writeln!(std::io::stdout().lock(), "{text}");
 }
 
-fn replay(report: &Report, profile: Option<Profile>) -> String {
-    let profile = profile.map(|profile| format!(" --profile {}", profile.name())).unwrap_or_default();
-    format!("scatter-sim run --seed {}{profile} --trace", report.seed)
+fn replay(report: &Report) -> String {
+    format!("scatter-sim run --seed {} --profile {} --trace", report.seed, report.profile.name())
 }
 
 fn threads(asked: Option<usize>) -> usize {
@@ -176,7 +189,7 @@ fn run_seeds(arguments: &Run) -> bool {
     print_line(&coverage(&step_faults.into_inner().unwrap_or_default()));
     let failed = failed.into_inner().unwrap_or_default();
     for report in &failed {
-        print_line(&format!("replay: {}", replay(report, arguments.profile)));
+        print_line(&format!("replay: {}", replay(report)));
     }
     if failed.is_empty() {
         print_line(&format!("{} seeds passed", arguments.seeds));

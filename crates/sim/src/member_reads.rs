@@ -5,8 +5,7 @@ use crate::driver::status_of;
 use crate::history::Time;
 use crate::host::PendingRequest;
 use crate::invariants::{CheckResult, require};
-use crate::plan::{Plan, SECOND};
-use crate::random::Random;
+use crate::plan::SECOND;
 use crate::world::World;
 use scatter_core::config::ReadMode;
 use scatter_core::effects::{Outgoing, Reply};
@@ -16,17 +15,13 @@ use scatter_core::message::{Envelope, Message, PeerMessage};
 use scatter_core::types::{FeatureLevel, GroupId, NodeId, ReplicaName, RequestId, Slot};
 use std::collections::BTreeMap;
 
-/// The salt of this module's random stream.
-const SALT: u64 = 0x3e3b_e44e;
-
 /// The maximum time that a read may stay unanswered in a healed cluster.
 const MAX_READ_WAIT: Time = 10 * SECOND;
 
 /// The replicas that serve the linearizable reads of a run.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Reads {
-    /// Only leaders serve reads. The search for most planted bugs uses this mode, so that changes to follower reads do
-    /// not invalidate the seeds recorded as catching those bugs. Some of those seeds take thousands of runs to find.
+    /// Only leaders serve reads, as for a client that does not read at followers.
     AtLeader,
     /// All voters serve reads.
     AtVoters,
@@ -40,13 +35,6 @@ impl Reads {
             Self::AtVoters => Input::MemberRead { request, group, reads: 1 },
         }
     }
-}
-
-/// Enables probe reads in a third of the plans that use follower reads. The simulator issues probe reads after writes
-/// to check invariants. The other plans have no probe reads, so that their groups can become idle.
-pub(crate) fn draw(plan: &mut Plan) {
-    let mut random = Random::new(plan.seed ^ SALT);
-    plan.probe_slot_interval = (plan.reads == Reads::AtVoters && random.permille(333)).then(|| random.between(1, 8));
 }
 
 /// Returns true if `message` is a ReadIndex request or reply.

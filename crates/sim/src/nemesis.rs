@@ -38,8 +38,6 @@ type Withheld = Vec<(usize, Packet)>;
 pub struct Nemesis {
     random: Random,
     faults: Vec<Fault>,
-    /// A second list of faults to inject (`Plan::extra`), with its own random number generator.
-    extra: (Vec<Fault>, Random),
     gap: Time,
     /// True once random fault injection has ended.
     pub stopped: bool,
@@ -125,7 +123,6 @@ impl Nemesis {
         Self {
             random,
             faults: plan.faults.clone(),
-            extra: (plan.extra.clone(), Random::new(plan.extra_seed)),
             gap: plan.fault_gap,
             stopped: false,
             wiped_in_bootstrap: Vec::new(),
@@ -223,19 +220,14 @@ impl World {
         self.inject_extra()
     }
 
-    /// With a probability of 30 %, injects a fault from the plan's second fault list, `Plan::extra`. These faults use
-    /// their own random number generator.
+    /// With a probability of 30 %, injects a fault from the plan's second fault list, `Plan::extra`.
     fn inject_extra(&mut self) -> CheckResult {
-        let (faults, random) = &mut self.nemesis.extra;
-        if faults.is_empty() || !random.permille(300) {
+        if self.plan.extra.is_empty() || !self.nemesis.random.permille(300) {
             return Ok(());
         }
-        let fault = *random.pick(faults);
+        let fault = *self.nemesis.random.pick(&self.plan.extra);
         self.note([33, fault as u64, 0], || format!("extra fault: {fault:?}"));
-        std::mem::swap(&mut self.nemesis.random, &mut self.nemesis.extra.1);
-        let result = self.inject(fault);
-        std::mem::swap(&mut self.nemesis.random, &mut self.nemesis.extra.1);
-        result
+        self.inject(fault)
     }
 
     /// Returns the random stream for faults.

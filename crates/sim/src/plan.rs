@@ -1,14 +1,13 @@
 //! The plan that a seed determines: cluster size, settings, network and disk speeds, and the possible faults.
 //!
-//! Several choices use their own random stream, seeded with the run's seed XOR a salt. Adding such a choice leaves the
-//! other draws of existing seeds unchanged.
+//! Fresh seeds, named profiles and planted bugs all get their plans from [`Plan::draw`]. Each module draws from its own
+//! random stream, seeded with the seed XOR a salt, so that the modules' choices are independent.
 
 mod adverse;
 mod coordination;
 mod cuts;
 mod degraded;
 mod faults;
-mod integrity;
 mod overload;
 mod ranges;
 mod transactions;
@@ -26,6 +25,8 @@ use crate::releases::Releases;
 use crate::scenarios::Scenario;
 use faults::{extra_faults_of, faults_of};
 use scatter_core::config::{Config, ReadMode};
+use scatter_core::types::FeatureLevel;
+use scatter_core::watch::WatchLimits;
 use std::time::Duration;
 
 /// One microsecond of virtual time.
@@ -35,26 +36,14 @@ pub const MILLISECOND: Time = 1_000_000;
 /// One second of virtual time.
 pub const SECOND: Time = 1_000_000_000;
 
-/// The salt of the random stream that selects the disaster profile.
-const DISASTER_SALT: u64 = 0xd15a_57e2;
+/// Seeds that differ by a multiple of this number share a plan, and differ only in the random choices during the run.
+pub const PLAN_SEEDS: u64 = 1_000_000_000;
 
-/// The salt of the random stream that selects the `Listing` profile, in which clients also scan and long-poll.
-const LISTING_SALT: u64 = 0x115f_1295;
-
-/// The salt of the random streams for extra faults.
-const EXTRA_FAULTS_SALT: u64 = 0xfa17_5e7d;
-
-/// The salt of the random stream for the neighbour probe settings.
-const PROBES_SALT: u64 = 0x100c_a400;
-
-/// The salt of the random stream that turns on the proximity policy.
-const PROXIMITY_SALT: u64 = 0xc105_e5e7;
-
-/// The salt of the random stream that selects the latest feature level instead of the last release's.
-const LEVEL_SALT: u64 = 0x1e7e_1007;
+/// The salt of the random stream that selects the profile of a fresh seed.
+const PROFILE_SALT: u64 = 0xd15a_57e2;
 
 macro_rules! profiles {
-    ($($(#[$doc:meta])* $profile:ident => $name:literal,)*) => {
+    ($($(#[$doc:meta])* $profile:ident => $name:literal, $weight:literal;)*) => {
         /// A fault profile: the kinds of faults and settings that a run uses.
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
         pub enum Profile {
@@ -72,86 +61,72 @@ macro_rules! profiles {
                     $(Self::$profile => $name,)*
                 }
             }
+
+            /// Returns how often fresh seeds select the profile, relative to the other profiles.
+            const fn weight(self) -> usize {
+                [$($weight,)*][self as usize]
+            }
         }
     };
 }
 
+// Each line has a profile, its name and its weight.
 profiles! {
     /// No faults.
-    Calm => "calm",
+    Calm => "calm", 2;
     /// Messages are lost, duplicated, delayed and reordered.
-    Lossy => "lossy",
+    Lossy => "lossy", 2;
     /// Network partitions: two halves, one isolated host, one-way cuts and flapping links.
-    Partitions => "partitions",
+    Partitions => "partitions", 2;
     /// Processes crash and restart, alone or together.
-    Crashes => "crashes",
+    Crashes => "crashes", 2;
     /// Clocks drift and jump, processes pause for longer than a lease, and lease durations change at restarts.
-    Clocks => "clocks",
+    Clocks => "clocks", 2;
     /// Members are added, removed and added again.
-    Membership => "membership",
+    Membership => "membership", 3;
     /// Frequent leadership transfers.
-    HandOver => "hand-over",
+    HandOver => "hand-over", 3;
     /// Logs are so short that a lagging member needs a snapshot.
-    Snapshots => "snapshots",
+    Snapshots => "snapshots", 2;
     /// Disks slow down, hang, fail and fill up. They are also wiped, rolled back and cloned.
-    Disks => "disks",
+    Disks => "disks", 2;
     /// Groups split, merge and repartition during membership changes.
-    Ring => "ring",
+    Ring => "ring", 5;
     /// Large rings with the automatic policies enabled. Hosts keep failing permanently and being replaced.
-    Churn => "churn",
+    Churn => "churn", 1;
     /// Groups permanently lose their majority and undergo unsafe recovery.
-    Disaster => "disaster",
+    Disaster => "disaster", 2;
     /// Disks or the network are slow relative to the configured timeouts.
-    Slow => "slow",
+    Slow => "slow", 2;
     /// Clients never pause.
-    Busy => "busy",
+    Busy => "busy", 2;
     /// Nodes run different releases.
-    Releases => "releases",
+    Releases => "releases", 2;
     /// Faults occur during cluster bootstrap.
-    Birth => "birth",
+    Birth => "birth", 2;
     /// The ring profile, with additional clients that scan and long-poll.
-    Listing => "listing",
+    Listing => "listing", 2;
     /// The ring or disaster profile, with additional clients that run transactions.
-    Transactions => "transactions",
+    Transactions => "transactions", 16;
     /// The transactions profile, with additional clients that take cuts and raise the version floor.
-    Cuts => "cuts",
+    Cuts => "cuts", 10;
     /// The transactions profile, with additional clients that watch, and that hold sessions and locks.
-    Coordination => "coordination",
-    /// The coordination profile at the feature level `INTEGRITY`.
-    Integrity => "integrity",
-    /// The integrity profile, with range reads, metadata, and keys that outlive their sessions.
-    Ranges => "ranges",
+    Coordination => "coordination", 10;
+    /// The coordination profile, with range reads, metadata, and keys that outlive their sessions.
+    Ranges => "ranges", 10;
     /// Hosts become slow but stay alive.
-    Degraded => "degraded",
+    Degraded => "degraded", 1;
     /// Admission control refuses and withdraws many writes.
-    Overload => "overload",
+    Overload => "overload", 1;
     /// A mix of nearly all fault kinds.
-    Everything => "everything",
+    Everything => "everything", 14;
 }
 
 impl Profile {
-    /// Returns the profiles that a seed selects uniformly. The others have their own probabilities. For example,
-    /// churn is expensive, and disasters are outside the protocol's fault model.
-    fn drawn() -> Vec<Self> {
-        Self::ALL
-            .iter()
-            .copied()
-            .filter(|profile| {
-                !matches!(
-                    profile,
-                    Self::Churn
-                        | Self::Disaster
-                        | Self::Listing
-                        | Self::Transactions
-                        | Self::Cuts
-                        | Self::Coordination
-                        | Self::Integrity
-                        | Self::Ranges
-                        | Self::Degraded
-                        | Self::Overload
-                )
-            })
-            .collect()
+    /// Returns the profile of a fresh seed.
+    fn draw(seed: u64) -> Self {
+        let lots = Self::ALL.iter().flat_map(|profile| std::iter::repeat_n(*profile, profile.weight()));
+        *Random::new(seed ^ PROFILE_SALT).pick(&lots.collect::<Vec<_>>())
     }
 }
 
@@ -305,11 +280,9 @@ pub struct Plan {
     pub fault_gap: Time,
     /// The faults to draw from.
     pub faults: Vec<Fault>,
-    /// Extra faults, drawn from a separate random stream. A non-empty list also affects the faults that target a
+    /// Faults that sometimes accompany those of `faults`. A non-empty list also affects the faults that target a
     /// specific step of a group operation: those faults then include partitions as well as crashes.
     pub extra: Vec<Fault>,
-    /// The seed of the random stream for extra faults.
-    pub extra_seed: u64,
     /// The protocol's settings.
     pub config: Config,
     /// The network's latency and error rates.
@@ -348,8 +321,6 @@ pub struct Plan {
     /// If set, every replica receives a test read after each acknowledged write whose slot is a multiple of this
     /// number.
     pub probe_slot_interval: Option<u64>,
-    /// True if nodes track and persist how long members have been absent.
-    pub counts_absences: bool,
     /// The transaction workload.
     pub txn: TxnPlan,
     /// The watches and sessions, if the run has any.
@@ -357,75 +328,33 @@ pub struct Plan {
 }
 
 impl Plan {
-    /// Returns the plan for `seed`. If `profile` is `None`, the seed also selects the profile, and the hosts run the
-    /// current release. A named profile keeps the releases and policies of its recorded regression seeds.
+    /// Returns the plan for `seed`. If `profile` is `None`, the seed selects one, and the plan is the same as if that
+    /// profile had been named.
     #[must_use]
     pub fn draw(seed: u64, profile: Option<Profile>) -> Self {
-        let is_current = profile.is_none() && Random::new(seed ^ LEVEL_SALT).permille(800);
-        let profile = profile.or(degraded::is_drawn(seed).then_some(Profile::Degraded));
-        let profile = profile.or(coordination::is_drawn(seed).then_some(Profile::Coordination));
-        let profile = profile.or(cuts::is_drawn(seed).then_some(Profile::Cuts));
-        let profile = profile.or(transactions::is_drawn(seed).then_some(Profile::Transactions));
-        let mut plan = Self::draw_with(seed, profile, Reads::AtVoters);
-        if profile.is_none() {
-            plan.releases = plan.releases.with_current();
-            if let Some(policies) = &mut plan.policies {
-                policies.settings.switches.proximity = Random::new(seed ^ PROXIMITY_SALT).permille(500);
-                plan.config.replace_after = policies.gossip.suspect_for + policies.settings.replace_dead_after;
-            }
+        let plan_seed = seed % PLAN_SEEDS;
+        let profile = profile.unwrap_or_else(|| Profile::draw(plan_seed));
+        let mut plan = match profile {
+            Profile::Listing => Self { scenario: Some(Scenario::LockQueue), ..Self::basic(plan_seed, Profile::Ring) },
+            Profile::Transactions => transactions::draw(plan_seed),
+            Profile::Cuts => cuts::draw(plan_seed),
+            Profile::Coordination => coordination::draw(plan_seed),
+            Profile::Ranges => ranges::draw(plan_seed),
+            Profile::Degraded => degraded::draw(plan_seed),
+            Profile::Overload => overload::draw(plan_seed),
+            _ => Self::basic(plan_seed, profile),
+        };
+        if let Some(policies) = &plan.policies {
+            plan.config.replace_after = policies.gossip.suspect_for + policies.settings.replace_dead_after;
         }
-        if is_current {
-            plan = integrity::raise(plan);
-            plan.config.has_ttls_after_sessions = true;
-            plan.config.advances_on_events = true;
-            plan.has_short_lane_ttl = plan.max_lanes < 100 && seed.is_multiple_of(2);
-            if plan.coordination.is_some() && ranges::is_drawn(seed) {
-                plan = ranges::adapt(plan);
-            }
-        }
-        let fits = plan.profile == Profile::Membership && plan.policies.is_none();
-        Self { counts_absences: true, scenario: plan.scenario.or(fits.then_some(Scenario::OnlyLeftover)), ..plan }
+        plan.has_short_lane_ttl &= plan.max_lanes < 100;
+        Self { seed, profile, ..plan }
     }
 
-    /// Returns the plan used to search for planted bugs. Unlike [`Self::draw`], this function adds neither absence
-    /// tracking nor the `OnlyLeftover` scenario. Each bug has recorded seeds that catch it, and these additions would
-    /// change how those seeds run.
-    #[must_use]
-    pub fn draw_with(seed: u64, profile: Option<Profile>, reads: Reads) -> Self {
+    /// Draws the plan of a profile that is not derived from another one.
+    fn basic(seed: u64, profile: Profile) -> Self {
         let mut random = Random::new(seed);
-        let drawn = if random.permille(350) { Profile::Everything } else { *random.pick(&Profile::drawn()) };
-        let drawn = if Random::new(seed ^ DISASTER_SALT).permille(25) { Profile::Disaster } else { drawn };
-        let drawn = if crate::churn::is_drawn(seed) { Profile::Churn } else { drawn };
-        let drawn = if Random::new(seed ^ LISTING_SALT).permille(60) { Profile::Listing } else { drawn };
-        let profile = profile.unwrap_or(drawn);
-        if profile == Profile::Degraded {
-            return degraded::draw(seed);
-        }
-        if profile == Profile::Overload {
-            return overload::draw(seed);
-        }
-        if profile == Profile::Ranges {
-            return ranges::adapt(Self::draw_with(seed, Some(Profile::Integrity), reads));
-        }
-        if profile == Profile::Integrity {
-            return Self { profile, ..integrity::raise(coordination::draw(seed)) };
-        }
-        if profile == Profile::Coordination {
-            return coordination::draw(seed);
-        }
-        if profile == Profile::Cuts {
-            return cuts::draw(seed);
-        }
-        if profile == Profile::Transactions {
-            return transactions::draw(seed);
-        }
-        if profile == Profile::Listing {
-            return Self {
-                profile,
-                scenario: Some(Scenario::LockQueue),
-                ..Self::draw_with(seed, Some(Profile::Ring), reads)
-            };
-        }
+        let reads = if random.permille(250) { Reads::AtLeader } else { Reads::AtVoters };
         let everything = profile == Profile::Everything;
         let bootstrap = profile == Profile::Birth || (everything && random.permille(150));
         let founders = if random.permille(250) { 5 } else { 3 };
@@ -463,12 +392,7 @@ impl Plan {
             duration: random.between(6, 25) * SECOND,
             fault_gap: random.spread(300 * MILLISECOND, 4 * SECOND),
             faults: faults_of(profile),
-            extra: if Random::new(seed ^ EXTRA_FAULTS_SALT).permille(500) {
-                extra_faults_of(profile)
-            } else {
-                Vec::new()
-            },
-            extra_seed: seed.rotate_left(32) ^ EXTRA_FAULTS_SALT,
+            extra: if random.permille(500) { extra_faults_of(profile) } else { Vec::new() },
             config,
             quality,
             speed: draw_speed(&mut random, profile),
@@ -476,29 +400,26 @@ impl Plan {
             reader_pause_permille: if random.permille(500) { 0 } else { random.spread(5, 300) as u32 },
             value_bytes: random.spread(16, 2_000) as usize,
             max_lanes: if random.permille(300) { random.between(4, 10) as usize } else { 10_000 },
-            has_short_lane_ttl: false,
+            has_short_lane_ttl: random.permille(500),
             max_groups: 7,
             far_links: false,
             lifetimes: None,
             policies: None,
             reads,
-            releases: Releases::one(reads),
+            releases: Releases::shipped(),
             scenario: None,
             keeps_one_down: false,
             late_permille: 0,
-            probe_slot_interval: None,
-            counts_absences: false,
+            // Most plans have no probe reads, so that their groups can become idle.
+            probe_slot_interval: (reads == Reads::AtVoters && random.permille(333)).then(|| random.between(1, 8)),
             txn: TxnPlan::default(),
             coordination: None,
         };
-        // Derive the limit directly from the seed, because an extra random draw would change all later draws.
-        plan.config.max_incoming = 1 + usize::try_from(seed % 4).unwrap_or_default();
         crate::churn::draw(&mut plan);
-        plan.draw_probes();
+        plan.draw_probes(&mut random);
         plan.draw_adverse_settings();
         crate::releases::draw(&mut plan);
         crate::scenarios::draw(&mut plan);
-        crate::member_reads::draw(&mut plan);
         plan.client_timeout = plan.client_timeout.max(plan.longest_queue());
         plan
     }
@@ -515,10 +436,19 @@ impl Plan {
         self.profile == Profile::Cuts || self.coordination.is_some_and(|plan| plan.takes_cuts)
     }
 
+    /// Returns true if the newest release of the run has the feature level `INTEGRITY`.
+    pub(crate) fn has_integrity_level(&self) -> bool {
+        self.releases.newest >= FeatureLevel::INTEGRITY
+    }
+
+    /// Returns the limits of each node's feeds.
+    pub(crate) fn watch_limits(&self) -> WatchLimits {
+        self.coordination.map(|plan| plan.watch_limits).unwrap_or_default()
+    }
+
     /// Draws the neighbour probe interval and whether leaders keep far links (routing shortcuts to distant groups).
     /// Leaders probe other groups less often in profiles whose key ranges do not change.
-    fn draw_probes(&mut self) {
-        let mut random = Random::new(self.seed ^ PROBES_SALT);
+    fn draw_probes(&mut self, random: &mut Random) {
         let changes = matches!(self.profile, Profile::Ring | Profile::Churn | Profile::Disaster | Profile::Everything);
         self.far_links = changes && random.permille(800);
         let most = if changes { SECOND } else { 8 * SECOND };
@@ -552,7 +482,7 @@ fn draw_quality(random: &mut Random, profile: Profile) -> Quality {
 }
 
 fn draw_config(random: &mut Random, profile: Profile, quality: &Quality) -> Config {
-    let mut config = Config { has_ttls_after_sessions: false, advances_on_events: false, ..Config::default() };
+    let mut config = Config::default();
     let round = 2 * (quality.min_delay + quality.delay_jitter);
     let heartbeat = (round * 2).max(random.spread(20 * MILLISECOND, 100 * MILLISECOND));
     let lease = heartbeat * random.between(3, 8);
@@ -576,6 +506,7 @@ fn draw_config(random: &mut Random, profile: Profile, quality: &Quality) -> Conf
         config.log_memory_bytes = random.spread(10, 20_000) as usize;
         config.snapshot_chunk_bytes = random.spread(100, 4_000) as usize;
     }
+    config.max_incoming = random.between(1, 4) as usize;
     config.snapshot_timeout = Duration::from_secs(2);
     config.group_resend = Duration::from_nanos(heartbeat * 2);
     config.seal_timeout = Duration::from_millis(random.spread(500, 4_000));

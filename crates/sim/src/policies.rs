@@ -59,7 +59,7 @@ impl PolicyPlan {
         let split_bytes = bytes / random.between(1, 8) + 2;
         let split_operations_per_second = operations / random.between(1, 8) + 2;
         let settings = Settings {
-            switches: Switches { latency: random.permille(500), proximity: false, ..Switches::ON },
+            switches: Switches { latency: random.permille(500), proximity: random.permille(500), ..Switches::ON },
             target_size,
             min_size: target_size - random.index(2),
             max_size: 7,
@@ -238,12 +238,9 @@ impl World {
         if self.policies_stopped {
             return Ok(());
         }
-        let counts_absences = self.plan.counts_absences;
         let decisions = self.with_runner(host, &rules, |runner, process, now| {
             let hints = process.gossip.as_ref().map(|gossip| gossip.node_hints(rules.capacity)).unwrap_or_default();
-            if counts_absences {
-                runner.absences.observe(now, process.node.members(), &hints);
-            }
+            runner.absences.observe(now, process.node.members(), &hints);
             let others = hints.iter().map(|hint| hint.node).filter(|_| rules.round_trips);
             let round_trips = round_trips(process.node.id(), others);
             runner.poll(now, &SimulatedHost { process, now }, hints, &round_trips)

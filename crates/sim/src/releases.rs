@@ -1,11 +1,11 @@
 //! Mixed-release clusters. Nodes with different feature levels must be able to run together indefinitely.
 
 use crate::invariants::{CheckResult, require};
-use crate::member_reads::Reads;
 use crate::nemesis::Action;
 use crate::plan::{Fault, MILLISECOND, Plan, Profile, SECOND};
 use crate::random::Random;
 use crate::world::{Event, World};
+use scatter_core::config::Config;
 use scatter_core::types::{FeatureLevel, GroupId};
 
 /// The salt of this module's random stream.
@@ -23,38 +23,40 @@ pub struct Releases {
 }
 
 impl Releases {
-    /// Returns a single release for all hosts: the oldest one that supports `reads`.
-    pub(crate) const fn one(reads: Reads) -> Self {
-        let level = match reads {
-            Reads::AtLeader => FeatureLevel::APPLY_FIXES,
-            Reads::AtVoters => FeatureLevel::MEMBER_READS,
-        };
+    /// Returns one release for all hosts.
+    pub(crate) const fn only(level: FeatureLevel) -> Self {
         Self { oldest: level, newest: level, keeps_one_old: false }
     }
 
-    /// Replaces the release that introduced follower reads with the current release.
-    pub(crate) fn with_current(self) -> Self {
-        let raise = |level| if level == FeatureLevel::MEMBER_READS { FeatureLevel::SESSIONS } else { level };
-        Self { oldest: raise(self.oldest), newest: raise(self.newest), ..self }
+    /// Returns the shipped release for all hosts.
+    #[must_use]
+    pub fn shipped() -> Self {
+        Self::only(Config::default().feature_level)
     }
 
-    /// Moves a plan whose newest release has sessions to the next feature level. A mix of releases stays a mix.
-    pub(crate) fn with_integrity(self) -> Self {
-        if self.newest != FeatureLevel::SESSIONS {
-            return self;
-        }
-        let oldest = if self.oldest >= FeatureLevel::CUTS { FeatureLevel(self.oldest.0 + 1) } else { self.oldest };
-        Self { oldest, newest: FeatureLevel::INTEGRITY, ..self }
-    }
-
+    /// Draws an upgrade to the shipped release, most often from the previous feature level.
     fn draw(random: &mut Random) -> Self {
-        let (oldest, newest) = *random.pick(&[
-            (FeatureLevel::FIRST, FeatureLevel::APPLY_FIXES),
-            (FeatureLevel::FIRST, FeatureLevel::APPLY_FIXES),
-            (FeatureLevel::APPLY_FIXES, FeatureLevel::MEMBER_READS),
-            (FeatureLevel::FIRST, FeatureLevel::MEMBER_READS),
-        ]);
-        Self { oldest, newest, keeps_one_old: random.permille(500) }
+        let shipped = Self::shipped();
+        let previous = shipped.newest.0 - 1;
+        let oldest = if random.permille(300) { previous } else { random.between(1, previous.into()) as u16 };
+        Self { oldest: FeatureLevel(oldest), keeps_one_old: random.permille(500), ..shipped }
+    }
+}
+
+impl Plan {
+    /// Sets the releases of the hosts, and avoids the known faults of the oldest one.
+    pub(crate) fn set_releases(&mut self, releases: Releases) {
+        self.releases = releases;
+        if releases.oldest < FeatureLevel::APPLY_FIXES {
+            // Do not delay writes, and allow enough lanes (deduplication records) to avoid evictions. At the first
+            // feature level, a group that has evicted a write's lane can apply a delayed copy of that write again.
+            (self.max_lanes, self.late_permille) = (10_000, 0);
+        }
+    }
+
+    /// Keeps all hosts at one feature level for the whole run.
+    pub fn hold_level(&mut self, level: FeatureLevel) {
+        self.set_releases(Releases::only(level));
     }
 }
 
@@ -63,38 +65,15 @@ pub(crate) fn draw(plan: &mut Plan) {
     let mut random = Random::new(plan.seed ^ SALT);
     let permille = match plan.profile {
         Profile::Releases => 1_000,
-        Profile::Everything | Profile::Ring | Profile::Membership | Profile::Snapshots | Profile::Churn => 120,
-        Profile::Calm
-        | Profile::Lossy
-        | Profile::Partitions
-        | Profile::Crashes
-        | Profile::Clocks
-        | Profile::HandOver
-        | Profile::Disks
-        | Profile::Disaster
-        | Profile::Slow
-        | Profile::Busy
-        | Profile::Listing
-        | Profile::Transactions
-        | Profile::Cuts
-        | Profile::Coordination
-        | Profile::Integrity
-        | Profile::Ranges
-        | Profile::Degraded
-        | Profile::Overload
-        | Profile::Birth => 0,
+        Profile::Everything | Profile::Ring | Profile::Membership | Profile::Snapshots | Profile::Churn => 140,
+        _ => 0,
     };
     if !random.permille(permille) {
         return;
     }
-    plan.releases = Releases::draw(&mut random);
+    plan.set_releases(Releases::draw(&mut random));
     if plan.profile != Profile::Releases {
         plan.faults.extend([Fault::Upgrade; 3]);
-    }
-    if plan.releases.oldest < FeatureLevel::APPLY_FIXES {
-        // Do not delay writes, and allow enough lanes (deduplication records) to avoid evictions. At the first feature
-        // level, a group that has evicted a write's lane can apply a delayed copy of that write again.
-        (plan.max_lanes, plan.late_permille) = (10_000, 0);
     }
 }
 
@@ -130,11 +109,13 @@ impl World {
         // Never downgrade below a feature level that some group might already be using.
         let back = level > oldest.max(self.nemesis.common_level) && self.nemesis_random().permille(300);
         let forth = level < newest && (host > 0 || !keeps_one_old);
-        self.hosts[host].config.feature_level = match (back, forth) {
+        let next = match (back, forth) {
             (true, _) => FeatureLevel(level.0 - 1),
-            (false, true) => FeatureLevel(level.0 + 1),
+            (false, true) if self.nemesis_random().permille(300) => FeatureLevel(level.0 + 1),
+            (false, true) => newest,
             (false, false) => return,
         };
+        self.hosts[host].config.feature_level = next;
         self.crash(host);
         let down = self.nemesis_random().spread(MILLISECOND, SECOND);
         self.at(self.now + down, Event::Action(Action::Start(host)));

@@ -128,6 +128,7 @@ fn run_phases(world: &mut World) -> CheckResult {
     world.check_coordination_progress()?;
     world.check_txn_progress()?;
     world.check_cut_progress()?;
+    world.disconnect_lock_waiters()?;
     world.run_scenario()?;
     quiesce(world)?;
     converge(world)?;
@@ -135,15 +136,7 @@ fn run_phases(world: &mut World) -> CheckResult {
     world.check_reads_answered()?;
     check_final_state(world)?;
     world.check_final_transactions()?;
-    (0..world.hosts.len()).try_for_each(|host| world.check_ready(host))?;
-    if world.plan.has_transactions() && world.plan.has_integrity_level() {
-        // This scenario comes last, so that recorded seeds keep their schedules.
-        world.disconnect_lock_waiters()?;
-        converge(world)?;
-        check_final_state(world)?;
-        world.check_final_transactions()?;
-    }
-    Ok(())
+    (0..world.hosts.len()).try_for_each(|host| world.check_ready(host))
 }
 
 fn begin(world: &mut World) -> CheckResult {

@@ -88,11 +88,9 @@ pub enum Event {
     ScanClient(usize, u64),
     /// A scan page is read.
     Page(usize, u64, u64),
-    /// The long poll timer fires.
-    Waiters(usize, u64),
     /// A timer of a transaction client or of a call fires.
     Txn(TxnEvent),
-    /// The timer of a process's lock queues and resolver fires.
+    /// The timer of a process's services fires.
     TxnTimer(usize, u64),
     /// The read of a transaction client takes its next step.
     TxnRead(usize, u64, u64),
@@ -120,7 +118,6 @@ impl Event {
             | Self::Gossip(host, epoch)
             | Self::Policies(host, epoch)
             | Self::Neighbours(host, epoch)
-            | Self::Waiters(host, epoch)
             | Self::TxnTimer(host, epoch)
             | Self::TxnRead(host, epoch, _)
             | Self::Page(host, epoch, _)
@@ -456,7 +453,6 @@ impl World {
                 Ok(())
             }
             Event::Page(host, _, page) => self.read_page(host, page),
-            Event::Waiters(host, _) => self.tick_waiters(host),
             Event::Txn(event) => self.on_txn_event(event),
             Event::TxnTimer(host, _) => {
                 self.on_txn_timer(host);

@@ -43,7 +43,7 @@ fn fresh_seeds_pass() {
 #[test]
 fn replica_checks_finish_under_faults() {
     catch_panics();
-    let agreed: usize = (1..=4).map(|seed| run(seed, Some(Profile::Integrity), false).agreed_checks).sum();
+    let agreed: usize = (1..=4).map(|seed| run(seed, Some(Profile::Coordination), false).agreed_checks).sum();
     assert!(agreed >= 10, "{agreed}");
 }
 

@@ -171,7 +171,7 @@ impl Leading<'_> {
         let at = state.range_changed_at;
         if !state.outbox.is_empty()
             && self.leader.operations.imported < at
-            && self.state.advances_on_events(cx)
+            && self.state.advances_on_events()
             && all_applied(self.leader, self.state.configuration.as_ref(), self.state.durably_applied(cx), at)
         {
             (self.leader.operations.imported, self.leader.operations.woken) = (at, true);
@@ -202,7 +202,7 @@ impl Leading<'_> {
         cx: &mut Context<'_>,
     ) {
         let is_new = self.leader.operations.since.is_none_or(|(known, _)| known != operation);
-        let due = due || is_new && self.state.advances_on_events(cx);
+        let due = due || is_new && self.state.advances_on_events();
         let waited = self.pending_for(operation, cx.now.instant);
         if self.is_in_flight(EntryKind::TransferDecide) {
             return;
@@ -277,7 +277,7 @@ impl Leading<'_> {
         let first = Slot(0).or_bug(Bug::OutboxNotInherited, || self.leader.barrier);
         for item in state.outbox.iter().filter(|item| item.operation().slot >= first) {
             let is_new = !self.leader.operations.sent_outcomes.contains(&item.operation());
-            let due = due || is_new && self.state.advances_on_events(cx);
+            let due = due || is_new && self.state.advances_on_events();
             match item {
                 // Do not report the committed transfer yet. The source group must keep the data until every voter of
                 // this group has imported it from the source replica on the same node.

@@ -5,6 +5,7 @@
 use super::messages::GroupMessage;
 use crate::entry::EntryKind;
 use crate::paxos::leader::{Activity, Leading};
+use crate::planted::{self, Bug, OrBug};
 use crate::replica::Context;
 use crate::types::{GroupId, NodeId};
 
@@ -16,9 +17,9 @@ pub(super) type HeldRequest = (NodeId, (GroupId, GroupId), GroupMessage);
 
 impl Leading<'_> {
     /// Keeps a request for [`Self::answer_held_requests`]. Returns false if it is already held, or cannot be held.
-    pub(super) fn hold_request(&mut self, request: HeldRequest, cx: &Context<'_>) -> bool {
+    pub(super) fn hold_request(&mut self, request: HeldRequest) -> bool {
         let held = &mut self.leader.operations.held;
-        let holds = self.state.advances_on_events(cx) && held.len() < MAX_HELD && !held.contains(&request);
+        let holds = self.state.advances_on_events() && held.len() < MAX_HELD && !held.contains(&request);
         if holds {
             held.push(request);
         }
@@ -29,13 +30,15 @@ impl Leading<'_> {
     pub(super) fn answer_held_requests(&mut self, cx: &mut Context<'_>) {
         if self.leader.operations.held.is_empty()
             || self.is_busy_with(Activity::PAUSING)
-            || self.is_in_flight(EntryKind::Links)
-            || self.is_announcing()
+            || self.is_in_flight(EntryKind::Links).or_bug(Bug::HeldLinkAnsweredEarly, || false)
+            || self.is_announcing().or_bug(Bug::HeldInspectAnsweredEarly, || false)
         {
             return;
         }
         for (node, groups, message) in std::mem::take(&mut self.leader.operations.held) {
-            self.on_group_message(node, groups, message, cx);
+            if !planted::on(Bug::HeldRequestsDropped) {
+                self.on_group_message(node, groups, message, cx);
+            }
         }
         // No request is held twice, so that one message cannot cause an endless series of entries.
         self.leader.operations.held.clear();

@@ -157,7 +157,7 @@ impl Leading<'_> {
         let known = (!ends && !news && (adjacent || old)).or_bug(Bug::LinkAckedUnapplied, || true);
         if news && !ends {
             self.propose_link(link.clone());
-            self.hold_request((node, (link.group, state.group), GroupMessage::Neighbour { link: link.clone() }), cx);
+            self.hold_request((node, (link.group, state.group), GroupMessage::Neighbour { link: link.clone() }));
         }
         self.inspect_if_aligned(&state, &link, cx);
         let (group, own) = (link.group, state.link());

@@ -25,14 +25,14 @@ impl Leading<'_> {
         if behind || self.state.report.is_none() {
             // This leader's applied state may be stale.
             if message.is_redirectable() {
-                self.hold_request((node, (from, to), message), cx);
+                self.hold_request((node, (from, to), message));
             }
             return;
         }
         match message {
             GroupMessage::Inspect => {
                 // A "busy" reply would make the sender back off although the change is about to end.
-                if !(self.is_announcing() && self.hold_request((node, (from, to), message), cx)) {
+                if !(self.is_announcing() && self.hold_request((node, (from, to), message))) {
                     self.on_inspect(node, from, cx);
                 }
             }

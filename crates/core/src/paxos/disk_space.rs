@@ -13,7 +13,7 @@ use crate::paxos::membership::MembershipChange;
 use crate::paxos::quorum::Quorum;
 use crate::planted::{Bug, OrBug};
 use crate::replica::Context;
-use crate::types::{FeatureLevel, NodeId, Slot};
+use crate::types::{NodeId, Slot};
 use std::time::Duration;
 
 /// The largest backlog of decided entries that a member may write into its disk reserve, in bytes.
@@ -48,11 +48,6 @@ pub(super) fn backlog_fits_reserve(peer: &Peer, log: &Log, decided: Slot) -> boo
 }
 
 impl Context<'_> {
-    /// Returns false for the earlier releases that the simulator runs. They let a write that meets full disks time out.
-    fn answers_blocked_writes(&self) -> bool {
-        self.config.feature_level >= FeatureLevel::INTEGRITY
-    }
-
     /// Charges an entry to the disk reserve. Returns false if it does not fit.
     pub(super) fn charge_reserve(&mut self, entry: &Entry) -> bool {
         let bytes = *self.reserve_used + entry.weight();
@@ -158,7 +153,7 @@ impl Leading<'_> {
         }
         let change_waits = is_awaited || self.leader.change.as_ref().is_some_and(MembershipChange::waits_for_decisions);
         let waits = change_waits || !(self.leader.internal_queue.is_empty() && self.leader.queue.is_empty());
-        if is_blocked && (waits || self.completes_proposed_writes(cx)) {
+        if is_blocked && (waits || self.completes_proposed_writes()) {
             self.state.cursor.through
         } else {
             use_reserve_through
@@ -167,9 +162,8 @@ impl Leading<'_> {
 
     /// Returns true if members must accept the writes that were proposed before their disks became low. Such writes can
     /// no longer be rejected, and a low disk still has space for them.
-    pub(super) fn completes_proposed_writes(&self, cx: &Context<'_>) -> bool {
+    pub(super) fn completes_proposed_writes(&self) -> bool {
         self.leader.disk_space == DiskSpace::Removals
-            && cx.answers_blocked_writes()
             && (1..=MAX_RESERVE_ENTRY_BYTES).contains(&self.state.log.bytes_above(self.state.decided))
     }
 
@@ -178,7 +172,6 @@ impl Leading<'_> {
     pub(super) fn release_blocked_clients(&mut self, cx: &mut Context<'_>) {
         let (disk_space, first) = (self.leader.disk_space, self.state.decided.next());
         if (disk_space == DiskSpace::Reserve || cx.low_disk_space)
-            && cx.answers_blocked_writes()
             && cx.now.instant.since(self.state.last_entry_at) >= BLOCKED_WRITE_WAIT
             && self.state.log.get(first).is_some_and(|(_, entry)| !disk_space.admits(entry))
         {

@@ -177,7 +177,7 @@ impl Leading<'_> {
         // Wait until all entries are decided. If full disks prevent that, transfer leadership anyway, because the new
         // leader may reach other members that have space.
         let has_time = cx.now.instant.after(cx.config.election_max * 2) < transfer.deadline;
-        let may_decide = self.leader.disk_space == DiskSpace::Enough || has_time && self.completes_proposed_writes(cx);
+        let may_decide = self.leader.disk_space == DiskSpace::Enough || has_time && self.completes_proposed_writes();
         if decided != through && may_decide {
             return None;
         }

@@ -164,7 +164,10 @@ impl MembershipChange {
     /// Returns a new learner that was reported as down and has not replied since.
     fn down_learner(&self, peers: &BTreeMap<NodeId, Peer>) -> Option<NodeId> {
         let has_replied = |node: &NodeId, since: Instant| {
-            peers.get(node).is_some_and(|peer| peer.has_replied() && peer.replied_at > since)
+            peers
+                .get(node)
+                .is_some_and(|peer| peer.has_replied() && peer.replied_at > since)
+                .or_bug(Bug::DownReportNotRefuted, || false)
         };
         self.down.iter().find(|(node, at)| !has_replied(node, **at)).map(|(node, _)| *node)
     }
@@ -254,10 +257,10 @@ impl Leading<'_> {
     /// Returns true until a new learner's addition is decided and the learner has replied. Its snapshot waits for both.
     /// The snapshot then includes the addition, and the reply shows the learner's feature level and that its creation
     /// is fsynced. The learner would drop a chunk that arrived before that fsync.
-    pub(super) fn is_joining(&self, name: ReplicaName, cx: &Context<'_>) -> bool {
+    pub(super) fn is_joining(&self, name: ReplicaName) -> bool {
         let has_joined = |peer: &Peer| peer.has_replied() && self.state.member_name(name.node).is_some();
         self.leader.change.as_ref().is_some_and(|change| change.adds(name.node))
-            && self.state.advances_on_events(cx)
+            && self.state.advances_on_events()
             && self.leader.peers.get(&name.node).is_some_and(|peer| peer.name == name && !has_joined(peer))
     }
 

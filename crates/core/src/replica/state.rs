@@ -135,9 +135,8 @@ pub(crate) struct ReplicaState {
 
 impl ReplicaState {
     /// Returns true if each step of an operation triggers the next one. Otherwise some steps wait for a timer.
-    pub(crate) fn advances_on_events(&self, cx: &Context<'_>) -> bool {
-        cx.config.advances_on_events
-            && self.report.as_ref().is_some_and(|report| report.feature_level >= FeatureLevel::INTEGRITY)
+    pub(crate) fn advances_on_events(&self) -> bool {
+        self.report.as_ref().is_some_and(|report| report.feature_level >= FeatureLevel::INTEGRITY)
     }
 
     /// Returns the name of the replica on `node`, if the node is a member of the newest known configuration.

@@ -17,7 +17,7 @@ pub use lock_queues::{LockQueues, MAX_LOCK_WAITER_BYTES, MAX_LOCK_WAITERS, Wake}
 pub use read::{ReadBasis, ReadContext, ReadRejection, ReplicaLookup, ReplicaRead};
 pub use reaper::SessionBacklog;
 pub use resolver::{Backlog, Resolver};
-pub use services::{Scope, Services};
+pub use services::Services;
 pub use session_list::list_sessions;
 pub use wait_queues::{MAX_WAITERS, WaitError, WaitQueues};
 pub(crate) use watch_server::MAX_EXAMINED;

@@ -9,18 +9,6 @@ use crate::types::GroupId;
 use crate::watch::WatchLimits;
 use std::time::Duration;
 
-/// The services that a call covers. A node runs all of them on one timer. The simulator has a second timer for long
-/// polls, on which the schedules of its recorded seeds depend.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Scope {
-    /// Every service.
-    All,
-    /// Only the wait queues.
-    LongPolls,
-    /// Every service except the wait queues.
-    Others,
-}
-
 /// The services of one node. The caller passes each request to its service, and takes the services' replies and calls
 /// after every method.
 ///
@@ -35,22 +23,16 @@ pub struct Services<L, P, W, V> {
     pub waits: WaitQueues<P>,
     /// The polls and feeds of watches.
     pub watches: WatchServer<W, V>,
-    has_watches: bool,
 }
 
 impl<L, P, W, V> Services<L, P, W, V> {
-    /// Creates the services of a node that has just started. Without `watch_limits`, the replicas record no changes,
-    /// and the watch server must get no requests.
-    pub fn new<S: Store<View = V>>(applier: &mut Applier<S>, watch_limits: Option<WatchLimits>, now: Instant) -> Self {
+    /// Creates the services of a node that has just started.
+    pub fn new<S: Store<View = V>>(applier: &mut Applier<S>, watch_limits: WatchLimits, now: Instant) -> Self {
         Self {
             locks: LockQueues::default(),
             resolver: Resolver::new(applier, now),
             waits: WaitQueues::default(),
-            watches: match watch_limits {
-                Some(limits) => WatchServer::new(applier, limits, now),
-                None => WatchServer::without_feeds(WatchLimits::default()),
-            },
-            has_watches: watch_limits.is_some(),
+            watches: WatchServer::new(applier, watch_limits, now),
         }
     }
 
@@ -72,52 +54,36 @@ impl<L, P, W, V> Services<L, P, W, V> {
 
     /// Completes [`Self::on_applied`]. A node answers the writes in between, so that watchers do not delay them.
     pub fn feed_watches<S: Store<View = V>>(&mut self, applier: &mut Applier<S>, output: &ApplyOutput, now: Instant) {
-        if self.has_watches {
-            self.watches.on_applied(applier, output, now);
-        }
+        self.watches.on_applied(applier, output, now);
     }
 
     /// Ends the waiting requests of a group that this node no longer leads.
-    pub fn on_deposed<S: Store<View = V>>(
-        &mut self,
-        scope: Scope,
-        applier: &mut Applier<S>,
-        group: GroupId,
-        now: Instant,
-    ) {
-        if scope != Scope::Others {
-            self.waits.on_deposed(group);
-        }
-        if scope != Scope::LongPolls {
-            self.watches.on_deposed(applier, group, now);
-            self.locks.on_deposed(group);
-        }
+    pub fn on_deposed<S: Store<View = V>>(&mut self, applier: &mut Applier<S>, group: GroupId, now: Instant) {
+        self.waits.on_deposed(group);
+        self.watches.on_deposed(applier, group, now);
+        self.locks.on_deposed(group);
     }
 
     /// Returns the time at which [`Self::tick`] must be called next.
     #[must_use]
-    pub fn deadline(&self, scope: Scope) -> Option<Instant> {
-        let others = [self.locks.deadline(), self.resolver.deadline(), self.watches.deadline()];
-        let others = others.into_iter().flatten().filter(|_| scope != Scope::LongPolls);
-        others.chain(self.waits.deadline().filter(|_| scope != Scope::Others)).min()
+    pub fn deadline(&self) -> Option<Instant> {
+        [self.locks.deadline(), self.resolver.deadline(), self.watches.deadline(), self.waits.deadline()]
+            .into_iter()
+            .flatten()
+            .min()
     }
 
     /// Runs the timers that are due.
     pub fn tick<S: Store<View = V>>(
         &mut self,
-        scope: Scope,
         applier: &mut Applier<S>,
         leads: impl Fn(&Applier<S>, GroupId) -> bool,
         now: Instant,
     ) {
-        if scope != Scope::Others {
-            self.waits.tick(now);
-        }
-        if scope != Scope::LongPolls {
-            self.watches.tick(applier, now);
-            self.locks.tick(applier, now);
-            self.resolver.tick(applier, |group| leads(applier, group), now);
-        }
+        self.waits.tick(now);
+        self.watches.tick(applier, now);
+        self.locks.tick(applier, now);
+        self.resolver.tick(applier, |group| leads(applier, group), now);
     }
 
     /// Returns the requests whose wait for locks has ended. A command whose caller has given up is rejected instead of

@@ -74,13 +74,7 @@ pub struct WatchServer<W, V> {
 impl<W, V> WatchServer<W, V> {
     /// Creates the server of a node that has just started.
     pub fn new<S: Store<View = V>>(applier: &mut Applier<S>, limits: WatchLimits, now: Instant) -> Self {
-        let mut server = Self::without_feeds(limits);
-        applier.applied_slots().into_iter().for_each(|(group, _)| server.track(applier, group, now));
-        server
-    }
-
-    pub(super) fn without_feeds(limits: WatchLimits) -> Self {
-        Self {
+        let mut server = Self {
             limits: WatchLimits { retention: limits.retention.max(MIN_RETENTION), ..limits },
             feeds: BTreeMap::new(),
             history_bytes: 0,
@@ -92,7 +86,9 @@ impl<W, V> WatchServer<W, V> {
             deadlines: BTreeSet::new(),
             last_number: 0,
             replies: Vec::new(),
-        }
+        };
+        applier.applied_slots().into_iter().for_each(|(group, _)| server.track(applier, group, now));
+        server
     }
 
     /// Returns the number of waiting polls.
@@ -199,7 +195,7 @@ impl<W, V> WatchServer<W, V> {
     pub fn subscribe<S: Store<View = V>>(&mut self, applier: &mut Applier<S>, request: &Subscription, now: Instant) {
         let is_wanted = (!request.scan.is_empty()).or_bug(Bug::FollowersKeepNoFeed, || false);
         if let Some(machine) = applier.machine_mut(request.group).filter(|_| is_wanted) {
-            let (revision, fill) = (machine.state().revision, initial_fill(machine, &self.limits));
+            let (revision, fill) = (machine.state().revision, initial_fill(machine));
             machine.feed.subscribe(&request.scan.span(), revision, now.after(self.limits.retention), fill);
             self.track(applier, request.group, now);
         }
@@ -317,9 +313,7 @@ impl<W, V> WatchServer<W, V> {
             let floor = machine.state().revision.or_bug(Bug::FeedCompleteAfterSnapshot, || Version(0));
             machine.feed.presume_watched(floor, now.after(MIN_RETENTION));
         }
-        if self.limits.backfills {
-            self.backfills.start(machine, now);
-        }
+        self.backfills.start(machine, now);
         if machine.feed.is_subscribed() {
             self.history_bytes += machine.feed.bytes();
             self.feeds.insert(group, machine.feed.bytes());

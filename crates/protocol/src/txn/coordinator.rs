@@ -161,8 +161,6 @@ pub struct Coordinator {
     /// True if a `Commit` of this attempt may have succeeded, or may still succeed.
     in_doubt: bool,
     intent_timeout: Duration,
-    /// True if the intents of an attempt that may queue in several groups last as long as it may wait.
-    covers_waits: bool,
     /// The deadline for lock waits. It leaves time for a definite answer before the transaction's timeout.
     wait_until: Instant,
     vote: Vote,
@@ -228,7 +226,6 @@ impl Coordinator {
             must_restart: false,
             in_doubt: false,
             intent_timeout: INTENT_TIMEOUT,
-            covers_waits: !planted::on(Bug::WaitersTimeOut),
             wait_until: now.after(timeout / 5 * 4),
             vote: Vote::default(),
             prepared_revision: Version(0),
@@ -237,11 +234,6 @@ impl Coordinator {
         };
         coordinator.send_next(now);
         Ok(coordinator)
-    }
-
-    /// Lengthens the intent timeout only after an abort, as older clients do. The simulator's older profiles use this.
-    pub const fn keep_short_intents(&mut self) {
-        self.covers_waits = false;
     }
 
     /// Returns the ID of the current attempt.
@@ -455,7 +447,7 @@ impl Coordinator {
 
     fn prepare(&mut self, at: usize, wait: Duration) {
         // An aborted attempt loses its place in all queues, so a wide transaction would starve beside narrow ones.
-        if self.covers_waits && self.parts() > 2 {
+        if (self.parts() > 2).or_bug(Bug::WaitersTimeOut, || false) {
             self.intent_timeout = self.intent_timeout.max(wait);
         }
         let timeout_ms = self.intent_timeout.as_millis() as u32;

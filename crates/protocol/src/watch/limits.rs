@@ -18,12 +18,10 @@ pub struct WatchLimits {
     pub retention: Duration,
     /// The size at which a reply ends. The command or key that reaches this size is still included.
     pub reply_bytes: u32,
-    /// True if replicas copy older changes from each other. The simulator turns this off for earlier releases.
-    pub backfills: bool,
 }
 
 impl Default for WatchLimits {
     fn default() -> Self {
-        Self { history_bytes: 64 << 20, retention: Duration::from_secs(600), reply_bytes: 256 << 10, backfills: true }
+        Self { history_bytes: 64 << 20, retention: Duration::from_secs(600), reply_bytes: 256 << 10 }
     }
 }

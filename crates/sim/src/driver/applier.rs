@@ -193,7 +193,7 @@ impl World {
         self.serve_applied(host, &done)?;
         self.watch_applied(host, &done);
         self.watch_machines(host, &done)?;
-        self.notify_waiters(host)?;
+        self.check_waiters_woken(host)?;
         let takes_over =
             |applied: &AppliedEntry| applied.entry.kind == EntryKind::TransferDecide && self.leads(host, applied.group);
         if !self.late_writes.is_empty() && done.entries.iter().any(takes_over) {

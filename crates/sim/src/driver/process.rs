@@ -76,7 +76,7 @@ impl World {
         self.observer.on_start(host, id);
         target.process = Some(Process {
             catching_up: CatchUpTracker::new(node.groups()),
-            services: Services::new(&mut applier, self.plan.coordination.map(|it| it.watch_limits), clocks.instant),
+            services: Services::new(&mut applier, self.plan.watch_limits(), clocks.instant),
             txn: TxnService::default(),
             admission: Default::default(),
             node,

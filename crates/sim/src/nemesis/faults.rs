@@ -6,7 +6,6 @@ use crate::history::Time;
 use crate::invariants::CheckResult;
 use crate::network::{Cut, Quality};
 use crate::plan::{Fault, MILLISECOND, SECOND};
-use crate::random::Random;
 use crate::world::{Event, World};
 use scatter_core::config::ReadMode;
 use scatter_core::entry::DiskSpace;
@@ -60,8 +59,7 @@ impl World {
                     // member is up to date, which is not true of a host that is still replaying its log.
                     self.workload.paused_until = until;
                 }
-                // Draw from a separate random stream, so that this choice does not shift the run's other random draws.
-                if Random::new(self.plan.seed ^ self.now).permille(500) {
+                if self.nemesis.random.permille(500) {
                     // Drop the host's acknowledgements, so that its peers do not notice the restart.
                     self.nemesis.drop_acks_from = Some((host, self.now + self.lease()));
                     return self.run_action(Action::Restart(host));

@@ -75,11 +75,9 @@ impl World {
             return Ok(());
         };
         self.note([22, host as u64, group.0], || format!("admin request to {group}: add {add:?}, remove {remove:?}"));
-        if self.plan.config.advances_on_events {
-            for node in add.iter().map(|(node, _)| node).chain(&remove) {
-                let delay = self.nemesis.random.spread(MILLISECOND / 10, SECOND);
-                self.at(self.now + delay, Event::Action(Action::ReportDown(host, *node)));
-            }
+        for node in add.iter().map(|(node, _)| node).chain(&remove) {
+            let delay = self.nemesis.random.spread(MILLISECOND / 10, SECOND);
+            self.at(self.now + delay, Event::Action(Action::ReportDown(host, *node)));
         }
         self.input(host, Input::ChangeMembers { request, group, add, remove, version: None })
     }

@@ -5,7 +5,6 @@ use crate::history::Time;
 use crate::invariants::{CheckResult, voters};
 use crate::network::Cut;
 use crate::plan::{MILLISECOND, SECOND};
-use crate::random::Random;
 use crate::transport::Packet;
 use crate::world::{Event, World};
 use scatter_core::message::PeerMessage;
@@ -98,8 +97,7 @@ impl World {
     pub(super) fn leave_stale_proposals(&mut self) {
         let Some(group) = self.any_group() else { return };
         let Some(leader) = (0..self.hosts.len()).find(|host| self.leads(*host, group)) else { return };
-        // Draw from a separate random stream, so that this choice does not shift the run's other random draws.
-        if !Random::new(self.plan.seed ^ self.now).permille(600) {
+        if !self.nemesis.random.permille(600) {
             return self.isolate_proposer(group, leader);
         }
         // The goal is a configuration entry that only the leader has. Isolating the leader first would not work,

@@ -148,8 +148,8 @@ impl World {
             _ => Victims::All { other },
         };
         let after = if random.permille(500) { 0 } else { random.spread(MICROSECOND, 100 * MILLISECOND) };
-        let (extra, random) = &mut self.nemesis.extra;
-        let mode = if !extra.is_empty() && random.permille(500) {
+        let random = &mut self.nemesis.random;
+        let mode = if !self.plan.extra.is_empty() && random.permille(500) {
             *random.pick(&FailureMode::ALL)
         } else {
             FailureMode::Crash
@@ -260,7 +260,7 @@ impl World {
         for (from, to) in &links {
             self.network.cut(*from, *to, Cut::Drop);
         }
-        let end = self.now + self.nemesis.extra.1.spread(50 * MILLISECOND, 6 * SECOND);
+        let end = self.now + self.nemesis.random.spread(50 * MILLISECOND, 6 * SECOND);
         self.at(end, Event::Action(Action::RestoreLinks(links, Cut::Drop)));
     }
 }

@@ -1,13 +1,12 @@
 //! The plans of the `coordination` profile.
 
-use super::{Fault, Plan, Profile, cuts};
+use super::{Fault, Plan, transactions};
 use crate::random::Random;
 use crate::scenarios::Scenario;
 use scatter_core::group::Limits;
-use scatter_core::types::FeatureLevel;
 use scatter_core::watch::{MIN_RETENTION, WatchLimits};
 
-/// The salt of this module's random streams.
+/// The salt of this module's random stream.
 const SALT: u64 = 0xc00d_1a7e;
 
 /// The watches and sessions of a run.
@@ -42,23 +41,12 @@ impl CoordinationPlan {
     }
 }
 
-/// Returns true if `seed` selects the `coordination` profile.
-pub(super) fn is_drawn(seed: u64) -> bool {
-    Random::new(seed ^ SALT).permille(250)
-}
-
-/// Draws a plan of the `cuts` profile, and adapts it for watches and sessions.
+/// Draws a plan of the `transactions` profile, and adapts it for watches and sessions.
 pub(super) fn draw(seed: u64) -> Plan {
     let mut random = Random::new(seed.rotate_left(32) ^ SALT);
-    let mut plan = Plan { profile: Profile::Coordination, ..cuts::draw(seed) };
-    if plan.releases.oldest == plan.releases.newest {
-        plan.releases.oldest = FeatureLevel::SESSIONS;
-    } else if random.permille(800) {
-        plan.releases.oldest = FeatureLevel::CUTS;
-    }
-    plan.releases.newest = FeatureLevel::SESSIONS;
+    let mut plan = transactions::draw(seed);
     plan.txn.moves_token = false;
-    let mut watch_limits = WatchLimits { backfills: false, ..WatchLimits::default() };
+    let mut watch_limits = WatchLimits::default();
     if random.permille(600) {
         watch_limits.reply_bytes = random.spread(1, 2_000) as u32;
     }
@@ -73,9 +61,16 @@ pub(super) fn draw(seed: u64) -> Plan {
     } else {
         plan.faults.extend([Fault::StallLoop, Fault::StallLoop, Fault::ClockRate, Fault::LongOutage, Fault::OneWay]);
         let watch = if has_short_history { Scenario::QuietRange } else { Scenario::SteadyWatch };
-        let scenarios =
-            [watch, watch, Scenario::SessionOnFullDisks, Scenario::LockedSessionKey, Scenario::LateSessionCalls];
-        plan.scenario = random.permille(600).then(|| *random.pick(&scenarios));
+        let scenarios = [
+            watch,
+            watch,
+            Scenario::SessionOnFullDisks,
+            Scenario::LockedSessionKey,
+            Scenario::LateSessionCalls,
+            Scenario::Deadlines,
+            Scenario::SessionOutage,
+        ];
+        plan.scenario = random.permille(750).then(|| *random.pick(&scenarios));
     }
     plan.coordination = Some(CoordinationPlan {
         readers: random.between(2, 6) as usize,

@@ -7,27 +7,22 @@ use crate::random::Random;
 use scatter_core::config::Config;
 use scatter_core::policy::Switches;
 
-/// The salt of this module's random streams.
+/// The salt of this module's random stream.
 const SALT: u64 = 0xde62_aded;
-
-/// Returns true if `seed` selects the `degraded` profile.
-pub(super) fn is_drawn(seed: u64) -> bool {
-    Random::new(seed ^ SALT).permille(10)
-}
 
 /// Draws a plan without random faults, in which only leadership can move.
 pub(super) fn draw(seed: u64) -> Plan {
     let mut random = Random::new(seed.rotate_left(32) ^ SALT);
-    let mut plan = Plan::draw_with(seed, Some(Profile::Calm), Reads::AtVoters);
+    let mut plan = Plan::basic(seed, Profile::Calm);
     // With a group per host, a host that leads none has two fewer than some other host.
     (plan.hosts, plan.groups, plan.keys) = (plan.founders, plan.founders, 12);
     (plan.clients, plan.lanes, plan.think_time) = (2, 1, 300 * MILLISECOND);
-    plan.config = Config { read_mode: plan.config.read_mode, advances_on_events: false, ..Config::default() };
+    plan.config = Config { read_mode: plan.config.read_mode, ..Config::default() };
     plan.quality.delay_jitter = plan.quality.delay_jitter.min(2 * MILLISECOND);
     plan.speed.apply_jitter = plan.speed.apply_jitter.min(MILLISECOND);
     let mut policies = PolicyPlan::draw(&mut random, &plan);
     policies.settings.switches = Switches { leaders: true, resilience: true, ..Switches::OFF };
     policies.settings.target_size = plan.hosts;
     (policies.gossip, policies.period, policies.capacity) = (Default::default(), SECOND / 2, 1_000_000);
-    Plan { profile: Profile::Degraded, policies: Some(policies), scenario: None, ..plan }
+    Plan { reads: Reads::AtVoters, policies: Some(policies), scenario: None, ..plan }
 }

@@ -156,7 +156,6 @@ pub(super) fn faults_of(profile: Profile) -> Vec<Fault> {
         | Profile::Transactions
         | Profile::Cuts
         | Profile::Coordination
-        | Profile::Integrity
         | Profile::Ranges => vec![
             Triggered,
             Triggered,

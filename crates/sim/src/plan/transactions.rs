@@ -2,13 +2,11 @@
 
 use super::{Fault, MILLISECOND, Plan, Profile, SECOND};
 use crate::history::Time;
-use crate::member_reads::Reads;
 use crate::random::Random;
-use crate::releases::Releases;
 use crate::scenarios::Scenario;
 use scatter_core::types::FeatureLevel;
 
-/// The salt of this module's random streams.
+/// The salt of this module's random stream.
 const SALT: u64 = 0x7a5a_91a4;
 
 /// The transaction workload of a run. The default has no clients. Probabilities are in thousandths.
@@ -34,14 +32,6 @@ pub struct TxnPlan {
     pub ahead_permille: u32,
     /// A small limit on the size of a group's intents, or `None` for the shipped limit.
     pub max_intent_bytes: Option<usize>,
-    /// True if the clients behave as shipped. Older clients neither probe silent groups nor lengthen their intent
-    /// timeout before they wait.
-    pub has_current_clients: bool,
-}
-
-/// Returns true if `seed` selects the `transactions` profile.
-pub(super) fn is_drawn(seed: u64) -> bool {
-    Random::new(seed ^ SALT).permille(333)
 }
 
 /// Draws a plan of the `ring` or `disaster` profile, and adapts it for transactions.
@@ -49,8 +39,7 @@ pub(super) fn draw(seed: u64) -> Plan {
     let mut random = Random::new(seed.rotate_left(32) ^ SALT);
     let has_disasters = random.permille(100);
     let base = if has_disasters { Profile::Disaster } else { Profile::Ring };
-    let mut plan = Plan::draw_with(seed, Some(base), Reads::AtVoters);
-    plan.profile = Profile::Transactions;
+    let mut plan = Plan::basic(seed, base);
     if plan.hosts > plan.founders + 3 {
         (plan.hosts, plan.policies) = (plan.founders + 3, None);
     }
@@ -58,9 +47,6 @@ pub(super) fn draw(seed: u64) -> Plan {
     (plan.clients, plan.lanes, plan.think_time) = (2, 1, 300 * MILLISECOND);
     (plan.duration, plan.keeps_one_down) = (random.between(6, 16) * SECOND, false);
     plan.max_lanes = if random.permille(350) { random.between(2, 8) as usize } else { 10_000 };
-    let newest = FeatureLevel::TRANSACTIONS;
-    plan.releases = Releases { oldest: newest, newest, keeps_one_old: false };
-    plan.faults.retain(|fault| *fault != Fault::Upgrade);
     if has_disasters {
         plan.scenario = Some(Scenario::TornTransactions);
     } else {
@@ -71,10 +57,10 @@ pub(super) fn draw(seed: u64) -> Plan {
             None,
         ]);
         plan.faults.extend([Fault::FullDisk, Fault::WallJump, Fault::Merge, Fault::Repartition, Fault::Members]);
-        if random.permille(120) {
-            plan.releases.oldest = FeatureLevel::MEMBER_READS;
-            plan.faults.extend([Fault::Upgrade; 20]);
-        }
+    }
+    if plan.releases.oldest < plan.releases.newest {
+        plan.releases.oldest = plan.releases.oldest.max(FeatureLevel::MEMBER_READS);
+        plan.faults.extend([Fault::Upgrade; 17]);
     }
     let mut sometimes = |most| if random.permille(650) { random.below(most) as u32 } else { 0 };
     plan.txn = TxnPlan {
@@ -88,7 +74,6 @@ pub(super) fn draw(seed: u64) -> Plan {
         think_time: random.spread(60 * MILLISECOND, 400 * MILLISECOND),
         moves_token: random.permille(120),
         max_intent_bytes: random.permille(200).then(|| random.spread(1_000, 6_000) as usize),
-        has_current_clients: false,
     };
     plan
 }

@@ -2,10 +2,9 @@
 //! queues.
 
 use super::{ScanReply, ScanRequest};
-use crate::history::Time;
 use crate::host::{PendingRequest, Process, ReplicaView, Work, leads};
 use crate::invariants::{CheckResult, require};
-use crate::plan::{MICROSECOND, MILLISECOND, SECOND};
+use crate::plan::{MICROSECOND, SECOND};
 use crate::transport::Packet;
 use crate::txn::{POLLING_CLIENT, Response};
 use crate::world::{Event, World};
@@ -16,15 +15,12 @@ use scatter_core::group::read_page;
 use scatter_core::input::Input;
 use scatter_core::ring::Key;
 use scatter_core::scan::{PageLimits, Scan};
-use scatter_core::serving::{ReadBasis, ReplicaRead, Scope};
+use scatter_core::serving::{ReadBasis, ReplicaRead};
 use scatter_core::store::Store;
 use scatter_core::time::LogTime;
 use scatter_core::types::GroupId;
 use scatter_core::wait::{Ask, Until};
 use std::collections::BTreeMap;
-
-/// The interval at which a host with open long polls checks for timeouts and lost leadership.
-const TICK: Time = 25 * MILLISECOND;
 
 /// A scan client's index and attempt number.
 pub type ReplyTo = (usize, u64);
@@ -54,9 +50,15 @@ struct PageRead {
 pub struct ScanService {
     /// The unanswered long polls. The simulator tracks them separately from the wait queues, in order to check those.
     open: BTreeMap<ReplyTo, (GroupId, Key, Until)>,
-    is_ticking: bool,
     pages: BTreeMap<u64, PageRead>,
     next_page: u64,
+}
+
+impl ScanService {
+    /// Returns the group of each unanswered long poll.
+    pub(crate) fn polled_groups(&self) -> impl Iterator<Item = GroupId> {
+        self.open.values().map(|(group, ..)| *group)
+    }
 }
 
 impl World {
@@ -157,19 +159,18 @@ impl World {
                 process.services.waits.poll(&process.applier, group, ask, reply_to, clocks);
             }
         }
-        self.wake_waiters(host)
+        self.flush_txn_service(host)
     }
 
     pub(crate) fn believes_it_leads(&self, host: usize, group: GroupId) -> bool {
         self.hosts[host].process.as_ref().is_some_and(|process| leads(&process.node, group))
     }
 
-    /// Wakes the long polls affected by the applier's results.
+    /// Checks that the applier's results have woken the affected long polls.
     ///
     /// # Errors
     /// I68: a poll keeps waiting although its key has changed.
-    pub(crate) fn notify_waiters(&mut self, host: usize) -> CheckResult {
-        self.wake_waiters(host)?;
+    pub(crate) fn check_waiters_woken(&self, host: usize) -> CheckResult {
         let Some(process) = &self.hosts[host].process else { return Ok(()) };
         for (group, key, until) in process.scans.open.values().filter(|it| matches!(it.2, Until::Differs { .. })) {
             let current = process.applier.read(*group, key).map(|found| found.map(|found| found.version));
@@ -179,40 +180,15 @@ impl World {
         Ok(())
     }
 
-    /// Ends the long polls that have timed out or whose group has a new leader.
-    ///
-    /// # Errors
-    /// I68: a poll keeps waiting on a host that does not lead its group.
-    pub(crate) fn tick_waiters(&mut self, host: usize) -> CheckResult {
-        let clock = self.hosts[host].clock.instant(self.now);
-        let deposed = |world: &Self| -> Vec<GroupId> {
-            let open = world.hosts[host].process.iter().flat_map(|process| process.scans.open.values());
-            open.map(|(group, ..)| *group).filter(|group| !world.believes_it_leads(host, *group)).collect()
-        };
-        let groups = deposed(self);
-        let Some(process) = &mut self.hosts[host].process else { return Ok(()) };
-        process.scans.is_ticking = false;
-        let Process { node, applier, services, .. } = process;
-        groups.into_iter().for_each(|group| services.on_deposed(Scope::LongPolls, applier, group, clock));
-        services.tick(Scope::LongPolls, applier, |_, group| leads(node, group), clock);
-        self.wake_waiters(host)?;
-        let kept = deposed(self);
-        require(68, kept.is_empty(), || format!("host {host} keeps waiters of {kept:?}, which it does not lead"))
-    }
-
     /// Sends the replies of finished long polls.
     ///
     /// # Errors
     /// I68: a poll is answered twice.
-    fn wake_waiters(&mut self, host: usize) -> CheckResult {
-        let epoch = self.hosts[host].epoch;
+    pub(crate) fn wake_waiters(&mut self, host: usize) -> CheckResult {
         let Some(process) = &mut self.hosts[host].process else { return Ok(()) };
         let Process { scans, services, .. } = process;
         let answers = services.waits.take_replies();
         let were_open = answers.iter().all(|(reply_to, _)| scans.open.remove(reply_to).is_some());
-        if !services.waits.is_empty() && !std::mem::replace(&mut scans.is_ticking, true) {
-            self.at(self.now + TICK, Event::Waiters(host, epoch));
-        }
         for (reply_to, woken) in answers {
             self.reply_to_scan_client(host, reply_to, woken.map_or(ScanReply::Refused, ScanReply::Woken));
         }

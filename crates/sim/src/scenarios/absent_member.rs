@@ -1,10 +1,8 @@
 //! Scenarios in which groups must make progress while one member is down or far behind.
 
-use super::selection::DEFAULT_SALT;
 use super::{PROGRESS_TIMEOUT, TRUNCATION_TIMEOUT};
 use crate::invariants::{CheckResult, require, voters};
 use crate::plan::{MILLISECOND, SECOND};
-use crate::random::Random;
 use crate::world::World;
 
 impl World {
@@ -21,7 +19,7 @@ impl World {
             return self.expire_under_load();
         };
         self.power_off(host);
-        if Random::new(self.plan.seed ^ DEFAULT_SALT).permille(500) {
+        if self.nemesis_random().permille(500) {
             self.remove_member_while_sealed(target, source, host)?;
         } else {
             self.expire_under_load()?;

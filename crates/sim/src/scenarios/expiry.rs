@@ -122,7 +122,7 @@ impl World {
         logs.any(|log| {
             let matters = |(slot, (_, entry)): (&Slot, &(Ballot, Entry))| match own.entries.get(slot) {
                 Some((_, held)) => held != entry,
-                None => *slot > last && entry.may_set_deadline(&self.plan.config),
+                None => *slot > last && entry.may_set_deadline(),
             };
             log.truncated > last || log.entries.iter().any(matters)
         })

@@ -9,7 +9,7 @@ use crate::random::Random;
 const SALT: u64 = 0x7e1a_1000;
 
 /// The salt of the random stream that selects a profile's default scenario.
-pub(super) const DEFAULT_SALT: u64 = 0x7e1a_2000;
+const DEFAULT_SALT: u64 = 0x7e1a_2000;
 
 /// The salt of the random stream that selects scenarios with their own groups and keys.
 const STAGED_SALT: u64 = 0x7e1a_3000;
@@ -33,6 +33,9 @@ pub(crate) fn draw(plan: &mut Plan) {
     };
     plan.scenario =
         plan.scenario.or_else(|| draw_default(plan)).or_else(|| draw_staged(plan)).or_else(|| draw_reads(plan));
+    if plan.profile == Profile::Membership && plan.policies.is_none() {
+        plan.scenario.get_or_insert(Scenario::OnlyLeftover);
+    }
     let may_miss =
         !matches!(plan.profile, Profile::Birth | Profile::Disaster | Profile::Churn) && plan.policies.is_none();
     plan.keeps_one_down = may_miss && !plan.bootstrap && random.permille(200);

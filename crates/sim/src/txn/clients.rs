@@ -162,7 +162,7 @@ impl World {
         self.txn.started += 1;
         state.lane.sequence += 1;
         state.deadline = deadline;
-        if self.plan.txn.has_current_clients && !matches!(state.script, Script::Hold) {
+        if !matches!(state.script, Script::Hold) {
             state.routes.responsive.get_or_insert_default().retain(|_, at| self.now - *at < nanos(RESPONSIVE_FOR));
         }
         let id = TxnId { revision: Version(state.lane.revision.0 + ahead * 1_000_000), ..state.lane };
@@ -174,9 +174,6 @@ impl World {
                 let mut coordinator =
                     Coordinator::bound(transaction, key, binding, id, &state.routes, Instant(self.now), timeout)
                         .expect("generated transactions are valid");
-                if !self.plan.txn.has_current_clients {
-                    coordinator.keep_short_intents();
-                }
                 self.send_calls(client, &mut coordinator, invocation, 0);
                 self.txn.clients[client].task = Some(Task::Txn(coordinator, invocation));
                 return;

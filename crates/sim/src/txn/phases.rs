@@ -59,7 +59,7 @@ impl World {
         let is_fair = |world: &Self| world.txn.clients[first..].iter().all(|client| client.successes >= wanted);
         let is_fair = self.idle_until(Time::from(wanted) * RIVAL_TIMEOUT, is_fair)?;
         require(83, is_fair, || format!("a client starves\n{}", describe(self)))?;
-        if self.plan.txn.has_current_clients && !self.has_small_limits() {
+        if !self.has_small_limits() {
             self.compete_with_default_timeout(first)?;
         }
         self.finish_transactions(None)
@@ -106,7 +106,7 @@ impl World {
 
     /// I83: transactions complete although their connections break while they wait for a lock.
     pub(crate) fn disconnect_lock_waiters(&mut self) -> CheckResult {
-        if self.txn.oracle.is_suspended {
+        if !self.plan.has_transactions() || self.txn.oracle.is_suspended {
             return Ok(());
         }
         let Some(keys) = self.keys_of_two_groups()? else { return Ok(()) };

@@ -18,7 +18,7 @@ use scatter_core::command::{CommandOutcome, Outcome};
 use scatter_core::effects::Reply;
 use scatter_core::input::Input;
 use scatter_core::ring::{Key, Position};
-use scatter_core::serving::{ReadBasis, Scope, Wake};
+use scatter_core::serving::{ReadBasis, Wake};
 use scatter_core::time::{Instant, LogTime, nanos};
 use scatter_core::txn::{MAX_LOCK_WAIT, TxnCommand, TxnOutcome};
 use scatter_core::types::GroupId;
@@ -31,6 +31,9 @@ pub(crate) const POLLING_CLIENT: usize = usize::MAX;
 
 /// The time after which a call of the resolver is given up.
 const RESOLVER_TIMEOUT: Time = 2 * SECOND;
+
+/// The interval at which a host with open long polls checks for lost leadership.
+const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(25);
 
 /// Transaction work for the applier. Requests are identified by their attempt numbers.
 #[derive(Debug)]
@@ -182,13 +185,11 @@ impl World {
     pub(crate) fn serve_applied(&mut self, host: usize, output: &ApplyOutput) -> CheckResult {
         let clock = self.hosts[host].clock.instant(self.now);
         let Some(Process { node, applier, services, txn, .. }) = &mut self.hosts[host].process else { return Ok(()) };
-        if self.plan.has_integrity_level() {
-            services.resolver.set_fenced(node.fenced_count(), clock);
-        }
+        services.resolver.set_fenced(node.fenced_count(), clock);
         services.on_applied(applier, output, |_, group| leads(node, group), clock);
         services.feed_watches(applier, output, clock);
         if !self.plan.has_transactions() {
-            return Ok(());
+            return self.flush_txn_service(host);
         }
         let states = output.entries.iter().filter_map(|entry| applier.state(entry.group));
         txn.clocks.extend(states.map(|state| (state.group, (state.log_time, clock))));
@@ -213,7 +214,7 @@ impl World {
     pub(crate) fn run_txn_work(&mut self, host: usize, work: TxnWork) -> CheckResult {
         let clock = self.hosts[host].clock.instant(self.now);
         let Some(process) = &mut self.hosts[host].process else { return Ok(()) };
-        let Process { node, applier, services, txn: TxnService { open, .. }, .. } = process;
+        let Process { node, applier, services, scans, txn: TxnService { open, .. }, .. } = process;
         match work {
             TxnWork::Admit(attempt, command) => {
                 let OpenRequest { group, wait_until, .. } = open[&attempt];
@@ -229,19 +230,30 @@ impl World {
             }
             TxnWork::Subscribe(request) => services.watches.subscribe(applier, &request, clock),
             TxnWork::Tick => {
-                for group in open.values().map(|request| request.group).filter(|group| !leads(node, *group)) {
-                    services.on_deposed(Scope::Others, applier, group, clock);
+                let groups = open.values().map(|request| request.group).chain(scans.polled_groups());
+                for group in groups.filter(|group| !leads(node, *group)) {
+                    services.on_deposed(applier, group, clock);
                 }
-                services.tick(Scope::Others, applier, |_, group| leads(node, group), clock);
+                services.tick(applier, |_, group| leads(node, group), clock);
+                self.wake_waiters(host)?;
+                self.check_waiters_lead(host)?;
             }
         }
         self.flush_txn_service(host)
+    }
+
+    /// I68: after a tick, no long poll waits on a host that does not lead its group.
+    fn check_waiters_lead(&self, host: usize) -> CheckResult {
+        let mut groups = self.hosts[host].process.iter().flat_map(|process| process.scans.polled_groups());
+        let kept = groups.find(|group| !self.believes_it_leads(host, *group));
+        require(68, kept.is_none(), || format!("host {host} keeps waiters of {kept:?}, which it does not lead"))
     }
 
     /// Sends the resolver's calls, continues the requests whose wait has ended, expires cuts, and sets the timer.
     /// I83: the lock queues propose no command whose sender has disconnected.
     pub(crate) fn flush_txn_service(&mut self, host: usize) -> CheckResult {
         self.answer_watches(host);
+        self.wake_waiters(host)?;
         let target = &mut self.hosts[host];
         let Some(process) = &mut target.process else { return Ok(()) };
         let (Process { applier, services, txn: service, .. }, clock) = (process, target.clock.instant(self.now));
@@ -250,7 +262,8 @@ impl World {
         let wasted = woken.iter().find(|(_, attempt, wake)| matches!(wake, Wake::Propose(_)) && is_abandoned(attempt));
         require(83, wasted.is_none(), || format!("host {host} gives its turn to an abandoned request: {wasted:?}"))?;
         let (epoch, calls) = (target.epoch, services.resolver.take_calls());
-        let deadline = services.deadline(Scope::Others).into_iter().chain(applier.expire_cuts(clock)).min();
+        let leader_check = (!services.waits.is_empty()).then(|| clock.after(LEADER_CHECK_INTERVAL));
+        let deadline = [services.deadline(), applier.expire_cuts(clock), leader_check].into_iter().flatten().min();
         let due = deadline.map(|deadline| target.clock.when(deadline, self.now).max(self.now + MILLISECOND));
         if let Some(due) = due.filter(|due| service.timer.is_none_or(|timer| *due < timer)) {
             service.timer = Some(due);

@@ -40,7 +40,7 @@ pub(crate) struct Fetch {
 impl Fetch {
     /// Treats the open request as timed out if `node` is the sender, so that another member can take over.
     pub(crate) fn on_peer_down(&mut self, node: NodeId) {
-        if self.from.node == node && !self.storing {
+        if (self.from.node == node).or_bug(Bug::DownSenderAwaited, || false) && !self.storing {
             self.attempts = self.attempts.max(1);
         }
     }
@@ -52,8 +52,7 @@ impl Replica {
         let barred = self.ignores_catch_up();
         // A new leader takes over a transfer without data, because its predecessor may never answer. Otherwise a
         // transfer switches to a new sender only after the current sender has timed out.
-        let may_take_over =
-            cx.config.advances_on_events && self.state.report.is_none() && self.followed_leader() == Some(from);
+        let may_take_over = self.state.report.is_none() && self.followed_leader() == Some(from);
         let is_orphaned = |fetch: &Fetch| may_take_over && fetch.snapshot == 0 && fetch.ballot < self.state.promised;
         let answers = |fetch: &Fetch| (fetch.from == from || fetch.attempts == 0) && !is_orphaned(fetch);
         if through <= self.state.decided || self.state.fetch.as_ref().is_some_and(answers) || barred {
@@ -86,7 +85,7 @@ impl Replica {
         cx: &mut Context<'_>,
     ) {
         let Some(level) = self.state.report.as_ref().map(|report| report.feature_level) else { return };
-        if let Some(leading) = self.leading().filter(|leading| snapshot == 0 && leading.is_joining(from, cx)) {
+        if let Some(leading) = self.leading().filter(|leading| snapshot == 0 && leading.is_joining(from)) {
             leading.leader.early_pulls.insert(from);
             return;
         }

@@ -239,7 +239,7 @@ impl ReplicaState {
             return cx.now.instant;
         }
         let lacked = &entries[had..];
-        if lacked.iter().any(|entry| entry.may_set_deadline(cx.config)).or_bug(Bug::DroppedTimeCounted, || false) {
+        if lacked.iter().any(Entry::may_set_deadline).or_bug(Bug::DroppedTimeCounted, || false) {
             // If one of the entries that this replica lacked might set a TTL, count elapsed time only from now. Log
             // time may have missed an earlier interval, because of a restart or because a leader's first entry was
             // replaced. Adding that interval after the TTL was set would make the key expire early.

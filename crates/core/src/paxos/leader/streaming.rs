@@ -76,7 +76,7 @@ impl Leading<'_> {
             peer.sent(Slot(first.0 + entries.len() as u64 - 1), weight);
             self.send_accept(name, first, entries, cx);
             sent = true;
-            if self.is_joining(name, cx) && self.state.member_name(node).is_none() {
+            if self.is_joining(name) && self.state.member_name(node).is_none() {
                 // This `Accept` creates the learner. Announcing the snapshot now saves it the round trip of `CatchUp`.
                 self.state.send(name, Message::Truncated { through: truncated }, cx);
             }

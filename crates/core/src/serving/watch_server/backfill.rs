@@ -7,7 +7,7 @@ use crate::group::{Member, StateMachine};
 use crate::store::Store;
 use crate::time::Instant;
 use crate::types::{GroupId, Version};
-use crate::watch::{FETCH_TIMEOUT, Fill, HistoryPage, HistoryRequest, WatchLimits};
+use crate::watch::{FETCH_TIMEOUT, Fill, HistoryPage, HistoryRequest};
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
@@ -148,8 +148,8 @@ impl Round {
 }
 
 /// Returns the state of a segment that is subscribed now.
-pub(super) fn initial_fill<S: Store>(machine: &StateMachine<S>, limits: &WatchLimits) -> Fill {
-    if limits.backfills && other_voters(machine).next().is_some() { Fill::New } else { Fill::Done }
+pub(super) fn initial_fill<S: Store>(machine: &StateMachine<S>) -> Fill {
+    if other_voters(machine).next().is_some() { Fill::New } else { Fill::Done }
 }
 
 fn other_voters<S: Store>(machine: &StateMachine<S>) -> impl Iterator<Item = &Member> {

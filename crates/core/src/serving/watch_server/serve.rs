@@ -101,7 +101,7 @@ pub(super) fn serve<S: Store>(
     if matches!(poll.query, Query::Read { .. }) {
         machine.feed.subscribe_reader(&scan.span(), head, now);
     } else {
-        let fill = initial_fill(machine, limits);
+        let fill = initial_fill(machine);
         machine.feed.subscribe(&scan.span(), head, now.after(limits.retention), fill);
     }
     let is_short = u128::from(poll.wait_ms) <= SHORT_WAIT.as_millis();

@@ -46,10 +46,7 @@ impl World {
                 world.run_job(write.clone())
             })?;
         }
-        if self.plan.coordination.is_some_and(|plan| plan.watch_limits.backfills) {
-            self.expect_no_reset(&Scan::all(), |world| world.restart_in_turn(&write))?;
-        }
-        Ok(())
+        self.expect_no_reset(&Scan::all(), |world| world.restart_in_turn(&write))
     }
 
     /// Restarts each host as soon as the previous one has its history again, unless a group has only one voter.

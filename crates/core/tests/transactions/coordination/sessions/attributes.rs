@@ -3,7 +3,6 @@
 use super::*;
 use crate::transactions::expiry::{advance, expire};
 use crate::transactions::fixtures::extended;
-use scatter_core::Config;
 use scatter_core::attributes::{Attributes, Lifetime, MAX_META_BYTES, OnEnd};
 use scatter_core::effects::Apply;
 use scatter_core::entry::{Entry, EntryClock};
@@ -234,6 +233,6 @@ fn new_leader_knows_which_commands_can_start_a_ttl() {
     for (command, expected) in [(revoke(true), true), (revoke(false), false), (prepare(1, retained(&[1])), true)] {
         let clock = EntryClock { revision: Version(0), advance_micros: 0 };
         let entry = Entry { kind: EntryKind::Commands, clock, body: vec![command.to_bytes()].to_bytes() };
-        assert_eq!(entry.may_set_deadline(&Config::default()), expected, "{command:?}");
+        assert_eq!(entry.may_set_deadline(), expected, "{command:?}");
     }
 }
