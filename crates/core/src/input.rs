@@ -227,6 +227,9 @@ pub enum Input {
         remove: Vec<NodeId>,
         /// The expected configuration version, which makes the request a compare-and-swap; `None` accepts any.
         version: Option<ConfigurationVersion>,
+        /// True if the voters in `remove` are removed only because they are dead. A voter that returns before the final
+        /// configuration is proposed then stays.
+        is_repair: bool,
     },
     /// An operator or a policy requests a leadership transfer.
     TransferLeader {

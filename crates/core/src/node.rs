@@ -284,9 +284,9 @@ impl Node {
             Input::MemberRead { request, group, reads } => {
                 self.request(now, group, request, effects, |replica, cx| replica.on_member_read(request, reads, cx));
             }
-            Input::ChangeMembers { request, group, add, remove, version } => {
+            Input::ChangeMembers { request, group, add, remove, version, is_repair } => {
                 self.leader_request(now, group, request, effects, |leading, cx| {
-                    leading.on_change_members(request, add, remove, version, cx);
+                    leading.on_change_members(request, add, remove, version, is_repair, cx);
                 });
             }
             Input::TransferLeader { request, group, to } => {

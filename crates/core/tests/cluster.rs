@@ -86,7 +86,10 @@ fn change_with_stale_version_is_rejected() {
     let order = |cluster: &mut Cluster, remove: char| {
         let request = cluster.request("membership change");
         let remove = vec![crate::harness::id(remove)];
-        cluster.input(leader, Input::ChangeMembers { request, group, add: Vec::new(), remove, version: Some(seen) });
+        cluster.input(
+            leader,
+            Input::ChangeMembers { request, group, add: Vec::new(), remove, version: Some(seen), is_repair: false },
+        );
         cluster.run(300);
         cluster.replies.get(&request).cloned()
     };

@@ -26,7 +26,7 @@
 //! bounded A [G] x                 reads with bounded staleness
 //!
 //! transfer-leader A [G] B         transfers leadership from A to B
-//! change A [G] +D -B              adds D and removes B
+//! change A [G] +D -B [repair]     adds D and removes B; a repair keeps B if B replies
 //! split A [G] POSITION            moves G's range from POSITION on to a new group
 //! merge A [G] SIDE                merges a neighbour into G
 //! repartition A [G] SIDE POSITION extends G into a neighbour's range, up to POSITION
@@ -324,7 +324,7 @@ impl Runner {
             }
             ("change", changes) => {
                 let with = |sign: char| changes.iter().filter_map(|it| it.strip_prefix(sign)).collect::<String>();
-                cluster.change_in(node, group, &with('+'), &with('-'));
+                cluster.change_or_repair(node, group, (&with('+'), &with('-')), changes.contains(&"repair"));
             }
             ("split", [at]) => {
                 cluster.reshape(node, group, &label(), AdminOperation::Split { at: position(at) });

@@ -126,6 +126,7 @@ impl Gossip {
         let swim = Swim::new(identity.clone(), &settings, rng.next());
         let mut nodes = NodeTable::new(identity, now);
         nodes.set_own_profile(profile);
+        nodes.set_own_host(settings.host);
         let mut gossip = Self {
             swim,
             nodes,

@@ -4,7 +4,7 @@ use crate::identity::{Identity, MAX_ADDRESS_BYTES};
 use bytes::{Bytes, BytesMut};
 use scatter_core::codec::{Decode, DecodeError, Encode};
 use scatter_core::codec_struct;
-use scatter_core::policy::Usage;
+use scatter_core::policy::{HostId, Usage};
 use scatter_core::types::{FeatureLevel, NodeId};
 
 /// The maximum length of a zone name, in bytes.
@@ -25,6 +25,8 @@ impl Flags {
     pub const DELAY_PROBES: Self = Self(1 << 3);
     /// The node is much slower than its peers, and should not be given work.
     pub const DEGRADED: Self = Self(1 << 4);
+    /// The node understands host reports. Release 0.2.0 rejects a datagram that contains one.
+    pub const HOSTS: Self = Self(1 << 5);
 
     /// The bits from this position upwards hold the node's feature level minus `FeatureLevel::FIRST`.
     const LEVEL_BIT: u32 = 16;
@@ -201,6 +203,23 @@ pub(crate) struct UsageReport {
 }
 
 codec_struct!(UsageReport { node, boot, revision, usage });
+
+/// The host on which a node runs during one boot.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct HostReport {
+    pub(crate) node: NodeId,
+    pub(crate) boot: u64,
+    /// The value of the [`HostId`].
+    pub(crate) host: u64,
+}
+
+codec_struct!(HostReport { node, boot, host });
+
+impl HostReport {
+    pub(crate) fn host(self) -> HostId {
+        HostId(self.host)
+    }
+}
 
 /// A node's membership state and latest profile, as sent in rumours and exchanges.
 #[derive(Clone, PartialEq, Eq, Debug)]

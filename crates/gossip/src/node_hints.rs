@@ -1,7 +1,7 @@
 //! Converts gossip state into the input of the placement policies.
 
 use crate::gossip::Gossip;
-use crate::hint::{Flags, Load};
+use crate::hint::{Flags, HostReport, Load};
 use crate::nodes::{Node, State};
 use scatter_core::policy::{Health, MAX_MEMBER_SETS, NodeHint};
 use scatter_core::time::Instant;
@@ -35,6 +35,7 @@ fn hint(node: &Node, capacity: u64) -> NodeHint {
         node: node.identity().node,
         address: node.identity().address.to_string(),
         zone: node.profile().map(|profile| profile.zone.clone()).unwrap_or_default(),
+        host: node.host_report().map(HostReport::host),
         round_trips: trips.iter().map(|trip| (trip.zone.clone(), Duration::from_micros(trip.micros.into()))).collect(),
         health: match node.state() {
             State::Alive => Health::Alive,

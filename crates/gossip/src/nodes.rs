@@ -1,9 +1,9 @@
 //! The node table: the liveness, profile and load of each known node.
 
 use crate::exchange::{Element, Span};
-use crate::hint::{Flags, Load, LoadReport, NodeUpdate, Profile, UsageReport, VersionedProfile};
+use crate::hint::{Flags, HostReport, Load, LoadReport, NodeUpdate, Profile, UsageReport, VersionedProfile};
 use crate::identity::Identity;
-use scatter_core::policy::Usage;
+use scatter_core::policy::{HostId, Usage};
 use scatter_core::rng::Rng;
 use scatter_core::time::Instant;
 use scatter_core::types::NodeId;
@@ -30,6 +30,7 @@ pub struct Node {
     published: Option<VersionedProfile>,
     load: Option<(LoadReport, Instant)>,
     usage: Option<UsageReport>,
+    host: Option<HostReport>,
 }
 
 impl Node {
@@ -78,6 +79,12 @@ impl Node {
 
     pub(crate) fn usage_report(&self) -> Option<UsageReport> {
         self.usage.filter(|report| report.boot == self.identity.boot)
+    }
+
+    /// Returns the node's host. Each load report comes with the host, so a load report from a later boot shows that the
+    /// node no longer names one.
+    pub(crate) fn host_report(&self) -> Option<HostReport> {
+        self.host.filter(|host| self.load.is_none_or(|(load, _)| load.boot <= host.boot))
     }
 
     /// True if the node has announced `flags` in its current boot.
@@ -163,6 +170,7 @@ impl NodeTable {
             published: None,
             load: None,
             usage: None,
+            host: None,
         };
         Self { nodes: vec![own], own: node }
     }
@@ -233,6 +241,20 @@ impl NodeTable {
         }
     }
 
+    pub(crate) fn set_own_host(&mut self, host: Option<HostId>) {
+        let own = self.own_mut();
+        own.host = host.map(|HostId(host)| HostReport { node: own.identity.node, boot: own.identity.boot, host });
+    }
+
+    /// Stores a peer's host report if it is from a later boot than the stored report.
+    pub(crate) fn learn_host(&mut self, report: HostReport) {
+        let own = self.own;
+        let Some(known) = self.get_mut(report.node).filter(|_| report.node != own) else { return };
+        if known.host.is_none_or(|known| report.boot > known.boot) {
+            known.host = Some(report);
+        }
+    }
+
     /// Records that a member entered `state` at `now - age`. Returns an event if the state or the generation changed.
     pub(crate) fn observe(
         &mut self,
@@ -250,7 +272,7 @@ impl NodeTable {
                 let identity = identity.clone();
                 self.nodes.insert(
                     index,
-                    Node { identity, incarnation, state, since, published: None, load: None, usage: None },
+                    Node { identity, incarnation, state, since, published: None, load: None, usage: None, host: None },
                 );
                 return Some(event(node, self.nodes[index].identity.boot, state));
             }
@@ -434,6 +456,23 @@ mod tests {
         };
         assert_eq!(keys(at(15)), [2, 5]);
         assert_eq!(keys(at(16)), [5]);
+    }
+
+    #[test]
+    fn a_host_holds_until_a_later_boot_reports() {
+        let (mut table, node) = (table(), NodeId(2));
+        let host = |table: &NodeTable| table.get(node).and_then(Node::host_report).map(HostReport::host);
+        let load = |boot| LoadReport { node, boot, revision: 1, load: Load::default() };
+        table.observe(&other(1), 0, State::Alive, at(1), Duration::ZERO);
+        table.learn_host(HostReport { node, boot: 1, host: 7 });
+        table.learn_load(load(1), at(1));
+        table.observe(&other(2), 0, State::Alive, at(2), Duration::ZERO);
+        assert_eq!(host(&table), Some(HostId(7)), "the new boot has not reported yet");
+        table.learn_host(HostReport { node, boot: 2, host: 8 });
+        table.learn_host(HostReport { node, boot: 1, host: 7 });
+        assert_eq!(host(&table), Some(HostId(8)));
+        table.learn_load(load(3), at(3));
+        assert_eq!(host(&table), None);
     }
 
     #[test]

@@ -2,7 +2,7 @@
 
 use crate::exchange::{Compare, Element, Kind, Span, answer};
 use crate::gossip::Gossip;
-use crate::hint::{LoadReport, NodeUpdate, UsageReport};
+use crate::hint::{HostReport, LoadReport, NodeUpdate, UsageReport};
 use crate::identity::Identity;
 use crate::nodes::{Event, Node, State};
 use crate::swim::{member_of, preview};
@@ -31,6 +31,7 @@ struct GroupedParts {
     groups: Vec<Descriptor>,
     loads: Vec<LoadReport>,
     usages: Vec<UsageReport>,
+    hosts: Vec<HostReport>,
     delay_probe: Option<Probe>,
     /// The number of further rounds of replies that are allowed. Set only if the datagram belongs to an anti-entropy
     /// exchange.
@@ -50,6 +51,7 @@ fn group_parts(parts: Vec<Part>) -> GroupedParts {
             Part::Group(descriptor) => grouped.groups.push(descriptor),
             Part::Load(report) => grouped.loads.push(report),
             Part::Usage(report) => grouped.usages.push(report),
+            Part::Host(report) => grouped.hosts.push(report),
             Part::DelayProbe(probe) => grouped.delay_probe = Some(probe),
             Part::Exchange(rounds) => grouped.exchange = Some(rounds),
             Part::Compare(compare) => grouped.compares.push(compare),
@@ -94,6 +96,9 @@ impl Gossip {
         }
         for report in grouped.usages {
             self.nodes.learn_usage(report);
+        }
+        for report in grouped.hosts {
+            self.nodes.learn_host(report);
         }
         if let Some(probe) = grouped.delay_probe {
             self.on_delay_probe(now, from, probe);

@@ -1,14 +1,18 @@
 //! Gossip settings and their validation.
 
 use crate::wire::MAX_DATAGRAM_BYTES;
+use scatter_core::policy::HostId;
 use std::time::Duration;
 
 /// The minimum of [`Settings::datagram_bytes`]: the largest SWIM packet plus a small margin.
 pub const MIN_DATAGRAM_BYTES: usize = 1200;
 
-/// Gossip intervals and limits. All nodes should use the same values, but differences are safe.
+/// The node's host, and gossip intervals and limits. All nodes should use the same intervals and limits, but
+/// differences are safe.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Settings {
+    /// The host that this node announces to the nodes with [`crate::Flags::HOSTS`].
+    pub host: Option<HostId>,
     /// The interval between probes. A probed node becomes a suspect if no ack arrives within the interval.
     pub probe_period: Duration,
     /// How long to wait for a direct ack before requesting indirect probes. Must be less than half of `probe_period`,
@@ -44,6 +48,7 @@ pub struct Settings {
 impl Default for Settings {
     fn default() -> Self {
         Self {
+            host: None,
             probe_period: Duration::from_secs(1),
             probe_timeout: Duration::from_millis(300),
             indirect_probes: 3,

@@ -1,7 +1,7 @@
 //! The datagram format: a version byte followed by a sequence of tagged parts.
 
 use crate::exchange::{Compare, Kind};
-use crate::hint::{LoadReport, NodeUpdate, UsageReport};
+use crate::hint::{HostReport, LoadReport, NodeUpdate, UsageReport};
 use crate::identity::Identity;
 use bytes::{BufMut, Bytes, BytesMut};
 use scatter_core::codec::{Decode, DecodeError, Encode};
@@ -48,6 +48,8 @@ pub(crate) enum Part {
     Usage(UsageReport),
     /// A delay probe or its reply. Sent only to nodes with [`crate::Flags::DELAY_PROBES`].
     DelayProbe(Probe),
+    /// A node's host. Sent only to nodes with [`crate::Flags::HOSTS`].
+    Host(HostReport),
 }
 
 /// The wire tags of datagram parts. Never reuse a tag.
@@ -63,6 +65,7 @@ pub(crate) mod tag {
     pub(crate) const SUSPICION: u8 = 9;
     pub(crate) const USAGE: u8 = 10;
     pub(crate) const DELAY_PROBE: u8 = 11;
+    pub(crate) const HOST: u8 = 12;
 }
 
 impl Decode for Part {
@@ -81,6 +84,7 @@ impl Decode for Part {
             tag::MORE => Self::More,
             tag::USAGE => Self::Usage(Decode::decode(from)?),
             tag::DELAY_PROBE => Self::DelayProbe(Decode::decode(from)?),
+            tag::HOST => Self::Host(Decode::decode(from)?),
             tag::SUSPICION => {
                 let (identity, incarnation) = Decode::decode(from)?;
                 Self::Suspicion(identity, incarnation)

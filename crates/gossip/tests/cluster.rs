@@ -114,6 +114,27 @@ fn usage_reaches_only_nodes_that_announce_support_for_it() {
 }
 
 #[test]
+fn hosts_reach_only_nodes_that_announce_support_for_them() {
+    let mut world = bootstrap(6, 8);
+    let host = scatter_core::policy::HostId::of("rack-1");
+    world.settings.host = host;
+    world.crash(3);
+    world.start(3);
+    for sim_node in 0..5 {
+        world.call(sim_node, |gossip, now| {
+            gossip.set_profile(now, Profile { flags: Flags::HOSTS, ..Profile::default() }).unwrap();
+        });
+    }
+    world.run(MINUTE);
+    let id = world.nodes[3].id;
+    let seen = |gossip: &Gossip| gossip.node_hints(1).iter().find(|hint| hint.node == id).unwrap().host;
+    assert_eq!(
+        world.running().map(|(_, gossip)| seen(gossip)).collect::<Vec<_>>(),
+        [host, host, host, host, host, None]
+    );
+}
+
+#[test]
 fn profiles_and_loads_spread() {
     let mut world = bootstrap(20, 8);
     let profile = Profile { zone: "west".to_owned(), flags: Flags::DRAINING, ..Profile::default() };

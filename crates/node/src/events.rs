@@ -267,6 +267,8 @@ pub enum Event {
         remove: Vec<NodeId>,
         /// The required configuration version, if any.
         version: Option<ConfigurationVersion>,
+        /// True if the change keeps a removed voter that returns meanwhile.
+        is_repair: bool,
         /// The recipient of the reply.
         waiter: Waiter,
     },

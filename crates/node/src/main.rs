@@ -120,13 +120,8 @@ async fn run(mut settings: NodeSettings, process: Process) -> Result<(), Failure
     tracing::info!(node = %identity.node, boot = identity.boot, "started");
     // A connection pauses at `budget.entries`, which would also delay its urgent requests. A queue must fill up first.
     let admission = Admission::new(budget.entries / 2);
-    let serving = Arc::new(ServingState::new(
-        store.clone(),
-        NodeCounts::new()?,
-        admission,
-        settings.policy.min_size,
-        guard.clone(),
-    ));
+    let serving =
+        Arc::new(ServingState::new(store.clone(), NodeCounts::new()?, admission, settings.reported(), guard.clone()));
     tokio::spawn(scatter_node::last_backup::load(&serving, settings.node.data_dir.clone()));
     let inbox = Inbox::new();
     let drain_marker = settings.node.data_dir.join(DRAIN_MARKER);

@@ -274,9 +274,9 @@ async fn event(
     waiter: Waiter,
 ) -> Result<Event, String> {
     let (order, range_version) = match command {
-        Command::ChangeMembers { add, remove, version } => {
+        Command::ChangeMembers { add, remove, version, is_repair } => {
             let add = add.into_iter().map(|(node, address)| NewMember { node, address }).collect();
-            return Ok(Event::ChangeMembers { group, add, remove, version: Some(version), waiter });
+            return Ok(Event::ChangeMembers { group, add, remove, version: Some(version), is_repair, waiter });
         }
         Command::TransferLeader { to } => return Ok(Event::TransferLeader { group, to: Some(to), waiter }),
         Command::Merge => (AdminOperation::Transfer { from: Side::Successor, boundary: None }, None),

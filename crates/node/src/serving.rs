@@ -355,8 +355,8 @@ pub struct ServingState {
     pub last_backup: LastBackup,
     /// The pending work of replica checks.
     pub checks: crate::checks::CheckQueues,
-    /// The setting `policy.min_size`: the minimum number of voters per group.
-    pub min_size: usize,
+    /// The settings that the status shows.
+    pub settings: crate::status::ReportedSettings,
     /// The TLS and authentication state.
     pub guard: SecurityContext,
     /// When the process began to serve.
@@ -370,7 +370,7 @@ impl ServingState {
         store: RocksStore,
         counts: NodeCounts,
         admission: Arc<Admission>,
-        min_size: usize,
+        settings: crate::status::ReportedSettings,
         guard: SecurityContext,
     ) -> Self {
         Self {
@@ -385,7 +385,7 @@ impl ServingState {
             counts,
             last_backup: LastBackup::default(),
             checks: Default::default(),
-            min_size,
+            settings,
             guard,
             since: std::time::Instant::now(),
         }

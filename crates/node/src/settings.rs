@@ -2,13 +2,14 @@
 
 use crate::memory::{self, MemoryBudget};
 use crate::policy_runner::PolicySettings;
+use crate::status::ReportedSettings;
 use crate::transport::TransportConfig;
 use scatter_api::ApiSettings;
 use scatter_auth::AuthSettings;
 use scatter_consul::ConsulSettings;
 use scatter_core::group::MAX_MEMBERS;
-use scatter_core::policy::{self, Switches};
-use scatter_core::types::FeatureLevel;
+use scatter_core::policy::{self, HostId, Switches};
+use scatter_core::types::{ClusterId, FeatureLevel};
 use scatter_core::watch::{MIN_RETENTION, WatchLimits};
 use scatter_core::{Config, ReadMode};
 use scatter_service::http::HttpSettings;
@@ -47,6 +48,7 @@ pub struct NodeSettings {
 pub struct NodeSection {
     pub data_dir: PathBuf,
     pub zone: String,
+    pub host: String,
     pub memory_bytes: u64,
     pub cpu_millicores: u32,
 }
@@ -67,6 +69,7 @@ pub struct PeerSection {
 #[allow(missing_docs, reason = "the sample explains each key")]
 pub struct ClusterSection {
     pub name: String,
+    pub id: String,
     pub founders: Vec<Address>,
     pub seeds: Vec<Address>,
     pub max_feature_level: u16,
@@ -183,6 +186,16 @@ pub struct PolicySection {
 /// connections to each peer with which it shares a group.
 const EXTRA_DESCRIPTORS: u64 = 512;
 
+/// The environment variable that supplies `node.host` if that setting is empty. Release 0.2.0 ignores this name but
+/// rejects `SCATTER_NODE__HOST`, so a deployment can set it for both releases.
+const HOST_VARIABLE: &str = "SCATTER_HOST_NAME";
+
+/// The maximum length of `node.host`, which is that of a DNS name.
+const MAX_HOST_BYTES: usize = 253;
+
+/// A dead voter without a replacement stays for at least this many times `policy.replace_dead_after_ms`.
+const SHRINK_DELAY_FACTOR: u32 = 3;
+
 /// The default seed in the sample file.
 const DEFAULT_SEED: &str = "127.0.0.1:7001";
 
@@ -285,6 +298,11 @@ impl Settings for NodeSettings {
         if self.cluster.name.is_empty() || self.cluster.name.len() > 64 {
             return Err(InvalidSetting { key: "cluster.name", problem: "must be 1 to 64 bytes long".to_owned() });
         }
+        scatter_service::parse_cluster_id::<ClusterId>(&self.cluster.id)?;
+        if self.host().len() > MAX_HOST_BYTES {
+            let problem = format!("must be at most {MAX_HOST_BYTES} bytes long");
+            return Err(InvalidSetting { key: "node.host", problem });
+        }
         if self.cluster.founders.is_empty() && self.cluster.seeds.is_empty() {
             let problem = "set founders to bootstrap a cluster, or seeds to join one".to_owned();
             return Err(InvalidSetting { key: "cluster.seeds", problem });
@@ -321,6 +339,35 @@ impl NodeSettings {
     #[must_use]
     pub fn seeds(&self) -> Vec<String> {
         seeds_of(&self.cluster)
+    }
+
+    /// Returns the cluster to which `cluster.id` pins this node.
+    #[must_use]
+    pub fn cluster_id(&self) -> Option<ClusterId> {
+        scatter_service::parse_cluster_id(&self.cluster.id).ok().flatten()
+    }
+
+    /// Returns the name of the node's host, or an empty string if it has none.
+    #[must_use]
+    pub fn host(&self) -> String {
+        if self.node.host.is_empty() {
+            std::env::var(HOST_VARIABLE).unwrap_or_default()
+        } else {
+            self.node.host.clone()
+        }
+    }
+
+    /// Returns the settings that `/v1/status` shows.
+    #[must_use]
+    pub fn reported(&self) -> ReportedSettings {
+        let own = self.peer_address();
+        let is_alone = matches!(&self.cluster.founders[..], [founder] if founder.to_string() == own);
+        ReportedSettings {
+            min_size: self.policy.min_size,
+            target_size: self.policies().policy.intended_size(),
+            host: Some(self.host()).filter(|host| !host.is_empty()),
+            is_sole_founder: is_alone && self.seeds().iter().all(|seed| *seed == own) && self.cluster_id().is_none(),
+        }
     }
 
     /// Returns the advertised peer address.
@@ -390,13 +437,15 @@ impl NodeSettings {
         };
         let defaults = policy::Settings::default();
         let retry = Duration::from_millis(policy.retry_ms);
+        let replace_dead_after = Duration::from_millis(policy.replace_dead_after_ms);
         let settings = policy::Settings {
             switches,
             target_size: policy.target_size,
             min_size: policy.min_size,
             max_size: policy.max_size,
             max_replicas_per_node: policy.max_replicas_per_node,
-            replace_dead_after: Duration::from_millis(policy.replace_dead_after_ms),
+            replace_dead_after,
+            shrink_after: defaults.shrink_after.max(replace_dead_after * SHRINK_DELAY_FACTOR),
             reserved_disk_bytes: policy.reserved_disk_bytes,
             max_incoming_per_node: policy.max_incoming_per_node,
             split_bytes: policy.split_bytes,
@@ -431,6 +480,7 @@ impl NodeSettings {
         let defaults = scatter_gossip::Settings::default();
         let forget_after = if self.policy.short_lived_nodes { SHORT_LIVED_FORGET_AFTER } else { defaults.forget_after };
         scatter_gossip::Settings {
+            host: HostId::of(&self.host()),
             max_groups: self.gossip.max_groups,
             probe_period,
             // Leave enough of the period for indirect probes.
@@ -564,6 +614,33 @@ pub(crate) mod tests {
         assert!(settings.gossip().forget_after < sample().gossip().forget_after);
         settings.gossip.suspect_for_ms = 300_000;
         assert_eq!(settings.gossip().check(), Ok(()));
+    }
+
+    #[test]
+    fn cluster_id_is_empty_or_complete() {
+        let mut settings = sample();
+        assert_eq!(settings.cluster_id(), None);
+        settings.cluster.id = ClusterId(7).to_string();
+        assert_eq!((settings.check().is_ok(), settings.cluster_id()), (true, Some(ClusterId(7))));
+        for wrong in ["7", "scatter", &"g".repeat(32)] {
+            wrong.clone_into(&mut settings.cluster.id);
+            assert_eq!(settings.check().map_err(|wrong| wrong.key), Err("cluster.id"));
+        }
+    }
+
+    #[test]
+    fn other_seeds_or_a_pin_protect_a_sole_founder() {
+        let mut settings = sample();
+        assert!(!settings.reported().is_sole_founder);
+        settings.cluster.founders = vec![settings.peer.listen.clone()];
+        assert!(settings.reported().is_sole_founder);
+        settings.cluster.seeds = settings.cluster.founders.clone();
+        assert!(settings.reported().is_sole_founder);
+        settings.cluster.id = ClusterId(7).to_string();
+        assert!(!settings.reported().is_sole_founder);
+        settings.cluster.id.clear();
+        settings.cluster.seeds.push("127.0.0.1:7002".parse().expect("an address"));
+        assert!(!settings.reported().is_sole_founder);
     }
 
     #[test]

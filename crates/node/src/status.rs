@@ -23,6 +23,19 @@ use std::sync::atomic::Ordering;
 /// other replicas bounds the cost of a status request.
 const HOT_SPOT_FROM_PERMILLE: u64 = 100;
 
+/// The settings that the status shows.
+#[derive(Clone, Default, Debug)]
+pub struct ReportedSettings {
+    /// The minimum number of voters per group.
+    pub min_size: usize,
+    /// The number of voters that every group should have.
+    pub target_size: usize,
+    /// The name of the node's host.
+    pub host: Option<String>,
+    /// True if the node would bootstrap a cluster on an empty disk without asking any other node.
+    pub is_sole_founder: bool,
+}
+
 /// Checks that the node belongs to a cluster and is ready by the rule in [`scatter_core::readiness`].
 pub fn ready(serving: &ServingState) -> Result<(), String> {
     let view = serving.view.load();
@@ -40,7 +53,7 @@ pub fn paths() -> Value {
         "required": ["cluster", "node", "draining", "replicas", "min_size", "policy", "disk_full", "problem"],
         "properties": {
             "cluster": { "type": "object", "description": "The cluster's name and, after bootstrap, its ID." },
-            "node": { "type": "object", "description": "The node's ID, addresses, zone and boot counter." },
+            "node": { "type": "object", "description": "The node's ID, addresses, zone, host and boot counter." },
             "draining": { "type": "boolean", "description": "True if the node is draining." },
             "replicas": {
                 "type": "array",
@@ -49,6 +62,11 @@ pub fn paths() -> Value {
             },
             "load": { "type": "object", "description": "CPU and disk use, and any obstacle to shedding load." },
             "min_size": { "type": "integer", "description": "The minimum number of voters per group." },
+            "target_size": { "type": "integer", "description": "The number of voters that every group should have." },
+            "sole_founder": {
+                "type": "boolean",
+                "description": "True if the node is its only founder and seed, and has no `cluster.id`.",
+            },
             "policy": { "type": "array", "items": { "type": "object" }, "description": "Recent policy decisions." },
             "disk_full": { "type": "boolean", "description": "True if writes are rejected for lack of disk space." },
             "disk": { "type": ["object", "null"], "description": "The total and available bytes of the data disk." },
@@ -153,12 +171,15 @@ pub fn status(serving: &ServingState, identity: &Identity) -> Value {
             "peer": identity.peer_address,
             "http": identity.http_address,
             "zone": identity.zone,
+            "host": serving.settings.host,
             "boot": identity.boot,
         },
         "draining": view.draining,
         "replicas": replicas,
         "load": load(&view.load),
-        "min_size": serving.min_size,
+        "min_size": serving.settings.min_size,
+        "target_size": serving.settings.target_size,
+        "sole_founder": serving.settings.is_sole_founder,
         "policy": serving.policies.lock().iter().map(decision).collect::<Vec<_>>(),
         "disk_full": view.disk_full,
         "disk": serving.store.disk_bytes().map(|(all, free)| json!({ "bytes": all, "available_bytes": free })),

@@ -21,7 +21,7 @@ mod shutdown;
 pub mod trace;
 
 pub use address::Address;
-pub use configuration::{InvalidSetting, Settings};
+pub use configuration::{InvalidSetting, Settings, parse_cluster_id};
 pub use log::LogSettings;
 pub use problem::{Kind, Problem, WriteOutcome};
 pub use process::Process;

@@ -64,6 +64,7 @@ impl PolicyPlan {
             min_size: target_size - random.index(2),
             max_size: 7,
             replace_dead_after: span(random, 1_000, 6_000),
+            shrink_after: Duration::from_secs(6),
             reserved_disk_bytes: 0,
             max_incoming_per_node: random.between(1, 4) as u32,
             split_bytes,
@@ -283,17 +284,25 @@ impl World {
     /// Submits a policy's command through the same inputs as an admin operation.
     fn submit_command(&mut self, host: usize, group: GroupId, command: Command) -> CheckResult {
         let (operation, range_version) = match command {
-            Command::ChangeMembers { add, remove, version } => {
+            Command::ChangeMembers { add, remove, version, is_repair } => {
                 if let Some(configuration) = self.observer.configuration(group) {
-                    let mut set = voters(configuration);
-                    set.retain(|node| !remove.contains(node));
+                    let (leaving, mut set): (Vec<_>, Vec<_>) =
+                        voters(configuration).into_iter().partition(|node| remove.contains(node));
                     set.extend(add.iter().map(|(node, _)| *node));
-                    self.record_requested_voters(group, set);
+                    // A repair keeps any of the leaving voters that return.
+                    let mut sets = vec![set];
+                    for node in leaving.into_iter().filter(|_| is_repair) {
+                        sets.extend(sets.clone().into_iter().map(|set| [set, vec![node]].concat()));
+                    }
+                    for set in sets {
+                        self.record_requested_voters(group, set);
+                    }
                 }
                 let Some(request) = self.register_request(host, PendingRequest::Policy { group, change: true }) else {
                     return Ok(());
                 };
-                return self.input(host, Input::ChangeMembers { request, group, add, remove, version: Some(version) });
+                let version = Some(version);
+                return self.input(host, Input::ChangeMembers { request, group, add, remove, version, is_repair });
             }
             Command::TransferLeader { to } => {
                 let Some(request) = self.register_request(host, PendingRequest::Policy { group, change: false }) else {

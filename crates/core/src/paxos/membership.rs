@@ -54,6 +54,9 @@ pub(crate) struct MembershipChange {
     pub(crate) request: Option<RequestId>,
     add: Vec<(NodeId, String)>,
     remove: Vec<NodeId>,
+    /// For a repair, the members that it set out to remove. `remove` holds those that have not returned.
+    lost: Vec<NodeId>,
+    started: Instant,
     /// The time at which the change is abandoned. This deadline moves later when the new learners make progress.
     deadline: Instant,
     /// The upper limit for `deadline`.
@@ -86,6 +89,8 @@ impl MembershipChange {
             request,
             add,
             remove,
+            lost: Vec::new(),
+            started: now,
             deadline,
             limit,
             sample: (now, Slot(u64::MAX)),
@@ -159,6 +164,22 @@ impl MembershipChange {
             ChangeStage::Learning | ChangeStage::Switching => Reply::Lost,
             ChangeStage::Announcing(_) => Reply::Lost.or_bug(Bug::ChangeDoneEarly, || Reply::Done),
         }
+    }
+
+    /// Keeps the voters that a repair found dead, but that have replied since. Removing them would discard good copies.
+    /// The policies later remove any surplus, while all members are alive.
+    fn keep_returned(&mut self, configuration: &Configuration, peers: &BTreeMap<NodeId, Peer>, cx: &Context<'_>) {
+        if self.lost.is_empty() || self.stage == ChangeStage::Switching {
+            return;
+        }
+        let replies = |peer: &Peer| {
+            let at = peer.replied_at;
+            at > self.started && peer.down_at <= Some(at) && cx.is_recent(Some(at))
+        };
+        let is_back = |node: &NodeId| {
+            configuration.voters().any(|voter| voter.node == *node) && peers.get(node).is_some_and(replies)
+        };
+        self.remove = self.lost.iter().copied().filter(|node| !is_back(node)).collect();
     }
 
     /// Returns a new learner that was reported as down and has not replied since.

@@ -101,8 +101,8 @@ impl fmt::Display for Blocked {
             Self::OldRelease => "some nodes run a release that does not measure load; upgrade them",
             Self::NoIdleNode => "no other node is clearly less busy",
             Self::NoEligibleNode => {
-                "the less busy nodes cannot take this load: check their zones, free disk space and replica limits, \
-                 and whether a member of a busy group is down"
+                "the less busy nodes cannot take this load: check their zones, hosts, free disk space and replica \
+                 limits, and whether a member of a busy group is down"
             }
             Self::HotKey(group) => {
                 return write!(f, "one key takes most operations of group {group}, and a key cannot be split");

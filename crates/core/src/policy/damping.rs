@@ -13,8 +13,10 @@ use std::time::Duration;
 pub enum Condition {
     /// Gossip has no information about a member's node.
     Missing(NodeId),
-    /// Several members are in the same zone.
-    ZoneShared,
+    /// A voter is due for replacement.
+    Lost(NodeId),
+    /// Several members are in the same zone or on the same host.
+    DomainShared,
     /// The group has too many members.
     Surplus,
     /// The successor has too few members.
@@ -35,6 +37,13 @@ pub enum Condition {
     DistantLeader,
     /// Moving a replica would shorten the round trip to a majority.
     DistantMajority,
+}
+
+impl Condition {
+    /// Returns the member that the condition is about. Such a condition outlasts the group's operations.
+    fn member(self) -> Option<NodeId> {
+        if let Self::Missing(node) | Self::Lost(node) = self { Some(node) } else { None }
+    }
 }
 
 /// The result of an operation that a policy started.
@@ -102,14 +111,13 @@ impl Damping {
         self.drawn_for.replace((node, reported_at)) != Some((node, reported_at))
     }
 
-    /// Drops the `Missing` timers of the nodes for which `keep` returns false.
-    pub(super) fn keep_missing(&mut self, keep: impl Fn(NodeId) -> bool) {
-        self.conditions
-            .retain(|condition, _| if let Condition::Missing(node) = condition { keep(*node) } else { true });
+    /// Drops the timers about the members for which `keep` returns false.
+    pub(super) fn keep_members(&mut self, keep: impl Fn(NodeId) -> bool) {
+        self.conditions.retain(|condition, _| condition.member().is_none_or(&keep));
     }
 
     pub(super) fn forget_conditions(&mut self) {
-        self.conditions.retain(|condition, _| matches!(condition, Condition::Missing(_)));
+        self.conditions.retain(|condition, _| condition.member().is_some());
     }
 
     /// Records that a policy or an operator has started an operation on the group.

@@ -84,11 +84,11 @@ fn split(situation: &Situation<'_>, roster: &Roster<'_>, memory: &mut Damping, r
 }
 
 /// Proposes a merge with the successor if the two groups together are below the merge thresholds. The merged group
-/// keeps this group's members. This group must therefore have at least `min_size` voters, or at least as many as the
+/// keeps this group's members. This group must therefore have its target size, or at least as many voters as the
 /// successor.
 fn merge(situation: &Situation<'_>, roster: &Roster<'_>, memory: &mut Damping, rng: &mut Rng) -> Option<Proposal> {
     let Situation { group, nodes, settings, now, .. } = *situation;
-    let large_enough = |theirs: usize| roster.size() >= settings.min_size.min(theirs);
+    let large_enough = |theirs: usize| roster.size() >= settings.target_size.min(theirs);
     let successor = group.neighbour(Side::Successor).filter(|known| large_enough(known.voters().count()));
     let (mine, theirs) = (group.load, successor.and_then(|successor| successor.load));
     let bytes = theirs.map(|theirs| mine.bytes.saturating_add(theirs.bytes));

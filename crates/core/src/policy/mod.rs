@@ -15,7 +15,7 @@
 //!
 //! Four policies make proposals, in this order:
 //!
-//! 1. [`resilience`] keeps enough live members, in distinct zones and off draining nodes.
+//! 1. [`resilience`] keeps enough live members, in distinct failure domains and off draining nodes.
 //! 2. [`load`] splits large and hot groups, merges cold groups, and spreads replicas, bytes and leaders evenly.
 //! 3. [`proximity`] moves replicas so that a majority is close together. It is off by default.
 //! 4. [`latency`] moves leadership to a member with short round trips.
@@ -63,7 +63,7 @@ pub use capacity::MAX_MEMBER_SETS;
 pub use damping::{Budget, Condition, Damping, Outcome};
 pub use facts::{Busy, GroupFacts, GroupLoad, Measure, Neighbour, RoundTrips, Side};
 pub use host::{Host, LedGroup};
-pub use nodes::{BUSY_PERMILLE, Health, NodeHint, Nodes, Usage};
+pub use nodes::{BUSY_PERMILLE, Health, HostId, NodeHint, Nodes, Usage};
 pub use placement::incoming_limit;
 pub use proposal::{Action, Proposal};
 pub use reason::Reason;

@@ -47,6 +47,20 @@ pub struct Usage {
 
 codec_struct!(Usage { load_permille, disk_space_permille, cpu_millicores, work, leadership_work, unsettled });
 
+/// A hash of a host's name. Placement only compares hosts, so gossip need not carry their names.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct HostId(pub u64);
+
+impl HostId {
+    /// Returns the ID of the host `name`, or `None` if the name is empty. The hash (FNV-1a) is part of the gossip
+    /// format.
+    #[must_use]
+    pub fn of(name: &str) -> Option<Self> {
+        let mix = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
+        (!name.is_empty()).then(|| Self(name.bytes().fold(0xcbf2_9ce4_8422_2325, mix)))
+    }
+}
+
 /// The gossiped state of a node. A wrong hint affects only the quality of placement.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct NodeHint {
@@ -57,6 +71,8 @@ pub struct NodeHint {
     /// The node's failure domain, such as a rack or a region. If the string is empty, the node counts as a failure
     /// domain of its own.
     pub zone: String,
+    /// The node's host, a failure domain below the zone. A node without one counts as a host of its own.
+    pub host: Option<HostId>,
     /// Pairs of a zone name and the mean round-trip time from this node to that zone's nodes. Only zones for which the
     /// node has reported a measurement are listed.
     pub round_trips: Vec<(String, Duration)>,
@@ -126,6 +142,12 @@ impl NodeHint {
     #[must_use]
     pub fn shares_zone(&self, other: &Self) -> bool {
         !self.zone.is_empty() && self.zone == other.zone
+    }
+
+    /// Returns true if both nodes are on the same named host.
+    #[must_use]
+    pub fn shares_host(&self, other: &Self) -> bool {
+        self.host.is_some() && self.host == other.host
     }
 }
 

@@ -1,9 +1,9 @@
 //! Replica placement: chooses the node for a new replica.
 //!
-//! Placement draws a few candidate nodes at random, and keeps those whose zones contain the fewest other members of the
-//! group. It then picks two of the remaining candidates at random and takes the better one (*the power of two choices*,
-//! Mitzenmacher 2001). Always taking the best node would send every group's replica to that node, because all leaders
-//! use the same slightly stale hints about the nodes.
+//! Placement draws a few candidate nodes at random, and keeps those whose zones, and then whose hosts, contain the
+//! fewest other members of the group. It then picks two of the remaining candidates at random and takes the better one
+//! (*the power of two choices*, Mitzenmacher 2001). Always taking the best node would send every group's replica to
+//! that node, because all leaders use the same slightly stale hints about the nodes.
 
 use super::nodes::{NodeHint, random_below};
 use super::roster::Roster;
@@ -25,10 +25,20 @@ pub(super) struct Placement<'a> {
     pub(super) needed: bool,
 }
 
+/// The numbers of other members in a node's failure domains. Less is better, and the zone counts first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Debug)]
+pub(super) struct Crowding {
+    pub(super) zone: usize,
+    pub(super) host: usize,
+}
+
 impl Placement<'_> {
-    /// Returns the number of other members in the same zone as the node that `hint` describes.
-    pub(super) fn zone_peers(&self, hint: &NodeHint) -> usize {
-        self.others.iter().filter(|other| other.shares_zone(hint)).count()
+    /// Counts the other members that would fail together with the node that `hint` describes.
+    pub(super) fn crowding(&self, hint: &NodeHint) -> Crowding {
+        Crowding {
+            zone: self.others.iter().filter(|other| other.shares_zone(hint)).count(),
+            host: self.others.iter().filter(|other| other.shares_host(hint)).count(),
+        }
     }
 }
 
@@ -73,15 +83,15 @@ pub(super) fn pick<'a>(
     let settings = situation.settings;
     let fits = |hint: &NodeHint| may_host(situation, roster, hint, place.needed) && fits(hint);
     let mut found = situation.nodes.sample(settings.candidates, place.needed, rng, |hint| !hint.degraded && fits(hint));
-    // A slow replica is better than a missing one, or than two in one zone.
+    // A slow replica is better than a missing one, or than two in one failure domain.
     if place.needed {
         found.extend(
             situation.nodes.hints().iter().filter(|hint| hint.degraded && fits(hint)).take(settings.candidates),
         );
     }
     if settings.switches.zones {
-        let least = found.iter().map(|hint| place.zone_peers(hint)).min()?;
-        found.retain(|hint| place.zone_peers(hint) == least);
+        let least = found.iter().map(|hint| place.crowding(hint)).min()?;
+        found.retain(|hint| place.crowding(hint) == least);
     }
     if found.iter().any(|hint| !hint.degraded) {
         found.retain(|hint| !hint.degraded);
@@ -147,7 +157,7 @@ fn borrow<'a>(
     if found.is_empty() {
         found = nodes.sample(settings.candidates, true, rng, fits);
     }
-    found.into_iter().min_by_key(|hint| (place.zone_peers(hint), hint.degraded))
+    found.into_iter().min_by_key(|hint| (place.crowding(hint), hint.degraded))
 }
 
 /// Returns the better candidate: the node with clearly less load, or else with clearly fewer replicas, or else the

@@ -320,7 +320,7 @@ impl<'a> Planner<'a> {
     }
 
     /// Pairs each member that has excess work with a replacement node. A member is left out if no replacement would
-    /// preserve the group's zone diversity. Only the relief of a busy node may override the proximity policy.
+    /// preserve the spread over zones and hosts. Only the relief of a busy node may override the proximity policy.
     fn replacements(&self, group: &Movable, quotas: &Quotas) -> Vec<(&'a Estimate<'a>, &'a Estimate<'a>)> {
         let mut members: Vec<&NodeHint> = group.voters.iter().map(|node| self.nodes[node].hint).collect();
         let mut leaving: Vec<(NodeId, f64)> =
@@ -335,8 +335,7 @@ impl<'a> Planner<'a> {
             let place = Placement { others, zone: None, needed: false };
             let fits = |to: &&Estimate<'_>| {
                 let is_new = !group.voters.contains(&to.hint.node) && !members.contains(&to.hint);
-                let is_diverse =
-                    !self.settings.switches.zones || place.zone_peers(to.hint) <= place.zone_peers(from.hint);
+                let is_diverse = !self.settings.switches.zones || place.crowding(to.hint) <= place.crowding(from.hint);
                 let has_capacity = has_capacity(self.settings, to.hint, group.bytes);
                 is_new && is_diverse && has_capacity && !would_fill(self.settings, from.hint, to.hint, group.bytes)
             };

@@ -26,6 +26,8 @@ pub enum Reason {
     LeftoverLearner { node: NodeId },
     /// Several members share a zone, although one of them could move to a zone with fewer members.
     ZoneShared { zone: String },
+    /// A member shares its host with another member, although it could move to a host with fewer members.
+    HostShared { node: NodeId },
     /// The group has too many members.
     Surplus { size: usize, target: usize },
     /// The two groups that resulted from a split still share members, although each node should host only one group.
@@ -71,6 +73,8 @@ pub enum Reason {
     TooSmall { left: usize, least: usize },
     /// Blocked: the remaining members would have no live majority.
     NoMajorityLeft,
+    /// Blocked: the group would tolerate fewer failures, because a member that stays does not respond.
+    LowersTolerance { before: usize, after: usize },
 }
 
 impl Reason {
@@ -85,6 +89,7 @@ impl Reason {
             Self::LeaderDegraded { .. } => "leader_degraded",
             Self::LeftoverLearner { .. } => "leftover_learner",
             Self::ZoneShared { .. } => "zone_shared",
+            Self::HostShared { .. } => "host_shared",
             Self::Surplus { .. } => "surplus",
             Self::Twin { .. } => "twin",
             Self::Shared { .. } => "shared",
@@ -107,6 +112,7 @@ impl Reason {
             Self::NoCandidate { .. } => "no_candidate",
             Self::TooSmall { .. } => "too_small",
             Self::NoMajorityLeft => "no_majority_left",
+            Self::LowersTolerance { .. } => "lowers_tolerance",
         }
     }
 }
@@ -128,6 +134,9 @@ impl fmt::Display for Reason {
                 write!(f, "node {node} is a learner, but no membership change is running")
             }
             Self::ZoneShared { zone } => write!(f, "several members share zone {zone}, and a better zone is available"),
+            Self::HostShared { node } => {
+                write!(f, "node {node} shares its host with another member, and a better host is available")
+            }
             Self::Surplus { size, target } => write!(f, "{size} members exceed the target of {target}"),
             Self::Twin { neighbour } => {
                 write!(f, "group {neighbour} came from the same split and has the same members")
@@ -191,6 +200,9 @@ impl fmt::Display for Reason {
             Self::NoCandidate { wanted } => write!(f, "{wanted} nodes are needed, but none is eligible"),
             Self::TooSmall { left, least } => write!(f, "{left} members would be left, fewer than {least}"),
             Self::NoMajorityLeft => f.write_str("the remaining members would have no live majority"),
+            Self::LowersTolerance { before, after } => {
+                write!(f, "a member is down, so the group would tolerate {after} further failures instead of {before}")
+            }
         }
     }
 }

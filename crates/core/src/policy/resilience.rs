@@ -1,4 +1,5 @@
-//! The resilience policy: keeps enough live members in each group, in distinct zones and off draining nodes.
+//! The resilience policy: keeps enough live members in each group, in distinct zones and on distinct hosts, and off
+//! draining nodes.
 //!
 //! `repair` makes the urgent proposals, which come first and may use the node's whole operation budget. `improve` makes
 //! the optional proposals, which are rate-limited (damped).
@@ -9,10 +10,10 @@
 //! | a node with an empty disk has taken a dead member's address | replace the member within seconds |
 //! | the group is below its target size | grow to the target in one change |
 //! | a node is draining | transfer leadership at once, and move the replica when a node is available |
-//! | a dead member has no replacement | remove it if that improves fault tolerance and keeps the minimum size |
+//! | a dead member has had no replacement for much longer | remove it if that improves fault tolerance |
 //! | one group per node: the group is below the minimum size and no node is idle | borrow a member of another group |
 //! | a learner is left over | remove it |
-//! | two members share a zone | move one of them to a zone with fewer members, if possible |
+//! | two members share a zone or a host | move one of them to a zone or host with fewer members, if possible |
 //! | the group is above its target size | remove the worst placed members |
 //! | the successor is below the minimum size and cannot grow | merge it into this group |
 //! | one group per node: the group has its maximum size | split; each half keeps half of the members |
@@ -20,7 +21,7 @@
 use super::damping::{Condition, Damping};
 use super::loss::{Loss, copy_time};
 use super::nodes::{Health, NodeHint};
-use super::placement::{Placement, may_host, pick, pick_many};
+use super::placement::{Crowding, Placement, may_host, pick, pick_many};
 use super::roster::{Roster, Voter, VoterState};
 use super::{Action, Measure, Proposal, Reason, Side, Situation};
 use crate::rng::Rng;
@@ -47,7 +48,7 @@ pub(super) fn improve(
 ) -> Option<Proposal> {
     remove_learners(roster)
         .or_else(|| shed(situation, roster, memory, rng))
-        .or_else(|| spread_zones(situation, roster, memory, rng))
+        .or_else(|| spread_domains(situation, roster, memory, rng))
         .or_else(|| split_at_maximum(situation, roster, memory, rng))
         .or_else(|| merge_thin(situation, roster, memory, rng))
 }
@@ -69,12 +70,14 @@ fn blocked(reason: Reason) -> Proposal {
     Proposal { action: Action::Nothing, reason }
 }
 
+/// Replaces dead voters. The group keeps its size, or its target size if that is smaller, because a voter that returns
+/// restores the group's fault tolerance at once. The only exception is [`shrink`].
 pub(super) fn replace_lost(situation: &Situation<'_>, roster: &Roster<'_>, rng: &mut Rng) -> Option<Proposal> {
     let lost: Vec<(&Voter<'_>, Duration)> = roster
         .voters
         .iter()
         .filter_map(|voter| match voter.state {
-            VoterState::Lost { silent_for } => Some((voter, silent_for)),
+            VoterState::Lost { silent_for, .. } => Some((voter, silent_for)),
             VoterState::Alive | VoterState::Unresponsive => None,
         })
         .collect();
@@ -88,18 +91,28 @@ pub(super) fn replace_lost(situation: &Situation<'_>, roster: &Roster<'_>, rng: 
     // learner stays, because a pending range transfer can forbid its removal, which would block the repair.
     let is_gone = |node: &NodeId| situation.hint(*node).is_none_or(|hint| matches!(hint.health, Health::Dead { .. }));
     let leftover: Vec<NodeId> = roster.learners.iter().copied().filter(is_gone).collect();
-    // Remove as many dead members as possible. If replacements are needed but none is available, remove members only if
-    // the removal improves fault tolerance.
-    let now = roster.tolerance(0, &[]);
-    let action = (1..=nodes.len())
-        .rev()
-        .filter(|count| !added.is_empty() || wanted == 0 || roster.tolerance(0, &nodes[..*count]) > now)
-        .find_map(|count| roster.change(situation, &added, [&nodes[..count], &leftover].concat()).ok());
+    let spare = added.len() + roster.size().saturating_sub(situation.settings.target_size);
+    let removed = if spare > 0 { nodes.into_iter().take(spare).collect() } else { shrink(situation, roster) };
+    if removed.is_empty() {
+        return Some(blocked(Reason::NoCandidate { wanted }));
+    }
+    let action = roster.change(situation, &added, [removed, leftover].concat());
     let reason = match situation.nodes.lost(first.node()).and_then(|absence| absence.successor) {
         Some(successor) => Reason::MemberSuperseded { node: first.node(), successor },
         None => Reason::MemberLost { node: first.node(), silent_for, loss: loss(situation, roster.size()) },
     };
-    Some(proposal(action.ok_or(Reason::NoCandidate { wanted }), reason))
+    Some(proposal(action, reason))
+}
+
+/// Returns the dead voters to remove although no node can replace them: the fewest whose removal gives the highest
+/// fault tolerance. Only voters that have been lost for [`super::Settings::shrink_after`] qualify.
+fn shrink(situation: &Situation<'_>, roster: &Roster<'_>) -> Vec<NodeId> {
+    let overdue = roster.voters.iter().filter(|voter| matches!(voter.state, VoterState::Lost { is_overdue: true, .. }));
+    let allowed = roster.size().saturating_sub(situation.settings.min_size);
+    let mut nodes: Vec<NodeId> = overdue.map(Voter::node).take(allowed).collect();
+    let best = (0..=nodes.len()).min_by_key(|count| Reverse(roster.tolerance(0, &nodes[..*count])));
+    nodes.truncate(best.unwrap_or(0));
+    nodes
 }
 
 fn grow(situation: &Situation<'_>, roster: &Roster<'_>, rng: &mut Rng) -> Option<Proposal> {
@@ -156,31 +169,37 @@ fn remove_learners(roster: &Roster<'_>) -> Option<Proposal> {
     Some(Proposal { action, reason: Reason::LeftoverLearner { node } })
 }
 
-/// If several members share a zone, proposes to move one of them to a zone with fewer members.
-fn spread_zones(
+/// If several members share a zone or a host, proposes to move one of them to a less crowded place. Each move reduces
+/// the pairs of members in one zone, or else the pairs on one host, so the moves end.
+fn spread_domains(
     situation: &Situation<'_>,
     roster: &Roster<'_>,
     memory: &mut Damping,
     rng: &mut Rng,
 ) -> Option<Proposal> {
     let Situation { own, settings, now, .. } = *situation;
-    let zone_peers = |hint: &NodeHint| {
-        Placement { others: roster.staying(&[hint.node]), zone: None, needed: false }.zone_peers(hint)
-    };
-    let crowded = roster.voters.iter().filter_map(|voter| voter.hint).filter(|hint| zone_peers(hint) > 0);
-    // Choose the member to move from the most crowded zone. Prefer a follower over the leader, and break ties by
-    // choosing the node with the most replicas.
-    let leaves = crowded.max_by_key(|hint| (zone_peers(hint), hint.node != own.node, hint.replicas, hint.node));
-    let holds = leaves.is_some() && settings.switches.zones;
-    if !memory.has_held(Condition::ZoneShared, holds, settings.damping, now, rng) {
+    let without = |hint: &NodeHint| Placement { others: roster.staying(&[hint.node]), zone: None, needed: false };
+    let members = roster.staying(&[]).into_iter().map(|hint| (without(hint).crowding(hint), hint));
+    let mut crowded: Vec<_> = members.filter(|(crowding, _)| *crowding > Crowding::default()).collect();
+    let holds = !crowded.is_empty() && settings.switches.zones;
+    if !memory.has_held(Condition::DomainShared, holds, settings.damping, now, rng) {
         return None;
     }
-    let leaves = leaves?;
-    let place = Placement { others: roster.staying(&[leaves.node]), zone: None, needed: false };
-    let least = zone_peers(leaves);
-    let comes = pick(situation, roster, &place, rng, |hint| place.zone_peers(hint) < least)?;
-    let action = roster.change(situation, &[comes], vec![leaves.node]).ok()?;
-    Some(Proposal { action, reason: Reason::ZoneShared { zone: leaves.zone.clone() } })
+    // Try the most crowded member first. Prefer a follower over the leader, and then the node with the most replicas.
+    crowded.sort_by_key(|(crowding, hint)| Reverse((*crowding, hint.node != own.node, hint.replicas, hint.node)));
+    // Equally crowded members of one zone have the same destinations.
+    crowded.dedup_by(|(one, first), (other, second)| one == other && first.zone == second.zone);
+    crowded.into_iter().find_map(|(crowding, leaves)| {
+        let place = without(leaves);
+        let comes = pick(situation, roster, &place, rng, |hint| place.crowding(hint) < crowding)?;
+        let action = roster.change(situation, &[comes], vec![leaves.node]).ok()?;
+        let reason = if place.crowding(comes).zone < crowding.zone {
+            Reason::ZoneShared { zone: leaves.zone.clone() }
+        } else {
+            Reason::HostShared { node: leaves.node }
+        };
+        Some(Proposal { action, reason })
+    })
 }
 
 /// Proposes to remove surplus members.
@@ -202,9 +221,9 @@ fn shed(situation: &Situation<'_>, roster: &Roster<'_>, memory: &mut Damping, rn
         let place = Placement { others: roster.staying(&removed), zone: None, needed: false };
         let staying = roster.voters.iter().filter(|voter| !removed.contains(&voter.node()));
         let worst = staying.max_by_key(|voter| {
-            let zone_peers = voter.hint.map_or(0, |hint| place.zone_peers(hint));
+            let crowding = voter.hint.map(|hint| place.crowding(hint)).unwrap_or_default();
             let fill = voter.hint.map(|hint| (hint.replicas, Reverse(hint.age)));
-            (voter.node() != own.node, !voter.is_alive(), zone_peers, fill, voter.node())
+            (voter.node() != own.node, !voter.is_alive(), crowding, fill, voter.node())
         })?;
         removed.push(worst.node());
     }

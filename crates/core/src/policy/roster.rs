@@ -21,6 +21,8 @@ pub(super) enum VoterState {
     Lost {
         /// How long the voter has been unresponsive.
         silent_for: Duration,
+        /// True if this leader has seen the voter lost for [`super::Settings::shrink_after`].
+        is_overdue: bool,
     },
 }
 
@@ -69,7 +71,7 @@ pub(super) struct Roster<'a> {
 impl<'a> Roster<'a> {
     pub(super) fn new(situation: &Situation<'a>, memory: &mut Damping, rng: &mut Rng) -> Self {
         let members = &situation.group.descriptor.configuration.members;
-        memory.keep_missing(|node| members.iter().any(|member| member.node == node));
+        memory.keep_members(|node| members.iter().any(|member| member.node == node));
         let (voters, learners): (Vec<_>, Vec<_>) = members.iter().partition(|member| member.role == Role::Voter);
         let voters = voters.into_iter().map(|member| voter(situation, member, memory, rng)).collect();
         Self { voters, learners: learners.into_iter().map(|member| member.node).collect() }
@@ -106,7 +108,8 @@ impl<'a> Roster<'a> {
     }
 
     /// Builds a membership change, or returns the reason why it is not allowed. A group must not shrink below the
-    /// minimum size, and must keep a live majority.
+    /// minimum size, and must keep a live majority. Its fault tolerance must not fall, except to that of a healthy
+    /// group of the intended size.
     pub(super) fn change(
         &self,
         situation: &Situation<'_>,
@@ -119,8 +122,10 @@ impl<'a> Roster<'a> {
         if left < least {
             return Err(Reason::TooSmall { left, least });
         }
-        if self.tolerance(add.len(), &remove).is_none() {
-            return Err(Reason::NoMajorityLeft);
+        let after = self.tolerance(add.len(), &remove).ok_or(Reason::NoMajorityLeft)?;
+        let (before, intended) = (self.tolerance(0, &[]).unwrap_or(0), situation.settings.intended_size());
+        if after < before.min(intended - majority_of(intended)) {
+            return Err(Reason::LowersTolerance { before, after });
         }
         let add = add.iter().map(|hint| (hint.node, hint.address.clone())).collect();
         Ok(Action::ChangeMembers { add, remove })
@@ -141,17 +146,17 @@ fn voter<'a>(situation: &Situation<'a>, member: &'a Member, memory: &mut Damping
     let long_missing = memory.has_held(missing, is_missing, timeout, now, rng);
     // This node is alive even if gossip says otherwise.
     let health = if member.node == own.node { Some(Health::Alive) } else { hint.map(|hint| hint.health) };
-    let state = match health {
-        Some(Health::Alive) => VoterState::Alive,
-        Some(Health::Dead { since }) if now.since(since) >= timeout => {
-            VoterState::Lost { silent_for: now.since(since) }
-        }
-        Some(Health::Suspect) => VoterState::Unresponsive,
-        None if long_missing => VoterState::Lost { silent_for: timeout },
-        Some(Health::Dead { .. }) | None => match situation.nodes.lost(member.node) {
-            Some(absence) => VoterState::Lost { silent_for: absence.duration },
-            None => VoterState::Unresponsive,
-        },
+    let lost_for = match health {
+        Some(Health::Alive | Health::Suspect) => None,
+        Some(Health::Dead { since }) if now.since(since) >= timeout => Some(now.since(since)),
+        None if long_missing => Some(timeout),
+        Some(Health::Dead { .. }) | None => situation.nodes.lost(member.node).map(|absence| absence.duration),
+    };
+    let is_overdue = memory.has_held(Condition::Lost(member.node), lost_for.is_some(), settings.shrink_after, now, rng);
+    let state = match lost_for {
+        Some(silent_for) => VoterState::Lost { silent_for, is_overdue },
+        None if health == Some(Health::Alive) => VoterState::Alive,
+        None => VoterState::Unresponsive,
     };
     Voter { member, hint, state }
 }

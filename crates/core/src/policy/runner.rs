@@ -49,7 +49,7 @@ pub enum Boundary {
 #[allow(missing_docs, reason = "the fields are those of the core's inputs of the same names")]
 pub enum Command {
     /// Change the members.
-    ChangeMembers { add: Vec<(NodeId, String)>, remove: Vec<NodeId>, version: ConfigurationVersion },
+    ChangeMembers { add: Vec<(NodeId, String)>, remove: Vec<NodeId>, version: ConfigurationVersion, is_repair: bool },
     /// Transfer leadership.
     TransferLeader { to: NodeId },
     /// Merge the successor into this group.
@@ -409,7 +409,13 @@ fn command(proposal: &Proposal, state: &LedGroup, at: Option<Position>, host: &i
     Some(match &proposal.action {
         Action::Nothing => return None,
         Action::ChangeMembers { add, remove } => {
-            Command::ChangeMembers { add: add.clone(), remove: remove.clone(), version: configuration.version }
+            let is_repair = matches!(proposal.reason, Reason::MemberLost { .. } | Reason::MemberSuperseded { .. });
+            Command::ChangeMembers {
+                add: add.clone(),
+                remove: remove.clone(),
+                version: configuration.version,
+                is_repair,
+            }
         }
         Action::TransferLeader { to } => Command::TransferLeader { to: *to },
         Action::Merge { .. } => Command::Merge,

@@ -7,7 +7,7 @@ use std::time::Duration;
 pub struct Switches {
     /// Add, replace and remove members, drain nodes, and merge groups that have too few members.
     pub resilience: bool,
-    /// Move members to distinct zones.
+    /// Move members to distinct zones and hosts.
     pub zones: bool,
     /// Split hot and large groups.
     pub split: bool,
@@ -74,6 +74,9 @@ pub struct Settings {
     /// How long a member must be dead before it is replaced. Set this above the time that a node needs to restart, or
     /// every restart causes its replicas to be copied to other nodes.
     pub replace_dead_after: Duration,
+    /// How long a voter must have been due for replacement before it is removed without one. A smaller group tolerates
+    /// fewer failures once the voter is back, so this wait must outlast any restart.
+    pub shrink_after: Duration,
     /// The median node lifetime to assume. A node replaces it with its estimate once it has one. It is used only
     /// in the explanations shown to operators, and affects no decision.
     pub median_lifetime: Duration,
@@ -123,6 +126,7 @@ impl Default for Settings {
             max_size: 7,
             max_replicas_per_node: 10_000,
             replace_dead_after: Duration::from_secs(300),
+            shrink_after: Duration::from_secs(900),
             median_lifetime: Duration::from_secs(30 * 24 * 3600),
             reserved_disk_bytes: 1 << 30,
             max_incoming_per_node: 2,
@@ -187,6 +191,12 @@ impl Settings {
     #[must_use]
     pub fn full_size(&self) -> usize {
         self.max_size.max(2 * self.min_size).min(crate::group::state::MAX_MEMBERS)
+    }
+
+    /// Returns the size to which the policies may shrink a healthy group.
+    #[must_use]
+    pub fn intended_size(&self) -> usize {
+        if self.one_group_per_node() { self.min_size } else { self.target_size }
     }
 
     /// Returns true if each node hosts only one group, as in the Scatter paper.

@@ -179,7 +179,7 @@ fn fuller(from: u32, to: u32) -> bool {
     from.saturating_sub(to) >= (from / 10).max(2)
 }
 
-/// Picks a node for a replica that leaves `from`, without reducing zone diversity.
+/// Picks a node for a replica that leaves `from`, without worsening the spread over zones and hosts.
 pub(super) fn target<'a>(
     situation: &Situation<'a>,
     roster: &Roster<'a>,
@@ -188,9 +188,9 @@ pub(super) fn target<'a>(
     fits: impl Fn(&NodeHint) -> bool,
 ) -> Option<&'a NodeHint> {
     let place = Placement { others: roster.staying(&[from.node]), zone: None, needed: false };
-    let zone_peers = place.zone_peers(from);
+    let crowding = place.crowding(from);
     let zones = situation.settings.switches.zones;
-    pick(situation, roster, &place, rng, |to| fits(to) && (!zones || place.zone_peers(to) <= zone_peers))
+    pick(situation, roster, &place, rng, |to| fits(to) && (!zones || place.crowding(to) <= crowding))
 }
 
 /// Proposes to transfer leadership to a member whose node leads at least two fewer groups than this node does.

@@ -6,6 +6,8 @@ mod cases;
 mod churn;
 mod degraded;
 mod fixture;
+mod hosts;
 mod model;
 mod properties;
 mod proximity;
+mod tolerance;

@@ -95,10 +95,20 @@ impl Cluster {
     }
 
     pub(crate) fn change_in(&mut self, letter: char, group: GroupId, add: &str, remove: &str) -> RequestId {
+        self.change_or_repair(letter, group, (add, remove), false)
+    }
+
+    pub(crate) fn change_or_repair(
+        &mut self,
+        letter: char,
+        group: GroupId,
+        (add, remove): (&str, &str),
+        is_repair: bool,
+    ) -> RequestId {
         let request = self.request("membership change");
         let add = add.chars().map(|it| (id(it), self.hosts[&it].address.clone())).collect();
         let remove = remove.chars().map(id).collect();
-        self.input(letter, Input::ChangeMembers { request, group, add, remove, version: None });
+        self.input(letter, Input::ChangeMembers { request, group, add, remove, version: None, is_repair });
         request
     }
 

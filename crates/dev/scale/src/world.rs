@@ -128,6 +128,7 @@ pub(crate) fn hint(shape: &Shape, node: usize, replicas: u32, leaders: u32) -> N
         node: NodeId(node as u64),
         address: address(node),
         zone: zone_name(node, shape.zones),
+        host: None,
         round_trips: Vec::new(),
         health: Health::Alive,
         is_first_boot: false,

@@ -63,7 +63,7 @@ impl Fixture {
             store.clone(),
             NodeCounts::new().unwrap(),
             crate::admission::Admission::new(1 << 20),
-            3,
+            Default::default(),
             Default::default(),
         ));
         let mut worker =

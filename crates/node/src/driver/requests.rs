@@ -43,10 +43,10 @@ impl Driver {
             Event::Txn(job) => self.apply.push(Job::Txn(job)),
             Event::Watch(job) => self.apply.push(Job::Watch(job)),
             Event::CutView(request) => self.push_job(Job::CutView(request)),
-            Event::ChangeMembers { group, add, remove, version, waiter } => {
+            Event::ChangeMembers { group, add, remove, version, is_repair, waiter } => {
                 let request = self.register_request(PendingRequest::Admin(waiter, group));
                 let add = add.into_iter().map(|member| (member.node, member.address)).collect();
-                self.step(Input::ChangeMembers { request, group, add, remove, version });
+                self.step(Input::ChangeMembers { request, group, add, remove, version, is_repair });
             }
             Event::TransferLeader { group, to, waiter } => {
                 let own = self.node.id();

@@ -41,7 +41,9 @@ impl NodeService {
                     Ok(replica) if dry_run => {
                         waiter.answer(plan_reply(admin_plans::plan_members(&replica, &add, &remove)));
                     }
-                    Ok(_) => self.inbox.push(Event::ChangeMembers { group, add, remove, version, waiter }),
+                    Ok(_) => {
+                        self.inbox.push(Event::ChangeMembers { group, add, remove, version, is_repair: false, waiter })
+                    }
                 }
             }
             AdminRequest::TransferLeader { group, to, dry_run: false } => {

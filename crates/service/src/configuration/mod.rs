@@ -146,6 +146,19 @@ pub fn check_sample<T: Settings>() -> Result<(), ConfigurationError> {
     })
 }
 
+/// Parses the setting `cluster.id`, which is empty or a complete ID. A shortened ID would name another cluster.
+pub fn parse_cluster_id<Id: std::str::FromStr>(text: &str) -> Result<Option<Id>, InvalidSetting> {
+    const DIGITS: usize = 32;
+    let is_complete = text.len() == DIGITS && text.bytes().all(|byte| byte.is_ascii_hexdigit());
+    match text.parse().ok().filter(|_| is_complete) {
+        None if !text.is_empty() => {
+            let problem = format!("must be the {DIGITS} hexadecimal digits that `scatterctl doctor` shows");
+            Err(InvalidSetting { key: "cluster.id", problem })
+        }
+        id => Ok(id),
+    }
+}
+
 fn command(program: &Program, schema: &Schema) -> Command {
     let mut command = Command::new(program.name)
         .about(program.about)

@@ -79,7 +79,7 @@ impl World {
             let delay = self.nemesis.random.spread(MILLISECOND / 10, SECOND);
             self.at(self.now + delay, Event::Action(Action::ReportDown(host, *node)));
         }
-        self.input(host, Input::ChangeMembers { request, group, add, remove, version: None })
+        self.input(host, Input::ChangeMembers { request, group, add, remove, version: None, is_repair: false })
     }
 
     pub(super) fn report_down(&mut self, host: usize, node: NodeId) -> CheckResult {

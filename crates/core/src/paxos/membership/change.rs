@@ -73,6 +73,7 @@ impl Leading<'_> {
         add: Vec<(NodeId, String)>,
         remove: Vec<NodeId>,
         version: Option<ConfigurationVersion>,
+        is_repair: bool,
         cx: &mut Context<'_>,
     ) {
         if let Some(why) = self.state.configuration.as_ref().and_then(|own| other_version(own.version, version?)) {
@@ -91,7 +92,11 @@ impl Leading<'_> {
         ]) || self.has_pending_operation();
         match invalid_change(configuration, &add, &remove, busy) {
             Some(why) => cx.reply(request, Reply::Refused(Refused::Invalid(why))),
-            None => self.leader.change = Some(MembershipChange::new(Some(request), add, remove, cx)),
+            None => {
+                let lost = if is_repair { remove.clone() } else { Vec::new() };
+                let change = MembershipChange::new(Some(request), add, remove, cx);
+                self.leader.change = Some(MembershipChange { lost, ..change });
+            }
         }
     }
 
@@ -140,6 +145,10 @@ impl Leading<'_> {
         }
         if let ChangeStage::Announcing(slot) = change.stage {
             return self.await_announcement(change, slot, configuration, cx);
+        }
+        change.keep_returned(configuration, &self.leader.peers, cx);
+        if change.add.is_empty() && change.remove.len() < change.lost.len() {
+            return Some(given_up("a member that was to be removed has returned".to_owned()));
         }
         let stays_reachable = self.stays_reachable(change, configuration, cx);
         let caught_up = change.caught_up_slot(self.state.decided, cx);

@@ -25,6 +25,7 @@ pub(super) fn hint(node: u64) -> NodeHint {
         node: NodeId(node),
         address: format!("node-{node}:1"),
         zone: String::new(),
+        host: None,
         round_trips: Vec::new(),
         health: Health::Alive,
         is_first_boot: false,

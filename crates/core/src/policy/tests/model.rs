@@ -3,8 +3,8 @@
 
 use super::fixture::{descriptor, hint, member};
 use crate::policy::{
-    Action, Budget, Busy, Damping, GroupFacts, GroupLoad, Health, Neighbour, NodeHint, Nodes, Outcome, Proposal,
-    RoundTrips, Settings, Side, Situation, decide,
+    Action, Budget, Busy, Damping, GroupFacts, GroupLoad, Health, HostId, Neighbour, NodeHint, Nodes, Outcome,
+    Proposal, RoundTrips, Settings, Side, Situation, decide,
 };
 use crate::rng::Rng;
 use crate::time::Instant;
@@ -21,6 +21,7 @@ const CAPACITY: u64 = 100_000;
 #[derive(Clone, Default, Debug)]
 pub(super) struct Node {
     pub(super) zone: String,
+    pub(super) host: Option<HostId>,
     pub(super) dead_since: Option<Instant>,
     pub(super) draining: bool,
     pub(super) since: Instant,
@@ -135,6 +136,7 @@ impl Model {
             NodeHint {
                 round_trips: self.nodes.values().filter_map(measure).collect(),
                 zone: node.zone.clone(),
+                host: node.host,
                 health: node.dead_since.map_or(Health::Alive, |since| Health::Dead { since }),
                 age: self.now.since(node.since),
                 load_permille: (operations * 1000 / CAPACITY).min(1000) as u32,
