@@ -32,6 +32,7 @@ pub struct ClusterView {
     replica_index: BTreeMap<GroupId, Vec<(NodeId, usize)>>,
     loads: Arc<BTreeMap<NodeId, NodeLoad>>,
     releases: Arc<BTreeMap<NodeId, Release>>,
+    hosts: Arc<BTreeMap<NodeId, String>>,
     /// True if every ring position has a known owner group. In that case the view contains all groups, so `members`
     /// lists every node that belongs to any group.
     is_covered: bool,
@@ -52,7 +53,13 @@ impl ClusterView {
         let descriptors = current_groups(&routing, &survey);
         let cluster_id =
             survey.descriptions.values().find_map(|description| description.cluster).map(|id| id.to_string());
-        let ring = Ring { cluster: cluster.to_owned(), cluster_id, groups: Vec::new(), problems: Vec::new() };
+        let ring = Ring {
+            cluster: cluster.to_owned(),
+            cluster_id,
+            target_size: None,
+            groups: Vec::new(),
+            problems: Vec::new(),
+        };
         let members = descriptors.values().flat_map(|group| &group.configuration.members);
         let members = members.map(|member| member.node).collect();
         let mut replica_index: BTreeMap<_, Vec<_>> = BTreeMap::new();
@@ -69,6 +76,7 @@ impl ClusterView {
             replica_index,
             loads: Arc::default(),
             releases: Arc::default(),
+            hosts: Arc::default(),
             is_covered: false,
             departed: BTreeSet::new(),
             ring,
@@ -89,6 +97,11 @@ impl ClusterView {
     /// Adds the releases that the nodes report.
     pub(crate) fn with_releases(self, releases: Arc<BTreeMap<NodeId, Release>>) -> Self {
         Self { releases, ..self }
+    }
+
+    /// Adds the hosts that the nodes report.
+    pub(crate) fn with_hosts(self, hosts: Arc<BTreeMap<NodeId, String>>) -> Self {
+        Self { hosts, ..self }
     }
 
     /// Adds the nodes that were draining when they stopped.
@@ -315,6 +328,7 @@ impl ClusterView {
             peer: self.peer_address(id).unwrap_or_default(),
             http: info.map(|info| info.http_address.clone()).unwrap_or_default(),
             zone: info.map(|info| info.zone.clone()).unwrap_or_default(),
+            host: self.hosts.get(&id).cloned(),
             state: match (answered, self.state(id)) {
                 (None, Some(NodeState::Dead)) => "dead",
                 (None, _) => "unreachable",

@@ -37,6 +37,8 @@ struct Node {
     clock: Option<Clock>,
     /// The node's `policy.min_size`. Admin operations do not shrink a group below this number of voters.
     min_size: Option<u64>,
+    /// True if the node is its only founder and seed, and has no `cluster.id`.
+    sole_founder: Option<bool>,
     /// The reason why the node has not joined a cluster, cannot reach its peers, or hosts leaderless groups.
     problem: Option<String>,
     /// The reason why the node is not ready.
@@ -89,6 +91,7 @@ async fn node_health(client: &Client, node: NodeId, timeout: Duration) -> (Node,
             disk_full,
             clock,
             min_size,
+            sole_founder: status.sole_founder,
             problem,
             unready,
             short_timeouts,

@@ -41,7 +41,8 @@ pub async fn run(
 ) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
     let guard = SecurityContext::start(settings.guarded()).await?;
     let listener = bind(&settings.http.listen, "http.listen").await?.with_security(guard.clone());
-    let client = Client::start_with_tls(settings.client_config(), guard.tls().clone())?;
+    let pin = scatter_service::parse_cluster_id(&settings.cluster.id).map_err(|invalid| invalid.problem)?;
+    let client = Client::start_pinned(settings.client_config(), guard.tls().clone(), pin)?;
     let registry = scatter_service::metrics::registry();
     guard.register(&registry)?;
     let server_metrics = ServerMetrics::register(&registry)?;
@@ -49,8 +50,8 @@ pub async fn run(
     metrics::start(Arc::clone(&admin), &registry)?;
     let routes = routes(admin).map_replies(page::add_security_headers);
     let openapi = openapi_of_service(&process.program, &openapi::paths());
-    // The server reports itself as unready only at startup, until it first learns the ring. After that it stays ready,
-    // because the admin page must remain reachable during a cluster outage.
+    // The server is unready until it first learns the ring. It then stays ready during an outage, because the admin
+    // page must remain reachable, unless another cluster has taken the place of its own.
     let seeds: Vec<String> = settings.cluster.seeds.iter().map(ToString::to_string).collect();
     let unknown = format!(
         "the ring is not known yet: waiting for a reply from a seed of cluster `{}`: {}",
@@ -58,6 +59,9 @@ pub async fn run(
         seeds.join(", ")
     );
     let readiness = Arc::new(move || {
+        if let Some(conflict) = client.cluster_conflict() {
+            return Err(conflict);
+        }
         let known = !client.ring().routes().is_empty();
         if known { Ok(()) } else { Err(unknown.clone()) }
     });

@@ -24,6 +24,9 @@ pub(crate) struct NodeStatus {
     pub(crate) disk: Option<Disk>,
     pub(crate) disk_full: Option<bool>,
     pub(crate) min_size: Option<u64>,
+    pub(crate) target_size: Option<usize>,
+    pub(crate) sole_founder: Option<bool>,
+    pub(crate) node: Place,
     pub(crate) problem: Option<String>,
     pub(crate) unready: Option<String>,
     pub(crate) short_timeouts: Option<serde_json::Value>,
@@ -86,6 +89,13 @@ impl NodeStatus {
 pub struct Release {
     version: Option<String>,
     commit: Option<String>,
+}
+
+/// Where a node runs.
+#[derive(Deserialize, Default)]
+#[serde(default)]
+pub(crate) struct Place {
+    pub(crate) host: Option<String>,
 }
 
 /// The disk that holds a node's data.

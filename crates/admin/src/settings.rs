@@ -1,7 +1,7 @@
 //! The admin server's settings and flags. `scatter-admin.sample.toml` documents each setting.
 
 use scatter_auth::AuthSettings;
-use scatter_client::ClientConfig;
+use scatter_client::{ClientConfig, ClusterId};
 use scatter_service::http::HttpSettings;
 use scatter_service::{Address, Flag, InvalidSetting, LogSettings, Program, SecuritySettings, TraceSettings};
 use scatter_tls::TlsSettings;
@@ -40,6 +40,7 @@ pub struct AdminProgramSettings {
 #[allow(missing_docs, reason = "the sample file explains each key")]
 pub struct ClusterSettings {
     pub name: String,
+    pub id: String,
     pub seeds: Vec<Address>,
 }
 
@@ -75,6 +76,7 @@ impl scatter_service::Settings for AdminProgramSettings {
     fn check(&self) -> Result<(), InvalidSetting> {
         self.http.check()?;
         self.guarded().check()?;
+        scatter_service::parse_cluster_id::<ClusterId>(&self.cluster.id)?;
         if self.cluster.seeds.is_empty() {
             let problem = "at least one seed is needed to find the cluster".into();
             return Err(InvalidSetting { key: "cluster.seeds", problem });
@@ -135,6 +137,7 @@ mod tests {
     fn bad_settings_name_their_key() {
         for (argument, key) in [
             ("cluster.seeds=", "cluster.seeds"),
+            ("cluster.id=c1", "cluster.id"),
             ("admin.survey_ms=9", "admin.survey_ms"),
             ("admin.keep_ms=60001", "admin.keep_ms"),
             ("admin.order_ms=0", "admin.order_ms"),

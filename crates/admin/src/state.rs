@@ -165,7 +165,10 @@ impl Admin {
             return poll.clone();
         }
         let began = Instant::now();
-        let view = ClusterView::new(&self.cluster, self.client.survey(self.poll_timeout).await);
+        let mut survey = self.client.survey(self.poll_timeout).await;
+        let foreign = self.client.foreign_seeds();
+        survey.silent_seeds.retain(|seed, _| !foreign.contains_key(seed));
+        let view = ClusterView::new(&self.cluster, survey).with_foreign_seeds(&foreign, self.client.cluster_id());
         let (view, at_ms) = (self.with_statuses(view).await, now_ms());
         let view = Arc::new(view.with_problem_times(last.as_ref().map(|before| &*before.view), at_ms));
         {
@@ -199,6 +202,8 @@ impl Admin {
         view.with_problems(last.problems.iter().cloned().chain(own).collect())
             .with_loads(Arc::clone(&last.loads))
             .with_releases(Arc::clone(&last.releases))
+            .with_hosts(Arc::clone(&last.hosts))
+            .with_target_size(last.target_size)
             .with_departed(last.departed.clone())
     }
 

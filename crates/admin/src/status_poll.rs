@@ -1,5 +1,5 @@
-//! Polls the status documents of all nodes. Collects their releases, load and security problems, and the nodes that
-//! were draining when they stopped.
+//! Polls the status documents of all nodes. Collects their releases, hosts, load and security problems, and the nodes
+//! that were draining when they stopped.
 
 use crate::cluster_view::json::Problem;
 use crate::load::NodeLoad;
@@ -21,6 +21,9 @@ pub(crate) struct Statuses {
     pub(crate) problems: Vec<Problem>,
     pub(crate) loads: Arc<BTreeMap<NodeId, NodeLoad>>,
     pub(crate) releases: Arc<BTreeMap<NodeId, Release>>,
+    pub(crate) hosts: Arc<BTreeMap<NodeId, String>>,
+    /// The lowest target size of any node, because any node may lead a group.
+    pub(crate) target_size: Option<usize>,
     pub(crate) departed: BTreeSet<NodeId>,
 }
 
@@ -29,10 +32,12 @@ impl Statuses {
         let fetch = |node| async move { (node, NodeStatus::fetch(client, node, timeout).await.unwrap_or_default()) };
         let mut answers = futures::stream::iter(nodes.clone()).map(fetch).buffered(POLL_CONCURRENCY);
         let (mut problems, mut loads, mut departed) = (Vec::new(), BTreeMap::new(), BTreeSet::new());
-        let mut releases = BTreeMap::new();
+        let (mut releases, mut hosts, mut target_size) = (BTreeMap::new(), BTreeMap::new(), None);
         while let Some((node, status)) = answers.next().await {
             releases.insert(node, status.release());
             loads.insert(node, status.load());
+            hosts.extend(status.node.host.map(|host| (node, host)));
+            target_size = target_size.into_iter().chain(status.target_size).min();
             departed.extend(status.departed.iter().filter_map(|id| id.parse::<NodeId>().ok()));
             problems.extend(status.security.into_iter().filter_map(|problem| to_cluster_problem(problem, Some(node))));
         }
@@ -42,6 +47,8 @@ impl Statuses {
             problems,
             loads: Arc::new(loads),
             releases: Arc::new(releases),
+            hosts: Arc::new(hosts),
+            target_size,
             departed,
         }
     }

@@ -227,10 +227,6 @@ impl RingCache {
         }
     }
 
-    pub(crate) fn clear(&self) {
-        self.change(|view| view.groups.clear());
-    }
-
     /// Subscribes to all changes after this call.
     pub fn changes(&self) -> watch::Receiver<u64> {
         self.changes.subscribe()

@@ -20,8 +20,9 @@ use scatter_protocol::admission::{Demand, Waiting};
 use scatter_protocol::attributes::Attributes;
 use scatter_protocol::command::{Condition, Idempotency, Operation, Write};
 use scatter_protocol::ring::Key;
-use scatter_protocol::types::{GroupId, NodeId};
+use scatter_protocol::types::{ClusterId, GroupId, NodeId};
 use scatter_wire::{ConnectionMetrics, Consistency, Description};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -37,6 +38,10 @@ const MIN_SHARED_WAIT: Duration = Duration::from_millis(500);
 const DISCOVERY_INTERVAL: Duration = Duration::from_millis(250);
 
 /// A client of one cluster. Clones share the connections, the routing cache and the client ID.
+///
+/// The client uses the cluster of a strict majority of the seeds that respond, unless it is
+/// [pinned](Client::start_pinned). It never changes clusters. Start a new client to use a cluster that has replaced
+/// the first one.
 #[derive(Clone, Debug)]
 pub struct Client {
     pub(crate) shared: Arc<Shared>,
@@ -65,13 +70,20 @@ impl Client {
     /// Like [`Client::start`], but with TLS. Nodes authorize the client by the names in its certificate. Call
     /// [`crate::Tls::reload`] to load renewed files.
     pub fn start_with_tls(config: ClientConfig, tls: crate::Tls) -> Result<Self, StartError> {
+        Self::start_pinned(config, tls, None)
+    }
+
+    /// Like [`Client::start_with_tls`]. If `cluster` is set, the client uses only the cluster with that ID, whatever
+    /// the seeds report. [`Client::cluster_id`] and `scatterctl doctor` show the ID.
+    pub fn start_pinned(config: ClientConfig, tls: crate::Tls, cluster: Option<ClusterId>) -> Result<Self, StartError> {
         if config.seeds.is_empty() {
             return Err(StartError::Settings("a client needs at least one seed"));
         }
         if config.lanes == 0 || config.max_in_flight == 0 {
             return Err(StartError::Settings("a client needs at least one lane and one request in flight"));
         }
-        let shared = Arc::new(Shared::new(config, tls));
+        let shared = Arc::new(Shared::new(config, tls, cluster));
+        shared.nodes.choice.start_poll();
         tokio::spawn(refresh_periodically(Arc::downgrade(&shared), shared.config.refresh));
         Ok(Self { shared, trace: None, member_reads: true, flow: 0 })
     }
@@ -86,6 +98,7 @@ impl Client {
         // local node could be the only source of routes, and its advertised address might be reachable only from other
         // hosts.
         let identity = connection.identity();
+        self.shared.nodes.choice.follow(identity.node);
         self.shared.nodes.learn_advertised_address(identity.node, &identity.peer_address);
     }
 
@@ -154,7 +167,7 @@ impl Client {
             () = probe => {}
             () = tokio::time::sleep(limit) => {}
         }
-        Err(StartError::NoRing { waited: limit, last })
+        Err(StartError::NoRing { waited: limit, last: self.cluster_conflict().unwrap_or(last) })
     }
 
     /// Reads a key. Concurrent linearizable reads of one large value share a request.
@@ -320,6 +333,20 @@ impl Client {
     #[must_use]
     pub fn is_ready(&self) -> bool {
         self.shared.cache.view().routes().iter().any(|route| route.leader.is_some())
+    }
+
+    /// Returns the seeds that belong to another cluster than the client's, each with that cluster's ID. While the
+    /// client has no cluster because its seeds disagree, the result lists all seeds that have reported one.
+    #[must_use]
+    pub fn foreign_seeds(&self) -> BTreeMap<String, ClusterId> {
+        self.shared.nodes.choice.foreign_seeds()
+    }
+
+    /// Returns an explanation and a remedy if the client reaches only clusters that it refuses to use: its seeds
+    /// disagree, or another cluster has taken the place of its own.
+    #[must_use]
+    pub fn cluster_conflict(&self) -> Option<String> {
+        self.shared.nodes.choice.refusal().filter(|_| !self.shared.nodes.has_contact())
     }
 
     /// Returns the number of requests in flight.

@@ -34,6 +34,7 @@
 //! # Internals
 //!
 //! * [`cache`] holds the known groups and their leaders.
+//! * `cluster_choice` keeps the client with one cluster.
 //! * `retry` runs the retry loop of each request, and `work` defines the types of request.
 //! * `search` finds a group's leader when a reply is late, and `walk` finds the owner of an uncached position.
 //! * `lanes` deduplicates retries, and [`attempts`] decides whether a failed write may have been applied.
@@ -42,6 +43,7 @@
 mod admin;
 pub mod cache;
 mod client;
+mod cluster_choice;
 mod config;
 mod cuts;
 mod error;

@@ -4,6 +4,7 @@
 //! a different node answers than expected, the address is not used for the expected node until [`WRONG_ADDRESS_EXPIRY`]
 //! has passed, or until that node itself advertises the address.
 
+use crate::cluster_choice::ClusterChoice;
 use arc_swap::ArcSwap;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
@@ -30,13 +31,11 @@ const HEAD_START: Duration = Duration::from_millis(250);
 /// How long an address is skipped after it reached the wrong node.
 const WRONG_ADDRESS_EXPIRY: Duration = Duration::from_secs(5);
 
-/// How long the whole cluster must be unreachable before the client accepts a new cluster at the same seeds.
-const CLUSTER_SWITCH_TIMEOUT: Duration = Duration::from_secs(10);
-
 /// The address book and the connections of a client.
 #[derive(Debug)]
 pub(crate) struct Nodes {
     pool: Pool,
+    pub(crate) choice: Arc<ClusterChoice>,
     book: Mutex<AddressBook>,
     /// Connections, keyed by the node ID from the handshake.
     connections: ArcSwap<HashMap<NodeId, Connection>>,
@@ -48,12 +47,8 @@ struct AddressBook {
     addresses: BTreeMap<NodeId, Vec<Arc<str>>>,
     /// The time at which an address reached the wrong node, keyed by the expected node and the address.
     wrong_addresses: HashMap<(NodeId, Arc<str>), Instant>,
-    /// The first cluster ID that any node reported.
-    cluster: Option<ClusterId>,
-    /// The time of the last contact with a node of the cluster.
-    last_contact: Option<Instant>,
-    /// Nodes that have reported the client's cluster ID since their handshake. The handshake itself carries no cluster
-    /// ID if it took place before the cluster was bootstrapped.
+    /// Nodes that have reported the client's cluster ID in a description. A handshake carries no cluster ID if it took
+    /// place before the node joined a cluster.
     confirmed: HashSet<NodeId>,
 }
 
@@ -66,13 +61,17 @@ pub(crate) enum NodeError {
     WrongNode { address: String, found: NodeId, wanted: NodeId },
     #[error("{address} belongs to another cluster of the same name")]
     WrongCluster { address: String },
+    #[error("{address} is not used yet, because no cluster has a majority of the seeds")]
+    NoCluster { address: String },
     #[error("{0}")]
     Failed(String),
 }
 
 impl Nodes {
-    pub(crate) fn new(options: ConnectionOptions) -> Self {
-        Self { pool: Pool::new(options), book: Mutex::default(), connections: ArcSwap::default() }
+    pub(crate) fn new(options: ConnectionOptions, seeds: &[String], pin: Option<ClusterId>) -> Self {
+        let pool = Pool::new(options);
+        let choice = Arc::new(ClusterChoice::new(pool.clone(), seeds, pin));
+        Self { pool, choice, book: Mutex::default(), connections: ArcSwap::default() }
     }
 
     /// Returns the cached connection to a node without waiting. The connection may have closed, in which case calls on
@@ -114,10 +113,14 @@ impl Nodes {
 
     /// Returns a connection to the node at `address`, whatever its ID.
     pub(crate) async fn connect_to(&self, address: &str) -> Result<Connection, NodeError> {
-        let connection = self.pool.connection(address).await.map_err(|error| NodeError::Failed(error.to_string()))?;
+        let connection = self.pool.connection(address).await.map_err(|error| {
+            self.choice.record(address, None);
+            NodeError::Failed(error.to_string())
+        })?;
         let identity = connection.identity();
-        if !self.book.lock().same_cluster(identity.cluster) {
-            return Err(NodeError::WrongCluster { address: address.to_owned() });
+        if let Some(cluster) = identity.cluster {
+            self.choice.record(address, Some((identity.node, cluster)));
+            self.admit(identity.node, cluster, address).await?;
         }
         let mut book = self.book.lock();
         book.add(identity.node, &identity.peer_address);
@@ -125,49 +128,60 @@ impl Nodes {
         // reach.
         book.add(identity.node, address);
         book.wrong_addresses.remove(&(identity.node, Arc::from(address)));
-        book.confirmed.remove(&identity.node);
         drop(book);
         self.register(&connection);
         Ok(connection)
     }
 
-    /// Forgets the cluster and its nodes if no node was reachable for [`CLUSTER_SWITCH_TIMEOUT`]. Returns true if the
-    /// cluster was forgotten.
-    pub(crate) fn leave_cluster(&self) -> bool {
-        let connections = self.connections.load();
-        connections.keys().for_each(|node| self.drop_closed(*node));
-        let mut book = self.book.lock();
-        let is_isolated = book.last_contact.is_none_or(|last_contact| last_contact.elapsed() >= CLUSTER_SWITCH_TIMEOUT);
-        // An open connection keeps the client in its current cluster only if the node has reported a cluster ID. A node
-        // that is waiting to bootstrap has no cluster ID, and could form a different cluster.
-        let belongs = |(node, connection): (&NodeId, &Connection)| {
-            connection.identity().cluster.is_some() || book.confirmed.contains(node)
-        };
-        let leaves = is_isolated && !self.connections.load().iter().any(belongs);
-        if leaves {
-            *book = AddressBook::default();
+    /// Checks that the node at `address`, which reports `cluster`, belongs to the client's cluster.
+    async fn admit(&self, node: NodeId, cluster: ClusterId, address: &str) -> Result<(), NodeError> {
+        if self.choice.admits((node, cluster)).await {
+            return Ok(());
         }
-        leaves
+        if self.choice.cluster().is_none() {
+            return Err(NodeError::NoCluster { address: address.to_owned() });
+        }
+        // A stale DNS record may have led to this node, so dial again, but not for every request.
+        let is_recent = |since: &Instant| since.elapsed() < WRONG_ADDRESS_EXPIRY;
+        let address: Arc<str> = address.into();
+        if !self.book.lock().wrong_addresses.get(&(node, Arc::clone(&address))).is_some_and(is_recent) {
+            self.record_wrong_address(node, &address);
+        }
+        Err(NodeError::WrongCluster { address: address.to_string() })
     }
 
-    /// Checks the cluster ID that a connected node reports. Returns true if the ID is compatible with the client's
-    /// cluster ID, and otherwise drops the connection. The check at the handshake is not enough, because the node might
-    /// not have had a cluster ID then.
-    pub(crate) fn confirm(&self, node: NodeId, cluster: Option<ClusterId>) -> bool {
+    /// Checks the cluster ID that a connected node reports, and forgets a node of another cluster. The check at the
+    /// handshake is not enough, because the node might not have had a cluster ID then.
+    pub(crate) async fn confirm(&self, connection: &Connection, cluster: Option<ClusterId>) -> Result<(), NodeError> {
+        let (identity, Some(cluster)) = (connection.identity(), cluster) else { return Ok(()) };
+        let node = identity.node;
+        let result = self.admit(node, cluster, &identity.peer_address).await;
         let mut book = self.book.lock();
-        let same = book.same_cluster(cluster);
-        if same && cluster.is_some() && book.confirmed.len() < MAX_NODES {
+        if result.is_ok() && book.confirmed.len() < MAX_NODES {
             book.confirmed.insert(node);
         }
-        drop(book);
-        if !same {
+        if let Err(NodeError::WrongCluster { .. }) = result {
+            // The next handshake at these addresses names the cluster.
+            book.addresses.remove(&node).into_iter().flatten().for_each(|address| self.pool.forget(&address));
+            book.confirmed.remove(&node);
             self.connections.rcu(|connections| {
                 let mut connections = HashMap::clone(connections);
                 connections.remove(&node);
                 connections
             });
         }
-        same
+        result
+    }
+
+    /// Returns true if the connected node has reported the client's cluster.
+    pub(crate) fn is_confirmed(&self, connection: &Connection) -> bool {
+        let identity = connection.identity();
+        identity.cluster.is_some() || self.book.lock().confirmed.contains(&identity.node)
+    }
+
+    /// Returns true if a connection to a node of the client's cluster is open.
+    pub(crate) fn has_contact(&self) -> bool {
+        self.connections.load().values().any(|connection| !connection.is_closed() && self.is_confirmed(connection))
     }
 
     /// Removes the addresses and the closed connection of a node that has left, unless its connection is still open.
@@ -215,8 +229,6 @@ impl Nodes {
         if !closed(&self.connections.load()) {
             return;
         }
-        // The connection was open until recently, which counts as contact with the cluster.
-        self.book.lock().last_contact = Some(Instant::now());
         self.connections.rcu(|connections| {
             let mut connections = HashMap::clone(connections);
             if closed(&connections) {
@@ -224,11 +236,6 @@ impl Nodes {
             }
             connections
         });
-    }
-
-    /// Returns the cluster's ID, if a node has reported it.
-    pub(crate) fn cluster(&self) -> Option<ClusterId> {
-        self.book.lock().cluster
     }
 
     /// Returns all nodes in the address book.
@@ -320,21 +327,6 @@ impl AddressBook {
             addresses[index..].rotate_left(1);
         }
     }
-
-    fn same_cluster(&mut self, cluster: Option<ClusterId>) -> bool {
-        let same = match (self.cluster, cluster) {
-            (Some(ours), Some(theirs)) => ours == theirs,
-            (None, theirs) => {
-                self.cluster = theirs;
-                true
-            }
-            (Some(_), None) => true,
-        };
-        if same && cluster.is_some() {
-            self.last_contact = Some(Instant::now());
-        }
-        same
-    }
 }
 
 #[cfg(test)]
@@ -344,23 +336,15 @@ mod tests {
     use tokio::net::{TcpListener, TcpStream};
 
     fn nodes() -> Nodes {
-        Nodes::new(ConnectionOptions::default())
+        nodes_with(ConnectionOptions::default())
+    }
+
+    fn nodes_with(options: ConnectionOptions) -> Nodes {
+        Nodes::new(options, &[], Some(ClusterId(1)))
     }
 
     fn addresses(nodes: &Nodes, node: u64) -> Vec<String> {
         nodes.addresses(NodeId(node)).iter().map(ToString::to_string).collect()
-    }
-
-    #[test]
-    fn switches_cluster_only_after_timeout() {
-        let nodes = nodes();
-        let belongs = |cluster| nodes.book.lock().same_cluster(Some(ClusterId(cluster)));
-        assert!(belongs(1) && !belongs(2));
-        assert!(!nodes.leave_cluster(), "the nodes may just be restarting");
-        assert!(!belongs(2));
-        nodes.book.lock().last_contact = Instant::now().checked_sub(CLUSTER_SWITCH_TIMEOUT);
-        assert!(nodes.leave_cluster());
-        assert!(belongs(2) && !belongs(1));
     }
 
     #[test]
@@ -422,32 +406,25 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn keeps_cluster_right_after_disconnect() {
+    async fn rejects_a_node_of_another_cluster() {
         let (nodes, listener) = (nodes(), TcpListener::bind("127.0.0.1:0").await.expect("a free port"));
         let address = listener.local_addr().expect("bound").to_string();
-        let (connection, stream) = tokio::join!(nodes.connect_to(&address), accept_handshake(&listener));
-        let connection = connection.expect("connected");
-        let long_ago = || nodes.book.lock().last_contact = Instant::now().checked_sub(CLUSTER_SWITCH_TIMEOUT);
-        long_ago();
-        assert!(!nodes.leave_cluster(), "a connection is open");
-        drop(stream);
-        while !connection.is_closed() {
-            tokio::task::yield_now().await;
-        }
-        assert!(!nodes.leave_cluster(), "the connection closed only recently");
-        long_ago();
-        assert!(nodes.leave_cluster());
+        let (connection, _stream) = tokio::join!(nodes.connect_to(&address), accept_handshake_as(&listener, Some(2)));
+        assert!(matches!(connection, Err(NodeError::WrongCluster { .. })));
+        assert!(nodes.known().is_empty() && nodes.pool.existing(&address).is_none());
     }
 
     #[tokio::test]
-    async fn keeps_cluster_bootstrapped_after_connecting() {
-        let (nodes, listener) = (nodes(), TcpListener::bind("127.0.0.1:0").await.expect("a free port"));
-        let address = listener.local_addr().expect("bound").to_string();
-        let (connection, _stream) = tokio::join!(nodes.connect_to(&address), accept_handshake_as(&listener, None));
-        assert_eq!(connection.expect("connected").identity().cluster, None);
-        assert!(nodes.confirm(NodeId(1), Some(ClusterId(1))));
-        nodes.book.lock().last_contact = Instant::now().checked_sub(CLUSTER_SWITCH_TIMEOUT);
-        assert!(!nodes.leave_cluster(), "a connection is open");
+    async fn checks_a_node_that_joins_a_cluster_after_the_handshake() {
+        for (cluster, is_own) in [(1, true), (2, false)] {
+            let (nodes, listener) = (nodes(), TcpListener::bind("127.0.0.1:0").await.expect("a free port"));
+            let address = listener.local_addr().expect("bound").to_string();
+            let (connection, _stream) = tokio::join!(nodes.connect_to(&address), accept_handshake_as(&listener, None));
+            assert!(!nodes.has_contact());
+            let confirmed = nodes.confirm(&connection.expect("connected"), Some(ClusterId(cluster))).await;
+            assert_eq!([confirmed.is_ok(), nodes.has_contact(), nodes.known() == [NodeId(1)]], [is_own; 3]);
+            assert_eq!(nodes.pool.existing(&address).is_some(), is_own);
+        }
     }
 
     #[tokio::test]
@@ -466,7 +443,7 @@ mod tests {
         let listeners = [TcpListener::bind("127.0.0.1:0").await, TcpListener::bind("127.0.0.1:0").await];
         let [silent, answering] = listeners.map(|listener| listener.expect("a free port"));
         let long_timeout = Duration::from_secs(600);
-        let nodes = Nodes::new(ConnectionOptions { connect_timeout: long_timeout, ..ConnectionOptions::default() });
+        let nodes = nodes_with(ConnectionOptions { connect_timeout: long_timeout, ..ConnectionOptions::default() });
         nodes.learn_address(NodeId(1), &silent.local_addr().expect("bound").to_string());
         let moves = async {
             let stuck = silent.accept().await.expect("a connection");
@@ -483,7 +460,7 @@ mod tests {
         let listeners = [TcpListener::bind("127.0.0.1:0").await, TcpListener::bind("127.0.0.1:0").await];
         let [silent, answering] = listeners.map(|listener| listener.expect("a free port"));
         let long_timeout = Duration::from_secs(600);
-        let nodes = Nodes::new(ConnectionOptions { connect_timeout: long_timeout, ..ConnectionOptions::default() });
+        let nodes = nodes_with(ConnectionOptions { connect_timeout: long_timeout, ..ConnectionOptions::default() });
         for listener in [&answering, &silent] {
             nodes.learn_address(NodeId(1), &listener.local_addr().expect("bound").to_string());
         }
@@ -498,7 +475,7 @@ mod tests {
         let address = listener.local_addr().expect("bound").to_string();
         let (connection, stream) = tokio::join!(nodes.connect_to(&address), accept_handshake(&listener));
         let connection = connection.expect("connected");
-        assert!(nodes.confirm(NodeId(1), Some(ClusterId(1))));
+        assert_eq!(nodes.confirm(&connection, Some(ClusterId(1))).await, Ok(()));
         nodes.forget(NodeId(1));
         assert_eq!(nodes.known(), [NodeId(1)], "nothing would release the socket of an unknown node");
         drop(stream);

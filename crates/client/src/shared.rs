@@ -17,7 +17,7 @@ use crate::txn::{Admission, ReadBudget, SupportingGroups};
 use crate::watch::{Hub, MAX_POLLS};
 use crate::write_windows::WriteWindows;
 use scatter_protocol::group::Descriptor;
-use scatter_protocol::types::{ClientId, GroupId, NodeId, Version};
+use scatter_protocol::types::{ClientId, ClusterId, GroupId, NodeId, Version};
 use scatter_wire::{
     Boundary, ClientBody, Connection, ConnectionMetrics, ConnectionOptions, Description, Epoch, ReplicaRole, ReplyBody,
 };
@@ -61,7 +61,7 @@ pub(crate) struct Shared {
 }
 
 impl Shared {
-    pub(crate) fn new(config: ClientConfig, tls: crate::Tls) -> Self {
+    pub(crate) fn new(config: ClientConfig, tls: crate::Tls, pin: Option<ClusterId>) -> Self {
         let connections = Arc::new(ConnectionMetrics::default());
         let options = ConnectionOptions {
             cluster_name: config.cluster_name.clone(),
@@ -77,7 +77,7 @@ impl Shared {
         let max_waiters = config.max_in_flight.saturating_sub(config.lanes as usize);
         Self {
             cache: RingCache::default(),
-            nodes: Nodes::new(options),
+            nodes: Nodes::new(options, &config.seeds, pin),
             lanes: Arc::new(Lanes::new(ClientId(rand::random()), config.lanes, max_waiters)),
             in_flight: Arc::new(InFlight::new(config.max_in_flight)),
             waiting: Arc::new(InFlight::new(MAX_WAITING)),
@@ -167,28 +167,17 @@ impl Shared {
 
     /// Fetches and caches the description of the node at a seed address.
     pub(crate) async fn describe_address(&self, address: &str) -> Result<Description, NodeError> {
-        let ask = async || {
-            let connection = within(self.connect_timeout(), self.nodes.connect_to(address)).await?;
-            self.describe(&connection).await
-        };
-        match ask().await {
-            // The seed now belongs to a different cluster, and the previous cluster has been unreachable for a while.
-            // Switch to the seed's cluster, which is the one that a newly started client would use.
-            Err(NodeError::WrongCluster { .. }) if self.nodes.leave_cluster() => {
-                tracing::warn!(
-                    address,
-                    "switching to a different cluster found at a seed, because the previous cluster is unreachable"
-                );
-                self.cache.clear();
-                ask().await
-            }
-            answer => answer,
-        }
+        let connection = within(self.connect_timeout(), self.nodes.connect_to(address)).await?;
+        self.describe(&connection).await
     }
 
     /// Asks a node for the owner of a position, and caches the returned descriptors.
     pub(crate) async fn locate(&self, node: NodeId, position: &Boundary) -> Result<Vec<Descriptor>, NodeError> {
         let connection = within(self.connect_timeout(), self.nodes.connect(node)).await?;
+        // The reply names no cluster, so it could otherwise bring the routes of another one.
+        if !self.nodes.is_confirmed(&connection) && self.describe(&connection).await?.cluster.is_none() {
+            return Ok(Vec::new());
+        }
         let ask = async {
             let budget_ms = u32::try_from(DESCRIBE_TIMEOUT.as_millis()).unwrap_or(u32::MAX);
             let body = ClientBody::Locate { position: position.clone() };
@@ -229,16 +218,15 @@ impl Shared {
         let reply = within(DESCRIBE_TIMEOUT, async { call.await.map_err(|error| failed(error.to_string())) }).await?;
         match reply {
             ReplyBody::Description { description } => {
-                let node = connection.identity().node;
-                if !self.nodes.confirm(node, description.cluster) {
-                    return Err(NodeError::WrongCluster { address: connection.identity().peer_address.clone() });
-                }
+                self.nodes.confirm(connection, description.cluster).await?;
                 self.learn_description(&description);
                 Ok(description)
             }
             ReplyBody::Refused { refusal, descriptors, stamp, .. } => {
-                self.lanes.observe_revision(stamp);
-                self.learn(&descriptors);
+                if self.nodes.is_confirmed(connection) {
+                    self.lanes.observe_revision(stamp);
+                    self.learn(&descriptors);
+                }
                 Err(failed(format!("node {} rejected the describe request: {refusal:?}", connection.identity().node)))
             }
             ReplyBody::Value { .. }

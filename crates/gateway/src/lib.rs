@@ -34,7 +34,8 @@ pub async fn run(settings: GatewaySettings, process: Process) -> Result<(), Box<
     let guard = SecurityContext::start(settings.guarded()).await?;
     let mut listener = bind(&settings.http.listen, "http.listen").await?.with_security(guard.clone());
     let consul = Consul::bind(&settings.consul, &mut listener).await?;
-    let client = Client::start_with_tls(settings.client_config(), guard.tls().clone())?;
+    let pin = scatter_service::parse_cluster_id(&settings.cluster.id).map_err(|invalid| invalid.problem)?;
+    let client = Client::start_pinned(settings.client_config(), guard.tls().clone(), pin)?;
     client.set_zone(&settings.client.zone);
     let registry = scatter_service::metrics::registry();
     guard.register(&registry)?;
@@ -58,13 +59,16 @@ pub async fn run(settings: GatewaySettings, process: Process) -> Result<(), Box<
 /// Returns a readiness check that passes while at least one group has a known leader. The gateway can serve that
 /// group's keys even if the rest of the ring is down.
 fn readiness(client: Client, settings: &GatewaySettings) -> Readiness {
-    let ClusterSettings { name, seeds } = &settings.cluster;
+    let ClusterSettings { name, seeds, .. } = &settings.cluster;
     let seeds: Vec<String> = seeds.iter().map(ToString::to_string).collect();
     let unknown = format!(
         "the ring is not known yet: no seed of the cluster `{name}` has reported a group; seeds: {}",
         seeds.join(", ")
     );
     Arc::new(move || {
+        if let Some(conflict) = client.cluster_conflict() {
+            return Err(conflict);
+        }
         if client.is_ready() {
             return Ok(());
         }

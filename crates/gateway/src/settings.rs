@@ -2,7 +2,7 @@
 
 use scatter_api::ApiSettings;
 use scatter_auth::AuthSettings;
-use scatter_client::ClientConfig;
+use scatter_client::{ClientConfig, ClusterId};
 use scatter_consul::ConsulSettings;
 use scatter_service::http::HttpSettings;
 use scatter_service::{Address, InvalidSetting, LogSettings, SecuritySettings, TraceSettings};
@@ -32,6 +32,7 @@ pub struct GatewaySettings {
 #[allow(missing_docs, reason = "the sample file explains each key")]
 pub struct ClusterSettings {
     pub name: String,
+    pub id: String,
     pub seeds: Vec<Address>,
 }
 
@@ -72,6 +73,7 @@ impl scatter_service::Settings for GatewaySettings {
         self.consul.check()?;
         self.guarded().check()?;
         self.api.check()?;
+        scatter_service::parse_cluster_id::<ClusterId>(&self.cluster.id)?;
         if self.cluster.seeds.is_empty() {
             let problem = "at least one seed is needed to find the cluster".into();
             return Err(InvalidSetting { key: "cluster.seeds", problem });
@@ -155,6 +157,7 @@ mod tests {
     fn bad_settings_name_their_key() {
         for (argument, key) in [
             ("cluster.seeds=", "cluster.seeds"),
+            ("cluster.id=c1", "cluster.id"),
             ("cluster.seeds=nowhere", "cluster.seeds"),
             ("client.lanes=0", "client.lanes"),
             ("client.maximum_in_flight=0", "client.maximum_in_flight"),

@@ -9,7 +9,7 @@ use scatter_wire::{NodeState, PendingInfo, ReplicaInfo, ReplicaRole};
 use serde::{Deserialize, Serialize};
 
 /// All values of a problem's `kind`.
-pub const PROBLEM_KINDS: [&str; 13] = [
+pub const PROBLEM_KINDS: [&str; 14] = [
     "gap",
     "overlap",
     "no_majority",
@@ -20,6 +20,7 @@ pub const PROBLEM_KINDS: [&str; 13] = [
     "unreachable",
     "no_ring",
     "incomplete",
+    "foreign_seed",
     SECURITY_PROBLEM_KINDS[0],
     SECURITY_PROBLEM_KINDS[1],
     SECURITY_PROBLEM_KINDS[2],
@@ -35,6 +36,8 @@ pub struct Ring {
     pub cluster: String,
     /// The cluster ID, if any reachable node has joined the cluster.
     pub cluster_id: Option<String>,
+    /// The number of voters that every group should have, if any reachable node reports it.
+    pub target_size: Option<usize>,
     /// The groups, in ring order.
     pub groups: Vec<Group>,
     /// The detected problems.
@@ -137,6 +140,8 @@ pub struct Node {
     pub peer: String,
     pub http: String,
     pub zone: String,
+    /// The node's host, or `None` if the node is unreachable or names none.
+    pub host: Option<String>,
     /// One of [`NODE_STATES`]. `unreachable` means that the node did not reply to the admin server.
     pub state: &'static str,
     #[serde(flatten)]

@@ -4,12 +4,12 @@ use crate::cluster_view::ClusterView;
 use crate::cluster_view::json::{PROBLEM_KINDS, Problem};
 use scatter_protocol::group::Descriptor;
 use scatter_protocol::ring::Position;
-use scatter_protocol::types::GroupId;
+use scatter_protocol::types::{ClusterId, GroupId};
 use scatter_wire::PendingInfo;
 use std::collections::BTreeMap;
 
-/// The expected number of voters. A group with fewer is reported as under-replicated if more nodes are available.
-const EXPECTED_VOTERS: usize = 3;
+/// The target size of groups if no node reports one, as release 0.2.0 does not.
+const DEFAULT_TARGET_SIZE: usize = 3;
 
 /// The number of unapplied entries above which a replica is reported as lagging.
 const LAGGING_SLOTS: u64 = 100_000;
@@ -23,6 +23,34 @@ impl ClusterView {
     pub fn with_problems(mut self, problems: Vec<Problem>) -> Self {
         self.ring.problems.extend(problems);
         self
+    }
+
+    /// Reports the groups that have fewer voters than `target_size` although more nodes are available. A cluster that
+    /// is simply smaller than the target has no problem.
+    #[must_use]
+    pub fn with_target_size(mut self, target_size: Option<usize>) -> Self {
+        self.ring.target_size = target_size;
+        let target = target_size.unwrap_or(DEFAULT_TARGET_SIZE);
+        let too_small = |descriptor: &Descriptor| {
+            let (group, (reachable, voters)) = (descriptor.group, self.reachable_voters(descriptor));
+            // A group with an unreachable voter is already reported.
+            (reachable == voters && voters < target.min(self.survey.descriptions.len())).then(|| {
+                let text = format!("group {group} has only {voters} of {target} voters, but more nodes are available");
+                Problem { group: Some(group.to_string()), ..problem("under_replicated", text) }
+            })
+        };
+        let problems = self.in_ring_order().into_iter().filter_map(|descriptor| too_small(descriptor)).collect();
+        self.with_problems(problems)
+    }
+
+    /// Reports the seeds that belong to another cluster than `own`, the admin server's cluster.
+    #[must_use]
+    pub fn with_foreign_seeds(self, seeds: &BTreeMap<String, ClusterId>, own: Option<ClusterId>) -> Self {
+        let text = |(seed, cluster): (&String, &ClusterId)| match own {
+            Some(own) => format!("seed {seed} belongs to another cluster, {cluster}, instead of {own}"),
+            None => format!("seed {seed} belongs to cluster {cluster}, but other seeds belong to another cluster"),
+        };
+        self.with_problems(seeds.iter().map(|seed| problem("foreign_seed", text(seed))).collect())
     }
 
     /// Sets `since_ms` of each problem. A problem that also exists in the previous view keeps its original time.
@@ -114,8 +142,6 @@ impl ClusterView {
             add("no_majority", text);
         } else if reachable < voters {
             add("under_replicated", format!("{reachable} of {voters} voters of group {group} are reachable"));
-        } else if voters < EXPECTED_VOTERS && self.survey.descriptions.len() > voters {
-            add("under_replicated", format!("group {group} has only {voters} voters, but more nodes are available"));
         }
         if self.leader(group).is_none() {
             add("no_leader", format!("group {group} has no leader"));

@@ -198,7 +198,12 @@ fn reports_unreachable_members_and_missing_leaders() {
     assert_eq!(kinds(&view(&[1, 2], &whole)), ["under_replicated", "unreachable"]);
     assert_eq!(kinds(&view(&[2, 3], &whole)), ["under_replicated", "no_leader", "unreachable"]);
     assert_eq!(kinds(&view(&[1], &whole)), ["no_majority", "unreachable", "unreachable"]);
-    assert_eq!(kinds(&view(&[1, 2, 3], &[descriptor(1, 0, 0, &[1])])), ["under_replicated"]);
+    let sized =
+        |nodes: &[u64], voters: &[u64], target| view(nodes, &[descriptor(1, 0, 0, voters)]).with_target_size(target);
+    assert_eq!(kinds(&sized(&[1, 2, 3], &[1], None)), ["under_replicated"]);
+    assert_eq!(kinds(&sized(&[1, 2, 3, 4], &[1, 2, 3], Some(5))), ["under_replicated"]);
+    assert!(kinds(&sized(&[1, 2, 3], &[1, 2, 3], Some(5))).is_empty(), "the cluster has no further node");
+    assert!(kinds(&sized(&[1, 2, 3], &[1], Some(1))).is_empty());
     assert_eq!(kinds(&view(&[1], &[descriptor(1, 0, 0, &[1])])), Vec::<&str>::new(), "single-node cluster");
     assert_eq!(kinds(&view(&[], &[])), ["no_ring"]);
     let silent = view(&[1, 2], &whole);

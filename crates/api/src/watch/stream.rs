@@ -83,10 +83,6 @@ impl<B: Backend> WatchStream<B> {
             Some(events) => events,
             stalled @ None => {
                 let backend = &self.watch.shared.backend;
-                // The cursor is meaningless in a cluster that has replaced the watched one during the stall.
-                if backend.cluster(Instant::now().into()).now_or_never() != Some(Ok(self.watch.cluster)) {
-                    return Poll::Ready(Err(transient(Kind::Unavailable, "the server has lost the watched cluster")));
-                }
                 let request =
                     WatchRequest { spec: self.watch.spec.clone(), start: Start::After((*self.cursor).clone()) };
                 stalled.insert(backend.watch(self.caller.authorize(request)?))

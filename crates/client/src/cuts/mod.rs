@@ -115,10 +115,10 @@ impl Client {
         self.cut_driver(&self.shared.cuts.sweeps)?.call(command, self.deadline(timeout)).await
     }
 
-    /// Returns the cluster's ID, if a node has reported it.
+    /// Returns the cluster's ID, once the client is pinned to it or has chosen it.
     #[must_use]
     pub fn cluster_id(&self) -> Option<ClusterId> {
-        self.shared.nodes.cluster()
+        self.shared.nodes.choice.cluster()
     }
 
     fn range_starts(&self) -> Vec<Position> {

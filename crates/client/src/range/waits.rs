@@ -1,9 +1,9 @@
 //! Runs the checks and the shared watch of each [`RangeWaits`].
 
 use super::{RangeError, TIMED_OUT};
+use crate::Version;
 use crate::shared::Shared;
 use crate::watch::{Driver, Role, Start, WatchSpec};
-use crate::{ClusterId, Version};
 use parking_lot::Mutex;
 use scatter_protocol::range::{CheckStep, RangeWaits, Verdict, Waiter};
 use std::collections::HashMap;
@@ -79,20 +79,20 @@ impl AwaitedRange {
             return Ok(());
         }
         let (check, start) = self.update(false, |waits| waits.begin_check(waiter));
-        let (mut driver, mut cluster) = (Driver::new(&self.shared, &self.spec, start, Role::Private, false), None);
+        let mut driver = Driver::new(&self.shared, &self.spec, start, Role::Private, false);
         loop {
-            let event = driver.next(&mut cluster).await?;
+            let event = driver.next().await?;
             match self.update(false, |waits| waits.on_check_event(check, &event)) {
                 CheckStep::Continue => continue,
                 CheckStep::Done => {}
-                CheckStep::Share(start) => drop(tokio::spawn(Arc::clone(self).follow(start, cluster))),
+                CheckStep::Share(start) => drop(tokio::spawn(Arc::clone(self).follow(start))),
             }
             return Ok(());
         }
     }
 
     /// Runs the shared watch. After an error, the waiters get that error from their own checks.
-    async fn follow(self: Arc<Self>, start: Start, mut cluster: Option<ClusterId>) {
+    async fn follow(self: Arc<Self>, start: Start) {
         let mut driver = Driver::new(&self.shared, &self.spec, start, Role::Feed, true);
         let mut abandoned = std::pin::pin!(async {
             while !self.waits.is_closed() {
@@ -102,7 +102,7 @@ impl AwaitedRange {
         });
         loop {
             let event = tokio::select! {
-                event = driver.next(&mut cluster) => event.ok(),
+                event = driver.next() => event.ok(),
                 () = &mut abandoned => None,
             };
             if !self.update(true, |waits| waits.on_event(event.as_ref())) {

@@ -2,6 +2,8 @@
 
 mod advice;
 mod degraded;
+mod domains;
+mod founders;
 mod lifetimes;
 mod load;
 mod releases;
@@ -37,7 +39,8 @@ const STARTUP_KINDS: [&str; 7] =
     ["no_ring", "gap", "no_majority", "dead_node", "unreachable", "under_replicated", "silent_seed"];
 
 /// The kinds of note that change the verdict, though not the exit code.
-const WARNING_KINDS: &[&str] = &[degraded::KIND, lifetimes::KIND, releases::KIND];
+const WARNING_KINDS: &[&str] =
+    &[degraded::KIND, domains::HOST_KIND, domains::ZONE_KIND, founders::KIND, lifetimes::KIND, releases::KIND];
 
 /// All problems of one kind, with the affected groups and nodes.
 #[derive(Default)]
@@ -47,6 +50,14 @@ struct Finding {
     nodes: Vec<String>,
     /// The age of the oldest problem. Set only for the kinds of problem that a starting node can cause.
     age_ms: Option<u64>,
+}
+
+/// The facts about the cluster that the report shows besides the findings.
+#[derive(Default)]
+struct Summary {
+    /// A text such as "3 nodes, 1 group".
+    counts: String,
+    cluster_id: Option<String>,
 }
 
 /// Findings, keyed by the kind of problem.
@@ -78,9 +89,9 @@ impl Findings {
 
 pub(crate) async fn doctor(connections: &Connections, output: &Output) -> Result<(), Failure> {
     let remote = connections.admin()?;
-    let (mut findings, mut notes, mut summary) = (Findings::default(), Findings::default(), String::new());
+    let (mut findings, mut notes, mut summary) = (Findings::default(), Findings::default(), Summary::default());
     match examine(connections, &remote, &mut findings, &mut notes).await {
-        Ok(counts) => summary = counts,
+        Ok(found) => summary = found,
         Err(failure) if failure.exit == Exit::Denied => return Err(failure),
         Err(failure) => findings.add("no_admin", failure.text, None, None),
     }
@@ -94,13 +105,13 @@ pub(crate) async fn doctor(connections: &Connections, output: &Output) -> Result
     }
 }
 
-/// Runs all checks. Returns a summary such as "3 nodes, 1 group".
+/// Runs all checks.
 async fn examine(
     connections: &Connections,
     remote: &Remote,
     findings: &mut Findings,
     notes: &mut Findings,
-) -> Result<String, Failure> {
+) -> Result<Summary, Failure> {
     let ring = query(remote, remote.get("/v1/ring"), "groups").await?;
     let nodes = query(remote, remote.get("/v1/nodes"), "nodes").await?;
     let (groups, nodes) = (list(&ring, "groups"), list(&nodes, "nodes"));
@@ -129,14 +140,17 @@ async fn examine(
     check_group_sizes(groups, statuses, findings);
     *notes = load::notes(nodes, statuses);
     degraded::check(nodes, notes);
+    domains::check(groups, nodes, notes);
+    founders::check(nodes, statuses, notes);
     lifetimes::check(groups, statuses, notes);
     releases::check(&health, releases::gateway_version(connections).await.as_ref(), notes);
     let counted = |count: usize, what: &str| format!("{count} {what}{}", if count == 1 { "" } else { "s" });
-    Ok(format!(
+    let counts = format!(
         "{}, {}",
         counted(nodes.iter().filter(|node| is_reachable(node)).count(), "node"),
         counted(groups.len(), "group")
-    ))
+    );
+    Ok(Summary { counts, cluster_id: ring["cluster_id"].as_str().map(str::to_owned) })
 }
 
 fn is_reachable(node: &Value) -> bool {
@@ -249,7 +263,7 @@ fn print_report(
     findings: &[(Advice, String, Finding)],
     notes: &[(Advice, String, Finding)],
     scatterctl: &str,
-    summary: &str,
+    Summary { counts, cluster_id }: &Summary,
 ) -> Result<(), Failure> {
     let is_healthy = findings.is_empty();
     if output.is_json() {
@@ -264,13 +278,19 @@ fn print_report(
         if !notes.is_empty() {
             report["notes"] = notes.iter().map(shown).collect();
         }
+        if let Some(id) = cluster_id {
+            report["cluster_id"] = json!(id);
+        }
         return output.json(&report);
     }
     let has_warning = notes.iter().any(|(_, kind, _)| WARNING_KINDS.contains(&kind.as_str()));
     let verdict = if has_warning { "all keys are available, with warnings" } else { "nothing is wrong" };
-    let mut text = if is_healthy { format!("{verdict}: {summary}\n\n") } else { paragraphs(findings, scatterctl) };
+    let mut text = if is_healthy { format!("{verdict}: {counts}\n\n") } else { paragraphs(findings, scatterctl) };
     if !notes.is_empty() {
         text.push_str(&format!("Notes:\n\n{}", paragraphs(notes, scatterctl)));
+    }
+    if let Some(id) = cluster_id {
+        text.push_str(&format!("Cluster ID: {id}"));
     }
     output.line(text.trim_end())
 }

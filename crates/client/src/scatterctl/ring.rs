@@ -20,6 +20,7 @@ pub(crate) async fn ring(remote: &Remote, output: &Output, arguments: Ring) -> R
         }
         if problems.is_empty() {
             print_stderr("nothing is wrong");
+            note_small_groups(&ring);
         }
     }
     // Warnings about unprotected ports do not make `--check` fail. Scripts use `--check` to wait until a cluster is
@@ -30,6 +31,15 @@ pub(crate) async fn ring(remote: &Remote, output: &Output, arguments: Ring) -> R
         return Err(Failure::new(Exit::Error, format!("the ring has {things}")));
     }
     Ok(())
+}
+
+/// Reports the groups that are below their target size for lack of nodes. That is no problem, so `--check` passes.
+fn note_small_groups(ring: &Value) {
+    let Some(target) = ring["target_size"].as_u64() else { return };
+    let voters = |group: &Value| list(group, "members").iter().filter(|member| member["role"] != "learner").count();
+    if let Some(fewest) = list(ring, "groups").iter().map(voters).min().filter(|fewest| (*fewest as u64) < target) {
+        print_stderr(&format!("note: the smallest group has {fewest} of {target} voters, and no spare node exists"));
+    }
 }
 
 pub(crate) async fn groups(remote: &Remote, output: &Output, arguments: Groups) -> Result<(), Failure> {
@@ -68,17 +78,18 @@ pub(crate) async fn nodes(remote: &Remote, output: &Output, arguments: Nodes) ->
     if arguments.load {
         return crate::load::table(output, list(&nodes, "nodes"));
     }
+    let has_hosts = list(&nodes, "nodes").iter().any(|node| node["host"].is_string());
+    let columns: Vec<&str> = ["state", "zone", "peer", "http"].into_iter().chain(has_hosts.then_some("host")).collect();
     let row = |node: &Value| {
         let replicas = list(node, "replicas").iter();
         let replicas: Vec<_> =
             replicas.map(|replica| format!("{}:{}", cell(&replica["group"]), cell(&replica["role"]))).collect();
-        let mut row: Vec<String> =
-            ["id", "state", "zone", "peer", "http"].iter().map(|name| cell(&node[name])).collect();
+        let mut row: Vec<String> = ["id"].iter().chain(&columns).map(|name| cell(&node[name])).collect();
         row.push(if replicas.is_empty() { "-".into() } else { replicas.join(" ") });
         row
     };
     let rows: Vec<Vec<String>> = list(&nodes, "nodes").iter().map(row).collect();
-    output.table(&["node", "state", "zone", "peer", "http", "replicas"], &rows)
+    output.table(&[&["node"], &columns[..], &["replicas"]].concat(), &rows)
 }
 
 pub(crate) async fn lookup(remote: &Remote, output: &Output, arguments: Lookup) -> Result<(), Failure> {

@@ -8,7 +8,6 @@ use super::{Event, EventKind, Start, WatchFailure, WatchSpec};
 use crate::error::Reason;
 use crate::shared::Shared;
 use scatter_protocol::time::{self, nanos};
-use scatter_protocol::types::ClusterId;
 use scatter_protocol::watch::{Poll, WatchCall, Watcher};
 use std::sync::Arc;
 use std::time::Duration;
@@ -76,8 +75,7 @@ impl Driver {
     }
 
     /// Returns the next event. Even the first one follows a reply, so a watch that is rejected yields only its error.
-    /// The first reply sets `cluster`, and a reply from any other cluster ends the watch.
-    pub(crate) async fn next(&mut self, cluster: &mut Option<ClusterId>) -> Result<Event, WatchFailure> {
+    pub(crate) async fn next(&mut self) -> Result<Event, WatchFailure> {
         let unavailable = |text: &str| WatchFailure::Rejected { reason: Reason::Unavailable(text.into()) };
         loop {
             if let Some(event) = self.events.next() {
@@ -97,9 +95,6 @@ impl Driver {
                 Err(WatchFailure::Unsupported) if self.has_started => None,
                 reply => reply?,
             };
-            if self.shared.nodes.cluster().is_some_and(|current| *cluster.get_or_insert(current) != current) {
-                return Err(unavailable("the seeds now belong to a different cluster"));
-            }
             let is_answered = reply.is_some();
             self.watcher.on_reply(token, reply, self.now())?;
             if is_answered {

@@ -6,7 +6,6 @@ use crate::limits::InFlight;
 use crate::shared::Shared;
 use crate::write_windows::WriteWindows;
 use parking_lot::Mutex;
-use scatter_protocol::types::ClusterId;
 use scatter_protocol::watch::{Follower, SharedFeed};
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -74,12 +73,11 @@ impl Shared {
         self: &Arc<Self>,
         spec: &WatchSpec,
         cursor: &Arc<Cursor>,
-        cluster: Option<ClusterId>,
     ) -> Option<(watch::Receiver<SharedFeed>, Follower)> {
         let (feed, publisher) = Publisher::subscribe(self, spec, cursor);
         let follower = feed.borrow().join(cursor)?;
         if let Some(publisher) = publisher {
-            tokio::spawn(publisher.run(Start::After(cursor.as_ref().clone()), cluster));
+            tokio::spawn(publisher.run(Start::After(cursor.as_ref().clone())));
         }
         Some((feed, follower))
     }
@@ -112,11 +110,11 @@ impl Publisher {
 
     /// Runs until the last follower has left, or until a reset or an error. Each follower then continues alone, and
     /// gets the reset or the error from its own driver.
-    async fn run(mut self, start: Start, mut cluster: Option<ClusterId>) {
+    async fn run(mut self, start: Start) {
         let mut driver = Driver::new(&self.shared, &self.spec, start, Role::Feed, true);
         loop {
             let event = tokio::select! {
-                event = driver.next(&mut cluster) => event,
+                event = driver.next() => event,
                 () = self.feed.closed() => return,
             };
             match event {
@@ -188,7 +186,7 @@ mod tests {
     }
 
     fn start(feeds: usize) -> (Arc<Shared>, Vec<Publisher>) {
-        let shared = Arc::new(Shared::new(ClientConfig::default(), Tls::default()));
+        let shared = Arc::new(Shared::new(ClientConfig::default(), Tls::default(), None));
         let publishers = (0..feeds).filter_map(|at| Publisher::subscribe(&shared, &spec(at), &Arc::default()).1);
         (Arc::clone(&shared), publishers.collect())
     }

@@ -59,7 +59,7 @@ pub enum WatchFailure {
         /// The limit.
         limit: usize,
     },
-    /// A node rejected the watch (see [`Reason::forbidden`]), or a different cluster has replaced the watched one.
+    /// A node rejected the watch (see [`Reason::forbidden`]).
     #[error("the watch cannot continue: {reason}")]
     Rejected {
         /// The cause of the failure.

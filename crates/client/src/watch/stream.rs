@@ -6,7 +6,6 @@ use crate::client::Client;
 use crate::shared::Shared;
 use futures::stream::{BoxStream, try_unfold};
 use futures::{Stream, StreamExt as _};
-use scatter_protocol::types::ClusterId;
 use scatter_protocol::watch::{Follower, Next, SharedFeed};
 use std::fmt;
 use std::pin::Pin;
@@ -26,7 +25,7 @@ impl Client {
     /// memory. An outage shows as the absence of [`EventKind::Progress`], which otherwise arrives every 10 seconds.
     pub fn watch(&self, spec: WatchSpec, start: Start) -> Watch {
         let shared = Arc::clone(&self.shared);
-        let reader = Box::new(Reader { shared, spec, cluster: None, is_live: false, source: Source::New(start) });
+        let reader = Box::new(Reader { shared, spec, is_live: false, source: Source::New(start) });
         Watch(try_unfold(reader, |mut reader| async move { Ok(Some((reader.next().await?, reader))) }).boxed())
     }
 }
@@ -48,8 +47,6 @@ impl fmt::Debug for Watch {
 struct Reader {
     shared: Arc<Shared>,
     spec: WatchSpec,
-    /// The cluster that has produced the events so far.
-    cluster: Option<ClusterId>,
     /// True if `Live` was delivered, and no `Reset` since.
     is_live: bool,
     source: Source,
@@ -70,7 +67,7 @@ impl Reader {
                     start.clone()
                 }
                 Source::Private(driver) => {
-                    let event = driver.next(&mut self.cluster).await?;
+                    let event = driver.next().await?;
                     let has_caught_up = driver.is_live();
                     return Ok(self.on_private_event(event, has_caught_up));
                 }
@@ -96,8 +93,7 @@ impl Reader {
             EventKind::Live => self.is_live = true,
             EventKind::Changes | EventKind::Progress => {}
         }
-        if has_caught_up && let Some((feed, follower)) = self.shared.join_feed(&self.spec, &event.cursor, self.cluster)
-        {
+        if has_caught_up && let Some((feed, follower)) = self.shared.join_feed(&self.spec, &event.cursor) {
             self.source = Source::Shared(feed, follower);
         }
         Arc::new(event)
@@ -111,7 +107,7 @@ mod tests {
 
     #[test]
     fn follower_needs_less_than_a_kibibyte() {
-        let shared = Arc::new(Shared::new(ClientConfig::default(), Tls::default()));
+        let shared = Arc::new(Shared::new(ClientConfig::default(), Tls::default(), None));
         let client = Client { shared, trace: None, member_reads: true, flow: 0 };
         let watch = client.watch(WatchSpec::new(Scan::all(), false).unwrap(), Start::Now);
         let bytes = size_of_val(&*watch.0) + size_of::<Reader>();

@@ -12,12 +12,18 @@ pub(super) struct Advice {
 }
 
 /// The kind, impact, next step and command of each problem, the most severe first.
-const ALL: [(&str, &str, &str, &str); 39] = [
+const ALL: [(&str, &str, &str, &str); 43] = [
     (
         "no_admin",
         "Diagnostics and admin operations need the admin server. Reads and writes are not affected.",
         "Start `scatter-admin --seeds` with the peer address of a node, or pass the admin server's URL:",
         "scatterctl --admin http://HOST:8081 doctor",
+    ),
+    (
+        "foreign_seed",
+        "Running servers stay with their cluster, but a server that starts with these seeds may choose the wrong one.",
+        "Correct `cluster.seeds` or set `cluster.id`, and restart the admin server and the gateways. Check again:",
+        "scatterctl doctor",
     ),
     (
         "no_ring",
@@ -180,6 +186,24 @@ const ALL: [(&str, &str, &str, &str); 39] = [
         "The nodes' disks, releases and clocks were not checked.",
         "An admin server of an earlier release lacks these checks. Upgrade it and check again:",
         "scatterctl doctor",
+    ),
+    (
+        "sole_founder",
+        "If the node loses its disk while the other nodes cannot reach it, it bootstraps a second, empty cluster.",
+        "Set its `cluster.id` to the ID below, or add other nodes to its `cluster.seeds`. List their peer addresses:",
+        "scatterctl nodes",
+    ),
+    (
+        "majority_on_host",
+        "The failure of that host makes keys unavailable, and can lose writes if its disks are lost too.",
+        "This is expected in a trial. Otherwise run nodes on three or more hosts; replicas then move. See the hosts:",
+        "scatterctl nodes",
+    ),
+    (
+        "majority_in_zone",
+        "An outage of that zone makes keys unavailable.",
+        "To survive it, run nodes in three or more zones; replicas then move. See the zones:",
+        "scatterctl nodes",
     ),
     (
         "short_lifetimes",

@@ -1,0 +1,71 @@
+//! Warns of groups that lose their majority if one host or zone fails.
+//!
+//! The warning does not change the exit code, because a trial on one host is healthy.
+
+use super::Findings;
+use crate::admin_api::list;
+use crate::output::cell;
+use serde_json::Value;
+use std::collections::BTreeMap;
+
+pub(super) const HOST_KIND: &str = "majority_on_host";
+pub(super) const ZONE_KIND: &str = "majority_in_zone";
+
+/// The default of `node.zone`, which says nothing about where a node runs.
+const DEFAULT_ZONE: &str = "default";
+
+/// Adds a note for each host and zone on which groups depend. `nodes` comes from `/v1/nodes`.
+pub(super) fn check(groups: &[Value], nodes: &[Value], notes: &mut Findings) {
+    for (kind, field, unnamed) in [(HOST_KIND, "host", ""), (ZONE_KIND, "zone", DEFAULT_ZONE)] {
+        let named = nodes.iter().filter_map(|node| Some((node["id"].as_str()?, node[field].as_str()?)));
+        let domains = named.filter(|(_, name)| !name.is_empty() && *name != unnamed).collect();
+        let mut affected: BTreeMap<&str, Vec<String>> = BTreeMap::new();
+        for group in groups {
+            for domain in critical_domains(group, &domains) {
+                affected.entry(domain).or_default().push(cell(&group["id"]));
+            }
+        }
+        for (domain, groups) in affected {
+            let subject = match &groups[..] {
+                [group] => format!("group {group} loses its"),
+                _ => format!("{} groups lose their", groups.len()),
+            };
+            notes.add(kind, format!("{subject} majority if {field} {domain} fails"), Some(&groups[0]), None);
+        }
+    }
+}
+
+/// Returns the domains that hold several voters of the group, and at least half of them.
+fn critical_domains<'a>(group: &Value, domains: &BTreeMap<&str, &'a str>) -> Vec<&'a str> {
+    let voters: Vec<&Value> = list(group, "members").iter().filter(|member| member["role"] != "learner").collect();
+    let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
+    for domain in voters.iter().filter_map(|voter| domains.get(voter["node"].as_str()?)) {
+        *counts.entry(domain).or_default() += 1;
+    }
+    counts.into_iter().filter(|(_, count)| *count > 1 && 2 * count >= voters.len()).map(|(domain, _)| domain).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    /// Returns the notes about a group with one voter in each of the `places`.
+    fn notes(field: &str, places: &[&str]) -> Vec<String> {
+        let places = || places.iter().enumerate().map(|(id, place)| (id.to_string(), place));
+        let nodes: Vec<Value> = places().map(|(id, place)| json!({ "id": id, field: place })).collect();
+        let members: Vec<Value> = places().map(|(id, _)| json!({ "node": id, "role": "follower" })).collect();
+        let mut notes = Findings::default();
+        check(&[json!({ "id": "g", "members": members })], &nodes, &mut notes);
+        notes.0.into_values().flat_map(|finding| finding.what).collect()
+    }
+
+    #[test]
+    fn warns_if_one_domain_is_needed_for_a_majority() {
+        assert_eq!(notes("host", &["x", "x", "y"]), ["group g loses its majority if host x fails"]);
+        assert_eq!(notes("zone", &["a", "b", "b", "c"]), ["group g loses its majority if zone b fails"]);
+        for places in [&["a"][..], &["a", "b", "c"], &["a", "a", "b", "b", "c"], &["", "", ""], &[DEFAULT_ZONE; 3]] {
+            assert!(notes("zone", places).is_empty(), "{places:?}");
+        }
+    }
+}

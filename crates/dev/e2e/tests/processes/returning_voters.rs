@@ -1,0 +1,76 @@
+//! Repairs keep the voters of a group that only restart.
+
+use scatter_e2e::cluster::{Cluster, put_with_retries};
+use scatter_e2e::operator::Operator;
+use scatter_e2e::wait;
+use serde_json::Value;
+use std::time::Duration;
+
+/// The longer suspicion keeps a busy test host from causing deaths. Without `policy.leaders`, the leader stays.
+const SHORT_LIVED: [(&str, &str); 3] =
+    [("policy.short_lived_nodes", "true"), ("gossip.suspect_for_ms", "4000"), ("policy.leaders", "false")];
+
+/// Returns the policy decisions of a node that have this reason.
+fn decisions(cluster: &Cluster, node: usize, reason: &str) -> Vec<Value> {
+    let all = cluster.nodes[node].status()["policy"].as_array().cloned().unwrap_or_default();
+    all.into_iter().filter(|decision| decision["reason"] == reason).collect()
+}
+
+#[test]
+fn two_stopped_voters_stay_while_no_node_can_replace_them() {
+    let mut cluster = Cluster::start_with(5, &SHORT_LIVED);
+    put_with_retries(cluster.nodes[0].http, "a", b"1");
+    let (leader, before) = (cluster.leader(), cluster.group().1);
+    assert_eq!(before.len(), 5);
+    for node in [1, 2].map(|offset| (leader + offset) % 5) {
+        cluster.nodes[node].kill();
+    }
+    wait::until_true("the leader misses two replacements", || {
+        assert_eq!(cluster.group().1, before);
+        let blocked = decisions(&cluster, cluster.leader(), "no_candidate");
+        blocked.iter().any(|decision| decision["text"].as_str().is_some_and(|text| text.starts_with("2 nodes")))
+    });
+    assert_eq!(cluster.group().1, before);
+}
+
+#[test]
+fn a_voter_that_returns_during_its_replacement_stays() {
+    // Only refused connections count as a death.
+    let settings = [&SHORT_LIVED[..], &[("gossip.suspect_for_ms", "300000"), ("policy.target_size", "3")]].concat();
+    let mut cluster = Cluster::start_with(3, &settings);
+    put_with_retries(cluster.nodes[0].http, "a", b"1");
+    let spare = cluster.push_node(&settings);
+    let dir = cluster.dir().to_owned();
+    let disk = cluster.nodes[spare].attach_disk(&dir).expect("a slow disk");
+    cluster.nodes[spare].start();
+    cluster.wait_ready();
+    let leader = cluster.leader();
+    let away = (leader + 1) % 3;
+    let id = cluster.nodes[away].id();
+    disk.delay_fsyncs(Duration::from_secs(5)).expect("a delay");
+    cluster.nodes[away].kill();
+    wait::until_true("the repair starts", || !decisions(&cluster, leader, "member_lost").is_empty());
+    cluster.nodes[away].start();
+    cluster.nodes[away].wait_ready();
+    disk.delay_fsyncs(Duration::ZERO).expect("no delay");
+    let ended = wait::until("the repair ends", || {
+        decisions(&cluster, leader, "member_lost").pop().filter(|decision| decision["outcome"].is_string())
+    });
+    assert!(cluster.group().1.contains(&id), "{ended}");
+}
+
+#[test]
+fn ring_check_fails_below_the_target_size_only_if_a_node_is_spare() {
+    let settings = [("policy.resilience", "false"), ("policy.migrate", "false"), ("policy.target_size", "5")];
+    let mut cluster = Cluster::start_with(3, &settings);
+    let operator = Operator { admin: cluster.start_admin() };
+    let check = || operator.scatterctl(&["ring", "--check"]);
+    let passed = wait::until("the check passes", || Some(check()).filter(|run| run.status.success()));
+    assert!(String::from_utf8_lossy(&passed.stderr).contains("3 of 5 voters"), "{passed:?}");
+    let spare = cluster.push_node(&settings);
+    cluster.nodes[spare].start();
+    wait::until_true("the check fails", || {
+        let run = check();
+        run.status.code() == Some(1) && String::from_utf8_lossy(&run.stdout).contains("only 3 of 5 voters")
+    });
+}
