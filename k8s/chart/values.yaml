@@ -10,6 +10,11 @@ annotations: {}
 # then have five voters, so raise `node.replicas` to at least 6.
 shortLivedNodes: false
 
+cluster:
+  # The ID that `scatterctl doctor` shows. All programs then use only that cluster, and no node bootstraps a new one, so
+  # set it after the installation. Release 0.2.0 rejects the setting.
+  id: ""
+
 image:
   # Image registry, such as registry.example.com/team. If empty, the images must already be on the hosts.
   registry: ""
@@ -33,8 +38,8 @@ node:
     # Image digest, such as sha256:…. Overrides the tag.
     digest: ""
   # Settings of scatter-node, such as `policy: {split: false}`. A change causes a rolling restart. The chart sets the
-  # addresses, the data directory, the zone, `http.linger_ms` (5000) and the cache size (a quarter of the memory).
-  # `cluster: {max_feature_level: 6}` keeps a rollback possible during an upgrade.
+  # addresses, the data directory, the zone, the host, `http.linger_ms` (5000) and the cache size (a quarter of the
+  # memory). `cluster: {max_feature_level: 6}` keeps a rollback possible during an upgrade.
   config: {}
   storage:
     # Size of each node's volume. To expand volumes later, see docs/how-to/kubernetes.md.
@@ -53,6 +58,9 @@ node:
     timeout: 4m30s
   # Requires an even spread over hosts: a pod stays pending rather than share a host while another host has no node.
   spreadHosts: true
+  # Minimum number of hosts for the nodes. Set 3 in production: a pod then stays pending until a third host exists,
+  # instead of putting a majority on one host. Needs `spreadHosts`.
+  minHosts: 1
   # Labels for the pods.
   podLabels: {}
   # Annotations for the pods.

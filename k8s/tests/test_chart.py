@@ -297,6 +297,36 @@ def test_zone_comes_from_host_unless_configured() -> None:
     assert environment_of(found, "StatefulSet", "node")["SCATTER_NODE__ZONE"] == "a"
 
 
+def test_host_comes_from_a_variable_that_the_last_release_ignores() -> None:
+    container = pod_template(only(objects(Values()), "StatefulSet", "node"))["spec"]["containers"][0]
+    variables = {variable["name"]: variable for variable in container["env"]}
+    assert variables["SCATTER_HOST_NAME"]["valueFrom"] == {"fieldRef": {"fieldPath": "spec.nodeName"}}
+    assert not {"SCATTER_NODE__HOST", "SCATTER_CLUSTER__ID"} & variables.keys()
+
+
+def test_a_minimum_of_hosts_is_optional() -> None:
+    def spread(node: dict) -> dict:
+        spec = pod_template(only(objects(Values({"node": node})), "StatefulSet", "node"))["spec"]
+        (hosts,) = (one for one in spec["topologySpreadConstraints"] if one["topologyKey"] == "kubernetes.io/hostname")
+        return hosts
+
+    assert "minDomains" not in spread({})
+    assert spread({"minHosts": 3}).items() >= {"minDomains": 3, "whenUnsatisfiable": "DoNotSchedule"}.items()
+    with pytest.raises(RenderError, match="spreadHosts"):
+        spread({"minHosts": 3, "spreadHosts": False})
+
+
+@pytest.mark.parametrize("pin", ["0123456789abcdef" * 2, "0" * 31 + "7", "1" * 30 + "e1"])
+def test_cluster_id_pins_every_program(pin: str, programs: Path) -> None:
+    found = objects(Values({"cluster": {"id": pin}}).with_values(UNPROTECTED))
+    for kind, component in (("StatefulSet", "node"), ("Deployment", "gateway"), ("Deployment", "admin")):
+        command = [programs / f"scatter-{component}", "--print-config"]
+        printed = subprocess.check_output(command, env=environment_of(found, kind, component), text=True)
+        assert tomllib.loads(printed)["cluster"]["id"] == pin
+    with pytest.raises(RenderError, match="cluster"):
+        objects(Values({"cluster": {"id": pin[1:]}}))
+
+
 def test_grace_period_covers_shutdown() -> None:
     def grace(http: dict) -> int:
         found = objects(Values({"node": {"config": {"http": http}}}))

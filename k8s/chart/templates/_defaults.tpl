@@ -4,6 +4,8 @@ fullnameOverride: ''
 labels: {}
 annotations: {}
 shortLivedNodes: false
+cluster:
+  id: ''
 image:
   registry: ''
   tag: ''
@@ -24,6 +26,7 @@ node:
     enabled: true
     timeout: 4m30s
   spreadHosts: true
+  minHosts: 1
   podLabels: {}
   podAnnotations: {}
   nodeSelector: {}

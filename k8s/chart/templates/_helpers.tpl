@@ -113,13 +113,18 @@ terminationMessagePolicy: FallbackToLogsOnError
 
 {{/*
 Spreads a component's pods over hosts and zones. Hosts with untolerated taints are ignored, or an empty control plane
-host would block scheduling. Takes (list $ component whenUnsatisfiable).
+host would block scheduling. Takes (list $ component whenUnsatisfiable), optionally followed by the minimum number of
+hosts.
 */}}
 {{- define "scatter.spread" -}}
 topologySpreadConstraints:
   - topologyKey: kubernetes.io/hostname
     maxSkew: 1
     whenUnsatisfiable: {{ index . 2 }}
+    {{- $hosts := int (first (append (slice . 3) 1)) }}
+    {{- if gt $hosts 1 }}
+    minDomains: {{ $hosts }}
+    {{- end }}
     nodeTaintsPolicy: Honor
     labelSelector:
       matchLabels: {{ include "scatter.selector" . | nindent 8 }}

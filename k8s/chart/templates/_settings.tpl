@@ -56,7 +56,7 @@ http: {listen: "0.0.0.0:7100", linger_ms: 5000}
 storage: {cache_bytes: 0}
 # Nodes need no seeds, because they also contact the initial members (`founders`). The headless Service would be a poor
 # seed, since it may resolve to the node itself.
-cluster: {}
+cluster: {{ with .Values.cluster.id }}{id: {{ quote . }}}{{ else }}{}{{ end }}
 {{- if .Values.shortLivedNodes }}
 policy: {short_lived_nodes: true}
 {{- end }}
@@ -68,6 +68,7 @@ policy: {short_lived_nodes: true}
 {{- $peers := printf "%s-peers.$(POD_NAMESPACE).svc:%s" (include "scatter.name" .) (include "scatter.port" $node.peer.listen) -}}
 {{- $cluster := dict "seeds" (append $node.cluster.founders $peers) -}}
 {{- with $node.cluster.name }}{{ $_ := set $cluster "name" . }}{{ end -}}
+{{- with $node.cluster.id }}{{ $_ := set $cluster "id" . }}{{ end -}}
 {{- toYaml $cluster -}}
 {{- end -}}
 

@@ -4,6 +4,9 @@
 {{- if gt (int .Values.node.founders) (int .Values.node.replicas) }}
 {{- fail (printf "node.founders (%d) is above node.replicas (%d): bootstrap would wait for nodes that do not exist" (int .Values.node.founders) (int .Values.node.replicas)) }}
 {{- end }}
+{{- if and (gt (int .Values.node.minHosts) 1) (not .Values.node.spreadHosts) }}
+{{- fail "node.minHosts needs node.spreadHosts, because the scheduler enforces a minimum only for a required spread" }}
+{{- end }}
 {{- $name := include "scatter.name" . }}
 {{- $settings := fromYaml (include "scatter.node.settings" .) }}
 apiVersion: apps/v1
@@ -23,7 +26,7 @@ spec:
     metadata: {{ include "scatter.podMetadata" (list . "node") | nindent 6 }}
     spec:
       {{- include "scatter.podSpec" (list . "node") | nindent 6 }}
-      {{- include "scatter.spread" (list . "node" (ternary "DoNotSchedule" "ScheduleAnyway" .Values.node.spreadHosts)) | nindent 6 }}
+      {{- include "scatter.spread" (list . "node" (ternary "DoNotSchedule" "ScheduleAnyway" .Values.node.spreadHosts) .Values.node.minHosts) | nindent 6 }}
       terminationGracePeriodSeconds: {{ include "scatter.grace" $settings }}
       {{- include "scatter.security.volumes" (list . "node") | nindent 6 }}
       containers:
@@ -31,6 +34,9 @@ spec:
           {{- include "scatter.container" (list . "node") | nindent 10 }}
           env:
             {{- include "scatter.environment" $settings | nindent 12 }}
+            # The default of `node.host`. Release 0.2.0 ignores this variable, but would reject SCATTER_NODE__HOST.
+            - name: SCATTER_HOST_NAME
+              valueFrom: {fieldRef: {fieldPath: spec.nodeName}}
             {{- if not (hasKey ($settings.node) "zone") }}
             # Kubernetes 1.35 and later copy this label from the host. Without the label, the node has no zone.
             - name: SCATTER_NODE__ZONE

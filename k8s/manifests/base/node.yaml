@@ -123,6 +123,10 @@ spec:
               value: 0.0.0.0:7000
             - name: SCATTER_STORAGE__CACHE_BYTES
               value: '0'
+            - name: SCATTER_HOST_NAME
+              valueFrom:
+                fieldRef:
+                  fieldPath: spec.nodeName
             - name: SCATTER_NODE__ZONE
               valueFrom:
                 fieldRef:

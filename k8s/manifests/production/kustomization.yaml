@@ -1,4 +1,4 @@
-# Five nodes on separate hosts, with fast volumes and objects for the Prometheus operator. Before you apply this
+# Five nodes on at least three hosts, with fast volumes and objects for the Prometheus operator. Before you apply this
 # overlay, set the image registry, the storage class and the namespace of Prometheus.
 #
 # TLS and tokens are required. Install cert-manager, and create the users as follows. Of the generated files, commit
@@ -28,6 +28,7 @@ patches:
     patch: |
       - {op: add, path: /spec/volumeClaimTemplates/0/spec/storageClassName, value: fast}
       - {op: replace, path: /spec/volumeClaimTemplates/0/spec/resources/requests/storage, value: 500Gi}
+      - {op: add, path: /spec/template/spec/topologySpreadConstraints/0/minDomains, value: 3}
   - patch: |
       apiVersion: apps/v1
       kind: StatefulSet
