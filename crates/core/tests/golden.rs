@@ -21,6 +21,7 @@
 //!
 //! propose A [G] x=1 y             writes x and deletes y
 //! fill A [G] x BYTES              writes a value of the given size
+//! expiring A [G] x MS             writes x with a time-to-live
 //! read A [G] x                    reads linearizably at the leader
 //! member-read A [G] x             reads linearizably at any voter
 //! bounded A [G] x                 reads with bounded staleness
@@ -44,6 +45,7 @@
 //! hold-fsync A, release-fsync A   suspends or resumes the log's fsyncs
 //! hold-apply A, release-apply A   suspends or resumes the applier
 //! fsync-latency MS                sets the duration of every fsync
+//! fail-write A N                  lets N writes of the store succeed, and fails the next one
 //! flush A                         makes the store durable
 //! disk-full A, disk-ok A          reports that the disk is full, or has space again
 //! disk-low A                      reports that the disk has space only for deletes
@@ -72,7 +74,7 @@ use scatter_core::entry::DiskSpace;
 use scatter_core::ops::admin::{AdminOperation, Side};
 use scatter_core::policy::GroupLoad;
 use scatter_core::ring::{Key, Position};
-use scatter_core::store::map::MapStore;
+use scatter_core::store::map::{Fault, MapStore};
 use scatter_core::types::{FeatureLevel, GroupId};
 use scatter_core::{Config, Input, ReadMode};
 use std::collections::BTreeMap;
@@ -257,6 +259,9 @@ impl Runner {
                 cluster.input(node_letter(node), Input::PeerDown { node: crate::harness::id(node_letter(peer)) })
             }
             ["flush", node] => cluster.flush(node_letter(node)),
+            ["fail-write", node, after] => {
+                cluster.host(node_letter(node)).store.set_fault(Fault::OneWriteAfter(after.parse().unwrap()))
+            }
             ["hold-fsync", node] => cluster.hold_fsync(node_letter(node), true),
             ["hold-apply", node] => cluster.hold_apply(node_letter(node), true),
             ["release-apply", node] => cluster.hold_apply(node_letter(node), false),
@@ -283,8 +288,8 @@ impl Runner {
                 cluster.fence(node_letter(node), "fence", nodes);
             }
             [
-                "propose" | "fill" | "read" | "transfer-leader" | "change" | "split" | "merge" | "repartition"
-                | "recover" | "load" | "neighbours" | "hint" | "member-read" | "reported",
+                "propose" | "fill" | "expiring" | "read" | "transfer-leader" | "change" | "split" | "merge"
+                | "repartition" | "recover" | "load" | "neighbours" | "hint" | "member-read" | "reported",
                 node,
                 rest @ ..,
             ] => {
@@ -312,6 +317,9 @@ impl Runner {
             }
             ("fill", [key, bytes]) => {
                 cluster.put_in(node, group, key, &"v".repeat(bytes.parse().unwrap()));
+            }
+            ("expiring", [key, ttl_ms]) => {
+                cluster.put_expiring(node, group, key, ttl_ms.parse().unwrap());
             }
             ("read", [key]) => cluster.read(node, group, key),
             ("member-read", [key]) => cluster.member_read(node, group, key),

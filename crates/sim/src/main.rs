@@ -78,6 +78,9 @@ struct PlantedArguments {
     /// Search in this profile instead of the recorded one.
     #[arg(long, requires_all = ["find", "bug"])]
     profile: Option<Profile>,
+    /// Start the search at a plan with this scenario, such as `HungLog`.
+    #[arg(long, requires = "profile")]
+    scenario: Option<String>,
     /// Keep all hosts at this older feature level during the search.
     #[arg(long, requires = "profile")]
     level: Option<u16>,

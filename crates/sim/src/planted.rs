@@ -36,9 +36,7 @@ pub(crate) fn run_all(arguments: &PlantedArguments) -> Result<bool, String> {
     let records = records::read(&arguments.file)?;
     let named = arguments.bug.iter().map(|name| records::find_bug(name)).collect::<Result<Vec<_>, _>>()?;
     let bugs = if named.is_empty() { Bug::ALL } else { &named };
-    let level = arguments.level.map(FeatureLevel);
-    let start = arguments.profile.map(|profile| Witness::Run(Case { profile, seed: 0, level }));
-    let start = start.or(arguments.scripts.then(|| Witness::Script(String::new())));
+    let start = requested_start(arguments)?;
     let (mut recorded, mut uncaught) = (Vec::new(), BTreeMap::new());
     for bug in bugs {
         match (start.clone(), records.get(bug.name())) {
@@ -65,6 +63,16 @@ pub(crate) fn run_all(arguments: &PlantedArguments) -> Result<bool, String> {
         print_line(&format!("not caught: {}; {advice}", uncaught.join(",")));
     }
     Ok(uncaught.is_empty())
+}
+
+/// Returns the start of the search if the arguments replace the recorded witnesses.
+fn requested_start(arguments: &PlantedArguments) -> Result<Option<Witness>, String> {
+    let Some(profile) = arguments.profile else { return Ok(arguments.scripts.then(|| Witness::Script(String::new()))) };
+    let mut cases =
+        (1..=PLANS_PER_ATTEMPT).map(|seed| Case { profile, seed, level: arguments.level.map(FeatureLevel) });
+    let scenario = |case: &Case| case.plan().scenario.map(|scenario| format!("{scenario:?}"));
+    let start = cases.find(|case| arguments.scenario.is_none() || scenario(case) == arguments.scenario);
+    Ok(Some(Witness::Run(start.ok_or("the profile has no such scenario")?)))
 }
 
 fn scripts() -> Result<BTreeMap<String, String>, String> {

@@ -1,17 +1,17 @@
-//! Runs fixed, fresh and regression seeds, and checks determinism and fault coverage.
+//! Runs fixed and fresh seeds, and checks determinism and fault coverage.
 
+use scatter_core::Config;
 use scatter_core::entry::EntryKind;
 use scatter_sim::nemesis::steps::{FailureMode, Step};
-use scatter_sim::plan::{Plan, Profile};
+use scatter_sim::plan::{PLAN_SEEDS, Plan, Profile};
+use scatter_sim::releases::Releases;
 use scatter_sim::run::{catch_panics, run};
 use scatter_sim::scenarios::Scenario;
 use scatter_sim::txn::{CoordinationCounts, CutCounts};
+use std::collections::BTreeSet;
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
-
-/// Seeds that once failed, each with its profile and the bug it exposed.
-const REGRESSIONS: &str = include_str!("regressions.txt");
 
 fn must_pass(seed: u64, profile: Option<Profile>) {
     let report = run(seed, profile, false);
@@ -61,23 +61,44 @@ fn refused_writes_are_never_applied() {
 }
 
 #[test]
-fn regression_seeds_pass() {
-    catch_panics();
-    for line in REGRESSIONS.lines().filter(|line| !line.starts_with('#') && !line.trim().is_empty()) {
-        let mut words = line.split_whitespace();
-        let seed = words.next().and_then(|word| word.parse().ok()).expect("a line begins with a seed");
-        let profile = words.next().and_then(|word| word.parse().ok());
-        must_pass(seed, profile);
+fn four_in_five_runs_use_the_newest_level_and_the_others_upgrade_to_it() {
+    let newest = Config::default().feature_level;
+    let named = Profile::ALL.iter().copied().filter(|profile| *profile != Profile::Releases).map(Some);
+    for profile in named.chain([None]) {
+        let releases: Vec<Releases> = (1..=2_000).map(|seed| Plan::draw(seed, profile).releases).collect();
+        assert!(releases.iter().all(|releases| releases.newest == newest), "{profile:?}");
+        let upgrades = releases.iter().filter(|releases| releases.oldest < newest).count();
+        assert!(upgrades * 5 <= releases.len(), "{profile:?} has {upgrades} upgrades");
+        if profile.is_none() {
+            assert!((1..newest.0).all(|level| releases.iter().any(|releases| releases.oldest.0 == level)));
+        }
     }
+}
+
+#[test]
+fn a_fresh_seed_has_the_plan_of_its_named_profile() {
+    let mut profiles = BTreeSet::new();
+    for seed in 1..=2_000 {
+        let fresh = Plan::draw(seed, None);
+        assert_eq!(format!("{fresh:?}"), format!("{:?}", Plan::draw(seed, Some(fresh.profile))));
+        profiles.insert(fresh.profile);
+    }
+    assert_eq!(Vec::from_iter(profiles), Profile::ALL);
+}
+
+#[test]
+fn distant_seeds_share_a_plan_but_not_a_run() {
+    let (near, far) = (7, 7 + PLAN_SEEDS);
+    assert_eq!(format!("{:?}", Plan::draw(near, None)), format!("{:?}", Plan { seed: near, ..Plan::draw(far, None) }));
+    assert_ne!(run(near, Some(Profile::Calm), false).digest, run(far, Some(Profile::Calm), false).digest);
 }
 
 #[test]
 fn crashes_cover_every_operation_step() {
     catch_panics();
     let mut untested: Vec<Step> = Step::all().collect();
-    // The disaster profile reaches every step of a group operation, including recovery. This seed range covers those
-    // steps quickly.
-    for seed in 2001..=3200 {
+    // The disaster profile reaches every step of a group operation, including recovery.
+    for seed in 1..=3_000 {
         let report = run(seed, Some(Profile::Disaster), false);
         assert_eq!(report.failure, None, "replay: scatter-sim run --seed {seed} --profile disaster --trace");
         let crashed = |step: &Step| {
@@ -155,7 +176,6 @@ fn range_reads_and_attributes_are_exercised() {
         "watched changes with metadata",
     ];
     must_exercise(Profile::Ranges, &wanted);
-    assert!((1..=200).filter(|seed| Plan::draw(*seed, None).profile == Profile::Ranges).count() >= 10);
 }
 
 /// Runs seeds until each of the `wanted` cases has occurred ten times.

@@ -27,6 +27,8 @@ pub enum Fault {
     None,
     /// Every write and flush fails.
     Writes(StoreError),
+    /// This many writes and flushes succeed, and the next one fails. The fault then clears itself.
+    OneWriteAfter(u32),
     /// Every read, write and flush fails.
     All(StoreError),
 }
@@ -141,16 +143,24 @@ impl MapStore {
 }
 
 impl Shared {
-    fn check_write(&self) -> Result<(), StoreError> {
-        match &self.fault {
+    fn check_write(&mut self) -> Result<(), StoreError> {
+        match &mut self.fault {
             Fault::None => Ok(()),
+            Fault::OneWriteAfter(0) => {
+                self.fault = Fault::None;
+                Err(StoreError::NoSpace)
+            }
+            Fault::OneWriteAfter(writes) => {
+                *writes -= 1;
+                Ok(())
+            }
             Fault::Writes(error) | Fault::All(error) => Err(error.clone()),
         }
     }
 
     fn check_read(&self) -> Result<(), StoreError> {
         match &self.fault {
-            Fault::None | Fault::Writes(_) => Ok(()),
+            Fault::None | Fault::Writes(_) | Fault::OneWriteAfter(_) => Ok(()),
             Fault::All(error) => Err(error.clone()),
         }
     }

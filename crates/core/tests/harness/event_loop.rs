@@ -152,10 +152,16 @@ impl Cluster {
             let Some(work) = self.process(letter).work.pop_front() else { return };
             let now = self.clock(letter).instant;
             let applier = &mut self.process(letter).applier;
-            let done = match &work {
-                Work::Apply(apply) => applier.apply(apply).unwrap(),
-                Work::Order(order) => applier.execute(order, now).unwrap(),
+            let mut attempt = || match &work {
+                Work::Apply(apply) => applier.apply(apply),
+                Work::Order(order) => applier.execute(order, now),
             };
+            let first = attempt();
+            let error = first.as_ref().err().cloned();
+            let done = first.or_else(|_| attempt()).unwrap();
+            if let Some(error) = error {
+                self.record(letter, format!("retries after a store error: {error}"));
+            }
             if let Work::Order(order @ ApplierTask::Destroy { .. }) = &work {
                 self.record_group(letter, order.group(), "destroys its data");
             }

@@ -32,6 +32,13 @@ impl Cluster {
         self.propose(letter, group, label, operation)
     }
 
+    /// Sends a put with a time-to-live.
+    pub(crate) fn put_expiring(&mut self, letter: char, group: GroupId, key: &str, ttl_ms: u64) -> RequestId {
+        let (label, key) = (format!("{key} for {ttl_ms} ms"), Key::new(key.as_bytes().to_vec()).unwrap());
+        let operation = Operation::Put { key, value: "1".into(), ttl_ms: Some(ttl_ms), condition: Condition::Always };
+        self.propose(letter, group, label, operation)
+    }
+
     pub(crate) fn delete_in(&mut self, letter: char, group: GroupId, key: &str) -> RequestId {
         let (label, key) = (format!("delete {key}"), Key::new(key.as_bytes().to_vec()).unwrap());
         self.propose(letter, group, label, Operation::Delete { key, condition: Condition::Always })
