@@ -318,7 +318,7 @@ def test_a_minimum_of_hosts_is_optional() -> None:
 
 @pytest.mark.parametrize("pin", ["0123456789abcdef" * 2, "0" * 31 + "7", "1" * 30 + "e1"])
 def test_cluster_id_pins_every_program(pin: str, programs: Path) -> None:
-    found = objects(Values({"cluster": {"id": pin}}).with_values(UNPROTECTED))
+    found = objects(Values({**UNPROTECTED, "cluster": {"id": pin}}))
     for kind, component in (("StatefulSet", "node"), ("Deployment", "gateway"), ("Deployment", "admin")):
         command = [programs / f"scatter-{component}", "--print-config"]
         printed = subprocess.check_output(command, env=environment_of(found, kind, component), text=True)

@@ -105,7 +105,7 @@ fn a_healthy_ring_has_the_documented_shape_and_no_problem() {
             "members": [member(1, "leader"), member(2, "follower"), member(3, "follower")],
             "keys": 11, "bytes": 222, "ops_per_second": 33, "pending": null,
         }],
-        "problems": [],
+        "problems": [], "target_size": null,
     });
     assert_eq!(ring, expected);
     let nodes = serde_json::to_value(view.nodes()).expect("JSON");

@@ -134,7 +134,6 @@ const PROBLEMS = {
   unreachable: "Unreachable",
   no_ring: "No node knows a group",
   incomplete: "The node poll timed out",
-  foreign_seed: "Seed of another cluster",
 };
 const about = (event) =>
   event.node ? [": ", nodeLink(event.node)] : event.group ? [": ", groupLink(event.group)] : [];

@@ -204,13 +204,7 @@ function nodeFacts(node) {
   const down = groups.filter((group) => group.state === "down").length,
     first = [...groups].sort((a, b) => SEVERITY.indexOf(a.state) - SEVERITY.indexOf(b.state)).slice(0, 24);
   return [
-    make(
-      "p",
-      null,
-      badge(...nodeState(node)),
-      (node.zone ? " · zone " + node.zone : "") + (node.host ? " · host " + node.host : "") + " · ",
-      code(node.id),
-    ),
+    make("p", null, badge(...nodeState(node)), (node.zone ? " · zone " + node.zone : "") + " · ", code(node.id)),
     ...problemsOf(model.problems.filter((problem) => problem.node === node.id)),
     make(
       "dl",

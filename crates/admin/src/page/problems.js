@@ -103,12 +103,6 @@ const FINDINGS = {
     impact: "None while other nodes serve the keys.",
     action: () => ["Fix the reported cause."],
   },
-  foreign_seed: {
-    level: "warn",
-    title: (all) => capital(all[0].text),
-    impact: "A server that starts with these seeds may choose the wrong cluster.",
-    action: () => ["Correct ", code("cluster.seeds"), " or set ", code("cluster.id"), "."],
-  },
   seed_down: {
     level: "note",
     title: (all) => plural(all.length, "seed is", "seeds are") + " unreachable",

@@ -9,7 +9,7 @@ const offlineOf = (group) => group.members.filter((member) => !member.reachable)
 const TABLES = {
   nodes: {
     all: () => model.nodes,
-    words: (node) => [node.id, node.peer, "zone " + node.zone, node.zone, node.host || "", nodeState(node)[1], releaseOf(node)],
+    words: (node) => [node.id, node.peer, "zone " + node.zone, node.zone, nodeState(node)[1], releaseOf(node)],
     signature: (node) => nodeState(node)[1] + releaseOf(node),
     order: (node) => SEVERITY.indexOf(nodeState(node)[0]),
     columns: [

@@ -263,7 +263,7 @@ fn cold_neighbours_merge_and_others_do_not() {
     assert_eq!(fixture.first(1), None, "the successor is not cold");
     fixture.successor.2 = fixture.load;
     assert_eq!(fixture.first(1), Some((Action::Merge { successor: GroupId(2) }, "cold")));
-    fixture.settings.target_size = 2;
+    fixture.settings.switches.resilience = false;
     fixture.members.truncate(2);
     assert_eq!(fixture.first(1), None, "too few members would be left");
     fixture.successor.1.truncate(2);
