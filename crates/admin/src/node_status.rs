@@ -69,9 +69,10 @@ impl NodeStatus {
         self.replicas.iter().find(|replica| replica.group == name)
     }
 
-    /// Returns the latest checks of the groups whose replicas differed.
+    /// Returns the latest checks of the groups whose replicas differed, and the replicas that wait for a rebuild.
     pub(crate) fn failed_checks(&self) -> Vec<serde_json::Value> {
         let failed = |replica: &ReplicaStatus| match replica.check["result"].as_str() {
+            _ if replica.damaged => Some(serde_json::json!({ "group": replica.group, "result": "damaged" })),
             Some("diverged" | "disputed") => Some(replica.check.clone()),
             _ => replica.quarantined.then(|| serde_json::json!({ "group": replica.group, "result": "quarantined" })),
         };
@@ -123,6 +124,8 @@ pub(crate) struct ReplicaStatus {
     pub(crate) checking: bool,
     #[serde(default)]
     quarantined: bool,
+    #[serde(default)]
+    damaged: bool,
     group: String,
     range: Option<Range>,
     range_version: Option<u64>,

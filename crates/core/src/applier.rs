@@ -17,6 +17,7 @@ mod checks;
 mod counts;
 mod cuts;
 mod output;
+mod quarantines;
 mod queue;
 mod removal;
 mod reshape;
@@ -45,6 +46,7 @@ use checks::Checks;
 use counts::Recounts;
 use cuts::Cuts;
 use output::report;
+use quarantines::Quarantines;
 use queue::Queue;
 use removal::Removals;
 use sinks::Sinks;
@@ -85,6 +87,7 @@ pub struct Applier<S: Store> {
     counts: Recounts<S::View>,
     cuts: Cuts<S::View>,
     checks: Checks<S::View>,
+    quarantines: Quarantines,
     next_tablet: TabletId,
 }
 
@@ -100,9 +103,12 @@ impl<S: Store> Applier<S> {
         nonce: u64,
         idle_timeout: Duration,
     ) -> Result<Self, StoreError> {
-        let mut machines = BTreeMap::new();
+        let (mut machines, mut quarantines) = (BTreeMap::new(), Quarantines::default());
         for name in StateMachine::<S>::list(&store)? {
             if let Some(machine) = StateMachine::open(store.clone(), name.group)? {
+                if machine.is_stale() {
+                    quarantines.halt(name.group);
+                }
                 machines.insert(name.group, machine.with_limits(limits.clone()));
             }
         }
@@ -121,6 +127,7 @@ impl<S: Store> Applier<S> {
             imports_waived: BTreeMap::new(),
             merged,
             checks: Checks::open(&store)?,
+            quarantines,
             sinks: Sinks::open(&store, limits.snapshot_buffer)?,
             store,
             limits,
@@ -251,11 +258,14 @@ impl<S: Store> Applier<S> {
     /// Returns the output on success. After an error, keeps the output for the retry.
     fn finish_output(
         &mut self,
-        output: ApplyOutput,
+        mut output: ApplyOutput,
         result: Result<(), StoreError>,
     ) -> Result<ApplyOutput, StoreError> {
         match result {
-            Ok(()) => Ok(output),
+            Ok(()) => {
+                self.track_quarantines(&mut output);
+                Ok(output)
+            }
             Err(error) => {
                 self.unfinished = output.or_bug(Bug::ResultsLostOnError, ApplyOutput::default);
                 Err(error)

@@ -137,6 +137,13 @@ pub enum ApplierTask {
         /// The replica's name.
         replica: ReplicaName,
     },
+    /// Stops or resumes the applying of a quarantined replica's entries. Installing a snapshot also resumes it.
+    Pause {
+        /// The replica's name.
+        replica: ReplicaName,
+        /// False to resume.
+        is_paused: bool,
+    },
     /// Deletes the data of a tombstoned replica.
     Destroy {
         /// The replica's name.
@@ -152,6 +159,7 @@ impl ApplierTask {
             Self::Create { replica, .. }
             | Self::StoreSnapshot { replica, .. }
             | Self::Obsolete { replica }
+            | Self::Pause { replica, .. }
             | Self::Destroy { replica } => replica.group,
             Self::Expired { group, .. } | Self::Count { group, .. } | Self::ReadSnapshot { group, .. } => *group,
         }

@@ -133,12 +133,20 @@ pub enum Input {
         report: ApplyReport,
     },
     /// A state machine is stalled at a range transfer's commit entry. It must take the range's data from the source
-    /// group's replica on this node, but that replica has not sealed (frozen) the range yet.
+    /// group's replica on this node, but that replica has not sealed (frozen) the range yet. A quarantined state
+    /// machine can stall at any entry.
     Stalled {
         /// The group's id.
         group: GroupId,
         /// The slot that cannot be applied.
         slot: Slot,
+    },
+    /// A replica's quarantine has begun or ended. A quarantined replica has wrong or damaged data, and is rebuilt.
+    Quarantined {
+        /// The replica's name.
+        replica: ReplicaName,
+        /// False if the quarantine has ended.
+        is_quarantined: bool,
     },
     /// A split or recovery has created the state machine of a child group.
     ChildCreated {

@@ -318,6 +318,13 @@ impl Node {
             Input::Stalled { group, slot } => {
                 self.with_replica(now, group, effects, |replica, cx| replica.state.on_stalled(slot, cx));
             }
+            Input::Quarantined { replica: name, is_quarantined } => {
+                self.with_replica(now, name.group, effects, |replica, cx| {
+                    if replica.state.name == name {
+                        replica.on_quarantined(is_quarantined, cx);
+                    }
+                });
+            }
             Input::ChildCreated { child, leader, report } => self.on_child_created(now, child, leader, report, effects),
             Input::Merged { source, into, at } => self.on_merged(now, source, MergeTarget { into, at }, effects),
             Input::Reshape { request, group, operation: order, range_version, source } => {
@@ -590,6 +597,7 @@ fn from_outside(input: &Input) -> bool {
         | Input::Installed { .. }
         | Input::Flushed { .. }
         | Input::Stalled { .. }
+        | Input::Quarantined { .. }
         | Input::ChildCreated { .. }
         | Input::Merged { .. }
         | Input::Expired { .. }

@@ -766,6 +766,14 @@ bugs! {
     DigestIncludesSealedRange => "digest-includes-sealed-range",
     /// A digest covers the deadlines of other groups in a shared tablet.
     DigestIncludesForeignDeadlines => "digest-includes-foreign-deadlines",
+    /// A rebuild deletes the replica's data before it has a snapshot.
+    RebuildDiscardsFirst => "rebuild-discards-first",
+    /// A rebuild accepts only a snapshot of a later slot, which an idle group never has.
+    RebuildNeedsLaterSlot => "rebuild-needs-later-slot",
+    /// A quarantined leader does not transfer its leadership.
+    QuarantinedKeepsLeading => "quarantined-keeps-leading",
+    /// An entry that needs a damaged record blocks all groups of the node.
+    DamageBlocksApplier => "damage-blocks-applier",
     /// A degraded node does not transfer its leaderships.
     DegradedKeepsLeading => "degraded-keeps-leading",
     /// Leader balancing returns leaderships to a degraded node.

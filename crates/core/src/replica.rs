@@ -303,6 +303,7 @@ impl Replica {
         role.into_iter()
             .chain(fetch)
             .chain(stalled)
+            .chain(self.state.rebuild.map(|rebuild| rebuild.deadline))
             .chain(recovery)
             .chain(transfer)
             .chain(self.state.member_reads.deadline())
@@ -313,6 +314,7 @@ impl Replica {
     pub(crate) fn on_tick(&mut self, cx: &mut Context<'_>) {
         self.state.tick_fetch(cx);
         self.tick_stalled(cx);
+        self.tick_rebuild(cx);
         self.tick_membership(cx);
         self.tick_recovery(cx);
         if self.state.outgoing_transfer.is_some_and(|transfer| cx.now.instant >= transfer.deadline) {

@@ -9,6 +9,7 @@
 
 pub mod map;
 
+use crate::group::StoreSpan;
 use bytes::Bytes;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -22,9 +23,23 @@ pub enum StoreError {
     /// A record is corrupt.
     #[error("the store is corrupt: {0}")]
     Corrupt(String),
+    /// The read covers a [lost span](Store::lost_spans). A retry fails too, but other keys are unaffected.
+    #[error("a damaged block has destroyed a part of this data")]
+    Damaged,
     /// The disk has no space for the write.
     #[error("the store has no space left")]
     NoSpace,
+}
+
+/// Fails if one of the `lost` spans has a key from `first` to `end`. `end` is exclusive, unless `includes_end` is set.
+pub fn check_lost<'a>(
+    lost: impl IntoIterator<Item = &'a StoreSpan>,
+    first: &[u8],
+    end: &[u8],
+    includes_end: bool,
+) -> Result<(), StoreError> {
+    let covers = |(from, to): &StoreSpan| first < &to[..] && (&from[..] < end || includes_end && from == end);
+    if lost.into_iter().any(covers) { Err(StoreError::Damaged) } else { Ok(()) }
 }
 
 /// A visitor's decision whether a scan continues.
@@ -231,6 +246,13 @@ pub trait Store: Read + Clone + Send + 'static {
 
     /// Returns a point-in-time view of the store's current contents, which later writes do not change.
     fn view(&self) -> Self::View;
+
+    /// Returns the spans of keys in which damaged blocks have destroyed records. The list is durable, and covers only
+    /// tablets. A read or a view that covers such a span fails with [`StoreError::Damaged`], because it could miss keys
+    /// or find overwritten ones. A scan can have visited such keys before it fails.
+    fn lost_spans(&self) -> Vec<StoreSpan> {
+        Vec::new()
+    }
 
     /// Makes everything written so far durable. This can be slow.
     fn flush(&self) -> Result<(), StoreError>;

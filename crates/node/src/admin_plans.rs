@@ -246,6 +246,7 @@ mod tests {
             level: FeatureLevel::SESSIONS,
             check: None,
             is_quarantined: false,
+            is_damaged: false,
             locked: Arc::default(),
             gate: Arc::default(),
             stats: Arc::default(),

@@ -100,6 +100,8 @@ pub enum Job {
     Attach(GroupId, Arc<ReadGate>),
     /// Resumes the snapshot chunks that were waiting for an SST ingestion to finish.
     Ingested,
+    /// Quarantines the replicas whose data the store has found damaged.
+    Damaged,
     /// Requests each group's applied slot. A flush of the data store that starts after the reply makes the state up to
     /// these slots durable.
     AppliedSlots(Sender<Vec<(GroupId, Slot)>>),
@@ -215,7 +217,7 @@ pub fn start(
     snapshot_bytes_per_second: u64,
     watch_limits: WatchLimits,
 ) -> std::io::Result<(ApplyHandle, JoinHandle<()>)> {
-    let (jobs, work) = channel();
+    let ((jobs, work), events) = (channel(), inbox.clone());
     let mut worker = Worker::new(
         applier,
         store.clone(),
@@ -236,8 +238,18 @@ pub fn start(
     worker.handle = Some(handle.clone());
     let loaded = handle.clone();
     store.on_ingested(move || loaded.push(Job::Ingested));
+    let damaged = handle.clone();
+    std::thread::Builder::new().name("damage".to_owned()).spawn(move || {
+        loop {
+            store.await_damage();
+            if let Some(error) = store.fatal_error() {
+                return events.push(Event::Fatal(fatal_store_message(&error)));
+            }
+            damaged.push(Job::Damaged);
+        }
+    })?;
     worker.begin_quarantine("the verdict precedes the node's restart");
-    worker.publish();
+    worker.review_quarantines();
     worker.answer_polls();
     worker.check_disk_space();
     let thread = std::thread::Builder::new().name("apply".to_owned()).spawn(move || worker.run(&work))?;
@@ -383,6 +395,7 @@ impl Worker {
                     self.publish();
                 }
                 Job::Ingested => self.store_deferred(),
+                Job::Damaged => self.review_quarantines(),
                 Job::AppliedSlots(answer) => drop(answer.send(self.applier.applied_slots())),
             }
             // Disk space is normally checked after a write or when the thread is idle. Check it here too, in case
@@ -440,6 +453,9 @@ impl Worker {
     fn execute(&mut self, order: &ApplierTask) {
         if let Some(reading) = self.applier.prepare_chunk_read(order, crate::clock::instant()) {
             return self.snapshot_reader.read(reading);
+        }
+        if let Some(rejection) = self.defer_rebuild(order) {
+            return self.finish(rejection);
         }
         let store = self.store.clone();
         let attempt = |applier: &mut Applier<RocksStore>| {
@@ -522,6 +538,10 @@ impl Worker {
                         self.check_disk_space();
                     }
                     return done;
+                }
+                Err(StoreError::Corrupt(what)) if self.store.fatal_error().is_none() && self.applier.halt_failed() => {
+                    tracing::error!(what, "a replica has a corrupt record, and applies no further entries");
+                    self.handle.iter().for_each(|handle| handle.push(Job::Damaged));
                 }
                 Err(StoreError::Corrupt(what)) => {
                     self.store.mark_corrupt(&what);

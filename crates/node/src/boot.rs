@@ -133,7 +133,7 @@ fn loses_identity(error: &BootError) -> bool {
         | BootError::Recover(RecoverError::GivenUp(_) | RecoverError::Corrupt { .. }) => true,
         // Keep the node ID, because a full or temporarily unreadable disk may recover with its data intact.
         BootError::Log(_)
-        | BootError::Store(StoreError::Failed(_) | StoreError::NoSpace)
+        | BootError::Store(StoreError::Failed(_) | StoreError::Damaged | StoreError::NoSpace)
         | BootError::Recover(RecoverError::TooNew { .. })
         | BootError::Directory { .. } => false,
     }
@@ -164,6 +164,7 @@ fn open(settings: &NodeSettings, progress: &dyn Fn(&str)) -> Result<BootedNode, 
     };
     tracing::info!(rocks.max_open_files, rocks.background_jobs, rocks.parallel_reads, "data store limits");
     let store = RocksStore::open(&directory.join("store"), &rocks)?;
+    store.forget_repaired_damage()?;
     // The node ID is fsynced to the log before any state machine is created. A state machine with a different node ID
     // therefore means that the store belongs to another node. Without this check, recovery would destroy that node's
     // state machines as leftovers.

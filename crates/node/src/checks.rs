@@ -1,7 +1,6 @@
 //! Runs [replica checks](scatter_core::check): starts them on schedule, and computes and reports the digests.
 
 mod evidence;
-mod rebuild;
 
 use crate::serving::ServingState;
 use crate::settings::NodeSettings;
@@ -12,10 +11,11 @@ use scatter_client::Client;
 use scatter_core::check::{self, Check, CheckStep};
 use scatter_core::cut::{CutAction, CutCommand};
 use scatter_core::group::StateReader;
-use scatter_core::store::StoreError;
+use scatter_core::store::{Store as _, StoreError};
 use scatter_core::types::{FeatureLevel, GroupId, NodeId, Slot};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, VecDeque};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::{Notify, oneshot};
@@ -30,12 +30,12 @@ const SLICE_BYTES: usize = 256 << 10;
 const PAUSE_FACTOR: u32 = 9;
 /// The limit for that pause, because a slice can have waited for the CPU for long.
 const MAX_PAUSE: Duration = Duration::from_millis(250);
-/// The interval at which the node looks for due checks and for quarantined replicas.
+/// The interval at which the node looks for due checks.
 const TICK: Duration = Duration::from_secs(1);
-/// A check is repeated after this time if a diverged replica is still a member. That replica may have restarted before
-/// it learned the verdict.
+/// A check is repeated after this time if a diverged or damaged replica is still a member. That confirms the rebuild,
+/// or reaches a replica that has restarted before it learned the verdict.
 const RECHECK_AFTER: Duration = Duration::from_secs(1800);
-/// The timeout for a command or an admin operation.
+/// The timeout for a command.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The work that the apply thread hands over.
@@ -47,6 +47,8 @@ pub struct CheckQueues {
     has_digests: Notify,
     /// The quarantined replicas whose evidence is still to be saved, each with the verdict as text.
     evidence: Mutex<BTreeMap<GroupId, (String, Reader)>>,
+    /// The group whose evidence is being saved.
+    saving: Mutex<Option<GroupId>>,
     has_evidence: Notify,
 }
 
@@ -70,6 +72,18 @@ impl CheckQueues {
         *self.current.lock() == Some(group) || queue.iter().any(|reader| reader.id().0 == group)
     }
 
+    /// Returns true if the evidence of `group` is not saved yet.
+    pub(crate) fn is_saving(&self, group: GroupId) -> bool {
+        let queue = self.evidence.lock();
+        *self.saving.lock() == Some(group) || queue.contains_key(&group)
+    }
+
+    fn next_evidence(&self) -> Option<(GroupId, (String, Reader))> {
+        let mut queue = self.evidence.lock();
+        *self.saving.lock() = queue.keys().next().copied();
+        queue.pop_first()
+    }
+
     fn next_digest(&self) -> Option<Reader> {
         let mut queue = self.digests.lock();
         *self.current.lock() = queue.front().map(|reader| reader.id().0);
@@ -90,7 +104,7 @@ pub(crate) fn describe(group: GroupId, check: &Check) -> Value {
     })
 }
 
-/// Starts the tasks that check and rebuild the node's replicas.
+/// Starts the tasks that check the node's replicas.
 pub fn start(settings: &NodeSettings, node: NodeId, serving: Arc<ServingState>, client: Client) -> std::io::Result<()> {
     let checker = Checker { node, serving, client, thread: ThreadPool::new("check", 1)? };
     let (storage, directory) = (settings.storage.clone(), settings.node.data_dir.join(evidence::DIRECTORY));
@@ -98,7 +112,7 @@ pub fn start(settings: &NodeSettings, node: NodeId, serving: Arc<ServingState>, 
         tokio::join!(
             checker.start_due_checks(Duration::from_millis(storage.check_interval_ms)),
             checker.report_digests(storage.check_bytes_per_second),
-            checker.rebuild_replicas(directory),
+            checker.save_evidence(directory),
         )
     });
     Ok(())
@@ -126,7 +140,11 @@ impl Checker {
                     && replica.pending.is_none()
                     && self.serving.leads(self.node, replica.group);
                 let is_unrepaired = |check: &Check| {
-                    let mut members = check.diverged().filter_map(|node| replica.configuration.member(node));
+                    let damaged = check.digests.iter().filter(|(_, digest)| **digest == Some(check::UNREADABLE));
+                    let mut members = check
+                        .diverged()
+                        .chain(damaged.map(|(node, _)| *node))
+                        .filter_map(|node| replica.configuration.member(node));
                     members.any(|member| member.incarnation.0 <= check.configuration.0)
                 };
                 let is_due = check::is_due(replica.group, interval, *last, now)
@@ -172,7 +190,9 @@ impl Checker {
             if let Err(error) = &read {
                 tracing::error!(group = %reader.id().0, %error, "a replica check cannot read the data store");
             }
-            if read.as_ref().is_err_and(|error| matches!(error, StoreError::Corrupt(_)) || is_unreadable(error)) {
+            if read.as_ref().is_err_and(|error| {
+                matches!(error, StoreError::Corrupt(_) | StoreError::Damaged) || is_unreadable(error)
+            }) {
                 reader.mark_unreadable();
                 break;
             }
@@ -181,6 +201,25 @@ impl Checker {
             tokio::time::sleep(pause.max((elapsed * PAUSE_FACTOR).min(MAX_PAUSE))).await;
         }
         reader.report()
+    }
+
+    async fn save_evidence(&self, directory: PathBuf) {
+        loop {
+            while let Some((group, (verdict, reader))) = self.serving.checks.next_evidence() {
+                let (serving, directory) = (self.serving.clone(), directory.clone());
+                let save = move || {
+                    if let Err(error) = serving.store.flush() {
+                        tracing::warn!(%group, %error, "the quarantine is not durable until the next flush");
+                    }
+                    match evidence::save(&directory, &verdict, reader, || has_space(&serving)) {
+                        Ok(file) => tracing::warn!(%group, ?file, "saved the data of a quarantined replica"),
+                        Err(error) => tracing::error!(%group, %error, "cannot save all data of a quarantined replica"),
+                    }
+                };
+                drop(tokio::task::spawn_blocking(save).await);
+            }
+            self.serving.checks.has_evidence.notified().await;
+        }
     }
 
     fn is_awaited(&self, (group, slot): (GroupId, Slot)) -> bool {

@@ -100,8 +100,10 @@ pub struct ReplicaView {
     pub level: FeatureLevel,
     /// The group's latest replica check.
     pub check: Option<scatter_core::check::Check>,
-    /// True if the replica's data has failed a check. The replica then owns no key.
+    /// True if the replica's data is wrong or damaged, and waits for a rebuild. The replica then owns no key.
     pub is_quarantined: bool,
+    /// True if some of the replica's records cannot be read.
+    pub is_damaged: bool,
     /// The keys whose stored values may be outdated, because a transaction has locked them for writing.
     pub locked: Arc<LockedKeys>,
     /// The gate that decides whether the replica may serve a read.

@@ -158,6 +158,7 @@ pub fn status(serving: &ServingState, identity: &Identity) -> Value {
                 "check": replica.as_ref().and_then(|it| Some(crate::checks::describe(it.group, it.check.as_ref()?))),
                 "checking": serving.checks.is_reading(status.replica.group),
                 "quarantined": replica.as_ref().is_some_and(|replica| replica.is_quarantined),
+                "damaged": replica.as_ref().is_some_and(|replica| replica.is_damaged),
                 "load_permille": stats.map(|stats| stats.load_permille.load(Ordering::Relaxed)),
                 "hot_spot": replica.as_deref().filter(|_| status.role == "leader").and_then(hot_spot),
                 "pending": replica.as_ref().and_then(|replica| replica.pending.as_ref()).map(pending),

@@ -325,6 +325,7 @@ fn kind_of(input: &Input) -> u64 {
         Input::RoutingHints { .. } => 25,
         Input::PeerDown { .. } => 29,
         Input::Withdraw { .. } => 30,
+        Input::Quarantined { .. } => 40,
     }
 }
 

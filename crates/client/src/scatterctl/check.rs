@@ -88,6 +88,7 @@ pub(crate) fn describe(check: &Value) -> String {
         Some("agreed") => format!("all replicas agree at slot {slot}"),
         Some("diverged") => format!("node {diverged} differed from the majority at slot {slot}"),
         Some("quarantined") => "a replica failed an earlier check, and has not been rebuilt yet".to_owned(),
+        Some("damaged") => "a replica has a damaged block, and has not been rebuilt yet".to_owned(),
         Some("disputed") => format!("replicas differ at slot {slot}, and no majority agrees"),
         _ if check["error"].is_string() => format!("not checked: {}", cell(&check["error"])),
         _ => format!("incomplete: no digest from node {}", unreported(check).join(", ")),

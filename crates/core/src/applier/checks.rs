@@ -107,7 +107,7 @@ impl<S: Store> Applier<S> {
 
     /// Returns true if a local replica holds data that has failed a check.
     #[must_use]
-    pub fn is_quarantined(&self, group: GroupId) -> bool {
+    pub fn is_diverged(&self, group: GroupId) -> bool {
         self.tablets(group).is_some_and(|tablets| self.checks.quarantine.overlaps(tablets))
     }
 }

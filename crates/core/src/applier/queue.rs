@@ -39,6 +39,7 @@ impl<S: Store> Applier<S> {
     /// called again with the same `apply`.
     pub fn apply(&mut self, apply: &Apply) -> Result<ApplyOutput, StoreError> {
         self.enqueue(apply);
+        self.quarantines.failed = None;
         let mut output = std::mem::take(&mut self.unfinished);
         let result = self.resume_removals(&mut output).and_then(|()| self.drain_queues(apply.group, &mut output));
         let mut output = self.finish_output(output, result)?;
@@ -100,7 +101,7 @@ impl<S: Store> Applier<S> {
             self.queues.remove(&group);
             return Ok(());
         };
-        let result = self.run_queue(group, output);
+        let result = self.run_queue(group, output).or_else(|error| self.halt_if_damaged(group, error));
         let Some(machine) = self.machines.get(&group) else { return result };
         let applied = machine.state().applied;
         if applied > before {
@@ -138,6 +139,9 @@ impl<S: Store> Applier<S> {
                 let answered = requests.into_iter();
                 let answered = answered.map(|request| RequestOutcome { request, group, slot, outcome: None });
                 output.outcomes.extend(answered);
+            }
+            if self.quarantines.holds(group) {
+                return Ok(());
             }
             let independent = queue.entries.iter().take_while(|(_, entry)| !entry.kind.moves_positions()).count();
             if independent > 0 {

@@ -177,6 +177,7 @@ impl<S: Store> Applier<S> {
         self.queues.remove(&group);
         self.sources.forget(group);
         self.counts.forget(group);
+        self.quarantines.forget(group);
     }
 
     /// Returns true if `group`'s state machine no longer needs the data of ranges that were transferred to it. One such

@@ -51,7 +51,8 @@ impl<S: Store> Applier<S> {
                         let can_export = |pending: &Pending| source.can_export(pending.operation(), seal);
                         !has_unimported_range && state.pending.as_ref().is_some_and(can_export)
                     });
-                    if !ready {
+                    // The tables that a halted source has in memory can be incomplete.
+                    if !ready || self.quarantines.is_halted(group) {
                         return Ok(false);
                     }
                     if merge {

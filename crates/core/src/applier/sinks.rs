@@ -251,12 +251,17 @@ impl<S: Store> Applier<S> {
         // Stop reader threads from serving this group before the snapshot replaces the group's old data.
         self.begin_move(group);
         if let Some(sink) = self.sinks.take(&self.store, group)? {
-            match sink.finish() {
+            match sink.install(self.is_quarantined(group).or_bug(Bug::RebuildNeedsLaterSlot, || false)) {
                 Ok(machine) => {
+                    if self.machines.get(&group).is_some_and(|former| former.name() == machine.name()) {
+                        self.quarantines.on_replaced(group);
+                    } else {
+                        self.quarantines.forget(group);
+                    }
                     self.awaiting_creation.remove(&group);
                     self.machines.insert(group, machine.with_limits(self.limits.clone()));
                 }
-                Err(SnapshotError::Store(error)) => return Err(error),
+                Err(SnapshotError::Store(error)) if error != StoreError::Damaged => return Err(error),
                 Err(_) => {
                     self.sinks.installing.remove(&group);
                     self.sinks.abandoned.insert(group);

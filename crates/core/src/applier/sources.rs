@@ -149,7 +149,11 @@ impl<V: Read> ChunkRead<V> {
             let prefetched = reader.prefetched.take_if(|(from, _)| Some(&*from) == cursor.as_ref());
             let chunk = match prefetched {
                 Some((_, chunk)) => Some(chunk),
-                None => reader.source.chunk(cursor.as_ref(), self.bytes)?,
+                None => match reader.source.chunk(cursor.as_ref(), self.bytes) {
+                    // The receiver must turn to another member.
+                    Err(StoreError::Damaged) => None,
+                    chunk => chunk?,
+                },
             };
             if let Some(chunk) = chunk {
                 shared.is_fully_read.store(chunk.done, Ordering::Relaxed);

@@ -19,17 +19,27 @@ impl<S: Store> Applier<S> {
     /// Executes a task from the core. After an error the caller may retry with the same task.
     pub fn execute(&mut self, order: &ApplierTask, now: Instant) -> Result<ApplyOutput, StoreError> {
         self.release_idle_views(now);
+        self.quarantines.failed = None;
         match order {
             ApplierTask::Expired { group, due } => {
-                let (expired, next_expiry) = match self.machines.get_mut(group) {
-                    Some(machine) => (machine.expired_at(*due, MAX_EXPIRED)?, machine.next_expiry()),
-                    None => (Vec::new(), None),
-                };
+                let is_usable = !self.is_quarantined(*group);
+                let machine = self.machines.get_mut(group).filter(|_| is_usable);
+                let (expired, next_expiry) =
+                    match machine.map(|it| (it.expired_at(*due, MAX_EXPIRED), it.next_expiry())) {
+                        Some((Err(StoreError::Damaged), _)) | None => (Vec::new(), None),
+                        Some((expired, next_expiry)) => {
+                            (expired.inspect_err(|_| self.quarantines.failed = Some(*group))?, next_expiry)
+                        }
+                    };
                 Ok(ApplyOutput::one(Input::Expired { group: *group, body: expired.to_bytes(), next_expiry }))
             }
             ApplierTask::Count { group, count } => {
-                let machine = self.machines.get(group).filter(|_| !self.is_quarantined(*group));
-                let counted = self.counts.advance(*group, machine, *count, now)?;
+                let machine =
+                    self.machines.get(group).filter(|_| !self.is_diverged(*group) && !self.is_damaged(*group));
+                let counted = match self.counts.advance(*group, machine, *count, now) {
+                    Err(StoreError::Damaged) => self.counts.advance(*group, None::<&StateMachine<S>>, *count, now)?,
+                    counted => counted.inspect_err(|_| self.quarantines.failed = Some(*group))?,
+                };
                 Ok(ApplyOutput::one(counted))
             }
             ApplierTask::ReadSnapshot { group, to, snapshot, cursor, bytes } => {
@@ -46,6 +56,9 @@ impl<S: Store> Applier<S> {
             }
             ApplierTask::Obsolete { replica } => {
                 self.run_with_follow_up(|applier, output| Ok(applier.waive_imports(*replica, output)))
+            }
+            ApplierTask::Pause { replica, is_paused } => {
+                self.run_with_follow_up(|applier, output| Ok(applier.pause(*replica, *is_paused, output)))
             }
             ApplierTask::Destroy { replica } => {
                 self.run_with_follow_up(|applier, output| applier.remove(*replica, output))
@@ -134,10 +147,10 @@ impl<S: Store> Applier<S> {
     }
 
     /// Returns the ID of the snapshot to read, and pins a new snapshot if `snapshot` is zero. Returns zero if too many
-    /// snapshots are pinned, or if the replica is quarantined; the receiver then retries later.
+    /// snapshots are pinned, or if the replica's data is in doubt; the receiver then retries later.
     fn pinned(&mut self, group: GroupId, to: ReplicaName, snapshot: u64, now: Instant) -> u64 {
         match self.machines.get(&group).filter(|_| snapshot == 0) {
-            _ if self.is_quarantined(group) => 0,
+            _ if self.is_diverged(group) || self.is_damaged(group) => 0,
             Some(machine) if self.sources.admits(to, now) => self.sources.pin(group, machine.snapshot(), now),
             Some(_) => 0,
             None => snapshot,

@@ -31,7 +31,7 @@ use crate::time::LogTime;
 use crate::types::{GroupId, Slot, TabletId, Version};
 use bytes::{BufMut, Bytes};
 
-const TABLET: u8 = b'T';
+pub(super) const TABLET: u8 = b'T';
 const REPLICA: u8 = b'R';
 const INCOMING: u8 = b'S';
 const MERGED: u8 = b'M';

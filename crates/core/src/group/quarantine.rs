@@ -18,6 +18,7 @@ const MAX_PIECES: usize = 4096;
 pub(crate) struct Quarantine {
     pieces: Vec<Piece>,
     is_unsaved: bool,
+    has_changed: bool,
 }
 
 impl Quarantine {
@@ -25,18 +26,23 @@ impl Quarantine {
         let Some(record) = read.get(&layout::QUARANTINE_KEY)? else { return Ok(Self::default()) };
         let what = "the list of quarantined data";
         let pieces = Vec::from_all(unversioned(record, FORMAT, what)?).map_err(undecodable(what))?;
-        Ok(Self { pieces, is_unsaved: false })
+        Ok(Self { pieces, ..Self::default() })
     }
 
     pub(crate) fn add(&mut self, tablets: TabletMap) {
         self.pieces.drain(..self.pieces.len().saturating_sub(MAX_PIECES));
         self.pieces.extend(tablets.0);
-        self.is_unsaved = true;
+        (self.is_unsaved, self.has_changed) = (true, true);
     }
 
     pub(crate) fn remove(&mut self, range: &KeyRange) {
         self.pieces = self.pieces.drain(..).flat_map(|piece| TabletMap(vec![piece]).cut(range).1.0).collect();
-        self.is_unsaved = true;
+        (self.is_unsaved, self.has_changed) = (true, true);
+    }
+
+    /// Returns true if the pieces have changed since the last call.
+    pub(crate) fn take_change(&mut self) -> bool {
+        std::mem::take(&mut self.has_changed)
     }
 
     pub(crate) fn overlaps(&self, tablets: &TabletMap) -> bool {

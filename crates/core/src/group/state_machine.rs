@@ -108,13 +108,27 @@ impl<S: Store> StateMachine<S> {
     }
 
     /// Loads a replica from the store. Returns `None` if the store has no replica of `group`.
+    ///
+    /// A replica also opens if its data is [damaged](StoreError::Damaged), so that a snapshot can replace it.
     pub fn open(store: S, group: GroupId) -> Result<Option<Self>, StoreError> {
         let Some((meta, apply_state)) = read_records(&store, group)? else { return Ok(None) };
         let lanes = Lanes::load(&store, group)?;
-        let transactions = TxnTable::load(&store, &meta.state, &meta.tablets)?;
-        let mut machine = Self::from_records(store, meta, &apply_state, lanes, transactions);
-        machine.find_next_expiry()?;
+        let (transactions, stale) = match TxnTable::load(&store, &meta.state, &meta.tablets) {
+            Err(StoreError::Damaged) => (TxnTable::default(), true),
+            loaded => (loaded?, false),
+        };
+        let mut machine = Self { stale, ..Self::from_records(store, meta, &apply_state, lanes, transactions) };
+        match machine.find_next_expiry() {
+            // Time zero is a safe lower bound.
+            Err(StoreError::Damaged) => machine.next_expiry = Some(LogTime(0)),
+            found => drop(found?),
+        }
         Ok(Some(machine))
+    }
+
+    /// Returns true if the tables in memory may differ from the store.
+    pub(crate) fn is_stale(&self) -> bool {
+        self.stale
     }
 
     /// Returns all replicas in the store, in order of group ID.
@@ -392,6 +406,9 @@ impl<S: Store> StateMachine<S> {
         }
         let again = Self::open(self.store.clone(), self.name.group)?;
         let mut again = again.ok_or_else(|| corrupt("the replica's record is missing"))?;
+        if again.stale {
+            return Err(StoreError::Damaged);
+        }
         self.transactions.replace(again.transactions);
         again.transactions = std::mem::take(&mut self.transactions);
         if again.state.applied == self.state.applied {

@@ -14,5 +14,6 @@ pub(crate) mod member_reads;
 pub(crate) mod membership;
 pub(crate) mod progress;
 pub mod quorum;
+pub(crate) mod rebuild;
 pub(crate) mod retirement;
 pub(crate) mod round;

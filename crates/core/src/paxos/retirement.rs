@@ -227,6 +227,7 @@ impl Replica {
         self.state.fetch = None;
         self.state.pending_ack = None;
         self.state.stalled = None;
+        self.state.rebuild = None;
         self.state.report = None;
         self.answer_for_removal(cx);
         self.role = Role::Merged(merger);

@@ -103,6 +103,10 @@ impl ReplicaState {
     }
 
     pub(crate) fn truncate(&mut self, cx: &mut Context<'_>) {
+        // A quarantined replica sends no snapshot, so a lagging member with the only good copy needs the log.
+        if self.rebuild.is_some() && !cx.low_disk_space {
+            return;
+        }
         let few = Slot(self.decided.0.saturating_sub(cx.config.log_retain_slots));
         // When disk space is low, keep less of the log. Members that lag far behind must then catch up from a snapshot.
         let most = if cx.low_disk_space { LOW_SPACE_RETAIN_BYTES } else { usize::MAX };

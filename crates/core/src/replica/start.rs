@@ -70,6 +70,7 @@ impl Replica {
             state_asked_at: Instant(0),
             fetch_at: Instant(0),
             stalled: None,
+            rebuild: None,
             recovery: None,
             merger: None,
             tombstoned: false,

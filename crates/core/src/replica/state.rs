@@ -14,6 +14,7 @@ use crate::paxos::freshness::Freshness;
 use crate::paxos::leader_transfer::LeaderTransfer;
 use crate::paxos::log::Log;
 use crate::paxos::member_reads::MemberReads;
+use crate::paxos::rebuild::Rebuild;
 use crate::paxos::retirement::Removal;
 use crate::time::Instant;
 use crate::types::{Ballot, FeatureLevel, GroupId, NodeId, ReplicaName, Slot, WriteId};
@@ -125,6 +126,8 @@ pub(crate) struct ReplicaState {
     /// Set while the state machine cannot apply a range transfer, because this node lacks the source group's data. It
     /// holds the slot at which applying stopped, and the time at which to stop waiting and request a snapshot.
     pub(crate) stalled: Option<(Slot, Instant)>,
+    /// Set while the replica is quarantined.
+    pub(crate) rebuild: Option<Rebuild>,
     /// The unsafe recovery that this replica runs.
     pub(crate) recovery: Option<Recovery>,
     /// The group into which this replica's group was merged, to be recorded in the replica's tombstone.

@@ -5,6 +5,7 @@
 //! real store does when its process dies.
 
 use super::{Batch, Read, Store, StoreError, Summary, Visit};
+use crate::group::StoreSpan;
 use bytes::Bytes;
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;
@@ -47,6 +48,7 @@ struct Shared {
     /// The permanently dropped ranges, each with its batch number. A later write to such a range panics, because a real
     /// store would lose it.
     dropped: Vec<(u64, Bytes, Bytes)>,
+    lost: Vec<StoreSpan>,
 }
 
 /// The keys that one batch changed, each with its previous value.
@@ -128,6 +130,11 @@ impl MapStore {
         lock(&self.shared).fault = fault;
     }
 
+    /// Adds a [lost span](Store::lost_spans), as a damaged block does.
+    pub fn lose(&self, span: StoreSpan) {
+        lock(&self.shared).lost.push(span);
+    }
+
     /// Returns the number of keys.
     #[must_use]
     pub fn len(&self) -> usize {
@@ -163,6 +170,11 @@ impl Shared {
             Fault::None | Fault::Writes(_) | Fault::OneWriteAfter(_) => Ok(()),
             Fault::All(error) => Err(error.clone()),
         }
+    }
+
+    /// Fails if a key from `first` to `end` is lost. `end` is exclusive, unless `includes_end` is set.
+    fn check_lost(&self, first: &[u8], end: &[u8], includes_end: bool) -> Result<(), StoreError> {
+        super::check_lost(&self.lost, first, end, includes_end)
     }
 
     /// Sets a key as of `batch` and drops the versions that no view can see. Returns the previous value.
@@ -287,6 +299,7 @@ impl Read for MapView {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
         let shared = lock(&self.shared);
         shared.check_read()?;
+        shared.check_lost(key, key, true)?;
         Ok(shared.get(key, self.written))
     }
 
@@ -304,11 +317,11 @@ impl Read for MapView {
             };
             for (key, value) in &pairs {
                 if visit(key, value) == Visit::Stop {
-                    return Ok(());
+                    return lock(&self.shared).check_lost(start, key, true);
                 }
             }
             if more.is_none() {
-                return Ok(());
+                return lock(&self.shared).check_lost(start, end, false);
             }
             from = more;
         }
@@ -340,6 +353,7 @@ impl Read for MapStore {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
         let shared = lock(&self.shared);
         shared.check_read()?;
+        shared.check_lost(key, key, true)?;
         Ok(shared.get(key, shared.written))
     }
 
@@ -405,6 +419,10 @@ impl Store for MapStore {
 
     fn view(&self) -> MapView {
         pin(&self.shared)
+    }
+
+    fn lost_spans(&self) -> Vec<StoreSpan> {
+        lock(&self.shared).lost.clone()
     }
 
     fn flush(&self) -> Result<(), StoreError> {

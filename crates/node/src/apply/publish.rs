@@ -21,6 +21,7 @@ impl Worker {
             done.inputs.iter().filter_map(machine_report).any(|(group, report)| self.is_view_outdated(group, report));
         self.track_operations(&done.inputs);
         self.track_checks();
+        self.track_quarantines(&done.inputs);
         if changed || !done.moved.is_empty() {
             self.publish();
         }
@@ -79,6 +80,7 @@ impl Worker {
                 level: state.feature_level,
                 check: self.applier.check(group).cloned(),
                 is_quarantined: self.applier.is_quarantined(group),
+                is_damaged: self.applier.is_damaged(group),
                 locked: machine.transactions().locked_keys().clone(),
                 links: state.links.clone(),
                 pending: held,

@@ -6,7 +6,6 @@ use crate::serving::ServingState;
 use crate::storage::rocks::RocksView;
 use scatter_core::Input;
 use scatter_core::applier::ChunkRead;
-use scatter_core::store::StoreError;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
@@ -72,14 +71,9 @@ fn run(work: &Receiver<ChunkRead<RocksView>>, serving: &Weak<ServingState>, inbo
             inbox.push(Event::Input(input.clone()));
             reading.read_ahead(&input)
         });
-        match read {
-            Ok(()) => {}
-            Err(StoreError::Corrupt(what)) => {
-                serving.store.mark_corrupt(&what);
-                inbox.push(Event::Fatal(format!("the data store is corrupt: {what}")));
-            }
-            // The receiver will request the chunk again.
-            Err(error) => tracing::error!(%error, "cannot read a snapshot chunk"),
+        // The receiver will request the chunk again. The store has dealt with any damaged block.
+        if let Err(error) = read {
+            tracing::error!(%error, "cannot read a snapshot chunk");
         }
     }
 }

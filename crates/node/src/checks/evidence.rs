@@ -1,4 +1,4 @@
-//! Saves the records of a quarantined replica as text, before the replica is deleted.
+//! Saves the records of a quarantined replica as text, before a snapshot replaces them.
 
 use super::{Reader, SLICE_BYTES};
 use crate::storage::rocks::scrubbing;

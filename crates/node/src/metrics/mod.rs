@@ -256,8 +256,8 @@ fn replicas() -> Vec<SampledMetric<Scrape>> {
         ),
         SampledMetric::gauge(
             "scatter_replicas_quarantined",
-            "Local replicas that have failed a check and serve no requests.",
-            |scrape: &Scrape| scrape.groups.iter().filter(|replica| replica.is_quarantined).count() as f64,
+            "Local replicas that have failed a check or are damaged, and have not been rebuilt yet.",
+            |scrape: &Scrape| scrape.groups.iter().filter(|it| it.is_quarantined || it.is_damaged).count() as f64,
         ),
         SampledMetric::gauge("scatter_keys", "Keys in local replicas.", |scrape: &Scrape| {
             sum(scrape.stats(|of| &of.keys))

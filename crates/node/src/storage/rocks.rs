@@ -7,10 +7,11 @@
 //! # Error handling
 //!
 //! The store recovers from transient errors once their cause is gone; see `background.rs`. Until then it accepts writes
-//! while its memtables have space, and then rejects them.
+//! while its memtables have space, and then rejects them. A damaged block costs only its own keys; see `damage.rs`.
 
 mod background;
 mod corruption;
+mod damage;
 mod disk_waits;
 mod failed_reads;
 #[cfg(test)]
@@ -27,6 +28,7 @@ pub mod reclaim;
 mod row_cache;
 mod sizing;
 mod statistics;
+mod table_file;
 mod tombstones;
 mod trash;
 mod view;
@@ -47,6 +49,7 @@ pub use view::RocksView;
 use crate::thread_pool::ThreadPool;
 use background::Background;
 use bytes::Bytes;
+use damage::Damage;
 use disk_waits::DiskWaits;
 use failed_reads::FailedReads;
 use gaps::Gaps;
@@ -138,6 +141,7 @@ struct Inner {
     read_options: ReadOptions,
     memory_options: ReadOptions,
     background: Arc<Background>,
+    damage: Damage,
     failed_reads: FailedReads,
     /// The time and error of the last flush, if it failed. The lock also serialises flushes.
     failed_flush: Mutex<Option<(Instant, StoreError)>>,
@@ -171,7 +175,7 @@ impl RocksStore {
         let mut options = opening::options(settings, &sizing.shape, &cache);
         let background = Background::listen(&mut options, path);
         let trash = Trash::install(&mut options);
-        let db = opening::open(&options, path)?;
+        let (db, damage) = opening::open(&options, path)?;
         background.opened(&db);
         let mut write_options = WriteOptions::default();
         write_options.disable_wal(true);
@@ -195,6 +199,7 @@ impl RocksStore {
             read_options: ReadOptions::default(),
             memory_options: memory::options(),
             background,
+            damage,
             failed_reads: FailedReads::default(),
             failed_flush: Mutex::new(None),
             throttle: Mutex::new(WriteThrottle::default()),
@@ -230,8 +235,8 @@ impl RocksStore {
         self.inner.trash.adapt_rate(0, 0);
     }
 
-    /// Marks the store as corrupt, so that it is not reopened. Call this when a record cannot be decoded, because
-    /// RocksDB does not detect that kind of corruption.
+    /// Marks the store as corrupt, so that it is not reopened. Call this when the metadata cannot be decoded,
+    /// because RocksDB does not detect that kind of corruption.
     pub fn mark_corrupt(&self, what: &str) {
         corruption::mark(self.inner.db.path(), what);
     }
@@ -368,9 +373,31 @@ impl Inner {
         self.db.property_int_value(name).ok().flatten().unwrap_or(0)
     }
 
-    /// Converts and records a read error. Corruption is fatal for the whole store, except in [`scrubbing`].
+    /// Completes a lookup of `key`. Every lookup must end with this call.
+    fn finish_lookup<T>(&self, key: &[u8], found: Result<T, rocksdb::Error>) -> Result<T, StoreError> {
+        let found = found.map_err(|error| self.read_error(error));
+        self.damage.check(key, key, true).and(found)
+    }
+
+    /// Completes a scan of `start..end` that its visitor has stopped at `stop`, if at all. Every scan must end with
+    /// this call.
+    fn finish_scan(
+        &self,
+        (start, end): (&[u8], &[u8]),
+        stop: Option<&[u8]>,
+        status: Result<(), rocksdb::Error>,
+    ) -> Result<(), StoreError> {
+        let status = status.map_err(|error| self.read_error(error));
+        self.damage.check(start, stop.unwrap_or(end), stop.is_some()).and(status)
+    }
+
+    /// Converts and records a read error. Corruption that cannot be confined is fatal for the whole store, except in
+    /// [`scrubbing`].
     fn read_error(&self, error: rocksdb::Error) -> StoreError {
-        let error = store_error(error);
+        let error = match store_error(error) {
+            StoreError::Corrupt(what) => self.confine(&what),
+            error => error,
+        };
         if !corruption::is_scrubbing() {
             self.background.record_if_corrupt(&error);
         }
@@ -408,7 +435,7 @@ impl Read for RocksStore {
         }
         let mut pairs = self.inner.db.raw_iterator_opt(options);
         pairs.seek_to_first();
-        !pairs.valid() && pairs.status().is_ok()
+        !pairs.valid() && pairs.status().is_ok() && self.inner.damage.check(start, end, false).is_ok()
     }
 
     fn scan(&self, start: &[u8], end: &[u8], visit: &mut dyn FnMut(&[u8], &[u8]) -> Visit) -> Result<(), StoreError> {
@@ -418,7 +445,7 @@ impl Read for RocksStore {
         while pairs.item().is_some_and(|(key, value)| visit(key, value) == Visit::Continue) {
             pairs.next();
         }
-        pairs.status().map_err(|error| self.inner.read_error(error))
+        self.inner.finish_scan((start, end), pairs.key(), pairs.status())
     }
 }
 
@@ -491,6 +518,10 @@ impl Store for RocksStore {
 
     fn view(&self) -> RocksView {
         RocksView::pin(self.inner.clone())
+    }
+
+    fn lost_spans(&self) -> Vec<StoreSpan> {
+        self.inner.damage.spans()
     }
 
     fn flush(&self) -> Result<(), StoreError> {

@@ -12,7 +12,7 @@ pub(super) struct Advice {
 }
 
 /// The kind, impact, next step and command of each problem, the most severe first.
-const ALL: [(&str, &str, &str, &str); 43] = [
+const ALL: [(&str, &str, &str, &str); 44] = [
     (
         "no_admin",
         "Diagnostics and admin operations need the admin server. Reads and writes are not affected.",
@@ -66,6 +66,12 @@ const ALL: [(&str, &str, &str, &str); 43] = [
         "The replica may have returned wrong values. It has stopped serving, and is rebuilt automatically.",
         "Test the node's memory and disk, and copy `evidence` from its data directory. Then confirm the repair:",
         "scatterctl check {group}",
+    ),
+    (
+        "replica_damaged",
+        "The group has one good copy less until the replica is rebuilt, which needs a member without damage.",
+        "Start any stopped member, and test the node's disk. If this stays, follow the runbook \"Replicas differ\":",
+        "scatterctl groups {group}",
     ),
     (
         "disk_full",

@@ -1,4 +1,4 @@
-//! Reports the groups whose replicas differed in their latest check.
+//! Reports the groups whose replicas differed in their latest check, and the replicas that wait for a rebuild.
 
 use super::Findings;
 use crate::admin_api::list;
@@ -9,6 +9,13 @@ use std::collections::BTreeMap;
 /// Adds a finding for each group that a node in `/v1/health` reports.
 pub(super) fn check(nodes: &[Value], findings: &mut Findings) {
     let failed = nodes.iter().flat_map(|node| list(node, "failed_checks"));
+    let failed = failed.filter(|check| check["result"] != "damaged");
+    for node in nodes {
+        for check in list(node, "failed_checks").iter().filter(|check| check["result"] == "damaged") {
+            let text = format!("{} on node {}", crate::check::describe(check), cell(&node["id"]));
+            findings.add("replica_damaged", text, check["group"].as_str(), node["id"].as_str());
+        }
+    }
     for (group, check) in failed.map(|check| (cell(&check["group"]), check)).collect::<BTreeMap<_, _>>() {
         let kind = if check["result"] == "disputed" { "replicas_disputed" } else { "replica_diverged" };
         findings.add(kind, crate::check::describe(check), Some(&group), check["diverged"][0].as_str());

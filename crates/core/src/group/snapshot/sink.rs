@@ -298,6 +298,11 @@ impl<S: Store> SnapshotSink<S> {
     /// Installs the snapshot in place of the replica's state, in one batch. The previous [`StateMachine`] and its
     /// tablets must not be used afterwards.
     pub fn finish(self) -> Result<StateMachine<S>, SnapshotError> {
+        self.install(false)
+    }
+
+    /// Like [`Self::finish`]. If `is_rebuild` is set, the snapshot also replaces a state of the same slot.
+    pub(crate) fn install(self, is_rebuild: bool) -> Result<StateMachine<S>, SnapshotError> {
         let Progress { name, tablet, header: Some(header), done, .. } = &self.progress else {
             return Err(SnapshotError::Incomplete);
         };
@@ -318,7 +323,8 @@ impl<S: Store> SnapshotSink<S> {
         let mut batch = S::Batch::default();
         let mut retained = Vec::new();
         if let Some((old, _)) = read_records(&self.store, name.group)? {
-            if old.name == name && old.state.applied >= header.state.applied {
+            let oldest = if is_rebuild { old.state.applied } else { old.state.applied.next() };
+            if old.name == name && header.state.applied < oldest {
                 return Err(SnapshotError::Stale(old.state.applied));
             }
             // Keep the data of ranges that this group has already transferred away. The target groups' replicas on this

@@ -239,7 +239,7 @@ impl Replica {
 }
 
 impl ReplicaState {
-    fn begin_fetch(&mut self, from: ReplicaName, cx: &mut Context<'_>) {
+    pub(crate) fn begin_fetch(&mut self, from: ReplicaName, cx: &mut Context<'_>) {
         // After a restart, fetch no snapshot until the log is replayed. During the replay, another replica on this node
         // may need this group's data to repeat a split or a range transfer. Installing a snapshot would discard that
         // data.
@@ -386,8 +386,10 @@ impl ReplicaState {
     }
 
     pub(crate) fn on_snapshot_chunk(&mut self, from: ReplicaName, piece: SnapshotPiece, cx: &mut Context<'_>) {
-        // A stalled state machine needs a snapshot even though its log is complete.
-        let held = self.stalled.map_or(self.decided, |(slot, _)| Slot(slot.0.saturating_sub(1)));
+        // A stalled state machine needs a snapshot even though its log is complete. A quarantined one needs a snapshot
+        // even of the slot that it has applied.
+        let needed = self.rebuild.map(|_| self.applied).or(self.stalled.map(|(slot, _)| slot));
+        let held = needed.map_or(self.decided, |slot| Slot(slot.0.saturating_sub(1)));
         let Some(fetch) = &mut self.fetch else { return };
         if (!self.on_disk).or_bug(Bug::SnapshotBeforeCreated, || false) {
             // This replica's creation is not fsynced yet, so a crash could bring back an earlier local replica of the

@@ -51,14 +51,11 @@ fn fill(node: &Member) {
     });
 }
 
-/// Returns the SST files that hold the value of [`OLD_KEY`], each with a file offset inside that value.
-fn old_tables(node: &Member) -> Vec<(PathBuf, u64)> {
+/// Returns the SST files that hold the value of [`OLD_KEY`].
+fn old_tables(node: &Member) -> Vec<PathBuf> {
     let part = &value(OLD_KEY)[1000..1032];
-    let find = |path: PathBuf| {
-        let offset = std::fs::read(&path).ok()?.windows(part.len()).position(|bytes| bytes == part)?;
-        Some((path, offset as u64))
-    };
-    let tables: Vec<_> = files(&node.data.join("store"), ".sst").into_iter().filter_map(find).collect();
+    let has_value = |path: &PathBuf| std::fs::read(path).is_ok_and(|it| it.windows(part.len()).any(|it| it == part));
+    let tables: Vec<_> = files(&node.data.join("store"), ".sst").into_iter().filter(has_value).collect();
     assert!(!tables.is_empty(), "the value is flushed");
     tables
 }
@@ -220,38 +217,22 @@ fn missing_log_resets_node() {
 
 #[test]
 fn truncated_sst_file_resets_node() {
-    expect_reset_after(|node| old_tables(node).iter().for_each(|(path, _)| halve(path)));
+    expect_reset_after(|node| old_tables(node).iter().for_each(|path| halve(path)));
 }
 
 #[test]
 fn missing_sst_file_resets_node() {
-    expect_reset_after(|node| {
-        old_tables(node).iter().for_each(|(path, _)| std::fs::remove_file(path).expect("a table"))
-    });
+    expect_reset_after(|node| old_tables(node).iter().for_each(|path| std::fs::remove_file(path).expect("a table")));
 }
 
 #[test]
-fn corrupt_sst_value_resets_node() {
-    let (mut cluster, victim) = start_with_data(&[]);
-    let other = cluster.nodes[(victim + 1) % 3].http;
-    let node = &mut cluster.nodes[victim];
-    let before = node.id();
-    node.kill();
-    for (path, offset) in old_tables(node) {
-        open(&path).write_all_at(&[7; 100], offset).expect("the SST file is written");
-    }
-    node.start();
-    // A write reads the value that it replaces, so the node detects the corruption.
-    put_with_retries(other, &format!("key/{OLD_KEY}"), &value(OLD_KEY));
-    wait::until_true("the store is open again", || node.output().matches("started node=").count() == 2);
-    if node.data.join("set-aside-1").exists() {
-        // The node already found the corrupt block at startup. Whether startup reads that block depends on the order of
-        // compactions.
-        node.kill();
-    } else {
-        assert_eq!(node.wait().code(), Some(1), "{}", node.output());
-    }
-    expect_reset(&mut cluster, victim, &before);
+fn corrupt_metadata_resets_node() {
+    // The first block of a table has the metadata of the replicas, if the table has any.
+    expect_reset_after(|node| {
+        for path in files(&node.data.join("store"), ".sst") {
+            open(&path).write_all_at(&[7; 8], 0).expect("the SST file is written");
+        }
+    });
 }
 
 #[test]
@@ -334,10 +315,10 @@ fn expect_rejected_and_kept(message: &str, change: impl FnOnce(&Path), undo: imp
 
 #[test]
 fn newer_store_format_is_rejected_and_kept() {
-    let newer = "5 of scatter-node 7.8.9\n";
+    let newer = "9 of scatter-node 7.8.9\n";
     let format_file = |store: &Path| store.join("FORMAT");
     expect_rejected_and_kept(
-        "written by a newer release: it has format 5 of scatter-node 7.8.9",
+        "written by a newer release: it has format 9 of scatter-node 7.8.9",
         |store| std::fs::write(format_file(store), newer).expect("FORMAT is written"),
         // A store without a FORMAT file is valid, because the first release did not write one.
         |store| std::fs::remove_file(format_file(store)).expect("FORMAT is removed"),

@@ -13,6 +13,7 @@ mod coordination_commands;
 mod corruption;
 mod crashes;
 mod cuts;
+mod damaged_blocks;
 mod dns_rebinding;
 mod failure_domains;
 mod feature_levels;

@@ -1,11 +1,12 @@
-//! Replicas whose data was altered or damaged, and that no client reads.
+//! Replicas whose data was altered, and that no client reads.
 
 use crate::scans::expect_exit;
 use scatter_e2e::cluster::{Cluster, Member, RESILIENCE_ONLY, get_with_retries, put_with_retries};
 use scatter_e2e::operator::Operator;
-use scatter_e2e::{http, small_disk, wait};
+use scatter_e2e::{http, wait};
 
 const ORIGINAL: &[u8] = b"original";
+const REBUILT: &str = "the replica's quarantine has ended";
 
 fn start() -> (Cluster, Operator) {
     let settings = [("storage.flush_interval_ms", "100"), ("storage.check_interval_ms", "0")];
@@ -45,21 +46,20 @@ fn doctor(operator: &Operator) -> String {
 }
 
 #[test]
-fn an_altered_leader_stops_serving_and_is_rebuilt() {
+fn an_altered_leader_stops_serving_and_is_rebuilt_in_place() {
     let (mut cluster, operator) = start();
     alter(&mut cluster.nodes[0], b"tampered");
     let (victim, id) = (&cluster.nodes[0], cluster.nodes[0].id());
     operator.run_operation(&cluster.group().0, "transfer-leader", &format!(r#"{{"to":"{id}"}}"#));
 
     assert!(expect_exit(operator.scatterctl(&["check"]), 1).contains("replicas differ in 1 of 1 groups"));
-    wait::until_true("the verdict", || replica(victim)["quarantined"] == true || replica(victim)["incarnation"] != 1);
+    wait::until_true("the verdict", || replica(victim)["quarantined"] == true || victim.output().contains(REBUILT));
     assert_eq!(local_value(victim).as_deref(), Some(ORIGINAL));
     assert_eq!(get_with_retries(victim.http, "key").as_deref(), Some(ORIGINAL));
     wait::until_true("doctor names the node", || doctor(&operator).contains(&format!("node {id} differed")));
 
-    wait::until_true("a new replica votes", || {
-        replica(victim)["incarnation"].as_u64() > Some(1) && operator.voters().concat().contains(&id)
-    });
+    victim.wait_for_log(REBUILT);
+    assert_eq!(replica(victim)["incarnation"], 1, "the replica has never left its group");
     assert_eq!(http::metric(cluster.nodes[1].http, r#"scatter_replica_checks{result="diverged"}"#), Some(1));
     operator.wait_for_agreement();
     wait::until_true("doctor is content", || doctor(&operator).starts_with("nothing is wrong"));
@@ -95,34 +95,4 @@ fn a_stopped_member_leaves_the_check_incomplete() {
     assert!(String::from_utf8_lossy(&output.stdout).contains(&format!("no digest from node {id}")), "{output:?}");
     expect_exit(output, 6);
     expect_exit(operator.scatterctl(&["check", "77"]), 3);
-}
-
-#[test]
-fn damaged_tables_on_a_majority_are_reported_and_stop_no_node() {
-    // With frequent flushes, a compaction could meet the damage first.
-    let mut cluster =
-        Cluster::start_with(3, &[("storage.flush_interval_ms", "3600000"), ("storage.check_interval_ms", "0")]);
-    let operator = Operator { admin: cluster.start_admin() };
-    let values = [0, 1, 2].map(|seed| small_disk::random_bytes(seed, 70_000));
-    (0..3).for_each(|index| drop(put_with_retries(cluster.nodes[0].http, &format!("k/{index}"), &values[index])));
-    operator.wait_for_agreement();
-    for node in &mut cluster.nodes[..2] {
-        assert!(node.terminate().success());
-        let mut damaged = 0;
-        for file in std::fs::read_dir(node.data.join("store")).expect("a store").flatten() {
-            let mut bytes = std::fs::read(file.path()).unwrap_or_default();
-            if let Some(at) = bytes.windows(32).position(|part| part == &values[1][1000..1032]) {
-                bytes[at] ^= 1;
-                std::fs::write(file.path(), bytes).expect("written");
-                damaged += 1;
-            }
-        }
-        assert!(damaged > 0, "the value is flushed at shutdown");
-        node.start();
-        node.wait_ready();
-    }
-    let output = operator.scatterctl(&["check"]);
-    assert!(String::from_utf8_lossy(&output.stdout).contains("no majority agrees"), "{output:?}");
-    assert!(cluster.nodes.iter().all(|node| !node.data.join("store/DAMAGED").exists()));
-    put_with_retries(cluster.nodes[0].http, "k/3", b"value");
 }

@@ -17,6 +17,9 @@
 //! compactions, and [`super::RocksStore`] retries flushes. After a fatal error the process must exit. The next startup
 //! checks the store and its [corruption marker](super::corruption).
 //!
+//! The listener also clears a compaction's error about a damaged SST file. The retry succeeds once the damage has been
+//! [confined](super::damage).
+//!
 //! # The manifest
 //!
 //! The manifest lists the live SST files, and recovery relies only on it. After a failed manifest fsync, the manifest
@@ -29,7 +32,7 @@
 //! A manifest write that fails for lack of space or descriptors is not fatal. The first records of that write may still
 //! be complete, so the hard link is kept until a later manifest write succeeds.
 
-use super::{corruption, store_error};
+use super::{corruption, damage, store_error};
 use librocksdb_sys as ffi;
 use parking_lot::{Condvar, Mutex};
 use rocksdb::{AsRawPtr, DB, Options};
@@ -76,6 +79,10 @@ pub(super) struct BackgroundStatus {
     pub(super) last_error: Option<StoreError>,
     /// The fatal error, after which the store rejects all writes.
     pub(super) fatal_error: Option<StoreError>,
+    /// The error of a compaction that has met a damaged SST file, until [`Background::await_damage`] takes it.
+    damage: Option<String>,
+    /// True if spans may have been lost since [`Background::await_damage`] last returned.
+    has_lost_spans: bool,
 }
 
 /// A RocksDB event listener.
@@ -165,6 +172,19 @@ impl Background {
         }
     }
 
+    /// Wakes the caller of [`Self::await_damage`].
+    pub(super) fn announce_damage(&self) {
+        self.update(|status| status.has_lost_spans = true);
+    }
+
+    /// Waits for an announcement, or for a compaction that meets a damaged SST file. Returns that compaction's error.
+    pub(super) fn await_damage(&self) -> Option<String> {
+        let mut status = self.status.lock();
+        self.changed.wait_while(&mut status, |status| !status.has_lost_spans && status.damage.is_none());
+        status.has_lost_spans = false;
+        status.damage.take()
+    }
+
     /// Records that the background threads have stopped, so that later flushes fail immediately.
     pub(super) fn mark_stopped(&self) {
         self.update(|status| {
@@ -190,12 +210,19 @@ impl Background {
 
     /// Records a background error. Returns true if the error should be cleared in RocksDB.
     fn failed(&self, reason: u32, text: String) -> bool {
+        if reason == COMPACTION && text.starts_with("Corruption") && damage::table_name(&text).is_some() {
+            self.update(|status| status.damage = Some(text));
+            return true;
+        }
         let handling = ErrorHandling::of(reason, &text);
         if handling == ErrorHandling::Fatal {
             self.disable_file_deletions();
         }
         let error = store_error(text);
-        self.record_if_corrupt(&error);
+        // A flush reads no SST file that the store has, so its errors say nothing about the stored data.
+        if ![FLUSH, FLUSH_WITHOUT_LOG].contains(&reason) {
+            self.record_if_corrupt(&error);
+        }
         self.update(|status| {
             if reason == COMPACTION {
                 status.failed_compactions += 1;

@@ -1,4 +1,4 @@
-//! Persists a marker file when corruption is detected at run time.
+//! Persists a marker file when corruption is detected at run time, and cannot be [confined](super::damage).
 //!
 //! The marker makes the next startup reject the store. Without it the store would open normally, because opening reads
 //! no data blocks. The node would then hit the same corruption again while replaying the log.

@@ -13,7 +13,11 @@ use std::sync::atomic::Ordering;
 
 /// The format version of RocksDB's files and the records in them. **Increment it** whenever a release writes data that
 /// the previous release cannot read, especially after a RocksDB upgrade.
-const FORMAT: u32 = 4;
+///
+/// Only a store that has had [lost spans](super::damage) gets this version. Older releases would read those spans.
+const FORMAT: u32 = 5;
+/// The format version of a store whose groups support replica checks.
+const INTEGRITY_FORMAT: u32 = 4;
 /// The format version of a store whose groups support sessions, but no later feature.
 const SESSIONS_FORMAT: u32 = 3;
 /// The format version of a store whose groups support transactions, but not sessions.
@@ -49,7 +53,7 @@ pub(super) fn record_format(path: &Path) -> Result<(), StoreError> {
 /// Returns the format version that a store needs for a group of this feature level.
 fn format_for(level: FeatureLevel) -> u32 {
     if level >= FeatureLevel::INTEGRITY {
-        FORMAT
+        INTEGRITY_FORMAT
     } else if level >= FeatureLevel::SESSIONS {
         SESSIONS_FORMAT
     } else if level >= FeatureLevel::TRANSACTIONS {
@@ -76,17 +80,31 @@ impl RocksStore {
     /// not called if the store has the latest format.
     pub(crate) fn raise_format_for(&self, level: impl FnOnce() -> Option<FeatureLevel>) -> Result<(), StoreError> {
         let current = self.inner.format.load(Ordering::Relaxed);
-        if current < FORMAT
+        if current < INTEGRITY_FORMAT
             && let Some(format) = level().map(format_for).filter(|format| *format > current)
         {
-            let path = self.inner.db.path();
-            match write_format(path, format) {
-                Err(StoreError::NoSpace) if raise_in_place(path, format).is_ok() => {}
-                result => result?,
-            }
-            self.inner.format.store(format, Ordering::Relaxed);
+            raise_format(self.inner.db.path(), format)?;
+            self.inner.format.fetch_max(format, Ordering::Relaxed);
         }
         Ok(())
+    }
+}
+
+/// Durably records the format version that a store with lost spans needs.
+pub(super) fn record_lost_spans(path: &Path) -> std::io::Result<()> {
+    raise_format(path, FORMAT).map_err(std::io::Error::other)
+}
+
+fn raise_format(path: &Path, format: u32) -> Result<(), StoreError> {
+    // The apply thread and a reader that has met a damaged block can get here at the same time.
+    static RAISING: parking_lot::Mutex<()> = parking_lot::Mutex::new(());
+    let _guard = RAISING.lock();
+    if check_format(path)? >= Some(format) {
+        return Ok(());
+    }
+    match write_format(path, format) {
+        Err(StoreError::NoSpace) if raise_in_place(path, format).is_ok() => Ok(()),
+        result => result,
     }
 }
 
@@ -163,7 +181,7 @@ mod tests {
         std::fs::remove_file(&note).unwrap();
         assert_eq!(open(directory.path()).unwrap().get(b"key").unwrap().unwrap(), "value");
 
-        for newer in ["5 of scatter-node 7.8.9\n", "an unparsable future format"] {
+        for newer in ["9 of scatter-node 7.8.9\n", "an unparsable future format"] {
             std::fs::write(&note, newer).unwrap();
             let before = names(directory.path());
             let Err(StoreError::Failed(why)) = open(directory.path()) else { panic!("{newer} was opened") };

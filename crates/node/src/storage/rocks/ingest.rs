@@ -91,7 +91,8 @@ pub(super) fn ingest_table(
             inner.is_load_in_doubt.store(true, Ordering::Relaxed);
             inner.background.load_failed(error.to_string());
         }
-        store_error(error)
+        // An ingestion reads the files that it could overlap.
+        if error.kind() == rocksdb::ErrorKind::Corruption { inner.read_error(error) } else { store_error(error) }
     })
 }
 

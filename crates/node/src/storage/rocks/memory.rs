@@ -15,14 +15,14 @@ impl Inner {
     pub(super) fn get_cached(&self, key: &[u8], options: &ReadOptions) -> Option<Found<'_>> {
         match self.db.get_pinned_opt(key, options) {
             Err(error) if error.kind() == ErrorKind::Incomplete => None,
-            found => Some(found.map_err(|error| self.read_error(error))),
+            found => Some(self.finish_lookup(key, found)),
         }
     }
 
     /// Looks up a key that has missed the caches. Also returns how long the thread was blocked.
     pub(super) fn get_from_disk(&self, key: &[u8], options: &ReadOptions) -> (Found<'_>, Duration) {
         let timer = WaitTimer::start();
-        let found = self.db.get_pinned_opt(key, options).map_err(|error| self.read_error(error));
+        let found = self.finish_lookup(key, self.db.get_pinned_opt(key, options));
         let waited = timer.waited();
         // A low-priority thread may have waited for a core for most of the time, which says nothing about the disk.
         if crate::priority::is_low() {

@@ -1,10 +1,13 @@
 //! Opens RocksDB: its tuning options, and the integrity checks at startup.
 
+use super::damage::Damage;
 use super::sizing::Shape;
 use super::{INGEST_DIRECTORY, INGEST_FILE, RocksSettings, corruption, format, store_error};
 use crate::storage::directories;
 use rocksdb::statistics::StatsLevel;
-use rocksdb::{BlockBasedOptions, Cache, DB, DBCompressionType, DataBlockIndexType, LogLevel, Options};
+use rocksdb::{
+    AsRawPtr, BlockBasedOptions, Cache, DB, DBCompressionType, DataBlockIndexType, LiveFile, LogLevel, Options,
+};
 use scatter_core::store::StoreError;
 use std::path::{Path, PathBuf};
 
@@ -20,12 +23,27 @@ pub(super) const MANIFEST_BYTES: usize = 1 << 20;
 pub(super) const MIN_OPEN_FILES: i32 = 20;
 
 /// Opens or creates the database in `path`.
-pub(super) fn open(options: &Options, path: &Path) -> Result<DB, StoreError> {
+pub(super) fn open(options: &Options, path: &Path) -> Result<(DB, Damage), StoreError> {
     directories::create(path)
         .map_err(|error| StoreError::Failed(format!("cannot create {}: {error}", path.display())))?;
     format::record_format(path)?;
     corruption::check(path)?;
     check_current_file(path)?;
+    let damage = Damage::load(path)?;
+    loop {
+        match open_checked(options, path) {
+            // Opening reads the indexes of some SST files.
+            Err(StoreError::Corrupt(what)) => {
+                if damage.confine(&what, &list_tables(path, false).unwrap_or_default())? == 0 {
+                    return Err(StoreError::Corrupt(what));
+                }
+            }
+            opened => return Ok((opened?, damage)),
+        }
+    }
+}
+
+fn open_checked(options: &Options, path: &Path) -> Result<DB, StoreError> {
     let attempt = || check_tables(path).and_then(|()| Ok(DB::open(options, path)?));
     let opened = attempt().or_else(|error| match restore_table(path, &error) {
         // The missing SST file was restored from the hard link that an ingestion left behind, but that link may belong
@@ -39,18 +57,11 @@ pub(super) fn open(options: &Options, path: &Path) -> Result<DB, StoreError> {
 
 /// Checks that every SST file in the manifest can be opened and has its recorded size. RocksDB itself checks at most 16
 /// files. The error messages imitate RocksDB's, so that `open_error` can classify them.
-///
-/// The database is opened read-only, because a compaction would race with this check and with [`restore_table`].
-/// Read-only mode does not lock the store, but the lock on the log directory already keeps other processes out.
 fn check_tables(path: &Path) -> Result<(), String> {
     if !path.join("CURRENT").exists() {
         return Ok(());
     }
-    let mut options = Options::default();
-    options.set_max_open_files(MIN_OPEN_FILES);
-    options.set_skip_stats_update_on_db_open(true);
-    let tables = DB::open_for_read_only(&options, path, false)?.live_files()?;
-    for table in tables {
+    for table in list_tables(path, true)? {
         let file = path.join(table.name.trim_start_matches('/'));
         let found = std::fs::File::open(&file).and_then(|file| file.metadata());
         let size = found.map_err(|error| format!("IO error: cannot open {}: {error}", file.display()))?.len();
@@ -59,6 +70,18 @@ fn check_tables(path: &Path) -> Result<(), String> {
         }
     }
     Ok(())
+}
+
+/// Returns the SST files in the manifest. If `is_strict` is set, a file that RocksDB cannot open is an error.
+///
+/// The database is opened read-only, because a compaction would race with the caller's use of the files. Read-only mode
+/// does not lock the store, but the lock on the log directory already keeps other processes out.
+fn list_tables(path: &Path, is_strict: bool) -> Result<Vec<LiveFile>, rocksdb::Error> {
+    let mut options = Options::default();
+    options.set_max_open_files(MIN_OPEN_FILES);
+    options.set_skip_stats_update_on_db_open(true);
+    options.set_paranoid_checks(is_strict);
+    DB::open_for_read_only(&options, path, false)?.live_files()
 }
 
 /// Restores the missing SST file named in `error`, and returns its path. The contents come from the hard link that a
@@ -85,6 +108,7 @@ pub(super) fn options(settings: &RocksSettings, shape: &Shape, cache: &Cache) ->
     // Keep indexes and filters in the block cache, so that the cache size bounds them too.
     table.set_cache_index_and_filter_blocks(true);
     table.set_pin_l0_filter_and_index_blocks_in_cache(true);
+    // `table_file.rs` reads this format.
     table.set_format_version(6);
 
     let mut options = Options::default();
@@ -113,6 +137,9 @@ pub(super) fn options(settings: &RocksSettings, shape: &Shape, cache: &Cache) ->
     }
     // Only one compaction can take files from level 0, so that compaction is divided among the threads.
     options.set_max_subcompactions(compactions.unsigned_abs());
+    // An SST file with a cleared block has fewer records than it states. Replica checks find lost records instead.
+    // SAFETY: the options are valid while they are borrowed.
+    unsafe { librocksdb_sys::rocksdb_options_set_compaction_verify_record_count(options.as_raw_ptr(), 0) };
     options.set_compaction_readahead_size(2 << 20);
     options.set_max_open_files(settings.max_open_files);
     options.set_level_compaction_dynamic_level_bytes(true);

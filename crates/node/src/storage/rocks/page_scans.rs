@@ -55,7 +55,7 @@ impl RangeScan for RocksView {
             pairs.prev();
         }
         recent.record(end, last, reverse);
-        pairs.status().map_err(|error| self.inner().read_error(error))
+        self.inner().finish_scan((pairs.key().unwrap_or(start), end), None, pairs.status())
     }
 }
 

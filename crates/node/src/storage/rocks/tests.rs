@@ -1,4 +1,5 @@
 mod corrupt_files;
+mod damaged_blocks;
 mod read_hints;
 
 use super::*;

@@ -70,7 +70,7 @@ impl RocksView {
 
 impl Read for RocksView {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        let found = self.snapshot().get_pinned(key).map_err(|error| self.inner().read_error(error))?;
+        let found = self.inner().finish_lookup(key, self.snapshot().get_pinned(key))?;
         Ok(found.map(|value| Bytes::copy_from_slice(&value)))
     }
 

@@ -34,7 +34,7 @@ impl RocksView {
             while let Some((key, value)) = pairs.item() {
                 key.clone_into(&mut next);
                 if visit(key, value) == Visit::Stop {
-                    return Ok(next);
+                    return self.inner().finish_scan((start, end), Some(key), Ok(())).map(|()| next);
                 }
                 next.push(0);
                 gap_end = None;
@@ -51,9 +51,8 @@ impl RocksView {
                 pairs.next();
             }
             match pairs.status() {
-                Ok(()) => return Ok(end.to_vec()),
                 Err(error) if error.kind() == ErrorKind::Incomplete && max_skipped > 0 => {}
-                Err(error) => return Err(self.inner().read_error(error)),
+                status => return self.inner().finish_scan((start, end), None, status).map(|()| end.to_vec()),
             }
             if self.gap_end(&next) <= gap_end {
                 // No gap covers the tombstones in this view, so lift the limit. Measure a gap if newer views lack one.

@@ -3,7 +3,6 @@
 
 use super::*;
 use std::fs::File;
-use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 use tempfile::TempDir;
 
@@ -57,11 +56,6 @@ fn remove(file: &Path) {
 
 fn truncate(file: &Path) {
     File::options().write(true).open(file).unwrap().set_len(1000).unwrap();
-}
-
-/// Changes a data block, which is not read when the table is opened.
-fn overwrite(table: &Path) {
-    File::options().write(true).open(table).unwrap().write_all_at(&noise(1, 4000), 1000).unwrap();
 }
 
 fn manifest(store: &Path) -> PathBuf {
@@ -120,7 +114,7 @@ fn interrupted_ingestion_is_restored() {
 }
 
 #[test]
-fn runtime_corruption_is_fatal_and_persisted() {
+fn runtime_loss_of_a_table_is_fatal_and_persisted() {
     type Access = fn(&RocksStore, u64) -> Result<(), StoreError>;
     let accesses: [Access; 4] = [
         |store, keys| pairs(0..keys).iter().try_for_each(|(key, _)| store.get(key).map(drop)),
@@ -128,16 +122,16 @@ fn runtime_corruption_is_fatal_and_persisted() {
         |store, _| store.scan(b"t", b"u", &mut |_, _| Visit::Continue),
         |store, _| {
             store.inner.db.compact_range(None::<&[u8]>, None::<&[u8]>);
-            let mut batch = RocksBatch::default();
-            batch.put(b"a", b"1");
-            store.write(batch)
+            if store.fatal_error().is_none() {
+                store.await_damage();
+            }
+            store.flush()
         },
     ];
     let [tiny, large] = samples();
     // Deleting an SST file is not tested on the tiny store. RocksDB keeps all files of that store open, so a deleted
     // file would stay readable.
-    let cases: [(_, fn(&Path)); 5] =
-        [(&tiny, overwrite), (&tiny, truncate), (&large, overwrite), (&large, truncate), (&large, remove)];
+    let cases: [(_, fn(&Path)); 3] = [(&tiny, truncate), (&large, truncate), (&large, remove)];
     let settings = RocksSettings { max_open_files: opening::MIN_OPEN_FILES, ..small() };
     for (sample, damage) in cases {
         for access in accesses {

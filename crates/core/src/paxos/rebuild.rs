@@ -1,0 +1,96 @@
+//! Rebuilds a quarantined replica in place, from another member's snapshot.
+//!
+//! ```text
+//! Applying --> Paused --> Fetching --> the snapshot replaces the data, and the quarantine ends
+//!    ^                       |
+//!    +------- no snapshot ---+
+//! ```
+//!
+//! The replica keeps its log and its vote, and the membership does not change. Its data stays until a complete snapshot
+//! replaces it in one batch, and quarantined members send no snapshots. A rebuild therefore never lowers the number of
+//! voters or of good copies.
+//!
+//! A snapshot must not be older than the state that it replaces, so the state machine pauses first. It applies entries
+//! again between attempts, because the group may need that for a membership change or a recovery.
+
+use crate::effects::ApplierTask;
+use crate::paxos::leader::{Activity, Leading};
+use crate::paxos::leader_transfer::LeaderTransfer;
+use crate::planted::{self, Bug};
+use crate::replica::{Context, Replica, Role};
+use crate::time::Instant;
+
+/// The progress of a quarantined replica.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Rebuild {
+    step: Step,
+    /// The time of the next step.
+    pub(crate) deadline: Instant,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Step {
+    Applying,
+    /// The replica gives the other members time to apply the slot at which it has paused.
+    Paused,
+    Fetching,
+}
+
+impl Replica {
+    /// Begins or ends the rebuild.
+    pub(crate) fn on_quarantined(&mut self, is_quarantined: bool, cx: &mut Context<'_>) {
+        let first = Rebuild { step: Step::Applying, deadline: cx.now.instant };
+        self.state.rebuild = is_quarantined.then(|| self.state.rebuild.unwrap_or(first));
+    }
+
+    /// Takes the next step of the rebuild, if that is due.
+    pub(crate) fn tick_rebuild(&mut self, cx: &mut Context<'_>) {
+        let Some(Rebuild { step, .. }) = self.state.rebuild.filter(|it| it.deadline <= cx.now.instant) else { return };
+        self.if_leading(|leading| leading.hand_over(cx));
+        let may_fetch = matches!(self.role, Role::Follower(_) | Role::Candidate(_))
+            && self.state.recovery.is_none()
+            && !self.state.awaits_replay(cx);
+        let next = match step {
+            Step::Applying if may_fetch => Step::Paused,
+            Step::Paused if may_fetch => {
+                if planted::on(Bug::RebuildDiscardsFirst) {
+                    cx.effects.tasks.push(ApplierTask::Destroy { replica: self.state.name });
+                }
+                self.fetch_replacement(cx);
+                Step::Fetching
+            }
+            Step::Fetching if may_fetch && self.state.fetch.is_some() => Step::Fetching,
+            Step::Applying | Step::Paused | Step::Fetching => Step::Applying,
+        };
+        let is_paused = next != Step::Applying;
+        if is_paused != (step != Step::Applying) {
+            cx.effects.tasks.push(ApplierTask::Pause { replica: self.state.name, is_paused });
+        }
+        self.state.rebuild = Some(Rebuild { step: next, deadline: cx.now.instant.after(cx.config.election_min) });
+    }
+
+    /// Requests a snapshot from the leader, which hands over if it is quarantined too, or else from a random member.
+    fn fetch_replacement(&mut self, cx: &mut Context<'_>) {
+        let any = || self.state.others().into_iter().max_by_key(|_| cx.rng.next());
+        if let Some(from) = self.followed_leader().or_else(any).filter(|_| self.state.fetch.is_none()) {
+            self.state.begin_fetch(from, cx);
+        }
+    }
+}
+
+impl Leading<'_> {
+    /// Transfers leadership, because a quarantined leader serves no client. The successor is random, because the leader
+    /// does not know which other voters are quarantined.
+    fn hand_over(&mut self, cx: &mut Context<'_>) {
+        if self.is_busy_with(Activity::EXCLUSIVE) || planted::on(Bug::QuarantinedKeepsLeading) {
+            return;
+        }
+        let peers = self.leader.peers.values();
+        let voters = peers.filter(|peer| self.state.member_votes(peer.name.node) && peer.has_replied_recently(cx));
+        let voters: Vec<_> = voters.map(|peer| peer.name.node).collect();
+        if let Some(to) = voters.into_iter().max_by_key(|_| cx.rng.next()) {
+            let deadline = cx.now.instant.after(cx.config.election_max * 4);
+            self.leader.leader_transfer = Some(LeaderTransfer { request: None, to, deadline });
+        }
+    }
+}

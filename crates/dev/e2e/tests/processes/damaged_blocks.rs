@@ -1,0 +1,226 @@
+//! Flipped bits in table files that several groups share.
+
+use scatter_e2e::cluster::{Cluster, Member, NO_POLICIES, get_with_retries, put_with_retries, text};
+use scatter_e2e::operator::Operator;
+use scatter_e2e::{http, small_disk, wait};
+use serde_json::json;
+use std::path::PathBuf;
+
+/// The key prefixes of the three groups.
+const PREFIXES: [&str; 3] = ["d/a", "d/b", "d/c"];
+const KEYS_PER_GROUP: usize = 30;
+/// Each value has a block of its own.
+const VALUE_BYTES: usize = 20_000;
+const SETTINGS: [(&str, &str); 3] = [
+    ("storage.flush_interval_ms", "3600000"),
+    ("storage.memtable_bytes", "262144"),
+    ("storage.check_interval_ms", "0"),
+];
+const FOUND: &str = "took a damaged block out of the data store";
+
+struct Ring {
+    cluster: Cluster,
+    operator: Operator,
+    groups: Vec<String>,
+    ids: Vec<String>,
+}
+
+fn key(number: usize) -> String {
+    format!("{}{:02}", PREFIXES[number / KEYS_PER_GROUP], number % KEYS_PER_GROUP)
+}
+
+fn value(number: usize) -> Vec<u8> {
+    small_disk::random_bytes(number, VALUE_BYTES)
+}
+
+fn files(node: &Member, directory: &str, extension: &str) -> Vec<PathBuf> {
+    let paths = std::fs::read_dir(node.data.join(directory)).into_iter().flatten().flatten().map(|file| file.path());
+    paths.filter(|path| path.extension().is_some_and(|it| it == extension)).collect()
+}
+
+fn saved_blocks(node: &Member) -> Vec<PathBuf> {
+    files(node, "store/damaged-blocks", "block")
+}
+
+impl Ring {
+    /// Starts three groups on all nodes, with data in several levels of each store.
+    fn start(nodes: usize) -> Self {
+        let mut cluster = Cluster::start_with(nodes, &[&NO_POLICIES[..], &SETTINGS].concat());
+        let operator = Operator { admin: cluster.start_admin() };
+        let mut groups = vec![cluster.group().0];
+        for (parent, key) in PREFIXES[1..].iter().enumerate() {
+            let split = operator.run_operation(&groups[parent], "split", &json!({ "key": key }).to_string());
+            groups.push(text(&split["child"]));
+            let _ = operator.settled_with(groups.len());
+        }
+        (0..3 * KEYS_PER_GROUP).for_each(|at| drop(put_with_retries(cluster.nodes[0].http, &key(at), &value(at))));
+        for node in &cluster.nodes {
+            wait::until_true("a compaction has filled the last level", || {
+                http::metric(node.http, r#"scatter_rocksdb_level_files{level="6"}"#) > Some(0)
+            });
+        }
+        operator.wait_for_agreement();
+        let ids = cluster.nodes.iter().map(Member::id).collect();
+        Self { cluster, operator, groups, ids }
+    }
+
+    /// Restarts a node with one flipped bit in a value of `group`. Returns the value's number.
+    fn flip_bit(&mut self, node: usize, group: usize) -> usize {
+        let node = &mut self.cluster.nodes[node];
+        assert!(node.terminate().success());
+        let read = |path: PathBuf| (std::fs::read(&path).expect("a table"), path);
+        let mut tables: Vec<_> = files(node, "store", "sst").into_iter().map(read).collect();
+        let find = |table: &[u8], number| {
+            let part = &value(number)[1000..1032];
+            table.windows(part.len()).position(|bytes| bytes[0] == part[0] && bytes == part)
+        };
+        // The blocks on both sides belong to the same group, so the damage touches no other group.
+        let is_inner = |number: &usize| {
+            let mut holders = tables.iter().filter(|(table, _)| find(table, *number).is_some());
+            holders.all(|(table, _)| find(table, number - 1).and(find(table, number + 1)).is_some())
+        };
+        let number = (group * KEYS_PER_GROUP + 5..).find(is_inner).expect("a value");
+        for (table, path) in &mut tables {
+            let Some(at) = find(table, number) else { continue };
+            table[at] ^= 1;
+            std::fs::write(path, table).expect("written");
+        }
+        node.start();
+        node.wait_ready();
+        number
+    }
+
+    fn restart(&mut self, node: usize) {
+        self.cluster.nodes[node].restart();
+        self.cluster.nodes[node].wait_ready();
+    }
+
+    fn damaged_groups(&self, node: usize) -> Vec<String> {
+        let status = self.cluster.nodes[node].status();
+        let replicas = status["replicas"].as_array().expect("a list").iter();
+        replicas.filter(|replica| replica["damaged"] == true).map(|replica| text(&replica["group"])).collect()
+    }
+
+    fn doctor(&self) -> String {
+        String::from_utf8_lossy(&self.operator.scatterctl(&["doctor"]).stdout).into_owned()
+    }
+
+    fn read_locally(&self, node: usize, number: usize) -> Option<Vec<u8>> {
+        let reply = http::get(self.cluster.nodes[node].http, &format!("/v1/kv/{}?consistency=any", key(number)));
+        reply.ok().filter(|reply| reply.status != 503).inspect(|it| assert_ne!(it.status, 404)).map(|it| it.body)
+    }
+
+    /// Checks that each of the `damaged` nodes rebuilds one group in place, and that nothing else changes.
+    fn expect_repair(&mut self, damaged: [(usize, usize); 2]) {
+        for (node, group) in damaged {
+            self.cluster.nodes[node].wait_for_log("the replica's quarantine has ended");
+            let output = self.cluster.nodes[node].output();
+            let mut quarantines = output.lines().filter(|line| line.contains("it is quarantined"));
+            assert!(quarantines.all(|line| line.contains(&format!("group={}", self.groups[group]))), "{output}");
+        }
+        for (node, id) in self.cluster.nodes.iter().zip(&self.ids) {
+            assert_eq!(&node.id(), id);
+            let status = node.status();
+            assert!(status["replicas"].as_array().expect("a list").iter().all(|it| it["incarnation"] == 1), "{status}");
+            for number in 0..3 * KEYS_PER_GROUP {
+                let found = get_with_retries(node.http, &format!("{}?consistency=any", key(number)));
+                assert!(found == Some(value(number)), "key {number}");
+            }
+        }
+        self.operator.wait_for_agreement();
+        wait::until_true("doctor is content", || self.doctor().starts_with("nothing is wrong"));
+        for (node, _) in damaged {
+            assert!(!saved_blocks(&self.cluster.nodes[node]).is_empty());
+            self.restart(node);
+            assert!(saved_blocks(&self.cluster.nodes[node]).is_empty());
+            assert_eq!(self.cluster.nodes[node].id(), self.ids[node]);
+        }
+    }
+}
+
+/// Damages different groups on two nodes, and lets `meet` find the block of each node.
+fn expect_repair_after(meet: impl Fn(&Ring, usize, usize)) {
+    let mut ring = Ring::start(3);
+    for (node, number) in [0, 1].map(|node| (node, ring.flip_bit(node, node))) {
+        wait::until_true("the damage is found", || {
+            meet(&ring, node, number);
+            ring.cluster.nodes[node].output().contains(FOUND)
+        });
+    }
+    ring.expect_repair([(0, 0), (1, 1)]);
+}
+
+#[test]
+fn blocks_that_a_check_meets_cost_only_their_replicas() {
+    expect_repair_after(|ring, node, _| drop(ring.operator.scatterctl(&["check", &ring.groups[node]])));
+}
+
+#[test]
+fn blocks_that_a_read_meets_cost_only_their_replicas() {
+    expect_repair_after(|ring, node, number| drop(ring.read_locally(node, number)));
+}
+
+#[test]
+fn blocks_that_a_write_meets_cost_only_their_replicas() {
+    expect_repair_after(|ring, _, at| drop(put_with_retries(ring.cluster.nodes[2].http, &key(at), &value(at))));
+}
+
+#[test]
+fn blocks_that_a_compaction_meets_cost_only_their_replicas() {
+    // New keys next to the damaged one grow the levels above it, until they are merged into its table.
+    let written = std::cell::Cell::new(0);
+    expect_repair_after(|ring, _, number| {
+        let count = written.replace(written.get() + 1);
+        let key = format!("{}-{count}", key(number + 1));
+        put_with_retries(ring.cluster.nodes[2].http, &key, &small_disk::random_bytes(1000 + count, 100_000));
+    });
+}
+
+#[test]
+fn damaged_replicas_keep_their_votes_and_data_until_a_good_copy_returns() {
+    let mut ring = Ring::start(3);
+    assert!(ring.cluster.nodes[2].terminate().success());
+    for (node, number) in [0, 1].map(|node| (node, ring.flip_bit(node, 1))) {
+        wait::until_true("the damage is found", || {
+            drop(ring.read_locally(node, number));
+            !ring.damaged_groups(node).is_empty()
+        });
+    }
+    for node in [0, 1] {
+        ring.cluster.nodes[node].kill();
+        ring.cluster.nodes[node].start();
+        ring.cluster.nodes[node].wait_ready();
+        assert_eq!(ring.damaged_groups(node), ring.groups[1..2]);
+        let finding = format!("has a damaged block, and has not been rebuilt yet on node {}", ring.ids[node]);
+        wait::until_true("doctor names the node", || ring.doctor().contains(&finding));
+    }
+    // The two damaged nodes are the majority of the other groups.
+    for number in [0, 2 * KEYS_PER_GROUP] {
+        put_with_retries(ring.cluster.nodes[0].http, &key(number), &value(number));
+    }
+    ring.cluster.nodes[2].start();
+    ring.expect_repair([(0, 1), (1, 1)]);
+}
+
+#[test]
+fn a_sole_voter_keeps_what_it_has() {
+    let mut ring = Ring::start(1);
+    let lost = ring.flip_bit(0, 1);
+    assert_ne!(ring.read_locally(0, lost), Some(value(lost)));
+    ring.restart(0);
+    let address = ring.cluster.nodes[0].http;
+    assert_eq!(ring.cluster.nodes[0].id(), ring.ids[0]);
+    wait::until_true("doctor reports the damage", || ring.doctor().contains("has a damaged block"));
+    for number in (0..3 * KEYS_PER_GROUP).filter(|number| number.abs_diff(lost) > 1) {
+        assert!(get_with_retries(address, &key(number)) == Some(value(number)), "key {number}");
+    }
+    put_with_retries(address, &key(lost + 5), b"new");
+
+    // The operator accepts the loss.
+    assert!(ring.cluster.nodes[0].terminate().success());
+    std::fs::remove_dir_all(ring.cluster.nodes[0].data.join("store/damaged-blocks")).expect("removed");
+    ring.cluster.nodes[0].start();
+    assert_eq!(get_with_retries(address, &key(lost)), None);
+    put_with_retries(address, &key(lost), b"new");
+    assert_eq!(ring.damaged_groups(0), [""; 0]);
+}
