@@ -1,4 +1,4 @@
-//! Runs replica checks during the faults. I120: no check finds a difference, because no fault alters stored data.
+//! Runs replica checks during the faults. I120: no check finds a difference, except for damaged blocks.
 
 use crate::host::PendingRequest;
 use crate::invariants::{CheckResult, require};
@@ -6,10 +6,11 @@ use crate::plan::MILLISECOND;
 use crate::random::Random;
 use crate::world::{Event, World};
 use scatter_core::Input;
-use scatter_core::check::{CheckResult as Verdict, CheckStep};
+use scatter_core::check::{Check, CheckResult as Verdict, CheckStep, UNREADABLE};
 use scatter_core::codec::Encode;
 use scatter_core::cut::{CutAction, CutCommand};
 use scatter_core::ops::Pending;
+use scatter_core::store::StoreError;
 use scatter_core::types::{GroupId, Slot};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -61,7 +62,11 @@ impl World {
         let mut reports = Vec::new();
         let Some(process) = &mut self.hosts[host].process else { return Ok(reports) };
         let Some(work) = process.applier.take_check_work() else { return Ok(reports) };
-        require(120, work.verdicts.is_empty(), || format!("host {host} quarantines its data: {:?}", work.verdicts))?;
+        let own = process.node.id();
+        let is_damaged = |(_, check): &(GroupId, Check)| check.digests.get(&own) == Some(&Some(UNREADABLE));
+        require(120, work.verdicts.iter().all(is_damaged), || {
+            format!("host {host} quarantines its data: {:?}", work.verdicts)
+        })?;
         for (group, _) in process.applier.applied_slots() {
             let agreed = process.applier.check(group).filter(|check| check.result() == Verdict::Agreed);
             self.checks.agreed.extend(agreed.map(|check| (group, check.slot)));
@@ -69,12 +74,18 @@ impl World {
         for mut reader in work.digests.into_values() {
             while reader.report().is_none() {
                 let read = reader.read(self.checks.random.spread(1, 10_000) as usize, &mut |_, _, _| {});
+                if read == Err(StoreError::Damaged) {
+                    reader.mark_unreadable();
+                    break;
+                }
                 require(120, read.is_ok(), || format!("host {host} cannot read its view: {read:?}"))?;
             }
             reports.extend(reader.report());
         }
         for report in &reports {
-            if let CutAction::Check { step: CheckStep::Report { group, slot, digest, .. } } = report.action {
+            if let CutAction::Check { step: CheckStep::Report { group, slot, digest, .. } } = report.action
+                && digest != UNREADABLE
+            {
                 let is_same = *self.checks.digests.entry((group, slot)).or_insert(digest) == digest;
                 require(120, is_same, || format!("host {host} has another digest of group {group} at slot {slot}"))?;
             }

@@ -196,6 +196,11 @@ impl Disk {
         self.end_sync()
     }
 
+    /// Returns true if the store has had a damaged block.
+    pub(crate) fn is_damaged(&self) -> bool {
+        !self.store.lost_spans().is_empty()
+    }
+
     /// Returns an image of the disk. The host must be down.
     ///
     /// # Panics

@@ -8,6 +8,7 @@
 pub mod checks;
 pub mod churn;
 pub mod clock;
+pub mod damage;
 pub mod degraded;
 pub mod disk;
 pub mod driver;

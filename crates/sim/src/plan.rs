@@ -6,6 +6,7 @@
 mod adverse;
 mod coordination;
 mod cuts;
+mod damage;
 mod degraded;
 mod faults;
 mod overload;
@@ -118,6 +119,8 @@ profiles! {
     Degraded => "degraded", 1;
     /// Admission control refuses and withdraws many writes.
     Overload => "overload", 1;
+    /// Blocks of the data stores are damaged, and the replicas are rebuilt.
+    Damage => "damage", 3;
     /// A mix of nearly all fault kinds.
     Everything => "everything", 14;
 }
@@ -341,6 +344,7 @@ impl Plan {
             Profile::Coordination => coordination::draw(plan_seed),
             Profile::Ranges => ranges::draw(plan_seed),
             Profile::Degraded => degraded::draw(plan_seed),
+            Profile::Damage => damage::draw(plan_seed),
             Profile::Overload => overload::draw(plan_seed),
             _ => Self::basic(plan_seed, profile),
         };

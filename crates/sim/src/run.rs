@@ -41,6 +41,8 @@ pub struct Report {
     pub cuts: CutCounts,
     /// The number of replica checks in which all voters have reported the same digest.
     pub agreed_checks: usize,
+    /// The number of quarantined replicas that were rebuilt.
+    pub rebuilds: usize,
     /// The results of the watch and session clients.
     pub coordination: CoordinationCounts,
     /// The faults that were injected at a step of a group operation.
@@ -94,6 +96,7 @@ pub fn run_plan(plan: Plan, text: bool) -> Report {
         operations: history.len() + world.txn.started,
         answered: history.iter().filter(|operation| operation.response().is_some()).count() + world.txn.answered,
         agreed_checks: world.checks.agreed.len(),
+        rebuilds: world.damage.rebuilds,
         shed_writes: world.workload.shed.unwrap_or_default(),
         cuts: world.txn.cuts.counts,
         coordination: world.txn.counts(),
@@ -131,6 +134,7 @@ fn run_phases(world: &mut World) -> CheckResult {
     world.disconnect_lock_waiters()?;
     world.run_scenario()?;
     quiesce(world)?;
+    world.check_rebuilds()?;
     converge(world)?;
     check_far_links(world)?;
     world.check_reads_answered()?;
@@ -161,6 +165,7 @@ fn begin(world: &mut World) -> CheckResult {
     world.start_scan_clients();
     world.start_txn_clients();
     world.tick_checks()?;
+    world.tick_damage()?;
     world.start_cut_clients();
     world.start_range_clients()?;
     world.tick_coordination()

@@ -157,6 +157,10 @@ impl Store for HostStore {
         self.store.view()
     }
 
+    fn lost_spans(&self) -> Vec<scatter_core::group::StoreSpan> {
+        self.store.lost_spans()
+    }
+
     fn flush(&self) -> Result<(), StoreError> {
         self.admit()?;
         self.store.flush()

@@ -96,6 +96,8 @@ pub enum Event {
     TxnRead(usize, u64, u64),
     /// Replica checks take their next steps.
     Checks,
+    /// Blocks are damaged, and their repair is checked.
+    Damage,
     /// The nemesis injects a random fault.
     Nemesis,
     /// The nemesis ends or continues a fault.
@@ -128,6 +130,7 @@ impl Event {
             | Self::ScanClient(..)
             | Self::Txn(_)
             | Self::Checks
+            | Self::Damage
             | Self::Nemesis
             | Self::Action(_) => None,
         }
@@ -190,6 +193,8 @@ pub struct World {
     pub txn: Transactions,
     /// The client that starts replica checks.
     pub checks: crate::checks::Checks,
+    /// The fault that damages blocks.
+    pub damage: crate::damage::Damage,
     /// Every put that was applied.
     pub applied_puts: Vec<Applied>,
     /// The writes held back beyond their client's timeout, each with its sending endpoint.
@@ -248,6 +253,7 @@ impl World {
             scan_clients: ScanClients::new(plan.seed),
             txn: Transactions::new(&plan),
             checks: crate::checks::Checks::new(plan.seed),
+            damage: crate::damage::Damage::new(plan.seed),
             applied_puts: Vec::new(),
             late_writes: Vec::new(),
             read_messages: ReadMessages::default(),
@@ -460,6 +466,7 @@ impl World {
             }
             Event::TxnRead(host, _, attempt) => self.run_txn_read(host, attempt),
             Event::Checks => self.tick_checks(),
+            Event::Damage => self.tick_damage(),
             Event::Nemesis => self.inject_next_fault(),
             Event::Action(action) => self.run_action(action),
         }

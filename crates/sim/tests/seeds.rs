@@ -48,6 +48,13 @@ fn replica_checks_finish_under_faults() {
 }
 
 #[test]
+fn damaged_replicas_are_rebuilt() {
+    catch_panics();
+    let rebuilds: usize = (1..=4).map(|seed| run(seed, Some(Profile::Damage), false).rebuilds).sum();
+    assert!(rebuilds >= 10, "{rebuilds}");
+}
+
+#[test]
 fn refused_writes_are_never_applied() {
     catch_panics();
     let mut shed = 0;

@@ -10,7 +10,7 @@ use scatter_core::effects::{ApplierTask, Apply};
 use scatter_core::entry::EntryKind;
 use scatter_core::group::GroupState;
 use scatter_core::input::Input;
-use scatter_core::store::StoreError;
+use scatter_core::store::{Store as _, StoreError};
 use scatter_core::types::GroupId;
 use std::collections::BTreeSet;
 
@@ -134,7 +134,8 @@ impl World {
         if let ApplierTask::ReadSnapshot { snapshot, .. } = order
             && process.applier.machine(group).is_some()
         {
-            match self.nemesis.stopped {
+            // A damaged replica ends its outgoing snapshots.
+            match self.nemesis.stopped && store.lost_spans().is_empty() {
                 true => process.snapshot_requests.on_done(snapshot, &done, self.now)?,
                 false => process.snapshot_requests.on_done_under_faults(&done),
             }

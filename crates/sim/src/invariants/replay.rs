@@ -81,9 +81,12 @@ impl World {
     }
 
     /// I70: once replay can make no more progress, no state machine is stalled below the slot it had applied before the
-    /// crash.
+    /// crash. A damaged store may lack the records that the replay needs.
     pub(crate) fn check_replay(&mut self, host: usize) -> CheckResult {
         let target = &self.hosts[host];
+        if target.disk.is_damaged() {
+            return Ok(());
+        }
         let Some(process) = target.process.as_ref().filter(|_| !target.replay.reached.is_empty() && target.is_idle())
         else {
             return Ok(());

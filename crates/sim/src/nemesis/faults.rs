@@ -157,7 +157,8 @@ impl World {
     pub(super) fn crash_and_start(&mut self, host: usize) {
         self.crash(host);
         if self.hosts[host].copy.is_none() && self.nemesis.random.permille(300) {
-            self.hosts[host].copy = Some(self.hosts[host].disk.copy());
+            let disk = &self.hosts[host].disk;
+            self.hosts[host].copy = (!disk.is_damaged()).then(|| disk.copy());
         }
         let down = if self.nemesis.random.permille(300) { 0 } else { self.random_duration(MILLISECOND, 4 * SECOND) };
         self.at(self.now + down, Event::Action(Action::Start(host)));

@@ -164,6 +164,9 @@ impl World {
     ) -> Result<Progress, InvariantViolation> {
         let found = match found {
             Ok(found) => found,
+            Err(StoreError::Damaged) => {
+                return self.reject_read(host, number, Refused::NoReplica).map(|()| Progress::Stop);
+            }
             Err(error) => {
                 require(21, false, || format!("host {host} cannot read: {error}"))?;
                 None

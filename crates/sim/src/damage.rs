@@ -1,0 +1,146 @@
+//! Damaged blocks as a fault, and the invariants of their repair.
+//!
+//! - I121: a repair discards nothing. A quarantined member keeps its replica and its state machine, whose applied slot
+//!   never falls while the process runs.
+//! - I122: once the faults have ended, every damaged replica is rebuilt, also in an idle group.
+
+use crate::history::Time;
+use crate::invariants::{CheckResult, require, voters};
+use crate::plan::{MILLISECOND, Profile, SECOND};
+use crate::random::Random;
+use crate::world::{Event, World};
+use scatter_core::group::StoreSpan;
+use scatter_core::store::{Read, Store, Visit};
+use scatter_core::types::{GroupId, ReplicaName, Slot};
+use std::collections::BTreeMap;
+
+/// The salt of this module's random stream.
+const SALT: u64 = 0xbadb_10c5;
+/// The time after the last fault within which all replicas must be rebuilt.
+const REPAIR_BOUND: Time = 90 * SECOND;
+
+/// The state of the fault and of its invariants.
+pub struct Damage {
+    random: Random,
+    /// The quarantined replicas at the last tick, each with its host's epoch and its applied slot.
+    quarantined: BTreeMap<(usize, ReplicaName), (u64, Slot)>,
+    /// The number of quarantines that a snapshot has ended.
+    pub rebuilds: usize,
+}
+
+impl Damage {
+    pub(crate) fn new(seed: u64) -> Self {
+        Self { random: Random::new(seed ^ SALT), quarantined: BTreeMap::new(), rebuilds: 0 }
+    }
+}
+
+impl World {
+    /// Damages blocks during the fault phase. An applier hears of the damage only later, so readers can meet it first.
+    pub(crate) fn tick_damage(&mut self) -> CheckResult {
+        if self.plan.profile != Profile::Damage {
+            return Ok(());
+        }
+        let pause = self.damage.random.spread(20 * MILLISECOND, 200 * MILLISECOND);
+        self.at(self.now + pause, Event::Damage);
+        if self.now < self.plan.duration && self.damage.random.permille(150) {
+            self.damage_block();
+        }
+        for host in 0..self.hosts.len() {
+            let process = self.hosts[host].process.as_mut().filter(|process| process.work.is_empty());
+            let Some(process) = process.filter(|_| self.damage.random.permille(500)) else { continue };
+            process.applier.review_quarantines().inputs.into_iter().try_for_each(|input| self.input(host, input))?;
+        }
+        self.check_nothing_is_discarded()
+    }
+
+    /// Checks I122, damages the idle groups, and checks it again.
+    pub(crate) fn check_rebuilds(&mut self) -> CheckResult {
+        if self.plan.profile == Profile::Damage {
+            self.await_rebuilds()?;
+            (0..self.hosts.len()).for_each(|_| self.damage_block());
+            self.await_rebuilds()?;
+        }
+        Ok(())
+    }
+
+    fn await_rebuilds(&mut self) -> CheckResult {
+        let end = self.now + REPAIR_BOUND;
+        loop {
+            self.run_until(self.now + SECOND)?;
+            let waits = |host: &usize| self.groups().into_iter().any(|group| self.is_unsound(*host, group));
+            let Some(host) = (0..self.hosts.len()).find(waits) else { return Ok(()) };
+            require(122, self.now < end, || format!("host {host} is not repaired\n{}", crate::run::describe(self)))?;
+        }
+    }
+
+    /// Destroys a few adjacent records of a random host, unless that could destroy a group's last good copy.
+    fn damage_block(&mut self) {
+        let host = self.damage.random.index(self.hosts.len());
+        let (store, mut keys) = (self.hosts[host].disk.store.clone(), Vec::new());
+        // The scan begins after the host's earlier damage, or ends at it.
+        let start = store.lost_spans().into_iter().map(|(_, end)| end).max().unwrap_or_else(|| b"T".to_vec());
+        let _ = store.scan(&start, b"U", &mut |key, _| {
+            keys.push(key.to_vec());
+            Visit::Continue
+        });
+        if keys.is_empty() || !self.groups().into_iter().all(|group| self.has_good_copy_without(group, host)) {
+            return;
+        }
+        let first = self.damage.random.index(keys.len());
+        let last = (first + self.damage.random.index(3)).min(keys.len() - 1);
+        let span: StoreSpan = (keys[first].clone(), [&keys[last][..], &[0]].concat());
+        self.note([60, host as u64, first as u64], || format!("host {host} loses the keys {span:?}"));
+        store.lose(span);
+    }
+
+    /// Returns true if the group has a voter besides `host` that has a current copy and no damaged replica. All other
+    /// voters may be damaged.
+    fn has_good_copy_without(&self, group: GroupId, host: usize) -> bool {
+        let Some(newest) = self.observer.newest(group) else { return false };
+        let hosts = voters(&newest.configuration).into_iter().filter_map(|node| self.directory.get(&node).copied());
+        let is_sound = |other: &usize| *other != host && self.groups().iter().all(|it| !self.is_unsound(*other, *it));
+        let is_current = |other: &usize| {
+            let state = self.hosts[*other].process.as_ref().and_then(|process| process.applier.state(group));
+            state.is_some_and(|state| state.applied >= newest.applied)
+        };
+        hosts.filter(is_sound).any(|other| is_current(&other))
+    }
+
+    /// Returns true if the host's replica is damaged or quarantined, or if the host is down and has had damage.
+    fn is_unsound(&self, host: usize, group: GroupId) -> bool {
+        let Some(process) = &self.hosts[host].process else {
+            return self.hosts[host].disk.is_damaged();
+        };
+        let is_unreadable = |machine: &scatter_core::group::StateMachine<_>| {
+            let mut reader = machine.state_reader();
+            let mut reads =
+                std::iter::from_fn(|| reader.report().is_none().then(|| reader.read(usize::MAX, &mut |_, _, _| {})));
+            reads.any(|read| read.is_err())
+        };
+        process.applier.is_quarantined(group)
+            || process.applier.is_damaged(group)
+            || process.applier.machine(group).is_some_and(is_unreadable)
+    }
+
+    fn check_nothing_is_discarded(&mut self) -> CheckResult {
+        for ((host, name), (epoch, slot)) in std::mem::take(&mut self.damage.quarantined) {
+            let Some(process) = self.hosts[host].process.as_ref().filter(|_| self.hosts[host].epoch == epoch) else {
+                continue;
+            };
+            let is_member = self.groups().contains(&name.group)
+                && self.observer.configuration(name.group).is_some_and(|configuration| configuration.has(name));
+            let applied = process.applier.state(name.group).map(|state| state.applied);
+            let is_kept = applied >= Some(slot) && process.node.groups().any(|group| group == name.group);
+            require(121, is_kept || !is_member, || format!("host {host} has discarded {name:?} after slot {slot}"))?;
+            self.damage.rebuilds += usize::from(is_member && !process.applier.is_quarantined(name.group));
+        }
+        for (index, host) in self.hosts.iter().enumerate() {
+            let Some(process) = &host.process else { continue };
+            for group in process.node.groups().filter(|group| process.applier.is_quarantined(*group)) {
+                let Some(machine) = process.applier.machine(group) else { continue };
+                self.damage.quarantined.insert((index, machine.name()), (host.epoch, machine.state().applied));
+            }
+        }
+        Ok(())
+    }
+}
