@@ -34,6 +34,24 @@ fn two_stopped_voters_stay_while_no_node_can_replace_them() {
 }
 
 #[test]
+fn a_staggered_restart_of_all_nodes_keeps_five_voters() {
+    let mut cluster = Cluster::start_with(5, &SHORT_LIVED);
+    let spare = cluster.push_node(&SHORT_LIVED);
+    cluster.nodes[spare].start();
+    cluster.wait_ready();
+    put_with_retries(cluster.nodes[0].http, "a", b"1");
+    // The leader stops last, so that it sees every other node stop. The pauses give its policies time to act.
+    let leader = cluster.leader();
+    for node in (0..6).filter(|node| *node != leader).chain([leader]) {
+        cluster.nodes[node].terminate();
+        std::thread::sleep(Duration::from_secs(1));
+    }
+    cluster.start_nodes();
+    put_with_retries(cluster.nodes[leader].http, "a", b"2");
+    assert!(cluster.group().1.len() >= 5, "{:?}", cluster.group());
+}
+
+#[test]
 fn a_voter_that_returns_during_its_replacement_stays() {
     // Only refused connections count as a death.
     let settings = [&SHORT_LIVED[..], &[("gossip.suspect_for_ms", "300000"), ("policy.target_size", "3")]].concat();
@@ -53,10 +71,13 @@ fn a_voter_that_returns_during_its_replacement_stays() {
     cluster.nodes[away].start();
     cluster.nodes[away].wait_ready();
     disk.delay_fsyncs(Duration::ZERO).expect("no delay");
-    let ended = wait::until("the repair ends", || {
-        decisions(&cluster, leader, "member_lost").pop().filter(|decision| decision["outcome"].is_string())
+    let spare = cluster.nodes[spare].id();
+    // On a busy host, the leader may abandon the slow learner.
+    let is_abandoned = |decision: &Value| decision["outcome"].as_str().is_some_and(|outcome| outcome != "done");
+    wait::until_true("the repair ends", || {
+        cluster.group().1.contains(&spare) || decisions(&cluster, leader, "member_lost").iter().any(is_abandoned)
     });
-    assert!(cluster.group().1.contains(&id), "{ended}");
+    assert!(cluster.group().1.contains(&id), "node {id} was removed");
 }
 
 #[test]
