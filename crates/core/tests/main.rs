@@ -12,6 +12,7 @@ mod harness;
 mod leader_clock;
 mod mixed_versions;
 mod outdated_survivor;
+mod read_steps;
 mod reshaping;
 mod snapshots;
 mod state_machine;

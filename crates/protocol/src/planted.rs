@@ -95,11 +95,14 @@ macro_rules! bug_switch {
             pub static ENABLED: std::cell::Cell<Option<Bug>> = const { std::cell::Cell::new(None) };
         }
 
-        /// Returns true if `bug` is enabled on the current thread.
+        /// Returns true if `bug` is enabled on the current thread. Tests enable a bug on all threads by setting
+        /// `SCATTER_PLANTED` to the name of its variant.
         #[cfg(feature = "planted")]
         #[must_use]
         pub fn on(bug: Bug) -> bool {
-            ENABLED.get() == Some(bug)
+            static NAMED: std::sync::LazyLock<Option<String>> =
+                std::sync::LazyLock::new(|| std::env::var("SCATTER_PLANTED").ok());
+            ENABLED.get() == Some(bug) || NAMED.as_ref().is_some_and(|name| *name == format!("{bug:?}"))
         }
 
         /// Returns false, because the `planted` feature is disabled.

@@ -9,6 +9,7 @@ use scatter_core::types::FeatureLevel;
 use scatter_sim::plan::PLAN_SEEDS;
 use scatter_sim::run::run_plan;
 use std::collections::BTreeMap;
+use std::process::Command;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// The number of plans that one attempt examines to find a given scenario.
@@ -122,12 +123,14 @@ impl Checker<'_> {
         let is_open = |search: &Search| match search.start {
             Witness::Run(_) => search.attempts < self.arguments.seeds,
             Witness::Script(_) => search.attempts < self.scripts.len() as u64,
+            Witness::Test(_) => false,
         };
         let open = uncaught.iter_mut().filter(|(_, search)| is_open(search));
         let (bug, search) = open.min_by_key(|(_, search)| search.attempts)?;
         let witness = match search.start {
             Witness::Run(start) => Witness::Run(candidate(start, self.arguments.from + search.attempts)),
             Witness::Script(_) => Witness::Script(self.scripts.keys().nth(search.attempts as usize)?.clone()),
+            Witness::Test(_) => return None,
         };
         search.attempts += 1;
         Some((*bug, search.attempts, witness))
@@ -135,9 +138,7 @@ impl Checker<'_> {
 
     /// Returns true if the witness fails with the bug and passes without it.
     fn catches(&self, bug: Bug, witness: &Witness) -> bool {
-        plant(Some(bug));
-        let failure = self.failure(witness, self.arguments.trace);
-        plant(None);
+        let failure = self.failure(witness, Some(bug));
         let Some(failure) = failure.filter(|_| self.passes(witness)) else { return false };
         print_line(&format!("{}: caught by {witness}: {failure:.60}", bug.name()));
         true
@@ -147,7 +148,7 @@ impl Checker<'_> {
         if let Some(passes) = lock(&self.passes).get(witness) {
             return *passes;
         }
-        let failure = self.failure(witness, false);
+        let failure = self.failure(witness, None);
         if let Some(failure) = &failure {
             print_line(&format!("{witness} fails without any planted bug: {failure}"));
         }
@@ -155,7 +156,9 @@ impl Checker<'_> {
     }
 
     /// Runs a witness, and returns the first line of its failure.
-    fn failure(&self, witness: &Witness, trace: bool) -> Option<String> {
+    fn failure(&self, witness: &Witness, bug: Option<Bug>) -> Option<String> {
+        let trace = self.arguments.trace && bug.is_some();
+        plant(bug);
         match witness {
             Witness::Run(case) => {
                 let report = run_plan(case.plan(), trace);
@@ -172,8 +175,25 @@ impl Checker<'_> {
                 }
                 (actual != *expected).then(|| "the trace differs".to_owned())
             }
+            Witness::Test(name) => run_core_test(name, bug).err(),
         }
     }
+}
+
+/// Runs one integration test of the core. The tests are short, so an unoptimised build takes the least time.
+fn run_core_test(name: &str, bug: Option<Bug>) -> Result<(), String> {
+    let program = std::env::current_exe().map_err(|error| error.to_string())?;
+    let output = Command::new("cargo")
+        .args(["test", "--package=scatter-core", "--features=planted", "--test=main"])
+        .args(["core", "protocol"].map(|name| format!("--config=profile.dev.package.scatter-{name}.opt-level=0")))
+        .arg("--target-dir")
+        .arg(program.with_file_name("core-tests"))
+        .args(["--", "--exact", name])
+        .envs(bug.map(|bug| ("SCATTER_PLANTED", format!("{bug:?}"))))
+        .output()
+        .map_err(|error| format!("cannot run cargo: {error}"))?;
+    let errors = String::from_utf8_lossy(&output.stderr);
+    output.status.success().then_some(()).ok_or_else(|| errors.lines().last().unwrap_or_default().to_owned())
 }
 
 /// Returns the run for an attempt to replace `start`. Settings and a scenario that once exposed a bug are likely to do

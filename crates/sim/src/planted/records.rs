@@ -8,7 +8,7 @@ use std::fmt;
 use std::path::Path;
 
 const HEADER: &str = "\
-# What catches each planted bug: `BUG PROFILE SEED [level LEVEL]`, or `BUG script NAME` for a golden script.
+# What catches each planted bug: `BUG PROFILE SEED [level LEVEL]`, `BUG script NAME` or `BUG test NAME`.
 # `make planted ARGS=--find` replaces the seeds that no longer work.
 ";
 
@@ -36,6 +36,8 @@ pub(super) enum Witness {
     Run(Case),
     /// The name of a golden script, whose trace changes.
     Script(String),
+    /// The name of an integration test of the core, which fails.
+    Test(String),
 }
 
 impl fmt::Display for Witness {
@@ -46,6 +48,7 @@ impl fmt::Display for Witness {
                 write!(f, "{} {seed} level {}", profile.name(), level.0)
             }
             Self::Script(name) => write!(f, "script {name}"),
+            Self::Test(name) => write!(f, "test {name}"),
         }
     }
 }
@@ -60,9 +63,10 @@ pub(super) fn find_bug(name: &str) -> Result<Bug, String> {
 fn parse(line: &str) -> Result<(&'static str, Witness), String> {
     let (name, profile, seed, level) = match line.split(' ').collect::<Vec<_>>()[..] {
         [name, "script", script] => return Ok((find_bug(name)?.name(), Witness::Script(script.to_owned()))),
+        [name, "test", test] => return Ok((find_bug(name)?.name(), Witness::Test(test.to_owned()))),
         [name, profile, seed] => (name, profile, seed, None),
         [name, profile, seed, "level", level] => (name, profile, seed, Some(level)),
-        _ => return Err("expected `BUG PROFILE SEED [level LEVEL]` or `BUG script NAME`".to_owned()),
+        _ => return Err("expected `BUG PROFILE SEED [level LEVEL]`, `BUG script NAME` or `BUG test NAME`".to_owned()),
     };
     let seed = seed.parse().map_err(|error| format!("invalid seed: {error}"))?;
     let level = level.map(str::parse).transpose().map_err(|error| format!("invalid level: {error}"))?;

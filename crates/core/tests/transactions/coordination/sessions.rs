@@ -212,6 +212,17 @@ fn pruned_permit_is_replaced_under_the_same_idempotency_key() {
 }
 
 #[test]
+fn late_pruning_keeps_a_key_that_was_bound_again() {
+    let (mut ring, session) = setup(Limits::default());
+    permit(&mut ring, session, &[1]);
+    let through = ring.state(SECOND).revision;
+    ring.run(bound(&[1], session)).unwrap();
+    ring.call(&SessionCommand::Unbind { id: session, through, keys: keys(&[1]) }.call(None));
+    end(&mut ring, session);
+    assert_eq!(ring.values(&[1]), ["-"]);
+}
+
+#[test]
 fn full_session_accepts_keys_again_after_deletes() {
     let (mut ring, session) = setup(Limits::default());
     let many: Vec<Key> = (1..MAX_BINDINGS).map(|index| Key::new(format!("many{index}")).unwrap()).collect();

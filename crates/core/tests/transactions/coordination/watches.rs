@@ -123,6 +123,17 @@ fn restart_resets_only_cursors_that_missed_a_change() {
 }
 
 #[test]
+fn merge_does_not_hide_that_the_source_lost_its_history() {
+    let mut ring = Ring::new(&[5]);
+    let mut reader = Reader::live(&mut ring, Scan::all());
+    ring.run(each(&[9], put("a"))).unwrap();
+    ring.restart();
+    ring.merge(SECOND);
+    reader.resume(&mut ring);
+    assert_eq!(reader.read(&mut ring), ["reset", "a", "live"]);
+}
+
+#[test]
 fn group_below_the_feature_level_serves_no_polls() {
     let mut ring = Ring::with(&[], Limits::default(), FeatureLevel::CUTS);
     let mut reader = Reader::new(&mut ring, Scan::all(), Start::Now);
