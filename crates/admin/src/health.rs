@@ -49,6 +49,8 @@ struct Node {
     lifetimes: Option<serde_json::Value>,
     /// The latest checks of the node's groups whose replicas differed.
     failed_checks: Vec<serde_json::Value>,
+    /// The node's findings about rolled-back and copied disks.
+    disk_findings: Vec<serde_json::Value>,
 }
 
 #[derive(Serialize)]
@@ -97,6 +99,7 @@ async fn node_health(client: &Client, node: NodeId, timeout: Duration) -> (Node,
             short_timeouts,
             lifetimes,
             failed_checks,
+            disk_findings: status.disk_findings,
         },
         last_backup,
     )

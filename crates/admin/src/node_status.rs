@@ -32,6 +32,7 @@ pub(crate) struct NodeStatus {
     pub(crate) short_timeouts: Option<serde_json::Value>,
     pub(crate) lifetimes: Option<serde_json::Value>,
     pub(crate) last_backup: Option<LastBackup>,
+    pub(crate) disk_findings: Vec<serde_json::Value>,
     pub(crate) departed: Vec<String>,
     #[serde(deserialize_with = "crate::load::or_unknown")]
     load: Option<Load>,

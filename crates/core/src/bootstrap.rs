@@ -19,7 +19,7 @@
 use crate::durable::{Binding, Write};
 use crate::effects::{ApplierTask, Effects, Outgoing};
 use crate::group::{Configuration, GroupState, Member, Role as MemberRole};
-use crate::message::PeerMessage;
+use crate::message::{Hello, PeerMessage};
 use crate::node::{AfterSync, Node};
 use crate::paxos::quorum::majority_of;
 use crate::planted::{Bug, OrBug};
@@ -49,6 +49,12 @@ pub struct BootstrapConfig {
     pub founders: Vec<String>,
     /// Peer addresses of nodes that may know the cluster.
     pub seeds: Vec<String>,
+    /// The only cluster that the node may join. Such a node founds no cluster.
+    pub cluster: Option<ClusterId>,
+    /// True if the node holds the data of an earlier node ID. Such a node founds no cluster.
+    pub has_set_aside_data: bool,
+    /// How long a founder listens for the nodes of an existing cluster before it proposes a new one.
+    pub listen_for: Duration,
 }
 
 /// A handshake reply from a founder or seed that belongs to no cluster.
@@ -81,6 +87,10 @@ pub(crate) struct Bootstrap {
     problem: Option<String>,
     /// The error to show while a founder's address answers with a different node id than the binding records.
     replaced: Option<String>,
+    /// The end of [`BootstrapConfig::listen_for`].
+    listen_until: Option<Instant>,
+    /// The address of a node that belongs to a cluster and has contacted this node before it belonged to any.
+    caller: Option<(String, ClusterId)>,
 }
 
 impl Bootstrap {
@@ -96,6 +106,26 @@ impl Bootstrap {
     /// Returns a message that explains why bootstrap cannot proceed, if it cannot.
     pub(crate) fn problem(&self) -> Option<&str> {
         self.problem.as_deref().or(self.replaced.as_deref())
+    }
+
+    /// Returns the reason why this node must not found a cluster: the new, empty cluster could take the place of one
+    /// that has data.
+    fn objection(&self) -> Option<String> {
+        let waits = "this node founds no cluster, because";
+        if let Some(cluster) = self.origin.cluster {
+            Some(format!("{waits} `cluster.id` is set; it waits for a node of cluster {cluster}"))
+        } else if self.origin.has_set_aside_data {
+            Some(format!(
+                "{waits} it has set-aside data; it waits for a seed that belongs to one. If the cluster is lost, bring \
+                 the data back with `scatter-node revive`, or move it away and restart the node"
+            ))
+        } else {
+            let (address, cluster) = self.caller.as_ref().or_bug(Bug::FounderIgnoresCaller, || None)?;
+            Some(format!(
+                "{waits} the node at {address} expects a member of cluster {cluster} here. To join that cluster, add \
+                 {address} to `cluster.seeds`. To found a new one, stop that cluster and restart this node"
+            ))
+        }
     }
 
     fn note_answer(&mut self, address: String, node: NodeId, now: Instant) {
@@ -136,6 +166,29 @@ impl Node {
         }
         let now = self.now.instant;
         self.bootstrap.others().into_iter().filter(|address| self.bootstrap.living(address, now).is_none()).collect()
+    }
+
+    /// Returns the reason why this node does not found a cluster, although it is a founder without a cluster.
+    #[must_use]
+    pub fn founding_objection(&self) -> Option<String> {
+        let (origin, record) = (&self.bootstrap.origin, &self.record);
+        let is_founder = origin.founders.contains(&origin.address);
+        self.bootstrap.objection().filter(|_| is_founder && record.cluster.is_none() && record.binding.is_none())
+    }
+
+    /// Notes a handshake that shows a node without a cluster that an existing cluster knows its address.
+    pub(crate) fn note_caller(&mut self, hello: &Hello, effects: &mut Effects) {
+        let Some(cluster) = hello.cluster.filter(|_| self.record.cluster.is_none()) else { return };
+        let is_new = self.bootstrap.caller.replace((hello.address.clone(), cluster)).is_none();
+        if self.bootstrap.origin.cluster == Some(cluster) && (is_new || hello.to != Some(self.record.node)) {
+            effects.dials.push(hello.address.clone());
+        }
+    }
+
+    /// Returns the addresses of the other founders and the seeds.
+    #[must_use]
+    pub fn seeds(&self) -> BTreeSet<String> {
+        self.bootstrap.others()
     }
 
     /// Sets the advertised address, for cases where the address is resolved only after the node's state has been
@@ -248,6 +301,9 @@ impl Node {
             return;
         }
         if let Some(cluster) = cluster {
+            if self.bootstrap.origin.cluster.is_some_and(|pinned| pinned != cluster) {
+                return;
+            }
             match &self.record.binding {
                 // The cluster named in this node's binding already exists, so some founder must have verified that all
                 // founders hold that binding.
@@ -312,6 +368,10 @@ impl Node {
         if self.record.binding.is_some() || !origin.founders.contains(&origin.address) {
             return;
         }
+        let listen_until = *self.bootstrap.listen_until.get_or_insert(now.instant.after(origin.listen_for));
+        if self.bootstrap.objection().is_some() || now.instant < listen_until {
+            return;
+        }
         let Some(mut founders) = self.bootstrap.all_living(now.instant) else { return };
         founders.retain(|(_, address)| origin.founders.contains(address));
         founders.push((self.record.node, origin.address.clone()));
@@ -353,7 +413,7 @@ impl Node {
 
     pub(crate) fn on_bind(&mut self, from: NodeId, binding: Binding, effects: &mut Effects) {
         let named = |node: NodeId| binding.founders.iter().any(|(founder, _)| *founder == node);
-        if !named(self.record.node) || !named(from) {
+        if !named(self.record.node) || !named(from) || self.founding_objection().is_some() {
             return;
         }
         if self.record.binding.is_none().or_bug(Bug::BootstrapRebinds, || true) && self.record.cluster.is_none() {

@@ -304,12 +304,6 @@ pub enum Input {
         /// The node's cluster, if it has one.
         cluster: Option<ClusterId>,
     },
-    /// A peer has rejected this node's handshake, because this node's disk was rolled back or cloned, or because the
-    /// node is fenced.
-    RolledBack {
-        /// The rejecting peer.
-        by: NodeId,
-    },
 }
 
 impl Input {

@@ -64,6 +64,7 @@ pub mod entry;
 pub mod group;
 pub mod heartbeats;
 pub mod input;
+pub mod lineage;
 pub mod message;
 pub mod node;
 pub mod ops;

@@ -7,6 +7,7 @@ use crate::durable::{Binding, PeerRecord};
 use crate::entry::{DiskSpace, Entry};
 use crate::group::Configuration;
 use crate::heartbeats::HeartbeatGroup;
+use crate::lineage::{Account, Progress};
 use crate::ops::messages::GroupEnvelope;
 use crate::time::Instant;
 use crate::types::{Ballot, ClusterId, ConfigurationVersion, FeatureLevel, GroupId, NodeId, ReplicaName, Slot};
@@ -287,6 +288,11 @@ codec_struct!(Envelope { from, to, message });
 /// Any message between two nodes after the handshake.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum PeerMessage {
+    /// The sender's progress. Only connections of wire version 9 or later carry it.
+    Progress {
+        /// The progress.
+        progress: Progress,
+    },
     /// A message between two replicas of one group.
     Replica {
         /// The message.
@@ -383,6 +389,7 @@ codec_enum!(PeerMessage {
     9 => NodeHeartbeat { generation, sent_at, lease_nanos, freshness_reply, except },
     10 => NodeHeartbeatAck { generation, sent_at, lease_nanos, freshness_request },
     11 => HeartbeatSetDropped { generation },
+    12 => Progress { progress },
 });
 
 impl PeerMessage {
@@ -416,9 +423,13 @@ pub struct Hello {
     /// The nonces of the sender's earlier boots, newest first. A disk restored from a backup lacks the nonces of the
     /// boots after that backup, which lets peers detect the rollback.
     pub earlier: Vec<u64>,
+    /// The sender's advertised address.
+    pub address: String,
+    /// The sender's evidence about rollbacks and copies.
+    pub account: Option<Account>,
 }
 
-codec_struct!(Hello { cluster, from, to, boot, nonce, earlier });
+codec_struct!(Hello { cluster, from, to, boot, nonce, earlier, address, account });
 
 impl Hello {
     /// Returns whether the sender's history includes the boot `seen`; `None` if that boot is too old to check.
@@ -444,9 +455,9 @@ pub enum HelloError {
     /// The sender expected a different node at this address.
     #[error("a different node listens at this address")]
     OtherNode,
-    /// The receiver has seen a boot of the sender that the sender does not remember, so the sender's disk was rolled
-    /// back or cloned. The sender must stop using its node id.
-    #[error("a later boot of this node was seen: its disk was rolled back or cloned")]
+    /// The receiver has seen a state of the sender that the sender does not remember, so the sender's disk was rolled
+    /// back or cloned.
+    #[error("a later state of this node was seen: its disk was rolled back or cloned")]
     RolledBack,
     /// The receiver has abandoned its own id.
     #[error("this node has given up its id")]
@@ -458,8 +469,15 @@ pub enum HelloError {
     /// the next start could use the same value.
     #[error("this node has yet to record its start")]
     Unrecorded,
+    /// One of the two nodes is not [active](crate::lineage::Standing), or is about to stop.
+    #[error("one of the two nodes is starting or has stopped voting")]
+    Inactive,
+    /// The two nodes belong to different copies of one cluster.
+    #[error("the node belongs to a copy of this cluster")]
+    Forked,
 }
 
 codec_enum!(HelloError {
-    1 => OtherCluster, 2 => OtherNode, 3 => RolledBack, 4 => GivenUp, 5 => Fenced, 6 => Unrecorded
+    1 => OtherCluster, 2 => OtherNode, 3 => RolledBack, 4 => GivenUp, 5 => Fenced, 6 => Unrecorded, 7 => Inactive,
+    8 => Forked,
 });

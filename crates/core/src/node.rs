@@ -8,9 +8,11 @@ mod index;
 mod lifecycle;
 mod log_writes;
 mod peers;
+mod standing;
 mod start;
 mod status;
 
+pub use standing::Conflict;
 pub use status::ReplicaStatus;
 
 use crate::bootstrap::{Bootstrap, BootstrapConfig};
@@ -30,6 +32,7 @@ use crate::rng::Rng;
 use crate::time::{Instant, Now};
 use crate::types::{ClusterId, FeatureLevel, GroupId, NodeId, ReplicaName, RequestId, Slot, WriteId};
 use index::Index;
+use standing::Witness;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// The reason why a node cannot start from its data directory.
@@ -125,6 +128,7 @@ pub struct Node {
     pub(crate) record: NodeRecord,
     pub(crate) nonce: u64,
     peers: BTreeMap<NodeId, PeerRecord>,
+    witness: Witness,
     /// Replicas are boxed, because each is moved out of the map while it handles an input.
     pub(crate) replicas: BTreeMap<GroupId, Box<Replica>>,
     tombstones: Tombstones,
@@ -231,6 +235,9 @@ impl Node {
         if !self.booted || self.record.given_up {
             return None;
         }
+        if !self.is_active() {
+            return Some(self.standing_deadline());
+        }
         let replicas = self.index.deadlines.first().map(|(at, _)| *at);
         replicas.into_iter().chain(self.bootstrap_deadline()).chain(self.heartbeats_deadline()).min()
     }
@@ -240,6 +247,12 @@ impl Node {
         self.now = now;
         if self.record.given_up || !self.booted && from_outside(&input) {
             return refuse_request(&input, effects);
+        }
+        if !self.is_active() && from_outside(&input) {
+            return match input {
+                Input::Tick => self.tick_standing(now, effects),
+                other => refuse_request(&other, effects),
+            };
         }
         match input {
             Input::Tick => self.on_tick(now, effects),
@@ -266,7 +279,6 @@ impl Node {
                 }
             }
             Input::Congested { congested } => self.congested = congested,
-            Input::RolledBack { by: _ } => self.abandon_id(effects),
             Input::Discovered { address, node, cluster } => self.on_discovered(address, node, cluster, now, effects),
             Input::Propose { request, group, command } => {
                 self.leader_request(now, group, request, effects, |leading, cx| {
@@ -408,8 +420,13 @@ impl Node {
         self.send_read_rounds(now, effects);
         // Drop any messages that this node has addressed to itself and not delivered within `MAX_LOOPS` iterations. The
         // senders will retry.
-        let own = self.record.node;
-        effects.messages.retain(|outgoing| outgoing.to != own);
+        let (own, is_active) = (self.record.node, self.is_active());
+        effects.messages.retain(|outgoing| is_active && outgoing.to != own);
+        let lineage = &self.witness.lineage;
+        for outgoing in &mut effects.messages {
+            outgoing.address.take_if(|address| lineage.is_former(address));
+        }
+        self.note_caught_up();
         if !effects.writes.is_empty() && effects.write.is_none() {
             let leases = effects.writes.iter().filter_map(|write| match write {
                 Write::Node { record } => Some(record.longest_lease_nanos),
@@ -439,6 +456,7 @@ impl Node {
                 self.settle_merged(now, None, effects);
             }
             self.reindex(group);
+            self.note_service(group);
         }
     }
 
@@ -476,6 +494,7 @@ impl Node {
             lease_on_disk: self.lease_on_disk,
             cluster_level: self.cluster_level,
             degraded: &self.degraded,
+            restored: &self.witness.restored,
             local_replicas: &self.replicas,
             tombstones: &self.tombstones,
             invitations: &mut self.invitations,
@@ -592,7 +611,6 @@ fn from_outside(input: &Input) -> bool {
         | Input::DiskSpace { .. }
         | Input::LowDiskSpace { .. }
         | Input::Congested { .. }
-        | Input::RolledBack { .. }
         | Input::Applied { .. }
         | Input::Installed { .. }
         | Input::Flushed { .. }

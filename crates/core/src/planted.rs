@@ -161,6 +161,22 @@ bugs! {
     IncarnationIgnored => "incarnation-ignored",
     /// The handshake accepts a peer whose disk was rolled back.
     RollbackAccepted => "rollback-accepted",
+    /// Peers compare only boots, so they miss a rollback to an earlier moment of the same boot.
+    PositionIgnored => "position-ignored",
+    /// A restarted node votes without asking its peers what they have seen.
+    StartsWithoutProbes => "starts-without-probes",
+    /// A rolled-back node gives up its data as soon as one peer rejects it.
+    GivesUpWithoutMajority => "gives-up-without-majority",
+    /// A copy with a new address and new seeds dials the addresses that its original knew.
+    FormerAddressDialled => "former-address-dialled",
+    /// A node stops because a copy of its cluster has seen a boot that the node lacks.
+    CopyAccusesOriginal => "copy-accuses-original",
+    /// The promise of a restored node counts like any other.
+    RestoredPromiseCounts => "restored-promise-counts",
+    /// A witness that returns after the rolled-back node has served joins the cluster's new history.
+    LateWitnessJoins => "late-witness-joins",
+    /// A sole founder founds a cluster although a node of another cluster has dialled its address.
+    FounderIgnoresCaller => "founder-ignores-caller",
     /// The handshake accepts a peer whose disk was rolled back, once restarts have raised the peer's boot counter above
     /// the last value that this node recorded.
     BootHistoryIgnored => "boot-history-ignored",

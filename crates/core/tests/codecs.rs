@@ -11,6 +11,7 @@ use scatter_core::durable::{Binding, HardState, MergeTarget, NodeRecord, PeerRec
 use scatter_core::entry::{DiskSpace, Entry, EntryClock, EntryKind, MAX_ENTRY_BYTES};
 use scatter_core::group::{Configuration, Correction, GroupState, Link, Member, Role};
 use scatter_core::heartbeats::HeartbeatGroup;
+use scatter_core::lineage::{Account, Hold, Progress, Standing};
 use scatter_core::message::{
     AcceptedEntry, Envelope, Hello, HelloError, Message, PeerMessage, Refusal, SnapshotPiece, Ticket,
 };
@@ -312,6 +313,17 @@ fn hello() -> impl Strategy<Value = Hello> {
             to: to.map(NodeId),
             boot,
             nonce,
+            address: format!("host-{from}:7000"),
+            account: to.map(|position| Account {
+                standing: Standing::Held { hold: Hold::RolledBack { witness: NodeId(boot) } },
+                progress: Progress { nonce, position, is_restored: true },
+                starts: earlier.iter().map(|start| (boot, *start)).collect(),
+                served: boot,
+                restored_in: nonce,
+                has_leaders: false,
+                has_moved: true,
+                seen: None,
+            }),
             earlier,
         },
     )

@@ -2,7 +2,9 @@
 //!
 //! A corrupt directory is set aside, and the node starts empty under a new ID.
 
+use crate::lineage_file::LineageFile;
 use crate::memory::MemoryBudget;
+use crate::set_aside::{self, REVIVED_MARKER};
 use crate::settings::NodeSettings;
 use crate::storage::log::{Log, LogError, LogReader, LogSettings, SegmentLog};
 use crate::storage::rocks::{self, RocksSettings, RocksStore};
@@ -12,21 +14,17 @@ use scatter_core::durable::{RecoveredReplica, Write};
 use scatter_core::group::{Limits, StateMachine, unused_spans};
 use scatter_core::node::{RecoverError, StateMachines};
 use scatter_core::store::StoreError;
-use scatter_core::types::{NodeId, Slot};
+use scatter_core::types::{ClusterId, NodeId, Slot};
 use scatter_core::{Boot, BootstrapConfig, Effects, Input, Node};
-use std::fs::File;
-use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 /// The name of the file in the data directory that exists while the node is draining.
 pub const DRAIN_MARKER: &str = "draining";
 
-/// The name prefix of the numbered directories that hold the data of an abandoned node ID.
-const ASIDE_PREFIX: &str = "set-aside-";
-/// The staging directory for data being set aside. If it exists at startup, a crash interrupted the move and the node
-/// completes it. The log and the store are thus always set aside together.
-const ASIDE_STAGING: &str = "set-aside-unfinished";
+/// How long a founder listens for an existing cluster before it founds a new one.
+pub const FOUNDER_LISTEN_TIME: Duration = Duration::from_secs(2);
 
 /// An error that prevents the node from starting.
 #[derive(Debug, thiserror::Error)]
@@ -40,6 +38,14 @@ pub enum BootError {
     /// The recovered state is inconsistent or unusable.
     #[error(transparent)]
     Recover(#[from] RecoverError),
+    /// The data belongs to a cluster other than the one in `cluster.id`.
+    #[error("the data directory belongs to cluster {found}, but `cluster.id` is {pinned}")]
+    OtherCluster {
+        /// The data's cluster.
+        found: ClusterId,
+        /// The configured cluster.
+        pinned: ClusterId,
+    },
     /// A directory operation failed.
     #[error("cannot {action} {path}: {reason}")]
     Directory {
@@ -85,6 +91,8 @@ pub struct BootedNode {
     pub store: RocksStore,
     /// The state machines of the local replicas.
     pub applier: Applier<RocksStore>,
+    /// The stored evidence about rollbacks.
+    pub lineage_file: LineageFile,
     /// This boot's nonce.
     pub nonce: u64,
 }
@@ -104,10 +112,8 @@ pub fn boot_with_progress(settings: &NodeSettings, progress: &dyn Fn(&str)) -> R
         tracing::warn!(?keys, "explicit settings override policy.short_lived_nodes");
     }
     let directory = &settings.node.data_dir;
-    if directory.join(ASIDE_STAGING).exists() {
-        set_aside(directory)?;
-    }
-    for (_, aside) in list_set_aside(directory).unwrap_or_default() {
+    set_aside::finish_moves(directory)?;
+    for (_, aside) in set_aside::list(directory).unwrap_or_default() {
         tracing::warn!(aside = %aside.display(), "data of a previous node uses disk space; delete it if unneeded");
     }
     match open(settings, progress) {
@@ -117,7 +123,8 @@ pub fn boot_with_progress(settings: &NodeSettings, progress: &dyn Fn(&str)) -> R
             Err(BootError::Store(rocks::too_new(&directory.join("store"), &why)))
         }
         Err(error) if loses_identity(&error) => {
-            let aside = set_aside(directory)?;
+            let aside =
+                set_aside::set_aside(directory).inspect_err(|_| tracing::error!(%error, "the data is unusable"))?;
             tracing::error!(%error, aside = %aside.display(), "starting as an empty node with a new ID");
             open(settings, progress)
         }
@@ -135,6 +142,7 @@ fn loses_identity(error: &BootError) -> bool {
         BootError::Log(_)
         | BootError::Store(StoreError::Failed(_) | StoreError::Damaged | StoreError::NoSpace)
         | BootError::Recover(RecoverError::TooNew { .. })
+        | BootError::OtherCluster { .. }
         | BootError::Directory { .. } => false,
     }
 }
@@ -148,6 +156,11 @@ fn open(settings: &NodeSettings, progress: &dyn Fn(&str)) -> Result<BootedNode, 
     let log_settings = log_settings(settings.storage.segment_bytes);
     let on_file = |read, all| progress(&format!("replaying the log: {read} of {all} files read"));
     let (mut log, mut recovered) = SegmentLog::recover_with_progress(&directory.join("log"), log_settings, on_file)?;
+    if let (Some(pinned), Some(found)) = (settings.cluster_id(), recovered.node.as_ref().and_then(|node| node.cluster))
+        && pinned != found
+    {
+        return Err(BootError::OtherCluster { found, pinned });
+    }
     progress("opening the data store");
     let budget = MemoryBudget::of(settings);
     let (disk_bytes, _) = rocks::disk_bytes(directory).unwrap_or_default();
@@ -191,6 +204,9 @@ fn open(settings: &NodeSettings, progress: &dyn Fn(&str)) -> Result<BootedNode, 
             address: settings.peer_address(),
             founders: settings.cluster.founders.iter().map(ToString::to_string).collect(),
             seeds: settings.seeds(),
+            cluster: settings.cluster_id(),
+            has_set_aside_data: set_aside::list(directory).is_ok_and(|found| !found.is_empty()),
+            listen_for: FOUNDER_LISTEN_TIME,
         },
     };
     let (machines, reader) = (applier.reports(), log.reader());
@@ -201,9 +217,26 @@ fn open(settings: &NodeSettings, progress: &dyn Fn(&str)) -> Result<BootedNode, 
     for replica in &mut recovered.replicas {
         replica.entries = reader.unapplied(replica.replica.group, last_unneeded_slot(replica, &machines))?;
     }
+    let is_revived = directory.join(REVIVED_MARKER).exists();
+    if let Some(record) = &mut recovered.node {
+        record.given_up &= !is_revived;
+    }
     let (mut node, mut effects) = Node::recover(config, boot, recovered, machines, crate::clock::now())?;
     persist_boot(&mut log, &mut node, &mut effects)?;
-    Ok(BootedNode { node, effects, log, reader, store, applier, nonce })
+    let mut lineage_file = LineageFile::open(directory, node.id());
+    if is_revived {
+        complete_revival(directory, &mut lineage_file)?;
+    }
+    Ok(BootedNode { node, effects, log, reader, store, applier, lineage_file, nonce })
+}
+
+/// Records an operator's revival in the node's evidence, so that it applies only once.
+fn complete_revival(directory: &Path, file: &mut LineageFile) -> Result<(), BootError> {
+    tracing::warn!("continuing with revived data; acknowledged writes may have been lost");
+    let mut lineage = file.stored().clone();
+    lineage.revive();
+    file.save(lineage).map_err(|reason| BootError::Directory { action: "write to", path: directory.into(), reason })?;
+    set_aside::remove(&directory.join(REVIVED_MARKER))
 }
 
 /// Returns the slot up to which log entries need not be loaded into memory. Those entries are already reflected in the
@@ -265,65 +298,6 @@ fn log_settings(segment_bytes: u64) -> LogSettings {
     LogSettings { segment_bytes, first_segment_bytes: usual.first_segment_bytes.min(segment_bytes), ..usual }
 }
 
-/// Moves the log and the store into a numbered subdirectory for inspection, and returns its path.
-///
-/// Older copies are deleted, so that repeated failures do not fill the disk. Calling this again after a crash completes
-/// the move.
-fn set_aside(directory: &Path) -> Result<PathBuf, BootError> {
-    let failed = |action, path: &Path, reason| BootError::Directory { action, path: path.to_owned(), reason };
-    let earlier = list_set_aside(directory).map_err(|error| failed("list", directory, error))?;
-    let number = earlier.last().map_or(0, |(number, _)| *number).saturating_add(1);
-    let aside = directory.join(format!("{ASIDE_PREFIX}{number}"));
-    let staging = directory.join(ASIDE_STAGING);
-    std::fs::create_dir_all(&staging).map_err(|error| failed("make", &staging, error))?;
-    for part in ["log", "store"] {
-        let from = directory.join(part);
-        if from.exists() {
-            std::fs::rename(&from, staging.join(part)).map_err(|error| failed("move", &from, error))?;
-        }
-    }
-    let drain_marker = directory.join(DRAIN_MARKER);
-    match std::fs::remove_file(&drain_marker) {
-        // Remove the drain marker, because the request to drain applied only to the node ID that is being abandoned.
-        Err(error) if error.kind() != ErrorKind::NotFound => return Err(failed("remove", &drain_marker, error)),
-        Ok(()) | Err(_) => {}
-    }
-    // The old data must be durably set aside before the node uses a new ID. Otherwise the node could restart under its
-    // old ID after a crash.
-    let sync = |path: &Path| {
-        let synced = File::open(path).and_then(|dir| dir.sync_all());
-        synced.map_err(|error| failed("sync", path, error))
-    };
-    sync(&staging)?;
-    std::fs::rename(&staging, &aside).map_err(|error| failed("move", &staging, error))?;
-    sync(directory)?;
-    for (_, older) in earlier {
-        match std::fs::remove_dir_all(&older) {
-            Ok(()) => tracing::warn!(removed = %older.display(), "deleted older set-aside data"),
-            Err(error) => tracing::warn!(path = %older.display(), %error, "cannot delete older set-aside data"),
-        }
-    }
-    Ok(aside)
-}
-
-/// Lists the directories created by [`set_aside`], oldest first.
-fn list_set_aside(directory: &Path) -> std::io::Result<Vec<(u32, PathBuf)>> {
-    let entries = match std::fs::read_dir(directory) {
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
-        entries => entries?,
-    };
-    let mut found = Vec::new();
-    for entry in entries {
-        let path = entry?.path();
-        let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
-        if let Some(number) = name.strip_prefix(ASIDE_PREFIX).and_then(|number| number.parse().ok()) {
-            found.push((number, path));
-        }
-    }
-    found.sort_unstable();
-    Ok(found)
-}
-
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
@@ -336,9 +310,7 @@ mod tests {
     use scatter_core::input::ApplyReport;
     use scatter_core::store::Store as _;
     use scatter_core::time::LogTime;
-    use scatter_core::types::{
-        Ballot, ClusterId, ConfigurationVersion, FeatureLevel, GroupId, Incarnation, ReplicaName, Version,
-    };
+    use scatter_core::types::{Ballot, ConfigurationVersion, FeatureLevel, GroupId, Incarnation, ReplicaName, Version};
     use std::sync::Arc;
 
     #[test]
@@ -434,38 +406,6 @@ mod tests {
         names
     }
 
-    fn fill(directory: &Path, text: &str) {
-        for part in ["log", "store"] {
-            std::fs::create_dir(directory.join(part)).unwrap();
-            std::fs::write(directory.join(part).join("file"), text).unwrap();
-        }
-    }
-
-    #[test]
-    fn only_the_newest_copy_is_kept() {
-        let scratch = tempfile::tempdir().unwrap();
-        let directory = scratch.path();
-        assert_eq!(list_set_aside(&directory.join("nowhere")).unwrap(), []);
-        // Unrelated files with similar names must be left alone.
-        std::fs::create_dir(directory.join("set-aside-for-later")).unwrap();
-        std::fs::write(directory.join("set-aside-"), "").unwrap();
-        for round in 1..=11_u32 {
-            fill(directory, &round.to_string());
-            let aside = set_aside(directory).unwrap();
-            assert_eq!(aside, directory.join(format!("set-aside-{round}")));
-            assert_eq!(names(&aside), ["log", "store"]);
-            assert_eq!(std::fs::read_to_string(aside.join("log/file")).unwrap(), round.to_string());
-            assert_eq!(names(directory), ["set-aside-", &format!("set-aside-{round}"), "set-aside-for-later"]);
-        }
-        // After the operator deletes the set-aside directory, the numbering of these directories restarts at 1. A
-        // missing store is not an error.
-        std::fs::remove_dir_all(directory.join("set-aside-11")).unwrap();
-        fill(directory, "again");
-        std::fs::remove_dir_all(directory.join("store")).unwrap();
-        assert_eq!(names(&set_aside(directory).unwrap()), ["log"]);
-        assert_eq!(list_set_aside(directory).unwrap(), [(1, directory.join("set-aside-1"))]);
-    }
-
     /// The log may need the disk space that the store's `.trash` files occupy while they await deletion.
     #[test]
     fn trash_is_deleted_before_log_is_opened() {
@@ -478,18 +418,5 @@ mod tests {
         std::fs::write(scratch.path().join("log"), "not a directory").unwrap();
         assert!(matches!(open(&settings, &|_| {}), Err(BootError::Log(_))));
         assert!(names(&store).is_empty());
-    }
-
-    #[test]
-    fn interrupted_set_aside_keeps_log_and_store_together() {
-        let scratch = tempfile::tempdir().unwrap();
-        let directory = scratch.path();
-        fill(directory, "whole");
-        // The new node must not inherit the previous node's drain marker.
-        std::fs::write(directory.join(DRAIN_MARKER), "").unwrap();
-        std::fs::create_dir(directory.join(ASIDE_STAGING)).unwrap();
-        std::fs::rename(directory.join("log"), directory.join(ASIDE_STAGING).join("log")).unwrap();
-        assert_eq!(names(&set_aside(directory).unwrap()), ["log", "store"]);
-        assert_eq!(names(directory), ["set-aside-1"]);
     }
 }

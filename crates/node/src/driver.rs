@@ -23,13 +23,17 @@ mod prefetch;
 mod reads;
 mod requests;
 mod shutdown;
+mod standing;
 mod status_view;
 mod withdrawal;
+
+pub use standing::DiskFinding;
 
 use crate::apply::ApplyHandle;
 use crate::events::{Inbox, Reader, Waiter};
 use crate::gossip::GossipState;
 use crate::lifetimes::Lifetimes;
+use crate::lineage_file::LineageFile;
 use crate::policy_runner::{PolicyRunner, PolicySettings};
 use crate::request_trace::UnsyncedTraces;
 use crate::resources::Resources;
@@ -44,6 +48,7 @@ use longest_iteration::LongestIteration;
 use reads::PendingReads;
 use scatter_core::durable::Write;
 use scatter_core::entry::DiskSpace;
+use scatter_core::lineage::{Progress, Standing};
 use scatter_core::readiness::CatchUpTracker;
 use scatter_core::time::Instant;
 use scatter_core::types::{GroupId, NodeId, RequestId, WriteId};
@@ -51,7 +56,7 @@ use scatter_core::{Effects, Input, Node};
 use scatter_wire::Identity;
 use shutdown::{LeadershipTransfer, Phase, TRANSFER_TIMEOUT};
 use status_view::VIEW_INTERVAL;
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -75,6 +80,8 @@ pub struct DriverParts {
     pub log: LogHandle,
     /// A reader for log entries that are no longer in memory.
     pub log_reader: LogReader,
+    /// The file that stores the core's evidence about rollbacks.
+    pub lineage_file: LineageFile,
     /// The apply thread.
     pub apply: ApplyHandle,
     /// The state shared with other threads.
@@ -144,6 +151,14 @@ pub struct Driver {
     changed: BTreeSet<GroupId>,
     peers: BTreeMap<NodeId, Identity>,
     dials: peers::Dials,
+    /// The node that last answered at the address of each founder and seed.
+    seed_nodes: BTreeMap<String, NodeId>,
+    next_seed_dial: Instant,
+    lineage_file: LineageFile,
+    /// The core's standing when the evidence was last reviewed.
+    standing: Standing,
+    /// The core's progress, for the transport.
+    progress: Rc<Cell<Progress>>,
     leadership: BTreeMap<GroupId, Leadership>,
     leader_changes: u64,
     /// The number of fenced nodes that was last reported to the apply thread.
@@ -197,6 +212,11 @@ impl Driver {
         let catching_up = CatchUpTracker::new(parts.node.groups());
         let mut driver = Self {
             was_bound: parts.node.record().binding.is_some(),
+            standing: Standing::Starting,
+            progress: Rc::new(Cell::new(parts.node.progress())),
+            lineage_file: parts.lineage_file,
+            seed_nodes: BTreeMap::new(),
+            next_seed_dial: Instant(0),
             node: parts.node,
             effects: Effects::default(),
             transport: None,
@@ -283,6 +303,12 @@ impl Driver {
 
 /// Runs the event loop until shutdown completes or a fatal error occurs.
 pub async fn run(shared: SharedDriver) -> ExitReason {
+    let reason = serve(&shared).await;
+    shared.borrow_mut().save_lineage();
+    reason
+}
+
+async fn serve(shared: &SharedDriver) -> ExitReason {
     let (inbox, rearm) = {
         let driver = shared.borrow();
         (driver.inbox.clone(), driver.rearm.clone())
@@ -325,11 +351,11 @@ pub async fn run(shared: SharedDriver) -> ExitReason {
                     return ExitReason::Shutdown;
                 }
             }
-            if tokio::time::Instant::now() >= view_at {
+            if tokio::time::Instant::now() >= view_at || driver.standing != driver.node.standing() {
                 driver.publish_view();
                 view_at = tokio::time::Instant::now() + driver.view_interval();
             }
-            let gossip = driver.gossip.as_ref().and_then(GossipState::deadline);
+            let gossip = driver.gossip.as_ref().filter(|_| driver.node.is_active()).and_then(GossipState::deadline);
             let deadlines =
                 [driver.node.deadline(), gossip, driver.backpressure.deadline(), driver.deferred.deadline()];
             driver.deadline = deadlines.into_iter().flatten().min();

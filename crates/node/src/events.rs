@@ -13,7 +13,7 @@ use scatter_core::ops::claims::RecoveryOrder;
 use scatter_core::policy::Outcome;
 use scatter_core::ring::Key;
 use scatter_core::store::StoreError;
-use scatter_core::types::{ConfigurationVersion, GroupId, NodeId, RangeVersion};
+use scatter_core::types::{ClusterId, ConfigurationVersion, GroupId, NodeId, RangeVersion};
 use scatter_wire::{LocalReply, NewMember, ReadSource, Refusal, ReplyBody};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -333,6 +333,13 @@ pub enum Event {
         on: bool,
         /// The recipient of the reply.
         waiter: Waiter,
+    },
+    /// A probe of an address has ended.
+    DialEnded {
+        /// The address.
+        address: String,
+        /// The node at the address and its cluster, if the handshake succeeded.
+        found: Option<(NodeId, Option<ClusterId>)>,
     },
     /// An unexpected node answered at an address.
     WrongNode {

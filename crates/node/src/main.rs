@@ -1,6 +1,7 @@
 //! The `scatter-node` binary: starts the node's threads and HTTP server, and coordinates shutdown.
 
 mod allocator;
+mod revive_command;
 mod startup_http;
 
 use scatter_api::{Api, ApiMetrics, openapi};
@@ -40,7 +41,8 @@ type Failure = Box<dyn std::error::Error + Send + Sync>;
 
 const PROGRAM: Program = Program {
     name: "scatter-node",
-    about: "Scatter storage node: hosts replicas and serves the HTTP data API",
+    about: "Scatter storage node: hosts replicas and serves the HTTP data API. \
+            `scatter-node revive --help` explains how to bring back set-aside data",
     version: env!("CARGO_PKG_VERSION"),
     flags: &[
         Flag { name: "data-dir", key: "node.data_dir", help: "Data directory" },
@@ -56,6 +58,9 @@ const PROGRAM: Program = Program {
 };
 
 fn main() -> ExitCode {
+    if std::env::args_os().nth(1).is_some_and(|first| first == "revive") {
+        return revive_command::run(&Vec::from_iter(std::env::args_os().skip(2)));
+    }
     process::run(PROGRAM, option_env!("SCATTER_COMMIT"), run)
 }
 
@@ -116,12 +121,14 @@ async fn run(mut settings: NodeSettings, process: Process) -> Result<(), Failure
     };
     startup.set("finishing startup");
     booted.node.set_advertised_address(settings.peer_address());
+    booted.node.load_lineage(booted.lineage_file.stored().clone(), booted.log.recovered_position());
     let identity = identity(&settings, &booted);
     tracing::info!(node = %identity.node, boot = identity.boot, "started");
     // A connection pauses at `budget.entries`, which would also delay its urgent requests. A queue must fill up first.
     let admission = Admission::new(budget.entries / 2);
     let serving =
         Arc::new(ServingState::new(store.clone(), NodeCounts::new()?, admission, settings.reported(), guard.clone()));
+    serving.former_addresses.get_or_init(|| booted.node.lineage().former_addresses().to_vec());
     tokio::spawn(scatter_node::last_backup::load(&serving, settings.node.data_dir.clone()));
     let inbox = Inbox::new();
     let drain_marker = settings.node.data_dir.join(DRAIN_MARKER);
@@ -289,7 +296,7 @@ fn start_consensus(
     times: LogTimes,
     identity: &Identity,
 ) -> Result<ConsensusHandles, Failure> {
-    let BootedNode { node, effects, log, reader, store, applier, nonce: _ } = booted;
+    let BootedNode { node, effects, log, reader, store, applier, lineage_file, nonce: _ } = booted;
     let serving = service.serving().clone();
     let (call_sender, calls) = unbounded_channel();
     let (apply, _) = apply::start(
@@ -313,6 +320,7 @@ fn start_consensus(
         effects,
         log,
         log_reader: reader,
+        lineage_file,
         apply: apply.clone(),
         serving,
         inbox: inbox.clone(),
@@ -335,7 +343,7 @@ fn start_consensus(
         let running = runtime.spawn_local(async move {
             let driver = Driver::new(parts);
             tokio::spawn(admission::dispatch(service.clone()));
-            let gate = Rc::new(PeerAdmission(driver.clone()));
+            let gate = Rc::new(PeerAdmission::new(driver.clone()));
             match Transport::start(config, gate.clone(), gate, Rc::new(service)) {
                 Ok(transport) => {
                     let metrics = transport.metrics();

@@ -3,70 +3,101 @@
 use crate::driver::SharedDriver;
 use crate::transport::{Gatekeeper, PeerSink, check_introduction};
 use bytes::Bytes;
-use scatter_core::message::HelloError;
+use scatter_core::codec::{Decode, Encode};
+use scatter_core::lineage::Progress;
+use scatter_core::message::{Hello, HelloError};
 use scatter_core::types::NodeId;
 use scatter_wire::{Channel, Identity, PeerHello, Refused, RefusedReason};
+use std::cell::Cell;
+use std::rc::Rc;
 
-/// Adapts the driver to the transport's [`Gatekeeper`] and [`PeerSink`] traits.
-pub struct PeerAdmission(pub SharedDriver);
+/// Adapts the driver to the transport's [`Gatekeeper`] and [`PeerSink`] traits. The extension of a handshake is the
+/// core's [`Hello`].
+pub struct PeerAdmission {
+    driver: SharedDriver,
+    /// The transport asks for the progress while the driver is borrowed.
+    progress: Rc<Cell<Progress>>,
+}
 
 impl PeerAdmission {
-    fn check_peer(&self, theirs: &Identity, to: Option<NodeId>) -> Result<(), Refused> {
-        let mut driver = self.0.borrow_mut();
+    /// Creates the adapter.
+    #[must_use]
+    pub fn new(driver: SharedDriver) -> Self {
+        let progress = driver.borrow().shared_progress();
+        Self { driver, progress }
+    }
+
+    fn check_peer(&self, theirs: &Identity, to: Option<NodeId>, extension: &Bytes) -> Result<(), Refused> {
+        let mut driver = self.driver.borrow_mut();
         check_introduction(&driver.identity(), theirs)?;
-        driver.check_hello(theirs, to).map_err(|error| {
+        let Identity { cluster, node: from, boot, nonce, ref earlier, ref peer_address, .. } = *theirs;
+        let (earlier, address) = (earlier.clone(), peer_address.clone());
+        let account = decode(extension).and_then(|hello| hello.account);
+        let hello = Hello { cluster, from, to, boot, nonce, earlier, address, account };
+        driver.admit(theirs, &hello).map_err(|error| {
             let reason = match error {
                 HelloError::OtherCluster => RefusedReason::OtherCluster,
                 HelloError::OtherNode => RefusedReason::OtherNode,
-                HelloError::RolledBack => RefusedReason::RolledBackDisk,
                 HelloError::Fenced => RefusedReason::Fenced,
-                // This node has abandoned its ID or has not yet fsynced its boot counter. The peer is not at fault, and
-                // can retry with another node.
-                HelloError::GivenUp | HelloError::Unrecorded => RefusedReason::Busy,
+                // A peer that sends an account draws its own conclusions from this node's account.
+                HelloError::RolledBack if hello.account.is_none() => RefusedReason::RolledBackDisk,
+                HelloError::RolledBack
+                | HelloError::GivenUp
+                | HelloError::Unrecorded
+                | HelloError::Inactive
+                | HelloError::Forked => RefusedReason::Busy,
             };
             Refused::new(reason, error.to_string())
         })
     }
 }
 
+/// Decodes a handshake's extension. Later releases may append fields.
+fn decode(extension: &Bytes) -> Option<Hello> {
+    Hello::decode(&mut extension.clone()).ok()
+}
+
 impl Gatekeeper for PeerAdmission {
     fn identity(&self) -> Identity {
-        self.0.borrow().identity()
+        self.driver.borrow().identity()
     }
 
     fn may_introduce_itself(&self) -> bool {
-        self.0.borrow().is_recorded()
+        self.driver.borrow().is_recorded()
     }
 
-    fn check(&self, hello: &PeerHello) -> Result<(), Refused> {
-        self.check_peer(&hello.from, hello.to)
+    fn extension(&self, to: Option<NodeId>) -> Bytes {
+        self.driver.borrow().hello(to).as_ref().map(Encode::to_bytes).unwrap_or_default()
     }
 
-    fn check_answer(&self, asked: Option<NodeId>, answer: &Identity) -> Result<(), Refused> {
+    fn progress(&self) -> Option<Progress> {
+        Some(self.progress.get())
+    }
+
+    fn check(&self, hello: &PeerHello, extension: &Bytes) -> Result<(), Refused> {
+        self.check_peer(&hello.from, hello.to, extension)
+    }
+
+    fn check_answer(&self, asked: Option<NodeId>, answer: &Identity, extension: &Bytes) -> Result<(), Refused> {
         if asked.is_some_and(|asked| asked != answer.node) {
-            self.0.borrow().on_wrong_node(&answer.peer_address);
+            self.driver.borrow().on_wrong_node(&answer.peer_address);
             return Err(Refused::new(RefusedReason::OtherNode, HelloError::OtherNode.to_string()));
         }
-        self.check_peer(answer, None)
+        self.check_peer(answer, Some(self.identity().node), extension)
     }
 
-    fn refused(&self, address: &str, refused: &Refused) {
-        if refused.reason == RefusedReason::OtherNode {
-            self.0.borrow().on_wrong_node(address);
-        }
-        if refused.reason.invalidates_node_id() {
-            self.0.borrow_mut().on_rollback_detected(NodeId(0));
-        }
+    fn refused(&self, address: &str, refused: &Refused, extension: &Bytes) {
+        self.driver.borrow_mut().on_refused(address, refused.reason, decode(extension).as_ref());
     }
 }
 
 impl PeerSink for PeerAdmission {
     fn frame(&self, from: NodeId, _channel: Channel, frame: Bytes) {
-        self.0.borrow_mut().on_frame(from, frame);
+        self.driver.borrow_mut().on_frame(from, frame);
     }
 
     fn batch_end(&self, from: NodeId) -> bool {
-        let driver = self.0.borrow();
+        let driver = self.driver.borrow();
         driver.on_batch_end();
         !driver.is_fenced(from)
     }

@@ -323,6 +323,8 @@ pub struct NodeView {
     pub load: crate::resources::NodeLoad,
     /// The gossip counters.
     pub gossip_counters: Counters,
+    /// The findings about rolled-back and copied disks.
+    pub disk_findings: Vec<crate::driver::DiskFinding>,
 }
 
 impl NodeView {
@@ -347,6 +349,8 @@ pub struct ServingState {
     pub leadership: ArcSwap<BTreeMap<GroupId, Leadership>>,
     /// The latest snapshot of the driver's state.
     pub view: ArcSwap<NodeView>,
+    /// See [`scatter_core::lineage::Lineage::former_addresses`].
+    pub former_addresses: std::sync::OnceLock<Vec<String>>,
     /// The routing table. It is filled from gossip, and from the routes to distant groups that local leaders keep.
     routes: RwLock<RoutingTable>,
     /// The recent policy decisions.
@@ -382,6 +386,7 @@ impl ServingState {
             groups: ArcSwap::default(),
             leadership: ArcSwap::default(),
             view: ArcSwap::default(),
+            former_addresses: std::sync::OnceLock::new(),
             routes: RwLock::new(RoutingTable::new(MAX_NODE_ROUTES)),
             policies: Mutex::default(),
             counts,

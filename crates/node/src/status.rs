@@ -101,6 +101,11 @@ pub fn paths() -> Value {
                 "type": ["object", "null"],
                 "description": "The `departures` seen in `node_seconds`; a repair's `wait_seconds` and `copy_seconds`.",
             },
+            "disk_findings": {
+                "type": "array",
+                "items": { "type": "object" },
+                "description": "Findings about rolled-back and copied disks, each with `kind`, `node` and `text`.",
+            },
             "unready": { "type": ["string", "null"], "description": "The reason why the node is not ready." },
             "departed": {
                 "type": "array",
@@ -197,6 +202,7 @@ pub fn status(serving: &ServingState, identity: &Identity) -> Value {
         "lifetimes": view.lifetimes,
         "unready": ready(serving).err(),
         "departed": names(&view.departed),
+        "disk_findings": view.disk_findings,
         "security": serving.guard.problems(),
     })
 }

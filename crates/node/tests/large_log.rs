@@ -200,7 +200,7 @@ fn log_retention_is_bounded_by_bytes() {
     let applier =
         Applier::open(store.clone(), Limits::default(), &Default::default(), 1, config.snapshot_timeout).unwrap();
     let own = "127.0.0.1:7001".to_owned();
-    let origin = BootstrapConfig { address: own.clone(), founders: vec![own], seeds: Vec::new() };
+    let origin = BootstrapConfig { address: own.clone(), founders: vec![own], ..BootstrapConfig::default() };
     let boot = Boot { fresh_id: NodeId(1), nonce: 1, seed: 1, origin };
     let now = scatter_node::clock::now();
     let (node, effects) = Node::recover(config, boot, recovered, applier.reports(), now).unwrap();

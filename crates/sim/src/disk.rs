@@ -4,10 +4,12 @@
 //! batches in the running fsync and loses all queued batches. The data store independently keeps a prefix of its own
 //! writes.
 
+use crate::history::Time;
 use crate::store::{HostBatch, HostStore};
 use bytes::Bytes;
 use scatter_core::durable::{HardState, NodeRecord, PeerRecord, Recovered, RecoveredReplica, Tombstone, Write};
 use scatter_core::entry::Entry;
+use scatter_core::lineage::{Lineage, Standing};
 use scatter_core::policy::AbsenceRecords;
 use scatter_core::store::{Batch, Read, Store, Visit};
 use scatter_core::types::{Ballot, GroupId, NodeId, ReplicaName, Slot, WriteId};
@@ -31,6 +33,8 @@ pub struct ReplicaLog {
 /// The contents of a host's log after replaying all its batches.
 #[derive(Clone, Debug, Default)]
 pub struct Log {
+    /// The number of batches that the log has ever held.
+    pub position: u64,
     /// The node's own record.
     pub node: Option<NodeRecord>,
     /// The records of other nodes.
@@ -145,12 +149,17 @@ pub struct Disk {
     pub store: HostStore,
     /// The persisted records of how long members have been absent.
     pub absences: AbsenceRecords,
+    /// The persisted evidence about rollbacks.
+    pub lineage: Lineage,
+    /// The time at which the running process last stored `lineage`, and its standing at that time.
+    pub lineage_stored: Option<(Time, Standing)>,
 }
 
 /// A disk image, used to simulate a rolled-back or cloned disk.
 #[derive(Clone, Debug)]
 pub struct DiskCopy {
     log: Log,
+    lineage: Lineage,
     pairs: Vec<(Bytes, Bytes)>,
 }
 
@@ -181,6 +190,7 @@ impl Disk {
     /// Completes the running fsync and returns the batches that became durable.
     pub fn end_sync(&mut self) -> Vec<LogBatch> {
         let done = std::mem::take(&mut self.syncing);
+        self.log.position += done.len() as u64;
         for (_, writes) in &done {
             writes.iter().for_each(|write| self.log.add(write));
         }
@@ -192,6 +202,7 @@ impl Disk {
     pub fn crash(&mut self, kept_batches: usize, kept_writes: usize) -> Vec<LogBatch> {
         self.syncing.truncate(kept_batches);
         self.waiting.clear();
+        self.lineage_stored = None;
         self.store.crash(kept_writes);
         self.end_sync()
     }
@@ -214,7 +225,7 @@ impl Disk {
                 Visit::Continue
             })
             .expect("the store of a host that is down does not fail");
-        DiskCopy { log: self.log.clone(), pairs }
+        DiskCopy { log: self.log.clone(), lineage: self.lineage.clone(), pairs }
     }
 
     /// Creates a disk from an image.
@@ -229,7 +240,7 @@ impl Disk {
             batch.put(key, value);
         }
         store.write(batch).and_then(|()| store.flush()).expect("a fresh store does not fail");
-        Self { log: copy.log.clone(), store, ..Self::default() }
+        Self { log: copy.log.clone(), lineage: copy.lineage.clone(), store, ..Self::default() }
     }
 }
 

@@ -107,6 +107,8 @@ impl World {
                 })?;
             }
         }
+        self.finish_starting(host, &mut effects)?;
+        let Some(process) = &mut self.hosts[host].process else { return Ok(()) };
         process.node.flush(clocks, &mut effects);
         self.note([5, (host as u64) << 32 | count, kinds], || {
             format!("host {host} handles {}", lines.join("\n    and "))
@@ -239,6 +241,7 @@ impl World {
             let epoch = self.hosts[host].epoch;
             self.at(self.now + SECOND, Event::GaveUp(host, epoch));
         }
+        self.store_lineage(host);
         self.check_leases(host)?;
         self.check_freshness(host)?;
         self.arm_timer(host);
@@ -314,7 +317,6 @@ fn kind_of(input: &Input) -> u64 {
         Input::ChangeMembers { .. } => 14,
         Input::TransferLeader { .. } => 15,
         Input::Discovered { .. } => 16,
-        Input::RolledBack { .. } => 17,
         Input::Stalled { .. } => 18,
         Input::ChildCreated { .. } => 19,
         Input::Merged { .. } => 20,

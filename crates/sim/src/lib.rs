@@ -13,6 +13,7 @@ pub mod degraded;
 pub mod disk;
 pub mod driver;
 pub mod gossip;
+mod handshakes;
 pub mod history;
 pub mod host;
 pub mod invariants;

@@ -5,6 +5,7 @@
 //! rollback, because they have recorded a later boot of the node.
 
 mod actions;
+mod copies;
 mod disaster;
 mod fault_model;
 mod faults;
@@ -58,6 +59,12 @@ pub struct Nemesis {
     rolled_back: BTreeSet<NodeId>,
     /// The boot nonces of the processes that run on a rolled-back disk.
     rolled_back_nonces: BTreeSet<u64>,
+    /// The hosts whose bootstrap settings differ from the plan.
+    origins: BTreeMap<usize, BootstrapConfig>,
+    /// True if the probes of a starting node take time.
+    pub(crate) has_slow_probes: bool,
+    /// While a second world runs: each host that has dialled an address there, with the address and the expected node.
+    pub(crate) strays: Option<BTreeSet<(usize, String, Option<NodeId>)>>,
     /// The time until which messages between groups are duplicated.
     duplicate_until: Time,
     /// The time until which data stores are not flushed.
@@ -133,6 +140,9 @@ impl Nemesis {
             boots: BTreeMap::new(),
             rolled_back: BTreeSet::new(),
             rolled_back_nonces: BTreeSet::new(),
+            origins: BTreeMap::new(),
+            has_slow_probes: false,
+            strays: None,
             duplicate_until: 0,
             no_flush_until: 0,
             stall_on_start: (BTreeSet::new(), 0),
@@ -189,12 +199,16 @@ impl World {
     /// Returns a host's bootstrap settings.
     #[must_use]
     pub fn origin(&self, host: usize) -> BootstrapConfig {
+        if let Some(origin) = self.nemesis.origins.get(&host) {
+            return origin.clone();
+        }
         let founders: Vec<String> = (0..self.plan.founders).map(|founder| self.hosts[founder].home.clone()).collect();
         let founds = self.plan.bootstrap && self.hosts[host].founder;
         BootstrapConfig {
             address: self.hosts[host].address.clone(),
             founders: if founds { founders } else { Vec::new() },
             seeds: self.seeds(host),
+            ..BootstrapConfig::default()
         }
     }
 

@@ -5,6 +5,7 @@
 
 mod adverse;
 mod coordination;
+mod copies;
 mod cuts;
 mod damage;
 mod degraded;
@@ -117,6 +118,8 @@ profiles! {
     Ranges => "ranges", 10;
     /// Hosts become slow but stay alive.
     Degraded => "degraded", 1;
+    /// A disk is restored from a snapshot, the cluster is copied, or a node could found a second cluster.
+    Copies => "copies", 3;
     /// Admission control refuses and withdraws many writes.
     Overload => "overload", 1;
     /// Blocks of the data stores are damaged, and the replicas are rebuilt.
@@ -344,6 +347,7 @@ impl Plan {
             Profile::Coordination => coordination::draw(plan_seed),
             Profile::Ranges => ranges::draw(plan_seed),
             Profile::Degraded => degraded::draw(plan_seed),
+            Profile::Copies => copies::draw(plan_seed),
             Profile::Damage => damage::draw(plan_seed),
             Profile::Overload => overload::draw(plan_seed),
             _ => Self::basic(plan_seed, profile),

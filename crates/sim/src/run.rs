@@ -115,6 +115,9 @@ fn run_phases(world: &mut World) -> CheckResult {
     if world.plan.profile == Profile::Degraded {
         world.run_degraded()?;
     }
+    if world.plan.profile == Profile::Copies {
+        world.run_copies(begin)?;
+    }
     world.run_until(world.plan.duration)?;
     world.heal()?;
     if !world.nemesis.wiped_in_bootstrap.is_empty() {

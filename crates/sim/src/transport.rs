@@ -15,6 +15,7 @@ use crate::world::{Event, World};
 use scatter_core::codec::{Decode, Encode};
 use scatter_core::effects::{Effects, Outgoing};
 use scatter_core::input::Input;
+use scatter_core::lineage::{Progress, Seen};
 use scatter_core::message::{Hello, HelloError, PeerMessage};
 use scatter_core::ring::Position;
 use scatter_core::types::{ClusterId, NodeId};
@@ -34,8 +35,6 @@ pub enum Packet {
     Hello {
         /// The sender's identity.
         hello: Hello,
-        /// The sender's address.
-        address: String,
         /// The epoch of the sender's process.
         epoch: u64,
     },
@@ -56,8 +55,8 @@ pub enum Packet {
         error: HelloError,
         /// The node that the hello was addressed to.
         wanted: NodeId,
-        /// The rejecting node.
-        by: NodeId,
+        /// The rejecting node's identity, if it may reveal that.
+        hello: Option<Hello>,
         /// The epoch of the dialling process.
         to_epoch: u64,
     },
@@ -71,6 +70,8 @@ pub enum Packet {
         to_epoch: u64,
         /// The message.
         message: PeerMessage,
+        /// The sender's progress.
+        progress: Progress,
     },
     /// A request for the identity of the node at an address.
     Identify {
@@ -196,14 +197,16 @@ impl World {
                 process.address_book.insert(to, address);
             }
         }
-        let Some(target) = process.address_book.get(&to).and_then(|address| self.addresses.get(address).copied())
-        else {
+        let Some(address) = process.address_book.get(&to) else { return };
+        let Some(target) = self.addresses.get(address).copied() else {
+            let address = address.clone();
+            self.is_stray(host, &address, Some(to));
             return;
         };
-        let from = process.node.id();
+        let (from, progress) = (process.node.id(), process.node.progress());
         match process.connections.get_mut(&to) {
             Some(Connection::Up { host: other, epoch: to_epoch }) if *other == target => {
-                let packet = Packet::Peer { from, from_epoch: epoch, to_epoch: *to_epoch, message };
+                let packet = Packet::Peer { from, from_epoch: epoch, to_epoch: *to_epoch, message, progress };
                 return self.send(host, target, packet, true);
             }
             Some(Connection::Dialling { since, waiting }) => {
@@ -221,13 +224,18 @@ impl World {
             }
         }
         let hello = process.node.hello(Some(to));
-        let address = self.hosts[host].address.clone();
-        self.send(host, target, Packet::Hello { hello, address, epoch }, false);
+        self.send(host, target, Packet::Hello { hello, epoch }, false);
     }
 
     /// Requests the identity of the node at `address`.
     pub fn dial(&mut self, host: usize, address: String) {
-        let Some(target) = self.addresses.get(&address).copied() else { return };
+        if !self.is_active(host) {
+            return self.schedule_probe(host, address);
+        }
+        let Some(target) = self.addresses.get(&address).copied() else {
+            self.is_stray(host, &address, None);
+            return;
+        };
         let epoch = self.hosts[host].epoch;
         let Some(process) = &self.hosts[host].process else { return };
         let by = (process.node.id(), self.hosts[host].address.clone());
@@ -252,17 +260,22 @@ impl World {
             return Ok(());
         }
         match *packet {
-            Packet::Hello { hello, address, epoch } => self.on_hello(from, to, &hello, address, epoch),
+            Packet::Hello { hello, epoch } => self.on_hello(from, to, &hello, epoch),
             Packet::Welcome { hello, wanted, epoch, to_epoch } => {
                 self.on_welcome(from, to, &hello, wanted, epoch, to_epoch)
             }
-            Packet::Rejection { error, wanted, by, to_epoch } => self.on_rejection(to, error, wanted, by, to_epoch),
-            Packet::Peer { from: node, to_epoch, ref message, .. } => {
+            Packet::Rejection { error, wanted, hello, to_epoch } => {
+                self.on_rejection(to, error, wanted, hello, to_epoch)
+            }
+            Packet::Peer { from: node, to_epoch, ref message, progress, .. } => {
                 let process = self.hosts[to].process.as_ref();
                 let fenced = process.is_some_and(|process| process.node.is_fenced(node));
                 if self.hosts[to].epoch != to_epoch || fenced {
                     self.disconnected(from, to, &packet);
                     return Ok(());
+                }
+                if let Some(process) = &mut self.hosts[to].process {
+                    process.node.note_progress(node, progress);
                 }
                 self.check_codec(message)?;
                 self.check_understood(to, message)?;
@@ -325,7 +338,7 @@ impl World {
         }
     }
 
-    fn on_hello(&mut self, from: usize, to: usize, hello: &Hello, address: String, from_epoch: u64) -> CheckResult {
+    fn on_hello(&mut self, from: usize, to: usize, hello: &Hello, from_epoch: u64) -> CheckResult {
         let epoch = self.hosts[to].epoch;
         let mut effects = Effects::default();
         // This host detects a rollback of the sender's disk by comparing the hello with its record of the sender's last
@@ -335,20 +348,31 @@ impl World {
         let own = process.node.id();
         let had_seen =
             process.node.has_seen(hello.from) && seen.is_some_and(|nonce| !self.nemesis.is_rolled_back(nonce));
-        let known = process.node.check_hello(hello, &mut effects);
+        // A connection cannot outlive both of its processes, although a simulated packet can.
+        let is_older = |seen: &Seen| !seen.is_live && seen.record.boot > hello.boot;
+        let is_orphan = self.hosts[from].epoch != from_epoch
+            && self.hello_of(to, Some(hello.from)).is_some_and(|own| own.seen().is_some_and(is_older));
+        let received = if is_orphan {
+            Some((Err(HelloError::Inactive), None))
+        } else {
+            self.receive_hello(to, hello, &mut effects)
+        };
+        let Some((known, reply)) = received else { return Ok(()) };
         let wanted = hello.to.unwrap_or(own);
         self.flush_and_execute(to, effects)?;
-        let reply = match known {
-            Ok(()) => {
+        let reply = match (known, reply) {
+            (Ok(()), Some(welcome)) => {
                 require(17, wanted == own, || format!("host {to} accepts a hello meant for node {wanted}"))?;
                 self.check_not_rolled_back(to, hello, had_seen)?;
                 let Some(process) = &mut self.hosts[to].process else { return Ok(()) };
-                process.address_book.insert(hello.from, address.clone());
-                let welcome = process.node.hello(Some(hello.from));
-                self.add_gossip_peer(to, hello.from, &address);
+                process.address_book.insert(hello.from, hello.address.clone());
+                self.add_gossip_peer(to, hello.from, &hello.address);
                 Packet::Welcome { hello: welcome, wanted, epoch, to_epoch: from_epoch }
             }
-            Err(error) => Packet::Rejection { error, wanted, by: own, to_epoch: from_epoch },
+            (known, hello) => {
+                let error = known.err().unwrap_or(HelloError::Unrecorded);
+                Packet::Rejection { error, wanted, hello, to_epoch: from_epoch }
+            }
         };
         self.note([1, to as u64, hello.from.0], || format!("host {to} receives {hello:?}: {known:?}"));
         self.send(to, from, reply, false);
@@ -377,42 +401,44 @@ impl World {
             return Ok(());
         }
         let mut effects = Effects::default();
-        let Some(process) = &mut self.hosts[to].process else { return Ok(()) };
-        let known = process.node.check_hello(hello, &mut effects);
+        let is_connected = self.receive_reply(to, Ok(()), Some(hello), &mut effects);
         self.flush_and_execute(to, effects)?;
-        if known.is_err() || hello.from != wanted {
+        if !is_connected || hello.from != wanted {
             self.close(to, wanted);
             return Ok(());
         }
         let Some(process) = &mut self.hosts[to].process else { return Ok(()) };
-        let own = process.node.id();
+        let (own, progress) = (process.node.id(), process.node.progress());
         let waiting = match process.connections.insert(wanted, Connection::Up { host: from, epoch }) {
             Some(Connection::Dialling { waiting, .. }) => waiting,
             Some(Connection::Up { .. }) | None => VecDeque::new(),
         };
         for message in waiting {
-            let packet = Packet::Peer { from: own, from_epoch: to_epoch, to_epoch: epoch, message };
+            let packet = Packet::Peer { from: own, from_epoch: to_epoch, to_epoch: epoch, message, progress };
             self.send(to, from, packet, true);
         }
         Ok(())
     }
 
-    fn on_rejection(&mut self, to: usize, error: HelloError, wanted: NodeId, by: NodeId, to_epoch: u64) -> CheckResult {
+    fn on_rejection(
+        &mut self,
+        to: usize,
+        error: HelloError,
+        wanted: NodeId,
+        hello: Option<Hello>,
+        to_epoch: u64,
+    ) -> CheckResult {
         if self.hosts[to].epoch != to_epoch {
             return Ok(());
         }
         self.close(to, wanted);
-        match error {
-            HelloError::RolledBack | HelloError::Fenced => self.input(to, Input::RolledBack { by }),
-            HelloError::OtherNode => {
-                // The node has moved. Use the address that comes with the next outgoing message.
-                if let Some(process) = &mut self.hosts[to].process {
-                    process.address_book.remove(&wanted);
-                }
-                Ok(())
-            }
-            HelloError::OtherCluster | HelloError::GivenUp | HelloError::Unrecorded => Ok(()),
+        if let (HelloError::OtherNode, Some(process)) = (error, &mut self.hosts[to].process) {
+            // The node has moved. Use the address that comes with the next outgoing message.
+            process.address_book.remove(&wanted);
         }
+        let mut effects = Effects::default();
+        self.receive_reply(to, Err(error), hello.as_ref(), &mut effects);
+        if effects.is_empty() && self.is_active(to) { Ok(()) } else { self.flush_and_execute(to, effects) }
     }
 
     fn close(&mut self, host: usize, node: NodeId) {

@@ -73,6 +73,10 @@ pub enum Event {
     Reader(usize, u64, u64),
     /// A process that has given up its node ID exits.
     GaveUp(usize, u64),
+    /// A node that is not active probes an address.
+    Probe(usize, u64, String),
+    /// The operator looks at a node that was held a while ago.
+    StillHeld(usize, u64),
     /// The gossip timer fires.
     Gossip(usize, u64),
     /// The policy runner is polled.
@@ -117,6 +121,8 @@ impl Event {
             | Self::FlushBegin(host, epoch)
             | Self::FlushEnd(host, epoch, ..)
             | Self::GaveUp(host, epoch)
+            | Self::Probe(host, epoch, _)
+            | Self::StillHeld(host, epoch)
             | Self::Gossip(host, epoch)
             | Self::Policies(host, epoch)
             | Self::Neighbours(host, epoch)
@@ -445,6 +451,8 @@ impl World {
             Event::FlushBegin(host, _) => self.flush_begin(host),
             Event::FlushEnd(host, _, mark, slots) => self.flush_end(host, mark, slots),
             Event::Reader(host, _, reader) => self.run_reader(host, reader),
+            Event::Probe(host, _, address) => self.on_probe(host, &address),
+            Event::StillHeld(host, _) => self.on_still_held(host),
             Event::GaveUp(host, _) => {
                 self.crash(host);
                 self.start(host)

@@ -1,9 +1,9 @@
 //! The connection handshake, over any byte stream. The caller must apply a timeout.
 
 use crate::frame::{Frame, FrameBuffer, FrameError, HANDSHAKE_FRAME_LIMIT, Versions};
-use crate::hello::{Hello, HelloReply, Identity, Refused, RefusedReason, decode_extensible};
+use crate::hello::{Hello, HelloReply, Identity, Refused, RefusedReason};
 use bytes::{Bytes, BytesMut};
-use scatter_protocol::codec::Encode;
+use scatter_protocol::codec::{Decode, Encode};
 use std::io;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
@@ -41,6 +41,17 @@ pub struct IncomingHandshake {
     pub version: u16,
     /// Any bytes received after the hello.
     pub buffer: FrameBuffer,
+    /// The bytes that the connecting side appended to its hello.
+    pub extension: Bytes,
+}
+
+/// The reply to a hello, which may be a rejection.
+#[derive(Debug)]
+pub struct Reply {
+    /// The bytes that the accepting side appended to its reply.
+    pub extension: Bytes,
+    /// The connection, or the reason why the accepting side rejected it.
+    pub result: Result<Established, Refused>,
 }
 
 /// Performs the handshake on the connecting side: sends `hello` and reads the reply.
@@ -48,16 +59,26 @@ pub async fn connect<S>(stream: &mut S, hello: &Hello) -> Result<Established, Ha
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
-    stream.write_all(&with_preamble(Versions::OURS, hello)).await?;
+    connect_with(stream, hello, &[]).await?.result.map_err(HandshakeError::Refused)
+}
+
+/// Like [`connect`], but appends `extension` to the hello. Receivers that expect no extension ignore it.
+pub async fn connect_with<S>(stream: &mut S, hello: &Hello, extension: &[u8]) -> Result<Reply, HandshakeError>
+where
+    S: AsyncRead + AsyncWrite + Unpin,
+{
+    stream.write_all(&with_preamble(hello, extension)).await?;
     stream.flush().await?;
     let mut buffer = FrameBuffer::new(HANDSHAKE_FRAME_LIMIT);
     let theirs = read_preamble(stream, &mut buffer).await?;
-    match decode_extensible(read_frame(stream, &mut buffer).await?).map_err(FrameError::from)? {
+    let (reply, extension) = decode_extended(read_frame(stream, &mut buffer).await?)?;
+    let result = match reply {
         HelloReply::Welcome { identity } => {
             Ok(Established { identity, version: Versions::OURS.agree(theirs)?, buffer })
         }
-        HelloReply::Refused { refused } => Err(HandshakeError::Refused(refused)),
-    }
+        HelloReply::Refused { refused } => Err(refused),
+    };
+    Ok(Reply { extension, result })
 }
 
 /// Reads the preamble and hello of an incoming connection. A peer that sends the wrong magic gets no reply. An
@@ -73,12 +94,12 @@ where
         Err(error) => return Err(reject_with_error(stream, RefusedReason::Version, error).await),
     };
     let hello = match read_frame(stream, &mut buffer).await {
-        Ok(frame) => decode_extensible(frame).map_err(FrameError::from),
+        Ok(frame) => decode_extended(frame),
         Err(HandshakeError::Frame(error)) => Err(error),
         Err(error) => return Err(error),
     };
     match hello {
-        Ok(hello) => Ok(IncomingHandshake { hello, version, buffer }),
+        Ok((hello, extension)) => Ok(IncomingHandshake { hello, version, buffer, extension }),
         Err(error) => Err(reject_with_error(stream, RefusedReason::Malformed, error).await),
     }
 }
@@ -86,19 +107,29 @@ where
 /// Accepts the connection by sending this node's identity.
 pub async fn welcome<S>(stream: &mut S, identity: Identity) -> io::Result<()>
 where
-    S: AsyncWrite + Unpin,
+    S: AsyncRead + AsyncWrite + Unpin,
 {
-    stream.write_all(&with_preamble(Versions::OURS, &HelloReply::Welcome { identity })).await?;
-    stream.flush().await
+    reply(stream, &HelloReply::Welcome { identity }, &[]).await
 }
 
-/// Rejects the connection, then reads until the peer disconnects or has sent too much. Closing a socket with unread
-/// data would reset the connection and could discard the rejection.
+/// Rejects the connection.
 pub async fn reject<S>(stream: &mut S, refused: Refused) -> io::Result<()>
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
-    stream.write_all(&with_preamble(Versions::OURS, &HelloReply::Refused { refused })).await?;
+    reply(stream, &HelloReply::Refused { refused }, &[]).await
+}
+
+/// Sends `reply` with `extension` appended. After a rejection, reads until the peer disconnects or has sent too much.
+/// Closing a socket with unread data would reset the connection and could discard the rejection.
+pub async fn reply<S>(stream: &mut S, reply: &HelloReply, extension: &[u8]) -> io::Result<()>
+where
+    S: AsyncRead + AsyncWrite + Unpin,
+{
+    stream.write_all(&with_preamble(reply, extension)).await?;
+    if matches!(reply, HelloReply::Welcome { .. }) {
+        return stream.flush().await;
+    }
     stream.shutdown().await?;
     let mut ignored = [0; 1024];
     let mut left = HANDSHAKE_FRAME_LIMIT * 2;
@@ -112,10 +143,19 @@ where
 }
 
 /// Concatenates the preamble and the first frame, so that they take one write.
-fn with_preamble(versions: Versions, first: &impl Encode) -> Bytes {
-    let mut bytes = BytesMut::from(&versions.preamble()[..]);
-    bytes.extend_from_slice(&Frame::encode(first).to_bytes());
+fn with_preamble(first: &impl Encode, extension: &[u8]) -> Bytes {
+    let frame = Frame::build(|out| {
+        first.encode(out);
+        out.extend_from_slice(extension);
+    });
+    let mut bytes = BytesMut::from(&Versions::OURS.preamble()[..]);
+    bytes.extend_from_slice(&frame.to_bytes());
     bytes.freeze()
+}
+
+/// Decodes a handshake frame, and returns its trailing bytes too.
+fn decode_extended<T: Decode>(mut frame: Bytes) -> Result<(T, Bytes), FrameError> {
+    Ok((T::decode(&mut frame)?, frame))
 }
 
 async fn reject_with_error<S>(stream: &mut S, reason: RefusedReason, error: FrameError) -> HandshakeError

@@ -1,6 +1,5 @@
 //! The messages of the connection handshake.
 
-use scatter_protocol::codec::{Decode, DecodeError, Encode};
 use scatter_protocol::types::{ClusterId, NodeId};
 use scatter_protocol::{codec_enum, codec_struct};
 
@@ -98,18 +97,6 @@ codec_enum!(RefusedReason {
     8 => Malformed,
 });
 
-impl RefusedReason {
-    /// Returns true if the rejected node must permanently stop using its ID, because it can no longer keep the Paxos
-    /// promises made under that ID.
-    #[must_use]
-    pub const fn invalidates_node_id(self) -> bool {
-        match self {
-            Self::RolledBackDisk | Self::ClonedDisk | Self::Fenced => true,
-            Self::OtherCluster | Self::OtherNode | Self::Version | Self::Busy | Self::Malformed => false,
-        }
-    }
-}
-
 /// The rejection of a connection.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("{text}")]
@@ -145,8 +132,3 @@ pub enum HelloReply {
 }
 
 codec_enum!(HelloReply { 1 => Welcome { identity }, 2 => Refused { refused } });
-
-/// Decodes a handshake frame. Trailing bytes are ignored, because a later version may append fields.
-pub(crate) fn decode_extensible<T: Decode + Encode>(mut frame: bytes::Bytes) -> Result<T, DecodeError> {
-    T::decode(&mut frame)
-}

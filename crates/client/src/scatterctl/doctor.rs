@@ -2,6 +2,7 @@
 
 mod advice;
 mod degraded;
+mod disk_copies;
 mod domains;
 mod founders;
 mod lifetimes;
@@ -134,6 +135,7 @@ async fn examine(
         check_readiness(statuses, findings);
     }
     replicas::check(statuses, findings);
+    disk_copies::check(statuses, findings);
     check_disks(statuses, findings);
     check_clocks(statuses, findings);
     timeouts::check(statuses, findings);

@@ -20,6 +20,7 @@ impl Node {
                 self.on_gone(now, to, MergeTarget { into, at }, effects);
             }
             PeerMessage::Gone { .. } | PeerMessage::Gossip { .. } => {}
+            PeerMessage::Progress { progress } => self.note_progress(from, progress),
             PeerMessage::HeartbeatSet { proposal, groups } => {
                 self.on_heartbeat_set(now, from, proposal, groups, effects)
             }

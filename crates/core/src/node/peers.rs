@@ -1,21 +1,58 @@
-//! Peer admission: checks handshakes, detects rolled-back or cloned disks, and fences nodes after a recovery.
+//! Peer admission: checks handshakes, detects rolled-back or copied disks, and fences nodes after a recovery.
 
 use super::Node;
+use super::standing::{Answer, Conflict};
 use crate::durable::{NodeRecord, PeerRecord, Write};
 use crate::effects::Effects;
 use crate::input::ApplyReport;
+use crate::lineage::{Account, Hold, Seen, Standing, Verdict};
 use crate::message::{Hello, HelloError};
 use crate::planted::{Bug, OrBug};
+use crate::time::Now;
 use crate::types::NodeId;
 use std::collections::BTreeSet;
+
+/// The number of a peer's previous boots whose delayed handshakes are recognised.
+const MAX_DELAYED_BOOTS: usize = 4;
 
 impl Node {
     /// Returns this node's handshake message for `to`.
     #[must_use]
     pub fn hello(&self, to: Option<NodeId>) -> Hello {
         let NodeRecord { cluster, node, boot, ref nonces, .. } = self.record;
+        let (lineage, address) = (self.lineage(), self.bootstrap.origin.address.clone());
+        let account = Account {
+            standing: self.standing(),
+            progress: self.progress(),
+            starts: lineage.starts.clone(),
+            served: lineage.served,
+            restored_in: lineage.restored_in,
+            has_leaders: self.has_leaders(),
+            has_moved: self.has_moved(),
+            seen: to.and_then(|to| self.seen(to)),
+        };
         let earlier = nonces.iter().skip(1).copied().collect();
-        Hello { cluster, from: node, to, boot, nonce: self.nonce, earlier }
+        Hello { cluster, from: node, to, boot, nonce: self.nonce, earlier, address, account: Some(account) }
+    }
+
+    fn seen(&self, node: NodeId) -> Option<Seen> {
+        let (record, sighting) = (*self.peers.get(&node)?, self.lineage().sighting(node));
+        Some(Seen {
+            record,
+            position: sighting.filter(|it| it.nonce == record.nonce).map_or(0, |it| it.position),
+            address: sighting.map(|it| it.address.clone()).unwrap_or_default(),
+            is_live: self.witness.met.contains_key(&node),
+            shares_group: self.shares_group(node),
+            served: sighting.map_or(0, |it| it.served),
+        })
+    }
+
+    fn shares_group(&self, node: NodeId) -> bool {
+        self.members().any(|(member, _)| member.node == node)
+    }
+
+    fn has_moved(&self) -> bool {
+        self.lineage().address != self.bootstrap.origin.address
     }
 
     /// Returns true if this node has a record of `node`.
@@ -24,18 +61,21 @@ impl Node {
         self.peers.contains_key(&node)
     }
 
-    /// Validates a peer's handshake. The peer's boot counter is persisted with the next batch.
-    pub fn check_hello(&mut self, hello: &Hello, effects: &mut Effects) -> Result<(), HelloError> {
+    /// Validates a peer's handshake, and draws the conclusions about this node's own disk. Call this for a reply too,
+    /// even if the reply is a rejection. The peer's boot counter is persisted with the next batch.
+    pub fn check_hello(&mut self, now: Now, hello: &Hello, effects: &mut Effects) -> Result<(), HelloError> {
+        self.now = now;
         if self.record.given_up {
             return Err(HelloError::GivenUp);
         }
         if !self.booted {
             return Err(HelloError::Unrecorded);
         }
+        self.note_caller(hello, effects);
         if hello.to.is_some_and(|to| to != self.record.node).or_bug(Bug::RecipientNotChecked, || false) {
             return Err(HelloError::OtherNode);
         }
-        if let (Some(ours), Some(theirs)) = (self.record.cluster, hello.cluster)
+        if let (Some(ours), Some(theirs)) = (self.record.cluster.or(self.bootstrap.origin.cluster), hello.cluster)
             && ours != theirs
         {
             return Err(HelloError::OtherCluster);
@@ -43,15 +83,153 @@ impl Node {
         if self.is_fenced(hello.from) {
             return Err(HelloError::Fenced);
         }
-        let seen = PeerRecord { node: hello.from, boot: hello.boot, nonce: hello.nonce, fenced: false };
-        match self.peers.get(&hello.from) {
-            Some(known) if *known == seen => return Ok(()),
-            Some(known) if self.is_rolled_back(hello, known) => return Err(HelloError::RolledBack),
-            Some(_) | None => {}
+        if hello.from == self.record.node {
+            return self.check_twin(hello, effects);
         }
-        self.peers.insert(hello.from, seen);
-        effects.writes.push(Write::Peer { record: seen });
+        // The handshake of a process that has since restarted shows no rollback. A restored disk boots with a new
+        // nonce.
+        if self.witness.met.get(&hello.from).is_some_and(|earlier| earlier.contains(&hello.nonce)) {
+            return Err(HelloError::Inactive);
+        }
+        self.check_histories(hello, effects)?;
+        if !self.is_active() || hello.standing() != Standing::Active {
+            return Err(HelloError::Inactive);
+        }
+        // A probe has no record of this node, so the sender might yet reject this node as part of another cluster.
+        if hello.to.is_some() || hello.account.is_none() {
+            self.record_peer(hello, effects);
+        }
         Ok(())
+    }
+
+    /// Handles a handshake with this node's own ID. A starting node that has moved is a copy, unless the other
+    /// process is a starting node that has moved too.
+    fn check_twin(&mut self, hello: &Hello, effects: &mut Effects) -> Result<(), HelloError> {
+        if hello.nonce == self.nonce {
+            return Ok(());
+        }
+        let stayed = hello.account.as_ref().is_none_or(|account| !account.has_moved);
+        if (stayed || hello.standing() == Standing::Active) && self.has_moved() && !self.is_active() {
+            self.hold(Hold::Copy, effects);
+        }
+        Err(HelloError::Forked)
+    }
+
+    /// Compares each node's history with the other node's record of it.
+    fn check_histories(&mut self, hello: &Hello, effects: &mut Effects) -> Result<(), HelloError> {
+        let (own, from) = (self.hello(Some(hello.from)), hello.from);
+        let (on_peer, on_self) = (Verdict::of(&own, hello), Verdict::of(hello, &own));
+        let has_peer_moved = self.lineage().sighting(from).is_none_or(|known| known.address != hello.address);
+        // An original can be accused only of lacking a boot of its copy, at the copy's address. Such an accusation
+        // comes from a copy of the cluster if the accuser contradicts this node's record too, or if only the accuser
+        // has moved.
+        let knows_twin = hello.seen().is_some_and(|seen| own.lacks_boot(seen) && seen.is_elsewhere(&own.address));
+        let is_foreign = knows_twin && (!on_peer.admits() || (has_peer_moved && !self.has_moved()));
+        let mut conflict = Conflict { node: from, address: hello.address.clone(), hold: None };
+        if [on_peer, on_self].contains(&Verdict::Forked)
+            || (is_foreign && !on_self.admits()).or_bug(Bug::CopyAccusesOriginal, || false)
+        {
+            // A peer that knows no twin of this node may instead be a rolled-back node that has a new address.
+            if on_peer == Verdict::Forked && !knows_twin {
+                self.witness.lineage.record_loss(from, self.now.wall);
+            }
+            self.witness.note_conflict(conflict, self.now.instant);
+            return Err(HelloError::Forked);
+        }
+        if on_self == Verdict::RolledBack {
+            self.hold(Hold::RolledBack { witness: from }, effects);
+        }
+        if on_peer == Verdict::LateWitness {
+            self.hold(Hold::LateWitness { node: from }, effects);
+        }
+        let has_served = hello.account.as_ref().is_some_and(|account| account.served == hello.boot);
+        if on_peer != Verdict::Consistent && (on_peer != Verdict::RolledBack || has_served) {
+            self.witness.lineage.record_loss(from, self.now.wall);
+        }
+        if let Standing::Held { hold } = hello.standing() {
+            if let Hold::LateWitness { node } = hold {
+                self.witness.lineage.record_loss(node, self.now.wall);
+            }
+            conflict.hold = Some(hold);
+            self.witness.note_conflict(conflict, self.now.instant);
+        }
+        if matches!(self.standing(), Standing::Held { .. }) {
+            self.note_answer(hello, on_self, has_peer_moved, effects);
+        }
+        match on_peer {
+            Verdict::RolledBack if hello.account.is_none() && has_peer_moved => Err(HelloError::Forked),
+            Verdict::RolledBack => Err(HelloError::RolledBack),
+            _ if on_peer.admits() && on_self.admits() => Ok(()),
+            _ => Err(HelloError::Inactive),
+        }
+    }
+
+    /// Records a peer's state for the decision how this node's hold ends.
+    fn note_answer(&mut self, hello: &Hello, on_self: Verdict, has_peer_moved: bool, effects: &mut Effects) {
+        let account = hello.account.as_ref();
+        if hello.to.is_none() && account.is_some() {
+            // A probe has no record of this node. The reply to a probe of this node will have one.
+            return self.witness.note_caller(&hello.address);
+        }
+        if hello.standing() == Standing::Starting {
+            return;
+        }
+        let is_intact = hello.standing() == Standing::Active && account.is_none_or(|it| !it.progress.is_restored);
+        // A node that has kept its address does not give up its data for peers that may be copies.
+        let may_be_copy = has_peer_moved && !self.has_moved();
+        // A live witness may still count a vote that this node has forgotten. A witness that this node does not know as
+        // a member has a newer configuration, in which this node's voters may no longer be a majority.
+        let is_ahead = |seen: &Seen| seen.is_live || (seen.shares_group && !self.shares_group(hello.from));
+        let answer = Answer {
+            at: self.now.instant,
+            address: hello.address.clone(),
+            is_intact,
+            is_working: is_intact && !may_be_copy && account.is_none_or(|it| it.has_leaders),
+            objects: account.is_none() || (on_self != Verdict::Consistent && hello.seen().is_some_and(is_ahead)),
+        };
+        self.witness.note_answer(hello.from, answer);
+        self.review_hold(effects);
+    }
+
+    /// Handles the rejection of this node as rolled back by a release that sends no [`Account`].
+    pub fn on_rejected_as_rolled_back(&mut self, now: Now, address: &str, effects: &mut Effects) {
+        self.now = now;
+        let sender = self.lineage().sightings.iter().rev().find(|sighting| sighting.address == address);
+        let witness = sender.map_or(NodeId(0), |sighting| sighting.node);
+        // If this process has already served, the peer has accepted a copy of it since.
+        if self.record.given_up || (self.is_active() && self.lineage().served == self.record.boot) {
+            return;
+        }
+        self.hold(Hold::RolledBack { witness }, effects);
+        let answer =
+            Answer { at: now.instant, address: address.to_owned(), is_intact: true, is_working: true, objects: true };
+        self.witness.note_answer(witness, answer);
+        self.review_hold(effects);
+    }
+
+    /// Handles the rejection of this node as fenced. `sender` is the rejecting node's handshake, if it sent one. A
+    /// recovery in a copy of the cluster does not fence the original.
+    pub fn on_rejected_as_fenced(&mut self, sender: Option<&Hello>, effects: &mut Effects) {
+        let is_copy = sender.is_some_and(|sender| !Verdict::of(&self.hello(Some(sender.from)), sender).admits());
+        if !is_copy && !self.record.given_up {
+            self.abandon_id(effects);
+        }
+    }
+
+    fn record_peer(&mut self, hello: &Hello, effects: &mut Effects) {
+        let Hello { from: node, boot, nonce, ref address, .. } = *hello;
+        let progress = hello.account.as_ref().map(|account| account.progress).unwrap_or_default();
+        self.witness.lineage.sight(node, nonce, progress.position, address.clone());
+        self.witness.lineage.former.retain(|former| former != address);
+        self.witness.set_restored(node, progress.is_restored);
+        self.witness.met.insert(node, hello.earlier.iter().take(MAX_DELAYED_BOOTS).copied().collect());
+        if self.replicas.is_empty() {
+            self.witness.lineage.address.clone_from(&self.bootstrap.origin.address);
+        }
+        let record = PeerRecord { node, boot, nonce, fenced: false };
+        if self.peers.insert(node, record) != Some(record) {
+            effects.writes.push(Write::Peer { record });
+        }
     }
 
     /// Returns true if `node` is fenced. The I/O layer must then close all connections with `node`, which learns the
@@ -94,15 +272,6 @@ impl Node {
         for recovered in &report.state.recovered {
             self.fence(&recovered.fenced, effects);
         }
-    }
-
-    /// Returns true if the boot history in the handshake lacks the peer's last known boot, which means that the peer's
-    /// disk was rolled back or cloned.
-    pub(super) fn is_rolled_back(&self, hello: &Hello, known: &PeerRecord) -> bool {
-        let is_rolled_back = hello.remembers(known) == Some(false);
-        is_rolled_back
-            .or_bug(Bug::RollbackAccepted, || false)
-            .or_bug(Bug::BootHistoryIgnored, || is_rolled_back && hello.boot <= known.boot)
     }
 
     pub(super) fn abandon_id(&mut self, effects: &mut Effects) {

@@ -45,6 +45,7 @@ impl Node {
             record,
             nonce: boot.nonce,
             peers: recovered.peers.into_iter().map(|peer| (peer.node, peer)).collect(),
+            witness: Default::default(),
             replicas: BTreeMap::new(),
             tombstones: Tombstones::default(),
             rng: Rng::new(boot.seed),

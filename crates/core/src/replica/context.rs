@@ -40,6 +40,8 @@ pub(crate) struct Context<'a> {
     pub(crate) cluster_level: FeatureLevel,
     /// The nodes that gossip reports as degraded.
     pub(crate) degraded: &'a BTreeSet<NodeId>,
+    /// The nodes that have resumed from a rolled-back disk and not caught up yet.
+    pub(crate) restored: &'a BTreeSet<NodeId>,
     /// The other replicas of this node.
     pub(crate) local_replicas: &'a BTreeMap<GroupId, Box<Replica>>,
     /// The tombstones of this node's deleted replicas.

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use scatter_core::durable::{HardState, NodeRecord, PeerRecord, Recovered, RecoveredReplica, Tombstone, Write};
 use scatter_core::entry::Entry;
+use scatter_core::lineage::Lineage;
 use scatter_core::store::map::{MapBatch, MapStore};
 use scatter_core::store::{Batch, Read, Store, Visit};
 use scatter_core::types::{Ballot, GroupId, NodeId, ReplicaName, Slot};
@@ -20,6 +21,9 @@ struct ReplicaLog {
 /// The fsynced log records of one node.
 #[derive(Clone, Default, Debug)]
 pub(crate) struct Disk {
+    /// The number of records that the log has ever held.
+    pub(crate) position: u64,
+    pub(crate) lineage: Lineage,
     node: Option<NodeRecord>,
     peers: BTreeMap<NodeId, PeerRecord>,
     replicas: BTreeMap<GroupId, ReplicaLog>,
@@ -28,6 +32,7 @@ pub(crate) struct Disk {
 
 impl Disk {
     pub(crate) fn add(&mut self, write: &Write) {
+        self.position += 1;
         match write {
             Write::Node { record } => self.node = Some(record.clone()),
             Write::Peer { record } => {

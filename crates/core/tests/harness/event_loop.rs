@@ -5,9 +5,11 @@ use scatter_core::applier::ApplyOutput;
 use scatter_core::command::{CommandOutcome, Outcome};
 use scatter_core::durable::Write;
 use scatter_core::effects::{ApplierTask, LogRead, Outgoing, Reply};
+use scatter_core::lineage::Standing;
 use scatter_core::message::HelloError;
-use scatter_core::types::RequestId;
-use scatter_core::{Effects, Input};
+use scatter_core::time::Now;
+use scatter_core::types::{NodeId, RequestId};
+use scatter_core::{Effects, Input, Node};
 
 impl Cluster {
     /// Advances virtual time in steps of 1 ms.
@@ -27,6 +29,10 @@ impl Cluster {
         for flight in self.network.due(self.now_ms) {
             let (from, to) = (flight.from, flight.to);
             if self.hosts.get(&to).is_some_and(|host| host.process.is_some()) && self.handshake(from, to) {
+                let sender = self.hosts.get(&from).and_then(|host| host.process.as_ref());
+                if let Some(progress) = sender.map(|sender| sender.node.progress()) {
+                    self.process(to).node.note_progress(id(from), progress);
+                }
                 self.input(to, Input::Message { from: id(from), message: flight.message });
             }
         }
@@ -40,28 +46,49 @@ impl Cluster {
         if self.network.connected(from, to, boots) {
             return true;
         }
-        let (hello, back) = (sender.node.hello(Some(id(to))), receiver.node.hello(Some(id(from))));
-        if self.accepts_hello(to, from, &hello) && self.accepts_hello(from, to, &back) {
+        let is_connected = self.exchange_hellos(from, to, Some(id(to)));
+        if is_connected {
             self.network.handshake(from, to, boots);
-            return true;
         }
-        false
+        is_connected
     }
 
-    fn accepts_hello(&mut self, letter: char, sender: char, hello: &scatter_core::message::Hello) -> bool {
-        let now = self.clock(letter);
-        let mut effects = Effects::default();
-        let process = self.process(letter);
-        let checked = process.node.check_hello(hello, &mut effects);
-        process.node.flush(now, &mut effects);
-        self.carry_out(letter, effects);
-        if let Err(error) = checked {
-            self.record(format!("{letter} -> {sender}"), format!("rejects the handshake: {error}"));
-            if matches!(error, HelloError::RolledBack | HelloError::Fenced) {
-                self.input(sender, Input::RolledBack { by: id(letter) });
+    /// Passes the hello of `from` to `to`, and the reply back. Returns true if both nodes accept.
+    fn exchange_hellos(&mut self, from: char, to: char, expected: Option<NodeId>) -> bool {
+        let (hello, back) = (self.process(from).node.hello(expected), self.process(to).node.hello(Some(id(from))));
+        let verdict = self.with_node(to, |node, now, effects| node.check_hello(now, &hello, effects));
+        let answer = match verdict {
+            Err(HelloError::Fenced) => {
+                self.with_node(from, |node, _, effects| node.on_rejected_as_fenced(Some(&back), effects));
+                Ok(())
+            }
+            Err(HelloError::Unrecorded | HelloError::OtherCluster | HelloError::GivenUp) => Ok(()),
+            _ => self.with_node(from, |node, now, effects| node.check_hello(now, &back, effects)),
+        };
+        for (letter, sender, checked) in [(to, from, verdict), (from, to, answer)] {
+            if let (Err(error), Some(_)) = (checked, expected) {
+                self.record(format!("{letter} -> {sender}"), format!("rejects the handshake: {error}"));
             }
         }
-        checked.is_ok()
+        verdict.and(answer).is_ok()
+    }
+
+    /// Calls a node outside its event loop, and carries out the effects.
+    fn with_node<T>(&mut self, letter: char, call: impl FnOnce(&mut Node, Now, &mut Effects) -> T) -> T {
+        let (now, mut effects) = (self.clock(letter), Effects::default());
+        let node = &mut self.process(letter).node;
+        let before = node.standing();
+        let result = call(node, now, &mut effects);
+        node.flush(now, &mut effects);
+        match (before, node.standing()) {
+            (Standing::Held { .. }, Standing::Active) => self.record(letter, "resumes as a restored node"),
+            (Standing::Starting | Standing::Active, Standing::Held { hold }) => {
+                self.record(letter, format!("stops voting: {}", render::hold(hold)));
+            }
+            _ => {}
+        }
+        self.carry_out(letter, effects);
+        result
     }
 
     fn complete_syncs(&mut self) {
@@ -81,6 +108,8 @@ impl Cluster {
                 for write in &writes {
                     host.disk.add(write);
                 }
+                let position = host.disk.position;
+                self.process(letter).node.note_position(position);
             }
         }
     }
@@ -98,7 +127,8 @@ impl Cluster {
             process.node.step(now, input, &mut effects);
         }
         if due {
-            process.ticked_ms = now_ms;
+            // The tick that starts a node's probes leaves room for the node's first ordinary tick.
+            process.ticked_ms = if process.node.standing() == Standing::Starting { 0 } else { now_ms };
             process.node.step(now, Input::Tick, &mut effects);
         }
         process.node.flush(now, &mut effects);
@@ -117,6 +147,9 @@ impl Cluster {
             self.record(letter, format!("exits: a group requires feature level {level}"));
         }
         let now_ms = self.now_ms;
+        let lineage = self.process(letter).node.lineage().clone();
+        self.process(letter).node.note_lineage_stored(&lineage);
+        self.host(letter).disk.lineage = lineage;
         if effects.give_up {
             return self.abandon_id(letter, &effects.writes);
         }
@@ -242,10 +275,22 @@ impl Cluster {
     fn dial(&mut self, letter: char, address: String) {
         let at =
             |(other, host): &(&char, &Host)| host.address == address && host.process.is_some() && **other != letter;
-        let Some(other) = self.hosts.iter().find(at).map(|(other, _)| *other) else { return };
-        if self.network.passes(letter, other) && self.network.passes(other, letter) {
-            let cluster = self.process(other).node.cluster();
-            self.input(letter, Input::Discovered { address, node: id(other), cluster });
+        let other = self.hosts.iter().find(at).map(|(other, _)| *other);
+        let other = other.filter(|other| self.network.passes(letter, *other) && self.network.passes(*other, letter));
+        // An earlier probe may have made the node give up its id.
+        let Some(is_active) = self.host(letter).process.as_ref().map(|process| process.node.is_active()) else {
+            return;
+        };
+        match other {
+            Some(other) if is_active => {
+                let cluster = self.process(other).node.cluster();
+                self.input(letter, Input::Discovered { address: address.clone(), node: id(other), cluster });
+            }
+            Some(other) => _ = self.exchange_hellos(letter, other, None),
+            None => {}
+        }
+        if let Some(process) = &mut self.host(letter).process {
+            process.node.on_dial_ended(&address);
         }
     }
 }

@@ -158,7 +158,12 @@ impl Cluster {
     /// Adds a host without starting it. `founders` and `seeds` are strings of node letters.
     pub(crate) fn add(&mut self, letter: char, address_: String, founders: &str, seeds: &str, config: Config) {
         let list = |letters: &str| letters.chars().map(address).collect::<Vec<_>>();
-        let origin = BootstrapConfig { address: address_.clone(), founders: list(founders), seeds: list(seeds) };
+        let origin = BootstrapConfig {
+            address: address_.clone(),
+            founders: list(founders),
+            seeds: list(seeds),
+            ..Default::default()
+        };
         let host = Host {
             address: address_,
             config,
@@ -209,6 +214,7 @@ impl Cluster {
                 return self.record(letter, format!("does not start: {text}"));
             }
         };
+        node.load_lineage(host.disk.lineage.clone(), host.disk.position);
         node.note_cluster_level(host.config.feature_level);
         host.process = Some(Process {
             node,

@@ -131,6 +131,7 @@ impl Network {
             | PeerMessage::HeartbeatSet { .. }
             | PeerMessage::HeartbeatSetAck { .. }
             | PeerMessage::HeartbeatSetDropped { .. }
+            | PeerMessage::Progress { .. }
             | PeerMessage::Gossip { .. } => return true,
             PeerMessage::NodeHeartbeat { generation, .. } | PeerMessage::NodeHeartbeatAck { generation, .. } => {
                 return self.node_heartbeats.insert((from, to, *generation));

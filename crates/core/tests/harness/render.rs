@@ -20,6 +20,7 @@ use scatter_core::durable::{Binding, NodeRecord, Write};
 use scatter_core::effects::{Refused, Reply};
 use scatter_core::entry::{DiskSpace, Entry, EntryKind};
 use scatter_core::group::{Configuration, GroupState, Link, Role};
+use scatter_core::lineage::Hold;
 use scatter_core::message::{Message, PeerMessage, Refusal, Ticket};
 use scatter_core::ops::messages::{GroupEnvelope, GroupMessage, TransferStatus, Vote};
 use scatter_core::ops::{Begin, Decide, OperationId, Pending, Prepare, RangeTransfer, Recover, Resolve, Split};
@@ -238,6 +239,7 @@ pub(crate) fn kind(message: &PeerMessage) -> &'static str {
         PeerMessage::Bind { .. } => "Bind",
         PeerMessage::Bound { .. } => "Bound",
         PeerMessage::Gossip { .. } => "Gossip",
+        PeerMessage::Progress { .. } => "Progress",
         PeerMessage::HeartbeatSet { .. } => "HeartbeatSet",
         PeerMessage::HeartbeatSetAck { .. } => "HeartbeatSetAck",
         PeerMessage::NodeHeartbeat { .. } => "NodeHeartbeat",
@@ -292,6 +294,7 @@ pub(crate) fn destination(message: &PeerMessage) -> Option<GroupId> {
         PeerMessage::Bind { .. }
         | PeerMessage::Bound { .. }
         | PeerMessage::Gossip { .. }
+        | PeerMessage::Progress { .. }
         | PeerMessage::HeartbeatSet { .. }
         | PeerMessage::HeartbeatSetAck { .. }
         | PeerMessage::NodeHeartbeat { .. }
@@ -308,7 +311,7 @@ fn binding(binding: &Binding) -> String {
 pub(crate) fn message(names: &Names, message: &PeerMessage) -> String {
     let kind = kind(message);
     let (before, rest) = match message {
-        PeerMessage::Gossip { .. } => (String::new(), String::new()),
+        PeerMessage::Gossip { .. } | PeerMessage::Progress { .. } => (String::new(), String::new()),
         PeerMessage::HeartbeatSet { groups, .. } => {
             let groups: Vec<String> = groups.iter().map(|covered| names.of(covered.group)).collect();
             (String::new(), groups.join(" "))
@@ -512,5 +515,13 @@ pub(crate) fn outcome(outcome: &Outcome) -> String {
         Outcome::Deleted { .. } => "deleted".to_owned(),
         Outcome::NotOwner => "not the owner".to_owned(),
         other => format!("{other:?}").to_lowercase(),
+    }
+}
+
+pub(crate) fn hold(hold: Hold) -> String {
+    match hold {
+        Hold::RolledBack { witness } => format!("{} has seen a later state", letter(witness)),
+        Hold::Copy => "it is a copy".to_owned(),
+        Hold::LateWitness { node } => format!("{} has served from a rolled-back disk", letter(node)),
     }
 }

@@ -36,6 +36,7 @@ impl Driver {
                         self.record_step(request, Step::Synced);
                     }
                 }
+                self.node.note_position(self.log.position());
                 self.step(Input::Synced { write });
                 if self.last_write.is_some_and(|last| last <= write) {
                     let why = "this node gave up its ID: its disk was rolled back or cloned, \

@@ -26,6 +26,9 @@ const RESTART_GRACE: Duration = Duration::from_secs(10);
 impl Driver {
     /// Starts gossip once the node belongs to a cluster, runs its timers and sends its datagrams.
     pub(super) fn run_gossip(&mut self) {
+        if !self.node.is_active() {
+            return;
+        }
         let now = crate::clock::instant();
         if self.gossip.is_none() && self.node.cluster().is_some() {
             let has_bootstrapped = !self.was_bound && self.node.record().binding.is_some();
@@ -43,6 +46,7 @@ impl Driver {
         {
             gossip.tick(now);
         }
+        self.dial_silent_seeds(now);
         self.detect_degradation(now);
         self.send_gossip();
     }
@@ -50,7 +54,7 @@ impl Driver {
     pub(super) fn send_gossip(&mut self) {
         let (Some(gossip), Some(transport)) = (&mut self.gossip, &self.transport) else { return };
         let mut any = false;
-        for out in gossip.outgoing() {
+        for out in gossip.outgoing().into_iter().filter(|_| self.node.is_active()) {
             transport.suggest_address(out.to, out.address.to_string());
             let message = PeerMessage::Gossip { datagram: out.bytes };
             transport.queue(out.to, Channel::Control, Frame::encode(&message));
@@ -97,7 +101,7 @@ impl Driver {
     /// Runs the policies for the groups that this node leads, if a run is due.
     pub(super) fn run_policies(&mut self) {
         let now = crate::clock::instant();
-        if now < self.next_policy_run || self.phase > Phase::Running {
+        if now < self.next_policy_run || self.phase > Phase::Running || !self.node.is_active() {
             return;
         }
         self.next_policy_run = now.after(self.policy_runner.poll_interval);

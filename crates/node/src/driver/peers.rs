@@ -8,15 +8,21 @@ use bytes::Bytes;
 use rand::seq::IteratorRandom as _;
 use scatter_core::Input;
 use scatter_core::codec::Decode;
+use scatter_core::lineage::{Progress, Standing};
 use scatter_core::message::{Hello, HelloError, PeerMessage};
-use scatter_core::types::NodeId;
+use scatter_core::time::Instant;
+use scatter_core::types::{ClusterId, NodeId};
 use scatter_wire::socket::RoundTrip;
-use scatter_wire::{Channel, Identity, NodeInfo, NodeState};
-use std::cell::RefCell;
+use scatter_wire::{Channel, Identity, NodeInfo, NodeState, RefusedReason};
+use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
+
+/// The interval between handshakes with a seed at whose address no live node is known. It is well below
+/// [`crate::boot::FOUNDER_LISTEN_TIME`].
+const SILENT_SEED_INTERVAL: Duration = Duration::from_millis(400);
 
 /// The addresses with a probe in flight.
 pub(super) type Dials = Rc<RefCell<BTreeSet<String>>>;
@@ -34,14 +40,33 @@ impl Driver {
         self.node.is_recorded()
     }
 
-    /// Asks the core to validate a peer's handshake, and records the peer's identity.
-    pub fn check_hello(&mut self, theirs: &Identity, to: Option<NodeId>) -> Result<(), HelloError> {
-        let Identity { cluster, node: from, boot, nonce, ref earlier, .. } = *theirs;
-        let hello = Hello { cluster, from, to, boot, nonce, earlier: earlier.clone() };
-        self.node.check_hello(&hello, &mut self.effects)?;
-        if !self.effects.writes.is_empty() {
-            self.rearm.notify_one();
+    /// Returns the core's handshake message for `to`, once the boot counter is fsynced.
+    #[must_use]
+    pub fn hello(&self, to: Option<NodeId>) -> Option<Hello> {
+        self.is_recorded().then(|| self.node.hello(to))
+    }
+
+    /// Returns a cell that always holds this node's progress.
+    #[must_use]
+    pub fn shared_progress(&self) -> Rc<Cell<Progress>> {
+        self.progress.clone()
+    }
+
+    fn check_hello(&mut self, hello: &Hello) -> Result<(), HelloError> {
+        self.rearm.notify_one();
+        // A node cannot have moved while its process still holds a connection at the old address. The sender is a copy
+        // that could not reach its original, unless that connection turns out to be dead.
+        let is_second = |known: &Identity| known.nonce != hello.nonce && known.peer_address != hello.address;
+        let is_connected = self.transport.as_ref().is_some_and(|it| it.is_connected(hello.from, Channel::Control));
+        if hello.standing() == Standing::Active && is_connected && self.peers.get(&hello.from).is_some_and(is_second) {
+            return Err(HelloError::Forked);
         }
+        self.node.check_hello(crate::clock::now(), hello, &mut self.effects)
+    }
+
+    /// Asks the core to validate a peer's handshake, and records the peer's identity.
+    pub fn admit(&mut self, theirs: &Identity, hello: &Hello) -> Result<(), HelloError> {
+        self.check_hello(hello)?;
         if let Some(gossip) = &mut self.gossip {
             gossip.on_handshake(crate::clock::instant(), theirs.node, &theirs.peer_address);
         }
@@ -55,21 +80,31 @@ impl Driver {
         Ok(())
     }
 
-    /// Handles a peer's report that this node's disk was rolled back or cloned.
-    pub fn on_rollback_detected(&mut self, by: NodeId) {
-        self.step(Input::RolledBack { by });
+    /// Handles the rejection of this node's handshake by the node at `address`, which may have added its own `hello`.
+    pub fn on_refused(&mut self, address: &str, reason: RefusedReason, hello: Option<&Hello>) {
         self.rearm.notify_one();
+        match (reason, hello) {
+            (RefusedReason::OtherNode, _) => self.on_wrong_node(address),
+            (RefusedReason::Fenced, _) => self.node.on_rejected_as_fenced(hello, &mut self.effects),
+            (RefusedReason::RolledBackDisk | RefusedReason::ClonedDisk, _) => {
+                self.node.on_rejected_as_rolled_back(crate::clock::now(), address, &mut self.effects);
+            }
+            // The connection has failed in any case.
+            (RefusedReason::Busy, Some(hello)) => _ = self.check_hello(hello),
+            _ => {}
+        }
     }
 
     /// Handles a frame from a peer.
     pub fn on_frame(&mut self, from: NodeId, frame: Bytes) {
         match PeerMessage::from_all(frame) {
             Ok(PeerMessage::Gossip { datagram }) => {
-                if let Some(gossip) = &mut self.gossip {
+                if let Some(gossip) = self.gossip.as_mut().filter(|_| self.node.is_active()) {
                     // Copy the datagram: gossip may retain it, which would pin the whole receive buffer.
                     gossip.on_datagram(crate::clock::instant(), from, Bytes::copy_from_slice(&datagram));
                 }
             }
+            Ok(PeerMessage::Progress { progress }) => self.node.note_progress(from, progress),
             Ok(message) => {
                 let announced = self.catching_up.decided_slot_in(&message);
                 self.step(Input::Message { from, message });
@@ -138,6 +173,28 @@ impl Driver {
         }
     }
 
+    /// Probes the founders and seeds at whose addresses no live node is known. A founder that has lost its disk learns
+    /// from these probes that its cluster still exists, even after its groups have replaced it.
+    pub(super) fn dial_silent_seeds(&mut self, now: Instant) {
+        let Some(gossip) = self.gossip.as_ref().filter(|_| now >= self.next_seed_dial) else { return };
+        let nodes = gossip.nodes();
+        self.next_seed_dial = now.after(SILENT_SEED_INTERVAL);
+        let is_alive = |id: &NodeId| nodes.iter().any(|info| info.node == *id && info.state != NodeState::Dead);
+        for address in self.node.seeds().into_iter().filter(|it| !self.seed_nodes.get(it).is_some_and(is_alive)) {
+            self.dial(address);
+        }
+    }
+
+    /// Records the result of a probe: the node that answered at `address` and its cluster, if the handshake succeeded.
+    pub(super) fn on_dial_ended(&mut self, address: String, found: Option<(NodeId, Option<ClusterId>)>) {
+        self.node.on_dial_ended(&address);
+        let Some((node, cluster)) = found else { return };
+        if self.node.seeds().contains(&address) {
+            self.seed_nodes.insert(address.clone(), node);
+        }
+        self.step(Input::Discovered { address, node, cluster });
+    }
+
     /// Probes which node listens at the address of an initial member or seed.
     ///
     /// The core repeats this request until a node answers, and a DNS lookup may outlast the retry interval. So only one
@@ -151,15 +208,11 @@ impl Driver {
         tokio::task::spawn_local(async move {
             let answer = transport.probe(&address).await;
             dials.borrow_mut().remove(&address);
-            let identity = match answer {
-                Ok(identity) => identity,
-                Err(error) => return tracing::debug!(%error, "address probe failed"),
-            };
-            if !transport.is_connected(identity.node, Channel::Control) {
+            let identity = answer.inspect_err(|error| tracing::debug!(%error, "address probe failed")).ok();
+            if let Some(identity) = identity.as_ref().filter(|it| !transport.is_connected(it.node, Channel::Control)) {
                 transport.set_address(identity.node, address.clone());
             }
-            let (node, cluster) = (identity.node, identity.cluster);
-            inbox.push(Event::Input(Input::Discovered { address, node, cluster }));
+            inbox.push(Event::DialEnded { address, found: identity.map(|it| (it.node, it.cluster)) });
         });
     }
 }

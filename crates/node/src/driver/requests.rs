@@ -92,6 +92,7 @@ impl Driver {
                 self.publish_view();
                 waiter.answer(ReplyBody::Administered { json: format!(r#"{{"draining":{on}}}"#) });
             }
+            Event::DialEnded { address, found } => self.on_dial_ended(address, found),
             Event::WrongNode { address } => self.forget_address(&address),
             Event::StoreSpace(free_space) => {
                 self.store_space = free_space;

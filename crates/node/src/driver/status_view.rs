@@ -73,9 +73,11 @@ impl Driver {
         let round_trips = self.round_trips(|time| time.smoothed);
         let groups = replicas.iter().filter_map(|replica| replica.configuration.as_ref());
         let short_timeouts = ShortTimeouts::find(self.node.config(), groups, &round_trips);
+        let unready = readiness::unready(&mut self.catching_up, &replicas, crate::clock::instant());
         let view = NodeView {
             cluster: self.node.cluster(),
-            unready: readiness::unready(&mut self.catching_up, &replicas, crate::clock::instant()),
+            unready: self.describe_hold().or(unready),
+            disk_findings: self.review_lineage(),
             replicas,
             resolved: self.resolved_peers(&nodes),
             nodes,
@@ -123,6 +125,7 @@ impl Driver {
     /// groups without a leader. Logs the problem if it persists.
     fn problem(&mut self, replicas: &[ReplicaStatus]) -> Option<String> {
         let problem = self.node.bootstrap_problem().map(str::to_owned);
+        let problem = self.describe_hold().or(problem).or_else(|| self.node.founding_objection());
         let awaited = describe_awaited(&self.node.bootstrap_awaits(), &self.node.seeds_awaited());
         let left_out =
             self.node.is_left_out().then(|| describe_unlisted(&self.identity.peer_address, awaited.as_deref()));

@@ -13,6 +13,7 @@ pub use transactions::TxnCounts;
 pub use transport::register as register_transport;
 pub use watches::WatchCounts;
 
+use crate::driver::DiskFinding;
 use crate::resources::NodeLoad;
 use crate::serving::{NodeView, ReplicaStats, ReplicaTable, ServingState};
 use crate::storage::fsync::LogObserver;
@@ -233,6 +234,15 @@ fn load() -> Vec<SampledMetric<Scrape>> {
             |scrape: &Scrape| {
                 let slow = scrape.view.degraded.map(|degraded| degraded.resource);
                 Resource::ALL.map(|resource| (resource.name().to_owned(), f64::from(slow == Some(resource)))).into()
+            },
+        ),
+        SampledMetric::gauges(
+            "scatter_disk_findings",
+            "The nodes of which this node knows that their disk was rolled back or copied, by the consequence.",
+            "kind",
+            |scrape: &Scrape| {
+                let count = |kind| scrape.view.disk_findings.iter().filter(|finding| finding.kind == kind).count();
+                DiskFinding::KINDS.map(|kind| (kind.to_owned(), count(kind) as f64)).into()
             },
         ),
     ]

@@ -31,14 +31,16 @@ impl ServingState {
     pub fn known_descriptors(&self) -> Vec<Descriptor> {
         let mut found = self.with_neighbours(self.groups.load().iter());
         found.extend(self.routes.read().routes().take(MAX_DESCRIBED_ROUTES).map(|route| Descriptor::clone(route)));
-        newest_per_group(found)
+        self.without_former_addresses(newest_per_group(found))
     }
 
     /// Returns the likely owners of `position`, most likely first.
     #[must_use]
     pub fn hints(&self, position: &Position) -> Vec<Descriptor> {
         let hosted = self.with_neighbours(self.groups.load().around(position));
-        best_hints(position, hosted, self.routes.read().closest_before(position).map(|route| Descriptor::clone(route)))
+        let routes = self.routes.read();
+        let closest = routes.closest_before(position).map(|route| Descriptor::clone(route));
+        self.without_former_addresses(best_hints(position, hosted, closest))
     }
 
     /// Returns the descriptors of `group` and its neighbours. If `group` was merged into a group that this node hosts,
@@ -48,13 +50,26 @@ impl ServingState {
         let groups = self.groups.load();
         let mut found = self.with_neighbours(groups.group(group).or_else(|| groups.merge_target(group)).into_iter());
         found.extend(self.routes.read().group(group).map(|route| Descriptor::clone(route)));
-        newest_per_group(found)
+        self.without_former_addresses(newest_per_group(found))
     }
 
     /// Returns the rejection that sends a client to the leader of `group`.
     pub(crate) fn not_leader(&self, group: GroupId) -> ReplyBody {
         let refusal = if self.group(group).is_some() { Refusal::NotLeader } else { Refusal::NotOwner };
         ReplyBody::Refused { refusal, retry_after_ms: 0, descriptors: self.hints_of(group), stamp: Default::default() }
+    }
+
+    /// Replaces the addresses that would lead the clients of a copied cluster to the original. A member that gossip
+    /// does not know gets an empty address.
+    fn without_former_addresses(&self, mut descriptors: Vec<Descriptor>) -> Vec<Descriptor> {
+        let former = self.former_addresses.get().map_or(&[][..], Vec::as_slice);
+        let members = descriptors.iter_mut().flat_map(|descriptor| &mut descriptor.configuration.members);
+        for member in members.filter(|member| former.binary_search(&member.address).is_ok()) {
+            let view = self.view.load();
+            let known = view.nodes.iter().find(|info| info.node == member.node);
+            member.address = known.map(|info| info.peer_address.clone()).unwrap_or_default();
+        }
+        descriptors
     }
 
     /// Returns the descriptors of `groups` and their neighbours, possibly with duplicates.

@@ -31,6 +31,7 @@ use scatter_core::durable::Write;
 use scatter_core::types::{GroupId, Slot, WriteId};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
@@ -119,6 +120,8 @@ struct Shared {
     settings: LogThreadSettings,
     disk_time: LogTime,
     writes: Mutex<Timings>,
+    /// The log's position at the last reported fsync.
+    position: AtomicU64,
 }
 
 /// A handle for submitting batches to the log thread. Dropping it fsyncs the queued batches and stops the thread.
@@ -145,6 +148,7 @@ impl LogHandle {
             settings,
             disk_time: LogTime::default(),
             writes: Mutex::default(),
+            position: AtomicU64::new(log.position()),
         });
         let worker = Worker {
             log,
@@ -172,6 +176,12 @@ impl LogHandle {
     #[must_use]
     pub fn write_timings(&self) -> Timings {
         *self.shared.writes.lock()
+    }
+
+    /// Returns the log's [position](Log::position), which covers every batch reported as fsynced.
+    #[must_use]
+    pub fn position(&self) -> u64 {
+        self.shared.position.load(Ordering::Acquire)
     }
 
     /// Queues a batch. IDs must increase.
@@ -424,6 +434,7 @@ impl<L: Log, O: LogObserver, T: FnMut(LogEvent)> Worker<L, O, T> {
         }
         self.unsynced = None;
         self.observer.synced(started.elapsed());
+        self.shared.position.store(self.log.position(), Ordering::Release);
         (self.notify)(LogEvent::Synced(id));
         Ok(())
     }

@@ -1,5 +1,7 @@
 //! The checks that decide whether a peer handshake is accepted.
 
+use bytes::Bytes;
+use scatter_core::lineage::Progress;
 use scatter_core::types::NodeId;
 use scatter_wire::{Identity, PeerHello, Refused, RefusedReason};
 
@@ -13,15 +15,25 @@ pub trait Gatekeeper {
         true
     }
 
-    /// Validates an incoming handshake and records the peer's boot counter. The transport has already checked the
-    /// target node ID.
-    fn check(&self, hello: &PeerHello) -> Result<(), Refused>;
+    /// Returns the bytes to append to a hello or a reply for the node `to`.
+    fn extension(&self, _to: Option<NodeId>) -> Bytes {
+        Bytes::new()
+    }
+
+    /// Returns this node's progress. Control connections send each change together with their next frames.
+    fn progress(&self) -> Option<Progress> {
+        None
+    }
+
+    /// Validates an incoming handshake and records the peer's boot counter. The transport rejects a handshake that was
+    /// meant for another node, whatever the result.
+    fn check(&self, hello: &PeerHello, extension: &Bytes) -> Result<(), Refused>;
 
     /// Validates the reply to an outgoing handshake. `asked` is the expected node, or `None` to accept any node.
-    fn check_answer(&self, asked: Option<NodeId>, answer: &Identity) -> Result<(), Refused>;
+    fn check_answer(&self, asked: Option<NodeId>, answer: &Identity, extension: &Bytes) -> Result<(), Refused>;
 
-    /// Called when the node at `address` has rejected this node. See [`RefusedReason::invalidates_node_id`].
-    fn refused(&self, address: &str, refused: &Refused);
+    /// Called when the node at `address` has rejected this node.
+    fn refused(&self, address: &str, refused: &Refused, extension: &Bytes);
 }
 
 /// Rejects a node with a different cluster name or cluster ID.

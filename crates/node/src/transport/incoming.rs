@@ -1,17 +1,18 @@
 //! Accepts connections on the peer port, performs the handshake, and then serves the peer or client.
 
-use super::{Inner, Link, busy, check_target, clients, listen};
+use super::{Inner, Link, busy, check_target, clients, is_routine, listen};
+use bytes::Bytes;
 use scatter_auth::Permission;
 use scatter_core::types::NodeId;
 use scatter_tls::{Mode, Port, Program, Stream};
 use scatter_wire::handshake::{self, HandshakeError, IncomingHandshake};
-use scatter_wire::{Channel, FrameBuffer, Hello, PeerHello, Refused, RefusedReason, socket};
+use scatter_wire::{Channel, FrameBuffer, Hello, HelloReply, PeerHello, Refused, RefusedReason, socket};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, HashMap};
 use std::io;
 use std::net::SocketAddr;
 use std::rc::Rc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Notify;
@@ -108,22 +109,29 @@ async fn accept_handshake(
     reject_http(&mut stream).await?;
     let introduced = handshake::accept(&mut stream).await?;
     let identity = inner.gatekeeper.identity();
+    let mut extension = Bytes::new();
     let decision = check_certificate(inner, &stream, &introduced.hello, from).and_then(|()| match &introduced.hello {
-        Hello::Peer { hello } => check_target(hello.to, identity.node).and_then(|()| inner.gatekeeper.check(hello)),
+        Hello::Peer { hello } => {
+            // The extension is taken first, because accepting the hello replaces this node's record of the peer.
+            extension = inner.gatekeeper.extension(Some(hello.from.node));
+            check_target(hello.to, identity.node).and(inner.gatekeeper.check(hello, &introduced.extension))
+        }
         Hello::Client { cluster_name, .. } => check_client(inner, &identity.cluster_name, cluster_name),
     });
     match decision {
         Ok(()) => {
-            handshake::welcome(&mut stream, identity).await?;
+            handshake::reply(&mut stream, &HelloReply::Welcome { identity }, &extension).await?;
             Ok(Some((stream, introduced)))
         }
         Err(refused) => {
-            inner.metrics.refused_here.add(1);
-            let what = format!("{:?} {:?}", introduced.hello, refused.reason);
-            if inner.log_limiter.borrow_mut().should_log(what, std::time::Instant::now()) {
-                tracing::info!(hello = ?introduced.hello, reason = ?refused.reason, %refused, "rejected a connection");
+            if !is_routine(&refused, &extension) {
+                inner.metrics.refused_here.add(1);
+                let (hello, reason) = (&introduced.hello, refused.reason);
+                if inner.log_limiter.borrow_mut().should_log(format!("{hello:?} {reason:?}"), Instant::now()) {
+                    tracing::info!(?hello, ?reason, %refused, "rejected a connection");
+                }
             }
-            handshake::reject(&mut stream, refused).await?;
+            handshake::reply(&mut stream, &HelloReply::Refused { refused }, &extension).await?;
             Ok(None)
         }
     }

@@ -7,6 +7,8 @@
 use super::Inner;
 use super::bulk_io::BulkWriter;
 use super::queue::FrameQueue;
+use scatter_core::lineage::Progress;
+use scatter_core::message::PeerMessage;
 use scatter_core::types::NodeId;
 use scatter_tls::Stream;
 use scatter_wire::{Channel, ConnectError, Frame, socket};
@@ -21,6 +23,9 @@ use tokio::task::AbortHandle;
 
 /// If the node has had no new frame to send to an unreachable peer for this long, it removes the peer's `Link`.
 const UNUSED_TIMEOUT: Duration = Duration::from_secs(300);
+
+/// The first wire version with [`PeerMessage::Progress`].
+const PROGRESS_SINCE: u16 = 9;
 
 /// The result of passing a frame to the transport.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -38,6 +43,8 @@ pub(super) struct Link {
     queue: RefCell<FrameQueue>,
     writer: RefCell<Option<Rc<Writer>>>,
     remote_address: Cell<Option<SocketAddr>>,
+    /// The progress that this connection has last sent, or `None` if it sends none.
+    sent_progress: Cell<Option<Progress>>,
     /// True while the socket or the bulk thread accepts no more data. Senders then only queue their frames, and this
     /// connection's background task writes them later.
     blocked: Cell<bool>,
@@ -84,6 +91,7 @@ impl Link {
             queue: RefCell::new(FrameQueue::new(limits)),
             writer: RefCell::new(None),
             remote_address: Cell::new(None),
+            sent_progress: Cell::new(None),
             blocked: Cell::new(false),
             wake: Notify::new(),
             failed: Cell::new(false),
@@ -179,7 +187,11 @@ impl Link {
     /// Writes queued frames without blocking. The connection's background task writes the frames that do not fit now,
     /// and handles write errors.
     pub(super) fn flush(&self) {
-        if self.blocked.get() || self.queue.borrow().is_empty() {
+        if self.queue.borrow().is_empty() {
+            return;
+        }
+        self.queue_progress();
+        if self.blocked.get() {
             return;
         }
         if let Some(writer) = &*self.writer.borrow()
@@ -187,6 +199,16 @@ impl Link {
         {
             self.blocked.set(true);
             self.wake.notify_one();
+        }
+    }
+
+    fn queue_progress(&self) {
+        if let (Some(sent), Some(progress)) = (self.sent_progress.get(), self.inner.gatekeeper.progress())
+            && sent != progress
+        {
+            self.sent_progress.set(Some(progress));
+            let dropped = self.queue.borrow_mut().push_newest(Frame::encode(&PeerMessage::Progress { progress }));
+            self.inner.metrics.dropped_overflow.add(dropped);
         }
     }
 
@@ -283,7 +305,10 @@ impl Link {
             let error = io::Error::new(io::ErrorKind::AddrNotAvailable, "no address is known");
             return Err(ConnectError::Io { address: self.node.to_string(), error });
         };
-        self.inner.connect(&address, Some(self.node), self.channel).await.map(|(stream, _)| stream)
+        let (stream, peer) = self.inner.connect(&address, Some(self.node), self.channel).await?;
+        self.sent_progress
+            .set((self.channel == Channel::Control && peer.version >= PROGRESS_SINCE).then(Progress::default));
+        Ok(stream)
     }
 
     /// Serves a connection until it breaks, and returns the error.
@@ -359,6 +384,7 @@ impl Link {
             self.inner.metrics.peers_connected.subtract(1);
         }
         self.blocked.set(false);
+        self.sent_progress.set(None);
         self.drop_queue();
     }
 

@@ -46,7 +46,7 @@ use scatter_core::message::HelloError;
 use scatter_core::types::NodeId;
 use scatter_service::http::BusiestUsers;
 use scatter_tls::Stream;
-use scatter_wire::handshake::{self, HandshakeError};
+use scatter_wire::handshake::{self, Established, HandshakeError};
 use scatter_wire::socket::RoundTrip;
 use scatter_wire::{
     Channel, ConnectError, DEFAULT_FRAME_LIMIT, Dialler, Frame, Hello, Identity, PeerHello, Refused, RefusedReason,
@@ -183,8 +183,7 @@ struct StopOnDrop {
 impl Drop for StopOnDrop {
     fn drop(&mut self) {
         self.accepting.abort();
-        let links = std::mem::take(&mut *self.inner.links.borrow_mut());
-        links.values().for_each(|link| link.stop());
+        self.inner.stop_links();
     }
 }
 
@@ -275,6 +274,11 @@ impl Transport {
         }
     }
 
+    /// Closes all outgoing connections. The next frame for a node starts with a new handshake.
+    pub fn disconnect(&self) {
+        self.inner.stop_links();
+    }
+
     /// Sends a frame to a node. The frame is queued if it cannot be written immediately.
     pub fn send(&self, to: NodeId, channel: Channel, frame: Frame) -> SendResult {
         self.with_link(to, channel, |link| {
@@ -332,7 +336,7 @@ impl Transport {
 
     /// Performs a peer handshake with `address` and returns the remote identity. The connection carries no messages.
     pub async fn probe(&self, address: &str) -> Result<Identity, ConnectError> {
-        self.inner.connect(address, None, Channel::Control).await.map(|(_, identity)| identity)
+        self.inner.connect(address, None, Channel::Control).await.map(|(_, peer)| peer.identity)
     }
 
     fn with_link(&self, to: NodeId, channel: Channel, act: impl FnOnce(&Link) -> SendResult) -> SendResult {
@@ -351,6 +355,11 @@ impl Transport {
 }
 
 impl Inner {
+    fn stop_links(&self) {
+        let links = std::mem::take(&mut *self.links.borrow_mut());
+        links.values().for_each(|link| link.stop());
+    }
+
     fn address(&self, node: NodeId) -> Option<String> {
         self.addresses.borrow().get(&node).map(|(address, _)| address.clone())
     }
@@ -399,20 +408,20 @@ impl Inner {
         address: &str,
         to: Option<NodeId>,
         channel: Channel,
-    ) -> Result<(Stream, Identity), ConnectError> {
+    ) -> Result<(Stream, Established), ConnectError> {
         let greet = |stream| self.start_handshake(stream, address, to, channel);
         let (dialler, limit) = (&self.config.dialler, self.config.connect_timeout);
         let hint = self.sources.borrow().hint(to, address);
         if let Some((node, socket)) = hint {
             match dialler.connect_with_hint(address, Some(socket), limit, greet).await {
-                Ok((stream, identity)) if identity.node == node => {
+                Ok((stream, peer)) if peer.identity.node == node => {
                     // `socket` is a hint: the address at which the peer was last seen. Discard the hint if the peer was
                     // reached at an address from DNS instead. Trying the hint again would only delay later connection
                     // attempts.
                     if stream.socket().peer_addr().is_ok_and(|reached| reached != socket) {
                         self.sources.borrow_mut().discard(node, socket);
                     }
-                    return Ok((stream, identity));
+                    return Ok((stream, peer));
                 }
                 Ok(_) | Err(_) => self.sources.borrow_mut().discard(node, socket),
             }
@@ -426,7 +435,7 @@ impl Inner {
         address: &str,
         to: Option<NodeId>,
         channel: Channel,
-    ) -> Result<(Stream, Identity), ConnectError> {
+    ) -> Result<(Stream, Established), ConnectError> {
         let io_error = |error| ConnectError::Io { address: address.to_owned(), error };
         let refuse = |error| ConnectError::Handshake { address: address.to_owned(), error };
         socket::configure(stream.socket(), self.config.dead_after).map_err(io_error)?;
@@ -435,29 +444,31 @@ impl Inner {
             return Err(refuse(HandshakeError::Refused(refused)));
         }
         let from = self.gatekeeper.identity();
-        let own = from.node;
+        let own = (from.node, from.nonce);
         let hello = Hello::Peer { hello: PeerHello { from, to, channel } };
-        let welcomed = handshake::connect(&mut stream, &hello).await.map_err(|error| {
-            if let HandshakeError::Refused(refused) = &error {
+        let reply = handshake::connect_with(&mut stream, &hello, &self.gatekeeper.extension(to)).await;
+        let handshake::Reply { extension, result } = reply.map_err(refuse)?;
+        let welcomed = result.map_err(|refused| {
+            if !is_routine(&refused, &extension) {
                 self.metrics.refused_by_peers.add(1);
                 if self.log_limiter.borrow_mut().should_log(format!("{address} {refused}"), Instant::now()) {
                     tracing::warn!(address, reason = %refused, "a peer rejected this node's handshake");
                 }
-                self.gatekeeper.refused(address, refused);
             }
-            refuse(error)
+            self.gatekeeper.refused(address, &refused, &extension);
+            refuse(HandshakeError::Refused(refused))
         })?;
         // Reject the connection if it expected no particular peer and reached this node itself. That happens when one
         // host name resolves to the addresses of all nodes, often with this node's address first.
-        if to.is_none() && welcomed.identity.node == own {
+        if to.is_none() && (welcomed.identity.node, welcomed.identity.nonce) == own {
             let refused = Refused::new(RefusedReason::OtherNode, "the address leads to this node itself");
             return Err(refuse(HandshakeError::Refused(refused)));
         }
-        self.gatekeeper.check_answer(to, &welcomed.identity).map_err(|refused| {
+        self.gatekeeper.check_answer(to, &welcomed.identity, &extension).map_err(|refused| {
             self.metrics.refused_here.add(1);
             refuse(HandshakeError::Refused(refused))
         })?;
-        Ok((stream, welcomed.identity))
+        Ok((stream, welcomed))
     }
 
     /// Returns the delay after `failures` failed attempts: a capped exponential backoff, multiplied by a random factor
@@ -466,6 +477,12 @@ impl Inner {
         let pause = self.config.min_backoff.saturating_mul(1 << failures.min(16)).min(self.config.max_backoff);
         pause.mul_f64(self.random.borrow_mut().random_range(0.5..1.0))
     }
+}
+
+/// Returns true if a rejection is the gatekeepers' way to exchange their extensions without connecting. That happens at
+/// every restart, and the gatekeeper reports any lasting cause itself.
+fn is_routine(refused: &Refused, extension: &Bytes) -> bool {
+    refused.reason == RefusedReason::Busy && !extension.is_empty()
 }
 
 /// Returns the rejection for an exceeded connection limit.

@@ -71,7 +71,6 @@ fn peer_and_client_of_other_cluster_are_rejected() {
         stranger.transport.send(ALICE, Channel::Control, payload(1, 1));
         let refused = stranger.gatekeeper.first_rejection().await;
         assert_eq!(refused.reason, RefusedReason::OtherCluster);
-        assert!(!refused.reason.invalidates_node_id());
         assert!(node.sink.numbers(BOB, Channel::Control).is_empty());
         let named_otherwise = ConnectionOptions { cluster_name: "other".into(), ..client_options() };
         let error = Connection::connect(&node.address(), named_otherwise).await.expect_err("another cluster");
@@ -121,11 +120,7 @@ fn rolled_back_or_cloned_disk_is_rejected_with_reason() {
         for (boot, nonce, reason) in [(4, 9, RefusedReason::RolledBackDisk), (5, 2, RefusedReason::ClonedDisk)] {
             (bob.boot, bob.nonce) = (boot, nonce);
             let error = raw_peer_as(&alice, bob.clone()).await.expect_err("refused");
-            assert!(
-                matches!(&error, HandshakeError::Refused(refused) if refused.reason == reason)
-                    && reason.invalidates_node_id(),
-                "{error}"
-            );
+            assert!(matches!(&error, HandshakeError::Refused(refused) if refused.reason == reason), "{error}");
         }
     });
 }

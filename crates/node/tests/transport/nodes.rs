@@ -200,18 +200,18 @@ impl Gatekeeper for MockGatekeeper {
         MockGatekeeper::identity(self)
     }
 
-    fn check(&self, hello: &PeerHello) -> Result<(), Refused> {
+    fn check(&self, hello: &PeerHello, _: &Bytes) -> Result<(), Refused> {
         check_introduction(&self.identity(), &hello.from)?;
         self.check_boot(&hello.from)
     }
 
-    fn check_answer(&self, asked: Option<NodeId>, answer: &Identity) -> Result<(), Refused> {
+    fn check_answer(&self, asked: Option<NodeId>, answer: &Identity, _: &Bytes) -> Result<(), Refused> {
         check_introduction(&self.identity(), answer)?;
         check_target(asked, answer.node)?;
         self.check_boot(answer)
     }
 
-    fn refused(&self, _: &str, refused: &Refused) {
+    fn refused(&self, _: &str, refused: &Refused, _: &Bytes) {
         self.refusals.borrow_mut().push(refused.clone());
         self.changed.notify_one();
     }

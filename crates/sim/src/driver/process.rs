@@ -62,6 +62,7 @@ impl World {
             Err(RecoverError::TooNew { group, level, .. }) => return self.fail_too_old(host, group, level),
             Err(error) => return require(21, false, || format!("host {host} does not start: {error}")),
         };
+        node.load_lineage(self.hosts[host].disk.lineage.clone(), self.hosts[host].disk.log.position);
         node.seek_far_links(self.plan.far_links);
         self.check_recovered(host, &flushed, &effects)?;
         let stalled_on_start_until = self.stalled_on_start_until(host);

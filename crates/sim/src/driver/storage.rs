@@ -58,6 +58,10 @@ impl World {
             self.observer.on_bindings(writes)?;
             self.watch_synced(host, writes);
         }
+        let target = &mut self.hosts[host];
+        if let Some(process) = &mut target.process {
+            process.node.note_position(target.disk.log.position);
+        }
         self.begin_sync(host);
         match done.last() {
             Some((write, _)) => self.input(host, Input::Synced { write: *write }),

@@ -12,7 +12,7 @@ pub(super) struct Advice {
 }
 
 /// The kind, impact, next step and command of each problem, the most severe first.
-const ALL: [(&str, &str, &str, &str); 44] = [
+const ALL: [(&str, &str, &str, &str); 47] = [
     (
         "no_admin",
         "Diagnostics and admin operations need the admin server. Reads and writes are not affected.",
@@ -54,6 +54,24 @@ const ALL: [(&str, &str, &str, &str); 44] = [
         "The group's keys cannot be written until a leader is elected, which usually takes less than a second.",
         "If this persists, check the group's replicas:",
         "scatterctl groups {group}",
+    ),
+    (
+        "possibly_lost_writes",
+        "Writes from after the snapshot may be missing, and replicas may differ. This is reported for 24 hours.",
+        "Follow the runbook \"Possibly lost writes\", and compare the replicas:",
+        "scatterctl check",
+    ),
+    (
+        "held_node",
+        "The node keeps its data, but its groups have one voter less.",
+        "Start all other nodes. If this persists, follow the runbook \"Held node\". List the nodes:",
+        "scatterctl nodes",
+    ),
+    (
+        "copied_cluster",
+        "Both copies have the same cluster ID, so a client that can reach both may write to the wrong one.",
+        "Stop the copy, or give it seeds and a `cluster.name` of its own. List this cluster's nodes:",
+        "scatterctl nodes",
     ),
     (
         "replicas_disputed",

@@ -134,8 +134,7 @@ impl Replica {
         let CampaignStage::Preparing(promises) = &candidate.stage else { return };
         let enough = self
             .state
-            .quorum(&configuration)
-            .is_met(|node| promises.from.contains_key(&node))
+            .is_promise_quorum(&configuration, cx, |node| promises.from.contains_key(&node))
             .or_bug(Bug::SmallerPrepareQuorum, || promises.from.len() + 1 >= configuration.majority());
         if !enough {
             return;
@@ -145,7 +144,7 @@ impl Replica {
         // of the candidate is enough, because it overlaps the majority that accepted each decided entry. Without such a
         // quorum, the candidate must catch up first.
         let no_further = |node| promises.from.get(&node).is_some_and(|decided| *decided <= self.state.decided);
-        let others = self.state.quorum(&configuration).is_met(no_further);
+        let others = self.state.is_promise_quorum(&configuration, cx, no_further);
         let (known, ahead) = promises.decided;
         if known > self.state.decided && (!others).or_bug(Bug::CandidateSkipsCatchUp, || false) {
             if let Some(ahead) = ahead {
@@ -206,6 +205,18 @@ impl Replica {
 }
 
 impl ReplicaState {
+    /// Returns true if the promises of the voters that satisfy `counts` reveal every decided entry that still exists.
+    ///
+    /// A restored node may have forgotten the entries that it accepted, so a majority that includes it proves nothing.
+    /// Its promise counts only if all voters have promised, or in an unsafe recovery, which accepts such a loss.
+    fn is_promise_quorum(&self, group: &Configuration, cx: &Context<'_>, counts: impl Fn(NodeId) -> bool) -> bool {
+        let is_trusted = |node| {
+            self.recovery.is_some() || (!cx.restored.contains(&node)).or_bug(Bug::RestoredPromiseCounts, || true)
+        };
+        self.quorum(group).is_met(|node| counts(node) && is_trusted(node))
+            || (!cx.restored.is_empty() && group.voters().all(|voter| counts(voter.node)))
+    }
+
     /// Returns true if an entry found in phase 1 may have been decided.
     ///
     /// A configuration's version must directly follow the current version. Any other configuration was proposed on top

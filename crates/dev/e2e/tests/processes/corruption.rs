@@ -260,7 +260,7 @@ fn torn_manifest_with_truncated_log_resets_node() {
 }
 
 #[test]
-fn repeated_corruption_keeps_one_set_aside_copy() {
+fn repeated_corruption_keeps_every_set_aside_copy() {
     let mut cluster = Cluster::start(1);
     put_with_retries(cluster.nodes[0].http, "a", b"1");
     let second = cluster.push_node(&[]);
@@ -276,18 +276,11 @@ fn repeated_corruption_keeps_one_set_aside_copy() {
         node.wait_ready();
         assert!(!ids.contains(&node.id()), "IDs must not be reused");
         ids.push(node.id());
-        let newest = node.data.join(format!("set-aside-{round}"));
-        let mut kept = files(&node.data, "");
-        kept.sort();
-        assert_eq!(kept, [node.data.join("log"), newest.clone(), node.data.join("store")], "round {round}");
-        assert_eq!(
-            std::fs::read(newest.join("log/from-round")).expect("the marker file"),
-            round.to_string().as_bytes()
-        );
+        for earlier in 1..=round {
+            let marker = node.data.join(format!("set-aside-{earlier}/log/from-round"));
+            assert_eq!(std::fs::read_to_string(marker).expect("the marker file"), earlier.to_string());
+        }
     }
-    wait::until_true("both deletions are logged", || {
-        node.output().matches("deleted older set-aside data").count() == 2
-    });
     node.restart();
     node.wait_ready();
     node.wait_for_log("data of a previous node uses disk space");

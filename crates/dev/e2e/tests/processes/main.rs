@@ -14,6 +14,7 @@ mod corruption;
 mod crashes;
 mod cuts;
 mod damaged_blocks;
+mod disk_copies;
 mod dns_rebinding;
 mod failure_domains;
 mod feature_levels;

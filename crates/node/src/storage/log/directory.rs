@@ -66,6 +66,18 @@ fn unreadable(path: &Path, error: &std::io::Error) -> LogError {
     if error.kind() == ErrorKind::UnexpectedEof { LogError::Corrupt(text) } else { LogError::Transient(text) }
 }
 
+/// Locks a log directory until the returned file is dropped.
+pub(crate) fn lock(path: &Path) -> Result<File, LogError> {
+    let lock_path = path.join(LOCK_NAME);
+    let opened = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(&lock_path);
+    let lock = opened.map_err(|error| LogError::from_io("open", &lock_path, &error))?;
+    match lock.try_lock() {
+        Ok(()) => Ok(lock),
+        Err(TryLockError::WouldBlock) => Err(LogError::Locked { path: path.to_owned() }),
+        Err(TryLockError::Error(error)) => Err(LogError::from_io("lock", &lock_path, &error)),
+    }
+}
+
 /// The log directory, exclusively locked by this process.
 #[derive(Debug)]
 pub(super) struct Directory {
@@ -86,19 +98,7 @@ impl Directory {
     /// Creates the directory if necessary and locks it.
     pub(super) fn open(path: &Path, settings: &LogSettings) -> Result<Arc<Self>, LogError> {
         directories::create(path).map_err(|error| LogError::from_io("create", path, &error))?;
-        let lock_path = path.join(LOCK_NAME);
-        let lock = OpenOptions::new()
-            .read(true)
-            .write(true)
-            .create(true)
-            .truncate(false)
-            .open(&lock_path)
-            .map_err(|error| LogError::from_io("open", &lock_path, &error))?;
-        match lock.try_lock() {
-            Ok(()) => {}
-            Err(TryLockError::WouldBlock) => return Err(LogError::Locked { path: path.to_owned() }),
-            Err(TryLockError::Error(error)) => return Err(LogError::from_io("lock", &lock_path, &error)),
-        }
+        let lock = lock(path)?;
         let handle = File::open(path).map_err(|error| LogError::from_io("open", path, &error))?;
         let may_copy =
             disable_copy_on_write(path, &handle) && SpecialFileSystem::of(path) == Some(SpecialFileSystem::Btrfs);

@@ -32,6 +32,7 @@ mod state;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use directory::lock;
 pub use reader::LogReader;
 pub use segments::SegmentLog;
 
@@ -198,6 +199,11 @@ pub trait Log: Send + 'static {
     /// Called when nothing has been appended for a while.
     fn on_idle(&mut self) -> Result<(), LogError> {
         Ok(())
+    }
+
+    /// Returns the number of records that have been fsynced since the log was created.
+    fn position(&self) -> u64 {
+        0
     }
 
     /// Returns the free space level.

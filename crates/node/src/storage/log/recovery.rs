@@ -225,6 +225,7 @@ fn read_header(file: &SegmentFile) -> Result<Option<SegmentHeader>, LogError> {
 /// Appends an opening record and fsyncs the recovered log. The opening record changes the checksum chain, so that
 /// leftover records from before a crash cannot pass as successors of new records.
 fn open_for_appending(log: &mut SegmentLog) -> Result<Recovered, LogError> {
+    log.recovered = log.sequence;
     match log.append_plain(RecordKind::Opening, &rand::rng().next_u64().to_le_bytes()) {
         // Ignoring `NoSpace` is safe. The opening record is the smallest record, so if it does not fit, nothing else
         // can be appended to this segment.

@@ -56,6 +56,8 @@ pub struct SegmentLog {
     pub(super) chain: u32,
     /// All records through this sequence number are fsynced.
     pub(super) durable: u64,
+    /// The sequence number of the last record that recovery found.
+    pub(super) recovered: u64,
     /// Records that are not in the file yet.
     pub(super) pending: BytesMut,
     /// Offset and length of each frame of the record under construction.
@@ -104,6 +106,7 @@ impl SegmentLog {
             sequence: 0,
             chain: 0,
             durable: 0,
+            recovered: 0,
             pending: BytesMut::new(),
             frames: Vec::new(),
             freeing: Vec::new(),
@@ -118,6 +121,12 @@ impl SegmentLog {
     #[must_use]
     pub fn reader(&self) -> LogReader {
         LogReader { state: self.state.clone() }
+    }
+
+    /// Returns the [position](Log::position) that the log had when it was opened.
+    #[must_use]
+    pub fn recovered_position(&self) -> u64 {
+        self.recovered
     }
 
     /// Returns the total size of all segment files.
@@ -454,6 +463,10 @@ impl SegmentLog {
 }
 
 impl Log for SegmentLog {
+    fn position(&self) -> u64 {
+        self.durable
+    }
+
     fn append(&mut self, writes: &[Write]) -> Result<(), LogError> {
         self.append_writes(writes, false)
     }

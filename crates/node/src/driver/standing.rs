@@ -1,0 +1,94 @@
+//! Reports and stores the core's findings about rolled-back and copied disks.
+
+use super::Driver;
+use crate::transport::Transport;
+use scatter_core::lineage::{Hold, Standing};
+use scatter_core::node::Conflict;
+use scatter_core::types::NodeId;
+use serde::Serialize;
+use std::time::Duration;
+
+/// How long a node reports that writes may have been lost.
+const LOSS_REPORT_TIME: Duration = Duration::from_secs(24 * 60 * 60);
+
+/// A finding about a rolled-back or copied disk, for the node's status and metrics.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
+pub struct DiskFinding {
+    /// One of [`Self::KINDS`].
+    pub kind: &'static str,
+    /// The ID of the node that the finding is about.
+    pub node: String,
+    /// The description.
+    pub text: String,
+}
+
+impl DiskFinding {
+    /// The kinds of finding.
+    pub const KINDS: [&'static str; 3] = ["held_node", "copied_cluster", "possibly_lost_writes"];
+
+    fn of_conflict(Conflict { node, address, hold }: &Conflict) -> Self {
+        let (kind, state) = match hold {
+            Some(hold) => (Self::KINDS[0], format!("does not vote, because {}", cause(*hold))),
+            None => (Self::KINDS[1], "runs in another copy of this cluster, and is refused".to_owned()),
+        };
+        Self { kind, node: node.to_string(), text: format!("node {node} at {address} {state}") }
+    }
+
+    fn of_loss(node: NodeId) -> Self {
+        let text = format!("node {node} has served from a rolled-back disk: acknowledged writes may have been lost");
+        Self { kind: Self::KINDS[2], node: node.to_string(), text }
+    }
+}
+
+fn cause(hold: Hold) -> String {
+    match hold {
+        Hold::RolledBack { witness } => format!("its disk was rolled back: node {witness} has seen a later state"),
+        Hold::Copy => "its disk is a copy of a node that is running".to_owned(),
+        Hold::LateWitness { node } => {
+            format!("it may hold writes that the cluster lost when the disk of node {node} was rolled back")
+        }
+    }
+}
+
+impl Driver {
+    /// Returns the reason why this node does not vote, if it is held.
+    pub(super) fn describe_hold(&self) -> Option<String> {
+        let Standing::Held { hold } = self.node.standing() else { return None };
+        let outlook = match hold {
+            Hold::RolledBack { .. } | Hold::Copy => "It keeps its data until its groups work without it",
+            Hold::LateWitness { .. } => "It keeps its data until an operator replaces or revives it",
+        };
+        Some(format!("this node does not vote, because {}. {outlook}; see docs/how-to/disk-copies.md", cause(hold)))
+    }
+
+    /// Stores the evidence before the process exits.
+    pub(super) fn save_lineage(&mut self) {
+        self.lineage_file.close(self.node.lineage());
+    }
+
+    /// Stores the evidence if it has changed, and returns the current findings. Logs the new ones.
+    pub(super) fn review_lineage(&mut self) -> Vec<DiskFinding> {
+        if std::mem::replace(&mut self.standing, self.node.standing()) != self.standing {
+            self.lineage_file.hurry();
+            if let Some(hold) = self.describe_hold() {
+                tracing::error!("{hold}");
+                self.transport.iter().for_each(Transport::disconnect);
+            }
+        }
+        self.lineage_file.update(self.node.lineage());
+        self.node.note_lineage_stored(self.lineage_file.stored());
+        let (now, lineage) = (crate::clock::now(), self.node.lineage());
+        let is_recent = |at: u64| Duration::from_micros(now.wall.0.saturating_sub(at)) < LOSS_REPORT_TIME;
+        let losses = lineage.losses().iter().filter(|it| is_recent(it.at.0)).map(|it| DiskFinding::of_loss(it.node));
+        let mut findings = Vec::from_iter(self.node.conflicts(now.instant).map(DiskFinding::of_conflict).chain(losses));
+        if let Standing::Held { hold } = self.standing {
+            let own = Conflict { node: self.node.id(), address: self.identity.peer_address.clone(), hold: Some(hold) };
+            findings.push(DiskFinding::of_conflict(&own));
+        }
+        let known = &self.serving.view.load().disk_findings;
+        for finding in findings.iter().filter(|finding| !known.contains(finding)) {
+            tracing::warn!(kind = finding.kind, "{}", finding.text);
+        }
+        findings
+    }
+}
