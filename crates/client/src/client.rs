@@ -343,10 +343,12 @@ impl Client {
     }
 
     /// Returns an explanation and a remedy if the client reaches only clusters that it refuses to use: its seeds
-    /// disagree, or another cluster has taken the place of its own.
+    /// disagree, or another cluster has taken the place of its own. Also reports a cluster that the client chose during
+    /// an outage, if most seeds turn out to belong to another one.
     #[must_use]
     pub fn cluster_conflict(&self) -> Option<String> {
-        self.shared.nodes.choice.refusal().filter(|_| !self.shared.nodes.has_contact())
+        let choice = &self.shared.nodes.choice;
+        choice.doubt().or_else(|| choice.refusal().filter(|_| !self.shared.nodes.has_contact()))
     }
 
     /// Returns the number of requests in flight.

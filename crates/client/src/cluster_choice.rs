@@ -39,6 +39,8 @@ pub(crate) struct ClusterChoice {
 #[derive(Default, Debug)]
 struct State {
     cluster: Option<ClusterId>,
+    /// True if the cluster was chosen on the word of at most half of the seeds, because the others were down.
+    is_provisional: bool,
     /// The node that embeds the client.
     local: Option<NodeId>,
     /// The last report of each seed.
@@ -146,6 +148,7 @@ impl ClusterChoice {
             let mut state = self.state.lock();
             if state.cluster.is_none() && state.local.is_none() {
                 state.change(|state| state.cluster = state.majority(asks.len()));
+                state.is_provisional = 2 * state.reports.len() <= self.seeds.len();
             }
             // The poll continues after the choice, to report any slower seed that disagrees.
             guard.take_if(|_| state.cluster.is_some());
@@ -168,6 +171,19 @@ impl ClusterChoice {
     /// See [`crate::Client::foreign_seeds`].
     pub(crate) fn foreign_seeds(&self) -> BTreeMap<String, ClusterId> {
         self.state.lock().foreign_seeds()
+    }
+
+    /// Explains why the client may be using the wrong cluster: it chose while most seeds were down, and those that have
+    /// returned outvote that choice.
+    pub(crate) fn doubt(&self) -> Option<String> {
+        let state = self.state.lock();
+        let (own, other) = (state.cluster.filter(|_| state.is_provisional)?, state.majority(0)?);
+        (own != other).then(|| {
+            format!(
+                "this program chose cluster {own} while most seeds were down, but most seeds belong to another \
+                 cluster, {other}; correct `cluster.seeds` or set `cluster.id`, and restart this program"
+            )
+        })
     }
 
     /// Explains why the client does not use the clusters that its seeds report. Returns `None` if there are none.
@@ -236,6 +252,17 @@ mod tests {
         assert_eq!(choice.foreign_seeds(), [("b:1".to_owned(), ClusterId(8))].into());
         choice.record("b:1", None);
         assert_eq!(choice.refusal(), None);
+    }
+
+    #[test]
+    fn returning_seeds_put_only_a_provisional_choice_in_doubt() {
+        let choice = choice(&[(1, 8), (2, 7)], None);
+        choice.state.lock().cluster = Some(ClusterId(8));
+        for (is_provisional, third, is_in_doubt) in [(true, 8, false), (false, 7, false), (true, 7, true)] {
+            choice.state.lock().is_provisional = is_provisional;
+            choice.record("c:1", Some((NodeId(3), ClusterId(third))));
+            assert_eq!(choice.doubt().is_some(), is_in_doubt, "{is_provisional}, {third}");
+        }
     }
 
     #[tokio::test]

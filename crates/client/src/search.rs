@@ -278,11 +278,19 @@ const MAX_UNLISTED_NODES: usize = 256;
 /// The maximum factor by which the refresh interval grows.
 const MAX_INTERVAL_FACTOR: u32 = 8;
 
+/// The interval at which the seeds are asked for their clusters, so that a seed which disagrees is reported.
+const SEED_POLL_INTERVAL: Duration = Duration::from_secs(10);
+
 /// Periodically queries a few nodes to keep connections open and routes fresh. Returns when the client is dropped.
 pub(crate) async fn refresh_periodically(client: Weak<Shared>, interval: Duration) {
+    let mut polled_at = Instant::now();
     loop {
         let groups = {
             let Some(shared) = client.upgrade() else { return };
+            if polled_at.elapsed() >= SEED_POLL_INTERVAL {
+                polled_at = Instant::now();
+                shared.nodes.choice.start_poll();
+            }
             shared.nodes.release_closed();
             if shared.cache.view().routes().is_empty() {
                 shared.search_ring();

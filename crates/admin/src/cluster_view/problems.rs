@@ -5,7 +5,7 @@ use crate::cluster_view::json::{PROBLEM_KINDS, Problem};
 use scatter_protocol::group::Descriptor;
 use scatter_protocol::ring::Position;
 use scatter_protocol::types::{ClusterId, GroupId};
-use scatter_wire::PendingInfo;
+use scatter_wire::{NodeState, PendingInfo};
 use std::collections::BTreeMap;
 
 /// The target size of groups if no node reports one, as release 0.2.0 does not.
@@ -31,10 +31,11 @@ impl ClusterView {
     pub fn with_target_size(mut self, target_size: Option<usize>) -> Self {
         self.ring.target_size = target_size;
         let target = target_size.unwrap_or(DEFAULT_TARGET_SIZE);
+        let usable = self.survey.descriptions.values().filter(|known| known.node.state == NodeState::Alive).count();
         let too_small = |descriptor: &Descriptor| {
             let (group, (reachable, voters)) = (descriptor.group, self.reachable_voters(descriptor));
             // A group with an unreachable voter is already reported.
-            (reachable == voters && voters < target.min(self.survey.descriptions.len())).then(|| {
+            (reachable == voters && voters < target.min(usable)).then(|| {
                 let text = format!("group {group} has only {voters} of {target} voters, but more nodes are available");
                 Problem { group: Some(group.to_string()), ..problem("under_replicated", text) }
             })
