@@ -542,6 +542,52 @@ tests:
       - eval_time: 4m
         alertname: ScatterReplicasDiffer
         exp_alerts: []
+  - name: "ScatterPossiblyLostWrites: a witness has returned too late"
+    interval: 15s
+    input_series:
+      - series: 'scatter_disk_findings{scatter_cluster="a", instance="node-1", kind="possibly_lost_writes"}'
+        values: '1x20'
+    alert_rule_test:
+      - eval_time: 2m
+        alertname: ScatterPossiblyLostWrites
+        exp_alerts:
+          - exp_labels: {scatter_cluster: a, severity: critical}
+            exp_annotations:
+              summary: "a: a node has served from a rolled-back disk"
+              description: Acknowledged writes may have been lost. `scatterctl doctor` names the node.
+              runbook_url: "docs/runbooks.md#possibly-lost-writes"
+  - name: "ScatterPossiblyLostWrites does not fire: the rolled-back node has not voted"
+    interval: 15s
+    input_series:
+      - series: 'scatter_disk_findings{scatter_cluster="a", instance="node-1", kind="held_node"}'
+        values: '1x20'
+    alert_rule_test:
+      - eval_time: 4m
+        alertname: ScatterPossiblyLostWrites
+        exp_alerts: []
+  - name: "ScatterHeldNode: a node waits for a majority"
+    interval: 15s
+    input_series:
+      - series: 'scatter_disk_findings{scatter_cluster="a", instance="node-1", kind="held_node"}'
+        values: '1x40'
+    alert_rule_test:
+      - eval_time: 6m
+        alertname: ScatterHeldNode
+        exp_alerts:
+          - exp_labels: {scatter_cluster: a, kind: held_node, severity: warning}
+            exp_annotations:
+              summary: "a: a node with a rolled-back or copied disk is refused"
+              description: The node keeps its data, but does not vote. `scatterctl doctor` names it.
+              runbook_url: "docs/runbooks.md#held-node"
+  - name: "ScatterHeldNode does not fire: the node is replaced within a minute"
+    interval: 15s
+    input_series:
+      - series: 'scatter_disk_findings{scatter_cluster="a", instance="node-1", kind="held_node"}'
+        values: '1x4 0x40'
+    alert_rule_test:
+      - eval_time: 6m
+        alertname: ScatterHeldNode
+        exp_alerts: []
   - name: "ScatterStuckTransaction: an intent stays on one node"
     interval: 15s
     input_series:

@@ -101,7 +101,7 @@ groups:
         expr: |
           avg_over_time(up{job="scatter-node"}[5m]) < 0.5
           or (
-            max by (scatter_cluster) (scatter_problems{kind="unreachable"}) > 0
+            max by (scatter_cluster) (scatter_problems{kind=~"unreachable|foreign_seed"}) > 0
             unless on (scatter_cluster) up{job="scatter-node"} == 0
             unless on (scatter_cluster)
               time() - max by (scatter_cluster) (process_start_time_seconds{job="scatter-node"}) < 300
@@ -195,6 +195,24 @@ groups:
           summary: "{{ $labels.scatter_cluster }}: the replicas of a group have different data"
           description: Clients may have read wrong values. `scatterctl doctor` names the group.
           runbook_url: docs/runbooks.md#replicas-differ
+
+      - alert: ScatterPossiblyLostWrites
+        expr: max by (scatter_cluster) (scatter_disk_findings{kind="possibly_lost_writes"}) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.scatter_cluster }}: a node has served from a rolled-back disk"
+          description: Acknowledged writes may have been lost. `scatterctl doctor` names the node.
+          runbook_url: docs/runbooks.md#possibly-lost-writes
+
+      - alert: ScatterHeldNode
+        expr: max by (scatter_cluster, kind) (scatter_disk_findings{kind=~"held_node|copied_cluster"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.scatter_cluster }}: a node with a rolled-back or copied disk is refused"
+          description: The node keeps its data, but does not vote. `scatterctl doctor` names it.
+          runbook_url: docs/runbooks.md#held-node
 
       - alert: ScatterDiskFull
         expr: scatter_disk_full == 1
