@@ -223,7 +223,7 @@ mod tests {
 
     #[test]
     fn a_majority_must_hold_whatever_the_pending_seeds_report() {
-        let cases: [(&[(u64, u128)], usize, Option<u128>); 7] = [
+        let cases: [(&[_], usize, Option<u128>); 7] = [
             (&[], 0, None),
             (&[(1, 7)], 0, Some(7)),
             (&[(1, 7)], 1, None),
