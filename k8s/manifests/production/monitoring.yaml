@@ -104,7 +104,7 @@ spec:
           expr: |
             avg_over_time(up{job="scatter-node"}[5m]) < 0.5
             or (
-              max by (scatter_cluster) (scatter_problems{kind="unreachable"}) > 0
+              max by (scatter_cluster) (scatter_problems{kind=~"unreachable|foreign_seed"}) > 0
               unless on (scatter_cluster) up{job="scatter-node"} == 0
               unless on (scatter_cluster)
                 time() - max by (scatter_cluster) (process_start_time_seconds{job="scatter-node"}) < 300
@@ -186,6 +186,24 @@ spec:
           for: 1m
           labels:
             severity: critical
+        - alert: ScatterPossiblyLostWrites
+          annotations:
+            description: Acknowledged writes may have been lost. `scatterctl doctor` names the node.
+            runbook_url: docs/runbooks.md#possibly-lost-writes
+            summary: '{{ $labels.scatter_cluster }}: a node has served from a rolled-back disk'
+          expr: max by (scatter_cluster) (scatter_disk_findings{kind="possibly_lost_writes"}) > 0
+          for: 1m
+          labels:
+            severity: critical
+        - alert: ScatterHeldNode
+          annotations:
+            description: The node keeps its data, but does not vote. `scatterctl doctor` names it.
+            runbook_url: docs/runbooks.md#held-node
+            summary: '{{ $labels.scatter_cluster }}: a node with a rolled-back or copied disk is refused'
+          expr: max by (scatter_cluster, kind) (scatter_disk_findings{kind=~"held_node|copied_cluster"}) > 0
+          for: 5m
+          labels:
+            severity: warning
         - alert: ScatterDiskFull
           annotations:
             description: The node serves only reads and deletes. A group rejects writes if most of its members are full.
