@@ -254,6 +254,12 @@ pub trait Store: Read + Clone + Send + 'static {
         Vec::new()
     }
 
+    /// Returns true if the store has damage that no lost span covers. A scan of the replicas' metadata may then fail
+    /// with [`StoreError::Corrupt`]. This lasts until the process exits.
+    fn has_unconfined_damage(&self) -> bool {
+        false
+    }
+
     /// Makes everything written so far durable. This can be slow.
     fn flush(&self) -> Result<(), StoreError>;
 }

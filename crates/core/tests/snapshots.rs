@@ -501,6 +501,22 @@ fn active_snapshot_is_not_evicted_by_waiters() {
 }
 
 #[test]
+fn damaged_snapshot_keeps_the_old_data() {
+    let mut machine = create(&MapStore::new(), 1, 1);
+    fill(&mut machine);
+    let store = MapStore::new();
+    let old = create(&store, 1, 1);
+    let mut sink = SnapshotSink::begin(store.clone(), name(1), TabletId(2)).unwrap();
+    for chunk in chunks(&machine, 200) {
+        sink.add(&chunk).unwrap();
+    }
+    let keyspace = |space: u8| [&b"T"[..], &2u64.to_be_bytes(), &[space]].concat();
+    store.lose((keyspace(1), keyspace(2)));
+    assert!(matches!(sink.finish(), Err(SnapshotError::Store(StoreError::Damaged))));
+    assert_eq!(StateMachine::open(store, GroupId(1)).unwrap().unwrap().tablets(), old.tablets());
+}
+
+#[test]
 fn duplicate_replica_and_corrupt_records_are_errors() {
     let store = MapStore::new();
     let mut machine = create(&store, 1, 1);

@@ -142,11 +142,13 @@ impl<S: Store> Applier<S> {
 
     /// Destroys a state machine. The destruction is postponed while the state machine holds a transferred range that
     /// the receiving group's replica on this node has not imported yet. Safe to retry.
+    ///
+    /// Unconfined damage postpones it too. It scans the metadata, and could thereby cost the node its other replicas.
     pub(super) fn destroy(&mut self, replica: ReplicaName) -> Result<(), StoreError> {
         match self.machines.get(&replica.group) {
             // Keep the state machine, because it belongs to a newer replica of the same group on this node.
             Some(machine) if machine.name() != replica => {}
-            Some(machine) if self.has_unimported_range(machine) => {
+            Some(machine) if self.has_unimported_range(machine) || self.store.has_unconfined_damage() => {
                 self.removals.deferred.insert(replica);
                 return Ok(());
             }
@@ -159,6 +161,13 @@ impl<S: Store> Applier<S> {
         }
         self.removals.deferred.remove(&replica);
         Ok(())
+    }
+
+    /// Returns true if a removed replica's state machine stays, because the store has unconfined damage.
+    #[must_use]
+    pub fn is_left_behind(&self, group: GroupId) -> bool {
+        self.store.has_unconfined_damage()
+            && self.machines.get(&group).is_some_and(|machine| self.removals.deferred.contains(&machine.name()))
     }
 
     /// Takes a state machine out of memory in order to delete it. If an earlier, failed deletion already took the state

@@ -251,8 +251,14 @@ impl<S: Store> Applier<S> {
         // Stop reader threads from serving this group before the snapshot replaces the group's old data.
         self.begin_move(group);
         if let Some(sink) = self.sinks.take(&self.store, group)? {
-            match sink.install(self.is_quarantined(group).or_bug(Bug::RebuildNeedsLaterSlot, || false)) {
+            let is_rebuild = self.is_quarantined(group);
+            match sink.install(is_rebuild.or_bug(Bug::RebuildNeedsLaterSlot, || false)) {
                 Ok(machine) => {
+                    if is_rebuild {
+                        // These views show the replaced data, and only the quarantine has kept them from being read.
+                        self.sources.forget(group);
+                        self.counts.forget(group);
+                    }
                     if self.machines.get(&group).is_some_and(|former| former.name() == machine.name()) {
                         self.quarantines.on_replaced(group);
                     } else {

@@ -82,13 +82,20 @@ impl Leading<'_> {
     /// Transfers leadership, because a quarantined leader serves no client. The successor is random, because the leader
     /// does not know which other voters are quarantined.
     fn hand_over(&mut self, cx: &mut Context<'_>) {
-        if self.is_busy_with(Activity::EXCLUSIVE) || planted::on(Bug::QuarantinedKeepsLeading) {
+        // A membership change is dealt with below.
+        let is_busy = self.is_busy_with(&[Activity::StructuralEntry, Activity::LeaderTransfer, Activity::Recovery]);
+        if is_busy || planted::on(Bug::QuarantinedKeepsLeading) {
             return;
         }
         let peers = self.leader.peers.values();
         let voters = peers.filter(|peer| self.state.member_votes(peer.name.node) && peer.has_replied_recently(cx));
         let voters: Vec<_> = voters.map(|peer| peer.name.node).collect();
-        if let Some(to) = voters.into_iter().max_by_key(|_| cx.rng.next()) {
+        if !voters.is_empty() {
+            self.abandon_additions("the leader's replica is quarantined, and sends no snapshot", cx);
+        }
+        if !self.is_busy_with(&[Activity::MembershipChange])
+            && let Some(to) = voters.into_iter().max_by_key(|_| cx.rng.next())
+        {
             let deadline = cx.now.instant.after(cx.config.election_max * 4);
             self.leader.leader_transfer = Some(LeaderTransfer { request: None, to, deadline });
         }

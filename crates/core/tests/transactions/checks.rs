@@ -3,14 +3,17 @@
 use crate::transactions::fixtures::{key, lock, plain_put};
 use crate::transactions::ring::{FIRST, Ring, SECOND};
 use bytes::Bytes;
+use scatter_core::Input;
 use scatter_core::check::{Check, CheckResult, CheckStep, is_due};
 use scatter_core::command::{Command, Condition, Operation, Outcome};
 use scatter_core::cut::{CutAction, CutCommand};
+use scatter_core::effects::ApplierTask;
 use scatter_core::entry::EntryKind;
 use scatter_core::group::{Configuration, Limits, Member};
 use scatter_core::ring::Position;
 use scatter_core::store::map::MapStore;
 use scatter_core::store::{Batch, Read, Store, Visit};
+use scatter_core::time::Instant;
 use scatter_core::types::{ConfigurationVersion, FeatureLevel, GroupId, NodeId, Slot};
 use std::time::Duration;
 
@@ -121,6 +124,32 @@ fn the_quarantine_follows_the_data_through_splits_merges_and_restarts() {
     ring.seal(GroupId(3), SECOND, ring.state(GroupId(3)).range.clone());
     ring.end_transfer(GroupId(3), true);
     assert!(ring.applier.is_quarantined(SECOND));
+}
+
+#[test]
+fn a_rebuild_ends_the_snapshots_of_the_diverged_data() {
+    let mut ring = three_voters();
+    for index in 1..=5 {
+        ring.apply(FIRST, &plain_put(index, "value"));
+    }
+    let replica = ring.machine(FIRST).name();
+    let read = |ring: &mut Ring, snapshot, cursor, bytes| {
+        let task = ApplierTask::ReadSnapshot { group: FIRST, to: replica, snapshot, cursor, bytes };
+        match ring.applier.execute(&task, Instant(0)).unwrap().inputs.pop() {
+            Some(Input::SnapshotRead { piece, .. }) => piece,
+            other => panic!("{other:?}"),
+        }
+    };
+    let begun = read(&mut ring, 0, None, 1);
+    assert!(begun.after.is_some());
+    let slot = start(&mut ring);
+    report(&mut ring, slot, [8, 7, 7]);
+    let chunk = ring.machine(FIRST).snapshot().chunk(None, 1 << 20).unwrap().unwrap().into_bytes();
+    ring.applier
+        .execute(&ApplierTask::StoreSnapshot { replica, snapshot: 1, from: replica, chunk }, Instant(0))
+        .unwrap();
+    assert!(!ring.applier.is_quarantined(FIRST));
+    assert_eq!(read(&mut ring, begun.snapshot, begun.after, 1).snapshot, 0);
 }
 
 #[test]

@@ -4,6 +4,7 @@ use super::Worker;
 use scatter_core::Input;
 use scatter_core::applier::ApplyOutput;
 use scatter_core::effects::ApplierTask;
+use scatter_core::store::Store as _;
 
 impl Worker {
     pub(super) fn track_checks(&mut self) {
@@ -39,9 +40,12 @@ impl Worker {
     }
 
     /// Rejects a snapshot that would replace data whose evidence is not saved yet. The rebuild tries again.
+    ///
+    /// A store with unconfined damage takes no snapshot at all, because the installation scans the metadata.
     pub(super) fn defer_rebuild(&self, task: &ApplierTask) -> Option<ApplyOutput> {
         let &ApplierTask::StoreSnapshot { replica, snapshot, .. } = task else { return None };
-        self.serving.checks.is_saving(replica.group).then(|| ApplyOutput {
+        let must_wait = self.serving.checks.is_saving(replica.group) || self.serving.store.has_unconfined_damage();
+        must_wait.then(|| ApplyOutput {
             inputs: vec![Input::SnapshotStored { group: replica.group, snapshot, cursor: None, awaits: None }],
             ..ApplyOutput::default()
         })

@@ -52,7 +52,7 @@ impl Worker {
     pub(super) fn publish(&mut self) {
         let groups: Vec<GroupId> = self.applier.applied_slots().into_iter().map(|(group, _)| group).collect();
         let mut table = Vec::new();
-        for group in groups {
+        for group in groups.into_iter().filter(|group| !self.applier.is_left_behind(*group)) {
             let (Some(machine), Some(tablets)) = (self.applier.machine(group), self.applier.readable_tablets(group))
             else {
                 continue;

@@ -271,10 +271,10 @@ impl RocksStore {
         self.inner.failed_reads.within(time, Instant::now())
     }
 
-    /// Returns true if disk reads have been failing for minutes, which means that the disk must be replaced.
+    /// Returns true if the node must drain: disk reads have been failing for minutes, or damage cannot be confined.
     #[must_use]
     pub fn is_disk_failing(&self) -> bool {
-        self.inner.failed_reads.are_persistent(Instant::now())
+        self.inner.failed_reads.are_persistent(Instant::now()) || self.has_unconfined_damage()
     }
 
     /// Returns true if recent cache misses have waited for the disk, so that it pays to read in parallel.
@@ -400,6 +400,8 @@ impl Inner {
         };
         if !corruption::is_scrubbing() {
             self.background.record_if_corrupt(&error);
+        } else if matches!(error, StoreError::Corrupt(_)) {
+            self.damage.mark_unconfined();
         }
         self.failed_reads.record(&error, Instant::now());
         error
@@ -522,6 +524,10 @@ impl Store for RocksStore {
 
     fn lost_spans(&self) -> Vec<StoreSpan> {
         self.inner.damage.spans()
+    }
+
+    fn has_unconfined_damage(&self) -> bool {
+        self.inner.damage.is_unconfined()
     }
 
     fn flush(&self) -> Result<(), StoreError> {

@@ -12,7 +12,7 @@ use crate::group::state_machine::StateMachine;
 use crate::group::tablet_ids::put_highest_tablet;
 use crate::group::txn::{TxnRecord, TxnTable};
 use crate::group::value::ValueHeader;
-use crate::group::{TabletMap, idempotency, kv};
+use crate::group::{TabletMap, idempotency, kv, touches};
 use crate::ops::OperationId;
 use crate::planted::{Bug, OrBug};
 use crate::ring::Position;
@@ -320,6 +320,11 @@ impl<S: Store> SnapshotSink<S> {
         if (progress.lanes != header.lanes || !fits).or_bug(Bug::SnapshotNotAtomic, || false) {
             return Err(SnapshotError::Mismatch);
         }
+        let tablets = TabletMap::single(header.state.range.clone(), tablet);
+        // A compaction can have lost received values, which the installation does not read.
+        if self.store.lost_spans().iter().any(|span| touches(span, &tablets.0)) {
+            return Err(StoreError::Damaged.into());
+        }
         let mut batch = S::Batch::default();
         let mut retained = Vec::new();
         if let Some((old, _)) = read_records(&self.store, name.group)? {
@@ -353,8 +358,7 @@ impl<S: Store> SnapshotSink<S> {
         let exported = header.omitted_operation();
         let state = header.state.clone();
         let apply_state = ApplyState::new(&state, header.idempotency_records, header.fingerprint);
-        let meta =
-            ReplicaMeta { name, tablets: TabletMap::single(state.range.clone(), tablet), retained, exported, state };
+        let meta = ReplicaMeta { name, tablets, retained, exported, state };
         let transactions = TxnTable::load(&self.store, &meta.state, &meta.tablets)?;
         put_records(&mut batch, &meta, &apply_state);
         self.store.write(batch)?;

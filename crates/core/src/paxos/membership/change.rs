@@ -134,6 +134,16 @@ impl Leading<'_> {
         }
     }
 
+    /// Abandons the membership change if it still waits for new members.
+    pub(crate) fn abandon_additions(&mut self, why: &str, cx: &mut Context<'_>) {
+        let waits = |change: &mut MembershipChange| {
+            !change.add.is_empty() && matches!(change.stage, ChangeStage::Inviting | ChangeStage::Learning)
+        };
+        if let Some(change) = self.leader.change.take_if(waits) {
+            cx.reply_to(change.request, given_up(format!("{why}; the new members stay learners")));
+        }
+    }
+
     /// Takes one step. Returns the reply if the change has ended.
     fn step_change(&mut self, change: &mut MembershipChange, cx: &mut Context<'_>) -> Option<Reply> {
         let configuration = &self.state.configuration.clone()?;

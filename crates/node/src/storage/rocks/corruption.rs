@@ -16,8 +16,8 @@ thread_local! {
     static IS_SCRUBBING: std::cell::Cell<bool> = const { std::cell::Cell::new(false) };
 }
 
-/// Runs reads whose corruption errors do not mark the store. All members of a group scrub at the same time, so they
-/// could otherwise all discard their stores at once.
+/// Runs reads whose corruption errors make the node drain, and do not mark the store. All members of a group scrub at
+/// the same time, so they could otherwise all discard their stores at once.
 pub(crate) fn scrubbing<T>(read: impl FnOnce() -> T) -> T {
     IS_SCRUBBING.set(true);
     let result = read();

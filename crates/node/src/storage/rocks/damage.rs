@@ -23,6 +23,7 @@ use std::collections::BTreeMap;
 use std::io::{Error, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 /// The subdirectory with one file per damaged block. A file has the span, the block's bytes and a checksum.
 const DIRECTORY: &str = "damaged-blocks";
@@ -36,6 +37,8 @@ pub(super) struct Damage {
     spans: ArcSwap<BTreeMap<String, StoreSpan>>,
     /// Held while `spans` or an SST file is changed.
     changing: Mutex<()>,
+    /// True if a damaged block has to stay in its file.
+    is_unconfined: AtomicBool,
 }
 
 impl Damage {
@@ -52,7 +55,16 @@ impl Damage {
             let span = span.ok_or_else(|| StoreError::Corrupt(format!("{} is damaged", file.path().display())))?;
             spans.insert(file.file_name().to_string_lossy().into_owned(), span);
         }
-        Ok(Self { store: store.to_owned(), spans: ArcSwap::from_pointee(spans), changing: Mutex::new(()) })
+        let (spans, is_unconfined) = (ArcSwap::from_pointee(spans), AtomicBool::new(false));
+        Ok(Self { store: store.to_owned(), spans, changing: Mutex::new(()), is_unconfined })
+    }
+
+    pub(super) fn is_unconfined(&self) -> bool {
+        self.is_unconfined.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn mark_unconfined(&self) {
+        self.is_unconfined.store(true, Ordering::Relaxed);
     }
 
     pub(super) fn spans(&self) -> Vec<StoreSpan> {
@@ -82,6 +94,7 @@ impl Damage {
         let file = TableFile::open(&self.store.join(name), table.size as u64)?;
         let damaged = file.damaged_blocks(&(first, [last, vec![0]].concat()))?;
         if !damaged.iter().all(|(_, span)| is_tablet_data(span)) {
+            self.mark_unconfined();
             return Err(Error::new(ErrorKind::InvalidData, "the damage covers the metadata of the replicas"));
         }
         if self.spans.load().len() + damaged.len() > MAX_LOST_SPANS {
@@ -135,7 +148,10 @@ impl RocksStore {
         if let Some(what) = self.inner.background.await_damage() {
             let error = self.inner.confine(&what);
             tracing::warn!(%error, "a compaction has met a damaged block");
-            self.inner.background.record_if_corrupt(&error);
+            // Otherwise the node drains, which adds voters before it removes any. RocksDB retries the compaction.
+            if !self.inner.damage.is_unconfined() {
+                self.inner.background.record_if_corrupt(&error);
+            }
         }
     }
 

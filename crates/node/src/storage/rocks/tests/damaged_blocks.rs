@@ -144,6 +144,21 @@ fn damaged_metadata_is_not_confined() {
     let mut bytes = std::fs::read(&table).unwrap();
     bytes[10] ^= 1;
     std::fs::write(&table, &bytes).unwrap();
+    let accesses: [fn(&RocksStore); 2] = [
+        |store| assert!(matches!(scrubbing(|| store.view().get(b"t")), Err(StoreError::Corrupt(_)))),
+        |store| {
+            put(store, &[("S", "overlaps")]);
+            compact(store);
+            store.await_damage();
+        },
+    ];
+    for access in accesses {
+        let store = open(directory.path());
+        assert!(!store.is_disk_failing());
+        access(&store);
+        assert!(store.has_unconfined_damage() && store.is_disk_failing(), "the node must drain");
+        assert_eq!(store.fatal_error(), None);
+    }
     let store = open(directory.path());
     assert!(matches!(store.get(b"t"), Err(StoreError::Corrupt(_))) && store.fatal_error().is_some());
     assert_eq!(std::fs::read(table).unwrap(), bytes, "the file is set aside as it is");
