@@ -48,7 +48,7 @@ pub fn check_leader(serving: &ServingState, node: NodeId, group: GroupId) -> Res
         Err(ReplyBody::Refused { refusal, retry_after_ms: 0, descriptors, stamp: Default::default() })
     };
     let Some(replica) = serving.group(group) else { return refused(Refusal::NotOwner, serving.hints_of(group)) };
-    let descriptor = serving.descriptor(&replica);
+    let descriptor = serving.hint_of(&replica);
     match descriptor.leader {
         Some(leader) if leader == node => Ok(replica),
         Some(_) => refused(Refusal::NotLeader, vec![descriptor]),

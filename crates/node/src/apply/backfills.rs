@@ -40,7 +40,8 @@ impl ApplyHandle {
         loop {
             self.backfills.has_fetches.notified().await;
             let fetches = std::mem::take(&mut *self.backfills.fetches.lock());
-            for Fetch { token, voter, request } in fetches {
+            for Fetch { token, mut voter, request } in fetches {
+                self.serving.replace_former_address(&mut voter);
                 let (apply, client, group) = (self.clone(), client.clone(), request.group);
                 tokio::spawn(async move {
                     let page = client.fetch_history(&voter, request).await;

@@ -183,7 +183,7 @@ impl Driver {
         };
         let replica = self.serving.group(group);
         let descriptors = match &replica {
-            Some(replica) => vec![self.serving.descriptor(replica)],
+            Some(replica) => vec![self.serving.hint_of(replica)],
             None => self.serving.hints_of(group),
         };
         let stamp = replica.map(|replica| replica.revision()).unwrap_or_default();

@@ -1,7 +1,7 @@
 //! Routing hints: the descriptors that a node returns when a client looks for the owner of a position.
 
 use super::{ReplicaTable, ReplicaView, ServingState, descriptor};
-use scatter_core::group::Descriptor;
+use scatter_core::group::{Descriptor, Member};
 use scatter_core::ring::Position;
 use scatter_core::ring::routing::{around, best_hints, newest_per_group};
 use scatter_core::types::GroupId;
@@ -59,16 +59,26 @@ impl ServingState {
         ReplyBody::Refused { refusal, retry_after_ms: 0, descriptors: self.hints_of(group), stamp: Default::default() }
     }
 
-    /// Replaces the addresses that would lead the clients of a copied cluster to the original. A member that gossip
-    /// does not know gets an empty address.
-    fn without_former_addresses(&self, mut descriptors: Vec<Descriptor>) -> Vec<Descriptor> {
-        let former = self.former_addresses.get().map_or(&[][..], Vec::as_slice);
-        let members = descriptors.iter_mut().flat_map(|descriptor| &mut descriptor.configuration.members);
-        for member in members.filter(|member| former.binary_search(&member.address).is_ok()) {
+    /// Returns a replica's descriptor for a client. Unlike [`Self::descriptor`], it has no former address.
+    pub(crate) fn hint_of(&self, replica: &ReplicaView) -> Descriptor {
+        let mut descriptor = self.descriptor(replica);
+        descriptor.configuration.members.iter_mut().for_each(|member| self.replace_former_address(member));
+        descriptor
+    }
+
+    /// Replaces an address that would lead a client of a copied cluster to the original. A member that gossip does not
+    /// know gets an empty address. Every stored address must pass through here before a client gets it.
+    pub(crate) fn replace_former_address(&self, member: &mut Member) {
+        if self.former_addresses.get().is_some_and(|former| former.binary_search(&member.address).is_ok()) {
             let view = self.view.load();
             let known = view.nodes.iter().find(|info| info.node == member.node);
             member.address = known.map(|info| info.peer_address.clone()).unwrap_or_default();
         }
+    }
+
+    fn without_former_addresses(&self, mut descriptors: Vec<Descriptor>) -> Vec<Descriptor> {
+        let members = descriptors.iter_mut().flat_map(|descriptor| &mut descriptor.configuration.members);
+        members.for_each(|member| self.replace_former_address(member));
         descriptors
     }
 
