@@ -25,6 +25,9 @@ const WARM_UP: Time = 4 * SECOND;
 /// The interval at which the faults check their invariants, and at which handshakes cross between two worlds.
 const STEP: Time = 5 * MILLISECOND;
 
+/// The interval at which a node dials the seeds at whose addresses it knows no live node, as in the node.
+const SEED_DIAL_INTERVAL: Time = 400 * MILLISECOND;
+
 /// The time for which a founder listens, as in the node.
 const LISTEN_TIME: Duration = Duration::from_secs(2);
 
@@ -100,6 +103,8 @@ impl World {
         self.nemesis.origins.insert(host, BootstrapConfig { address, founders, listen_for, ..Default::default() });
         self.start(host)?;
         self.run_until(self.now + 6 * SECOND)?;
+        let cluster = self.hosts[host].process.as_ref().and_then(|process| process.node.cluster());
+        require(18, cluster.is_none(), || format!("host {host} founds a second cluster"))?;
         // The operator adds the missing seeds.
         self.nemesis.origins.clear();
         self.crash(host);
@@ -155,9 +160,14 @@ impl World {
 
     /// I130: the original's nodes keep their IDs and their votes, and connect to no copy.
     fn run_both(&mut self, copy: &mut Self, may_meet: bool, span: Time) -> CheckResult {
-        for _ in 0..span / STEP {
+        for step in 0..span / STEP {
             self.run_until(self.now + STEP)?;
             copy.run_until(copy.now + STEP)?;
+            if may_meet && step.is_multiple_of(SEED_DIAL_INTERVAL / STEP) {
+                for host in Vec::from_iter((0..copy.hosts.len()).filter(|host| copy.is_active(*host))) {
+                    self.addresses.keys().for_each(|seed| _ = copy.is_stray(host, seed, None));
+                }
+            }
             let handshakes = copy.dial_into(self)? + self.dial_into(copy)?;
             require(130, may_meet || handshakes == 0, || "a copy with new seeds dials its original".to_owned())?;
             for (host, node) in self.hosts.iter().enumerate().filter_map(|(at, it)| Some((at, it.process.as_ref()?))) {
@@ -180,6 +190,10 @@ impl World {
                 && let Some((verdict, reply)) = other.receive_hello(target, &hello, &mut theirs)
             {
                 other.flush_and_execute(target, theirs)?;
+                if verdict.is_ok() {
+                    // A node uses the address from an accepted probe for its next connection.
+                    other.is_stray(target, &hello.address, Some(hello.from));
+                }
                 let is_connected = self.receive_reply(*host, verdict, reply.as_ref(), &mut ours);
                 require(130, !is_connected, || format!("a copy and an original connect: {hello:?}, {reply:?}"))?;
             }
