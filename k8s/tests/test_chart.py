@@ -672,7 +672,8 @@ def test_programs_accept_their_settings(name: str, programs: Path) -> None:
             assert done.returncode == 0, done.stderr
             shown = tomllib.loads(done.stdout)
             for variable, value in variables.items():
-                if variable.startswith("SCATTER_"):
+                # SCATTER_HOST_NAME is the fallback of `node.host`, and not a setting itself.
+                if variable.startswith("SCATTER_") and variable != "SCATTER_HOST_NAME":
                     section, key = variable.removeprefix("SCATTER_").lower().split("__")
                     given = shown[section][key]
                     given = ",".join(given) if isinstance(given, list) else given
