@@ -6,7 +6,6 @@
 mod golden;
 #[cfg(feature = "planted")]
 #[path = "../../core/tests/harness/mod.rs"]
-#[allow(dead_code, clippy::unwrap_used, reason = "test code of the core, of which only the interpreter runs here")]
 mod harness;
 #[cfg(feature = "planted")]
 mod planted;
