@@ -140,8 +140,14 @@ class Release:
     def run_job(self, name: str, cron_job: str) -> None:
         """Runs a CronJob's job once. A failure includes the job's output."""
         self.kubectl("create", "job", name, f"--from=cronjob/{cron_job}")
-        until(f"the job {name} has ended", lambda: self.get("job", name)["status"].get("conditions"))
-        if not self.get("job", name)["status"].get("succeeded"):
+
+        def outcomes() -> set[str]:
+            # A job has interim conditions, such as SuccessCriteriaMet, before it ends.
+            conditions = self.get("job", name)["status"].get("conditions", [])
+            return {condition["type"] for condition in conditions} & {"Complete", "Failed"}
+
+        until(f"the job {name} has ended", outcomes)
+        if "Complete" not in outcomes():
             raise CommandError(self.kubectl("logs", f"job/{name}"))
 
     def wait_ready(self) -> None:
