@@ -8,7 +8,7 @@ use std::fmt;
 use std::path::Path;
 
 const HEADER: &str = "\
-# What catches each planted bug: `BUG PROFILE SEED [level LEVEL]`, `BUG script NAME` or `BUG test NAME`.
+# Each line names a planted bug and its check: `BUG PROFILE SEED [level LEVEL]`, `BUG script NAME` or `BUG test NAME`.
 # `make planted ARGS=--find` replaces the seeds that no longer work.
 ";
 
@@ -29,7 +29,7 @@ impl Case {
     }
 }
 
-/// What catches a bug.
+/// The run, script or test that catches a planted bug.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum Witness {
     /// A simulated run, which violates an invariant.
