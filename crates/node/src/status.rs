@@ -104,7 +104,7 @@ pub fn paths() -> Value {
             "disk_findings": {
                 "type": "array",
                 "items": { "type": "object" },
-                "description": "Findings about rolled-back and copied disks, each with `kind`, `node` and `text`.",
+                "description": "Findings about rolled-back, copied or failing disks, with `kind`, `node` and `text`.",
             },
             "unready": { "type": ["string", "null"], "description": "The reason why the node is not ready." },
             "departed": {

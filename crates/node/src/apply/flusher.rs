@@ -44,6 +44,7 @@ pub fn start_flusher(
                 }
                 Err(error) => tracing::warn!(%error, "cannot flush the data store; retrying"),
             }
+            store.copy_metadata();
         }
     })
 }

@@ -3,7 +3,7 @@
 use crate::events::{Event, Inbox};
 use crate::priority::lower_thread_priority;
 use crate::serving::ServingState;
-use crate::storage::rocks::RocksView;
+use crate::storage::rocks::{RocksView, scrubbing};
 use scatter_core::Input;
 use scatter_core::applier::ChunkRead;
 use std::sync::mpsc::{Receiver, Sender, channel};
@@ -63,13 +63,14 @@ fn run(work: &Receiver<ChunkRead<RocksView>>, serving: &Weak<ServingState>, inbo
         std::thread::sleep(limit.delay(Instant::now()));
         let Some(serving) = serving.upgrade() else { return };
         let begun = Instant::now();
-        let read = reading.read().and_then(|input| {
+        // A drain needs snapshots, so damage that they meet must not cost the node its store.
+        let read = scrubbing(|| reading.read()).and_then(|input| {
             if let Input::SnapshotRead { piece, .. } = &input {
                 limit.record(begun, piece.chunk.len());
             }
             serving.counts.on_snapshot_read(&input);
             inbox.push(Event::Input(input.clone()));
-            reading.read_ahead(&input)
+            scrubbing(|| reading.read_ahead(&input))
         });
         // The receiver will request the chunk again. The store has dealt with any damaged block.
         if let Err(error) = read {

@@ -11,7 +11,7 @@ use std::time::Duration;
 /// How long a node reports that writes may have been lost.
 const LOSS_REPORT_TIME: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// A finding about a rolled-back or copied disk, for the node's status and metrics.
+/// A finding about a rolled-back, copied or failing disk, for the node's status and metrics.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 pub struct DiskFinding {
     /// One of [`Self::KINDS`].
@@ -24,7 +24,7 @@ pub struct DiskFinding {
 
 impl DiskFinding {
     /// The kinds of finding.
-    pub const KINDS: [&'static str; 3] = ["held_node", "copied_cluster", "possibly_lost_writes"];
+    pub const KINDS: [&'static str; 4] = ["held_node", "copied_cluster", "possibly_lost_writes", "failing_disk"];
 
     fn of_conflict(Conflict { node, address, hold }: &Conflict) -> Self {
         let (kind, state) = match hold {
@@ -32,6 +32,11 @@ impl DiskFinding {
             None => (Self::KINDS[1], "runs in another copy of this cluster, and is refused".to_owned()),
         };
         Self { kind, node: node.to_string(), text: format!("node {node} at {address} {state}") }
+    }
+
+    fn of_failure(node: NodeId) -> Self {
+        let text = format!("node {node} drains, because it can neither read nor repair a part of its data store");
+        Self { kind: Self::KINDS[3], node: node.to_string(), text }
     }
 
     fn of_loss(node: NodeId) -> Self {
@@ -85,6 +90,7 @@ impl Driver {
             let own = Conflict { node: self.node.id(), address: self.identity.peer_address.clone(), hold: Some(hold) };
             findings.push(DiskFinding::of_conflict(&own));
         }
+        findings.extend(self.is_disk_failing.then(|| DiskFinding::of_failure(self.node.id())));
         let known = &self.serving.view.load().disk_findings;
         for finding in findings.iter().filter(|finding| !known.contains(finding)) {
             tracing::warn!(kind = finding.kind, "{}", finding.text);

@@ -21,6 +21,7 @@ mod gaps;
 mod ingest;
 mod key_index;
 mod memory;
+mod metadata_copies;
 mod opening;
 mod page_scans;
 mod prefetch;
@@ -256,6 +257,7 @@ impl RocksStore {
         let _ = self.inner.flush();
         self.inner.db.cancel_all_background_work(true);
         self.inner.background.mark_stopped();
+        self.copy_metadata();
         self.inner.trash.empty();
     }
 

@@ -12,7 +12,7 @@ pub(super) struct Advice {
 }
 
 /// The kind, impact, next step and command of each problem, the most severe first.
-const ALL: [(&str, &str, &str, &str); 47] = [
+const ALL: &[(&str, &str, &str, &str)] = &[
     (
         "no_admin",
         "Diagnostics and admin operations need the admin server. Reads and writes are not affected.",
@@ -74,6 +74,12 @@ const ALL: [(&str, &str, &str, &str); 47] = [
         "scatterctl nodes",
     ),
     (
+        "failing_disk",
+        "The node keeps voting until its replicas have moved. A restart can cost all its groups a voter.",
+        "Do not restart it. Start a spare node if there is none, and replace the disk after the drain:",
+        "scatterctl drain {node}",
+    ),
+    (
         "replicas_disputed",
         "Reads can return wrong values. No replica is deleted, because the right one is unknown.",
         "Start any stopped member and check again. If the result stays, follow the runbook \"Replicas differ\":",
@@ -81,7 +87,7 @@ const ALL: [(&str, &str, &str, &str); 47] = [
     ),
     (
         "replica_diverged",
-        "The replica may have returned wrong values. It has stopped serving, and is rebuilt automatically.",
+        "The replica may have returned wrong values. It serves nothing until it is rebuilt or has moved.",
         "Test the node's memory and disk, and copy `evidence` from its data directory. Then confirm the repair:",
         "scatterctl check {group}",
     ),

@@ -1,4 +1,4 @@
-//! Reports the nodes whose disks were rolled back or copied.
+//! Reports the nodes whose disks are rolled back, copied or failing.
 
 use super::Findings;
 use crate::admin_api::list;

@@ -226,9 +226,10 @@ fn missing_sst_file_resets_node() {
 }
 
 #[test]
-fn corrupt_metadata_resets_node() {
+fn corrupt_metadata_without_a_copy_resets_node() {
     // The first block of a table has the metadata of the replicas, if the table has any.
     expect_reset_after(|node| {
+        drop(std::fs::remove_dir_all(node.data.join("store/metadata-copies")));
         for path in files(&node.data.join("store"), ".sst") {
             open(&path).write_all_at(&[7; 8], 0).expect("the SST file is written");
         }
@@ -323,6 +324,8 @@ fn newer_sst_format_is_rejected_and_kept() {
     // An SST file ends with a 4-byte format version and this 8-byte magic number.
     const TABLE_MAGIC: u64 = 0x88e2_41b7_85f4_cff7;
     let write_format = |store: &Path, format: Option<u32>| {
+        // The node would otherwise restore the footers.
+        drop(std::fs::remove_dir_all(store.join("metadata-copies")));
         let mut found = 0;
         for path in files(store, ".sst") {
             let file = open(&path);

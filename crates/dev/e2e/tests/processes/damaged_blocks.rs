@@ -203,10 +203,50 @@ fn damaged_replicas_keep_their_votes_and_data_until_a_good_copy_returns() {
 }
 
 #[test]
+fn damaged_metadata_on_all_nodes_costs_nothing() {
+    let mut cluster = Cluster::start(3);
+    put_with_retries(cluster.nodes[0].http, "only", b"value");
+    let ids = Vec::from_iter(cluster.nodes.iter().map(Member::id));
+    for node in &mut cluster.nodes {
+        assert!(node.terminate().success());
+        for path in files(node, "store", "sst") {
+            // In such a small store, each table begins with the metadata of the replica.
+            let mut table = std::fs::read(&path).expect("a table");
+            table.iter_mut().take(8).for_each(|byte| *byte ^= 1);
+            std::fs::write(path, table).expect("written");
+        }
+    }
+    cluster.start_nodes();
+    cluster.nodes.iter().for_each(|node| node.wait_for_log("restored a damaged block"));
+    assert_eq!(Vec::from_iter(cluster.nodes.iter().map(Member::id)), ids);
+    assert_eq!(get_with_retries(cluster.nodes[0].http, "only").as_deref(), Some(&b"value"[..]));
+    Operator { admin: cluster.start_admin() }.wait_for_agreement();
+}
+
+#[test]
+fn doctor_reports_damage_that_cannot_be_confined() {
+    let mut ring = Ring::start(3);
+    let part = &value(KEYS_PER_GROUP + 15)[1000..1032];
+    // The restart empties the cache.
+    ring.restart(0);
+    for path in files(&ring.cluster.nodes[0], "store", "sst") {
+        if std::fs::read(&path).is_ok_and(|table| table.windows(part.len()).any(|bytes| bytes == part)) {
+            std::fs::write(path, []).expect("truncated");
+        }
+    }
+    drop(ring.operator.scatterctl(&["check", &ring.groups[1]]));
+    wait::until_true("doctor names the node", || ring.doctor().contains(&format!("Node {} drains", ring.ids[0])));
+    assert_eq!(ring.cluster.nodes[0].id(), ring.ids[0]);
+}
+
+#[test]
 fn a_sole_voter_keeps_what_it_has() {
     let mut ring = Ring::start(1);
     let lost = ring.flip_bit(0, 1);
-    assert_ne!(ring.read_locally(0, lost), Some(value(lost)));
+    wait::until_true("the damage is found", || {
+        assert_ne!(ring.read_locally(0, lost), Some(value(lost)));
+        ring.cluster.nodes[0].output().contains(FOUND)
+    });
     ring.restart(0);
     let address = ring.cluster.nodes[0].http;
     assert_eq!(ring.cluster.nodes[0].id(), ring.ids[0]);

@@ -18,7 +18,7 @@
 //! checks the store and its [corruption marker](super::corruption).
 //!
 //! The listener also clears a compaction's error about a damaged SST file. The retry succeeds once the damage has been
-//! [confined](super::damage). If the damage covers the metadata of replicas, the retries fail, and the node drains.
+//! [confined](super::damage). If the damage covers metadata without a copy, the retries fail, and the node drains.
 //!
 //! # The manifest
 //!

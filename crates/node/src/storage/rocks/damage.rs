@@ -8,8 +8,11 @@
 //!
 //! After a crash between two steps, the block is still damaged, and its next reader repeats them. A read tests for lost
 //! spans when it has finished. A read that has seen the empty block therefore also sees the span.
+//!
+//! A block with metadata is instead restored from its [copy](super::metadata_copies).
 
-use super::table_file::TableFile;
+use super::metadata_copies::{self, checked, with_checksum};
+use super::table_file::{TableFile, key_span};
 use super::{Inner, RocksStore, format, store_error};
 use crate::storage::directories;
 use arc_swap::ArcSwap;
@@ -90,9 +93,9 @@ impl Damage {
 
     fn clear_blocks(&self, name: &str, table: &LiveFile) -> std::io::Result<usize> {
         let _guard = self.changing.lock();
-        let (first, last) = (table.start_key.clone().unwrap_or_default(), table.end_key.clone().unwrap_or_default());
+        metadata_copies::restore(&self.store, name)?;
         let file = TableFile::open(&self.store.join(name), table.size as u64)?;
-        let damaged = file.damaged_blocks(&(first, [last, vec![0]].concat()))?;
+        let damaged = file.damaged_blocks(&key_span(table))?;
         if !damaged.iter().all(|(_, span)| is_tablet_data(span)) {
             self.mark_unconfined();
             return Err(Error::new(ErrorKind::InvalidData, "the damage covers the metadata of the replicas"));
@@ -106,7 +109,7 @@ impl Damage {
             directories::create(&directory)?;
             let saved = format!("{name}-{}.block", block.offset);
             let record = Vec::from([span.0.clone(), span.1.clone(), file.read(*block)?].map(Bytes::from)).to_bytes();
-            directories::write(&directory, &saved, &[&record[..], &crc32fast::hash(&record).to_le_bytes()].concat())?;
+            directories::write(&directory, &saved, &with_checksum(&record))?;
             let mut spans = BTreeMap::clone(&self.spans.load());
             spans.insert(saved.clone(), span.clone());
             self.spans.store(Arc::new(spans));
@@ -118,9 +121,8 @@ impl Damage {
 }
 
 fn parse(file: &[u8]) -> Option<StoreSpan> {
-    let (record, checksum) = file.split_last_chunk()?;
-    let [start, end, _]: [Bytes; 3] = Vec::from_all(Bytes::copy_from_slice(record)).ok()?.try_into().ok()?;
-    (crc32fast::hash(record).to_le_bytes() == *checksum).then(|| (start.to_vec(), end.to_vec()))
+    let [start, end, _]: [Bytes; 3] = Vec::from_all(checked(file)?).ok()?.try_into().ok()?;
+    Some((start.to_vec(), end.to_vec()))
 }
 
 /// Returns the name of the SST file that an error message mentions.
@@ -142,6 +144,21 @@ impl Inner {
 }
 
 impl RocksStore {
+    /// Copies the metadata of new SST files, and deletes the copies of obsolete files. The next call retries failures.
+    pub fn copy_metadata(&self) {
+        let (damage, Ok(tables)) = (&self.inner.damage, self.inner.db.live_files()) else { return };
+        let mut obsolete = metadata_copies::list(&damage.store);
+        for table in &tables {
+            let (name, _guard) = (table.name.trim_start_matches('/'), damage.changing.lock());
+            if !obsolete.remove(name)
+                && let Err(error) = metadata_copies::create(&damage.store, name, table)
+            {
+                tracing::debug!(name, %error, "cannot copy the metadata of an SST file");
+            }
+        }
+        obsolete.iter().for_each(|name| metadata_copies::remove(&damage.store, name));
+    }
+
     /// Blocks until the store may have lost a span. Confines the damage that a compaction has met, because RocksDB's
     /// own threads cannot do that.
     pub fn await_damage(&self) {

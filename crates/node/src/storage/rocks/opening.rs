@@ -2,7 +2,7 @@
 
 use super::damage::Damage;
 use super::sizing::Shape;
-use super::{INGEST_DIRECTORY, INGEST_FILE, RocksSettings, corruption, format, store_error};
+use super::{INGEST_DIRECTORY, INGEST_FILE, RocksSettings, corruption, format, metadata_copies, store_error};
 use crate::storage::directories;
 use rocksdb::statistics::StatsLevel;
 use rocksdb::{
@@ -29,6 +29,10 @@ pub(super) fn open(options: &Options, path: &Path) -> Result<(DB, Damage), Store
     format::record_format(path)?;
     corruption::check(path)?;
     check_current_file(path)?;
+    for name in metadata_copies::list(path) {
+        // Opening reports an inaccessible file, unless that file is obsolete.
+        drop(metadata_copies::restore(path, &name));
+    }
     let damage = Damage::load(path)?;
     loop {
         match open_checked(options, path) {

@@ -10,7 +10,9 @@
 //!
 //! Each block is followed by its compression type and its checksum. The metaindex locates the blocks after the data.
 
-use scatter_core::group::StoreSpan;
+use bytes::Bytes;
+use rocksdb::LiveFile;
+use scatter_core::group::{StoreSpan, is_tablet_data};
 use std::fs::File;
 use std::io::{Error, ErrorKind, Result};
 use std::os::unix::fs::FileExt as _;
@@ -43,6 +45,20 @@ pub(super) struct Block {
     is_index: bool,
 }
 
+/// The contents of a file's metaindex.
+struct Layout {
+    index: Block,
+    /// The number of bytes after each key in the index.
+    suffix_bytes: usize,
+    /// The other blocks without which RocksDB cannot open the file.
+    required: Vec<Block>,
+}
+
+/// Returns the span of all keys in a file.
+pub(super) fn key_span(table: &LiveFile) -> StoreSpan {
+    (table.start_key.clone().unwrap_or_default(), [table.end_key.clone().unwrap_or_default(), vec![0]].concat())
+}
+
 /// An open SST file.
 pub(super) struct TableFile {
     file: File,
@@ -50,6 +66,7 @@ pub(super) struct TableFile {
     /// The number that makes the checksums of each file different.
     salt: u32,
     metaindex: Block,
+    footer: [u8; FOOTER_BYTES as usize],
 }
 
 impl TableFile {
@@ -69,7 +86,7 @@ impl TableFile {
             bytes: metaindex_bytes,
             is_index: false,
         };
-        let table = Self { file, bytes, salt, metaindex };
+        let table = Self { file, bytes, salt, metaindex, footer };
         footer[5..9].fill(0);
         let is_known = footer.starts_with(&FOOTER_START) && footer.ends_with(&FOOTER_END);
         if is_known && table.checksum(at, &footer) == checksum { Ok(table) } else { Err(unusable("footer")) }
@@ -77,7 +94,37 @@ impl TableFile {
 
     /// Returns each damaged block with the keys that it may have held. `keys` is the span of the whole file.
     pub(super) fn damaged_blocks(&self, keys: &StoreSpan) -> Result<Vec<(Block, StoreSpan)>> {
-        let (mut index, mut suffix_bytes) = (None, KEY_SUFFIX_BYTES);
+        let layout = self.layout()?;
+        let Some(blocks) = self.data_blocks(&layout, keys)? else { return Ok(vec![(layout.index, keys.clone())]) };
+        let mut damaged = Vec::new();
+        for (block, span) in blocks {
+            if !self.is_intact(block, &self.read(block)?) {
+                damaged.push((block, span));
+            }
+        }
+        Ok(damaged)
+    }
+
+    /// Returns the offsets and bytes of the intact blocks whose loss could not be confined, and then of the footer.
+    pub(super) fn metadata(&self, keys: &StoreSpan) -> Result<Vec<(u64, Bytes)>> {
+        let layout = self.layout()?;
+        let mut blocks = layout.required.clone();
+        if !is_tablet_data(keys) {
+            let data = self.data_blocks(&layout, keys)?.into_iter().flatten();
+            blocks.extend(data.take_while(|(_, span)| !is_tablet_data(span)).map(|(block, _)| block));
+            blocks.push(layout.index);
+        }
+        let mut parts = Vec::new();
+        for block in blocks {
+            let stored = self.read(block)?;
+            parts.extend(self.is_intact(block, &stored).then(|| (block.offset, stored.into())));
+        }
+        parts.push((self.bytes - FOOTER_BYTES, Bytes::copy_from_slice(&self.footer)));
+        Ok(parts)
+    }
+
+    fn layout(&self) -> Result<Layout> {
+        let (mut index, mut suffix_bytes, mut required) = (None, KEY_SUFFIX_BYTES, vec![self.metaindex]);
         let metaindex = self.contents(self.metaindex)?.ok_or_else(|| unusable("metaindex"))?;
         for (name, mut value) in entries(&metaindex, false).ok_or_else(|| unusable("metaindex"))? {
             let block = take_block(&mut value).ok_or_else(|| unusable("metaindex"))?;
@@ -85,6 +132,7 @@ impl TableFile {
                 index = Some(Block { is_index: true, ..block });
             } else if !name.starts_with(b"fullfilter.") {
                 // RocksDB does without a damaged filter, but needs the other blocks.
+                required.push(block);
                 let contents = self.contents(block)?.ok_or_else(|| unusable(&String::from_utf8_lossy(&name)))?;
                 let properties = entries(&contents, false).filter(|_| name == b"rocksdb.properties");
                 let mut properties = properties.into_iter().flatten();
@@ -93,20 +141,22 @@ impl TableFile {
                 }
             }
         }
-        let index = index.ok_or_else(|| unusable("metaindex"))?;
-        let Some(index) = self.contents(index)? else { return Ok(vec![(index, keys.clone())]) };
-        let (mut damaged, mut start) = (Vec::new(), keys.0.clone());
+        Ok(Layout { index: index.ok_or_else(|| unusable("metaindex"))?, suffix_bytes, required })
+    }
+
+    /// Returns each data block with the keys that it may hold, or `None` if the index is damaged.
+    fn data_blocks(&self, layout: &Layout, keys: &StoreSpan) -> Result<Option<Vec<(Block, StoreSpan)>>> {
+        let Some(index) = self.contents(layout.index)? else { return Ok(None) };
+        let (mut blocks, mut start, suffix_bytes) = (Vec::new(), keys.0.clone(), layout.suffix_bytes);
         // An index key is at least the last key of its block, and at most the first key of the next block.
         for (mut bound, mut value) in entries(&index, true).ok_or_else(|| unusable("index"))? {
             bound.truncate(bound.len().saturating_sub(suffix_bytes));
             let block = take_block(&mut value).ok_or_else(|| unusable("index"))?;
-            if !self.is_intact(block, &self.read(block)?) {
-                damaged.push((block, (start, [&bound[..], &[0]].concat().min(keys.1.clone()))));
-            }
+            blocks.push((block, (start, [&bound[..], &[0]].concat().min(keys.1.clone()))));
             // Only the versions of one key can continue in the next block, and the index then has suffixes.
             start = if suffix_bytes == 0 { [&bound[..], &[0]].concat() } else { bound };
         }
-        Ok(damaged)
+        Ok(Some(blocks))
     }
 
     /// Returns a block as it is stored, with its trailer.

@@ -136,8 +136,90 @@ fn a_crash_before_the_block_is_cleared_changes_nothing() {
     confined_keys(store, directory.path());
 }
 
+/// Returns a closed store whose only table has metadata, a value and a range tombstone, and the path of that table.
+fn with_metadata_copy(metadata: &str) -> (TempDir, std::path::PathBuf) {
+    let directory = tempfile::tempdir().unwrap();
+    let store = open(directory.path());
+    let mut batch = RocksBatch::default();
+    batch.delete_range(b"S", b"T");
+    store.write(batch).unwrap();
+    put(&store, &[("R", metadata), ("t", "value")]);
+    store.stop_background_work();
+    let table = files(directory.path(), ".sst").remove(0);
+    (directory, table)
+}
+
+fn flip_bit(file: &Path, at: usize) {
+    let mut bytes = std::fs::read(file).unwrap();
+    bytes[at] ^= 1;
+    std::fs::write(file, bytes).unwrap();
+}
+
+#[track_caller]
+fn assert_whole(store: &RocksStore, metadata: &'static str) {
+    assert_eq!([b"R", b"t"].map(|key| store.get(key)), [Ok(Some(metadata.into())), Ok(Some("value".into()))]);
+    assert_eq!((store.fatal_error(), store.is_disk_failing(), store.lost_spans()), (None, false, Vec::new()));
+}
+
 #[test]
-fn damaged_metadata_is_not_confined() {
+fn a_table_with_metadata_opens_whole_wherever_it_is_damaged() {
+    let (directory, table) = with_metadata_copy("metadata");
+    let intact = std::fs::read(&table).unwrap();
+    // Every block is longer than the step.
+    for at in (0..intact.len()).step_by(17) {
+        std::fs::write(&table, &intact).unwrap();
+        flip_bit(&table, at);
+        assert_whole(&open(directory.path()), "metadata");
+    }
+}
+
+#[test]
+fn metadata_is_restored_while_the_store_is_open() {
+    let accesses: [fn(&RocksStore); 3] = [
+        |store| assert!(matches!(store.get(b"R"), Err(StoreError::Failed(_)))),
+        |store| assert!(matches!(scrubbing(|| store.view().get(b"t")), Err(StoreError::Failed(_)))),
+        |store| {
+            put(store, &[("R2", "overlaps")]);
+            compact(store);
+            store.await_damage();
+        },
+    ];
+    for access in accesses {
+        let (directory, table) = with_metadata_copy("metadata");
+        let store = open(directory.path());
+        flip_bit(&table, 10);
+        access(&store);
+        assert_whole(&store, "metadata");
+        put(&store, &[("R3", "overlaps")]);
+        compact(&store);
+        store.copy_metadata();
+        let live = store.inner.db.live_files().unwrap().into_iter().map(|table| table.name[1..].to_owned());
+        assert_eq!(metadata_copies::list(directory.path()), live.collect());
+    }
+}
+
+#[test]
+fn a_damaged_or_foreign_copy_is_never_written_back() {
+    let copy = |store: &Path| files(&store.join("metadata-copies"), "").remove(0);
+    let (other, _) = with_metadata_copy("METADATA");
+    let changes: [&dyn Fn(&Path); 3] =
+        [&|file| flip_bit(file, 40), &|file| std::fs::write(file, []).unwrap(), &|file| {
+            std::fs::rename(copy(other.path()), file).unwrap()
+        }];
+    for change in changes {
+        let (directory, _) = with_metadata_copy("metadata");
+        let file = copy(directory.path());
+        let intact = std::fs::read(&file).unwrap();
+        change(&file);
+        let store = open(directory.path());
+        assert_whole(&store, "metadata");
+        store.copy_metadata();
+        assert_eq!(std::fs::read(file).unwrap(), intact);
+    }
+}
+
+#[test]
+fn damaged_metadata_without_a_copy_is_not_confined() {
     let directory = tempfile::tempdir().unwrap();
     put(&open(directory.path()), &[("R", "metadata"), ("t", "value")]);
     let table = files(directory.path(), ".sst").remove(0);
