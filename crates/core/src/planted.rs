@@ -786,6 +786,12 @@ bugs! {
     RebuildDiscardsFirst => "rebuild-discards-first",
     /// A rebuild accepts only a snapshot of a later slot, which an idle group never has.
     RebuildNeedsLaterSlot => "rebuild-needs-later-slot",
+    /// A merge or repartition does not wait for a rebuild.
+    TransferIgnoresRebuild => "transfer-ignores-rebuild",
+    /// A quarantined leader waits for a new member, to which it sends no snapshot.
+    QuarantinedAwaitsLearner => "quarantined-awaits-learner",
+    /// A quarantined follower accepts the leadership.
+    QuarantinedTakesOver => "quarantined-takes-over",
     /// A quarantined leader does not transfer its leadership.
     QuarantinedKeepsLeading => "quarantined-keeps-leading",
     /// An entry that needs a damaged record blocks all groups of the node.

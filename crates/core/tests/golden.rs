@@ -46,6 +46,7 @@
 //! hold-apply A, release-apply A   suspends or resumes the applier
 //! fsync-latency MS                sets the duration of every fsync
 //! fail-write A N                  lets N writes of the store succeed, and fails the next one
+//! damage A x                      loses the stored value of x, as a damaged block does
 //! flush A                         makes the store durable
 //! disk-full A, disk-ok A          reports that the disk is full, or has space again
 //! disk-low A                      reports that the disk has space only for deletes
@@ -75,6 +76,7 @@ use scatter_core::ops::admin::{AdminOperation, Side};
 use scatter_core::policy::GroupLoad;
 use scatter_core::ring::{Key, Position};
 use scatter_core::store::map::{Fault, MapStore};
+use scatter_core::store::{Read, Visit};
 use scatter_core::types::{FeatureLevel, GroupId};
 use scatter_core::{Config, Input, ReadMode};
 use std::collections::BTreeMap;
@@ -138,6 +140,21 @@ fn side(word: &str) -> Side {
         "before" => Side::Predecessor,
         "after" => Side::Successor,
         _ => panic!("expected `before` or `after`, got {word}"),
+    }
+}
+
+fn damage(cluster: &mut Cluster, node: char, key: &str) {
+    let at = position(&format!("at:{key}"));
+    let (store, mut found) = (cluster.host(node).store.clone(), Vec::new());
+    let mut visit = |stored: &[u8], _: &[u8]| {
+        found.extend(stored.ends_with(&at.0).then(|| stored.to_vec()));
+        Visit::Continue
+    };
+    store.scan(b"T", b"U", &mut visit).unwrap();
+    let lost = found.pop().unwrap();
+    store.lose((lost.clone(), [lost, vec![0]].concat()));
+    for input in cluster.process(node).applier.review_quarantines().inputs {
+        cluster.input(node, input);
     }
 }
 
@@ -258,6 +275,7 @@ impl Runner {
             ["peer-down", node, peer] => {
                 cluster.input(node_letter(node), Input::PeerDown { node: crate::harness::id(node_letter(peer)) })
             }
+            ["damage", node, key] => damage(cluster, node_letter(node), key),
             ["flush", node] => cluster.flush(node_letter(node)),
             ["fail-write", node, after] => {
                 cluster.host(node_letter(node)).store.set_fault(Fault::OneWriteAfter(after.parse().unwrap()))
@@ -425,6 +443,8 @@ impl Runner {
                 let configuration = status.configuration.as_ref().map(render::configuration).unwrap_or_default();
                 let (promised, decided, applied) = (render::ballot(status.ballot), status.decided, status.applied);
                 let (role, shape) = (status.role, self.cluster.shape(letter, status.replica.group));
+                let is_quarantined = self.cluster.process(letter).applier.is_quarantined(status.replica.group);
+                let role = if is_quarantined { format!("quarantined {role}") } else { role.to_owned() };
                 let words = format!(
                     "{role}, promised {promised}, decided {decided}, applied {applied}, {configuration}{shape}"
                 );

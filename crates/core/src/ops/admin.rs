@@ -364,6 +364,9 @@ impl Leading<'_> {
             Ok(begin) => begin,
             Err(why) => return self.end_admin_task(Reply::Refused(Refused::Invalid(why.to_owned())), cx),
         };
+        if self.awaits_rebuild(cx) {
+            return self.back_off("a replica of this group is being rebuilt", cx);
+        }
         // A repartition needs all members to be healthy, because the source group keeps the range sealed (frozen) until
         // every voter has imported the range's data. The import can take a long time at a member that needs a snapshot
         // or has a full disk. At a member that has not applied an earlier split, the replicas of this group and of that

@@ -234,7 +234,7 @@ impl Leading<'_> {
 
     /// Returns true if this node's replica of the source group has applied the seal, the entry that freezes the moving
     /// range. Committing the transfer before then would stall this group's state machine, which takes the data from
-    /// that replica.
+    /// that replica. Neither local replica may be quarantined, so that the resulting group has a good copy.
     fn can_import(
         &self,
         operation: OperationId,
@@ -242,7 +242,8 @@ impl Leading<'_> {
         sealed_range: &SealedRange,
         cx: &Context<'_>,
     ) -> bool {
-        cx.local_replicas.get(&source).and_then(|local| local.state.report.as_ref()).is_some_and(|report| {
+        let local = cx.local_replicas.get(&source).filter(|local| local.state.rebuild.or(self.state.rebuild).is_none());
+        local.and_then(|local| local.state.report.as_ref()).is_some_and(|report| {
             let sealed = report.state.pending.as_ref().is_some_and(|pending| pending.operation() == operation);
             sealed && report.applied >= sealed_range.seal
         })

@@ -97,7 +97,7 @@ impl Leading<'_> {
     fn on_inspect(&mut self, node: NodeId, from: GroupId, cx: &mut Context<'_>) {
         let Some(state) = self.state.report.as_ref().map(|report| report.state.clone()) else { return };
         let locked = self.has_pending_operation().or_bug(Bug::TwoPendingOperations, || false);
-        let busy = self.is_busy_for(from) || locked;
+        let busy = self.is_busy_for(from) || locked || self.awaits_rebuild(cx);
         let (link, operations, leader) = (state.link(), state.operations, self.state.name.node);
         self.state.send_to_node(node, None, from, GroupMessage::Inspected { link, operations, leader, busy }, cx);
     }
@@ -127,6 +127,8 @@ impl Leading<'_> {
         let ends = prepare.transfer.merge.or_bug(Bug::RecoveredMergesEarly, || false);
         let refusal = if busy {
             Some("the group is busy with another change")
+        } else if self.awaits_rebuild(cx) {
+            Some("a replica of the neighbour is being rebuilt")
         } else if let Some(why) = self.awaited_by_neighbour(&state).filter(|_| ends) {
             Some(why)
         } else if prepare.transfer.merge && !self.majority_has_children(&state, cx) {

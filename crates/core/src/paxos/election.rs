@@ -425,7 +425,8 @@ impl Replica {
 
     pub(crate) fn on_transfer_leader(&mut self, from: ReplicaName, ticket: Ticket, cx: &mut Context<'_>) {
         // A quarantined replica would serve nothing as the leader, and would have to begin its rebuild again.
-        let follows = matches!(&self.role, Role::Follower(_)) && self.state.rebuild.is_none();
+        let is_sound = self.state.rebuild.is_none().or_bug(Bug::QuarantinedTakesOver, || true);
+        let follows = matches!(&self.role, Role::Follower(_)) && is_sound;
         if follows && ticket.ballot == self.state.promised && ticket.ballot.node == from.node && self.state.is_voter() {
             self.campaign_with(Some(ticket), cx);
         }

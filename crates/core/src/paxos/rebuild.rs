@@ -19,6 +19,7 @@ use crate::paxos::leader_transfer::LeaderTransfer;
 use crate::planted::{self, Bug};
 use crate::replica::{Context, Replica, Role};
 use crate::time::Instant;
+use crate::types::NodeId;
 
 /// The progress of a quarantined replica.
 #[derive(Clone, Copy, Debug)]
@@ -79,6 +80,26 @@ impl Replica {
 }
 
 impl Leading<'_> {
+    /// Recognises a rebuild. A voter that lacks neither truncated entries nor a range change has no other reason to
+    /// request a snapshot.
+    pub(super) fn note_snapshot_request(&mut self, from: NodeId, cx: &Context<'_>) {
+        let (Some(peer), Some(report)) = (self.leader.peers.get_mut(&from), &self.state.report) else { return };
+        let is_current = peer.has_replied()
+            && peer.through >= self.state.log.truncated()
+            && peer.applied >= report.state.range_changed_at;
+        if (is_current && self.state.member_votes(from)) || cx.now.instant < peer.rebuilds_until {
+            // The member repeats an unanswered request after half of this time.
+            peer.rebuilds_until = cx.now.instant.after(cx.config.snapshot_timeout / 2);
+        }
+    }
+
+    /// Returns true if a voter is being rebuilt. A range transfer must wait, because the quarantine would spread to
+    /// that node's good copy of the other range.
+    pub(crate) fn awaits_rebuild(&self, cx: &Context<'_>) -> bool {
+        let has_follower = self.leader.peers.values().any(|peer| cx.now.instant < peer.rebuilds_until);
+        (self.state.rebuild.is_some() || has_follower) && !planted::on(Bug::TransferIgnoresRebuild)
+    }
+
     /// Transfers leadership, because a quarantined leader serves no client. The successor is random, because the leader
     /// does not know which other voters are quarantined.
     fn hand_over(&mut self, cx: &mut Context<'_>) {
@@ -90,7 +111,7 @@ impl Leading<'_> {
         let peers = self.leader.peers.values();
         let voters = peers.filter(|peer| self.state.member_votes(peer.name.node) && peer.has_replied_recently(cx));
         let voters: Vec<_> = voters.map(|peer| peer.name.node).collect();
-        if !voters.is_empty() {
+        if !voters.is_empty() && !planted::on(Bug::QuarantinedAwaitsLearner) {
             self.abandon_additions("the leader's replica is quarantined, and sends no snapshot", cx);
         }
         if !self.is_busy_with(&[Activity::MembershipChange])

@@ -49,6 +49,7 @@ struct Shared {
     /// store would lose it.
     dropped: Vec<(u64, Bytes, Bytes)>,
     lost: Vec<StoreSpan>,
+    has_unconfined_damage: bool,
 }
 
 /// The keys that one batch changed, each with its previous value.
@@ -133,6 +134,11 @@ impl MapStore {
     /// Adds a [lost span](Store::lost_spans), as a damaged block does.
     pub fn lose(&self, span: StoreSpan) {
         lock(&self.shared).lost.push(span);
+    }
+
+    /// Makes the store report [unconfined damage](Store::has_unconfined_damage).
+    pub fn mark_unconfined(&self) {
+        lock(&self.shared).has_unconfined_damage = true;
     }
 
     /// Returns the number of keys.
@@ -419,6 +425,10 @@ impl Store for MapStore {
 
     fn view(&self) -> MapView {
         pin(&self.shared)
+    }
+
+    fn has_unconfined_damage(&self) -> bool {
+        lock(&self.shared).has_unconfined_damage
     }
 
     fn lost_spans(&self) -> Vec<StoreSpan> {

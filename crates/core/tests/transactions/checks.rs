@@ -153,6 +153,20 @@ fn a_rebuild_ends_the_snapshots_of_the_diverged_data() {
 }
 
 #[test]
+fn a_store_with_unconfined_damage_keeps_a_removed_replica() {
+    for is_damaged in [false, true] {
+        let mut ring = three_voters();
+        if is_damaged {
+            ring.store.mark_unconfined();
+        }
+        let replica = ring.machine(FIRST).name();
+        ring.applier.execute(&ApplierTask::Destroy { replica }, Instant(0)).unwrap();
+        assert_eq!(ring.applier.machine(FIRST).is_some(), is_damaged);
+        assert_eq!(ring.applier.is_left_behind(FIRST), is_damaged);
+    }
+}
+
+#[test]
 fn a_check_is_malformed_below_its_level() {
     let mut ring = Ring::with(&[], Limits::default(), FeatureLevel::SESSIONS);
     assert_eq!(ring.apply(FIRST, &command(CheckStep::Start)), Outcome::Malformed);

@@ -99,6 +99,7 @@ impl Replica {
                 return;
             }
             peer.progress.on_pull(snapshot, cursor.as_ref(), cx.now.instant);
+            leading.note_snapshot_request(from.node, cx);
         }
         if snapshot == 0 {
             // Keep the log after the snapshot's slot from being truncated, so that the receiver can continue from

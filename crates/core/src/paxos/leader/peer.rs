@@ -68,6 +68,8 @@ pub(crate) struct Peer {
     /// The round-trip time of the member's newest reply.
     pub(crate) round_trip: Duration,
     pub(in crate::paxos) progress: Progress,
+    /// The time until which the member is assumed to [rebuild](crate::paxos::rebuild) its replica.
+    pub(in crate::paxos) rebuilds_until: Instant,
 }
 
 impl Peer {
@@ -102,6 +104,7 @@ impl Peer {
             refused: (Slot(0), now),
             round_trip: Duration::ZERO,
             progress: Progress::new(now),
+            rebuilds_until: Instant(0),
         }
     }
 
