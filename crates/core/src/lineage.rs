@@ -101,9 +101,11 @@ pub struct Account {
     pub has_moved: bool,
     /// The sender's record of the recipient.
     pub seen: Option<Seen>,
+    /// The sender's [former addresses](Lineage::former_addresses), as far as they fit.
+    pub former: Vec<String>,
 }
 
-codec_struct!(Account { standing, progress, starts, served, restored_in, has_leaders, has_moved, seen });
+codec_struct!(Account { standing, progress, starts, served, restored_in, has_leaders, has_moved, seen, former });
 
 /// The result of comparing a node's history with a witness's record of that node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

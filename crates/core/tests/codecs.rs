@@ -323,6 +323,7 @@ fn hello() -> impl Strategy<Value = Hello> {
                 has_leaders: false,
                 has_moved: true,
                 seen: None,
+                former: vec![format!("host-{boot}:7000")],
             }),
             earlier,
         },

@@ -128,7 +128,7 @@ async fn run(mut settings: NodeSettings, process: Process) -> Result<(), Failure
     let admission = Admission::new(budget.entries / 2);
     let serving =
         Arc::new(ServingState::new(store.clone(), NodeCounts::new()?, admission, settings.reported(), guard.clone()));
-    serving.former_addresses.get_or_init(|| booted.node.lineage().former_addresses().to_vec());
+    serving.former_addresses.store(Arc::new(booted.node.lineage().former_addresses().to_vec()));
     tokio::spawn(scatter_node::last_backup::load(&serving, settings.node.data_dir.clone()));
     let inbox = Inbox::new();
     let drain_marker = settings.node.data_dir.join(DRAIN_MARKER);

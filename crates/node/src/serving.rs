@@ -350,7 +350,7 @@ pub struct ServingState {
     /// The latest snapshot of the driver's state.
     pub view: ArcSwap<NodeView>,
     /// See [`scatter_core::lineage::Lineage::former_addresses`].
-    pub former_addresses: std::sync::OnceLock<Vec<String>>,
+    pub former_addresses: ArcSwap<Vec<String>>,
     /// The routing table. It is filled from gossip, and from the routes to distant groups that local leaders keep.
     routes: RwLock<RoutingTable>,
     /// The recent policy decisions.
@@ -386,7 +386,7 @@ impl ServingState {
             groups: ArcSwap::default(),
             leadership: ArcSwap::default(),
             view: ArcSwap::default(),
-            former_addresses: std::sync::OnceLock::new(),
+            former_addresses: ArcSwap::default(),
             routes: RwLock::new(RoutingTable::new(MAX_NODE_ROUTES)),
             policies: Mutex::default(),
             counts,

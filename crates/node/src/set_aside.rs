@@ -107,11 +107,16 @@ pub fn revive(path: &Path) -> Result<Option<PathBuf>, BootError> {
     let log = directory.join("log");
     let _lock = log.exists().then(|| crate::storage::log::lock(&log)).transpose()?;
     finish_moves(directory)?;
+    // The node must be able to open the store, even if only to read its undamaged part.
+    remove(&path.join("store/DAMAGED"))?;
     if parent.is_none() {
         return mark_revived(directory).map(|()| None);
     }
-    // The node must be able to open the store, even if only to read its undamaged part.
-    remove(&path.join("store/DAMAGED"))?;
+    let mut files = std::fs::read_dir(path).map_err(failed("list", path))?.flatten();
+    if let Some(other) = files.find(|file| !PARTS.iter().any(|part| file.file_name() == *part)) {
+        let reason = format!("move {} out of it first", other.file_name().display());
+        return Err(failed("revive", path)(io::Error::other(reason)));
+    }
     let has_data = PARTS.iter().any(|part| directory.join(part).exists());
     let replaced = has_data.then(|| move_aside(directory)).transpose()?;
     std::fs::rename(path, directory.join(REVIVING)).map_err(failed("move", path))?;
@@ -208,9 +213,16 @@ mod tests {
         fill(directory, "old");
         let old = set_aside(directory).unwrap();
         fill(directory, "new");
+        std::fs::write(old.join("notes.txt"), "").unwrap();
+        assert!(revive(&old).unwrap_err().to_string().contains("move notes.txt"));
+        assert_eq!(contents(directory), ["new", "new"]);
+        std::fs::remove_file(old.join("notes.txt")).unwrap();
         assert_eq!(revive(&old).unwrap(), Some(directory.join("set-aside-2")));
         assert_eq!(contents(directory), ["old", "old"]);
         assert_eq!(contents(&directory.join("set-aside-2")), ["new", "new"]);
         assert_eq!(names(directory), ["log", REVIVED_MARKER, "set-aside-2", "store"]);
+        std::fs::write(directory.join("store/DAMAGED"), "").unwrap();
+        assert_eq!(revive(directory).unwrap(), None);
+        assert_eq!(names(&directory.join("store")), ["file"]);
     }
 }

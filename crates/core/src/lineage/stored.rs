@@ -16,6 +16,9 @@ const MAX_SIGHTINGS: usize = 4096;
 /// The maximum number of addresses that a relocated node avoids.
 const MAX_FORMER_ADDRESSES: usize = 4096;
 
+/// The maximum size of the former addresses in a handshake: half of its frame.
+const MAX_SHARED_FORMER_BYTES: usize = 8 << 10;
+
 /// The maximum number of possible losses that are kept. A new one replaces the oldest.
 const MAX_LOSSES: usize = 16;
 
@@ -112,12 +115,33 @@ impl Lineage {
         known.push(self.address.clone());
         let is_known = |seed: &String| known.contains(seed) || self.seeds.contains(seed);
         if self.address != address && !seeds.is_empty() && !seeds.iter().any(is_known) {
-            self.former.extend(known);
-            self.former.sort_unstable();
-            self.former.dedup();
-            self.former.truncate(MAX_FORMER_ADDRESSES);
+            self.avoid(known);
         }
         self.seeds = seeds;
+    }
+
+    fn avoid(&mut self, addresses: Vec<String>) {
+        self.former.extend(addresses);
+        self.former.sort_unstable();
+        self.former.dedup();
+        self.former.truncate(MAX_FORMER_ADDRESSES);
+    }
+
+    /// Returns the former addresses for a handshake.
+    pub(crate) fn shared_former(&self) -> Vec<String> {
+        let mut bytes = 0;
+        let fits = |address: &&String| {
+            bytes += address.len() + size_of::<u32>();
+            bytes <= MAX_SHARED_FORMER_BYTES
+        };
+        self.former.iter().take_while(fits).cloned().collect()
+    }
+
+    /// Adopts a peer's former addresses, except those that this node knows to be in use. The configurations that a
+    /// new node receives from a copied cluster still have the original's addresses.
+    pub(crate) fn inherit_former(&mut self, addresses: &[String]) {
+        let is_used = |it: &String| *it == self.address || self.sightings.iter().any(|known| known.address == *it);
+        self.avoid(addresses.iter().filter(|address| !is_used(address)).cloned().collect());
     }
 
     pub(crate) fn is_former(&self, address: &str) -> bool {

@@ -30,6 +30,7 @@ impl Node {
             has_leaders: self.has_leaders(),
             has_moved: self.has_moved(),
             seen: to.and_then(|to| self.seen(to)),
+            former: lineage.shared_former(),
         };
         let earlier = nonces.iter().skip(1).copied().collect();
         Hello { cluster, from: node, to, boot, nonce: self.nonce, earlier, address, account: Some(account) }
@@ -103,13 +104,15 @@ impl Node {
     }
 
     /// Handles a handshake with this node's own ID. A starting node that has moved is a copy, unless the other
-    /// process is a starting node that has moved too.
+    /// process is a starting node that has moved too. So is a node at whose own address an active twin replies.
     fn check_twin(&mut self, hello: &Hello, effects: &mut Effects) -> Result<(), HelloError> {
         if hello.nonce == self.nonce {
             return Ok(());
         }
         let stayed = hello.account.as_ref().is_none_or(|account| !account.has_moved);
-        if (stayed || hello.standing() == Standing::Active) && self.has_moved() && !self.is_active() {
+        let is_serving = hello.standing() == Standing::Active;
+        let has_own_address = is_serving && hello.to.is_some() && hello.address == self.bootstrap.origin.address;
+        if (has_own_address || ((stayed || is_serving) && self.has_moved())) && !self.is_active() {
             self.hold(Hold::Copy, effects);
         }
         Err(HelloError::Forked)
@@ -226,6 +229,7 @@ impl Node {
         if self.replicas.is_empty() {
             self.witness.lineage.address.clone_from(&self.bootstrap.origin.address);
         }
+        hello.account.iter().for_each(|account| self.witness.lineage.inherit_former(&account.former));
         let record = PeerRecord { node, boot, nonce, fenced: false };
         if self.peers.insert(node, record) != Some(record) {
             effects.writes.push(Write::Peer { record });

@@ -215,7 +215,12 @@ impl Node {
         let stored = members.chain([&lineage.address]).filter(|address| !lineage.is_former(address));
         let recent = self.witness.answers.values().map(|answer| &answer.address);
         let all = stored.chain(recent).chain(&self.witness.callers).chain(&lineage.seeds);
-        all.filter(|address| **address != origin.address && !address.is_empty()).cloned().collect()
+        let mut all: BTreeSet<_> = all.filter(|it| **it != origin.address && !it.is_empty()).cloned().collect();
+        if !all.is_empty() && lineage.hold.is_none() {
+            // A clone that has kept its original's settings finds the original at its own advertised address.
+            all.insert(origin.address.clone());
+        }
+        all
     }
 
     /// Returns the time of the next tick of a node that is not active.

@@ -67,6 +67,10 @@ impl Driver {
     /// Asks the core to validate a peer's handshake, and records the peer's identity.
     pub fn admit(&mut self, theirs: &Identity, hello: &Hello) -> Result<(), HelloError> {
         self.check_hello(hello)?;
+        if theirs.node == self.node.id() {
+            return Ok(());
+        }
+        self.serving.former_addresses.store(self.node.lineage().former_addresses().to_vec().into());
         if let Some(gossip) = &mut self.gossip {
             gossip.on_handshake(crate::clock::instant(), theirs.node, &theirs.peer_address);
         }

@@ -69,7 +69,7 @@ impl ServingState {
     /// Replaces an address that would lead a client of a copied cluster to the original. A member that gossip does not
     /// know gets an empty address. Every stored address must pass through here before a client gets it.
     pub(crate) fn replace_former_address(&self, member: &mut Member) {
-        if self.former_addresses.get().is_some_and(|former| former.binary_search(&member.address).is_ok()) {
+        if self.former_addresses.load().binary_search(&member.address).is_ok() {
             let view = self.view.load();
             let known = view.nodes.iter().find(|info| info.node == member.node);
             member.address = known.map(|info| info.peer_address.clone()).unwrap_or_default();

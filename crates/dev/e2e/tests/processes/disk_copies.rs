@@ -123,12 +123,17 @@ fn late_witness_keeps_the_lost_write_and_doctor_reports_it() {
     cluster.nodes[1..].iter_mut().for_each(Member::start);
     assert_eq!(value(&cluster.nodes[1], "balance"), "old");
 
+    // A witness that finds a leader before it meets the restored node would have that node held instead.
+    cluster.nodes[1].process_ref().pause();
     cluster.nodes[0].start();
     wait_for_problem(&cluster.nodes[0], "may hold writes that the cluster lost");
+    cluster.nodes[1].process_ref().resume();
     wait_for_doctor(&operator, "acknowledged writes may have been lost");
     assert_eq!(value(&cluster.nodes[0], "balance?consistency=any"), "acknowledged");
-    let metrics = http::get(cluster.nodes[1].http, "/metrics").expect("a reply").text();
-    assert!(metrics.contains("scatter_disk_findings{kind=\"possibly_lost_writes\"} 1"), "{metrics}");
+    // This node learns of the loss only from the witness's next handshake.
+    wait::until_true("a working node exports the finding", || {
+        http::metric(cluster.nodes[1].http, r#"scatter_disk_findings{kind="possibly_lost_writes"}"#) == Some(1)
+    });
     put_with_retries(cluster.nodes[1].http, "balance", b"new");
 }
 
@@ -149,8 +154,9 @@ fn cluster_starts_from_snapshots_of_different_moments() {
     for (index, copy) in order.into_iter().zip(&copies).rev() {
         restore(&cluster.nodes[index], copy);
         cluster.nodes[index].start();
-        wait_for_problem(&cluster.nodes[leader], "");
-        if index == order[1] {
+        if index == leader {
+            wait_for_problem(&cluster.nodes[leader], "");
+        } else if index == order[1] {
             wait_for_problem(&cluster.nodes[index], "its disk was rolled back");
         }
     }
@@ -172,6 +178,8 @@ fn staging_cluster_from_copied_disks_leaves_production_alone() {
     put_with_retries(production.nodes[0].http, "owner", b"snapshot");
     let ids = Vec::from_iter(production.nodes.iter().map(Member::id));
     let mut staging = Cluster::prepare(3, &[]);
+    // Each node stays paused until its disk is copied, so that all copies show the same moment.
+    production.nodes.iter().for_each(|node| node.process_ref().pause());
     for (node, copy) in production.nodes.iter().zip(&staging.nodes) {
         snapshot(node, &copy.data);
     }
@@ -185,6 +193,18 @@ fn staging_cluster_from_copied_disks_leaves_production_alone() {
     for to in staging.addresses().into_iter().chain([gateway]) {
         put_with_retries(to, "owner", b"staging");
     }
+    // A node that joins staging receives a configuration with production's addresses.
+    let (joiner, operator) = (staging.push_node(&[]), Operator { admin: staging.start_admin() });
+    staging.nodes[joiner].start();
+    staging.nodes[joiner].wait_ready();
+    wait::until_true("the new node has a replica", || {
+        drop(operator.scatterctl(&["members", &staging.group().0, "--add", &staging.nodes[joiner].id()]));
+        staging.group().1.len() == 4
+    });
+    let mut fresh = staging.gateway.take().expect("a gateway");
+    fresh.set("cluster.seeds", &staging.nodes[joiner].peer.to_string());
+    fresh.restart();
+    assert_eq!(value(&fresh, "owner"), "staging");
     production.nodes[2].start();
     production.wait_ready();
     workload.finish(&production.addresses());
@@ -196,6 +216,21 @@ fn staging_cluster_from_copied_disks_leaves_production_alone() {
     }
     assert_eq!(get_with_retries(gateway, "owner").as_deref(), Some(&b"staging"[..]));
     assert_eq!(Vec::from_iter(production.nodes.iter().map(Member::id)), ids);
+}
+
+#[test]
+fn copy_that_advertises_its_originals_address_gives_up_its_id() {
+    let mut cluster = Cluster::start(3);
+    let (id, address, clone) = (cluster.nodes[2].id(), cluster.nodes[2].peer.to_string(), cluster.push_node(&[]));
+    snapshot(&cluster.nodes[2], &cluster.nodes[clone].data);
+    cluster.nodes[clone].set("peer.advertise", &address);
+    cluster.nodes[clone].start();
+    assert_eq!(cluster.nodes[clone].wait().code(), Some(1));
+    // The restart makes the original shake hands again.
+    cluster.nodes[1].restart();
+    cluster.nodes[0].kill();
+    put_with_retries(cluster.nodes[2].http, "owner", b"production");
+    assert_eq!(cluster.nodes[2].id(), id);
 }
 
 #[test]
@@ -277,7 +312,8 @@ fn first_node_founds_no_second_cluster_after_losing_its_disk() {
     first.restart();
     assert_eq!(value(first, "lock"), "held");
     first.set("cluster.id", &format!("{:032x}", 7));
-    first.restart();
+    assert!(first.terminate().success());
+    first.start();
     assert_eq!(first.wait().code(), Some(1));
     assert!(first.output().contains("`cluster.id`") && !has_set_aside(first));
 }

@@ -68,16 +68,19 @@ fn a_voter_that_returns_during_its_replacement_stays() {
     disk.delay_fsyncs(Duration::from_secs(5)).expect("a delay");
     cluster.nodes[away].kill();
     wait::until_true("the repair starts", || !decisions(&cluster, leader, "member_lost").is_empty());
+    cluster.nodes[spare].process_ref().pause();
     cluster.nodes[away].start();
     cluster.nodes[away].wait_ready();
+    cluster.nodes[spare].process_ref().resume();
     disk.delay_fsyncs(Duration::ZERO).expect("no delay");
     let spare = cluster.nodes[spare].id();
     // On a busy host, the leader may abandon the slow learner.
     let is_abandoned = |decision: &Value| decision["outcome"].as_str().is_some_and(|outcome| outcome != "done");
-    wait::until_true("the repair ends", || {
-        cluster.group().1.contains(&spare) || decisions(&cluster, leader, "member_lost").iter().any(is_abandoned)
+    let voters = wait::until("the repair ends", || {
+        let has_failed = decisions(&cluster, leader, "member_lost").iter().any(is_abandoned);
+        Some(cluster.group().1).filter(|voters| has_failed || voters.contains(&spare))
     });
-    assert!(cluster.group().1.contains(&id), "node {id} was removed");
+    assert!(voters.contains(&id), "node {id} was removed");
 }
 
 #[test]
