@@ -135,6 +135,8 @@ impl FeatureLevel {
     pub const SESSIONS: Self = Self(6);
     /// The level after release ef1fd35b. `docs/reference/formats.md` lists its changes.
     pub const INTEGRITY: Self = Self(7);
+    /// The level after release 8f92a4f8. `docs/reference/formats.md` lists its changes.
+    pub const RETENTION: Self = Self(8);
 }
 
 number! {
