@@ -11,7 +11,6 @@ use crate::reply::{self, Access};
 use crate::request::{self, Headers, malformed};
 use crate::scan::Scans;
 use crate::settings::ApiSettings;
-use audit::AuditGuard;
 use http::request::Parts;
 use http::{Method, Response};
 use scatter_auth::{Caller, Permission};
@@ -109,10 +108,10 @@ impl<B: Backend> Cuts<'_, B> {
 
     async fn create(&self, request: CutRequest) -> Result<Response<Body>, Problem> {
         let request = self.caller.authorize(request)?;
-        let (ttl, mut audit) = (request.ttl, AuditGuard::for_cut(self.caller, &request));
+        let (ttl, mut audit) = (request.ttl, audit::for_cut(self.caller, &request));
         let reply = self.backend.take_cut(request).await.map_err(|failure| reply::failure(failure, Access::Read));
         let answer = reply.map(|reply| {
-            audit.set_cut(reply.cut.id);
+            audit.fields["cut"] = reply.cut.id.to_string().into();
             created(&reply, ttl)
         });
         audit.end(&answer);
@@ -121,7 +120,7 @@ impl<B: Backend> Cuts<'_, B> {
 
     async fn sweep(&self, request: SweepRequest) -> Result<Response<Body>, Problem> {
         let request = self.caller.authorize(request)?;
-        let audit = AuditGuard::for_sweep(self.caller, &request.action);
+        let audit = audit::for_sweep(self.caller, &request.action);
         // A sweep is idempotent, so it is as safe to retry as a read.
         let result = self.backend.sweep(request).await.map_err(|failure| reply::failure(failure, Access::Read));
         let answer = result.map(|()| reply::no_content());

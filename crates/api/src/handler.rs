@@ -3,6 +3,7 @@
 pub mod adapter;
 mod range;
 
+use crate::audit_note::audit_note;
 use crate::backend::{Backend, Consistency, Failure, ReadReply, ReadRequest, WriteReply, WriteRequest};
 use crate::cuts::{CutOperation, Cuts};
 use crate::metrics::{ApiMetrics, RequestKind};
@@ -108,6 +109,7 @@ impl<B: Backend> Api<B> {
     where
         T: HttpBody<Data = Bytes, Error: Into<axum::BoxError>> + Send + Unpin + 'static,
     {
+        audit_note(&request, &caller);
         if !request.uri().path().starts_with(KEY_PREFIX) {
             // Scans and other less common requests have large futures, so box them (long polls are boxed too). Unboxed,
             // they would enlarge this function's future, which is moved for every request.

@@ -8,6 +8,7 @@
 //! 3. A [`Backend`] executes the request.
 //! 4. `reply` converts the result into an HTTP response.
 
+mod audit_note;
 mod backend;
 mod cuts;
 mod duration;

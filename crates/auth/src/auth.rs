@@ -208,8 +208,10 @@ impl Auth {
         &self.0.audit
     }
 
-    pub(crate) fn is_audited(&self) -> bool {
-        self.mode() != Mode::Off || !self.0.settings.audit_file.as_os_str().is_empty()
+    /// Returns the number of HTTP requests and transaction steps of each user.
+    #[must_use]
+    pub fn requests_by_user(&self) -> Vec<(String, u64)> {
+        self.0.accounts.requests_by_user()
     }
 
     /// Returns the number of rejections of `kind`, including those that `observe` mode let through.

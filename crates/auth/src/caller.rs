@@ -273,13 +273,10 @@ impl Caller {
         }
     }
 
-    /// Writes an audit line with the user's name and address. Does nothing if authentication is off and no audit file
-    /// is set.
+    /// Writes an audit line with the user's name and address.
     pub fn audit(&self, event: &str, mut fields: Value) {
-        if self.0.auth.is_audited() {
-            (fields["caller"], fields["from"]) = (self.name().into(), json!(self.0.address));
-            self.0.auth.audit().record(event, fields);
-        }
+        (fields["caller"], fields["from"]) = (self.name().into(), json!(self.0.address));
+        self.0.auth.audit().record(event, fields);
     }
 
     /// Returns the response body for `GET /v1/auth`.

@@ -1,6 +1,9 @@
 //! Per-user rate and connection limits, and fair sharing of in-flight requests. Limits apply per process.
 
 use crate::rejection::Rejection;
+use crate::user::ANYONE;
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
 use std::num::{NonZeroU32, NonZeroU64};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -10,6 +13,10 @@ use std::time::{Duration, Instant};
 /// The maximum number of usage accounts (per-user counters) in the cache. If a user's account is evicted, that user's
 /// recorded usage restarts from zero.
 const MAX_ACCOUNTS: usize = 16_384;
+
+/// The maximum number of users with a request counter of their own. Later users share that of [`OTHERS`].
+const MAX_COUNTED_USERS: usize = 256;
+const OTHERS: &str = "(others)";
 
 /// The burst allowance. A user may consume at once as much as a rate limit allows over this duration.
 const BURST: Duration = Duration::from_secs(1);
@@ -40,6 +47,7 @@ impl Limits {
 /// The usage accounts of all users. An account survives a reload of the auth file if its limits are unchanged.
 pub(crate) struct Accounts {
     accounts: quick_cache::sync::Cache<(String, Limits), Arc<Account>>,
+    requests: Mutex<BTreeMap<String, Arc<AtomicU64>>>,
     load: Arc<Load>,
 }
 
@@ -57,6 +65,7 @@ pub(crate) struct Account {
     name: String,
     limits: Limits,
     opened: Instant,
+    requests: Arc<AtomicU64>,
     /// The time at which the user's transfers so far would finish if they ran exactly at the bandwidth limit, in
     /// nanoseconds since the account was created. Bytes are charged after the transfer, so a user can temporarily
     /// exceed the limit.
@@ -73,7 +82,20 @@ pub(crate) struct Account {
 impl Accounts {
     pub(crate) fn new(maximum_in_flight: usize) -> Self {
         let load = Load { half: maximum_in_flight / 2, requests: 0.into(), callers: 0.into() };
-        Self { accounts: quick_cache::sync::Cache::new(MAX_ACCOUNTS), load: Arc::new(load) }
+        let requests = Mutex::new(BTreeMap::from([(OTHERS.to_owned(), Arc::default())]));
+        Self { accounts: quick_cache::sync::Cache::new(MAX_ACCOUNTS), requests, load: Arc::new(load) }
+    }
+
+    pub(crate) fn requests_by_user(&self) -> Vec<(String, u64)> {
+        self.requests.lock().iter().map(|(user, count)| (user.clone(), count.load(Relaxed))).collect()
+    }
+
+    fn request_counter(&self, account: &str) -> Arc<AtomicU64> {
+        // Anonymous clients have one account per address.
+        let user = account.split(" at ").next().filter(|user| *user == ANYONE).unwrap_or(account);
+        let mut counters = self.requests.lock();
+        let has_room = counters.len() <= MAX_COUNTED_USERS || counters.contains_key(user);
+        counters.entry(if has_room { user } else { OTHERS }.to_owned()).or_default().clone()
     }
 
     pub(crate) fn account(&self, name: &str, limits: Limits) -> Arc<Account> {
@@ -82,6 +104,7 @@ impl Accounts {
                 name: name.to_owned(),
                 limits,
                 opened: Instant::now(),
+                requests: self.request_counter(name),
                 covered_until: 0.into(),
                 requests_until: 0.into(),
                 keep_alives_until: 0.into(),
@@ -121,6 +144,7 @@ impl Account {
 
     /// Counts one request against the request rate limit.
     fn count_request(&self, until: &AtomicU64) -> Result<(), Rejection> {
+        self.requests.fetch_add(1, Relaxed);
         let Some(rate) = self.limits.requests_per_second.map(NonZeroU64::from) else { return Ok(()) };
         let (now, cost) = (self.age_nanos(), cost_nanos(1, rate));
         let latest = now + BURST.as_nanos() as u64 - cost;
@@ -130,6 +154,7 @@ impl Account {
 
     /// Counts requests against the request rate limit, even if they exceed it.
     pub(crate) fn charge_requests(&self, count: u64) {
+        self.requests.fetch_add(count, Relaxed);
         if let Some(rate) = self.limits.requests_per_second {
             self.charge(&self.requests_until, count, rate.into());
         }
@@ -222,6 +247,17 @@ impl BandwidthMeter {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn requests_are_counted_for_a_bounded_number_of_users() {
+        let accounts = Accounts::new(16);
+        for name in (0..1000).flat_map(|number| [format!("{ANYONE} at ::{number}"), format!("user {number}")]) {
+            accounts.account(&name, Limits::default()).charge_requests(2);
+        }
+        let counts = BTreeMap::from_iter(accounts.requests_by_user());
+        assert_eq!((counts.len(), counts[ANYONE], counts["user 0"]), (MAX_COUNTED_USERS + 1, 2000, 2));
+        assert_eq!(counts.values().sum::<u64>(), 4000);
+    }
 
     #[test]
     fn keep_alives_have_their_own_request_rate() {

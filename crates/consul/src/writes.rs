@@ -127,7 +127,13 @@ impl Call<'_> {
     pub(crate) async fn delete(&mut self, name: &str) -> Answer {
         if self.query.one_of(&["cas", "recurse"])? == Some("recurse") {
             self.kind = RequestKind::DeletePrefix;
-            return Box::pin(self.delete_tree(layout::prefix(name)?)).await;
+            let whole = layout::prefix(name)?;
+            self.caller.precheck(Permission::WriteRange(whole.bounds().into()))?;
+            let prefix = whole.bounds().map(|(from, _)| String::from_utf8_lossy(from));
+            let audit = AuditGuard::begin(&self.caller, "prefix_delete", json!({ "prefix": prefix }));
+            let answer = Box::pin(self.delete_tree(whole)).await;
+            audit.end(&answer);
+            return answer;
         }
         let verb = self.query.number("cas")?.map_or(Verb::Delete, |index| Verb::DeleteCas(Version(index)));
         self.write(Op::new(verb, layout::key(name)?)).await

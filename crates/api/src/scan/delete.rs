@@ -4,7 +4,7 @@ use super::query::ScanQuery;
 use super::{Scans, read_page};
 use crate::backend::{Backend, Consistency, ScanRequest, TxnRequest};
 use crate::reply::{self, Access};
-use crate::request::{Headers, malformed};
+use crate::request::{Headers, malformed, raw_parameters};
 use futures::future::join_all;
 use http::Response;
 use http::request::Parts;
@@ -12,8 +12,9 @@ use scatter_auth::{Caller, Permission};
 use scatter_protocol::ring::{Key, MAX_KEY_BYTES};
 use scatter_protocol::scan::Scan;
 use scatter_protocol::txn::{Action, MAX_STEPS, MAX_TRANSACTION_BYTES, OpResult, Transaction};
-use scatter_service::http::Body;
+use scatter_service::http::{AuditGuard, Body};
 use scatter_service::{Kind, Problem, WriteOutcome};
+use serde_json::json;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -33,14 +34,21 @@ impl<B: Backend> Scans<B> {
         started: Instant,
     ) -> Result<Response<Body>, Problem> {
         let (mut query, timeout) = self.check_delete(head, caller).map_err(reply::not_applied)?;
-        let mut deleted = 0;
-        let Err(mut problem) = self.delete_pages(&mut query.rest, &mut deleted, caller, started, timeout).await else {
-            return Ok(reply::json(format!("{{\"deleted\":{deleted}}}\n").into()));
+        let [prefix, _] = raw_parameters(head.uri.query(), ["prefix", "cursor"])?;
+        let prefix = String::from_utf8_lossy(prefix.as_deref().unwrap_or_default());
+        let (mut audit, mut deleted) = (AuditGuard::begin(caller, "prefix_delete", json!({ "prefix": prefix })), 0);
+        let answer = match self.delete_pages(&mut query.rest, &mut deleted, caller, started, timeout).await {
+            Ok(()) => Ok(reply::json(format!("{{\"deleted\":{deleted}}}\n").into())),
+            Err(mut problem) => {
+                if problem.outcome != Some(WriteOutcome::Unknown) {
+                    problem.outcome = (deleted == 0).then_some(WriteOutcome::NotApplied);
+                }
+                Err(problem.with_deleted(deleted, query.cursor(&query.rest)))
+            }
         };
-        if problem.outcome != Some(WriteOutcome::Unknown) {
-            problem.outcome = (deleted == 0).then_some(WriteOutcome::NotApplied);
-        }
-        Err(problem.with_deleted(deleted, query.cursor(&query.rest)))
+        audit.fields["deleted"] = deleted.into();
+        audit.end(&answer);
+        answer
     }
 
     fn check_delete(&self, head: &Parts, caller: &Caller) -> Result<(ScanQuery, Duration), Problem> {

@@ -52,6 +52,8 @@ pub(crate) enum Command {
     Txn(Txn),
     /// Lists keys
     Scan(Scan),
+    /// Shows the number and size of keys by prefix
+    Du(crate::keys::Du),
     /// Prints the changes of a key or of many keys as they happen, and resumes after a lost connection
     Watch(Watch),
     /// Runs a command while holding a lock, and ends the command if the lock is lost

@@ -1,4 +1,4 @@
-//! The bulk commands (`scan`, `export`, `import` and `delete --prefix`) and their shared helpers.
+//! The bulk commands (`scan`, `du`, `export`, `import` and `delete --prefix`) and their shared helpers.
 
 mod checkpoint;
 mod delete;
@@ -10,6 +10,7 @@ mod import;
 mod lines;
 mod pacer;
 mod scan;
+mod usage;
 mod writer;
 
 pub(crate) use delete::delete_all;
@@ -19,6 +20,7 @@ pub(crate) use import::fuzz_import;
 pub(crate) use import::import;
 pub(crate) use pacer::Pacer;
 pub(crate) use scan::scan;
+pub(crate) use usage::{Du, du};
 pub(crate) use writer::{Write, Writer};
 
 use crate::error::{Exit, Failure};

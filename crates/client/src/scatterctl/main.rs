@@ -109,6 +109,7 @@ async fn run(arguments: Arguments) -> Result<(), Failure> {
         Command::Add(add) => txn::add(&connections.gateway()?, &output, add).await,
         Command::Txn(txn) => txn::txn(&connections.gateway()?, &output, txn).await,
         Command::Scan(scan) => keys::scan(&connections.gateway()?, &output, scan).await,
+        Command::Du(du) => keys::du(&connections.gateway()?, &output, du).await,
         Command::Watch(watch) => watch::watch(&connections.gateway()?, output, watch).await,
         Command::Lock(lock) => std::process::exit(lock::lock(&connections.gateway()?, lock).await?),
         Command::Sessions { command } => sessions::sessions(&connections.gateway()?, &output, command).await,

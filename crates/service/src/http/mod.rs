@@ -6,6 +6,7 @@
 
 mod adapter;
 mod admission;
+mod audit;
 mod body;
 mod budget;
 mod busiest;
@@ -31,6 +32,7 @@ mod value;
 
 pub use adapter::{Adapter, Responding};
 pub use admission::{SESSIONS_PATH, WATCH_PATH};
+pub use audit::AuditGuard;
 pub use body::Body;
 pub use budget::{Budget, Lease, SMALL_REPLY_BYTES};
 pub use busiest::BusiestUsers;

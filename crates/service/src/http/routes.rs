@@ -1,7 +1,7 @@
 //! Program-specific routes. Each route declares a permission, which is checked before the body is read.
 
 use super::admission::is_upload;
-use super::{BodyLimits, Budget, read_body, reject_content_encoding};
+use super::{AuditGuard, BodyLimits, Budget, read_body, reject_content_encoding};
 use crate::problem::{Kind, Problem, WriteOutcome};
 use axum::body::Body;
 use axum::extract::{Request, State};
@@ -125,12 +125,9 @@ async fn authorize_and_audit(
     let (Permission::AdminOperation(operation), &Method::POST) = (permission, &head.method) else {
         return next.run(Request::from_parts(head, body.into())).await;
     };
-    // Audit the start and the end separately, because an admin operation continues if its client disconnects.
-    let id = crate::trace::with_id(str::to_owned);
     let path = head.uri.path_and_query().map(|path| path.as_str().chars().take(MAX_AUDITED_BYTES).collect::<String>());
-    caller.audit("order", json!({ "order": operation.name(), "request_id": id, "path": path, "body": audited(&body) }));
-    let mut ended =
-        AuditOnDrop { caller, fields: json!({ "order": operation.name(), "request_id": id, "status": "abandoned" }) };
+    let fields = json!({ "order": operation.name(), "path": path, "body": audited(&body) });
+    let mut ended = AuditGuard::begin(&caller, "order", fields);
     let (head, body) = next.run(Request::from_parts(head, body.into())).await.into_parts();
     let Ok(body) = axum::body::to_bytes(body, usize::MAX).await else {
         return Problem::new(Kind::Internal, "the response was interrupted")
@@ -139,19 +136,6 @@ async fn authorize_and_audit(
     };
     (ended.fields["status"], ended.fields["answer"]) = (head.status.as_u16().into(), audited(&body));
     Response::from_parts(head, Body::from(body))
-}
-
-/// A drop guard that writes an audit record when a request for an admin operation ends, even if the request is
-/// cancelled.
-struct AuditOnDrop {
-    caller: Caller,
-    fields: Value,
-}
-
-impl Drop for AuditOnDrop {
-    fn drop(&mut self) {
-        self.caller.audit("order_ended", self.fields.take());
-    }
 }
 
 fn audited(body: &Bytes) -> Value {

@@ -76,6 +76,14 @@ fn readings() -> Vec<SampledMetric<SecurityContext>> {
                 RejectionKind::ALL.map(|kind| (kind.name().to_owned(), guard.auth().rejections(kind) as f64)).into()
             },
         ),
+        SampledMetric::counters(
+            "scatter_user_requests_total",
+            "HTTP requests and transaction steps by user, while authentication is on. The first 256 users are named.",
+            "user",
+            |guard: &SecurityContext| {
+                guard.auth().requests_by_user().into_iter().map(|(user, count)| (user, count as f64)).collect()
+            },
+        ),
         SampledMetric::counter(
             "scatter_audit_lost_total",
             "Audit lines that could not be written.",

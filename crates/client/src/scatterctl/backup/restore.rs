@@ -199,7 +199,9 @@ impl<'a> Job<'a> {
     async fn write(&mut self, keys: u64) -> Result<(), Failure> {
         self.checkpoint.save(&self.done).await;
         let (pacer, bar) = (Pacer::persistent(self.remote), progress("restoring", Some(keys)));
-        let (writer, bar) = (Writer::new(&pacer, false), bar.with_position(self.done.keys));
+        let job = format!("restore {} to the prefix `", self.backup);
+        let job = [job.as_bytes(), &self.selection.to, b"`"].concat();
+        let (writer, bar) = (Writer::new(&pacer, false, &job), bar.with_position(self.done.keys));
         let write_file = async |writes: Result<Vec<Write>, Failure>| {
             let writes = writes?;
             writer.write_all(&writes, |_, _| bar.inc(1)).await.map_err(|(index, Failure { exit, text, .. })| {

@@ -37,7 +37,8 @@ pub(crate) async fn delete_all(
     }
     let mut deleted = 0;
     if keys > 0 {
-        let ended = delete_listed(pacer, listing(), keys, &mut deleted).await;
+        let writer = Writer::new(pacer, false, &[b"delete the prefix `", prefix.as_bytes(), b"`"].concat());
+        let ended = delete_listed(writer, listing(), keys, &mut deleted).await;
         let rest =
             |text| format!("{text}; {} deleted so far; rerun the command to delete the rest", key_count(deleted));
         ended.map_err(|failure| Failure::new(bulk_exit_code(failure.exit), rest(failure.text)))?;
@@ -45,8 +46,8 @@ pub(crate) async fn delete_all(
     output.done(&json!({ "prefix": shown, "deleted": deleted }), &format!("deleted {}", key_count(deleted)))
 }
 
-async fn delete_listed(pacer: &Pacer<'_>, mut pages: Pages<'_>, keys: u64, deleted: &mut u64) -> Result<(), Failure> {
-    let (writer, bar) = (Writer::new(pacer, false), progress("deleting", Some(keys)));
+async fn delete_listed(writer: Writer<'_>, mut pages: Pages<'_>, keys: u64, deleted: &mut u64) -> Result<(), Failure> {
+    let bar = progress("deleting", Some(keys));
     let delete = |row: &Row| Key::new(row.key()?).map(Write::delete).map_err(|error| error.to_string());
     while let Some(rows) = pages.next(u64::MAX).await? {
         let deletes = rows.iter().map(delete).collect::<Result<Vec<_>, String>>().map_err(invalid_row)?;

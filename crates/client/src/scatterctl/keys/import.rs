@@ -37,7 +37,7 @@ const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(crate) async fn import(remote: &Remote, output: &Output, import: Import) -> Result<(), Failure> {
     let pacer = &Pacer::new(remote);
-    let writer = &Writer::new(pacer, import.create);
+    let writer = &Writer::new(pacer, import.create, b"import");
     let mut importer = Importer { writer, done: Checkpoint::default(), unfinished: 0, checkpoint_path: None };
     let (reader, plan) = importer
         .prepare(&import)

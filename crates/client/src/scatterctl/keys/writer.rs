@@ -20,6 +20,8 @@ use serde::Deserialize;
 use std::cell::Cell;
 use tokio::sync::Semaphore;
 
+/// The maximum size of a job's description in the audit log.
+const MAX_NOTE_BYTES: usize = 1024;
 /// The maximum number of keys in a batch. Other clients' writes wait while a node applies a batch.
 const MAX_BATCH_KEYS: usize = 256;
 /// The maximum size of a batch's keys and values. The request stays below 1 MiB, a common limit of proxies.
@@ -104,15 +106,18 @@ pub(crate) struct Writer<'a> {
     has_transactions: Cell<Option<bool>>,
     /// Limits the batches in flight across concurrent calls of `write_all`.
     batch_permits: Semaphore,
+    /// The description of the job, until the first write takes it to the server's audit log.
+    audit_note: Cell<Option<String>>,
 }
 
 impl<'a> Writer<'a> {
-    pub(crate) const fn new(pacer: &'a Pacer<'a>, creates: bool) -> Self {
+    pub(crate) fn new(pacer: &'a Pacer<'a>, creates: bool, job: &[u8]) -> Self {
         Self {
             pacer,
             creates,
             has_transactions: Cell::new(None),
             batch_permits: Semaphore::const_new(MAX_CONCURRENT_BATCHES),
+            audit_note: Cell::new(Some(job.escape_ascii().take(MAX_NOTE_BYTES).map(char::from).collect())),
         }
     }
 
@@ -192,6 +197,8 @@ impl<'a> Writer<'a> {
     /// Sends a request. A write that the pacer may repeat gets an idempotency key, so that a delayed first attempt
     /// cannot overwrite a later write.
     async fn send(&self, request: impl Fn() -> RequestBuilder, effect: Effect) -> Result<HttpResponse, Failure> {
+        let note = if effect == Effect::Read { None } else { self.audit_note.take() };
+        let request = || note.iter().fold(request(), |request, note| request.header("Scatter-Audit", note));
         if effect == Effect::Read || !self.pacer.is_persistent {
             return self.pacer.send(request, effect).await;
         }

@@ -3,6 +3,7 @@
 mod addresses;
 mod attribute_commands;
 mod attributes;
+mod audit;
 mod backpressure;
 mod bootstrap;
 mod catch_up;
