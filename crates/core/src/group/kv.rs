@@ -1,5 +1,6 @@
 //! The key-value data: point reads, and the execution of puts, deletes and batches.
 
+use super::GroupState;
 use super::apply::ApplyContext;
 use super::layout::{self, KEYSPACE_PREFIX, Keyspace, corrupt};
 use super::limits::Limits;
@@ -12,7 +13,7 @@ use crate::planted::{Bug, OrBug};
 use crate::ring::Key;
 use crate::store::{Batch, Read, Store, StoreError, Summary};
 use crate::time::LogTime;
-use crate::types::{TabletId, Version};
+use crate::types::{FeatureLevel, TabletId, Version};
 use crate::watch::{ChangeKind, DeleteCause, Record};
 use bytes::Bytes;
 use std::collections::HashMap;
@@ -22,6 +23,12 @@ use xxhash_rust::xxh3::xxh3_64;
 /// The assumed average key length, which sets the byte limit of the cache of recent writes. If keys are longer, the
 /// cache holds fewer keys.
 const RECENT_KEY_BYTES: usize = 64;
+
+/// Writes are dated by the leader's wall clock if log time is further ahead of it than this.
+const MAX_LEAD_MICROS: u64 = 3_600_000_000;
+
+/// A wall clock before this time, the start of 2020, has not been set.
+const MIN_SET_CLOCK_MICROS: u64 = 1_577_836_800_000_000;
 
 /// The metadata of an existing key, as needed to apply a write to it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -311,6 +318,14 @@ impl<S: Store> ApplyContext<'_, S> {
         ttl_ms.map(|ttl_ms| self.state.log_time.after_micros(ttl_ms.saturating_mul(1000)).min(MAX_DEADLINE))
     }
 
+    /// Returns the time that clients see for a write. Log time cannot go back, because deadlines depend on it. It thus
+    /// stays ahead in a cluster that was created under a wrong clock.
+    fn write_time(&self) -> LogTime {
+        let GroupState { log_time, feature_level, .. } = *self.state;
+        let is_ahead = (MIN_SET_CLOCK_MICROS..log_time.0.saturating_sub(MAX_LEAD_MICROS)).contains(&self.clock.0);
+        if is_ahead && feature_level >= FeatureLevel::RETENTION { LogTime(self.clock.0) } else { log_time }
+    }
+
     /// Writes `key`, whose previous metadata is `before`. Call [`Self::locate`] first.
     pub(super) fn put(
         &mut self,
@@ -321,10 +336,10 @@ impl<S: Store> ApplyContext<'_, S> {
         version: Version,
         before: Option<KeyMeta>,
     ) {
-        let log_time = self.state.log_time;
+        let modified = self.write_time();
         let location = self.scratch.location;
         let stored = deadline.map(|deadline| location.stored_time(deadline));
-        let head = ValueHeader { version, modified: location.stored_time(log_time), deadline: stored, extras };
+        let head = ValueHeader { version, modified: location.stored_time(modified), deadline: stored, extras };
         let record = &mut self.scratch.record;
         record.clear();
         head.put_record(payload, record);
@@ -344,8 +359,9 @@ impl<S: Store> ApplyContext<'_, S> {
         self.state.bytes = self.state.bytes.wrapping_add(bytes);
         self.scratch.recent.set(key.bytes(), Some(KeyMeta::new(version, deadline, bytes, extras)));
         self.record_change(version, || {
-            let (value, ttl_ms) = (payload.slice(head.meta_bytes()..), head.ttl_ms(location, log_time));
-            let kind = ChangeKind::Put { bytes: value.len() as u32, value: Some(value), modified: log_time, ttl_ms };
+            // A poll subtracts the log time since `modified` from the TTL.
+            let (value, ttl_ms) = (payload.slice(head.meta_bytes()..), head.ttl_ms(location, modified));
+            let kind = ChangeKind::Put { bytes: value.len() as u32, value: Some(value), modified, ttl_ms };
             (kind, head.attributes(payload))
         });
     }

@@ -5,6 +5,7 @@ use scatter_e2e::cluster::{Cluster, NO_POLICIES, get_with_retries};
 use scatter_e2e::http::{self, Request};
 use scatter_e2e::operator::Operator;
 use scatter_e2e::wait;
+use scatter_e2e::watches::Watch;
 use scatter_e2e::workload::Workload;
 
 /// The workload counts as making progress once this many more writes, and as many reads, have succeeded.
@@ -67,4 +68,27 @@ fn clock_skew_preserves_linearizability_and_ttls() {
     workload.wait_progress(PROGRESS);
     assert!(get_with_retries(addresses[0], "long").is_some());
     workload.finish(&addresses);
+}
+
+#[test]
+fn cluster_created_under_a_wrong_clock_dates_later_writes_correctly() {
+    let mut cluster = Cluster::prepare(1, &[]);
+    let Some(shim) = Shim::build(cluster.dir(), "wrong clock") else { return };
+    let node = &mut cluster.nodes[0];
+    shim.shift_wall(node, 10 * 365 * 86_400);
+    node.start();
+    put_with_ttl(node.http, "before", "1h");
+    shim.shift_wall(node, 0);
+    node.restart();
+    wait::until_true("a write has today's date", || {
+        put_with_ttl(node.http, "after", "1h");
+        let reply = http::get(node.http, "/v1/kv/after").expect("a reply");
+        let [modified, now] = ["last-modified", "date"].map(|name| reply.header(name).map(|date| &date[..16]));
+        modified.is_some() && modified == now
+    });
+    assert!(get_with_retries(node.http, "before").is_some());
+    let mut watch = Watch::live(node.http, "prefix=k/");
+    put_with_ttl(node.http, "k/1", "1h");
+    let event = watch.read_until("changes");
+    assert!(event["changes"][0]["ttl_ms"].as_u64().is_some_and(|ms| ms.abs_diff(3_600_000) < 600_000), "{event}");
 }
