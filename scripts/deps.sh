@@ -48,8 +48,8 @@ check_compiler() {
     [ "$pointer_bytes" = 8 ] || fail "Scatter needs a 64-bit system"
     [ "$glibc" != __GLIBC__ ] || fail "Scatter needs glibc; on other systems use containers (docs/how-to/docker.md)"
     [ "$clang" != __clang_major__ ] || clang=0
-    ((gcc >= 11 || clang >= 10)) \
-        || fail "${compiler[*]} is too old for RocksDB; install g++ 11 or clang++ 10 or newer, and set CXX to it"
+    ((gcc >= 11 || clang >= 13)) \
+        || fail "${compiler[*]} is too old for RocksDB; install g++ 11 or clang++ 13 or newer, and set CXX to it"
 }
 
 check_rust() {

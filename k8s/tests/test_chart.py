@@ -399,6 +399,17 @@ def test_a_job_rendered_in_advance_reads_the_deployed_size(hook: str) -> None:
     assert size["data"][source["key"]] == "7"
 
 
+def test_pods_leave_an_ambient_mesh_that_their_policies_would_block() -> None:
+    label = "istio.io/dataplane-mode"
+    for values, expected in [
+        ({}, "none"),
+        ({"networkPolicy": {"enabled": False}}, None),
+        ({"node": {"podLabels": {label: "ambient"}}}, "ambient"),
+    ]:
+        (nodes,) = of_kind(objects(Values(values)), "StatefulSet")
+        assert pod_template(nodes)["metadata"]["labels"].get(label) == expected
+
+
 def test_each_test_pod_has_one_container_that_can_be_merged_into() -> None:
     merged = {"spec": {"containers": [{"name": "doctor", "args": ["nodes"]}]}}
     pods = of_kind(objects(Values({"ctl": {"merge": {"Pod": merged}, "podLabels": {"team": "a"}}})), "Pod")

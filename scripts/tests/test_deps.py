@@ -17,7 +17,7 @@ def deps(**variables: str) -> subprocess.CompletedProcess[str]:
         ("8 2 11 __clang_major__", ""),
         ("8 2 4 14", ""),
         ("8 2 10 __clang_major__", "g++ 11"),
-        ("8 2 4 9", "clang++ 10"),
+        ("8 2 4 12", "clang++ 13"),
         ("4 2 12 __clang_major__", "64-bit"),
         ("8 __GLIBC__ 12 __clang_major__", "glibc"),
     ],

@@ -6,9 +6,11 @@ use scatter_service::process::set_huge_pages_disabled;
 /// cannot interrupt that fault, so the kernel then stops all threads until the time is paid back. A few faults in a row
 /// outlast the election timeout.
 const MIN_MILLICORES: u32 = 500;
-/// The smallest memory budget with huge pages. With the many reader threads of a cold store, partly used huge pages
-/// take up to 200 MiB.
-const MIN_BUDGET_BYTES: usize = 1 << 30;
+/// The smallest memory budget with huge pages, as a number of them. With the many reader threads of a cold store, up to
+/// 100 huge pages are partly used.
+const MIN_BUDGET_PAGES: usize = 512;
+/// The file with the size of a huge page: usually 2 MiB, but 512 MiB on kernels with 64 KiB pages.
+const PAGE_SIZE_FILE: &str = "/sys/kernel/mm/transparent_hugepage/hpage_pmd_size";
 
 /// Turns huge pages off if the CPU quota is small.
 pub(crate) fn fit_to_quota(millicores: u32) {
@@ -19,7 +21,12 @@ pub(crate) fn fit_to_quota(millicores: u32) {
 
 /// Turns huge pages off if the memory budget is small.
 pub fn fit_to_budget(bytes: usize) {
-    if bytes < MIN_BUDGET_BYTES {
+    let page_bytes = std::fs::read_to_string(PAGE_SIZE_FILE).ok().and_then(|text| text.trim().parse().ok());
+    fit_to_pages(bytes, page_bytes.unwrap_or(2 << 20));
+}
+
+fn fit_to_pages(bytes: usize, page_bytes: usize) {
+    if bytes / MIN_BUDGET_PAGES < page_bytes {
         set_huge_pages_disabled(true);
     }
 }
@@ -31,11 +38,13 @@ mod tests {
     #[test]
     fn only_a_small_quota_or_budget_turns_huge_pages_off() {
         let is_off = || std::fs::read_to_string("/proc/self/status").is_ok_and(|text| text.contains("THP_enabled:\t0"));
-        for (millicores, bytes, is_small) in [(500, 1 << 30, false), (499, 1 << 30, true), (500, 512 << 20, true)] {
+        for (millicores, mib, page_mib, is_small) in
+            [(500, 1024, 2, false), (499, 1024, 2, true), (500, 512, 2, true), (500, 1024, 512, true)]
+        {
             set_huge_pages_disabled(false);
             let before = is_off();
             fit_to_quota(millicores);
-            fit_to_budget(bytes);
+            fit_to_pages(mib << 20, page_mib << 20);
             assert_eq!(is_off(), before || is_small);
         }
     }

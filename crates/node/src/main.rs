@@ -100,6 +100,7 @@ async fn run(mut settings: NodeSettings, process: Process) -> Result<(), Failure
 
     let budget = MemoryBudget::of(&settings);
     budget.log(&settings);
+    allocator::warn_of_large_pages();
     allocator::set_purge_delay(budget.purge_delay_ms());
     scatter_node::huge_pages::fit_to_budget(budget.total);
     let mut booted = {

@@ -59,7 +59,7 @@ impl ThreadPool {
 impl Shared {
     fn add_thread(self: &Arc<Self>) -> std::io::Result<()> {
         let grow = |threads| (threads < self.max_threads).then_some(threads + 1);
-        if self.threads.fetch_update(Ordering::Relaxed, Ordering::Relaxed, grow).is_err() {
+        if self.threads.try_update(Ordering::Relaxed, Ordering::Relaxed, grow).is_err() {
             return Ok(());
         }
         let shared = self.clone();

@@ -38,7 +38,8 @@ const CASES: &[(&str, Option<&str>)] = &[
     ("openssl req -new -key a.key -subj /CN=a -out a.pem", Some("signing request")),
     ("cat ca.pem a.pem >new; mv new a.pem", Some("comes first")),
     ("sign $name", Some("basicConstraints=CA:false")),
-    ("leaf -sha1", Some("SHA-1")),
+    // Fedora and RHEL sign with SHA-1 only if this variable is set.
+    ("export OPENSSL_ENABLE_SHA1_SIGNATURES=1; leaf -sha1", Some("SHA-1")),
     ("leaf -addext extendedKeyUsage=serverAuth", Some("does not allow client authentication")),
     ("leaf -addext 1.2.3.4=critical,ASN1:NULL", Some("a.pem (`tls.certificate`): it has an unsupported critical")),
     // This creates an X.509 v1 certificate before OpenSSL 3.2, and a v3 certificate without names in later versions.

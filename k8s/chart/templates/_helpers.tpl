@@ -48,7 +48,9 @@ annotations:
 {{/* The metadata of a component's pods. It omits the chart version, or every upgrade would restart the pods. */}}
 {{- define "scatter.podMetadata" -}}
 {{- $values := index (index . 0).Values (index . 1) -}}
-labels: {{ merge (fromYaml (include "scatter.selector" .)) $values.podLabels | toYaml | nindent 2 }}
+{{- /* The network policies would block the tunnels and probes of Istio's ambient mode. */ -}}
+{{- $mesh := ternary (dict "istio.io/dataplane-mode" "none") (dict) (index . 0).Values.networkPolicy.enabled -}}
+labels: {{ merge (fromYaml (include "scatter.selector" .)) $values.podLabels $mesh | toYaml | nindent 2 }}
 {{- with $values.podAnnotations }}
 annotations:
   {{- toYaml . | nindent 2 }}

@@ -151,7 +151,7 @@ impl Directory {
         pause: &dyn Fn(u64) -> bool,
     ) -> Result<SegmentFile, LogError> {
         let within = |taken: u64| taken.checked_add(capacity).filter(|taken| *taken <= self.max_bytes);
-        if self.total_bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, within).is_err() {
+        if self.total_bytes.try_update(Ordering::Relaxed, Ordering::Relaxed, within).is_err() {
             return Err(LogError::NoSpace);
         }
         let number = self.next_number.fetch_add(1, Ordering::Relaxed);
