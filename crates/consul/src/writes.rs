@@ -13,7 +13,7 @@ use scatter_auth::Permission;
 use scatter_protocol::scan::Scan;
 use scatter_protocol::txn::MAX_TRANSACTION_BYTES;
 use scatter_protocol::types::Version;
-use scatter_service::http::{BodyLimits, Lease, RequestBody, read_body, reject_content_encoding};
+use scatter_service::http::{AuditGuard, BodyLimits, Lease, RequestBody, read_body, reject_content_encoding};
 use scatter_service::{Kind, Problem, WriteOutcome};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
