@@ -226,6 +226,7 @@ impl ClientBody {
             Self::Scan { .. } | Self::Wait { .. } | Self::Leave { .. } => 3,
             Self::MemberRead { .. } | Self::MemberScan { .. } => crate::ReadSource::HINTS_SINCE,
             Self::Txn { request } => match level(request) {
+                Some(FeatureLevel::RETENTION) => 9,
                 Some(FeatureLevel::INTEGRITY) => 8,
                 Some(FeatureLevel::SESSIONS) => 7,
                 _ => 5,

@@ -180,6 +180,12 @@ impl GroupState {
         self.feature_level >= FeatureLevel::INTEGRITY
     }
 
+    /// Returns true if the group has reached [`FeatureLevel::RETENTION`].
+    #[must_use]
+    pub fn has_retention_level(&self) -> bool {
+        self.feature_level >= FeatureLevel::RETENTION
+    }
+
     /// Returns the range that the group has stopped serving in order to transfer it.
     #[must_use]
     pub fn sealed(&self) -> Option<&KeyRange> {

@@ -3,8 +3,9 @@
 
 use scatter_e2e::cluster::{Cluster, Member, NO_POLICIES, get_with_retries, put_with_retries};
 use scatter_e2e::cuts::{Cut, expect_status};
-use scatter_e2e::http::Request;
+use scatter_e2e::http::{Reply, Request};
 use scatter_e2e::operator::Operator;
+use scatter_e2e::ports::{self, Port};
 use scatter_e2e::sessions::Session;
 use scatter_e2e::watches::Watch;
 use scatter_e2e::workload::Workload;
@@ -100,6 +101,8 @@ struct Upgrade {
     cluster: Cluster,
     released_gateway: Member,
     current_gateway: SocketAddr,
+    /// The Consul port of the current gateway.
+    consul: Port,
     operator: Operator,
     addresses: Vec<SocketAddr>,
 }
@@ -113,7 +116,12 @@ impl Upgrade {
         cluster.prepare_gateway().set_executable(RELEASED("scatter-gateway"));
         cluster.start_all();
         let released_gateway = cluster.gateway.take().expect("the server was started");
-        let current_gateway = cluster.start_gateway();
+        let consul = ports::reserve().expect("a port");
+        let gateway = cluster.prepare_gateway();
+        gateway.set("consul.listen", &consul.address.to_string());
+        gateway.start();
+        gateway.wait_ready();
+        let current_gateway = gateway.http;
         let addresses = [cluster.addresses(), vec![released_gateway.http, current_gateway]].concat();
         let operator = Operator { admin: cluster.admin.as_ref().expect("the server was started").http };
         for number in 0..FIXED_KEYS {
@@ -128,7 +136,7 @@ impl Upgrade {
         operator.run_operation(&first, "split", r#"{"at":"a0"}"#);
         operator.run_operation(&first, "split", r#"{"at":"50"}"#);
         workload.wait_progress(PROGRESS);
-        Self { workload, transactions, lock, cluster, released_gateway, current_gateway, operator, addresses }
+        Self { workload, transactions, lock, cluster, released_gateway, current_gateway, consul, operator, addresses }
     }
 
     /// Makes a node the leader of every group, and checks that requests succeed through every node and gateway.
@@ -224,6 +232,41 @@ impl Upgrade {
                 note["what"][0] == released && note["what"][1].as_str().is_some_and(|line| line.starts_with(current))
             })
         });
+    }
+
+    fn create_consul_session(&self, body: &str) -> Reply {
+        Request::new("PUT", "/v1/session/create").with_body(body.as_bytes()).call(self.consul.address).expect("a reply")
+    }
+
+    /// Checks that only a session without a TTL is rejected, because it needs the new feature level.
+    fn check_new_level_is_rejected(&self) {
+        wait::until_true("a session with a TTL", || self.create_consul_session(r#"{"TTL":"10s"}"#).status == 200);
+        wait::until_true("a session without a TTL is rejected with the reason", || {
+            let reply = self.create_consul_session("{}");
+            assert!(reply.status >= 500, "{}", reply.text());
+            reply.text().contains("all nodes")
+        });
+    }
+
+    /// Waits until every group has raised its feature level, and checks that the level's requests succeed.
+    fn check_new_level_works(&self) {
+        wait::until_true("every group has level 8", || {
+            let status = self.cluster.nodes[0].status();
+            status["replicas"].as_array().into_iter().flatten().filter(|it| it["feature_level"] == 8).count() == 3
+        });
+        wait::until_true("a session without a TTL", || self.create_consul_session("{}").status == 200);
+    }
+
+    /// Checks that the last release rejects a store of the new feature level, and leaves it intact.
+    fn check_late_rollback_is_rejected(&mut self) {
+        let node = &mut self.cluster.nodes[0];
+        let id = node.id();
+        assert!(node.terminate().success());
+        install(node, RELEASED);
+        node.start();
+        assert!(!node.wait().success());
+        node.wait_for_log("it has format 5");
+        start_node(node, CURRENT, &id);
     }
 
     fn check_followers_serve_reads(&self) {
@@ -366,6 +409,7 @@ fn a_rolling_upgrade_with_kills_is_linearizable() {
     for (node, version) in [(0, CURRENT), (1, RELEASED)] {
         upgrade.lead_from(node);
         upgrade.check_cut_has_fixed_keys();
+        upgrade.check_new_level_is_rejected();
         upgrade.split_and_merge();
         upgrade.kill_and_start(node, version);
     }
@@ -392,6 +436,7 @@ fn a_rolling_upgrade_with_kills_is_linearizable() {
     upgrade.check_watches_and_sessions_work();
 
     // The level is held, so the last release can still replay a node's log and serve its data.
+    upgrade.check_new_level_is_rejected();
     upgrade.kill_and_start(0, RELEASED);
     upgrade.kill_and_start(0, CURRENT);
 
@@ -403,11 +448,10 @@ fn a_rolling_upgrade_with_kills_is_linearizable() {
 
     // The releases have applied the same entries on different nodes, and must have produced the same state.
     upgrade.operator.wait_for_agreement();
+    upgrade.check_new_level_works();
     upgrade.check_watches_and_sessions_work();
     upgrade.check_release_meets_metadata();
-
-    // This version has no new feature level, so a rollback remains possible.
-    upgrade.kill_and_start(0, RELEASED);
+    upgrade.check_late_rollback_is_rejected();
     upgrade.transactions.finish(upgrade.current_gateway);
     upgrade.workload.finish(&upgrade.addresses);
 }

@@ -14,7 +14,8 @@ use std::sync::atomic::Ordering;
 /// The format version of RocksDB's files and the records in them. **Increment it** whenever a release writes data that
 /// the previous release cannot read, especially after a RocksDB upgrade.
 ///
-/// Only a store that has had [lost spans](super::damage) gets this version. Older releases would read those spans.
+/// A store gets this version with feature level 8, or with its first [lost span](super::damage), which older releases
+/// would read.
 const FORMAT: u32 = 5;
 /// The format version of a store whose groups support replica checks.
 const INTEGRITY_FORMAT: u32 = 4;
@@ -52,7 +53,9 @@ pub(super) fn record_format(path: &Path) -> Result<(), StoreError> {
 
 /// Returns the format version that a store needs for a group of this feature level.
 fn format_for(level: FeatureLevel) -> u32 {
-    if level >= FeatureLevel::INTEGRITY {
+    if level >= FeatureLevel::RETENTION {
+        FORMAT
+    } else if level >= FeatureLevel::INTEGRITY {
         INTEGRITY_FORMAT
     } else if level >= FeatureLevel::SESSIONS {
         SESSIONS_FORMAT
@@ -80,7 +83,7 @@ impl RocksStore {
     /// not called if the store has the latest format.
     pub(crate) fn raise_format_for(&self, level: impl FnOnce() -> Option<FeatureLevel>) -> Result<(), StoreError> {
         let current = self.inner.format.load(Ordering::Relaxed);
-        if current < INTEGRITY_FORMAT
+        if current < FORMAT
             && let Some(format) = level().map(format_for).filter(|format| *format > current)
         {
             raise_format(self.inner.db.path(), format)?;
@@ -195,7 +198,7 @@ mod tests {
     #[test]
     fn raised_format_survives_reopening() {
         let directory = tempfile::tempdir().unwrap();
-        for (level, format) in [(3, 1), (4, 2), (5, 2), (3, 2), (6, 3), (4, 3)] {
+        for (level, format) in [(3, 1), (4, 2), (5, 2), (3, 2), (6, 3), (4, 3), (7, 4), (8, 5), (7, 5)] {
             open(directory.path()).unwrap().raise_format_for(|| Some(FeatureLevel(level))).unwrap();
             assert_eq!(check_format(directory.path()), Ok(Some(format)));
         }
