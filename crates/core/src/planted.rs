@@ -194,6 +194,8 @@ bugs! {
     RecipientNotChecked => "recipient-not-checked",
     /// Requests for different keys share one namespace of idempotency keys.
     IdempotencyNotScoped => "idempotency-not-scoped",
+    /// A busy group evicts an idempotency record that is less than ten minutes old.
+    YoungRecordEvicted => "young-record-evicted",
     /// Write deduplication treats a command with an old sequence number as new, so the command is applied.
     LowerSequenceApplied => "lower-sequence-applied",
     /// An expiry entry deletes a key without checking its version and deadline.

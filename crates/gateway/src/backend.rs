@@ -17,6 +17,7 @@ use scatter_client::{
     Attributes, Client, CutError, GroupId, Outcome, PageReply, ReadError, ReadOptions, Reason as ClientReason,
     ScanOptions, Version, WriteError,
 };
+use scatter_protocol::command::IDEMPOTENCY_FULL;
 use scatter_protocol::ring::Position;
 use scatter_protocol::scan::Page;
 use scatter_protocol::txn::{OpErrorKind, TxnResult};
@@ -338,6 +339,9 @@ fn refused(reason: ClientReason) -> Failure {
     }
     let text = reason.to_string();
     let (kind, retry_after) = match reason {
+        ClientReason::Unavailable(text) if text == IDEMPOTENCY_FULL => {
+            return Failure::rejected(Reason::Overloaded, text);
+        }
         ClientReason::NoOwner
         | ClientReason::NoLeader
         | ClientReason::Unreachable(_)

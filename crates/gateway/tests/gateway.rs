@@ -305,3 +305,17 @@ async fn failed_cut_reports_its_cause() {
     gateway.cluster.freeze(1, true);
     assert_eq!(expect("200ms", "unavailable", &group).await, group);
 }
+
+#[tokio::test]
+async fn idempotency_limit_is_a_retryable_overload() {
+    let gateway = Gateway::start().await;
+    gateway.cluster.inject(Fault::Reject(Refusal::IdempotencyFull));
+    let put = || gateway.http.put(gateway.url("/v1/kv/a")).header("Idempotency-Key", "once").send();
+    let response = put().await.expect("a reply");
+    assert!(response.headers().contains_key("retry-after"));
+    let problem: Value = response.json().await.expect("a problem");
+    assert_eq!(problem["type"], "urn:scatter:problem:overloaded");
+    assert_eq!((&problem["outcome"], &problem["retryable"]), (&"not_applied".into(), &true.into()));
+    assert!(problem["detail"].as_str().expect("text").contains("idempotency keys"), "{problem}");
+    assert!(put().await.expect("a reply").status().is_success());
+}

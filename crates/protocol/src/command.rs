@@ -17,6 +17,9 @@ pub const MAX_BATCH_OPERATIONS: usize = 128;
 /// The maximum length of an `Idempotency-Key`, in bytes.
 pub const MAX_IDEMPOTENCY_KEY_BYTES: usize = 256;
 
+/// The error message for [`CommandOutcome::IdempotencyFull`].
+pub const IDEMPOTENCY_FULL: &str = "the key's group has reached its limit on recent idempotency keys";
+
 /// The precondition of a write.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Condition {
@@ -271,6 +274,8 @@ pub enum CommandOutcome {
     /// A transaction has locked a key, so nothing was applied or recorded. The variant holds the encoded command, which
     /// the leader may propose again (the core's `LockQueues`).
     Blocked(Bytes),
+    /// The group has no room for another idempotency record, so nothing was applied or recorded.
+    IdempotencyFull,
 }
 
 impl From<Outcome> for CommandOutcome {
@@ -292,6 +297,7 @@ impl Encode for CommandOutcome {
             Self::Txn(outcome) => outcome.encode(out),
             Self::Cut(outcome) => outcome.encode(out),
             Self::Blocked(_) => TxnOutcome::Blocked.encode(out),
+            Self::IdempotencyFull => TxnOutcome::Full.encode(out),
         }
     }
 }

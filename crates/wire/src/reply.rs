@@ -285,7 +285,7 @@ impl ReplyBody {
         Self::Refused { refusal, retry_after_ms: 0, descriptors: Vec::new(), stamp: Version(0) }
     }
 
-    /// Removes the hints and attributes that a client of this wire version cannot decode.
+    /// Removes or replaces the hints, attributes and refusals that a client of this wire version cannot decode.
     pub fn downgrade(&mut self, version: u16) {
         if version < ReadSource::HINTS_SINCE
             && let Self::Value { path, .. } | Self::Page { path, .. } = self
@@ -293,12 +293,15 @@ impl ReplyBody {
             *path = path.path().into();
         }
         match self {
+            Self::Timed { reply } => reply.body.downgrade(version),
+            Self::Refused { refusal: refusal @ Refusal::IdempotencyFull, .. } if version < 9 => {
+                *refusal = Refusal::Overloaded;
+            }
             _ if version >= Self::ATTRIBUTES_SINCE => {}
             Self::Value { attributes, .. } => *attributes = Attributes::default(),
             Self::Page { page, .. } => page.rows.remove_attributes(),
             Self::Txn { outcome, .. } => outcome.remove_attributes(),
             Self::Watched { reply } => reply.batch.iter_mut().for_each(|it| it.attributes = AttributeList::EMPTY),
-            Self::Timed { reply } => reply.body.downgrade(version),
             Self::Outcome { .. }
             | Self::Refused { .. }
             | Self::Description { .. }
@@ -360,6 +363,8 @@ pub enum Refusal {
         /// A description of the conflict.
         text: String,
     },
+    /// The group has no room for another idempotency key. Clients below wire version 9 get [`Refusal::Overloaded`].
+    IdempotencyFull,
 }
 
 codec_enum!(Refusal {
@@ -376,6 +381,7 @@ codec_enum!(Refusal {
     11 => Unavailable { text },
     12 => Unknown,
     13 => Conflict { text },
+    14 => IdempotencyFull,
 });
 
 impl Refusal {

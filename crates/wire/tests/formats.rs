@@ -695,3 +695,14 @@ fn session_check_has_fixed_tags() {
     (0..request.to_bytes().len()).try_for_each(|cut| check(&request, cut)).expect("a round trip");
     assert_eq!(ReplyBody::SessionChecked { is_writable: true }.to_bytes()[..], [17, 1]);
 }
+
+#[test]
+fn idempotency_limit_is_an_overload_below_version_9() {
+    let timed = |body| ReplyBody::Timed { reply: Box::new(Timed { times: Default::default(), body }) };
+    for (version, refusal, tag) in [(9, Refusal::IdempotencyFull, 14), (8, Refusal::Overloaded, 4)] {
+        assert_eq!(refusal.to_bytes()[..], [tag]);
+        let mut reply = timed(ReplyBody::refused(Refusal::IdempotencyFull));
+        reply.downgrade(version);
+        assert_eq!(reply, timed(ReplyBody::refused(refusal)));
+    }
+}

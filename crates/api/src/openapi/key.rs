@@ -61,7 +61,8 @@ pub(super) fn idempotency_key() -> Value {
         "name": "Idempotency-Key", "in": "header",
         "description": format!(
             "1 to {MAX_IDEMPOTENCY_KEY_BYTES} bytes, optionally in double quotes. Makes the write safe to retry \
-             at any server: a retry gets the result of the first attempt. Use a random value, such as a UUID."
+             at any server for at least ten minutes: a retry gets the result of the first attempt. Use a random \
+             value, such as a UUID."
         ),
         "schema": { "type": "string" },
     })

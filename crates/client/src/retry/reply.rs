@@ -7,7 +7,7 @@ use crate::client::SHED_RETRY_AFTER;
 use crate::error::Reason;
 use crate::search::Suspect;
 use crate::work::{AttemptResult, NextStep, Work};
-use scatter_protocol::command::Outcome;
+use scatter_protocol::command::{IDEMPOTENCY_FULL, Outcome};
 use scatter_protocol::txn::TxnOutcome;
 use scatter_protocol::types::{GroupId, NodeId, Version};
 use scatter_wire::{CallError, ReadSource, Refusal, ReplyBody};
@@ -199,6 +199,7 @@ impl<W: Work> RetryLoop<'_, W> {
             }
             Refusal::Deadline | Refusal::Unknown => RetryTiming::After(retry_after),
             Refusal::DiskFull => RetryTiming::GiveUp(Reason::DiskFull),
+            Refusal::IdempotencyFull => RetryTiming::GiveUp(Reason::Unavailable(IDEMPOTENCY_FULL.into())),
             Refusal::Malformed { text } => RetryTiming::GiveUp(Reason::Malformed(text.clone())),
             Refusal::TooLarge { limit } => RetryTiming::GiveUp(Reason::TooLarge { limit: *limit }),
             Refusal::Conflict { text } => RetryTiming::GiveUp(Reason::Conflict(text.clone())),

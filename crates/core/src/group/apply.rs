@@ -179,6 +179,7 @@ impl<S: Store> ApplyContext<'_, S> {
             // The client has used this sequence number for a transaction.
             Some(_) => return Ok(Outcome::Unknown.into()),
             None if self.is_blocked(&command.operation) => return Ok(CommandOutcome::Blocked(bytes)),
+            None if self.lacks_room_for(&command)? => return Ok(CommandOutcome::IdempotencyFull),
             None => {}
         }
         let Some(lane) = &command.lane else {

@@ -5,8 +5,13 @@
 //! [`Limits::max_idempotency_records`], the oldest record is evicted. Every replica evicts the same record at the same
 //! slot, because the eviction order does not depend on tablets or their clock offsets.
 //!
+//! From feature level 8, a record is not evicted before [`Limits::idempotency_retention_micros`]. A group that has
+//! reached [`Limits::max_retained_idempotency_records`] refuses new idempotency keys instead.
+//!
 //! [`Limits::idempotency_ttl_micros`]: super::Limits::idempotency_ttl_micros
 //! [`Limits::max_idempotency_records`]: super::Limits::max_idempotency_records
+//! [`Limits::idempotency_retention_micros`]: super::Limits::idempotency_retention_micros
+//! [`Limits::max_retained_idempotency_records`]: super::Limits::max_retained_idempotency_records
 
 use super::apply::ApplyContext;
 use super::count::non_negative;
@@ -19,12 +24,19 @@ use crate::planted::{Bug, OrBug};
 use crate::ring::{Key, Position};
 use crate::store::{Batch, Store, StoreError, Visit};
 use crate::time::LogTime;
+use crate::txn::{Action, Commit, TxnOutcome};
 use crate::types::{TabletId, Version};
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 /// Version byte of a record.
 const FORMAT: u8 = 1;
+
+/// The [`Idempotency::method`] of a put.
+pub(super) const PUT: u8 = b'P';
+/// The [`Idempotency::method`] of a transaction.
+const TRANSACTION: u8 = b'T';
 
 /// The maximum number of records evicted per new record. A merged group can be far over its limit, and evicting the
 /// whole excess at once would make one command slow.
@@ -157,16 +169,73 @@ impl<S: Store> super::StateMachine<S> {
     /// executed.
     pub fn has_idempotency_record(&self, key: &Key, idempotency: &Idempotency) -> Result<bool, StoreError> {
         let Some(piece) = self.tablets().find(&key.position().0) else { return Ok(false) };
-        let at = layout::data_key(
-            piece.tablet,
-            Keyspace::Idempotency,
-            &key_suffix(key, idempotency.method, &idempotency.key),
-        );
-        Ok(self.store().get(&at)?.is_some())
+        let has = |method| {
+            let at = layout::data_key(piece.tablet, Keyspace::Idempotency, &key_suffix(key, method, &idempotency.key));
+            self.store().get(&at).map(|record| record.is_some())
+        };
+        let may_be_put = idempotency.method == TRANSACTION && self.state().has_retention_level();
+        Ok(has(idempotency.method)? || may_be_put && has(PUT)?)
+    }
+
+    /// Estimates for how long the group remembers an idempotency key at its recent rate of writes.
+    pub fn idempotency_horizon(&self) -> Duration {
+        let (limits, state) = (self.limits(), self.state());
+        let ttl = limits.idempotency_ttl_micros;
+        let retention = if state.has_retention_level() { limits.idempotency_retention_micros } else { 0 };
+        let age = match self.idempotency_fronts.values().min().filter(|front| **front != NO_RECORDS) {
+            Some((deadline, _)) => state.log_time.after_micros(ttl).0.saturating_sub(deadline.0),
+            None if non_negative(self.idempotency_records()) < limits.max_idempotency_records => ttl,
+            // The oldest record is unknown until the next search for it.
+            None => 0,
+        };
+        Duration::from_micros(age.max(retention).min(ttl))
     }
 }
 
 impl<S: Store> ApplyContext<'_, S> {
+    /// Returns true if a command needs a new record, and the group has no room for it.
+    pub(super) fn lacks_room_for(&mut self, command: &Command) -> Result<bool, StoreError> {
+        let Some(idempotency) = &command.idempotency else { return Ok(false) };
+        Ok(self.is_idempotency_full()? && self.idempotent_outcome(command.operation.keys()[0], idempotency)?.is_none())
+    }
+
+    /// Returns true if the group has its maximum of records, and may evict none.
+    pub(super) fn is_idempotency_full(&mut self) -> Result<bool, StoreError> {
+        Ok(self.state.has_retention_level()
+            && non_negative(*self.idempotency_records) >= self.limits.max_retained_idempotency_records
+            && (self.state.sealed().is_some() || self.oldest_evictable()?.is_none()))
+    }
+
+    /// Returns the idempotency key under which a transaction is recorded.
+    ///
+    /// Gateways send a `PUT` with a session or metadata as a transaction, but it must share the scope of a plain `PUT`.
+    /// The group assigns that scope, so that a retry finds its record through a gateway of any release.
+    pub(super) fn scoped_idempotency(&self, commit: &Commit) -> Option<Idempotency> {
+        let (idempotency, mut actions) = (commit.idempotency.clone()?, commit.part.actions());
+        let is_put = self.state.has_retention_level()
+            && matches!(actions.next(), Some(Action::BoundPut { .. } | Action::ExtendedPut { .. }))
+            && actions.next().is_none()
+            && commit.prepared.is_empty()
+            && commit.part.keys().all(|key| *key == commit.anchor);
+        Some(if is_put { Idempotency { method: PUT, ..idempotency } } else { idempotency })
+    }
+
+    /// Returns the outcome that is recorded under a transaction's idempotency key.
+    pub(super) fn replayed_commit(&mut self, commit: &Commit) -> Result<Option<TxnOutcome>, StoreError> {
+        let Some(idempotency) = &commit.idempotency else { return Ok(None) };
+        let at = self.locate_record(&commit.anchor, idempotency.method, &idempotency.key)?;
+        let mut record = self.record(&at)?;
+        if record.is_none() && self.state.has_retention_level() {
+            let is_put = self.scoped_idempotency(commit).is_some_and(|scoped| scoped.method == PUT);
+            let at = self.locate_record(&commit.anchor, PUT, &idempotency.key)?;
+            record = self.record(&at)?.filter(|record| is_put || matches!(record.outcome, CommandOutcome::Txn(_)));
+        }
+        Ok(record.map(|record| match record.outcome {
+            CommandOutcome::Txn(outcome) if record.digest == idempotency.digest => outcome,
+            _ => TxnOutcome::IdempotencyMismatch,
+        }))
+    }
+
     /// Executes a command at most once per idempotency key. The group must own all keys of the command.
     pub(super) fn execute_idempotent(&mut self, command: &Command, version: Version) -> Result<Outcome, StoreError> {
         let Some(idempotency) = &command.idempotency else { return self.execute(&command.operation, version) };
@@ -184,7 +253,7 @@ impl<S: Store> ApplyContext<'_, S> {
 
     /// Returns the outcome that is recorded at `key` under an idempotency key, or `IdempotencyMismatch` if the record
     /// belongs to a different request.
-    pub(super) fn idempotent_outcome(
+    fn idempotent_outcome(
         &mut self,
         key: &Key,
         idempotency: &Idempotency,
@@ -290,27 +359,40 @@ impl<S: Store> ApplyContext<'_, S> {
         self.scratch.idempotency.records.insert(located.at, None);
     }
 
-    /// Evicts the record with the earliest deadline. Returns false if no record exists, which happens when the record
-    /// count is an overestimate.
+    /// Evicts the record with the earliest deadline. Returns false if that record is too young, or if no record exists,
+    /// which happens when the record count is an overestimate.
     fn evict_oldest(&mut self) -> Result<bool, StoreError> {
-        let created =
-            self.scratch.idempotency.created.first_key_value().map(|(age, location)| (age.clone(), *location));
-        let oldest = self.oldest_stored()?.into_iter().chain(created).min_by(|(age, _), (other, _)| age.cmp(other));
-        let Some((Age { deadline, version, suffix }, location)) = oldest else {
-            let estimate = !self.state.has_exact_counts;
-            return if estimate { Ok(false) } else { Err(corrupt("fewer idempotency records than counted")) };
+        let Some((Age { deadline, version, suffix }, location)) = self.oldest_evictable()? else {
+            let is_short = self.state.has_exact_counts && self.idempotency_fronts.values().all(|it| *it == NO_RECORDS);
+            return if is_short { Err(corrupt("fewer idempotency records than counted")) } else { Ok(false) };
         };
         let at = layout::data_key(location.tablet, Keyspace::Idempotency, &suffix);
         self.delete_record(RecordLocation { at, location }, deadline, version);
         Ok(true)
     }
 
-    /// Returns the oldest stored record that this batch has not removed, with its tablet. Advances the
-    /// [`Fronts`], so that later searches skip the deleted and foreign index entries that this one has passed.
-    fn oldest_stored(&mut self) -> Result<Option<(Age, Location)>, StoreError> {
+    /// Returns the oldest record, unless it is too young to be evicted (I133).
+    fn oldest_evictable(&mut self) -> Result<Option<(Age, Location)>, StoreError> {
+        let until = if self.state.has_retention_level().or_bug(Bug::YoungRecordEvicted, || false) {
+            let remaining = self.limits.idempotency_ttl_micros.saturating_sub(self.limits.idempotency_retention_micros);
+            self.state.log_time.after_micros(remaining)
+        } else {
+            LogTime(u64::MAX)
+        };
+        let created = self.scratch.idempotency.created.first_key_value().filter(|(age, _)| age.deadline <= until);
+        let created = created.map(|(age, location)| (age.clone(), *location));
+        Ok(self.oldest_stored(until)?.into_iter().chain(created).min_by(|(age, _), (other, _)| age.cmp(other)))
+    }
+
+    /// Returns the oldest stored record that this batch has not removed, if its deadline is at most `until`. Advances
+    /// the [`Fronts`], so that later searches skip the deleted and foreign index entries that this one has passed.
+    fn oldest_stored(&mut self, until: LogTime) -> Result<Option<(Age, Location)>, StoreError> {
         let mut oldest: Option<(Age, Location)> = None;
         for location in self.tablets.locations() {
             let (deadline, version) = self.idempotency_fronts.get(&location).copied().unwrap_or_default();
+            if deadline > until {
+                continue;
+            }
             let mut front = self.scratch.idempotency.fronts.get(&location).copied().unwrap_or(NO_RECORDS);
             let end = layout::keyspace_end(location.tablet, Keyspace::IdempotencyDeadlines);
             let start = index_key(location.tablet, (location.stored_bound(deadline), version), &[]);
@@ -318,6 +400,10 @@ impl<S: Store> ApplyContext<'_, S> {
                 let Some(((stored, version), suffix)) = layout::parse_deadline(&key[KEYSPACE_PREFIX..]) else {
                     return Visit::Continue;
                 };
+                if location.group_time(stored) > until {
+                    front = front.min((location.group_time(stored), version));
+                    return Visit::Stop;
+                }
                 let position = layout::take_ordered(suffix).map(|(position, _)| position);
                 let piece = position.and_then(|position| self.tablets.find(&position));
                 let age = Age { deadline: location.group_time(stored), version, suffix: suffix.to_vec() };

@@ -20,9 +20,15 @@ pub struct Limits {
     pub max_revision_ahead_micros: u64,
     /// The lifetime of an idempotency record, in microseconds of log time.
     pub idempotency_ttl_micros: u64,
-    /// The maximum number of idempotency records in a group. It can be exceeded after a merge. It can also be exceeded
-    /// while a range is sealed (frozen) for a range transfer, because eviction then pauses.
+    /// The number of idempotency records beyond which a group evicts its oldest. Eviction pauses while a range is
+    /// sealed (frozen) for a range transfer.
     pub max_idempotency_records: u64,
+    /// The age in log time below which an idempotency record is not evicted. It exceeds the documented ten minutes,
+    /// because a failover or a range transfer can age a record by a fraction of a second.
+    pub idempotency_retention_micros: u64,
+    /// The number of idempotency records at which a group refuses new idempotency keys unless it can evict a record. A
+    /// merge can exceed the limit.
+    pub max_retained_idempotency_records: u64,
     /// The memory size in bytes at which a group accepts no more intents. Commit records have the same limit
     /// separately. One command or a merge can exceed the limit.
     pub max_transaction_bytes: usize,
@@ -55,6 +61,8 @@ impl Default for Limits {
             max_revision_ahead_micros: 3_600_000_000,
             idempotency_ttl_micros: 24 * 3_600_000_000,
             max_idempotency_records: 1 << 17,
+            idempotency_retention_micros: 660_000_000,
+            max_retained_idempotency_records: 10_000_000,
             max_transaction_bytes: 64 << 20,
             max_sessions: MAX_SESSIONS,
             max_bindings: MAX_BINDINGS,

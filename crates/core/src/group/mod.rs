@@ -29,7 +29,7 @@ pub mod tablets;
 pub mod txn;
 mod value;
 
-pub use count::{Correction, Recount};
+pub use count::{Correction, Recount, non_negative};
 pub(crate) use expiry::EXPIRY_GRACE_MICROS;
 pub use kv::{ValueRead, read, read_served};
 pub(crate) use lanes::newest_lanes;

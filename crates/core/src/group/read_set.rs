@@ -71,6 +71,7 @@ impl ReadSet<'_> {
             TxnCommand::Prepare { prepare } => self.part(&prepare.part),
             TxnCommand::Commit { commit } => {
                 self.idempotency(&commit.anchor, commit.idempotency.as_ref());
+                commit.idempotency.iter().for_each(|it| self.record(&commit.anchor, idempotency::PUT, &it.key));
                 self.part(&commit.part);
             }
             TxnCommand::Resolve { keys, .. } | TxnCommand::Session { command: SessionCommand::Revoke { keys, .. } } => {

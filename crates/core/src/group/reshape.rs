@@ -326,6 +326,7 @@ impl<S: Store> StateMachine<S> {
 
     /// Makes the in-memory changes after the batch has been written.
     pub(super) fn finish_reshape(&mut self, change: TabletChange<S>, colocated: &mut Colocated<'_, S>) {
+        let fronts = std::mem::take(&mut self.idempotency_fronts);
         self.set_tablets(change.tablets);
         self.push_retained(change.retained);
         colocated.source_removed = change.removes_source;
@@ -337,6 +338,13 @@ impl<S: Store> StateMachine<S> {
             source.filter_retained(|retained| retained.operation != operation);
         }
         colocated.created = change.created;
+        if change.exported.is_none() {
+            // The bounds hold for any part of the range. Finding them again could pass millions of deleted entries.
+            for machine in colocated.created.iter_mut().chain([&mut *self]) {
+                let kept = machine.tablets().locations().filter_map(|at| Some((at, *fronts.get(&at)?))).collect();
+                machine.idempotency_fronts = kept;
+            }
+        }
         let revision = self.state().revision;
         match (change.feed_range.or_bug(Bug::FeedNotMoved, || None), &mut colocated.created, &mut colocated.source) {
             (Some(range), Some(child), _) => child.feed = self.feed.split_off(&range),

@@ -62,7 +62,7 @@ pub struct StateMachine<S: Store> {
     shared_state: Arc<GroupState>,
     idempotency_records: u64,
     /// Where the next search for the oldest idempotency record starts. A missing location is searched in full.
-    idempotency_fronts: super::idempotency::Fronts,
+    pub(super) idempotency_fronts: super::idempotency::Fronts,
     fingerprint: u64,
     lanes: Lanes,
     transactions: TxnTable,

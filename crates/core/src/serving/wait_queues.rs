@@ -323,7 +323,10 @@ fn changed_keys(applied: &AppliedEntry) -> Vec<Key> {
                     CommandOutcome::Txn(_) => {
                         keys.extend(TxnCommand::from_all(command).into_iter().flat_map(TxnCommand::into_changed_keys))
                     }
-                    CommandOutcome::Write(_) | CommandOutcome::Blocked(_) | CommandOutcome::Cut(_) => {}
+                    CommandOutcome::Write(_)
+                    | CommandOutcome::Blocked(_)
+                    | CommandOutcome::Cut(_)
+                    | CommandOutcome::IdempotencyFull => {}
                 }
             }
             keys

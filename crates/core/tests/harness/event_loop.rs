@@ -237,6 +237,7 @@ impl Cluster {
                 }
                 CommandOutcome::Cut(outcome) => _ = self.cut_outcomes.insert(answered.request, *outcome),
                 CommandOutcome::Txn(_) | CommandOutcome::Blocked(_) => panic!("this harness runs no transactions"),
+                CommandOutcome::IdempotencyFull => panic!("the group has too many idempotency records"),
             }
         }
     }

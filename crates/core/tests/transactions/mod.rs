@@ -9,6 +9,7 @@ mod cuts;
 mod encodings;
 mod expiry;
 mod fixtures;
+mod idempotency;
 mod lock_queues;
 mod pages;
 mod records;

@@ -4,6 +4,7 @@ use super::{JobResults, Worker, leads};
 use crate::serving::{PendingOperation, ReplicaTable, ReplicaView};
 use scatter_core::Input;
 use scatter_core::applier::ApplyOutput;
+use scatter_core::group::non_negative;
 use scatter_core::group::read_gate::ReadGate;
 use scatter_core::input::ApplyReport;
 use scatter_core::ops::Pending;
@@ -113,11 +114,10 @@ impl Worker {
         stats.bytes.store(state.estimated_bytes(), Ordering::Relaxed);
         stats.revision.store(state.revision.0, Ordering::Relaxed);
         stats.set_log_time(state.log_time);
-        stats.lanes.store(self.lanes(group), Ordering::Relaxed);
-    }
-
-    fn lanes(&self, group: GroupId) -> u64 {
-        self.applier.machine(group).map_or(0, |machine| machine.lanes() as u64)
+        let Some(machine) = self.applier.machine(group) else { return };
+        stats.lanes.store(machine.lanes() as u64, Ordering::Relaxed);
+        stats.idempotency_records.store(non_negative(machine.idempotency_records()), Ordering::Relaxed);
+        stats.idempotency_horizon.store(machine.idempotency_horizon().as_secs(), Ordering::Relaxed);
     }
 
     /// Updates the metrics of splits, merges and repartitions. To avoid double counting, only one node counts each

@@ -24,6 +24,7 @@ impl Worker {
             Some(CommandOutcome::Txn(outcome)) => return waiter.answer(self.txn_reply(group, outcome)),
             Some(CommandOutcome::Cut(outcome)) => return waiter.answer(ReplyBody::Cut { outcome }),
             Some(CommandOutcome::Blocked(command)) => return self.park_command(group, &command, waiter),
+            Some(CommandOutcome::IdempotencyFull) => return waiter.answer(refused(Refusal::IdempotencyFull)),
             None => return waiter.answer(refused(Refusal::Unknown)),
         };
         let state = self.applier.state(group);

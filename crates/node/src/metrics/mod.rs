@@ -286,6 +286,16 @@ fn replicas() -> Vec<SampledMetric<Scrape>> {
             |scrape: &Scrape| max(scrape.stats(|of| &of.bytes)),
         ),
         SampledMetric::gauge(
+            "scatter_largest_group_idempotency_records",
+            "Highest idempotency record count of any local replica. New keys are refused at 10 million.",
+            |scrape: &Scrape| max(scrape.stats(|of| &of.idempotency_records)),
+        ),
+        SampledMetric::gauge(
+            "scatter_idempotency_horizon_seconds",
+            "Shortest time for which a local replica remembers an idempotency key; 0 without replicas.",
+            |scrape: &Scrape| min(scrape.stats(|of| &of.idempotency_horizon)),
+        ),
+        SampledMetric::gauge(
             "scatter_most_group_voters",
             "Highest voter count of any local group.",
             |scrape: &Scrape| max(scrape.voters()),

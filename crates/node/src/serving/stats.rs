@@ -19,6 +19,10 @@ pub struct ReplicaStats {
     pub revision: AtomicU64,
     /// The number of lanes (client sessions) in the table that deduplicates retried writes.
     pub lanes: AtomicU64,
+    /// The number of idempotency records.
+    pub idempotency_records: AtomicU64,
+    /// The time for which the group remembers an idempotency key, in seconds.
+    pub idempotency_horizon: AtomicU64,
     /// The number and total size of the commands applied since the process started.
     writes: AtomicU64,
     write_bytes: AtomicU64,

@@ -171,7 +171,7 @@ impl World {
                 return self.flush_txn_service(host);
             }
             CommandOutcome::Txn(outcome) => Response::Txn(group, outcome),
-            CommandOutcome::Write(Outcome::NotOwner) => Response::Refused,
+            CommandOutcome::Write(Outcome::NotOwner) | CommandOutcome::IdempotencyFull => Response::Refused,
             CommandOutcome::Write(Outcome::Unknown) => Response::Lost,
             CommandOutcome::Cut(outcome) => Response::Cut(outcome),
             CommandOutcome::Write(Outcome::Malformed) => Response::Txn(group, TxnOutcome::Unsupported),

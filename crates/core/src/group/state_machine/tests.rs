@@ -10,7 +10,7 @@ use crate::group::{Correction, Expiry, Member, Piece, Role, SnapshotSink, kv};
 use crate::ring::{Key, KeyRange, Position};
 use crate::store::map::MapStore;
 use crate::store::{Read, Visit};
-use crate::types::{ClusterId, ConfigurationVersion, Incarnation, NodeId};
+use crate::types::{ClusterId, ConfigurationVersion, FeatureLevel, Incarnation, NodeId};
 use proptest::prelude::*;
 
 fn name(group: u64) -> ReplicaName {
@@ -206,7 +206,11 @@ impl Step {
 
 proptest! {
     #[test]
-    fn tablet_layout_does_not_affect_state(steps in proptest::collection::vec(step(), 1..80), offset in -900i64..900) {
+    fn tablet_layout_does_not_affect_state(
+        steps in proptest::collection::vec(step(), 1..80),
+        offset in -900i64..900,
+        level in prop::sample::select(vec![FeatureLevel::FIRST, FeatureLevel::RETENTION]),
+    ) {
         let whole = || range(0x80, 0x80);
         let pieces = vec![
             (range(0x80, 0xb0), 4, offset),
@@ -216,8 +220,13 @@ proptest! {
         ];
         let mut plain = replica(&MapStore::new(), 1, whole(), vec![(whole(), 1, 0)]);
         let mut pieced = replica(&MapStore::new(), 1, whole(), pieces);
-        plain.limits.max_idempotency_records = 4;
-        pieced.limits.max_idempotency_records = 4;
+        for machine in [&mut plain, &mut pieced] {
+            machine.limits.max_idempotency_records = 4;
+            machine.limits.max_retained_idempotency_records = 6;
+            machine.limits.idempotency_retention_micros = 2_000;
+            let raise = Entry { kind: EntryKind::FeatureLevel, clock: EntryClock::default(), body: level.to_bytes() };
+            machine.apply(&[(machine.state.applied.next(), raise)]).unwrap();
+        }
         for step in steps {
             let entry = step.entry(&mut plain);
             prop_assert_eq!(&step.entry(&mut pieced), &entry);

@@ -26,7 +26,7 @@ impl<S: Store> ApplyContext<'_, S> {
         let is_enabled = self.state.has_transactions().or_bug(Bug::TransactionBelowLevel, || true);
         let command = TxnCommand::from_all(bytes.clone()).ok().filter(|it| is_enabled && it.is_well_formed());
         let command = command.filter(|it| self.state.has_sessions() || it.level() < FeatureLevel::SESSIONS);
-        let command = command.filter(|it| self.state.has_integrity_level() || it.level() < FeatureLevel::INTEGRITY);
+        let command = command.filter(|it| it.level() <= self.state.feature_level.max(FeatureLevel::SESSIONS));
         // The cap prevents overflow. It rises with the clock, so a group that has reached it is soon below it again.
         let command = command.filter(|it| it.highest_revision().0 <= MAX_CLOCK.0 + self.clock.0);
         let Some(command) = command else { return Ok(Outcome::Malformed.into()) };
@@ -42,7 +42,10 @@ impl<S: Store> ApplyContext<'_, S> {
                 return Ok(Outcome::Malformed.into());
             }
             TxnCommand::Prepare { prepare } => self.prepare(&prepare)?,
-            TxnCommand::Commit { commit } => self.commit(commit)?,
+            TxnCommand::Commit { commit } => match self.commit(commit)? {
+                Some(outcome) => outcome,
+                None => return Ok(CommandOutcome::IdempotencyFull),
+            },
             TxnCommand::Resolve { id, decision, keys } => self.resolve(id, decision, keys)?,
             TxnCommand::Abort { id, anchor } => self.abort(id, &anchor),
             TxnCommand::Forget { records } => self.forget(records)?,
@@ -121,7 +124,8 @@ impl<S: Store> ApplyContext<'_, S> {
         Ok(self.is_orphaned(key, current)?.then_some(DeleteCause::Session))
     }
 
-    fn commit(&mut self, commit: Commit) -> Result<TxnOutcome, StoreError> {
+    /// Returns `None` if the group has no room for the idempotency record.
+    fn commit(&mut self, commit: Commit) -> Result<Option<TxnOutcome>, StoreError> {
         let (id, has_prepared) = (commit.id, !commit.prepared.is_empty());
         let foreign = commit.part.steps.iter().rposition(|step| !self.serves(&step.key));
         let cut = foreign.map(|at| TxnOutcome::Cut { at: at as u16 + 1 });
@@ -132,34 +136,33 @@ impl<S: Store> ApplyContext<'_, S> {
             // Groups must accept each other's revisions, or one wrong clock would block their transactions for good.
             Some(CommandOutcome::Write(Outcome::StampAhead { .. })) if has_prepared => {}
             Some(CommandOutcome::Write(Outcome::Forgotten { stamp } | Outcome::StampAhead { stamp })) => {
-                return Ok(TxnOutcome::Stale { revision: stamp });
+                return Ok(Some(TxnOutcome::Stale { revision: stamp }));
             }
-            Some(CommandOutcome::Txn(recorded)) => return Ok(recorded),
-            Some(_) => return Ok(TxnOutcome::Unknown),
+            Some(CommandOutcome::Txn(recorded)) => return Ok(Some(recorded)),
+            Some(_) => return Ok(Some(TxnOutcome::Unknown)),
         }
-        let replay = commit.idempotency.as_ref().map(|it| self.idempotent_outcome(&commit.anchor, it)).transpose()?;
-        let replay = replay.flatten().map(|recorded| match recorded {
-            CommandOutcome::Txn(outcome) => outcome,
-            _ => TxnOutcome::IdempotencyMismatch,
-        });
-        let settled = replay.or(cut);
+        let settled = self.replayed_commit(&commit)?.or(cut);
         if settled.is_none() && self.is_part_blocked(&commit.part) {
-            return Ok(TxnOutcome::Blocked);
+            return Ok(Some(TxnOutcome::Blocked));
         }
         let is_full = self.transactions.commit_record_bytes() >= self.limits.max_transaction_bytes;
         if settled.is_none() && has_prepared && is_full {
-            return Ok(TxnOutcome::Full);
+            return Ok(Some(TxnOutcome::Full));
+        }
+        if settled.is_none() && commit.idempotency.is_some() && self.is_idempotency_full()? {
+            return Ok(None);
         }
         self.state.revision = self.state.revision.max(id.revision).max(commit.revision);
         let version = self.next_version();
         let outcome = settled.map_or_else(|| self.decide(commit, version), Ok)?;
         self.record_in_lane(&id, &CommandOutcome::Txn(outcome.clone()));
-        Ok(outcome)
+        Ok(Some(outcome))
     }
 
     /// Chooses the branch and executes the last part. This is the commit point of a transaction.
     fn decide(&mut self, commit: Commit, version: Version) -> Result<TxnOutcome, StoreError> {
-        let Commit { id, anchor, idempotency, part, prepared, mut vote, .. } = commit;
+        let idempotency = self.scoped_idempotency(&commit);
+        let Commit { id, anchor, part, prepared, mut vote, .. } = commit;
         if let [first, .., last] = &part.steps[..]
             && part.steps.len() >= S::MIN_BULK_LOOKUPS
         {

@@ -1,7 +1,7 @@
 //! Writes with new idempotency keys, and checks that a repeated write returns its first outcome.
 //!
-//! A group keeps 131,072 idempotency records. All writes use one key, so that one group has all records and reaches
-//! that limit during the warm-up. The writers send at the same moments, so their writes share log entries.
+//! All writes use one key, so that one group has all idempotency records and starts to evict them during the warm-up.
+//! The writers send at the same moments, so their writes share log entries.
 
 use super::context::{Context, every};
 use crate::client::Shared;

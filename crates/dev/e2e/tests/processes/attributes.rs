@@ -62,6 +62,23 @@ fn every_read_shows_the_attributes_of_a_kept_key() {
 }
 
 #[test]
+fn options_do_not_change_the_scope_of_an_idempotency_key() {
+    let cluster = Cluster::start(1);
+    let node = cluster.nodes[0].http;
+    let bound = format!("?session={}", Session::create(node, "10m").id);
+    for (number, options) in ["?meta=m", &bound, "?session=retain"].into_iter().enumerate() {
+        for (key, first, second) in [("a", "", options), ("b", options, "")] {
+            let put =
+                |query| reply(send(node, "PUT", &format!("/v1/kv/{key}{number}{query}"), &["Idempotency-Key: 1"]));
+            assert_eq!([first, second, first].map(|query| put(query).status), [201, 422, 201], "{first}, {second}");
+        }
+    }
+    let metric = |name| scatter_e2e::http::metric(node, name);
+    wait::until_true("six records", || metric("scatter_largest_group_idempotency_records") == Some(6));
+    assert_eq!(metric("scatter_idempotency_horizon_seconds"), Some(86_400));
+}
+
+#[test]
 fn waiting_puts_keep_their_options() {
     let cluster = Cluster::start(1);
     let node = cluster.nodes[0].http;
