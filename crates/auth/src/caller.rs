@@ -87,6 +87,12 @@ impl Caller {
         &self.0.user.name
     }
 
+    /// Returns the IP address from which the client connected.
+    #[must_use]
+    pub fn address(&self) -> Option<IpAddr> {
+        self.0.address
+    }
+
     /// Checks that the user has every permission that `request` requires.
     pub fn authorize<T: RequiresPermissions>(&self, request: T) -> Result<Authorized<T>, Rejection> {
         // Skip the check if authentication is off, because some requests must be decoded to list their permissions.
@@ -141,6 +147,14 @@ impl Caller {
         let Some(account) = &self.0.account else { return Ok(None) };
         let permit = || (!skip_permit).then(|| account.acquire_request()).transpose();
         account.admit().and_then(|()| permit()).or_else(|rejection| self.reject(rejection).map(|()| None))
+    }
+
+    /// Waits until the user's rate limits allow a further step of an admitted request, and counts that step.
+    pub async fn await_admission(&self) {
+        let Some(account) = &self.0.account else { return };
+        while let Some(wait) = account.admit().err().filter(|_| self.0.is_enforced).and_then(|it| it.retry_after) {
+            tokio::time::sleep(wait).await;
+        }
     }
 
     /// Counts a keep-alive against a separate `requests_per_second`, so that other requests end no session or cut.

@@ -8,8 +8,9 @@ from typing import Any
 from urllib.parse import quote
 
 from servers import Api, Reply
+from spelling import Spelling
 
-PLAIN = ["a", "a/", "a/b/c", "m é+%", "z/z"]
+PLAIN = ["a", "a/", "a/b/c", "m é+%", "z/z", "z/.a/...", "z/?#;"]
 LOCKS = ["a/lock", "z/lock"]
 # These keys get locks and plain writes. Consul then resets LockIndex, and may count an identical write as a change.
 # Their values are therefore unique, and their LockIndex is not compared.
@@ -33,6 +34,7 @@ class Sequence:
 
     def __init__(self, api: Api, seed: int) -> None:
         self.api, self.root, self.random = api, f"{seed}/", random.Random(seed)
+        self.spelling = Spelling(self.random)
         self.indexes: dict[str, list[int]] = defaultdict(lambda: [0])
         self.sessions: list[str] = []
         self.log: list[str] = []
@@ -43,6 +45,7 @@ class Sequence:
         return self.random.choices(list(weights), list(weights.values()))[0]()
 
     def call(self, line: str, body: object = b"") -> object:
+        line = self.spelling.request(line)
         reply = self.api.call(line, body)
         self.log.append(f"{line} {body!r} -> {reply.status} {reply.body!r}")
         return self.reduce(reply)
@@ -79,8 +82,13 @@ class Sequence:
         return "kv/" + quote(self.root + self.random.choice(names))
 
     def create_session(self) -> str:
-        behaviour = self.random.choice(["release", "delete"])
-        self.sessions.append(self.api.session(Name=behaviour, Behavior=behaviour, LockDelay="0s"))
+        behaviour = self.random.choice(["", "release", "delete", "delete"])
+        ttl = self.random.choice(["", "", "0s", "1h", "+3600.0s", ".5h30m"])
+        fields = self.spelling.fields({"Name": behaviour, "Behavior": behaviour, "TTL": ttl})
+        fields["LockDelay"] = self.random.choice(["0s", "0", "0.0ms", 0, 0.0])
+        reply = self.api.call("PUT session/create", fields)
+        assert reply.status == 200, (fields, reply)
+        self.sessions.append(reply.body["ID"])
         return self.sessions[-1]
 
     def some_session(self) -> str:
@@ -97,6 +105,8 @@ class Sequence:
         operation = {"Verb": verb, "Key": key, "Value": base64.b64encode(value).decode()}
         index = self.random.choice([0, *self.indexes[key][-2:], self.indexes[key][-1]])
         numbers = {"Flags": self.random.choice([0, 0, 2**64 - 1]), "Index": index if verb in INDEXED else 0}
+        if verb != "lock" and self.random.random() < 0.1:
+            session = "nobody"
         return operation | numbers | ({"Session": session} if verb in ("lock", "unlock", "check-session") else {})
 
     def write(self) -> object:
@@ -113,10 +123,12 @@ class Sequence:
             operation = self.operation(session, in_transaction=True)
             # In Scatter, a key that is deleted and created again would keep its CreateIndex.
             if operation["Key"] not in deleted or operation["Verb"] in READS:
-                operations.append({"KV": operation})
+                stores = operation["Verb"] in ("set", "cas", "lock", "unlock")
+                operation["Value"] = self.spelling.value(operation["Value"]) if stores else ""
+                operations.append({"KV": self.spelling.fields(operation)})
             if operation["Verb"].startswith("delete"):
                 deleted.add(operation["Key"])
-        return self.call("PUT txn", operations)
+        return self.call("PUT txn", operations or self.random.choice([operations, None]))
 
     def get(self) -> object:
         return self.call(f"GET {self.path(KEYS)}{self.random.choice(['', '?raw', '?consistent', '?dc=dc1&wait=1h'])}")
@@ -138,7 +150,7 @@ class Sequence:
     def block(self) -> object:
         """Changes a key while a query waits for it. A lost wake-up makes the query time out."""
         key = self.path(MIXED)
-        line = self.random.choice([f"GET {key}?", f"GET kv/{self.root}?recurse&"])
+        line = self.spelling.request(self.random.choice([f"GET {key}?", f"GET kv/{self.root}?recurse"])) + "&"
         before = self.api.call(line)
 
         def wait() -> Reply:

@@ -28,16 +28,18 @@ class Api:
     port: int
 
     def call(self, line: str, body: object = b"") -> Reply:
-        """Sends a request such as "GET kv/a". A body other than bytes is sent as JSON."""
+        """Sends a request such as "GET kv/a". A body other than bytes is sent as JSON. Follows redirects."""
         method, path = line.split()
         with closing(HTTPConnection("127.0.0.1", self.port, timeout=TIMEOUT)) as connection:
             connection.request(method, f"/v1/{path}", body if isinstance(body, bytes) else json.dumps(body))
             reply = connection.getresponse()
             content = reply.read()
+        if reply.status == 301:
+            return self.call(f"{method} {reply.headers['Location'].removeprefix('/v1/')}", body)
         is_json = content and reply.headers.get_content_type() == "application/json"
         return Reply(reply.status, reply.headers, json.loads(content) if is_json else content)
 
-    def session(self, **fields: str) -> str:
+    def session(self, **fields: object) -> str:
         return str(self.call("PUT session/create", {"TTL": "1h", **fields}).body["ID"])
 
     def holders(self, prefix: str) -> list[str]:

@@ -12,7 +12,7 @@ pytestmark = pytest.mark.usefixtures("cluster", "real_consul")
 STEPS = 500
 
 
-def txn(verb: str, key: str = "a", **fields: str) -> list[object]:
+def txn(verb: str, key: str = "a", **fields: object) -> list[object]:
     return [{"KV": {"Verb": verb, "Key": key, **fields}}]
 
 
@@ -33,8 +33,14 @@ REFUSALS: list[tuple[str, object, int, int]] = [
     ("PUT session/create", {"TTL": 10}, 400, 400),
     ("PUT txn", {}, 400, 400),
     ("PUT txn", txn("set", Value="!"), 400, 400),
+    ("PUT txn", txn("set", Value="dg"), 400, 400),
+    ("PUT txn", txn("set", Value=[256]), 400, 400),
+    ("PUT txn", txn("set", Flags=7.0), 400, 400),
+    ("PUT txn", txn("set", Flags="7"), 400, 400),
     ("PUT txn", txn("set") * 129, 413, 413),
     ("PUT kv/a?flags=-1", b"", 500, 400),
+    ("PUT kv/a?flags=7.0", b"", 500, 400),
+    ("PUT kv/a?release=", b"", 500, 400),
     ("PUT kv/a?acquire=x", b"", 500, 400),
     ("PUT kv/a?cas=x", b"", 500, 400),
     ("PUT session/create", {"TTL": "x"}, 500, 400),
@@ -42,13 +48,15 @@ REFUSALS: list[tuple[str, object, int, int]] = [
     ("PUT session/create", {"TTL": "10s", "Behavior": "x"}, 500, 400),
     ("PUT txn", txn("x"), 409, 400),
     ("PUT txn", txn("set", ""), 409, 400),
-    ("PUT session/create", {}, 200, 400),
+    ("PUT txn", [{}], 200, 400),
     ("PUT txn", txn("get-tree"), 200, 400),
     ("PUT txn", txn("delete-tree"), 200, 400),
     ("PUT kv/a%00", b"", 400, 400),
     ("PUT kv/a%FF", b"", 200, 400),
-    ("PUT kv/a?token=x", b"", 200, 400),
-    ("GET catalog/services", b"", 200, 501),
+    ("DELETE kv//?recurse", b"", 200, 400),
+    ("GET kv/b/../?keys", b"", 200, 404),
+    ("GET kv/?keys&wait=-1s", b"", 200, 400),
+    ("PUT catalog/register", {"Node": "scatter", "Address": "127.0.0.1", "Service": {"Service": "web"}}, 200, 501),
     ("GET health/state/any", b"", 200, 501),
     ("PUT agent/service/register", {"Name": "web"}, 200, 501),
     ("GET acl/tokens", b"", 401, 501),

@@ -21,6 +21,8 @@ const DEFAULT_WAIT: Duration = Duration::from_secs(300);
 pub(crate) enum Target<'a> {
     Key(&'a Key),
     Range(&'a Scan),
+    /// Data that never changes.
+    Constant,
 }
 
 /// A query that is authorized and has finished waiting.
@@ -92,6 +94,10 @@ impl Call<'_> {
     ) -> Result<bool, Problem> {
         let deadline = until + self.timeout();
         let scan = match target {
+            Target::Constant => {
+                tokio::time::sleep_until(until.into()).await;
+                return Ok(false);
+            }
             Target::Range(scan) => scan.clone(),
             Target::Key(key) => {
                 let first = OnceLock::new();

@@ -48,9 +48,13 @@ impl Call<'_> {
             }
         }
         let (before, is_atomic) = self.read_inputs(grant).await?;
+        // These sessions are checked after the read. If one is still alive, its end has not released the key.
         let holders: BTreeSet<_> = ops
             .iter()
-            .filter(|op| matches!(op.verb, Verb::Delete | Verb::DeleteCas(_)))
+            .filter(|op| match op.verb {
+                Verb::Lock(_) => before[&op.key].as_ref().is_none_or(|entry| entry.session.is_none()),
+                verb => matches!(verb, Verb::Delete | Verb::DeleteCas(_)),
+            })
             .filter_map(|op| before[&layout::marker(&op.key)].as_ref()?.session)
             .filter(|id| !sessions.contains_key(id))
             .collect();

@@ -1,9 +1,12 @@
 //! Parses queries, durations and JSON in the forms that Consul's clients send.
 
+use base64::Engine as _;
+use base64::engine::general_purpose::{GeneralPurpose, PAD};
 use bytes::Bytes;
+use http::{HeaderValue, Uri};
 use scatter_api::adapter::{decode, malformed};
 use scatter_service::Problem;
-use serde::de::DeserializeOwned;
+use serde::de::{self, Deserialize, DeserializeOwned, Deserializer, SeqAccess, Visitor};
 use std::time::Duration;
 
 /// The most characters of a parser's error that a reply repeats. The error can quote the whole body.
@@ -35,8 +38,8 @@ impl<'a> Query<'a> {
     }
 
     pub(crate) fn number(self, name: &str) -> Result<Option<u64>, Problem> {
-        let number = self.raw(name).map(str::parse).transpose();
-        number.map_err(|_| malformed(format!("`{name}` is not an unsigned 64-bit integer")))
+        let invalid = |_| malformed(format!("`{name}` is not an unsigned 64-bit integer"));
+        self.raw(name).map(|raw| text(raw, name)?.parse::<u64>().map_err(invalid)).transpose()
     }
 
     /// Returns the one of `names` that is present, and rejects several.
@@ -49,10 +52,50 @@ impl<'a> Query<'a> {
     }
 }
 
+/// Removes all `token` parameters from `uri`, and returns the value of the first.
+pub(crate) fn take_token(uri: &mut Uri) -> Option<HeaderValue> {
+    let query = uri.query()?;
+    let token = decode(Query(query).raw("token")?).and_then(|token| HeaderValue::from_bytes(&token).ok());
+    let others = Vec::from_iter(query.split('&').filter(|pair| !Query(pair).has("token")));
+    *uri = format!("{}?{}", uri.path(), others.join("&")).parse().unwrap_or_default();
+    // A malformed token must fail authentication, instead of making the client anonymous.
+    Some(token.unwrap_or(const { HeaderValue::from_static("malformed") }))
+}
+
+/// Bytes in JSON, as Go reads them: Base64 that may have line breaks, or an array of numbers.
+#[derive(Default)]
+pub(crate) struct Binary(pub(crate) Vec<u8>);
+
+impl<'de> Deserialize<'de> for Binary {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_any(Self::default())
+    }
+}
+
+impl<'de> Visitor<'de> for Binary {
+    type Value = Self;
+
+    fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Base64")
+    }
+
+    fn visit_str<E: de::Error>(self, text: &str) -> Result<Self, E> {
+        const BASE64: GeneralPurpose =
+            GeneralPurpose::new(&base64::alphabet::STANDARD, PAD.with_decode_allow_trailing_bits(true));
+        let bytes = BASE64.decode(text).or_else(|_| BASE64.decode(text.replace(['\r', '\n'], "")));
+        bytes.map(Self).map_err(|_| E::custom("a `Value` is not Base64"))
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, bytes: A) -> Result<Self, A::Error> {
+        Vec::deserialize(de::value::SeqAccessDeserializer::new(bytes)).map(Self)
+    }
+}
+
 /// Parses a duration in Go's syntax that is not negative.
 pub(crate) fn duration(text: &str, name: &str) -> Result<Duration, Problem> {
     let invalid = || malformed(format!("`{name}` is not a duration such as 500ms, 15.0s or 1m30s"));
     let is_numeric = |character: char| character.is_ascii_digit() || character == '.';
+    let text = text.strip_prefix('+').unwrap_or(text);
     let (mut rest, mut nanos) = (if text == "0" { "0s" } else { text }, 0.0);
     loop {
         let (number, tail) = rest.split_at(rest.find(|character| !is_numeric(character)).ok_or_else(invalid)?);
@@ -104,6 +147,21 @@ mod tests {
         }
         for text in ["", "5", "s", "-1s", "1d", "1s5", "1.2.3s", "1e3s", "1 s", "é"] {
             assert!(duration(text, "wait").is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn tokens_leave_the_url() {
+        for (query, rest, token) in [
+            ("raw&token=a%2Bb+=&cas=1&token=c", "raw&cas=1", Some("a+b+=")),
+            ("token=", "", Some("")),
+            ("token=%0A", "", Some("malformed")),
+            ("token=%", "", Some("malformed")),
+            ("tokens=a", "tokens=a", None),
+        ] {
+            let mut uri: Uri = format!("//v1/kv/a?{query}").parse().unwrap();
+            assert_eq!(take_token(&mut uri), token.map(HeaderValue::from_static));
+            assert_eq!((uri.path(), uri.query()), ("//v1/kv/a", Some(rest)));
         }
     }
 

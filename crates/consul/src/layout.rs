@@ -71,6 +71,12 @@ pub(crate) fn session_id(text: &str) -> Result<SessionId, Problem> {
     id.ok_or_else(|| malformed("a session ID must be a UUID"))
 }
 
+/// Like [`session_id`], where clients expect text that is no UUID to name an unknown session.
+pub(crate) fn any_session_id(text: &str) -> Result<SessionId, Problem> {
+    const NEVER_CREATED: SessionId = SessionId { nonce: 0, created: Version(0) };
+    session_id(text).or_else(|problem| if text.is_empty() { Err(problem) } else { Ok(NEVER_CREATED) })
+}
+
 /// An existing key. An index of `None` stands for the version of a commit that is still being planned.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub(crate) struct Entry {

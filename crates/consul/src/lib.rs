@@ -3,12 +3,14 @@
 //! The adapter keeps no state. `layout` maps Consul's data to native keys. Every write is a list of operations, which
 //! `plan` interprets and `commit` applies. See `docs/internals/consul.md`.
 
+mod agent;
 mod blocking;
 mod commit;
 mod input;
 mod layout;
 mod listing;
 mod memory;
+mod paths;
 mod plan;
 mod reads;
 mod reply;

@@ -155,7 +155,9 @@ impl Run<'_> {
                 require(self.holder(&op.key).is_none_or(|holder| holder == id), Refusal::Held)?;
                 // A permanent marker stems from an import, and would block the lock for ever.
                 let marker = self.entry(&layout::marker(&op.key)).filter(|marker| !marker.is_permanent);
-                require(marker.is_none_or(|marker| marker.session == Some(id)), Refusal::Delayed)
+                // The marker of another live session remains after a native write has removed the lock.
+                let is_live = |marker: &Entry| marker.session.is_some_and(|id| self.sessions.contains_key(&id));
+                require(marker.is_none_or(is_live), Refusal::Delayed)
             }
         }
     }
@@ -181,6 +183,9 @@ impl Run<'_> {
                 let bound = |on_end| Lifetime::Bound { session, permit: Version(0), on_end };
                 let Terms { on_end, delay_ms } = self.sessions[&session];
                 self.put(op, Some(session), bound(on_end));
+                if self.holder(&marker()).is_some_and(|holder| holder != session) {
+                    self.delete(marker());
+                }
                 if let Some(ttl_ms) = delay_ms.filter(|_| self.holder(&marker()).is_none()) {
                     self.put(&Op::new(op.verb, marker()), Some(session), bound(OnEnd::Expire { ttl_ms }));
                 }

@@ -20,8 +20,12 @@ use scatter_service::http::Body;
 pub(crate) type Rendered = Result<Response<Body>, Stop>;
 
 impl Call<'_> {
+    pub(crate) fn is_listing(&self) -> bool {
+        self.query.has("keys") || self.query.has("recurse")
+    }
+
     pub(crate) async fn get(&mut self, name: &str) -> Answer {
-        if self.query.has("keys") || self.query.has("recurse") {
+        if self.is_listing() {
             self.kind = RequestKind::Scan;
             return Box::pin(self.list(name)).await;
         }

@@ -1,6 +1,7 @@
 //! Opens the port, checks the parameters that all routes share, and dispatches requests.
 
 use crate::input::{self, Query};
+use crate::paths;
 use crate::reply::{self, Answer};
 use crate::sessions::NODE_NAME;
 use crate::settings::ConsulSettings;
@@ -12,6 +13,7 @@ use scatter_auth::{Authorized, Caller, Permission};
 use scatter_service::http::{Adapter, BindError, Body, Lease, Listener, RequestBody, Responding, bind};
 use scatter_service::{Kind, Problem};
 use serde_json::json;
+use std::borrow::Cow;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -84,23 +86,20 @@ impl Consul {
     }
 
     async fn route(&self, call: &mut Call<'_>, head: &Parts, body: RequestBody) -> Answer {
-        if call.query.get("token")?.is_some() {
-            return Err(malformed("send the token in the `X-Consul-Token` header, not in the URL"));
-        }
         call.caller.precheck(Permission::SomeKey)?;
         self.check_scope(call)?;
-        let (method, path) = (&head.method, head.uri.path().strip_prefix("/v1/").unwrap_or_default());
+        let (method, (family, rest)) = (&head.method, route_of(head.uri.path()));
         let only = |allowed: &'static str| {
             if method == allowed { Ok(()) } else { Err(Problem::method_not_allowed(method, allowed)) }
         };
-        match split(path) {
+        match (family, &*rest) {
             ("kv", name) => {
                 call.kind = method.into();
-                let name = &input::text(name, "the key")?;
+                let path = call.resolve(method, input::text(name, "the key")?).await?;
                 match *method {
-                    Method::GET => call.get(name).await,
-                    Method::PUT => call.put(name, body).await,
-                    Method::DELETE => call.delete(name).await,
+                    Method::GET => call.get(&path.name).await,
+                    Method::PUT => call.put(path, body).await,
+                    Method::DELETE => call.delete(&path.name).await,
                     _ => Err(Problem::method_not_allowed(method, "GET, PUT, DELETE")),
                 }
             }
@@ -122,10 +121,12 @@ impl Consul {
                 }
             }
             ("status", "leader") => only("GET").map(|()| reply::json(json!(self.address).to_string())),
+            ("status", "peers") => only("GET").map(|()| reply::json(json!([self.address]).to_string())),
             ("agent", "self") => {
-                let agent = json!({ "Config": { "NodeName": NODE_NAME, "Datacenter": self.datacenter } });
-                only("GET").map(|()| reply::json(agent.to_string()))
+                only("GET").map(|()| reply::json(call.describe_agent(&self.datacenter, &self.address)))
             }
+            ("catalog", "services") => only("GET").map(|()| call.list_services())?.await,
+            ("catalog", "register") => only("PUT").map(|()| call.register_node(body, &self.datacenter))?.await,
             _ => Err(not_offered()),
         }
     }
@@ -136,8 +137,12 @@ impl Adapter for Consul {
         const { HeaderName::from_static("x-consul-token") }
     }
 
+    fn take_token(&self, uri: &mut Uri) -> Option<HeaderValue> {
+        input::take_token(uri)
+    }
+
     fn is_keep_alive(&self, method: &Method, path: &str) -> bool {
-        method == Method::PUT && path.starts_with("/v1/session/renew/")
+        method == Method::PUT && matches!(route_of(path), ("session", rest) if rest.starts_with("renew/"))
     }
 
     fn is_long_poll(&self, uri: &Uri) -> bool {
@@ -181,6 +186,13 @@ impl std::fmt::Debug for Consul {
     }
 }
 
+/// Returns the segment after `/v1/`, and the rest of the path. Only a key keeps its doubled slashes.
+fn route_of(path: &str) -> (&str, Cow<'_, str>) {
+    let path = path.trim_start_matches('/').strip_prefix("v1/").unwrap_or_default();
+    let (family, rest) = split(path.trim_start_matches('/'));
+    (family, if family == "kv" { rest.into() } else { paths::clean(rest).into() })
+}
+
 /// Splits off the first segment of a path.
 fn split(path: &str) -> (&str, &str) {
     path.split_once('/').unwrap_or((path, ""))
@@ -192,7 +204,7 @@ pub(crate) fn check_default(name: Option<impl AsRef<[u8]>>) -> Result<(), Proble
     if is_default { Ok(()) } else { Err(malformed("the only namespace and partition is `default`")) }
 }
 
-fn not_offered() -> Problem {
+pub(crate) fn not_offered() -> Problem {
     let detail = "Scatter serves Consul's keys, sessions and transactions, but no services, health checks or ACLs";
     Problem::new(Kind::NotImplemented, detail)
 }

@@ -1,11 +1,10 @@
 //! Turns `PUT /v1/kv`, `DELETE /v1/kv` and `PUT /v1/txn` into operations, and their plans into replies.
 
+use crate::paths::Resolved;
 use crate::plan::{Op, Refusal, Verb};
 use crate::reply::{self, Answer, Row};
 use crate::routes::{Call, check_default};
 use crate::{input, layout};
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use http::StatusCode;
 use scatter_api::adapter::{RequestKind, malformed};
@@ -37,7 +36,7 @@ struct Item {
 struct KvItem {
     verb: String,
     key: String,
-    value: Option<String>,
+    value: Option<input::Binary>,
     flags: Option<u64>,
     index: Option<u64>,
     session: Option<String>,
@@ -57,21 +56,21 @@ impl Item {
             "set" => Verb::Set,
             "cas" => Verb::Cas(index),
             "lock" => Verb::Lock(layout::session_id(&session)?),
-            "unlock" => Verb::Unlock(layout::session_id(&session)?),
+            "unlock" => Verb::Unlock(layout::any_session_id(&session)?),
             "delete" => Verb::Delete,
             "delete-cas" => Verb::DeleteCas(index),
             "get" => Verb::Get,
             "get-or-empty" => Verb::GetOrEmpty,
             "check-index" => Verb::CheckIndex(index),
             "check-session" if session.is_empty() => Verb::CheckSession(None),
-            "check-session" => Verb::CheckSession(Some(layout::session_id(&session)?)),
+            "check-session" => Verb::CheckSession(Some(layout::any_session_id(&session)?)),
             "check-not-exists" => Verb::CheckNotExists,
             "get-tree" | "delete-tree" => {
                 return Err(malformed(format!("`{verb}` is not supported in a transaction; use `?recurse`")));
             }
             _ => return Err(malformed(format!("the verb `{verb:.64}` is unknown"))),
         };
-        let value = STANDARD.decode(value.unwrap_or_default()).map_err(|_| malformed("a `Value` is not Base64"))?;
+        let value = value.unwrap_or_default().0;
         if value.len() > max_value_bytes {
             let detail = format!("a value has more than {max_value_bytes} bytes (the setting `{VALUE_SETTING}`)");
             return Err(Problem::new(Kind::TooLarge, detail));
@@ -81,7 +80,7 @@ impl Item {
 }
 
 fn parse_ops(text: Bytes, max_value_bytes: usize) -> Result<Vec<Op>, Problem> {
-    let items: Vec<Item> = input::json(text)?;
+    let items = input::json::<Option<Vec<Item>>>(text)?.unwrap_or_default();
     if items.len() > MAX_OPS {
         return Err(Problem::new(Kind::TooLarge, format!("a transaction may have at most {MAX_OPS} operations")));
     }
@@ -109,19 +108,27 @@ impl Call<'_> {
         read
     }
 
-    pub(crate) async fn put(&mut self, name: &str, body: RequestBody) -> Answer {
-        let (key, query) = (layout::key(name)?, self.query);
+    pub(crate) async fn put(&mut self, path: Resolved, body: RequestBody) -> Answer {
+        let (key, query) = (layout::key(&path.name)?, self.query);
         self.caller.precheck(Permission::Write(key.bytes()))?;
-        let session = |name| layout::session_id(&query.get(name)?.unwrap_or_default());
+        let session = |name| query.get(name).map(Option::unwrap_or_default);
         let verb = match query.one_of(&["cas", "acquire", "release"])? {
-            Some(name @ "acquire") => Verb::Lock(session(name)?),
-            Some(name @ "release") => Verb::Unlock(session(name)?),
+            Some(name @ "acquire") => Verb::Lock(layout::session_id(&session(name)?)?),
+            Some(name @ "release") => Verb::Unlock(layout::any_session_id(&session(name)?)?),
             _ => query.number("cas")?.map_or(Verb::Set, |index| Verb::Cas(Version(index))),
         };
         self.is_urgent = matches!(verb, Verb::Unlock(_));
         let flags = query.number("flags")?.unwrap_or(0);
         let (value, _memory) = self.upload(body, self.host.settings().maximum_value_bytes, Some(VALUE_SETTING)).await?;
-        self.write(Op { verb, key, value, flags }).await
+        let op = Op { verb, key, value, flags };
+        match (verb, path.rival) {
+            // Two contenders must not both win, each with another spelling of the key. A delete at index 0 fails if
+            // the key exists, and needs no permission to read.
+            (Verb::Lock(_) | Verb::Cas(Version(0)), Some(rival)) => {
+                self.write(&[op, Op::new(Verb::DeleteCas(Version(0)), rival)]).await
+            }
+            _ => self.write(&[op]).await,
+        }
     }
 
     pub(crate) async fn delete(&mut self, name: &str) -> Answer {
@@ -136,29 +143,33 @@ impl Call<'_> {
             return answer;
         }
         let verb = self.query.number("cas")?.map_or(Verb::Delete, |index| Verb::DeleteCas(Version(index)));
-        self.write(Op::new(verb, layout::key(name)?)).await
+        self.write(&[Op::new(verb, layout::key(name)?)]).await
     }
 
-    async fn write(&self, op: Op) -> Answer {
+    async fn write(&self, ops: &[Op]) -> Answer {
         let _permit = self.caller.acquire_permit()?;
-        match self.execute(&[op]).await?.refusals[..] {
+        match self.execute(ops).await?.refusals[..] {
             [] => Ok(reply::json("true")),
-            [(_, refusal @ Refusal::InvalidSession)] => Err(Problem::new(Kind::Conflict, refusal.to_string())),
+            [(_, refusal @ Refusal::InvalidSession), ..] => Err(Problem::new(Kind::Conflict, refusal.to_string())),
             _ => Ok(reply::json("false")),
         }
     }
 
-    /// Deletes a range in pages. Each page that makes progress restarts the timeout.
+    /// Deletes a range in pages, at the user's rate limit. Each page that makes progress restarts the timeout.
     async fn delete_tree(&mut self, whole: Scan) -> Answer {
         let _permit = self.caller.acquire_permit()?;
         let mut rest = self.delete_page(&whole).await?;
         let mut previous = whole;
         while let Some(scan) = rest {
-            if scan != previous {
-                self.refresh();
-            }
             let next = async {
-                self.caller.admit(true)?;
+                tokio::select! {
+                    biased;
+                    () = self.caller.await_admission() => {}
+                    () = self.host.closed() => return Err(Problem::new(Kind::NotReady, "the server is shutting down")),
+                }
+                if scan != previous {
+                    self.refresh();
+                }
                 self.delete_page(&scan).await
             };
             rest = next.await.map_err(|problem| Problem {

@@ -106,3 +106,12 @@ fn operations_see_earlier_writes_and_fail_together() {
     assert_eq!(plan.refusals, [(1, Refusal::Index), (3, Refusal::Absent)]);
     assert!(plan.writes.is_empty() && plan.results.is_empty());
 }
+
+#[test]
+fn lock_replaces_the_marker_of_a_live_session_that_lost_the_key() {
+    let delayed = Lifetime::Bound { session: A, permit: Version(0), on_end: OnEnd::Expire { ttl_ms: 9 } };
+    for entry in [None, stored(None)] {
+        assert_eq!(lifetimes(&run(&[Verb::Lock(A)], "", entry.clone(), stored(Some(B))))[1], Some(delayed));
+        assert_eq!(lifetimes(&run(&[Verb::Lock(B)], "", entry, stored(Some(A))))[1], None);
+    }
+}

@@ -2,7 +2,7 @@
 
 use super::{Body, RequestBody};
 use crate::Problem;
-use http::{HeaderName, Method, Request, Response, Uri};
+use http::{HeaderName, HeaderValue, Method, Request, Response, Uri};
 use scatter_auth::Caller;
 use std::pin::Pin;
 
@@ -13,6 +13,9 @@ pub type Responding<'a> = Pin<Box<dyn Future<Output = Response<Body>> + Send + '
 pub trait Adapter: std::fmt::Debug + Send + Sync + 'static {
     /// Returns the header that may carry a bare token in place of `Authorization`.
     fn token_header(&self) -> HeaderName;
+
+    /// Removes a token from the URL, and returns it. It then counts as a value of [`Self::token_header`].
+    fn take_token(&self, uri: &mut Uri) -> Option<HeaderValue>;
 
     /// Returns true if the request counts against the separate rate limit for keep-alives.
     fn is_keep_alive(&self, method: &Method, path: &str) -> bool;

@@ -19,7 +19,7 @@ pub const WATCH_PATH: &str = "/v1/watch";
 /// The path of sessions.
 pub const SESSIONS_PATH: &str = "/v1/sessions";
 
-/// Query parameters that other servers use for tokens. Scatter rejects tokens in URLs.
+/// Query parameters that other servers use for tokens. They are rejected, unless an adapter has taken them.
 const TOKEN_PARAMETERS: [&str; 2] = ["token", "access_token"];
 
 /// The admission state of one connection.
@@ -59,6 +59,9 @@ impl Admission {
             return Err(Box::new(reply));
         }
         if let Some(adapter) = &self.adapter {
+            if let Some(token) = adapter.take_token(request.uri_mut()) {
+                request.headers_mut().append(adapter.token_header(), token);
+            }
             move_token(request.headers_mut(), adapter.token_header());
         }
         let admitted = self.check(security, hosts, cors, request);

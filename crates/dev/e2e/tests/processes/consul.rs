@@ -1,5 +1,6 @@
 //! Consul's key-value API.
 
+mod clients;
 mod errors;
 
 use crate::scans::split_at;
@@ -173,6 +174,18 @@ fn imported_marker_blocks_no_lock() {
     consul.ok(&format!("PUT session/destroy/{id}"), "");
     consul.ok("DELETE kv/lock", "");
     assert_eq!(consul.ok(&format!("PUT kv/lock?acquire={}", consul.session("")), ""), false);
+}
+
+#[test]
+fn native_writes_free_a_lock() {
+    let (cluster, consul) = node(&[]);
+    let acquire = || consul.ok(&format!("PUT kv/lock?acquire={}", consul.session("")), "") == true;
+    assert!(acquire());
+    for method in ["DELETE", "PUT"] {
+        assert!(!acquire());
+        Request::new(method, "/v1/kv/consul/lock").call(cluster.nodes[0].http).expect("a reply");
+        assert!(acquire(), "{method}");
+    }
 }
 
 #[test]

@@ -66,3 +66,38 @@ fn consul_port_enforces_roles_owners_and_rates() {
     reload(&mut cluster, || security.write("auth.toml", &security.read("auth.toml").replace("consul/lock", "other")));
     assert_eq!(reply(blocked).status, 403);
 }
+
+#[test]
+fn token_in_the_url_has_the_roles_and_rate_of_its_user() {
+    let (mut cluster, security) = Cluster::prepare_secure(1);
+    let role = "read = [\"consul/app/\"]\nwrite = [\"consul/app/\"]";
+    let header = add_user(&security, "spring", role, "requests_per_second = 50").header.expect("a header");
+    let token = header.rsplit(' ').next().expect("a token");
+    let consul = Consul::on(gateway(&mut cluster));
+    cluster.start_all();
+    let expect = |status, request: &str| {
+        let text = consul.expect(status, &format!("{request}token={token}"), "").text();
+        assert!(!text.contains(token), "{text}");
+        text
+    };
+    assert!(expect(400, "GET kv/app/0?").contains("HTTPS"));
+    gateway(&mut cluster).wait_for_log("spring (exposed)");
+    http::set_default_credentials(consul.0.address, security.operator());
+    consul.wait_writable();
+    consul.ok("PUT txn", &txn((0..128).map(|number| op("set", &format!("app/{number}")))));
+    consul.ok("PUT txn", &txn([op("set", "/app/secret"), op("set", "app/z")]));
+    expect(403, "GET kv/app/0?");
+
+    http::set_default_credentials(consul.0.address, Credentials { header: None, ..security.operator() });
+    consul.expect(403, "GET kv/app/0?token=wrong", "");
+    assert_eq!(expect(200, "GET kv//app/0?raw&index=1&"), "v");
+    expect(404, "GET kv//app/secret?");
+    expect(403, "GET kv//ready?");
+    expect(400, "GET kv/app/0?index=x&");
+    // The first page exceeds the rate limit, so the second has to wait.
+    expect(200, "DELETE kv/app/?recurse&");
+    http::set_default_credentials(consul.0.address, security.operator());
+    consul.expect(404, "GET kv/app/?keys", "");
+    assert!(gateway(&mut cluster).terminate().success());
+    assert!(!gateway(&mut cluster).output().contains(token));
+}
