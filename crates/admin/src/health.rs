@@ -49,6 +49,12 @@ struct Node {
     lifetimes: Option<serde_json::Value>,
     /// The latest checks of the node's groups whose replicas differed.
     failed_checks: Vec<serde_json::Value>,
+    /// The node's groups whose replicas have not agreed in a check for three intervals.
+    overdue_checks: Vec<String>,
+    /// The feature level at which the node holds the cluster.
+    held_level: Option<u16>,
+    /// The highest feature level of the node's replicas.
+    feature_level: Option<u16>,
     /// The node's findings about rolled-back and copied disks.
     disk_findings: Vec<serde_json::Value>,
 }
@@ -79,10 +85,11 @@ impl Health {
 
 async fn node_health(client: &Client, node: NodeId, timeout: Duration) -> (Node, Option<LastBackup>) {
     let before = now_ms();
-    let status = NodeStatus::fetch(client, node, timeout).await.unwrap_or_default();
+    let status = NodeStatus::fetch(client, node, timeout).await.unwrap_or_else(NodeStatus::unanswered);
     let clock = status.at_ms.map(|at| clock(before, at, now_ms()));
     let release = status.release();
     let failed_checks = status.failed_checks();
+    let (overdue_checks, feature_level) = (status.overdue_checks(), status.feature_level());
     let NodeStatus { disk, disk_full, min_size, problem, unready, short_timeouts, lifetimes, last_backup, .. } = status;
     let id = node.to_string();
     (
@@ -99,6 +106,9 @@ async fn node_health(client: &Client, node: NodeId, timeout: Duration) -> (Node,
             short_timeouts,
             lifetimes,
             failed_checks,
+            overdue_checks,
+            held_level: status.held_level,
+            feature_level,
             disk_findings: status.disk_findings,
         },
         last_backup,

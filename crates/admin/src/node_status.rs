@@ -33,6 +33,8 @@ pub(crate) struct NodeStatus {
     pub(crate) lifetimes: Option<serde_json::Value>,
     pub(crate) last_backup: Option<LastBackup>,
     pub(crate) disk_findings: Vec<serde_json::Value>,
+    pub(crate) stalls: Vec<Stall>,
+    pub(crate) held_level: Option<u16>,
     pub(crate) departed: Vec<String>,
     #[serde(deserialize_with = "crate::load::or_unknown")]
     load: Option<Load>,
@@ -47,6 +49,11 @@ impl NodeStatus {
     pub(crate) async fn fetch(client: &Client, node: NodeId, timeout: Duration) -> Option<Self> {
         let answer = client.node_status(node, Some(timeout)).await.ok()?;
         serde_json::from_str(&answer).ok()
+    }
+
+    /// Returns the status of a node that has sent none, so that silence does not count as health.
+    pub(crate) fn unanswered() -> Self {
+        Self { unready: Some("it did not report its status".to_owned()), ..Self::default() }
     }
 
     pub(crate) fn release(&self) -> Release {
@@ -75,9 +82,20 @@ impl NodeStatus {
         let failed = |replica: &ReplicaStatus| match replica.check["result"].as_str() {
             _ if replica.damaged => Some(serde_json::json!({ "group": replica.group, "result": "damaged" })),
             Some("diverged" | "disputed") => Some(replica.check.clone()),
+            _ if !replica.dispute.is_null() => Some(replica.dispute.clone()),
             _ => replica.quarantined.then(|| serde_json::json!({ "group": replica.group, "result": "quarantined" })),
         };
         self.replicas.iter().filter_map(failed).collect()
+    }
+
+    /// Returns the groups whose replicas have not agreed in a check for too long.
+    pub(crate) fn overdue_checks(&self) -> Vec<String> {
+        self.replicas.iter().filter(|replica| replica.check_overdue).map(|replica| replica.group.clone()).collect()
+    }
+
+    /// Returns the highest feature level of the node's replicas.
+    pub(crate) fn feature_level(&self) -> Option<u16> {
+        self.replicas.iter().filter_map(|replica| replica.feature_level).max()
     }
 
     /// Returns the ranges of all the node's replicas.
@@ -91,6 +109,14 @@ impl NodeStatus {
 pub struct Release {
     version: Option<String>,
     commit: Option<String>,
+}
+
+/// A node that makes no progress, in one group or at all.
+#[derive(Deserialize)]
+pub(crate) struct Stall {
+    pub(crate) node: String,
+    pub(crate) group: Option<String>,
+    pub(crate) text: String,
 }
 
 /// Where a node runs.
@@ -127,6 +153,11 @@ pub(crate) struct ReplicaStatus {
     quarantined: bool,
     #[serde(default)]
     damaged: bool,
+    #[serde(default)]
+    dispute: serde_json::Value,
+    #[serde(default)]
+    check_overdue: bool,
+    feature_level: Option<u16>,
     group: String,
     range: Option<Range>,
     range_version: Option<u64>,

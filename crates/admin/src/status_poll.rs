@@ -1,9 +1,9 @@
-//! Polls the status documents of all nodes. Collects their releases, hosts, load and security problems, and the nodes
-//! that were draining when they stopped.
+//! Polls the status documents of all nodes. Collects their releases, hosts, load, stalls and security problems, and the
+//! nodes that were draining when they stopped.
 
 use crate::cluster_view::json::Problem;
 use crate::load::NodeLoad;
-use crate::node_status::{NodeStatus, POLL_CONCURRENCY, Release};
+use crate::node_status::{NodeStatus, POLL_CONCURRENCY, Release, Stall};
 use futures::StreamExt as _;
 use scatter_client::Client;
 use scatter_protocol::types::NodeId;
@@ -33,14 +33,17 @@ impl Statuses {
         let mut answers = futures::stream::iter(nodes.clone()).map(fetch).buffered(POLL_CONCURRENCY);
         let (mut problems, mut loads, mut departed) = (Vec::new(), BTreeMap::new(), BTreeSet::new());
         let (mut releases, mut hosts, mut target_size) = (BTreeMap::new(), BTreeMap::new(), None);
+        let mut stalls = Vec::new();
         while let Some((node, status)) = answers.next().await {
             releases.insert(node, status.release());
             loads.insert(node, status.load());
             hosts.extend(status.node.host.map(|host| (node, host)));
+            stalls.extend(status.stalls);
             target_size = target_size.into_iter().chain(status.target_size).min();
             departed.extend(status.departed.iter().filter_map(|id| id.parse::<NodeId>().ok()));
             problems.extend(status.security.into_iter().filter_map(|problem| to_cluster_problem(problem, Some(node))));
         }
+        problems.extend(stalled_nodes(stalls, &nodes));
         Self {
             at: Some(Instant::now()),
             nodes,
@@ -52,6 +55,20 @@ impl Statuses {
             departed,
         }
     }
+}
+
+/// Returns one problem for each stalled node that is reachable. A report without a group wins, because it has the cause.
+fn stalled_nodes(mut stalls: Vec<Stall>, reachable: &[NodeId]) -> impl Iterator<Item = Problem> {
+    stalls.sort_by(|a, b| (&a.node, &a.group).cmp(&(&b.node, &b.group)));
+    stalls.dedup_by(|a, b| a.node == b.node);
+    stalls.retain(|stall| stall.node.parse::<NodeId>().is_ok_and(|node| reachable.contains(&node)));
+    stalls.into_iter().map(|Stall { node, group, text }| Problem {
+        kind: "stalled",
+        text,
+        group,
+        node: Some(node),
+        since_ms: 0,
+    })
 }
 
 /// Converts a security problem into a problem of the cluster view. `node` is the node that reported it, or `None` for

@@ -297,6 +297,20 @@ async fn doctor_warns_of_mixed_releases_and_succeeds() {
 }
 
 #[tokio::test]
+async fn doctor_warns_of_small_groups_overdue_checks_and_a_held_level() {
+    let admin = Admin::start(&FOUR).await;
+    admin.cluster.lock().members = vec!["1", "2"];
+    admin.cluster.lock().health = Some(json!([
+        { "id": "1", "version": "1", "min_size": 1, "held_level": 6, "overdue_checks": ["def"] },
+        { "id": "2", "version": "1", "feature_level": 7, "overdue_checks": ["def"] },
+    ]));
+    let (code, kinds, message) = admin.notes().await;
+    assert_eq!((code, kinds.join(" ").as_str()), (Some(0), "no_fault_tolerance checks_overdue held_level"));
+    assert!(message.starts_with("all keys are available, with warnings"), "{message}");
+    assert!(message.contains("Node 1 holds the feature level at 6, but a group already has level 7."), "{message}");
+}
+
+#[tokio::test]
 async fn doctor_compares_the_release_of_a_gateway_that_replies() {
     let admin = Admin::start(&FOUR).await;
     for (version, expected) in [

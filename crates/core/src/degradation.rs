@@ -30,6 +30,9 @@ use verdict::{Comparison, Verdict};
 /// The maximum number of peers that a node probes and compares itself with.
 pub const MAX_PEERS: usize = 6;
 
+/// Two nodes have similar work if neither has more than this multiple of the other's.
+const SIMILAR_WORK_FACTOR: u64 = 4;
+
 /// The minimum time between two measurements.
 const MEASURE_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -54,6 +57,12 @@ impl Detector {
     #[must_use]
     pub fn degraded(&self) -> Option<Degraded> {
         self.verdict.degraded()
+    }
+
+    /// Returns the shortest recent round trip to `node`, once enough probes have measured it.
+    #[must_use]
+    pub fn distance(&self, node: NodeId) -> Option<Duration> {
+        self.links.get(&node)?.distance()
     }
 
     /// Returns the peers that must be sent a [`Probe::Request`] now.
@@ -86,10 +95,11 @@ impl Detector {
         self.last.is_none_or(|(at, _)| now.since(at) >= MEASURE_INTERVAL)
     }
 
-    /// Chooses the peers of the node `own` from `voters`. The order of preference is symmetric, so that most pairs of
-    /// nodes measure both of their connections.
-    pub fn set_peers(&mut self, own: NodeId, voters: impl Iterator<Item = NodeId>) {
-        let ranked: BTreeSet<_> = voters.filter(|node| *node != own).map(|node| (node.0 ^ own.0, node)).collect();
+    /// Chooses the peers of the node `own` from `voters`, each with its [work](Measurements::work). Voters with much
+    /// less work come last. Otherwise the order is symmetric, so that most pairs of nodes measure both connections.
+    pub fn set_peers(&mut self, own: NodeId, voters: impl Iterator<Item = (NodeId, u64)>) {
+        let rank = |(node, work): (NodeId, u64)| ((is_much_less(work, self.report.work), node.0 ^ own.0), node);
+        let ranked: BTreeSet<_> = voters.filter(|(node, _)| *node != own).map(rank).collect();
         let chosen = ranked.into_iter().take(MAX_PEERS);
         self.links = chosen.map(|(_, node)| (node, self.links.remove(&node).unwrap_or_default())).collect();
     }
@@ -112,8 +122,11 @@ impl Detector {
             // A reported delay rises at once and falls gradually, so a slowdown of all nodes singles out none.
             self.report.delays[stage] = own.max(self.report.delays[stage] / 2);
             let reports = || self.links.values().filter_map(|link| link.report(now));
+            // The delay of an idle peer says little about its delay under load, so the busiest peers are the reference.
+            let work = reports().map(|peer| peer.work).max().unwrap_or(0).min(measured.work);
+            let similar = reports().filter(|peer| !(stage.grows_with_work() && is_much_less(peer.work, work)));
             let mut peers: Vec<u32> =
-                reports().map(|peer| comparable_delay(stage, peer, &measured, used_millicores)).collect();
+                similar.map(|peer| comparable_delay(stage, peer, &measured, used_millicores)).collect();
             peers.sort_unstable();
             // More than half of the peers are at least as fast as the upper median.
             let Some(peers) = peers.get(peers.len() / 2).copied() else { continue };
@@ -144,15 +157,16 @@ impl Detector {
     }
 }
 
+fn is_much_less(work: u64, than: u64) -> bool {
+    work < than / SIMILAR_WORK_FACTOR
+}
+
 /// Estimates the delay that `peer` would have with this node's load.
 fn comparable_delay(stage: Stage, peer: &Report, own: &Measurements, used_millicores: u32) -> u32 {
     if stage.is_explained_by_cpu_use(used_millicores, peer.cpu_millicores) {
         return u32::MAX;
     }
-    let factor = match stage {
-        Stage::Fsync | Stage::Apply => (own.work / peer.work.max(1)).max(1),
-        Stage::DiskRead | Stage::Retransmission | Stage::Reply => 1,
-    };
+    let factor = if stage.grows_with_work() { (own.work / peer.work.max(1)).max(1) } else { 1 };
     peer.delays[stage].saturating_mul(u32::try_from(factor).unwrap_or(u32::MAX))
 }
 

@@ -5,8 +5,10 @@
 //! long time, for example until another group has replaced a dead member.
 
 mod catching_up;
+mod stalled_voters;
 
 pub use catching_up::CatchUpTracker;
+pub use stalled_voters::{StallTracker, StalledVoter};
 
 use crate::node::ReplicaStatus;
 use crate::replica::{Replica, Role};

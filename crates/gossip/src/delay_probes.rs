@@ -25,7 +25,10 @@ impl Gossip {
         connection: impl Fn(NodeId) -> Option<Connection>,
     ) {
         let answers = |node: &Node| node.state() != State::Down && node.announces(Flags::DELAY_PROBES);
-        let peers = voters.filter(|node| self.nodes.get(*node).is_some_and(answers));
+        let peers = voters.filter_map(|node| {
+            let usage = self.nodes.get(node).filter(|known| answers(known))?.usage();
+            Some((node, usage.map_or(0, |usage| usage.work.saturating_sub(usage.leadership_work))))
+        });
         self.detector.set_peers(self.nodes.own().identity().node, peers);
         self.detector.measure(now, measured, connection);
     }

@@ -12,7 +12,6 @@ mod disk_space;
 mod flusher;
 mod long_polls;
 mod lookahead;
-mod progress;
 mod publish;
 mod replies;
 mod snapshot_reader;
@@ -30,10 +29,10 @@ use crate::events::{Event, Inbox, Waiter};
 use crate::serving::{PendingOperation, ReplicaStats, ServingState};
 use crate::storage::rocks::{RocksStore, RocksView};
 use crate::thread_pool::ThreadPool;
+use crate::watchdog::Progress;
 use backfills::Backfills;
 use disk_space::Compaction;
 use lookahead::Lookahead;
-use progress::Progress;
 use scatter_core::Input;
 use scatter_core::applier::{Applier, ApplyOutput};
 use scatter_core::effects::{ApplierTask, Apply};
@@ -117,22 +116,10 @@ pub struct ApplyHandle {
     /// The size in bytes of the stalled entries. Their group is taking over a range from a neighbouring group, and
     /// cannot apply them until the range's data arrives.
     stalled_bytes: Arc<AtomicUsize>,
-    progress: Arc<Progress>,
     backfills: Arc<Backfills>,
 }
 
 impl ApplyHandle {
-    /// Returns an error with the reason if decided entries are no longer being applied.
-    pub fn ready(&self, now: Instant) -> Result<(), String> {
-        // The store's error is not included: it contains file names, and `/readyz` is unauthenticated.
-        if self.serving.store.fatal_error().is_some() {
-            return Err("the data store has failed and the node is about to exit; see its log".to_owned());
-        }
-        self.progress.stalled_for(now).map_or(Ok(()), |time| {
-            Err(format!("no entry has been applied for {} s: the data store is full, failing or slow", time.as_secs()))
-        })
-    }
-
     /// Queues a job. The queue is unbounded, because decided entries cannot be rejected. To limit its growth, the
     /// caller must reject new client writes while [`Self::lags`] returns true.
     pub fn push(&self, job: Job) {
@@ -232,7 +219,6 @@ pub fn start(
         serving,
         unapplied: worker.unapplied.clone(),
         stalled_bytes: worker.stalled_bytes.clone(),
-        progress: worker.progress.clone(),
         backfills: worker.backfills.clone(),
     };
     worker.handle = Some(handle.clone());
@@ -315,6 +301,7 @@ impl Worker {
             snapshot_reader: SnapshotReader::start(&serving, inbox.clone(), snapshot_bytes_per_second)?,
             count_thread: ThreadPool::new("count", 1)?,
             lookahead: Lookahead::default(),
+            progress: serving.watchdog.apply.clone(),
             handle: None,
             services: Services::new(&mut applier, watch_limits, crate::clock::instant()),
             resolver_calls,
@@ -327,7 +314,6 @@ impl Worker {
             waiters: HashMap::new(),
             unapplied: Arc::default(),
             stalled_bytes: Arc::default(),
-            progress: Arc::default(),
             backfills: Arc::default(),
             failing: false,
             reported_space: DiskSpace::Enough,

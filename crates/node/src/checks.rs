@@ -1,6 +1,10 @@
 //! Runs [replica checks](scatter_core::check): starts them on schedule, and computes and reports the digests.
 
 mod evidence;
+mod history;
+
+pub use history::CheckHistory;
+pub(crate) use history::CheckRecord;
 
 use crate::serving::ServingState;
 use crate::settings::NodeSettings;
@@ -35,6 +39,8 @@ const TICK: Duration = Duration::from_secs(1);
 /// A check is repeated after this time if a diverged or damaged replica is still a member. That confirms the rebuild,
 /// or reaches a replica that has restarted before it learned the verdict.
 const RECHECK_AFTER: Duration = Duration::from_secs(1800);
+/// The pause after a failure to save the results.
+const SAVE_RETRY: Duration = Duration::from_secs(30);
 /// The timeout for a command.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -107,12 +113,13 @@ pub(crate) fn describe(group: GroupId, check: &Check) -> Value {
 /// Starts the tasks that check the node's replicas.
 pub fn start(settings: &NodeSettings, node: NodeId, serving: Arc<ServingState>, client: Client) -> std::io::Result<()> {
     let checker = Checker { node, serving, client, thread: ThreadPool::new("check", 1)? };
-    let (storage, directory) = (settings.storage.clone(), settings.node.data_dir.join(evidence::DIRECTORY));
+    let (storage, directory) = (settings.storage.clone(), settings.node.data_dir.clone());
     tokio::spawn(async move {
         tokio::join!(
             checker.start_due_checks(Duration::from_millis(storage.check_interval_ms)),
             checker.report_digests(storage.check_bytes_per_second),
-            checker.save_evidence(directory),
+            checker.save_evidence(directory.join(evidence::DIRECTORY)),
+            checker.save_history(directory),
         )
     });
     Ok(())
@@ -219,6 +226,28 @@ impl Checker {
                 drop(tokio::task::spawn_blocking(save).await);
             }
             self.serving.checks.has_evidence.notified().await;
+        }
+    }
+
+    async fn save_history(&self, directory: PathBuf) {
+        let mut saved = BTreeMap::new();
+        loop {
+            tokio::time::sleep(TICK).await;
+            self.serving.check_history.update(&self.serving.groups.load());
+            let (records, directory) = (self.serving.check_history.all(), directory.clone());
+            if records == saved {
+                continue;
+            }
+            let (sender, result) = oneshot::channel();
+            self.thread.spawn(move || drop(sender.send(history::save(&directory, &records).map(|()| records))));
+            match result.await {
+                Ok(Ok(records)) => saved = records,
+                Ok(Err(error)) => {
+                    tracing::warn!(%error, "cannot save the results of replica checks");
+                    tokio::time::sleep(SAVE_RETRY).await;
+                }
+                Err(_) => return,
+            }
         }
     }
 

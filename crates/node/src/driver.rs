@@ -49,7 +49,7 @@ use reads::PendingReads;
 use scatter_core::durable::Write;
 use scatter_core::entry::DiskSpace;
 use scatter_core::lineage::{Progress, Standing};
-use scatter_core::readiness::CatchUpTracker;
+use scatter_core::readiness::{CatchUpTracker, StallTracker};
 use scatter_core::time::Instant;
 use scatter_core::types::{GroupId, NodeId, RequestId, WriteId};
 use scatter_core::{Effects, Input, Node};
@@ -190,6 +190,7 @@ pub struct Driver {
     /// The earliest time at which an unhealthy node retries its leadership transfers.
     next_unhealthy_transfer: Option<Instant>,
     catching_up: CatchUpTracker,
+    stalls: StallTracker,
     /// Limits how often problems with joining the cluster or finding leaders are logged.
     warning_timer: status_view::WarningTimer,
     exit_reason: Option<ExitReason>,
@@ -261,6 +262,7 @@ impl Driver {
             transfers: BTreeMap::new(),
             next_unhealthy_transfer: None,
             catching_up,
+            stalls: StallTracker::default(),
             lifetimes: Lifetimes::default(),
             warning_timer: status_view::WarningTimer::default(),
             exit_reason: None,

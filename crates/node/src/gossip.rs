@@ -39,7 +39,7 @@ pub struct LocalStatus {
     pub joining: u32,
     /// The number of groups that this node leads.
     pub leaders: u32,
-    /// The highest feature level that this binary supports.
+    /// The highest feature level that this node supports and allows.
     pub level: FeatureLevel,
     /// The node's measured resource usage.
     pub usage: Usage,
@@ -118,6 +118,12 @@ impl GossipState {
     #[must_use]
     pub fn degraded(&self) -> Option<Degraded> {
         self.gossip.detector().degraded()
+    }
+
+    /// Returns the shortest recent round trip of the delay probes to `node`.
+    #[must_use]
+    pub fn distance(&self, node: NodeId) -> Option<Duration> {
+        self.gossip.detector().distance(node)
     }
 
     /// Records a peer that has completed a handshake.
@@ -228,7 +234,14 @@ impl GossipState {
         if self.is_cluster_new(now) { min } else { self.stable_level(now) }
     }
 
-    /// Returns the level beyond which groups cannot rise yet, because a node runs an older release or might do so.
+    /// Returns true if gossip knows every member of every known group. An unknown member might hold the feature level.
+    #[must_use]
+    pub fn knows_all_members(&self) -> bool {
+        let mut members = self.gossip.descriptors().flat_map(|group| &group.configuration.members).peekable();
+        members.peek().is_some() && members.all(|member| self.gossip.node(member.node).is_some())
+    }
+
+    /// Returns the level beyond which groups cannot rise yet, because a node holds it or might not support more.
     #[must_use]
     pub fn level_limit(&self, now: Instant) -> FeatureLevel {
         if self.is_cluster_new(now) {

@@ -31,6 +31,7 @@
 //! | `count` | Recounts a group's keys after a range change | [`apply`] |
 //! | `prefetch`, `batch-read` | Read the keys of entries and of batch gets in parallel | [`storage::rocks`] |
 //! | `read-probe` | Measures the disk's read latency | [`storage::read_probe`] |
+//! | `write-probe` | Tests that the disk accepts writes | [`watchdog`] |
 //! | `scan` | Reads scan pages | [`service`] |
 //! | Tokio blocking pool | Reads that miss the caches | [`disk_reads`] |
 //!
@@ -79,3 +80,4 @@ pub mod storage;
 mod thread_pool;
 pub mod timeouts;
 pub mod transport;
+pub mod watchdog;

@@ -33,7 +33,7 @@ use std::net::SocketAddr;
 use std::process::ExitCode;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 use tokio::sync::oneshot;
 
@@ -131,11 +131,13 @@ async fn run(mut settings: NodeSettings, process: Process) -> Result<(), Failure
         Arc::new(ServingState::new(store.clone(), NodeCounts::new()?, admission, settings.reported(), guard.clone()));
     serving.former_addresses.store(Arc::new(booted.node.lineage().former_addresses().to_vec()));
     tokio::spawn(scatter_node::last_backup::load(&serving, settings.node.data_dir.clone()));
+    serving.check_history.load(&settings.node.data_dir);
+    serving.watchdog.start_write_probe(&settings.node.data_dir)?;
     let inbox = Inbox::new();
     let drain_marker = settings.node.data_dir.join(DRAIN_MARKER);
     let service = NodeService::new(serving.clone(), inbox.clone(), identity.clone(), drain_marker)?;
     metrics::register(&registry, serving.clone(), inbox.clone())?;
-    let times = LogTimes::register(&registry)?;
+    let times = LogTimes::register(&registry, serving.watchdog.log.clone())?;
 
     let config = TransportConfig {
         listen: sockets,
@@ -273,9 +275,7 @@ fn identity(settings: &NodeSettings, booted: &BootedNode) -> Identity {
 }
 
 fn readiness(serving: Arc<ServingState>, apply: apply::ApplyHandle) -> Readiness {
-    Arc::new(move || {
-        apply.ready(Instant::now()).and_then(|()| status::ready(&serving)).and_then(|()| apply.has_watch_history())
-    })
+    Arc::new(move || status::ready(&serving).and_then(|()| apply.has_watch_history()))
 }
 
 type ConsensusHandles = (

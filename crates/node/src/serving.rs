@@ -321,6 +321,8 @@ pub struct NodeView {
     pub probes: ProbeCounts,
     /// The load of the node.
     pub load: crate::resources::NodeLoad,
+    /// The voters that make no progress in a local group.
+    pub stalled_voters: Vec<scatter_core::readiness::StalledVoter>,
     /// The gossip counters.
     pub gossip_counters: Counters,
     /// The findings about rolled-back and copied disks.
@@ -361,6 +363,10 @@ pub struct ServingState {
     pub last_backup: LastBackup,
     /// The pending work of replica checks.
     pub checks: crate::checks::CheckQueues,
+    /// The stored results of replica checks.
+    pub check_history: crate::checks::CheckHistory,
+    /// The progress of the node's threads and disk.
+    pub watchdog: crate::watchdog::Watchdog,
     /// The settings that the status shows.
     pub settings: crate::status::ReportedSettings,
     /// The TLS and authentication state.
@@ -392,6 +398,8 @@ impl ServingState {
             counts,
             last_backup: LastBackup::default(),
             checks: Default::default(),
+            check_history: Default::default(),
+            watchdog: Default::default(),
             settings,
             guard,
             since: std::time::Instant::now(),

@@ -363,6 +363,8 @@ impl NodeSettings {
         let own = self.peer_address();
         let is_alone = matches!(&self.cluster.founders[..], [founder] if founder.to_string() == own);
         ReportedSettings {
+            held_level: Some(self.core().max_feature_level).filter(|held| *held < self.core().feature_level),
+            check_interval: Duration::from_millis(self.storage.check_interval_ms),
             min_size: self.policy.min_size,
             target_size: self.policies().policy.intended_size(),
             host: Some(self.host()).filter(|host| !host.is_empty()),

@@ -12,12 +12,14 @@ use scatter_core::degradation::{Degraded, Resource};
 use scatter_core::group::{Configuration, Link, Links, Role};
 use scatter_core::ops::RecoveryRecord;
 use scatter_core::policy::{Action, BUSY_PERMILLE, HotSpot, Measure, Side};
-use scatter_core::types::NodeId;
+use scatter_core::readiness::StalledVoter;
+use scatter_core::types::{FeatureLevel, NodeId};
 use scatter_service::http::Routes;
 use scatter_wire::Identity;
 use serde_json::{Value, json};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
 
 /// The minimum load of a replica that is searched for a hot spot, in thousandths of the node's capacity. Skipping the
 /// other replicas bounds the cost of a status request.
@@ -34,10 +36,21 @@ pub struct ReportedSettings {
     pub host: Option<String>,
     /// True if the node would bootstrap a cluster on an empty disk without asking any other node.
     pub is_sole_founder: bool,
+    /// The value of `cluster.max_feature_level`, if this release supports a higher level.
+    pub held_level: Option<FeatureLevel>,
+    /// The interval of background replica checks, or zero if they are off.
+    pub check_interval: Duration,
 }
 
-/// Checks that the node belongs to a cluster and is ready by the rule in [`scatter_core::readiness`].
+/// Checks that the node makes progress, belongs to a cluster and is ready by the rule in [`scatter_core::readiness`].
 pub fn ready(serving: &ServingState) -> Result<(), String> {
+    // The store's error is not included: it contains file names, and `/readyz` is unauthenticated.
+    if serving.store.fatal_error().is_some() {
+        return Err("the data store has failed and the node is about to exit; see its log".to_owned());
+    }
+    if let Some(stall) = serving.watchdog.stall(Instant::now()) {
+        return Err(stall);
+    }
     let view = serving.view.load();
     if view.cluster.is_none() {
         return Err(view.problem.clone().unwrap_or_else(|| "the node has not joined a cluster yet".to_owned()));
@@ -48,6 +61,12 @@ pub fn ready(serving: &ServingState) -> Result<(), String> {
 /// Returns the OpenAPI paths for [`routes`].
 #[must_use]
 pub fn paths() -> Value {
+    let stalls = json!({
+        "type": "array",
+        "items": { "type": "object" },
+        "description": "The nodes that make no progress, each with `node`, `text` and possibly `group`.",
+    });
+    let held_level = json!({ "type": ["integer", "null"], "description": "The feature level that the node holds." });
     let schema = json!({
         "type": "object",
         "required": ["cluster", "node", "draining", "replicas", "min_size", "policy", "disk_full", "problem"],
@@ -106,6 +125,8 @@ pub fn paths() -> Value {
                 "items": { "type": "object" },
                 "description": "Findings about rolled-back, copied or failing disks, with `kind`, `node` and `text`.",
             },
+            "stalls": stalls,
+            "held_level": held_level,
             "unready": { "type": ["string", "null"], "description": "The reason why the node is not ready." },
             "departed": {
                 "type": "array",
@@ -132,6 +153,17 @@ fn degraded(Degraded { resource, latency, peers_latency }: Degraded) -> Value {
     json!({ "resource": resource.name(), "latency_ms": own, "peers_latency_ms": peers })
 }
 
+/// Describes this node's own stall, and the stalled voters that it has observed.
+fn stalls(serving: &ServingState, own: NodeId) -> Vec<Value> {
+    let local = |stall| json!({ "node": own.to_string(), "text": format!("node {own} is stalled: {stall}") });
+    let voter = |StalledVoter { node, group, time }: &StalledVoter| {
+        let text = format!("node {node} is behind in group {group}, and has not advanced for {} s", time.as_secs());
+        json!({ "node": node.to_string(), "group": group.to_string(), "text": text })
+    };
+    let view = serving.view.load();
+    serving.watchdog.stall(Instant::now()).map(local).into_iter().chain(view.stalled_voters.iter().map(voter)).collect()
+}
+
 /// Returns the JSON body of `/v1/status`.
 #[must_use]
 pub fn status(serving: &ServingState, identity: &Identity) -> Value {
@@ -142,6 +174,7 @@ pub fn status(serving: &ServingState, identity: &Identity) -> Value {
         .map(|status| {
             let replica = serving.group(status.replica.group);
             let stats = replica.as_ref().map(|replica| &replica.stats);
+            let checked = serving.check_history.get(status.replica.group);
             json!({
                 "group": status.replica.group.to_string(),
                 "incarnation": status.replica.incarnation.0,
@@ -161,6 +194,9 @@ pub fn status(serving: &ServingState, identity: &Identity) -> Value {
                 "recovered": replica.iter().flat_map(|replica| &replica.recovered).map(recovered).collect::<Vec<_>>(),
                 "feature_level": replica.as_ref().map(|replica| replica.level.0),
                 "check": replica.as_ref().and_then(|it| Some(crate::checks::describe(it.group, it.check.as_ref()?))),
+                "agreed_ms": checked.as_ref().and_then(|it| it.agreed_ms),
+                "dispute": checked.as_ref().and_then(|it| it.dispute.as_ref()),
+                "check_overdue": checked.as_ref().is_some_and(|it| it.is_overdue(serving.settings.check_interval)),
                 "checking": serving.checks.is_reading(status.replica.group),
                 "quarantined": replica.as_ref().is_some_and(|replica| replica.is_quarantined),
                 "damaged": replica.as_ref().is_some_and(|replica| replica.is_damaged),
@@ -201,6 +237,8 @@ pub fn status(serving: &ServingState, identity: &Identity) -> Value {
         "short_timeouts": view.short_timeouts,
         "lifetimes": view.lifetimes,
         "unready": ready(serving).err(),
+        "stalls": stalls(serving, identity.node),
+        "held_level": serving.settings.held_level.map(|level| level.0),
         "departed": names(&view.departed),
         "disk_findings": view.disk_findings,
         "security": serving.guard.problems(),

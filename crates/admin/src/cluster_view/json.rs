@@ -9,13 +9,14 @@ use scatter_wire::{NodeState, PendingInfo, ReplicaInfo, ReplicaRole};
 use serde::{Deserialize, Serialize};
 
 /// All values of a problem's `kind`.
-pub const PROBLEM_KINDS: [&str; 14] = [
+pub const PROBLEM_KINDS: [&str; 15] = [
     "gap",
     "overlap",
     "no_majority",
     "no_leader",
     "under_replicated",
     "stuck",
+    "stalled",
     "lagging",
     "unreachable",
     "no_ring",

@@ -130,6 +130,7 @@ const PROBLEMS = {
   no_leader: "No leader",
   under_replicated: "Under-replicated",
   stuck: "Stuck operation",
+  stalled: "Stalled node",
   lagging: "Lagging member",
   unreachable: "Unreachable",
   no_ring: "No node knows a group",

@@ -26,6 +26,7 @@ const CONDITIONS = {
   overlap: ["down", "overlap"],
   stuck: ["warn", "stuck"],
   under_replicated: ["warn", "under-replicated"],
+  stalled: ["warn", "stalled"],
   lagging: ["warn", "lagging"],
 };
 const SEVERITY = ["gap", "down", "warn", "moving", "note", "ok"];

@@ -91,6 +91,12 @@ const FINDINGS = {
     impact: "Other nodes take over the leaderships and reads. If one of them fails, requests become slow.",
     action: () => ["Fix the slow resource, or drain the node. It gets work back after it has recovered."],
   },
+  stalled: {
+    level: "warn",
+    title: (all) => plural(all.length, "node makes", "nodes make") + " no progress",
+    impact: "Writes may stop if another node does.",
+    action: () => ["Stop no other node. Check this node's disk and network."],
+  },
   lagging: {
     level: "warn",
     title: (all) => plural(all.length, "member is", "members are") + " lagging",

@@ -91,7 +91,7 @@ async fn health_reports_version_disk_and_clock() {
     let silent = json!({
         "id": id(1), "version": null, "disk": null, "disk_full": null, "clock": null, "min_size": 3, "problem": null,
         "unready": null, "short_timeouts": null, "lifetimes": null, "failed_checks": [], "commit": null,
-        "sole_founder": null,
+        "sole_founder": null, "overdue_checks": [], "held_level": null, "feature_level": null,
         "disk_findings": [],
     });
     assert_eq!(nodes[0], silent);
@@ -100,6 +100,26 @@ async fn health_reports_version_disk_and_clock() {
     assert_eq!(node["short_timeouts"]["round_trip_ms"], 200);
     assert_eq!(node["disk"], json!({ "bytes": 100, "available_bytes": 7 }));
     assert!(node["clock"]["ahead_ms"].as_i64().is_some_and(|ahead| ahead < -1_000_000_000), "{node}");
+}
+
+#[tokio::test]
+async fn a_node_without_a_status_is_not_ready() {
+    let admin = Admin::start().await;
+    admin.cluster.extra_status.lock().insert(NodeId(2), "not JSON".to_owned());
+    assert_eq!(admin.get("/v1/health").await.1["nodes"][1]["unready"], "it did not report its status");
+}
+
+#[tokio::test]
+async fn each_reachable_stalled_node_is_one_problem() {
+    let admin = Admin::start().await;
+    let seen = json!([2, 3, 9].map(|node| json!({ "node": id(node), "group": "a", "text": "behind" })));
+    for (node, stalls) in [(1, seen), (2, json!([{ "node": id(2), "text": "frozen" }]))] {
+        admin.cluster.extra_status.lock().insert(NodeId(node), format!(r#","stalls":{stalls}"#));
+    }
+    let (_, ring) = admin.get("/v1/ring").await;
+    let stalled = ring["problems"].as_array().expect("a list").iter().filter(|problem| problem["kind"] == "stalled");
+    let found = Vec::from_iter(stalled.map(|problem| [&problem["node"], &problem["text"]]));
+    assert_eq!(json!(found), json!([[id(2), "frozen"], [id(3), "behind"]]));
 }
 
 #[tokio::test]

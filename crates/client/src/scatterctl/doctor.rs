@@ -39,9 +39,21 @@ const STARTUP_GRACE_MS: u64 = 60_000;
 const STARTUP_KINDS: [&str; 7] =
     ["no_ring", "gap", "no_majority", "dead_node", "unreachable", "under_replicated", "silent_seed"];
 
+/// The kind of note for a group that cannot lose a voter.
+const FRAGILE_KIND: &str = "no_fault_tolerance";
+
 /// The kinds of note that change the verdict, though not the exit code.
-const WARNING_KINDS: &[&str] =
-    &[degraded::KIND, domains::HOST_KIND, domains::ZONE_KIND, founders::KIND, lifetimes::KIND, releases::KIND];
+const WARNING_KINDS: &[&str] = &[
+    degraded::KIND,
+    domains::HOST_KIND,
+    domains::ZONE_KIND,
+    founders::KIND,
+    lifetimes::KIND,
+    releases::KIND,
+    releases::HELD_KIND,
+    replicas::OVERDUE_KIND,
+    FRAGILE_KIND,
+];
 
 /// All problems of one kind, with the affected groups and nodes.
 #[derive(Default)]
@@ -142,6 +154,9 @@ async fn examine(
     check_group_sizes(groups, statuses, findings);
     *notes = load::notes(nodes, statuses);
     degraded::check(nodes, notes);
+    check_fault_tolerance(groups, findings, notes);
+    replicas::check_overdue(statuses, notes);
+    releases::check_held_level(statuses, notes);
     domains::check(groups, nodes, notes);
     founders::check(nodes, statuses, notes);
     lifetimes::check(groups, statuses, notes);
@@ -189,7 +204,9 @@ fn add_reported_problems(ring: &Value, nodes: &[Value], now_ms: Option<u64>, fin
 
 fn check_readiness(nodes: &[Value], findings: &mut Findings) {
     for node in nodes {
-        if let (id, Some(reason)) = (cell(&node["id"]), node["unready"].as_str()) {
+        if let (id, Some(reason)) = (cell(&node["id"]), node["unready"].as_str())
+            && findings.0.get("stalled").is_none_or(|stalled| !stalled.nodes.contains(&id))
+        {
             findings.add("not_ready", format!("node {id} is not ready: {reason}"), None, Some(&id));
         }
     }
@@ -255,6 +272,17 @@ fn check_group_sizes(groups: &[Value], nodes: &[Value], findings: &mut Findings)
         if voters < wanted && learners == 0 && !is_reported {
             let text = format!("group {id} has {voters} of {wanted} voters, and no spare node is available");
             findings.add("below_target", text, Some(&id), None);
+        }
+    }
+}
+
+/// Warns of groups that stop with any one of their voters, even if the settings ask for no more voters.
+fn check_fault_tolerance(groups: &[Value], findings: &Findings, notes: &mut Findings) {
+    for group in groups {
+        let id = cell(&group["id"]);
+        let voters = list(group, "members").iter().filter(|member| member["role"] != "learner").count();
+        if voters < 3 && !findings.has(&["below_target", "under_replicated", "no_majority"], &id) {
+            notes.add(FRAGILE_KIND, format!("group {id} has fewer than three voters"), Some(&id), None);
         }
     }
 }

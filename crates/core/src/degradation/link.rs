@@ -19,6 +19,35 @@ const LOSS_WINDOW_PACKETS: f64 = 200.0;
 /// At most one in this many packets counts as lost, so that a brief outage does not look like lasting packet loss.
 const MIN_PACKETS_PER_LOSS: u32 = 8;
 
+/// The distance is the shortest round trip in the current period of this length and in the previous one.
+const DISTANCE_PERIOD: Duration = Duration::from_secs(150);
+
+/// The number of round trips from which the shortest one is unlikely to include a wait for the CPU.
+const MIN_DISTANCE_SAMPLES: u32 = 20;
+
+/// The shortest recent round trip of the probes on one connection.
+#[derive(Debug)]
+struct Shortest {
+    period_began: Instant,
+    current: Duration,
+    previous: Duration,
+    samples: u32,
+}
+
+impl Shortest {
+    fn add(&mut self, now: Instant, round_trip: Duration) {
+        if now.since(self.period_began) >= DISTANCE_PERIOD {
+            (self.period_began, self.previous, self.current) = (now, self.current, round_trip);
+        }
+        self.current = self.current.min(round_trip);
+        self.samples = self.samples.saturating_add(1);
+    }
+
+    fn get(&self) -> Duration {
+        self.current.min(self.previous)
+    }
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Link {
     report: Option<(Instant, Report)>,
@@ -26,18 +55,27 @@ pub(super) struct Link {
     round_trips: Timings,
     connection: Option<Connection>,
     loss_rate: f64,
+    shortest: Option<Shortest>,
     delays: PerStage,
 }
 
 impl Link {
     pub(super) fn on_reply(&mut self, now: Instant, sent_at: Instant, report: Report) {
-        self.round_trips.add(now.since(sent_at));
+        let round_trip = now.since(sent_at);
+        self.round_trips.add(round_trip);
+        let first = Shortest { period_began: now, current: round_trip, previous: round_trip, samples: 0 };
+        self.shortest.get_or_insert(first).add(now, round_trip);
         self.report = Some((now, report));
     }
 
     pub(super) fn measure(&mut self, connection: Option<Connection>) {
         let round_trip = std::mem::take(&mut self.round_trips).mean_since(Timings::default());
         let before = std::mem::replace(&mut self.connection, connection);
+        let shortest = self.shortest.as_ref().map_or(Duration::ZERO, Shortest::get);
+        // A new connection may take another route.
+        if before.is_some_and(|before| connection.is_none_or(|current| current.sent < before.sent)) {
+            self.shortest = None;
+        }
         let (Some(before), Some(current), Some(round_trip)) = (before, connection, round_trip) else { return };
         // The counters restart with each connection.
         let sent = current.sent.saturating_sub(before.sent);
@@ -46,7 +84,11 @@ impl Link {
         self.loss_rate += (f64::from(lost) - self.loss_rate * f64::from(sent)) / window;
         self.delays[Stage::Retransmission] = micros(RETRANSMISSION_TIMEOUT.mul_f64(self.loss_rate));
         // A quarter of the distance is allowed for jitter, which is larger on long routes.
-        self.delays[Stage::Reply] = micros(round_trip.saturating_sub(current.distance * 5 / 4));
+        self.delays[Stage::Reply] = micros(round_trip.saturating_sub(shortest.max(current.distance) * 5 / 4));
+    }
+
+    pub(super) fn distance(&self) -> Option<Duration> {
+        self.shortest.as_ref().filter(|shortest| shortest.samples >= MIN_DISTANCE_SAMPLES).map(Shortest::get)
     }
 
     pub(super) fn has_recent_loss(&self, now: Instant) -> bool {

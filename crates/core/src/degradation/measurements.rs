@@ -50,7 +50,7 @@ pub struct Measurements {
 /// The transport's statistics about its connection to a peer.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct Connection {
-    /// The shortest recent round trip, which measures the distance alone.
+    /// TCP's shortest recent round trip. It is only a lower bound of the distance, because a proxy may answer.
     pub distance: Duration,
     /// The number of packets sent.
     pub sent: u32,

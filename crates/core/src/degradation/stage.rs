@@ -83,6 +83,10 @@ impl Stage {
         }
     }
 
+    pub(super) fn grows_with_work(self) -> bool {
+        matches!(self, Self::Fsync | Self::Apply)
+    }
+
     pub(super) fn resource(self, cpu_wait_permille: u32) -> Resource {
         match self {
             Self::Retransmission => Resource::Network,

@@ -8,16 +8,26 @@ const MS: Duration = Duration::from_millis(1);
 /// Runs three detectors for 20 s, and returns the first resource that each one reports. `second` adds one second's
 /// measurements of a node. `lost` returns how many of the 100 packets per second are lost between two nodes.
 fn run(second: impl Fn(usize, u32, &mut Measurements), lost: fn(usize, u64) -> u32) -> [Option<Resource>; 3] {
-    let mut detectors: [Detector; 3] = Default::default();
-    let mut measured = [Measurements { cpu_millicores: 4000, work: 1000, ..Measurements::default() }; 3];
-    let mut found = [None; 3];
-    for (time, node) in (1..=20).flat_map(|time| (0..3).map(move |node| (time, node))) {
+    run_apart(second, lost, |_| Duration::ZERO)
+}
+
+/// Like [`run`], for `N` nodes. `round_trip` returns the duration of the probes from and to node 0 in a given second.
+fn run_apart<const N: usize>(
+    second: impl Fn(usize, u32, &mut Measurements),
+    lost: fn(usize, u64) -> u32,
+    round_trip: fn(u32) -> Duration,
+) -> [Option<Resource>; N] {
+    let mut detectors: [Detector; N] = std::array::from_fn(|_| Detector::default());
+    let mut measured = [Measurements { cpu_millicores: 4000, work: 1000, ..Measurements::default() }; N];
+    let mut found = [None; N];
+    for (time, node) in (1..=20).flat_map(|time| (0..N).map(move |node| (time, node))) {
         let (now, own) = (Instant(0).after(1000 * MS * time), NodeId(node as u64));
         second(node, time, &mut measured[node]);
-        detectors[node].set_peers(own, (0..3).map(NodeId));
+        detectors[node].set_peers(own, (0..N).map(|peer| (NodeId(peer as u64), measured[peer].work)));
         for peer in detectors[node].due_probes(now) {
             let reply = detectors[peer.0 as usize].on_probe(now, own, Probe::Request { sent_at: now }).unwrap();
-            detectors[node].on_probe(now, peer, Probe::from_all(reply.to_bytes()).unwrap());
+            let replied_at = if node == 0 || peer.0 == 0 { now.after(round_trip(time)) } else { now };
+            detectors[node].on_probe(replied_at, peer, Probe::from_all(reply.to_bytes()).unwrap());
         }
         let connection =
             |to: NodeId| Some(Connection { distance: MS, sent: 100 * time, lost: lost(node, to.0) * time });
@@ -77,9 +87,48 @@ fn packet_loss_counts_against_the_node_that_all_lossy_links_share() {
 }
 
 #[test]
+fn idle_peers_hide_no_slow_disk() {
+    // Only nodes 0, 8 and 9 have work, and the last two are not among the six that node 0 would otherwise choose.
+    for (busy_peers_millis, first) in [(1, Some(Resource::Fsync)), (100, None)] {
+        let second = |node, _, own: &mut Measurements| {
+            let (work, millis) = match node {
+                0 => (1000, 300),
+                8 | 9 => (1000, busy_peers_millis),
+                _ => (0, 1),
+            };
+            own.work = work;
+            own.fsyncs.add(MS * millis);
+        };
+        assert_eq!(run_apart::<10>(second, |_, _| 0, |_| Duration::ZERO)[0], first);
+    }
+}
+
+#[test]
+fn distance_that_tcp_cannot_see_is_no_delay() {
+    assert_eq!(run_apart(|_, _, _| (), |_, _| 0, |_| 70 * MS), [None; 3]);
+    let congested = run_apart(|_, _, _| (), |_, _| 0, |time| MS * if time < 5 { 70 } else { 200 });
+    assert_eq!(congested, [Some(Resource::Network), None, None]);
+}
+
+#[test]
+fn distance_needs_many_probes_and_follows_a_longer_route() {
+    let mut link = Link::default();
+    let distances = Vec::from_iter((0..310_u32).map(|second| {
+        let sent_at = Instant(0).after(1000 * MS * second);
+        link.on_reply(sent_at.after(MS * if second == 3 { 10 } else { 70 }), sent_at, Report::default());
+        link.distance()
+    }));
+    assert_eq!([5, 290, 309].map(|second| distances[second]), [None, Some(10 * MS), Some(70 * MS)]);
+    for sent in [500, 1] {
+        link.measure(Some(Connection { sent, ..Connection::default() }));
+    }
+    assert_eq!(link.distance(), None, "a new connection is measured anew");
+}
+
+#[test]
 fn probes_are_bounded() {
     let mut detector = Detector::default();
-    detector.set_peers(NodeId(0), (0..100).map(NodeId));
+    detector.set_peers(NodeId(0), (0..100).map(|node| (NodeId(node), 0)));
     assert_eq!([1, 2].map(|now| detector.due_probes(Instant(now)).len()), [MAX_PEERS, 0]);
 }
 

@@ -177,6 +177,20 @@ impl Node {
         configurations.flat_map(|known| known.voters()).map(|member| member.node)
     }
 
+    /// Returns the voters that have work left, each with its group and its last slot. These are the followers that lack
+    /// entries of a local leader, and the local voters that have not applied all decided entries.
+    pub fn voters_behind(&self) -> impl Iterator<Item = (NodeId, GroupId, Slot)> {
+        let members = self.replicas.iter().filter(|(_, replica)| Membership::of(replica) == Membership::Member);
+        members.flat_map(|(group, replica)| {
+            let state = &replica.state;
+            let peers = replica.as_leader().into_iter().flat_map(|leader| leader.peers.values());
+            let accepted = peers.map(move |peer| (peer.name, peer.through, state.cursor.through));
+            accepted.chain([(state.name, state.applied, state.decided)]).filter_map(move |(name, slot, target)| {
+                (slot < target && state.configuration.as_ref()?.is_voter(name)).then_some((name.node, *group, slot))
+            })
+        })
+    }
+
     /// Returns the best target for a leadership transfer: the voter with the longest log, among the nodes with
     /// the highest `rank`. Returns `None` unless this node leads the group.
     #[must_use]

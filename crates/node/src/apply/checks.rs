@@ -13,6 +13,7 @@ impl Worker {
             self.begin_quarantine(&crate::checks::describe(*group, check).to_string());
         }
         self.publish();
+        self.serving.check_history.update(&self.serving.groups.load());
         work.digests.into_values().for_each(|reader| self.serving.checks.push_digest(reader));
     }
 

@@ -302,7 +302,6 @@ fn handle(worker: &Worker) -> (ApplyHandle, Receiver<(Instant, Job)>) {
             serving: worker.serving.clone(),
             unapplied,
             stalled_bytes,
-            progress: worker.progress.clone(),
             backfills: worker.backfills.clone(),
         },
         work,
@@ -421,18 +420,19 @@ fn low_disk_space_lifts_trash_rate_limit() {
 #[test]
 fn node_is_unready_while_apply_stalls_or_store_has_failed() {
     let Fixture { mut worker, _directory } = Fixture::new();
-    let (handle, store) = (handle(&worker).0, worker.store.clone());
+    let (serving, store) = (worker.serving.clone(), worker.store.clone());
+    let (stall, limit) = (|now| serving.watchdog.stall(now), crate::watchdog::STALL_LIMIT);
     worker.progress.idle();
     let (before, mut first_failure) = (Instant::now(), None);
     worker.retry_until_done(|_| {
         let Some(since) = first_failure.replace(Instant::now()) else { return Err(StoreError::NoSpace) };
-        assert_eq!(handle.ready(before + progress::STALL_LIMIT / 2), Ok(()));
-        assert!(handle.ready(since + progress::STALL_LIMIT).unwrap_err().contains("no entry has been applied"));
+        assert_eq!(stall(before + limit / 2), None);
+        assert!(stall(since + limit).unwrap().contains("no entry has been applied"));
         Ok(ApplyOutput::default())
     });
     let no_work = channel().1;
     worker.run(&no_work);
-    assert_eq!(handle.ready(Instant::now() + progress::STALL_LIMIT), Ok(()), "an idle thread is not stalled");
+    assert_eq!(stall(Instant::now() + limit), None, "an idle thread is not stalled");
     store.stop_background_work();
-    assert!(handle.ready(Instant::now()).unwrap_err().contains("has failed"));
+    assert!(crate::status::ready(&serving).unwrap_err().contains("has failed"));
 }

@@ -4,8 +4,26 @@ use super::Driver;
 use crate::storage::read_probe::ReadProbe;
 use scatter_core::degradation::{Connection, Degraded, Measurements, Timings};
 use scatter_core::time::Instant;
+use scatter_core::types::NodeId;
+use scatter_wire::socket::RoundTrip;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// A connection ends at a proxy if the fastest probe takes twice TCP's shortest round trip plus this margin.
+const PROXY_MARGIN: Duration = Duration::from_millis(2);
 
 impl Driver {
+    /// Returns the round trip to each peer. `measure` selects one of TCP's values, which cover all peers and include no
+    /// wait for the CPU. Behind a proxy they say nothing about the peers, so only the probed peers have a round trip.
+    pub(super) fn round_trips(&self, measure: fn(RoundTrip) -> Duration) -> BTreeMap<NodeId, Duration> {
+        let Some(transport) = &self.transport else { return BTreeMap::new() };
+        let probed = |node: NodeId| self.gossip.as_ref()?.distance(node);
+        let trips = Vec::from_iter(self.peers.keys().filter_map(|node| Some((*node, transport.round_trip(*node)?))));
+        let has_proxy = trips.iter().any(|(node, tcp)| probed(*node) > Some(2 * tcp.minimum + PROXY_MARGIN));
+        let choose = |(node, tcp)| Some((node, if has_proxy { probed(node)?.max(measure(tcp)) } else { measure(tcp) }));
+        trips.into_iter().filter_map(choose).collect()
+    }
+
     /// Sends delay probes and compares this node with its peers, if either is due.
     pub(super) fn detect_degradation(&mut self, now: Instant) {
         let Some(gossip) = &mut self.gossip else { return };

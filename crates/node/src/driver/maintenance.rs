@@ -11,6 +11,7 @@ use scatter_core::entry::DiskSpace;
 use scatter_core::message::PeerMessage;
 use scatter_core::policy::{Health, NodeHint};
 use scatter_core::time::{Instant, nanos};
+use scatter_core::types::FeatureLevel;
 use scatter_wire::{Channel, Frame};
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -32,7 +33,7 @@ impl Driver {
         let now = crate::clock::instant();
         if self.gossip.is_none() && self.node.cluster().is_some() {
             let has_bootstrapped = !self.was_bound && self.node.record().binding.is_some();
-            let (level, settings) = (self.node.config().feature_level, self.gossip_settings.clone());
+            let (level, settings) = (self.offered_level(), self.gossip_settings.clone());
             match GossipState::start(&self.identity(), level, has_bootstrapped, settings, rand::random(), now) {
                 Ok(mut gossip) => {
                     self.peers.values().for_each(|known| gossip.on_handshake(now, known.node, &known.peer_address));
@@ -76,7 +77,8 @@ impl Driver {
             (true, false) => tracing::info!("disk reads have stopped failing; this node keeps its replicas"),
             (true, true) | (false, false) => {}
         }
-        let usage = self.usage(crate::clock::instant());
+        let (usage, level) = (self.usage(crate::clock::instant()), self.offered_level());
+        let is_slow = view.degraded.is_some() || self.serving.watchdog.is_disk_stalled();
         let round_trips = self.round_trips(|time| time.minimum);
         let Some(gossip) = &mut self.gossip else { return };
         let count = |roles: &[&str]| {
@@ -88,14 +90,23 @@ impl Driver {
             // the policies would move replicas off a node that might only be restarting.
             draining: self.draining || is_failing || self.phase == Phase::Stopping,
             full,
-            degraded: view.degraded.is_some() && self.policy_runner.runner.settings.switches.leaders,
+            degraded: is_slow && self.policy_runner.runner.settings.switches.leaders,
             incoming: u32::try_from(self.node.incoming()).unwrap_or(u32::MAX),
             joining: count(&["joining"]),
             leaders: count(&["leader"]),
-            level: self.node.config().feature_level,
+            level,
             usage,
         };
         gossip.exchange(crate::clock::instant(), &self.serving, own, &round_trips);
+        let common = gossip.common_level(crate::clock::instant());
+        let may_rise = self.serving.groups.load().iter().any(|it| it.level < common) && gossip.knows_all_members();
+        self.node.note_cluster_level(if may_rise { common } else { FeatureLevel::FIRST });
+    }
+
+    /// Returns the level that this node gossips. To the leaders of every release, a node that holds the level looks
+    /// like a node of an older release.
+    fn offered_level(&self) -> FeatureLevel {
+        self.node.config().feature_level.min(self.node.config().max_feature_level)
     }
 
     /// Runs the policies for the groups that this node leads, if a run is due.
@@ -107,8 +118,7 @@ impl Driver {
         self.next_policy_run = now.after(self.policy_runner.poll_interval);
         self.suggest_neighbours();
         let round_trips = self.round_trips(|time| time.minimum);
-        let Some(gossip) = &mut self.gossip else { return };
-        self.node.note_cluster_level(gossip.common_level(now));
+        let Some(gossip) = &self.gossip else { return };
         let mut hints = gossip.node_hints(self.policy_runner.capacity());
         // A node that an unsafe recovery has fenced (permanently excluded) counts as dead for all groups, even if
         // gossip reports it alive.

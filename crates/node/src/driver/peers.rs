@@ -12,7 +12,6 @@ use scatter_core::lineage::{Progress, Standing};
 use scatter_core::message::{Hello, HelloError, PeerMessage};
 use scatter_core::time::Instant;
 use scatter_core::types::{ClusterId, NodeId};
-use scatter_wire::socket::RoundTrip;
 use scatter_wire::{Channel, Identity, NodeInfo, NodeState, RefusedReason};
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -131,11 +130,6 @@ impl Driver {
     /// Returns true if `node` has been fenced by an unsafe recovery.
     pub fn is_fenced(&self, node: NodeId) -> bool {
         self.node.is_fenced(node)
-    }
-
-    pub(super) fn round_trips(&self, measure: fn(RoundTrip) -> Duration) -> BTreeMap<NodeId, Duration> {
-        let Some(transport) = &self.transport else { return BTreeMap::new() };
-        self.peers.keys().filter_map(|node| Some((*node, measure(transport.round_trip(*node)?)))).collect()
     }
 
     /// Reports that an unexpected node answered at `address`. The event is queued, to avoid re-entering the transport.

@@ -61,6 +61,7 @@ impl Driver {
     }
 
     pub(super) fn publish_view(&mut self) {
+        self.serving.watchdog.event_loop.begin_step();
         self.measure(crate::clock::instant());
         self.refresh_far_links();
         let fenced = self.node.fenced_count();
@@ -84,16 +85,14 @@ impl Driver {
             departed: self.gossip.as_ref().map(GossipState::departed).unwrap_or_default(),
             known_peers: self.peers.len(),
             draining: self.draining || self.is_disk_failing,
-            level_limit: self
-                .gossip
-                .as_ref()
-                .map(|gossip| gossip.level_limit(crate::clock::instant()).min(self.node.config().max_feature_level)),
+            level_limit: self.gossip.as_ref().map(|gossip| gossip.level_limit(crate::clock::instant())),
             problem,
             waiting: self.pending.len(),
             proposals: self.pending.values().filter(|pending| matches!(pending, PendingRequest::Write(..))).count(),
             queues: self.queues(),
             round_trips,
             short_timeouts,
+            stalled_voters: self.stalls.update(self.node.voters_behind(), crate::clock::instant()),
             lifetimes: self.update_lifetimes(),
             degraded: self.gossip.as_ref().and_then(GossipState::degraded),
             disk_full: self.disk_space() < DiskSpace::Enough,

@@ -13,18 +13,22 @@ pub use transactions::TxnCounts;
 pub use transport::register as register_transport;
 pub use watches::WatchCounts;
 
+use crate::checks::CheckRecord;
 use crate::driver::DiskFinding;
 use crate::resources::NodeLoad;
 use crate::serving::{NodeView, ReplicaStats, ReplicaTable, ServingState};
 use crate::storage::fsync::LogObserver;
 use crate::storage::rocks::RocksStatistics;
+use crate::watchdog::Progress;
 use prometheus::Registry;
 use scatter_core::check::CheckResult;
 use scatter_core::degradation::Resource;
 use scatter_core::node::ReplicaStatus;
+use scatter_core::types::{FeatureLevel, GroupId};
 use scatter_gossip::Counters;
 use scatter_service::metrics::{Durations, SampledMetric, SamplingCollector, Sizes};
 use scatter_wire::NodeState;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -51,6 +55,10 @@ struct Scrape {
     store: RocksStatistics,
     /// The total and free bytes of the disk.
     disk: (u64, u64),
+    is_stalled: bool,
+    held_level: Option<FeatureLevel>,
+    checked: BTreeMap<GroupId, CheckRecord>,
+    check_interval: Duration,
 }
 
 impl Scrape {
@@ -67,6 +75,10 @@ impl Scrape {
             shed: serving.admission.refused().map(|(queue, count)| (queue.to_owned(), count as f64)).collect(),
             store: serving.store.statistics(),
             disk: serving.store.disk_bytes().unwrap_or_default(),
+            is_stalled: serving.watchdog.stall(std::time::Instant::now()).is_some(),
+            held_level: serving.settings.held_level,
+            checked: serving.check_history.all(),
+            check_interval: serving.settings.check_interval,
         }
     }
 
@@ -227,6 +239,11 @@ fn load() -> Vec<SampledMetric<Scrape>> {
             "1 while the node has used at least 85 % of its CPU or its disk's time for several seconds.",
             |scrape: &Scrape| f64::from(u8::from(scrape.view.load.utilisation.saturated)),
         ),
+        SampledMetric::gauge(
+            "scatter_node_stalled",
+            "1 while the node's disk, log, data store or event loop has made no progress for 5 s.",
+            |scrape: &Scrape| f64::from(scrape.is_stalled),
+        ),
         SampledMetric::gauges(
             "scatter_node_degraded",
             "1 while the node is much slower than its peers, by the likely cause.",
@@ -256,13 +273,31 @@ fn replicas() -> Vec<SampledMetric<Scrape>> {
         }),
         SampledMetric::gauges(
             "scatter_replica_checks",
-            "Local replicas by the result of their group's latest check.",
+            "Local replicas by the result of their group's latest check. A dispute counts until it is resolved.",
             "result",
             |scrape: &Scrape| {
-                let results = scrape.groups.iter().filter_map(|replica| Some(replica.check.as_ref()?.result()));
+                let results = scrape.groups.iter().filter_map(|replica| {
+                    let is_disputed = scrape.checked.get(&replica.group).is_some_and(|it| it.dispute.is_some());
+                    Some(if is_disputed { CheckResult::Disputed } else { replica.check.as_ref()?.result() })
+                });
                 let count = |result| results.clone().filter(|it| *it == result).count() as f64;
                 CheckResult::ALL.map(|result| (result.name().to_owned(), count(result))).into()
             },
+        ),
+        SampledMetric::gauge(
+            "scatter_replica_agreement_timestamp_seconds",
+            "Unix time of the last agreed check of the local replica that has waited longest; 0 if one has had none.",
+            |scrape: &Scrape| min(scrape.checked.values().map(|it| it.agreed_ms.unwrap_or(0) / 1000)),
+        ),
+        SampledMetric::gauge(
+            "scatter_replica_checks_overdue",
+            "Local replicas without an agreed check in the last three check intervals.",
+            |scrape: &Scrape| scrape.checked.values().filter(|it| it.is_overdue(scrape.check_interval)).count() as f64,
+        ),
+        SampledMetric::gauge(
+            "scatter_feature_level_held",
+            "The feature level at which this node holds the cluster; 0 if it holds none.",
+            |scrape: &Scrape| scrape.held_level.map_or(0.0, |level| f64::from(level.0)),
         ),
         SampledMetric::gauge(
             "scatter_replicas_quarantined",
@@ -330,7 +365,7 @@ fn replicas() -> Vec<SampledMetric<Scrape>> {
         ),
         SampledMetric::gauges(
             "scatter_peer_round_trip_seconds",
-            "The kernel's smoothed round-trip time to each connected peer.",
+            "The kernel's smoothed round-trip time to each connected peer, or the probes' minimum behind a proxy.",
             "peer",
             |scrape: &Scrape| {
                 let trips = scrape.view.round_trips.iter();
@@ -520,16 +555,18 @@ pub struct LogTimes {
     append: Durations,
     sync: Durations,
     batches: Sizes,
+    progress: Arc<Progress>,
 }
 
 impl LogTimes {
-    /// Creates the metrics and registers them.
-    pub fn register(registry: &Registry) -> prometheus::Result<Self> {
+    /// Creates the metrics and registers them. `progress` receives the log thread's steps.
+    pub fn register(registry: &Registry, progress: Arc<Progress>) -> prometheus::Result<Self> {
         let duration = |name, help| Durations::new(name, help, &[], &[vec![]]);
         let times = Self {
             append: duration("scatter_log_append_seconds", "Time to append the batches of one fsync to the log.")?,
             sync: duration("scatter_log_sync_seconds", "Duration of log fsyncs.")?,
             batches: Sizes::new("scatter_log_sync_batches", "Write batches per log fsync.")?,
+            progress,
         };
         registry.register(Box::new(times.append.clone()))?;
         registry.register(Box::new(times.sync.clone()))?;
@@ -539,6 +576,10 @@ impl LogTimes {
 }
 
 impl LogObserver for LogTimes {
+    fn set_busy(&self, is_busy: bool) {
+        if is_busy { self.progress.begin_step() } else { self.progress.idle() }
+    }
+
     fn appended(&self, batches: usize, elapsed: Duration) {
         // While the log has no space, the log thread keeps retrying without appending any batch. Keep these empty
         // attempts out of the histograms.

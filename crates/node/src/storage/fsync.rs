@@ -49,6 +49,8 @@ pub enum LogEvent {
 
 /// Receives the log's latency measurements.
 pub trait LogObserver: Send + 'static {
+    /// Called when the thread wakes up, and before it waits again.
+    fn set_busy(&self, _is_busy: bool) {}
     /// Called after a set of batches has been appended.
     fn appended(&self, _batches: usize, _elapsed: Duration) {}
     /// Called after each successful fsync.
@@ -291,7 +293,10 @@ impl<L: Log, O: LogObserver, T: FnMut(LogEvent)> Worker<L, O, T> {
     fn serve(&mut self) -> Result<(), LogError> {
         self.publish_space();
         loop {
-            match self.wait() {
+            self.observer.set_busy(false);
+            let wakeup = self.wait();
+            self.observer.set_busy(true);
+            match wakeup {
                 Wakeup::Stop => return self.log.on_idle(),
                 Wakeup::Idle => {
                     if !self.is_idle {

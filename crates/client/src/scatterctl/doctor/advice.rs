@@ -104,6 +104,12 @@ const ALL: &[(&str, &str, &str, &str)] = &[
         "scatterctl drain {node}",
     ),
     (
+        "stalled",
+        "The node runs, but its groups cannot rely on it. Their writes may stop if another node does.",
+        "Stop no other node. Unless it is receiving a snapshot, follow the runbook \"Node stalled\". Find its address:",
+        "scatterctl nodes",
+    ),
+    (
         "stuck",
         "Keys that are moving to another group may be unavailable.",
         "The operation resumes when a majority of each group is reachable. Find the missing members:",
@@ -215,6 +221,24 @@ const ALL: &[(&str, &str, &str, &str)] = &[
         "not_examined",
         "The nodes' disks, releases and clocks were not checked.",
         "An admin server of an earlier release lacks these checks. Upgrade it and check again:",
+        "scatterctl doctor",
+    ),
+    (
+        "no_fault_tolerance",
+        "The group's keys are unavailable while any of its voters is down.",
+        "Run three or more nodes, with `policy.target_size` at 3 or more. See the members:",
+        "scatterctl groups {group}",
+    ),
+    (
+        "checks_overdue",
+        "Wrong data and damaged blocks can stay unnoticed.",
+        "Run a check, which names the obstacle or the node that does not report:",
+        "scatterctl check {group}",
+    ),
+    (
+        "held_level",
+        "The features of higher levels stay off. Replica checks need level 7.",
+        "Once you need no rollback, remove `cluster.max_feature_level` from these nodes and restart them. Check again:",
         "scatterctl doctor",
     ),
     (

@@ -1,4 +1,4 @@
-//! Warns if the servers run different versions or commits.
+//! Warns if the servers run different versions or commits, or if a node holds the feature level.
 //!
 //! The warning does not change the exit code, because rolling upgrades wait for `doctor` to succeed after each node.
 
@@ -11,6 +11,7 @@ use serde_json::Value;
 use std::collections::BTreeMap;
 
 pub(super) const KIND: &str = "mixed_releases";
+pub(super) const HELD_KIND: &str = "held_level";
 
 /// Returns `/version` of the user's gateway, if it replies. A cluster does not know its gateways, and may have none.
 pub(super) async fn gateway_version(connections: &Connections) -> Option<Value> {
@@ -43,6 +44,16 @@ pub(super) fn check(health: &Value, gateway: Option<&Value>, notes: &mut Finding
         servers.truncate(MAX_LISTED);
         let rest = if unlisted == 0 { String::new() } else { format!(" and {unlisted} more") };
         notes.add(KIND, format!("{release}: {}{rest}", servers.join(", ")), None, None);
+    }
+}
+
+/// Adds a note for each node in `/v1/health` that holds the feature level.
+pub(super) fn check_held_level(nodes: &[Value], notes: &mut Findings) {
+    let reached = nodes.iter().filter_map(|node| node["feature_level"].as_u64()).max().unwrap_or(0);
+    for node in nodes {
+        let (id, Some(held)) = (cell(&node["id"]), node["held_level"].as_u64()) else { continue };
+        let late = if reached > held { format!(", but a group already has level {reached}") } else { String::new() };
+        notes.add(HELD_KIND, format!("node {id} holds the feature level at {held}{late}"), None, Some(&id));
     }
 }
 

@@ -1,10 +1,13 @@
-//! Reports the groups whose replicas differed in their latest check, and the replicas that wait for a rebuild.
+//! Reports the groups whose replicas differed in their latest check, the replicas that wait for a rebuild, and the
+//! groups whose checks have stopped.
 
 use super::Findings;
 use crate::admin_api::list;
 use crate::output::cell;
 use serde_json::Value;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+
+pub(super) const OVERDUE_KIND: &str = "checks_overdue";
 
 /// Adds a finding for each group that a node in `/v1/health` reports.
 pub(super) fn check(nodes: &[Value], findings: &mut Findings) {
@@ -19,5 +22,13 @@ pub(super) fn check(nodes: &[Value], findings: &mut Findings) {
     for (group, check) in failed.map(|check| (cell(&check["group"]), check)).collect::<BTreeMap<_, _>>() {
         let kind = if check["result"] == "disputed" { "replicas_disputed" } else { "replica_diverged" };
         findings.add(kind, crate::check::describe(check), Some(&group), check["diverged"][0].as_str());
+    }
+}
+
+/// Adds a note for each group without a recent agreement.
+pub(super) fn check_overdue(nodes: &[Value], notes: &mut Findings) {
+    for group in BTreeSet::from_iter(nodes.iter().flat_map(|node| list(node, "overdue_checks")).map(cell)) {
+        let text = format!("group {group} has passed no replica check for three intervals");
+        notes.add(OVERDUE_KIND, text, Some(&group), None);
     }
 }

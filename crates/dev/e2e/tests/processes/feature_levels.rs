@@ -1,8 +1,9 @@
 //! An operator holds the feature level.
 
-use scatter_e2e::cluster::Cluster;
+use scatter_e2e::cluster::{Cluster, NO_POLICIES, put_with_retries};
 use scatter_e2e::cuts::expect_status;
-use scatter_e2e::http::Request;
+use scatter_e2e::http::{self, Request};
+use scatter_e2e::operator::Operator;
 use scatter_e2e::wait;
 
 #[test]
@@ -26,4 +27,27 @@ fn features_above_a_held_level_are_rejected_with_the_reason() {
             });
         }
     }
+}
+
+#[test]
+fn one_follower_holds_the_level_even_while_it_is_down() {
+    let mut cluster = Cluster::prepare(3, &NO_POLICIES);
+    cluster.nodes[2].set("cluster.max_feature_level", "6");
+    cluster.start_nodes();
+    cluster.wait_ready();
+    let operator = Operator { admin: cluster.start_admin() };
+    let level = |cluster: &Cluster| cluster.nodes[0].status()["replicas"][0]["feature_level"].as_u64();
+    let holder = cluster.nodes[2].id();
+    operator.run_operation(&cluster.group().0, "transfer-leader", &format!(r#"{{"to":"{}"}}"#, cluster.nodes[0].id()));
+    wait::until_true("the level rises", || level(&cluster) >= Some(6));
+    wait::until_true("doctor shows the hold", || {
+        let report = operator.scatterctl(&["doctor"]).stdout;
+        String::from_utf8_lossy(&report).contains(&format!("Node {holder} holds the feature level at 6."))
+    });
+    let held = Vec::from_iter(cluster.nodes.iter().map(|node| http::metric(node.http, "scatter_feature_level_held")));
+    assert_eq!(held, [Some(0), Some(0), Some(6)]);
+    assert!(cluster.nodes[2].terminate().success());
+    operator.wait_node_state(&holder, "dead");
+    put_with_retries(cluster.nodes[0].http, "key", b"value");
+    assert_eq!(level(&cluster), Some(6));
 }

@@ -1,9 +1,11 @@
-//! Readiness of a node when some or all of its groups have lost their majority.
+//! Readiness of a node when some or all of its groups have lost their majority, or when its disk stops.
 
-use scatter_e2e::cluster::{Cluster, NO_POLICIES, text};
+use scatter_e2e::cluster::{Cluster, NO_POLICIES, put_with_retries, text};
 use scatter_e2e::http;
 use scatter_e2e::operator::Operator;
+use scatter_e2e::volume::Volume;
 use scatter_e2e::wait;
+use std::time::Duration;
 
 #[test]
 fn node_stays_ready_while_one_group_is_available() {
@@ -41,4 +43,53 @@ fn node_stays_ready_while_one_group_is_available() {
         let ready = http::get(both.http, "/readyz").expect("a reply");
         ready.status == 503 && [&parent, &child].iter().all(|group| ready.text().contains(group.as_str()))
     });
+}
+
+#[test]
+fn an_idle_node_notices_that_its_file_system_has_failed() {
+    let volume = match Volume::create() {
+        Ok(volume) => volume,
+        Err(error) => return scatter_e2e::skip("readiness", &format!("it needs root and loop devices: {error}")),
+    };
+    let mut cluster = Cluster::start_with(1, &NO_POLICIES);
+    let operator = Operator { admin: cluster.start_admin() };
+    let spare = cluster.push_node(&NO_POLICIES);
+    let node = &mut cluster.nodes[spare];
+    node.set("node.data_dir", &volume.root.join("data").display().to_string());
+    node.start();
+    node.wait_ready();
+    let id = node.id();
+    // The node's last log writes follow its handshakes. A failure during one of them would end the process.
+    let probe = volume.root.join("data/write-probe");
+    let written = || probe.metadata().and_then(|file| file.modified()).ok();
+    for _ in 0..2 {
+        let before = written();
+        wait::until_true("a test write", || written() > before);
+    }
+    volume.cut_power();
+    wait::until_true("doctor names the node", || {
+        let report = operator.scatterctl(&["doctor"]).stdout;
+        String::from_utf8_lossy(&report).contains(&format!("Node {id} is stalled: no test write has succeeded"))
+    });
+    assert_eq!(http::get(node.http, "/readyz").expect("a reply").status, 503);
+}
+
+#[test]
+fn a_follower_whose_fsyncs_hang_is_reported_by_itself_and_by_its_leader() {
+    let mut cluster = Cluster::prepare(3, &NO_POLICIES);
+    let disks = cluster.slow_disks();
+    cluster.start_nodes();
+    cluster.wait_ready();
+    let operator = Operator { admin: cluster.start_admin() };
+    let index = (cluster.leader() + 1) % 3;
+    let (hung, others) = (&cluster.nodes[index], [1, 2].map(|step| &cluster.nodes[(index + step) % 3]));
+    disks[index].delay_fsyncs(Duration::from_secs(1000)).expect("a delay");
+    put_with_retries(others[0].http, "key", b"value");
+    let id = hung.id();
+    wait::until_true("the leader's report", || others.iter().any(|node| node.status()["stalls"][0]["node"] == id));
+    wait::until_true("the node's report", || http::metric(hung.http, "scatter_node_stalled") == Some(1));
+    assert_eq!(http::get(hung.http, "/readyz").expect("a reply").status, 503);
+    for command in [&["doctor"][..], &["ring", "--check"]] {
+        assert_eq!(operator.scatterctl(command).status.code(), Some(1), "{command:?}");
+    }
 }

@@ -84,6 +84,22 @@ fn background_checks_delete_nothing_without_a_majority() {
         assert_eq!(local_value(node).as_deref(), Some(&value[..]));
         assert_eq!(replica(node)["quarantined"], false);
     }
+    wait::until_true("doctor misses an agreement", || doctor(&operator).contains("has passed no replica check"));
+    let node = &mut cluster.nodes[2];
+    wait::until_true("the metric", || http::metric(node.http, "scatter_replica_checks_overdue") == Some(1));
+
+    // A node that restarts alone takes part in no new check.
+    let saved = || std::fs::read_to_string(node.data.join("replica-checks")).unwrap_or_default();
+    wait::until_true("the dispute is saved", || saved().contains("disputed"));
+    let agreed = http::metric(node.http, "scatter_replica_agreement_timestamp_seconds");
+    cluster.nodes.iter_mut().for_each(Member::kill);
+    let node = &mut cluster.nodes[2];
+    node.start();
+    wait::until_true("the dispute is known", || {
+        node.try_status().is_some_and(|status| status["replicas"][0]["dispute"]["result"] == "disputed")
+    });
+    assert_eq!(http::metric(node.http, r#"scatter_replica_checks{result="disputed"}"#), Some(1));
+    assert_eq!(http::metric(node.http, "scatter_replica_agreement_timestamp_seconds"), agreed);
 }
 
 #[test]

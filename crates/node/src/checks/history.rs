@@ -1,0 +1,143 @@
+//! Remembers across restarts when the replicas of each local group last agreed, and whether they are in dispute.
+
+use crate::serving::ReplicaTable;
+use parking_lot::Mutex;
+use scatter_core::check::{Check, CheckResult};
+use scatter_core::types::GroupId;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use std::collections::BTreeMap;
+use std::io::{self, ErrorKind, Write as _};
+use std::path::Path;
+use std::time::Duration;
+
+/// The name of the file in the data directory. It holds a JSON list of group IDs with their records.
+const NAME: &str = "replica-checks";
+
+/// A check is overdue after this many intervals without an agreement. One missed check, as in a restart, is normal.
+const OVERDUE_INTERVALS: u32 = 3;
+
+/// What the checks of one group have established.
+#[derive(Clone, PartialEq, Default, Debug, Serialize, Deserialize)]
+pub(crate) struct CheckRecord {
+    /// The Unix time at which this node first saw the group.
+    first_seen_ms: u64,
+    /// The Unix time at which all voters last agreed.
+    pub(crate) agreed_ms: Option<u64>,
+    /// The slot of the last check with a majority. A restart can apply that check and earlier ones again.
+    settled_slot: u64,
+    /// The last disputed check, unless a majority has agreed since.
+    pub(crate) dispute: Option<Value>,
+}
+
+impl CheckRecord {
+    fn update(&mut self, group: GroupId, check: Option<&Check>, now_ms: u64) {
+        // A time from a clock that was ahead must not hide that checks have stopped.
+        self.first_seen_ms = self.first_seen_ms.min(now_ms);
+        self.agreed_ms = self.agreed_ms.min(Some(now_ms));
+        let Some(check) = check.filter(|check| check.slot.0 > self.settled_slot) else { return };
+        match check.result() {
+            CheckResult::Incomplete => {}
+            CheckResult::Disputed => self.dispute = Some(super::describe(group, check)),
+            CheckResult::Diverged => (self.settled_slot, self.dispute) = (check.slot.0, None),
+            CheckResult::Agreed => {
+                (self.settled_slot, self.dispute, self.agreed_ms) = (check.slot.0, None, Some(now_ms))
+            }
+        }
+    }
+
+    pub(crate) fn is_overdue(&self, interval: Duration) -> bool {
+        let age = Duration::from_millis(now_ms().saturating_sub(self.agreed_ms.unwrap_or(self.first_seen_ms)));
+        !interval.is_zero() && age > interval * OVERDUE_INTERVALS
+    }
+}
+
+/// One record for each local replica.
+#[derive(Default)]
+pub struct CheckHistory(Mutex<BTreeMap<GroupId, CheckRecord>>);
+
+impl CheckHistory {
+    /// Loads the records from a data directory. A missing or corrupt file counts as empty.
+    pub fn load(&self, directory: &Path) {
+        let read = || -> io::Result<Vec<(u64, CheckRecord)>> {
+            Ok(serde_json::from_slice(&std::fs::read(directory.join(NAME))?)?)
+        };
+        match read() {
+            Ok(records) => self.0.lock().extend(records.into_iter().map(|(group, record)| (GroupId(group), record))),
+            Err(error) if error.kind() == ErrorKind::NotFound => {}
+            Err(error) => tracing::warn!(%error, "cannot load the results of replica checks; ignoring them"),
+        }
+    }
+
+    /// Records the latest checks of `replicas`, and forgets all other groups.
+    pub(crate) fn update(&self, replicas: &ReplicaTable) {
+        let (mut records, now_ms) = (self.0.lock(), now_ms());
+        records.retain(|group, _| replicas.group(*group).is_some());
+        for replica in replicas.iter() {
+            let new = CheckRecord { first_seen_ms: now_ms, ..CheckRecord::default() };
+            records.entry(replica.group).or_insert(new).update(replica.group, replica.check.as_ref(), now_ms);
+        }
+    }
+
+    pub(crate) fn get(&self, group: GroupId) -> Option<CheckRecord> {
+        self.0.lock().get(&group).cloned()
+    }
+
+    pub(crate) fn all(&self) -> BTreeMap<GroupId, CheckRecord> {
+        self.0.lock().clone()
+    }
+}
+
+/// Replaces the file atomically.
+pub(super) fn save(directory: &Path, records: &BTreeMap<GroupId, CheckRecord>) -> io::Result<()> {
+    let temporary = directory.join(NAME).with_extension("new");
+    let mut file = std::fs::File::create(&temporary)?;
+    file.write_all(&serde_json::to_vec(&Vec::from_iter(records.iter().map(|(group, record)| (group.0, record))))?)?;
+    file.sync_data()?;
+    std::fs::rename(temporary, directory.join(NAME))
+}
+
+fn now_ms() -> u64 {
+    crate::clock::now().wall.0 / 1000
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use scatter_core::types::{ConfigurationVersion, NodeId, Slot};
+
+    #[test]
+    fn only_a_new_majority_ends_a_dispute_and_only_unanimity_is_an_agreement() {
+        let directory = tempfile::tempdir().unwrap();
+        let (group, mut record) = (GroupId(u64::MAX), CheckRecord::default());
+        // A digest of 0 stands for a missing report.
+        for (now_ms, slot, digests, expected) in [
+            (10, 1, [7, 7, 0], (None, false)),
+            (20, 1, [7, 7, 7], (Some(20), false)),
+            (30, 2, [7, 8, 9], (Some(20), true)),
+            (40, 1, [7, 7, 7], (Some(20), true)),
+            (50, 3, [7, 0, 0], (Some(20), true)),
+            (60, 3, [7, 7, 9], (Some(20), false)),
+            (15, 4, [0, 0, 0], (Some(15), false)),
+        ] {
+            let digests = (1..).map(NodeId).zip(digests.map(|digest| (digest != 0).then_some(digest))).collect();
+            let check =
+                Check { slot: Slot(slot), started: Duration::ZERO, configuration: ConfigurationVersion(1), digests };
+            record.update(group, Some(&check), now_ms);
+            save(directory.path(), &[(group, record)].into()).unwrap();
+            let restarted = CheckHistory::default();
+            restarted.load(directory.path());
+            record = restarted.get(group).unwrap();
+            assert_eq!((record.agreed_ms, record.dispute.is_some()), expected, "at {now_ms}");
+        }
+    }
+
+    #[test]
+    fn a_check_is_overdue_after_three_intervals_unless_checks_are_off() {
+        let record = CheckRecord { first_seen_ms: now_ms() - 10_000_000, ..CheckRecord::default() };
+        assert_eq!(
+            [0, 3000, 4000].map(|seconds| record.is_overdue(Duration::from_secs(seconds))),
+            [false, true, false]
+        );
+    }
+}
