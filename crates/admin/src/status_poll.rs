@@ -57,7 +57,7 @@ impl Statuses {
     }
 }
 
-/// Returns one problem for each stalled node that is reachable. A report without a group wins, because it has the cause.
+/// Returns one problem for each reachable stalled node. A report without a group wins, because it has the cause.
 fn stalled_nodes(mut stalls: Vec<Stall>, reachable: &[NodeId]) -> impl Iterator<Item = Problem> {
     stalls.sort_by(|a, b| (&a.node, &a.group).cmp(&(&b.node, &b.group)));
     stalls.dedup_by(|a, b| a.node == b.node);

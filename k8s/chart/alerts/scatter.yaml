@@ -113,6 +113,17 @@ groups:
           description: The node is unreachable or keeps crashing. Its groups tolerate one failure fewer.
           runbook_url: docs/runbooks.md#node-down
 
+      - alert: ScatterNodeStalled
+        expr: |
+          max by (scatter_cluster) (scatter_node_stalled) > 0
+          or max by (scatter_cluster) (scatter_problems{kind="stalled"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.scatter_cluster }}: a node runs, but makes no progress"
+          description: Its groups may stop if another node does. `scatterctl doctor` names the node.
+          runbook_url: docs/runbooks.md#node-stalled
+
       - alert: ScatterSlowSync
         expr: |
           histogram_quantile(0.99,
@@ -195,6 +206,15 @@ groups:
           summary: "{{ $labels.scatter_cluster }}: the replicas of a group have different data"
           description: Clients may have read wrong values. `scatterctl doctor` names the group.
           runbook_url: docs/runbooks.md#replicas-differ
+
+      - alert: ScatterChecksOverdue
+        expr: max by (scatter_cluster) (scatter_replica_checks_overdue) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.scatter_cluster }}: a group has passed no replica check for three intervals"
+          description: Wrong data can stay unnoticed. `scatterctl doctor` names the group.
+          runbook_url: docs/runbooks.md#checks-overdue
 
       - alert: ScatterPossiblyLostWrites
         expr: max by (scatter_cluster) (scatter_disk_findings{kind="possibly_lost_writes"}) > 0
