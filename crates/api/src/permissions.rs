@@ -2,10 +2,10 @@
 //! later executes, so the check and the execution cannot interpret a request differently.
 
 use crate::backend::{
-    CutPageRequest, CutRequest, RangeRequest, ReadRequest, ScanRequest, SessionAction, SessionRequest, SweepRequest,
-    TxnRequest, WatchRequest, WriteRequest,
+    CutPageRequest, CutRequest, RangeRequest, ReadRequest, ScanRequest, SessionRequest, SweepRequest, TxnRequest,
+    WatchRequest, WriteRequest,
 };
-use scatter_auth::{ANYONE, Keys, Permission, RequiresPermissions};
+use scatter_auth::{Keys, Permission, RequiresPermissions};
 use scatter_protocol::command::{Condition, Operation, Write};
 use scatter_protocol::cut::CutAction;
 use scatter_protocol::ring::Key;
@@ -81,11 +81,7 @@ impl WatchedKeys {
 
 impl RequiresPermissions for SessionRequest {
     fn check_permissions<E>(&self, mut check: impl FnMut(Permission<'_>) -> Result<(), E>) -> Result<(), E> {
-        let Self { action, owner, deadline: _ } = self;
-        // Many clients share these owners, so a listing would show the sessions of others.
-        if (owner.is_empty() || owner == ANYONE) && matches!(action, SessionAction::List { .. }) {
-            return check(Permission::WriteRange(Keys::All));
-        }
+        let Self { action: _, owner: _, deadline: _ } = self;
         check(Permission::AnyWrite)
     }
 }

@@ -12,9 +12,9 @@ use http::{Method, Response};
 use scatter_auth::{Caller, Permission};
 use scatter_protocol::ring::Position;
 use scatter_protocol::scan::Scan;
-use scatter_protocol::session::{MAX_TTL, MIN_TTL, SessionId, SessionInfo, SessionPage};
-use scatter_service::Problem;
+use scatter_protocol::session::{Details, Lookup, MAX_TTL, MIN_TTL, SessionId, SessionInfo, SessionPage};
 use scatter_service::http::{Body, SESSIONS_PATH};
+use scatter_service::{Kind, Problem};
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
 
@@ -67,18 +67,23 @@ impl<'a> SessionOperation<'a> {
             return Err(malformed("this request takes no body; its parameters belong in the query"));
         }
         let deadline = Instant::now() + Headers::parse_unconditional(&head.headers)?.timeout(settings)?;
-        let (action, owner) = (self.action(head.uri.query())?, caller.session_owner().into());
+        let (action, owner) = (self.action(head.uri.query(), caller)?, caller.session_owner().into());
         // The server acquires no in-flight permit for POST and PUT. A keep-alive needs none, so that the user's other
         // requests cannot end a session.
         let _permit = if matches!(self, Self::Create) { caller.acquire_permit()? } else { None };
         // A repeated creation is harmless too, because an unused session expires.
         let access = if head.method.is_safe() { Access::Read } else { Access::Write { is_idempotent: true } };
-        if let SessionAction::End(id) = action {
-            check_bindings(backend, caller, id, deadline).await?;
+        let guard = Guard { backend, caller, deadline, access };
+        match action {
+            SessionAction::End(id) => check_bindings(backend, caller, id, deadline).await?,
+            SessionAction::KeepAlive(id) => guard.check_keep_alive(id).await?,
+            _ => {}
         }
         let reply = backend.session(caller.authorize(SessionRequest { action, owner, deadline })?).await;
         let document = match reply.map_err(|failure| reply::failure(failure, access))? {
-            SessionReply::Ended | SessionReply::Checked(_) => return Ok(reply::no_content()),
+            SessionReply::Ended | SessionReply::Checked(_) | SessionReply::LookedUp(_) => {
+                return Ok(reply::no_content());
+            }
             SessionReply::Alive { id, ttl } => {
                 let document = json!({ "id": id.to_string(), "ttl_ms": ttl.as_millis() as u64 });
                 if matches!(self, Self::Create) {
@@ -87,17 +92,18 @@ impl<'a> SessionOperation<'a> {
                 document
             }
             SessionReply::Found(session) => describe(&session),
-            SessionReply::Page(page) => describe_page(page),
+            SessionReply::Page(page) => describe_page(guard.visible(page).await?),
         };
         Ok(reply::json(format!("{document}\n").into_bytes()))
     }
 
-    fn action(self, query: Option<&str>) -> Result<SessionAction, Problem> {
+    fn action(self, query: Option<&str>, caller: &Caller) -> Result<SessionAction, Problem> {
         let id = |text| request::no_parameters(query).and_then(|()| request::session_id(text));
         Ok(match self {
             Self::Create => {
                 let [ttl] = request::parameters(query, ["ttl"])?;
-                SessionAction::Create { ttl: ttl.as_deref().map_or(Ok(DEFAULT_TTL), parse_ttl)? }
+                let details = Details { is_anonymous: caller.anonymous_ranges().is_some(), ..Details::default() };
+                SessionAction::Create { ttl: ttl.as_deref().map_or(Ok(DEFAULT_TTL), parse_ttl)?, details }
             }
             Self::List => {
                 let [limit, cursor] = request::parameters(query, ["limit", "cursor"])?;
@@ -112,21 +118,75 @@ impl<'a> SessionOperation<'a> {
     }
 }
 
-/// Checks that an anonymous client may write all keys of a session, before it ends the session or binds a key. Such a
-/// client shares the empty owner with native clients, and reads show the IDs of their sessions.
+/// Checks that an anonymous client may use a session, before it ends the session or binds a key.
 pub(crate) async fn check_bindings(
     backend: &impl Backend,
     caller: &Caller,
     id: SessionId,
     deadline: Instant,
 ) -> Result<(), Problem> {
-    let Some(ranges) = caller.anonymous_ranges() else { return Ok(()) };
-    let action = SessionAction::Check(id, ranges.into_iter().map(|(start, end)| (start.into(), end.into())).collect());
-    let request = caller.authorize(SessionRequest { action, owner: caller.session_owner().into(), deadline })?;
-    let checked = Box::pin(backend.session(request)).await;
-    match checked.map_err(|failure| reply::failure(failure, Access::Write { is_idempotent: true }))? {
-        SessionReply::Checked(true) => Ok(()),
-        _ => Err(caller.forbid("the session has bound a key that anonymous clients may not write").into()),
+    let guard = Guard { backend, caller, deadline, access: Access::Write { is_idempotent: true } };
+    if guard.may_use(id).await? { Ok(()) } else { Err(guard.refusal()) }
+}
+
+/// The checks of an anonymous client that may write only some keys. Such a client shares the empty owner with native
+/// clients, and reads show the IDs of their sessions. All other clients pass without a request.
+struct Guard<'a, B> {
+    backend: &'a B,
+    caller: &'a Caller,
+    deadline: Instant,
+    access: Access,
+}
+
+impl<B: Backend> Guard<'_, B> {
+    /// A session without details passes, because the client could be its creator.
+    async fn check_keep_alive(&self, id: SessionId) -> Result<(), Problem> {
+        let is_foreign =
+            !self.may_use(id).await? && matches!(self.look_up(vec![id]).await?[..], [Lookup::Found { .. }]);
+        if is_foreign { Err(self.refusal()) } else { Ok(()) }
+    }
+
+    /// Removes the sessions of other clients from a page.
+    async fn visible(&self, mut page: SessionPage) -> Result<SessionPage, Problem> {
+        if self.caller.anonymous_ranges().is_none() {
+            return Ok(page);
+        }
+        let lookups = self.look_up(page.sessions.iter().map(|session| session.id).collect()).await?;
+        for (session, lookup) in std::mem::take(&mut page.sessions).into_iter().zip(lookups) {
+            let is_visible = match lookup {
+                Lookup::Found { details, .. } => details.is_anonymous,
+                Lookup::Absent => false,
+                Lookup::Unknown => match self.may_use(session.id).await {
+                    Err(problem) if problem.kind == Kind::SessionNotFound => false,
+                    result => result?,
+                },
+            };
+            page.sessions.extend(is_visible.then_some(session));
+        }
+        Ok(page)
+    }
+
+    async fn may_use(&self, id: SessionId) -> Result<bool, Problem> {
+        let Some(ranges) = self.caller.anonymous_ranges() else { return Ok(true) };
+        let ranges = ranges.into_iter().map(|(start, end)| (start.into(), end.into())).collect();
+        Ok(matches!(self.ask(SessionAction::Check(id, ranges)).await?, SessionReply::Checked(true)))
+    }
+
+    async fn look_up(&self, ids: Vec<SessionId>) -> Result<Vec<Lookup>, Problem> {
+        match self.ask(SessionAction::LookUp(ids)).await? {
+            SessionReply::LookedUp(lookups) => Ok(lookups),
+            _ => Err(Problem::new(Kind::Internal, "the sessions were not looked up")),
+        }
+    }
+
+    async fn ask(&self, action: SessionAction) -> Result<SessionReply, Problem> {
+        let request = SessionRequest { action, owner: self.caller.session_owner().into(), deadline: self.deadline };
+        let reply = Box::pin(self.backend.session(self.caller.authorize(request)?.in_second_flow())).await;
+        reply.map_err(|failure| reply::failure(failure, self.access))
+    }
+
+    fn refusal(&self) -> Problem {
+        self.caller.forbid("the session has bound a key that anonymous clients may not write").into()
     }
 }
 

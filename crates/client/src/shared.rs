@@ -197,6 +197,7 @@ impl Shared {
                 | ReplyBody::Watched { .. }
                 | ReplyBody::WatchHistory { .. }
                 | ReplyBody::Sessions { .. }
+                | ReplyBody::SessionsFound { .. }
                 | ReplyBody::SessionChecked { .. }
                 | ReplyBody::Description { .. } => {
                     Err(NodeError::Failed(format!("node {node} sent an unexpected reply")))
@@ -242,6 +243,7 @@ impl Shared {
             | ReplyBody::Watched { .. }
             | ReplyBody::WatchHistory { .. }
             | ReplyBody::Sessions { .. }
+            | ReplyBody::SessionsFound { .. }
             | ReplyBody::SessionChecked { .. }
             | ReplyBody::Located { .. } => {
                 Err(failed(format!("node {} sent an unexpected reply", connection.identity().node)))

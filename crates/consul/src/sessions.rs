@@ -1,8 +1,12 @@
-//! The routes under `/v1/session`. A Consul session is a native session with a description that is bound to it.
+//! The routes under `/v1/session`. A Consul session is a native session whose note is its description.
+//!
+//! A bound key holds a copy of the description, for listings, blocking queries and servers of release 0.2.0. All copies
+//! are in one partition, so the use of a session depends on its copy only if the session has no note.
 
-use crate::blocking::Target;
+use crate::blocking::{Ready, Target};
 use crate::input;
 use crate::layout;
+use crate::memory::Stop;
 use crate::plan::Terms;
 use crate::reply::{self, Answer};
 use crate::routes::{Call, check_default};
@@ -13,7 +17,7 @@ use scatter_api::{RangeRequest, SessionAction, SessionReply, SessionRequest};
 use scatter_auth::{Authorized, Permission};
 use scatter_protocol::attributes::{Lifetime, OnEnd};
 use scatter_protocol::scan::{Rows, Scan};
-use scatter_protocol::session::{MAX_TTL, MIN_TTL, SessionId};
+use scatter_protocol::session::{Details, Lookup, MAX_BATCH, MAX_NOTE_BYTES, MAX_TTL, MIN_TTL, SessionId};
 use scatter_protocol::txn::Action;
 use scatter_protocol::types::Version;
 use scatter_service::http::{RequestBody, SMALL_REQUEST_BYTES};
@@ -21,10 +25,15 @@ use scatter_service::{Kind, Problem};
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use std::time::Duration;
+use std::collections::BTreeSet;
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant};
 
 /// The node of all sessions. All servers report this name, because a client may use any of them.
 pub(crate) const NODE_NAME: &str = "scatter";
+
+/// The maximum number of sessions without a copy in one listing.
+const MAX_UNCOPIED: usize = 65_536;
 
 const DEFAULT_LOCK_DELAY: Duration = Duration::from_secs(15);
 const MAX_LOCK_DELAY_MS: u64 = 60_000;
@@ -37,59 +46,76 @@ struct Creation {
     ttl: Option<String>,
     behavior: Option<String>,
     lockdelay: Option<Value>,
-    checks: Option<Vec<String>>,
-    nodechecks: Option<Vec<String>>,
+    checks: Option<Vec<Option<String>>>,
+    nodechecks: Option<Vec<Option<String>>>,
     servicechecks: Option<Vec<IgnoredAny>>,
     namespace: Option<String>,
 }
 
 /// The stored properties of a session.
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct Description {
     owner: Vec<u8>,
     name: String,
     ttl: String,
     deletes: bool,
     lock_delay_ns: u64,
-    #[serde(skip)]
-    index: u64,
 }
 
 impl Creation {
-    /// Returns the description and the native TTL. Clients rely on a session lasting twice its TTL.
-    fn check(self, owner: Vec<u8>) -> Result<(Description, Duration), Problem> {
+    /// Returns the description and the native TTL, if any. Clients rely on a session lasting twice its TTL.
+    fn check(self, owner: Vec<u8>) -> Result<(Description, Option<Duration>), Problem> {
         check_default(self.namespace)?;
         if self.node.is_some_and(|node| !node.is_empty() && node != NODE_NAME) {
             return Err(malformed(format!("the only `Node` is `{NODE_NAME}`")));
         }
-        let mut checks = self.checks.iter().chain(&self.nodechecks).flatten();
+        let mut checks = self.checks.iter().chain(&self.nodechecks).flatten().flatten();
         if checks.any(|check| check != "serfHealth") || self.servicechecks.is_some_and(|checks| !checks.is_empty()) {
             return Err(malformed("a session cannot depend on health checks, because Scatter runs none"));
         }
         let ttl = self.ttl.unwrap_or_default();
         let lifetime = if ttl.is_empty() { Duration::ZERO } else { input::duration(&ttl, "TTL")? };
-        if !(MIN_TTL / 2..=MAX_TTL).contains(&lifetime) {
-            return Err(malformed("a session needs a `TTL` of 1s to 24h, because nothing else detects a dead owner"));
+        if !lifetime.is_zero() && !(MIN_TTL / 2..=MAX_TTL).contains(&lifetime) {
+            return Err(malformed("the `TTL` of a session must be from 1s to 24h, or absent"));
         }
         let deletes = match self.behavior.as_deref() {
             None | Some("" | "release") => false,
             Some("delete") => true,
             Some(_) => return Err(malformed("`Behavior` must be `release` or `delete`")),
         };
-        let delay = match self.lockdelay.as_ref().map(|delay| (delay.as_u64(), delay.as_str())) {
+        let delay = match &self.lockdelay {
             None => DEFAULT_LOCK_DELAY,
-            Some((Some(seconds @ ..1000), _)) => Duration::from_secs(seconds),
-            Some((Some(nanos), _)) => Duration::from_nanos(nanos),
-            Some((None, text)) => input::duration(text.unwrap_or_default(), "LockDelay")?,
+            // Consul drops the fraction, and takes a small number as seconds. A negative delay is none.
+            Some(Value::Number(number)) => match number.as_f64().unwrap_or_default() as u64 {
+                seconds @ ..1000 => Duration::from_secs(seconds),
+                nanos => Duration::from_nanos(nanos),
+            },
+            Some(other) => {
+                let text = other.as_str().unwrap_or_default();
+                let delay = input::duration(text.strip_prefix('-').unwrap_or(text), "LockDelay")?;
+                if text.starts_with('-') { Duration::ZERO } else { delay }
+            }
         };
         let (name, lock_delay_ns) = (self.name.unwrap_or_default(), delay.as_nanos() as u64);
-        Ok((Description { owner, name, ttl, deletes, lock_delay_ns, index: 0 }, MAX_TTL.min(2 * lifetime)))
+        let lifetime = (!lifetime.is_zero()).then(|| MAX_TTL.min(2 * lifetime));
+        Ok((Description { owner, name, ttl, deletes, lock_delay_ns }, lifetime))
     }
 }
 
 impl Description {
-    fn parse(value: &[u8], version: Version) -> Option<Self> {
-        Some(Self { index: version.0, ..serde_json::from_slice(value).ok()? })
+    fn parse(value: &[u8]) -> Option<Self> {
+        serde_json::from_slice(value).ok()
+    }
+
+    fn of(lookup: &Lookup) -> Option<Self> {
+        let Lookup::Found { owner, details } = lookup else { return None };
+        Some(Self { owner: owner.to_vec(), ..Self::parse(&details.note)? })
+    }
+
+    /// Returns the note of the session, which is empty if the description is too long.
+    fn note(&self) -> Bytes {
+        let note = json!(Self { owner: Vec::new(), ..self.clone() }).to_string();
+        if note.len() <= MAX_NOTE_BYTES { note.into() } else { Bytes::new() }
     }
 
     /// A delay of 1 ms counts as none. Clients send it in place of zero, and a marker would last 250 ms longer.
@@ -102,15 +128,9 @@ impl Description {
         json!({
             "ID": layout::uuid(id), "Name": self.name, "Node": NODE_NAME, "TTL": self.ttl,
             "Behavior": if self.deletes { "delete" } else { "release" }, "LockDelay": self.lock_delay_ns,
-            "NodeChecks": [], "ServiceChecks": null, "CreateIndex": self.index, "ModifyIndex": self.index,
+            "NodeChecks": [], "ServiceChecks": null, "CreateIndex": id.created.0, "ModifyIndex": id.created.0,
         })
     }
-}
-
-/// Parses the ID of `renew` or `info`. Clients expect text that is no UUID to name an unknown session.
-fn id_in_path(text: &str) -> Result<SessionId, Problem> {
-    const NEVER_CREATED: SessionId = SessionId { nonce: 0, created: Version(0) };
-    layout::session_id(text).or_else(|problem| if text.is_empty() { Err(problem) } else { Ok(NEVER_CREATED) })
 }
 
 impl Call<'_> {
@@ -135,10 +155,48 @@ impl Call<'_> {
         }
     }
 
+    async fn look_up(&self, ids: Vec<SessionId>) -> Result<Vec<Lookup>, Problem> {
+        match self.host.session(self.prioritized(self.authorize_session(SessionAction::LookUp(ids))?)).await? {
+            SessionReply::LookedUp(lookups) => Ok(lookups),
+            _ => Err(Problem::new(Kind::Internal, "the sessions were not looked up")),
+        }
+    }
+
     async fn any_description(&self, id: SessionId) -> Result<Option<Description>, Problem> {
+        let lookup = self.look_up(vec![id]).await?.pop().unwrap_or(Lookup::Unknown);
+        match Description::of(&lookup) {
+            None if lookup != Lookup::Absent => self.read_copy(id).await,
+            description => Ok(description),
+        }
+    }
+
+    async fn read_copy(&self, id: SessionId) -> Result<Option<Description>, Problem> {
         let entry = self.read(&self.caller.authorize(Permission::AnyWrite)?, &layout::description(id)).await?;
-        let bound = entry.filter(|entry| entry.session == Some(id));
-        Ok(bound.and_then(|entry| Description::parse(&entry.value?, entry.modified?)))
+        Ok(entry.filter(|entry| entry.session == Some(id)).and_then(|entry| Description::parse(&entry.value?)))
+    }
+
+    async fn write_copy(&self, id: SessionId, description: &Description) -> Result<(), Problem> {
+        let lifetime = Lifetime::Bound { session: id, permit: Version(0), on_end: OnEnd::Delete };
+        let put = Action::ExtendedPut { value: json!(description).to_string().into(), meta: Bytes::new(), lifetime };
+        let grant = self.caller.authorize(Permission::AnyWrite)?;
+        self.transact(&grant, Vec::new(), vec![(layout::description(id), put)]).await.map(drop)
+    }
+
+    /// Returns the deadline of a step that the request can do without: a third of the remaining time.
+    fn early_deadline(&self) -> Instant {
+        self.deadline - self.deadline.saturating_duration_since(Instant::now()) / 3 * 2
+    }
+
+    /// Writes the copy for a new session. A session with a note does without it if that takes too long.
+    async fn store_description(&mut self, id: SessionId, description: &Description) -> Result<(), Problem> {
+        let deadline = self.deadline;
+        self.deadline = self.early_deadline();
+        let is_copied = self.write_copy(id, description).await.is_ok();
+        self.deadline = deadline;
+        if is_copied || self.any_description(id).await?.is_some() {
+            return Ok(());
+        }
+        self.write_copy(id, description).await
     }
 
     /// Returns the terms of any user's session, if it is alive.
@@ -168,26 +226,27 @@ impl Call<'_> {
         self.caller.precheck(Permission::AnyWrite)?;
         let (text, _) = self.upload(body, SMALL_REQUEST_BYTES, None).await?;
         let _permit = self.caller.acquire_permit()?;
-        let creation = if text.is_empty() { Creation::default() } else { input::json(text)? };
-        let (description, ttl) = creation.check(self.owner())?;
-        let request = self.authorize_session(SessionAction::Create { ttl })?;
-        let SessionReply::Alive { id, .. } = self.host.session(request.clone()).await? else {
+        let creation: Option<Creation> = if text.is_empty() { None } else { input::json(text)? };
+        let (description, ttl) = creation.unwrap_or_default().check(self.owner())?;
+        let details = Details { is_permanent: ttl.is_none(), note: description.note(), ..Details::default() };
+        let request = self.authorize_session(SessionAction::Create { ttl: ttl.unwrap_or(MAX_TTL), details })?;
+        let SessionReply::Alive { id, .. } = self.host.session(request).await? else {
             return Err(Problem::new(Kind::Internal, "the new session has no ID"));
         };
-        let lifetime = Lifetime::Bound { session: id, permit: Version(0), on_end: OnEnd::Delete };
-        let put = Action::ExtendedPut { value: json!(description).to_string().into(), meta: Bytes::new(), lifetime };
-        if let Err(problem) = self.transact(&request, Vec::new(), vec![(layout::description(id), put)]).await {
-            // If this fails too, the session expires unused.
+        if let Err(problem) = Box::pin(self.store_description(id, &description)).await {
+            // The failure may have used up the time.
+            self.refresh();
+            self.deadline = self.early_deadline();
             drop(self.try_session(SessionAction::End(id)).await);
             return Err(Problem::new(Kind::Unavailable, format!("cannot store the session: {}", problem.detail)));
         }
         Ok(reply::json(json!({ "ID": layout::uuid(id) }).to_string()))
     }
 
-    /// Renews first, so that an outage of the description's group ends no session. Takes no in-flight permit.
+    /// Renews first, so that a failure to read the description ends no session. Takes no in-flight permit.
     pub(crate) async fn renew_session(&mut self, id: &str) -> Answer {
         (self.kind, self.is_urgent) = (RequestKind::KeepAlive, true);
-        let id = id_in_path(id)?;
+        let id = layout::any_session_id(id)?;
         let is_alive = self.try_session(SessionAction::KeepAlive(id)).await?;
         match self.description(id).await? {
             Some(description) if is_alive => Ok(reply::json(json!([description.render(id)]).to_string())),
@@ -205,32 +264,107 @@ impl Call<'_> {
     }
 
     pub(crate) async fn describe_session(&mut self, id: &str) -> Answer {
-        let id = id_in_path(id)?;
+        let id = layout::any_session_id(id)?;
+        if self.query.get("index")?.is_some() {
+            Box::pin(self.restore_copy(id)).await?;
+        }
         let scan = Scan::key(&layout::description(id));
         let ready = self.block(Target::Range(&scan), Permission::AnyWrite).await?;
-        let request = RangeRequest { scan, keys_only: true, deadline: self.deadline };
-        let index = self.host.range_index(ready.grant.derive(request), &self.caller).await?;
+        let request = RangeRequest { scan, keys_only: true, deadline: self.early_deadline() };
+        // An index that is too low only ends the client's next wait early.
+        let index = self.host.range_index(ready.grant.derive(request), &self.caller).await.unwrap_or(Version(1));
         let found = Value::from_iter(self.live_session(id).await?.map(|description| description.render(id)));
         Ok(reply::indexed(reply::json(found.to_string()), ready.index(index)))
     }
 
-    /// Lists the user's own sessions, with the permissions of the native listing.
+    /// Writes a missing copy, so that the end of the session wakes a blocking query.
+    async fn restore_copy(&self, id: SessionId) -> Result<(), Problem> {
+        if self.read_copy(id).await?.is_some() {
+            return Ok(());
+        }
+        let Some(description) = self.description(id).await? else { return Ok(()) };
+        match self.write_copy(id, &description).await {
+            Err(problem) if problem.kind == Kind::SessionNotFound => Ok(()),
+            result => result,
+        }
+    }
+
+    /// Lists the user's own sessions.
     pub(crate) async fn list_sessions(&mut self, node: &str) -> Answer {
-        self.authorize_session(SessionAction::List { from: None, limit: 1 })?;
-        let (scan, owner) = (layout::descriptions(), self.owner());
+        let scan = layout::descriptions();
         let ready = self.block(Target::Range(&scan), Permission::AnyWrite).await?;
-        let append = |body: &mut Vec<u8>, rows: &Rows| {
-            let own = rows.with_attributes().filter_map(|(row, attributes)| {
-                let (description, id) = (Description::parse(row.value?, row.version)?, attributes.session()?);
-                (description.owner == owner && node == NODE_NAME).then(|| description.render(id))
-            });
-            own.for_each(|session| reply::push(body, &session));
-            None
-        };
         let render = || async {
-            let (body, index) = Box::pin(self.pages(&scan, false, &ready, &append)).await?;
+            let (body, index) = Box::pin(self.render_sessions(&scan, &ready, node)).await?;
             self.respond(StatusCode::OK, if body.is_empty() { b"[]".into() } else { body }, index)
         };
         self.with_memory(render).await
+    }
+
+    async fn render_sessions(&self, scan: &Scan, ready: &Ready<'_>, node: &str) -> Result<(Vec<u8>, Version), Stop> {
+        let (owner, copied) = (self.owner(), Mutex::new(BTreeSet::new()));
+        let append = |body: &mut Vec<u8>, rows: &Rows| {
+            for (row, attributes) in rows.with_attributes().filter(|_| node == NODE_NAME) {
+                let own = row.value.and_then(Description::parse).filter(|description| description.owner == owner);
+                if let Some((description, id)) = own.zip(attributes.session()) {
+                    copied.lock().unwrap_or_else(PoisonError::into_inner).insert(id);
+                    reply::push(body, &description.render(id));
+                }
+            }
+            None
+        };
+        let (mut body, index) = self.pages(scan, false, ready, &append).await?;
+        if node == NODE_NAME {
+            self.push_uncopied(&mut body, copied.into_inner().unwrap_or_else(PoisonError::into_inner)).await?;
+        }
+        Ok((body, index))
+    }
+
+    /// Appends the sessions whose copy could not be written.
+    async fn push_uncopied(&self, body: &mut Vec<u8>, copied: BTreeSet<SessionId>) -> Result<(), Stop> {
+        let (mut from, mut count) = (None, 0);
+        loop {
+            let request = self.authorize_session(SessionAction::List { from, limit: MAX_BATCH as u32 })?;
+            let page = match self.host.session(request).await {
+                Ok(SessionReply::Page(page)) => page,
+                Err(problem) if problem.kind != Kind::Forbidden => return Err(problem.into()),
+                // The server's own certificate may not list sessions.
+                Ok(_) | Err(_) => return Ok(()),
+            };
+            let ids = Vec::from_iter(page.sessions.iter().map(|session| session.id).filter(|id| !copied.contains(id)));
+            for (lookup, id) in self.look_up(ids.clone()).await?.iter().zip(ids) {
+                if let Some(description) = Description::of(lookup) {
+                    reply::push(body, &description.render(id));
+                    count += 1;
+                }
+            }
+            if count > MAX_UNCOPIED {
+                return Err(Problem::new(Kind::TooLarge, "the user has too many sessions for one listing").into());
+            }
+            self.reserve(body.len()).map_err(|_| Stop::Memory(2 * body.len()))?;
+            let Some(next) = page.next else { return Ok(()) };
+            from = Some(next);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn creation_accepts_the_spellings_of_consul() {
+        for (body, ttl, delay_ms) in [
+            ("{}", None, Some(15_000)),
+            (r#"{"TTL":null,"LockDelay":null,"Name":null,"Checks":null,"Behavior":null}"#, None, Some(15_000)),
+            (r#"{"TTL":"0s","LockDelay":15.0}"#, None, Some(15_000)),
+            (r#"{"TTL":"","LockDelay":2.9}"#, None, Some(2_000)),
+            (r#"{"TTL":"15.0s","LockDelay":1.5e9}"#, Some(30), Some(1_500)),
+            (r#"{"LockDelay":1e30}"#, None, Some(60_000)),
+            (r#"{"LockDelay":-1}"#, None, None),
+            (r#"{"LockDelay":"-1s"}"#, None, None),
+        ] {
+            let (description, lifetime) = input::json::<Creation>(body.into()).unwrap().check(Vec::new()).unwrap();
+            assert_eq!((lifetime, description.terms().delay_ms), (ttl.map(Duration::from_secs), delay_ms), "{body}");
+        }
     }
 }

@@ -814,6 +814,8 @@ bugs! {
     AddsExtendTtl => "adds-extend-ttl",
     /// A read-only transaction reports the TTL that remained at the group's last entry.
     TtlCountsFromLastEntry => "ttl-counts-from-last-entry",
+    /// A permanent session expires.
+    PermanentSessionExpires => "permanent-session-expires",
     /// An outage of its group counts towards the TTL of a session.
     OutageEndsSessions => "outage-ends-sessions",
     /// Every outage gives a session its whole grace period again.

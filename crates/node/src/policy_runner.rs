@@ -137,6 +137,7 @@ impl Host for LocalHost<'_> {
             links: replica.links.clone(),
             keys: replica.stats.keys.load(Ordering::Relaxed),
             bytes: replica.stats.bytes.load(Ordering::Relaxed),
+            session_permille: replica.stats.session_permille.load(Ordering::Relaxed),
             busy: self.node.busy(group),
             neighbour_loads: self.node.neighbour_loads(group, self.now),
         })

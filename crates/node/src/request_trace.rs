@@ -47,7 +47,9 @@ impl TracedWaiter {
             ClientBody::Txn { .. } => "txn",
             ClientBody::Cut { .. } | ClientBody::CutPage { .. } => "cut",
             ClientBody::Watch { .. } | ClientBody::Subscribe { .. } | ClientBody::WatchHistory { .. } => "watch",
-            ClientBody::Sessions { .. } | ClientBody::CheckSession { .. } => "sessions",
+            ClientBody::Sessions { .. } | ClientBody::CheckSession { .. } | ClientBody::LookUpSessions { .. } => {
+                "sessions"
+            }
             ClientBody::Traced { .. } => "request",
         };
         Self { trace, what, waiter, arrived: Instant::now(), reached: [None; 3] }
@@ -117,6 +119,7 @@ fn answer(body: &ReplyBody) -> &'static str {
         ReplyBody::Administered { .. }
         | ReplyBody::Woken { .. }
         | ReplyBody::Left
+        | ReplyBody::SessionsFound { .. }
         | ReplyBody::SessionChecked { .. } => "done",
         ReplyBody::Timed { .. } => "times",
     }

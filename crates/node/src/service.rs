@@ -154,6 +154,7 @@ impl NodeService {
             ClientBody::WatchHistory { request } => {
                 self.inbox.push(Event::Watch(Box::new(WatchJob::History(*request, waiter))))
             }
+            ClientBody::LookUpSessions { ids } => self.look_up_sessions(ids, waiter),
             ClientBody::CheckSession { id, writable } => self.check_session(id, writable, waiter),
             ClientBody::Sessions { list } => self.list_sessions(*list, waiter),
             ClientBody::Traced { request } => {

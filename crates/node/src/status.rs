@@ -315,6 +315,7 @@ const fn measure(measure: Measure) -> &'static str {
     match measure {
         Measure::Operations => "operations",
         Measure::Bytes => "bytes",
+        Measure::Sessions => "sessions",
     }
 }
 

@@ -172,6 +172,7 @@ impl Host for SimulatedHost<'_> {
             links: state.links.clone(),
             keys: state.estimated_keys(),
             bytes: state.estimated_bytes(),
+            session_permille: applier.machine(group)?.transactions().sessions().fill_permille(),
             busy: node.busy(group),
             neighbour_loads: node.neighbour_loads(group, self.now),
         })

@@ -29,7 +29,7 @@
 //! | 6, since edf31ea | `ClientBody::Cut` and `CutPage`, `ReplyBody::Cut` and `NoView`, for cuts |
 //! | 7 | `ClientBody::Watch`, `Subscribe` and `Sessions`, their replies, and transaction commands that use sessions |
 //! | 8 | `WatchHistory`; `CheckSession`; replica checks; a `CutPage` for any view; extended puts and attributes |
-//! | 9 | extended handshakes and `Progress` between nodes; `Refusal::IdempotencyFull`; requests of feature level 8 |
+//! | 9 | extended handshakes and `Progress` between nodes; `IdempotencyFull`; `LookUpSessions`; feature level 8 |
 //!
 //! * [`frame`]: length-prefixed frames and their buffers.
 //! * [`hello`] and [`handshake`]: identification and version negotiation.

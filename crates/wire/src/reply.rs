@@ -8,7 +8,7 @@ use scatter_protocol::group::Descriptor;
 use scatter_protocol::ops::OperationId;
 use scatter_protocol::ring::KeyRange;
 use scatter_protocol::scan::Page;
-use scatter_protocol::session::SessionPage;
+use scatter_protocol::session::{Lookup, SessionPage};
 use scatter_protocol::txn::TxnOutcome;
 use scatter_protocol::types::{
     Ballot, ClusterId, ConfigurationVersion, GroupId, Incarnation, NodeId, RangeVersion, RequestId, Slot, Version,
@@ -241,8 +241,13 @@ pub enum ReplyBody {
     },
     /// The reply to [`crate::request::ClientBody::CheckSession`].
     SessionChecked {
-        /// False if the session exists and has a binding outside the ranges.
+        /// False if the session has a binding outside the ranges, and no anonymous client created it.
         is_writable: bool,
+    },
+    /// The reply to [`crate::request::ClientBody::LookUpSessions`].
+    SessionsFound {
+        /// The results in the order of the request. They end before the first session of another group.
+        lookups: Vec<Lookup>,
     },
     /// The reply to [`crate::request::ClientBody::WatchHistory`].
     WatchHistory {
@@ -269,6 +274,7 @@ codec_enum!(ReplyBody {
     15 => Sessions { page },
     16 => WatchHistory { page },
     17 => SessionChecked { is_writable },
+    18 => SessionsFound { lookups },
 });
 
 /// The text prefix that marks a [`Refusal::Malformed`] as an authorization failure: the client's certificate does not
@@ -313,6 +319,7 @@ impl ReplyBody {
             | Self::NoView { .. }
             | Self::WatchHistory { .. }
             | Self::Sessions { .. }
+            | Self::SessionsFound { .. }
             | Self::SessionChecked { .. } => {}
         }
     }

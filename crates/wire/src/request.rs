@@ -135,7 +135,12 @@ pub enum ClientBody {
         /// The group, and the changes that the sender lacks.
         request: Box<HistoryRequest>,
     },
-    /// Asks a session's leader if all bindings of the session lie in the ranges that a gateway's client may write.
+    /// Reads the details of sessions at the leader of the first one.
+    LookUpSessions {
+        /// Up to [`scatter_protocol::session::MAX_LOOKUPS`] sessions.
+        ids: Vec<SessionId>,
+    },
+    /// Asks a session's leader if a gateway's anonymous client, which may write some ranges, may use the session.
     CheckSession {
         /// The session.
         id: SessionId,
@@ -164,6 +169,7 @@ codec_enum!(ClientBody {
     17 => Sessions { list },
     18 => WatchHistory { request },
     19 => CheckSession { id, writable },
+    20 => LookUpSessions { ids },
 });
 
 impl ClientBody {
@@ -194,6 +200,7 @@ impl ClientBody {
             | Self::Subscribe { .. }
             | Self::WatchHistory { .. }
             | Self::CheckSession { .. }
+            | Self::LookUpSessions { .. }
             | Self::Sessions { .. } => None,
         }
     }
@@ -236,6 +243,7 @@ impl ClientBody {
             Self::Watch { poll } if poll.level() > FeatureLevel::SESSIONS => 8,
             Self::Watch { .. } | Self::Subscribe { .. } | Self::Sessions { .. } => 7,
             Self::WatchHistory { .. } | Self::CheckSession { .. } => 8,
+            Self::LookUpSessions { .. } => 9,
         }
     }
 }

@@ -105,6 +105,7 @@ fn text(body: &ClientBody) -> String {
         | ClientBody::WatchHistory { .. }
         | ClientBody::Sessions { .. }
         | ClientBody::CheckSession { .. }
+        | ClientBody::LookUpSessions { .. }
         | ClientBody::Traced { .. } => panic!("not a write"),
     }
 }

@@ -694,6 +694,10 @@ fn session_check_has_fixed_tags() {
     assert_eq!((request.to_bytes()[0], request.since()), (19, 8));
     (0..request.to_bytes().len()).try_for_each(|cut| check(&request, cut)).expect("a round trip");
     assert_eq!(ReplyBody::SessionChecked { is_writable: true }.to_bytes()[..], [17, 1]);
+    let request = ClientBody::LookUpSessions { ids: vec![id] };
+    assert_eq!((request.to_bytes()[0], request.since()), (20, 9));
+    (0..request.to_bytes().len()).try_for_each(|cut| check(&request, cut)).expect("a round trip");
+    assert_eq!(ReplyBody::SessionsFound { lookups: Vec::new() }.to_bytes()[0], 18);
 }
 
 #[test]

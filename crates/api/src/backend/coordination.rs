@@ -4,7 +4,7 @@ use super::Failure;
 use bytes::Bytes;
 use futures::stream::BoxStream;
 use scatter_protocol::ring::Position;
-use scatter_protocol::session::{SessionId, SessionInfo, SessionPage};
+use scatter_protocol::session::{Details, Lookup, SessionId, SessionInfo, SessionPage};
 use scatter_protocol::watch::{Event, Start, WatchSpec};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -39,6 +39,8 @@ pub enum SessionAction {
     Create {
         /// The time to live.
         ttl: Duration,
+        /// The details. Below feature level 8 they are dropped, and a permanent session is refused.
+        details: Details,
     },
     /// Restarts the time to live.
     KeepAlive(SessionId),
@@ -46,8 +48,10 @@ pub enum SessionAction {
     End(SessionId),
     /// Describes a session.
     Inspect(SessionId),
-    /// Checks that a session has no binding outside these sorted key ranges. An ended session passes.
+    /// Checks that an anonymous client created a session, or that it has no binding outside these sorted key ranges.
     Check(SessionId, Vec<(Bytes, Bytes)>),
+    /// Reads the details of sessions, including those of other users.
+    LookUp(Vec<SessionId>),
     /// Reads one page of sessions.
     List {
         /// The start of the page, or `None` for the first page.
@@ -71,6 +75,8 @@ pub enum SessionReply {
     Ended,
     /// Whether the session has passed a check.
     Checked(bool),
+    /// One result for each session that was looked up.
+    LookedUp(Vec<Lookup>),
     /// The description of a session.
     Found(SessionInfo),
     /// One page of sessions.

@@ -127,7 +127,9 @@ impl<B: Backend> Host for Api<B> {
     }
 
     fn session(&self, request: Authorized<SessionRequest>) -> Reply<'_, SessionReply> {
-        boxed(matches!(request.action, SessionAction::Inspect(_)), self.backend.session(request))
+        let is_read =
+            matches!(request.action, SessionAction::Inspect(_) | SessionAction::LookUp(_) | SessionAction::List { .. });
+        boxed(is_read, self.backend.session(request))
     }
 
     fn scan<'a>(&'a self, request: Authorized<ScanRequest>, caller: &'a Caller) -> Reply<'a, ScanReply> {

@@ -1,12 +1,12 @@
 //! The watches and sessions of [`MemoryBackend`]. Watches replay the events that a test publishes. Sessions do not
-//! expire.
+//! expire, and have no details.
 
 use super::{MemoryBackend, State};
 use crate::backend::{Failure, Reason, SessionAction, SessionReply, SessionRequest, WatchEvents};
 use bytes::Bytes;
 use futures::stream;
 use scatter_protocol::ring::Position;
-use scatter_protocol::session::{SessionId, SessionInfo, SessionPage};
+use scatter_protocol::session::{Lookup, SessionId, SessionInfo, SessionPage};
 use scatter_protocol::watch::{Event, Start};
 use std::sync::Arc;
 use std::time::Duration;
@@ -44,7 +44,7 @@ impl State {
         self.injected_failure()?;
         let SessionRequest { action, owner, deadline: _ } = request;
         Ok(match action {
-            SessionAction::Create { ttl } => {
+            SessionAction::Create { ttl, details: _ } => {
                 let (text, ttl_ms) = (format!("{:032x}", self.next().0), ttl.as_millis() as u32);
                 let id = text.parse().expect("32 hexadecimal digits");
                 let session = SessionInfo { id, owner, ttl_ms, remaining_ms: ttl_ms, bindings: 0 };
@@ -66,6 +66,7 @@ impl State {
                 let is_writable = |key: &Bytes| writable.iter().any(|(start, end)| (start..end).contains(&key));
                 SessionReply::Checked(bound.all(|(key, _)| is_writable(key.bytes())))
             }
+            SessionAction::LookUp(ids) => SessionReply::LookedUp(vec![Lookup::Unknown; ids.len()]),
             SessionAction::List { from, limit } => {
                 let all = self.sessions.range(from.unwrap_or_else(Position::first)..);
                 let mut own = all.filter(|(_, session)| session.owner == owner);

@@ -153,6 +153,7 @@ impl<W: Work> RetryLoop<'_, W> {
             | ReplyBody::Left
             | ReplyBody::NoView { .. }
             | ReplyBody::Sessions { .. }
+            | ReplyBody::SessionsFound { .. }
             | ReplyBody::SessionChecked { .. }
             | ReplyBody::WatchHistory { .. }
             | ReplyBody::Description { .. }

@@ -1,16 +1,19 @@
-//! Checks the bindings of a session against the permissions of a gateway's client.
+//! The questions that a gateway asks the leader of a session. They write nothing to the log.
 
 use super::{SessionError, SessionId, Sessions};
 use crate::attempts::Certainty;
 use crate::retry::{ReplicaChoice, RetryLoop, RoutingKey};
 use crate::work::{AttemptResult, NextStep, Work, unexpected_reply};
 use bytes::Bytes;
+use scatter_protocol::admission::Priority;
+use scatter_protocol::session::{Lookup, MAX_LOOKUPS};
 use scatter_wire::{ClientBody, ReplyBody};
 use std::time::Duration;
+use tokio::time::Instant;
 
 impl Sessions {
-    /// Returns false if the session has a binding outside the sorted ranges `writable`. This method is not part of the
-    /// stable interface.
+    /// Returns false if an anonymous client that may write the sorted ranges `writable` may not use the session. This
+    /// method is not part of the stable interface.
     #[doc(hidden)]
     pub async fn check(
         &self,
@@ -18,9 +21,36 @@ impl Sessions {
         writable: Vec<(Bytes, Bytes)>,
         timeout: Option<Duration>,
     ) -> Result<bool, SessionError> {
-        let (client, key, work) = (&self.client, id.key(), CheckWork(ClientBody::CheckSession { id, writable }));
-        let _permit = client.admit_read().map_err(|error| SessionError::refused(error.reason))?;
-        let deadline = client.deadline(timeout);
+        match self.ask(id, ClientBody::CheckSession { id, writable }, self.client.deadline(timeout)).await? {
+            Some(ReplyBody::SessionChecked { is_writable }) => Ok(is_writable),
+            Some(_) => Err(unexpected_reply(Certainty::NotApplied).into()),
+            // An older leader cannot check, and its sessions must stay usable during an upgrade.
+            None => Ok(true),
+        }
+    }
+
+    /// Returns one result for each session, whatever its owner. Sessions in ring order need the fewest requests. This
+    /// method is not part of the stable interface.
+    #[doc(hidden)]
+    pub async fn look_up(&self, ids: &[SessionId], timeout: Option<Duration>) -> Result<Vec<Lookup>, SessionError> {
+        let (mut all, deadline) = (Vec::new(), self.client.deadline(timeout));
+        while let Some(ids) = ids[all.len()..].chunks(MAX_LOOKUPS).next() {
+            match self.ask(ids[0], ClientBody::LookUpSessions { ids: ids.to_vec() }, deadline).await? {
+                Some(ReplyBody::SessionsFound { lookups }) if (1..=ids.len()).contains(&lookups.len()) => {
+                    all.extend(lookups)
+                }
+                Some(_) => return Err(unexpected_reply(Certainty::NotApplied).into()),
+                None => all.push(Lookup::Unknown),
+            }
+        }
+        Ok(all)
+    }
+
+    /// Returns `None` if the leader is too old for the question. A question is urgent, because renewals depend on it.
+    async fn ask(&self, id: SessionId, body: ClientBody, deadline: Instant) -> Result<Option<ReplyBody>, SessionError> {
+        let (client, key, work) = (&self.client, id.key(), CheckWork(body));
+        client.shared.metrics.reads.add();
+        let _permit = client.shared.in_flight.admit_at(Priority::Urgent, client.flow).ok_or_else(|| self.shed())?;
         let retry = RetryLoop::new(&client.shared, RoutingKey::Key(&key), ReplicaChoice::Leader, deadline, work);
         Ok(retry.sent_by(client).run().await?)
     }
@@ -29,7 +59,7 @@ impl Sessions {
 struct CheckWork(ClientBody);
 
 impl Work for CheckWork {
-    type Output = bool;
+    type Output = Option<ReplyBody>;
 
     fn body(&self) -> ClientBody {
         self.0.clone()
@@ -37,17 +67,15 @@ impl Work for CheckWork {
 
     fn sent(&mut self) {}
 
-    fn ended(&mut self, ended: AttemptResult) -> NextStep<bool> {
+    fn ended(&mut self, ended: AttemptResult) -> NextStep<Self::Output> {
         match ended {
             AttemptResult::NotSent | AttemptResult::Lost | AttemptResult::Refused(_) => NextStep::Retry,
-            AttemptResult::Reply(ReplyBody::SessionChecked { is_writable }) => NextStep::Done(is_writable),
-            AttemptResult::Reply(_) => NextStep::Failed(unexpected_reply(Certainty::NotApplied)),
+            AttemptResult::Reply(reply) => NextStep::Done(Some(reply)),
         }
     }
 
-    /// An older leader cannot check, and its sessions must stay usable during an upgrade.
-    fn unsupported(&self) -> Option<bool> {
-        Some(true)
+    fn unsupported(&self) -> Option<Self::Output> {
+        Some(None)
     }
 
     fn give_up(&self) -> Certainty {

@@ -10,7 +10,9 @@ use crate::txn::{BindAs, TxnError};
 use crate::work::unexpected_reply;
 use bytes::Bytes;
 use scatter_protocol::admission::Priority;
-use scatter_protocol::session::{MAX_OWNER_BYTES, MAX_TTL, MIN_TTL, SessionCommand, SessionOutcome, SessionRef};
+use scatter_protocol::session::{
+    Details, MAX_OWNER_BYTES, MAX_TTL, MIN_TTL, SessionCommand, SessionOutcome, SessionRef,
+};
 use scatter_protocol::txn::{Transaction, TxnOutcome, TxnResult};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -49,18 +51,38 @@ impl Client {
 impl Sessions {
     /// Creates a session with a `ttl` between 2 seconds and 24 hours. The caller must keep it alive.
     pub async fn create(&self, ttl: Duration, timeout: Option<Duration>) -> Result<SessionId, SessionError> {
+        self.open(ttl, Details::default(), timeout).await
+    }
+
+    /// Like [`Self::create`], with details. Below feature level 8 they are dropped, and a permanent session is refused.
+    /// This method is not part of the stable interface.
+    #[doc(hidden)]
+    pub async fn open(
+        &self,
+        ttl: Duration,
+        details: Details,
+        timeout: Option<Duration>,
+    ) -> Result<SessionId, SessionError> {
         if !(MIN_TTL..=MAX_TTL).contains(&ttl) {
             let text = format!("a session's ttl must be between {MIN_TTL:?} and {}h", MAX_TTL.as_secs() / 3600);
             return Err(SessionError::malformed(text));
         }
         let (_permit, deadline) = (self.admit(Priority::Normal)?, self.client.deadline(timeout));
+        let mut is_plain = details == Details::default();
         loop {
             let (owner, ttl_ms) = (self.checked_owner().map_err(SessionError::refused)?, ttl_ms(ttl) as u32);
-            let create = SessionCommand::Create { nonce: self.draw_nonce(deadline).await?, owner, ttl_ms };
-            match self.client.session_command(create, deadline).await?.0 {
-                SessionOutcome::Alive { info } => return Ok(info.id),
-                SessionOutcome::NotFound => {}
-                other => return Err(SessionError::of_outcome(&other)),
+            let nonce = self.draw_nonce(deadline).await?;
+            let create = if is_plain {
+                SessionCommand::Create { nonce, owner, ttl_ms }
+            } else {
+                SessionCommand::Open { nonce, owner, ttl_ms, details: details.clone() }
+            };
+            match self.client.session_command(create, deadline).await {
+                Ok((SessionOutcome::Alive { info }, _)) => return Ok(info.id),
+                Ok((SessionOutcome::NotFound, _)) => {}
+                Ok((other, _)) => return Err(SessionError::of_outcome(&other)),
+                Err(SessionError::Unsupported) if !is_plain && !details.is_permanent => is_plain = true,
+                Err(error) => return Err(error),
             }
         }
     }

@@ -390,7 +390,10 @@ impl Cluster {
             ClientBody::Describe => Some(ReplyBody::Description { description: self.describe(id, address) }),
             ClientBody::MemberRead { .. } | ClientBody::MemberScan { .. } => self.member_read(id, &request.body),
             ClientBody::Scan { .. } | ClientBody::Wait { .. } | ClientBody::Leave { .. } => None,
-            ClientBody::Sessions { .. } | ClientBody::CheckSession { .. } | ClientBody::WatchHistory { .. } => None,
+            ClientBody::Sessions { .. }
+            | ClientBody::CheckSession { .. }
+            | ClientBody::LookUpSessions { .. }
+            | ClientBody::WatchHistory { .. } => None,
             ClientBody::Watch { poll } if self.leads(id) => Some(self.poll(poll)),
             ClientBody::Watch { .. } => Some(self.reject(Refusal::NotLeader)),
             ClientBody::Subscribe { .. } => {

@@ -23,6 +23,8 @@ pub enum Measure {
     Operations,
     /// The size of the stored data.
     Bytes,
+    /// The use of the limits on sessions and their bindings, in thousandths.
+    Sessions,
 }
 
 /// A group's size and request rate.
@@ -86,6 +88,8 @@ pub struct GroupFacts<'a> {
     pub descriptor: &'a Descriptor,
     /// The group's size and request rate.
     pub load: GroupLoad,
+    /// The group's [`Measure::Sessions`].
+    pub session_permille: u64,
     /// The group's share of the work on the leader's node, in thousandths.
     pub work_permille: u64,
     /// The activity that keeps the group from starting an operation, if any.

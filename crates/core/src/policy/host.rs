@@ -17,6 +17,8 @@ pub struct LedGroup {
     pub keys: u64,
     /// Bytes of user keys and values.
     pub bytes: u64,
+    /// The group's [`super::Measure::Sessions`].
+    pub session_permille: u64,
     /// The operation that the group is busy with, if any.
     pub busy: Option<Busy>,
     /// The loads that the leaders of the predecessor and the successor reported.

@@ -3,6 +3,7 @@
 //! | condition | action | why it does not flap |
 //! | --- | --- | --- |
 //! | a group exceeds a split threshold | split at the median of that measure | the halves together exceed twice the merge threshold |
+//! | sessions use a quarter of their limit | split in the middle of the range | each half has too many sessions to merge |
 //! | a group and its successor together are below both merge thresholds | merge | the result is below half of the split threshold |
 //! | a neighbour with the same members is above half of a split threshold and four times as loaded | move the boundary | both groups then have the same load |
 //!
@@ -14,6 +15,7 @@ use super::nodes::BUSY_PERMILLE;
 use super::roster::{Roster, Voter};
 use super::spread::{migrate, spread_leaders};
 use super::{Action, Proposal, Reason, Situation};
+use crate::ring::{HASH_BYTES, KeyRange, Position};
 use crate::rng::Rng;
 
 /// This group takes over part of a neighbour's range only if the neighbour has at least this many times its load.
@@ -23,6 +25,12 @@ const UNEQUAL_RATIO: u64 = 4;
 /// share is in thousandths. The balancer never splits off a subrange this small, so such a merge does not undo one of
 /// the balancer's splits.
 const MINOR_WORK_PERMILLE: u64 = 25;
+
+/// The use of the limits on sessions above which a group splits. One user is refused at twice this value.
+const SPLIT_SESSION_PERMILLE: u64 = 250;
+
+/// Sessions split no group below this part of the ring. They are held in memory, so their number must stay bounded.
+const MAX_SESSION_GROUPS: u64 = 16;
 
 /// Returns the load policy's proposals, most urgent first.
 pub(super) fn propose(
@@ -62,12 +70,26 @@ fn permille(situation: &Situation<'_>, load: GroupLoad) -> (u64, Measure) {
     if operations > bytes { (operations, Measure::Operations) } else { (bytes, Measure::Bytes) }
 }
 
+/// Returns the position that halves the sessions of a range, unless the range is too narrow. Sessions are spread evenly
+/// over the partition hashes.
+pub(super) fn session_boundary(range: &KeyRange) -> Option<Position> {
+    let hash = |at: &Position| {
+        u64::from_be_bytes(std::array::from_fn::<_, HASH_BYTES, _>(|index| at.0.get(index).copied().unwrap_or(0)))
+    };
+    let (start, end) = (hash(&range.start), hash(&range.end));
+    let half = if start == end && range.start >= range.end { 1 << 63 } else { end.wrapping_sub(start) / 2 };
+    (half >= u64::MAX / MAX_SESSION_GROUPS).then(|| Position(start.wrapping_add(half).to_be_bytes().to_vec().into()))
+}
+
 fn split(situation: &Situation<'_>, roster: &Roster<'_>, memory: &mut Damping, rng: &mut Rng) -> Option<Proposal> {
     let Situation { group, settings, now, .. } = *situation;
-    let (_, by) = permille(situation, group.load);
+    let is_filling =
+        group.session_permille > SPLIT_SESSION_PERMILLE && session_boundary(&group.descriptor.range).is_some();
+    let by = if is_filling { Measure::Sessions } else { permille(situation, group.load).1 };
     let (value, threshold) = match by {
         Measure::Operations => (group.load.operations_per_second, settings.split_operations_per_second),
         Measure::Bytes => (group.load.bytes, settings.split_bytes),
+        Measure::Sessions => (group.session_permille, SPLIT_SESSION_PERMILLE),
     };
     // If each node hosts only one group, the split divides the members, so there must be enough members for two groups.
     // If nodes can host several groups, every member hosts both halves and needs capacity for one more replica.
@@ -77,7 +99,9 @@ fn split(situation: &Situation<'_>, roster: &Roster<'_>, memory: &mut Damping, r
         roster.voters.iter().filter_map(|voter| voter.hint).all(|hint| hint.replicas < settings.max_replicas_per_node)
     };
     let hot = value > threshold && has_capacity && group.load.keys > 1;
-    if !memory.has_held(Condition::Hot, hot, settings.damping, now, rng) {
+    // A group can fill with sessions in less than the damping time, and then refuses new ones.
+    let is_due = is_filling && has_capacity || memory.has_held(Condition::Hot, hot, settings.damping, now, rng);
+    if !is_due {
         return None;
     }
     Some(Proposal { action: Action::Split { by }, reason: Reason::Hot { by, value, threshold } })
@@ -106,6 +130,7 @@ fn merge(situation: &Situation<'_>, roster: &Roster<'_>, memory: &mut Damping, r
     });
     let cold = alive
         && is_light
+        && group.session_permille < SPLIT_SESSION_PERMILLE / 4
         && bytes.is_some_and(|bytes| bytes < settings.merge_bytes)
         && operations.is_some_and(|operations| operations < settings.merge_operations_per_second)
         && successor.is_some_and(|successor| successor.has_live_majority(nodes));
@@ -151,4 +176,20 @@ fn repartition(
         let reason = Reason::Unequal { side, own_permille: own, neighbour_permille: theirs };
         Some(Proposal { action: Action::Repartition { toward: side, by, take_permille }, reason })
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sessions_halve_only_wide_ranges() {
+        let middle = |start: &[u8], end: &[u8]| {
+            let range = KeyRange { start: Position(start.to_vec().into()), end: Position(end.to_vec().into()) };
+            session_boundary(&range).map(|at| at.0[0])
+        };
+        assert_eq!([middle(&[], &[]), middle(&[224], &[]), middle(&[192], &[128])], [128, 240, 32].map(Some));
+        assert_eq!([middle(&[240], &[]), middle(&[1; 9], &[1; 10])], [None; 2]);
+        assert_eq!(middle(&[1; 10], &[1; 9]), Some(129));
+    }
 }

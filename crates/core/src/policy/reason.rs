@@ -155,6 +155,9 @@ impl fmt::Display for Reason {
             Self::Hot { by: Measure::Bytes, value, threshold } => {
                 write!(f, "{value} bytes exceed the split threshold of {threshold}")
             }
+            Self::Hot { by: Measure::Sessions, value, threshold } => {
+                write!(f, "sessions use {value} ‰ of their limit, above the split threshold of {threshold} ‰")
+            }
             Self::Cold { bytes, operations_per_second } => {
                 write!(f, "the group and its successor total {bytes} bytes and {operations_per_second} operations/s")
             }

@@ -6,6 +6,7 @@
 use super::balancer::{Balancer, Blocked, Round, Step};
 use super::capacity::is_less_busy;
 use super::host::{Host, LedGroup};
+use super::load::session_boundary;
 use super::nodes::{BUSY_PERMILLE, Usage};
 use super::plan::Movable;
 use super::roster::{Roster, Voter};
@@ -224,6 +225,7 @@ impl Runner {
             load: self.load(state.descriptor.group, state.keys, state.bytes),
             work_permille: self.meter.replica_work(state.descriptor.group).saturating_mul(1000)
                 / self.meter.work().max(1),
+            session_permille: state.session_permille,
             busy: state.busy,
             predecessor: neighbour(&state.links.predecessor, state.neighbour_loads[0]),
             successor: neighbour(&state.links.successor, state.neighbour_loads[1]),
@@ -419,6 +421,7 @@ fn command(proposal: &Proposal, state: &LedGroup, at: Option<Position>, host: &i
         }
         Action::TransferLeader { to } => Command::TransferLeader { to: *to },
         Action::Merge { .. } => Command::Merge,
+        Action::Split { by: Measure::Sessions } => cut(Boundary::At(session_boundary(range)?), None),
         Action::Split { by: Measure::Bytes } => cut(Boundary::Middle(*group), None),
         Action::Split { by: Measure::Operations } => {
             let boundary = match at.or_else(|| host.sample(*group).fair_quantile(range, 500)) {
@@ -438,6 +441,7 @@ fn command(proposal: &Proposal, state: &LedGroup, at: Option<Position>, host: &i
                 }
             };
             let boundary = match by {
+                Measure::Sessions => return None,
                 Measure::Bytes => Boundary::Middle(link.group),
                 // If the sample has no suitable boundary, do not fall back to the middle of the data. That could move
                 // all of the load to this group, and the neighbour would then take it back.

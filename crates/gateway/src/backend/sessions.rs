@@ -12,7 +12,9 @@ use std::time::Instant;
 pub(super) async fn run(client: &Client, request: SessionRequest) -> Result<SessionReply, SessionError> {
     let (sessions, timeout) = (client.sessions(request.owner), time_left(request.deadline));
     match request.action {
-        SessionAction::Create { ttl } => sessions.create(ttl, timeout).await.map(|id| SessionReply::Alive { id, ttl }),
+        SessionAction::Create { ttl, details } => {
+            sessions.open(ttl, details, timeout).await.map(|id| SessionReply::Alive { id, ttl })
+        }
         SessionAction::KeepAlive(id) => {
             sessions.keep_alive(id, timeout).await.map(|ttl| SessionReply::Alive { id, ttl })
         }
@@ -26,6 +28,7 @@ pub(super) async fn run(client: &Client, request: SessionRequest) -> Result<Sess
             }
             Ok(SessionReply::Checked(is_writable))
         }
+        SessionAction::LookUp(ids) => sessions.look_up(&ids, timeout).await.map(SessionReply::LookedUp),
         SessionAction::List { from, limit } => sessions.list(from, limit, timeout).await.map(SessionReply::Page),
     }
 }

@@ -112,6 +112,8 @@ impl Worker {
         let (Some(state), Some(stats)) = (self.applier.state(group), self.stats.get(&group)) else { return };
         stats.keys.store(state.estimated_keys(), Ordering::Relaxed);
         stats.bytes.store(state.estimated_bytes(), Ordering::Relaxed);
+        let sessions = self.applier.machine(group).map_or(0, |it| it.transactions().sessions().fill_permille());
+        stats.session_permille.store(sessions, Ordering::Relaxed);
         stats.revision.store(state.revision.0, Ordering::Relaxed);
         stats.set_log_time(state.log_time);
         let Some(machine) = self.applier.machine(group) else { return };

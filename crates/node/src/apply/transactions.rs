@@ -2,7 +2,7 @@
 
 use super::{Worker, refused};
 use crate::events::{Event, Waiter};
-use crate::service::session_guard::SessionCheck;
+use crate::service::session_guard::{Findings, SessionCheck};
 use crate::serving::ReplicaView;
 use crate::transport::Responder;
 use bytes::Bytes;
@@ -30,8 +30,8 @@ pub enum TxnJob {
     Fenced(usize),
     /// Reads a page of sessions at a confirmed leader. The result is `None` if the replica does not serve the page.
     ListSessions(Arc<ReplicaView>, ListSessions, oneshot::Sender<Option<SessionPage>>),
-    /// Checks the bindings of a session. The result is `None` if the replica does not serve the session.
-    CheckSession(Arc<ReplicaView>, SessionCheck, oneshot::Sender<Option<bool>>),
+    /// Checks who may use sessions. The result is `None` if the replica is gone.
+    CheckSession(Arc<ReplicaView>, SessionCheck, oneshot::Sender<Option<Findings>>),
 }
 
 /// A request in the lock queues.
@@ -72,7 +72,7 @@ impl Worker {
             TxnJob::CheckSession(replica, check, reply) => {
                 let machine =
                     self.applier.machine(replica.group).filter(|_| self.is_same_replica(replica.group, &replica.gate));
-                _ = reply.send(machine.and_then(|machine| check.passes(machine)));
+                drop(reply.send(machine.map(|machine| check.run(machine))));
             }
             TxnJob::Fenced(count) => self.services.resolver.set_fenced(count, now),
             TxnJob::Delivered(results) => {

@@ -1,13 +1,14 @@
 //! Serves the requests of the transaction protocol: proposes commands, and evaluates reads off the consensus thread.
 
 use super::NodeService;
+use super::session_guard::{take_restricted, with_creator};
 use crate::apply::TxnJob;
 use crate::events::{Event, ReadAt, Waiter, store_error_reply};
 use crate::request_trace::Step;
 use crate::serving::{ReadError, ReplicaView, ServingState};
 use bytes::Bytes;
 use scatter_core::admission::Demand;
-use scatter_core::codec::Decode as _;
+use scatter_core::codec::{Decode as _, Encode as _};
 use scatter_core::group::txn::PinnedPart;
 use scatter_core::ring::Position;
 use scatter_core::serving::{ReadBasis, ReplicaRead};
@@ -59,17 +60,27 @@ impl NodeService {
         let Some(replica) = self.serving.find(key) else { return waiter.answer(self.not_owner(Some(key))) };
         if let TxnCommand::Session { command } = &command
             && let SessionCommand::End { session } | SessionCommand::Bind { session, .. } = command
-            && let Some(caller) = waiter.responder().and_then(|responder| responder.restricted.take())
+            && let Some(caller) = take_restricted(&mut waiter)
         {
             return self.guard_session(session.id, caller, bytes, waiter);
         }
-        let level = command.level();
+        if let TxnCommand::Session { command: SessionCommand::KeepAlive { sessions } } = &command
+            && let Some(caller) = take_restricted(&mut waiter)
+        {
+            return self.guard_keep_alives(replica, sessions.clone(), caller, waiter);
+        }
+        let creation = with_creator(&command, replica.level, &mut waiter);
+        let (level, bytes) = creation.map_or((command.level(), bytes), |it| (it.level(), it.to_bytes()));
         if replica.level < level {
             // The replica may only be lagging, so it must not answer before it is confirmed as the leader.
             let (service, key) = (self.clone(), key.clone());
             tokio::spawn(async move {
                 match service.supporting_leader(&key.position(), level).await {
-                    Ok(leader) => service.inbox.push(Event::Propose { group: leader.group, command: bytes, waiter }),
+                    Ok(leader) => {
+                        let command =
+                            with_creator(&command, leader.level, &mut waiter).map_or(bytes, |it| it.to_bytes());
+                        service.inbox.push(Event::Propose { group: leader.group, command, waiter });
+                    }
                     Err(reply) => waiter.answer(reply),
                 }
             });

@@ -15,6 +15,8 @@ pub struct ReplicaStats {
     pub keys: AtomicU64,
     /// The total size of keys and values in bytes.
     pub bytes: AtomicU64,
+    /// The use of the limits on sessions, in thousandths.
+    pub session_permille: AtomicU64,
     /// The version of the last operation applied.
     pub revision: AtomicU64,
     /// The number of lanes (client sessions) in the table that deduplicates retried writes.

@@ -95,7 +95,9 @@ fn needs<E>(body: &ClientBody, need: &mut impl FnMut(Permission<'_>) -> Result<(
         }
         // A listing reveals the sessions of all users.
         ClientBody::Sessions { list: _ } => need(Permission::WriteRange(Keys::All)),
-        ClientBody::CheckSession { id: _, writable: _ } => need(Permission::AnyWrite),
+        ClientBody::CheckSession { id: _, writable: _ } | ClientBody::LookUpSessions { ids: _ } => {
+            need(Permission::AnyWrite)
+        }
         ClientBody::WatchHistory { request: _ } => need(Permission::Node),
         ClientBody::Wait { ask: Ask { waiter: _, key, until, ticket: _, patience_ms: _ } } => match until {
             Until::Differs { seen: _ } => need(Permission::Read(key.bytes())),
@@ -113,8 +115,9 @@ fn watch_needs<E>(scan: &Scan, need: &mut impl FnMut(Permission<'_>) -> Result<(
 
 fn session_needs<E>(command: &SessionCommand, need: &mut impl FnMut(Permission<'_>) -> Result<(), E>) -> Result<(), E> {
     match command {
-        // Reads reveal session IDs, so the service also checks the session's keys for an `End` or a `Bind`.
+        // Reads reveal session IDs, so the service also checks who sends a `KeepAlive`, an `End` or a `Bind`.
         SessionCommand::Create { nonce: _, owner: _, ttl_ms: _ }
+        | SessionCommand::Open { nonce: _, owner: _, ttl_ms: _, details: _ }
         | SessionCommand::KeepAlive { sessions: _ }
         | SessionCommand::End { session: _ }
         | SessionCommand::Inspect { session: _ } => need(Permission::AnyWrite),

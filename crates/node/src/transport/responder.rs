@@ -9,7 +9,7 @@ use crate::admission::Origin;
 use crate::events::plain_lock_wait;
 use crate::service::{poll_weight, read_bytes};
 use parking_lot::Mutex;
-use scatter_auth::{Authorized, Caller, Keys, Permission};
+use scatter_auth::{Authorized, Caller};
 use scatter_core::codec::Encode as _;
 use scatter_core::txn::{Step, TxnRequest};
 use scatter_core::types::RequestId;
@@ -61,8 +61,8 @@ pub struct Responder {
     /// unit of the connection's quota for scans or long polls.
     reserved: Option<OwnedSemaphorePermit>,
     poll: Option<Box<AdmittedPoll>>,
-    /// The sender of a request that can name a session, unless it may write all keys.
-    pub(crate) restricted: Option<Caller>,
+    /// The sender of a request that can name a session.
+    pub(crate) caller: Option<Caller>,
 }
 
 /// The state that the poll of a watch keeps until it is answered.
@@ -272,6 +272,7 @@ impl Client {
             | ReplyBody::Watched { .. }
             | ReplyBody::WatchHistory { .. }
             | ReplyBody::Sessions { .. }
+            | ReplyBody::SessionsFound { .. }
             | ReplyBody::SessionChecked { .. }
             | ReplyBody::Description { .. }
             | ReplyBody::Located { .. } => {
@@ -342,7 +343,7 @@ impl Client {
                 lock_deadline,
                 reserved: None,
                 poll: None,
-                restricted: None,
+                caller: None,
             };
             if self.acquire_quota(&request.body, caller, &mut responder).is_err() {
                 responder.send(ReplyBody::refused(Refusal::Overloaded));
@@ -384,10 +385,8 @@ impl Client {
             | ClientBody::MemberScan { .. }
             | ClientBody::CutPage { .. }
             | ClientBody::Sessions { .. } => responder.reserved = Some(self.pages.clone().try_acquire_owned()?),
-            ClientBody::Txn { .. } | ClientBody::CheckSession { .. }
-                if !caller.may(Permission::WriteRange(Keys::All)) =>
-            {
-                responder.restricted = Some(caller.clone());
+            ClientBody::Txn { .. } | ClientBody::CheckSession { .. } | ClientBody::LookUpSessions { .. } => {
+                responder.caller = Some(caller.clone());
             }
             ClientBody::Wait { .. } => responder.reserved = Some(self.waits.clone().try_acquire_owned()?),
             ClientBody::Watch { poll } => {
@@ -423,6 +422,7 @@ fn weight(request: &ClientRequest) -> usize {
             }
             ClientBody::Locate { position } => position.position().0.len(),
             ClientBody::Cut { command } => command.to_bytes().len(),
+            ClientBody::LookUpSessions { ids } => size_of_val(&ids[..]),
             ClientBody::CheckSession { writable, .. } => size_of_val(&writable[..]) + writable.to_bytes().len(),
             ClientBody::WatchHistory { request } => request.to_bytes().len(),
             ClientBody::Wait { .. } | ClientBody::Watch { .. } => return 0,

@@ -2,12 +2,13 @@
 
 use super::id::key_of;
 use super::{
-    MAX_BATCH, MAX_BINDING_BYTES, MAX_BINDINGS, MAX_OWNER_BYTES, MAX_SESSIONS, MAX_TTL, MIN_TTL, SessionId, SessionInfo,
+    Details, MAX_BATCH, MAX_BINDING_BYTES, MAX_BINDINGS, MAX_OWNER_BYTES, MAX_SESSIONS, MAX_TTL, MIN_TTL, SessionId,
+    SessionInfo,
 };
 use crate::planted::{Bug, OrBug};
 use crate::ring::Key;
 use crate::txn::{Call, MAX_STEPS, TxnCommand};
-use crate::types::Version;
+use crate::types::{FeatureLevel, Version};
 use crate::{codec_enum, codec_struct};
 use bytes::Bytes;
 use std::time::Duration;
@@ -34,6 +35,17 @@ pub enum SessionCommand {
         owner: Bytes,
         /// The time to live in milliseconds.
         ttl_ms: u32,
+    },
+    /// Like `Create`, but also stores details. It needs feature level 8.
+    Open {
+        /// A random number.
+        nonce: u64,
+        /// The creator's name.
+        owner: Bytes,
+        /// The time to live in milliseconds.
+        ttl_ms: u32,
+        /// The details. A session that already has this nonce is not changed.
+        details: Details,
     },
     /// Renews sessions. The owner of the first one applies the command.
     KeepAlive {
@@ -91,6 +103,7 @@ codec_enum!(SessionCommand {
     5 => Bind { session, keys, above },
     6 => Revoke { id, through, has_ended, keys },
     7 => Unbind { id, through, keys },
+    8 => Open { nonce, owner, ttl_ms, details },
 });
 
 impl SessionCommand {
@@ -98,6 +111,22 @@ impl SessionCommand {
     #[must_use]
     pub const fn bind(session: SessionRef, keys: Vec<Key>) -> Self {
         Self::Bind { session, keys, above: Version(0) }
+    }
+
+    /// Returns the form in which a group at `level` logs a creation by `creator`, or `None` for other commands. Below
+    /// level 8 the details are dropped, except for a permanent session, which such a group must refuse.
+    #[must_use]
+    pub fn creation_at(&self, level: FeatureLevel, creator: impl FnOnce() -> Bytes) -> Option<Self> {
+        let (nonce, owner, ttl_ms, details) = match self {
+            Self::Create { nonce, owner, ttl_ms } => (*nonce, owner.clone(), *ttl_ms, Details::default()),
+            Self::Open { nonce, owner, ttl_ms, details } => (*nonce, owner.clone(), *ttl_ms, details.clone()),
+            _ => return None,
+        };
+        Some(if level >= FeatureLevel::RETENTION || details.is_permanent {
+            Self::Open { nonce, owner, ttl_ms, details: Details { creator: creator(), ..details } }
+        } else {
+            Self::Create { nonce, owner, ttl_ms }
+        })
     }
 
     /// Returns the call that sends this command. A `KeepAlive` or `Revoke` must not be empty.
@@ -110,7 +139,7 @@ impl SessionCommand {
     #[must_use]
     pub fn routing_key(&self) -> Option<Key> {
         match self {
-            Self::Create { nonce, .. } => Some(key_of(*nonce)),
+            Self::Create { nonce, .. } | Self::Open { nonce, .. } => Some(key_of(*nonce)),
             Self::KeepAlive { sessions } => sessions.first().map(|session| session.id.key()),
             Self::End { session } | Self::Inspect { session } | Self::Bind { session, .. } => Some(session.id.key()),
             Self::Revoke { keys, .. } => keys.first().cloned(),
@@ -128,7 +157,8 @@ impl SessionCommand {
         let is_valid = |session: &SessionRef| session.owner.len() <= MAX_OWNER_BYTES;
         let fits = |keys: &[Key]| (1..=MAX_STEPS).contains(&keys.len());
         match self {
-            Self::Create { owner, ttl_ms, .. } => {
+            Self::Open { details, .. } if !details.is_well_formed() => false,
+            Self::Create { owner, ttl_ms, .. } | Self::Open { owner, ttl_ms, .. } => {
                 owner.len() <= MAX_OWNER_BYTES && (MIN_TTL..=MAX_TTL).contains(&Duration::from_millis((*ttl_ms).into()))
             }
             Self::KeepAlive { sessions } => (1..=MAX_BATCH).contains(&sessions.len()) && sessions.iter().all(is_valid),
@@ -149,7 +179,7 @@ impl SessionCommand {
     /// Returns true if the command may run while disk space is low.
     pub fn needs_little_space(&self) -> bool {
         match self {
-            Self::Create { .. } | Self::Bind { .. } => false,
+            Self::Create { .. } | Self::Open { .. } | Self::Bind { .. } => false,
             Self::KeepAlive { .. } => true.or_bug(Bug::FullDiskRejectsKeepAlives, || false),
             Self::End { .. } | Self::Inspect { .. } | Self::Revoke { .. } | Self::Unbind { .. } => true,
         }

@@ -16,11 +16,13 @@
 //! A binding exists before its key is written, and until no write under its permit can succeed. The cleanup therefore
 //! finds every key. `group/session/` applies the commands, and `docs/internals/sessions.md` gives the proofs.
 
+mod details;
 mod id;
 mod list;
 mod messages;
 mod permit;
 
+pub use details::{Details, Lookup, MAX_LOOKUPS, MAX_NOTE_BYTES};
 pub use id::{InvalidSessionId, SessionId};
 pub use list::{ListSessions, SessionInfo, SessionPage};
 pub use messages::{KeptAlive, SessionCommand, SessionLimit, SessionOutcome, SessionRef};

@@ -147,6 +147,7 @@ impl TxnCommand {
     pub fn level(&self) -> FeatureLevel {
         let of_part = self.part().map_or(FeatureLevel::TRANSACTIONS, Part::level);
         match self {
+            Self::Session { command: SessionCommand::Open { .. } } => FeatureLevel::RETENTION,
             Self::Session { .. } => FeatureLevel::SESSIONS,
             Self::Commit { commit } if commit.vote.names_session() => of_part.max(FeatureLevel::SESSIONS),
             _ => of_part,
@@ -237,7 +238,10 @@ impl TxnCommand {
             Self::Commit { commit } => commit.idempotency.is_some() || commit.part.actions().any(has_ttl),
             Self::Resolve { decision, .. } => decision.is_some(),
             Self::Session { command } => {
-                matches!(command, SessionCommand::Create { .. } | SessionCommand::KeepAlive { .. })
+                matches!(
+                    command,
+                    SessionCommand::Create { .. } | SessionCommand::Open { .. } | SessionCommand::KeepAlive { .. }
+                )
             }
             Self::Prepare { .. } | Self::Abort { .. } | Self::Forget { .. } => false,
         }

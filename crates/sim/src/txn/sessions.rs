@@ -115,7 +115,10 @@ impl World {
         };
         let trusted_until = |ttl_ms: u32| sent + Time::from(ttl_ms) * MILLISECOND * 9 / 10;
         match (command, outcome) {
-            (SessionCommand::Create { owner, ttl_ms, .. }, SessionOutcome::Alive { info }) => {
+            (
+                SessionCommand::Create { owner, ttl_ms, .. } | SessionCommand::Open { owner, ttl_ms, .. },
+                SessionOutcome::Alive { info },
+            ) => {
                 let (session, ttl) = (SessionRef { id: info.id, owner }, Time::from(ttl_ms) * MILLISECOND);
                 self.txn.sessions.holders.push(Holder { session, ttl, renews_at: Some(sent + ttl / 3) });
                 self.txn.counts.count("sessions", 1);
@@ -144,7 +147,10 @@ impl World {
 
     fn request_session(&mut self, ttl: Time) {
         let (nonce, owner) = (self.txn.random.next(), Bytes::from(*self.txn.random.pick(&["", "ada", "bob"])));
-        self.send_session_command(SessionCommand::Create { nonce, owner, ttl_ms: (ttl / MILLISECOND) as u32 });
+        let create = SessionCommand::Create { nonce, owner, ttl_ms: (ttl / MILLISECOND) as u32 };
+        // Sessions with and without details coexist after an upgrade.
+        let open = create.creation_at(self.plan.releases.newest, || "creator".into()).filter(|_| nonce % 2 == 1);
+        self.send_session_command(open.unwrap_or(create));
     }
 
     fn keep_alive(&mut self, sessions: Vec<SessionRef>) {

@@ -1,11 +1,11 @@
 //! Applies commands to the sessions that a group stores.
 
-use super::{BindingRecord, SessionRecord};
+use super::{BindingRecord, Session, SessionRecord};
 use crate::group::apply::ApplyContext;
 use crate::group::txn::TxnRecord;
 use crate::planted::{self, Bug, OrBug};
 use crate::ring::Key;
-use crate::session::{KeptAlive, SessionCommand, SessionId, SessionOutcome, SessionRef};
+use crate::session::{Details, KeptAlive, SessionCommand, SessionId, SessionOutcome, SessionRef};
 use crate::store::{Batch, Store, StoreError};
 use crate::types::Version;
 
@@ -15,10 +15,14 @@ impl<S: Store> ApplyContext<'_, S> {
         let highest = command.highest_revision().or_bug(Bug::RevokeKeepsRevision, || Version(0));
         self.state.revision = self.state.revision.max(highest);
         let version = self.next_version();
+        let new = |nonce, owner| {
+            let created = version.or_bug(Bug::LateCreateRevivesSession, || Version(0));
+            SessionRef { id: SessionId { nonce, created }, owner }
+        };
         Ok(match command {
-            SessionCommand::Create { nonce, owner, ttl_ms } => {
-                let created = version.or_bug(Bug::LateCreateRevivesSession, || Version(0));
-                self.create_session(SessionRef { id: SessionId { nonce, created }, owner }, ttl_ms)
+            SessionCommand::Create { nonce, owner, ttl_ms } => self.create_session(new(nonce, owner), ttl_ms, None),
+            SessionCommand::Open { nonce, owner, ttl_ms, details } => {
+                self.create_session(new(nonce, owner), ttl_ms, Some(details))
             }
             SessionCommand::KeepAlive { sessions } => {
                 let results = sessions.iter().map(|session| self.keep_alive(session)).collect::<Result<_, _>>()?;
@@ -53,7 +57,7 @@ impl<S: Store> ApplyContext<'_, S> {
         Ok(())
     }
 
-    fn create_session(&mut self, mut session: SessionRef, ttl_ms: u32) -> SessionOutcome {
+    fn create_session(&mut self, mut session: SessionRef, ttl_ms: u32, details: Option<Details>) -> SessionOutcome {
         if let Some(existing) = self.transactions.sessions.at_position_of(session.id) {
             session.id = existing.record.id;
         } else if let Some(limit) = self.transactions.sessions.limit_on_create(&session.owner, self.limits) {
@@ -61,6 +65,11 @@ impl<S: Store> ApplyContext<'_, S> {
         } else {
             let (SessionRef { id, owner }, deadline) = (session.clone(), self.state.log_time);
             self.renew(SessionRecord { id, owner, ttl_ms, deadline, has_ended: false });
+            if let Some(details) = details {
+                self.transactions.sessions.set_details(id, &details);
+                let record = TxnRecord::Details { id, details };
+                self.batch.put(&record.store_key(self.scratch.location.tablet), &record.stored());
+            }
         }
         self.inspect_session(&session)
     }
@@ -92,7 +101,7 @@ impl<S: Store> ApplyContext<'_, S> {
 
     fn bind(&mut self, session: &SessionRef, keys: Vec<Key>, permit: Version) -> SessionOutcome {
         let record = self.live_session(session).or_bug(Bug::EndedSessionBinds, || self.owned_session(session));
-        let Some(SessionRecord { id, deadline, .. }) = record else { return SessionOutcome::NotFound };
+        let Some(SessionRecord { id, ttl_ms, deadline, .. }) = record else { return SessionOutcome::NotFound };
         if let Some(limit) = self.transactions.sessions.admit_bindings(id, &keys, self.limits) {
             return SessionOutcome::Limited { limit };
         }
@@ -103,7 +112,7 @@ impl<S: Store> ApplyContext<'_, S> {
             self.batch.put(&record.store_key(self.scratch.location.tablet), &record.stored());
         }
         let remaining_ms = u32::try_from(deadline.0.saturating_sub(self.state.log_time.0) / 1_000).unwrap_or(0);
-        SessionOutcome::Bound { permit, remaining_ms }
+        SessionOutcome::Bound { permit, remaining_ms: if self.is_permanent(id) { ttl_ms } else { remaining_ms } }
     }
 
     fn unbind(&mut self, id: SessionId, through: Version, keys: Vec<Key>) {
@@ -137,7 +146,11 @@ impl<S: Store> ApplyContext<'_, S> {
     }
 
     fn is_overdue(&self, record: &SessionRecord) -> bool {
-        !record.has_ended && self.has_passed(record.deadline)
+        !record.has_ended && self.has_passed(record.deadline) && !self.is_permanent(record.id)
+    }
+
+    fn is_permanent(&self, id: SessionId) -> bool {
+        self.transactions.sessions.get(id).is_some_and(Session::is_permanent)
     }
 
     fn renew(&mut self, record: SessionRecord) {
@@ -149,6 +162,10 @@ impl<S: Store> ApplyContext<'_, S> {
     pub(super) fn store_session(&mut self, mut session: SessionRecord) {
         let (table, location) = (&mut self.transactions.sessions, self.scratch.location);
         if session.has_ended && table.get(session.id).is_some_and(|session| session.bindings.is_empty()) {
+            if table.get(session.id).is_some_and(|session| session.details.is_some()) {
+                let record = TxnRecord::Details { id: session.id, details: Details::default() };
+                self.batch.delete(&record.store_key(location.tablet));
+            }
             table.remove(session.id);
             return self.batch.delete(&TxnRecord::Session { session }.store_key(location.tablet));
         }

@@ -3,8 +3,9 @@
 
 use crate::codec_struct;
 use crate::group::Limits;
+use crate::planted::{Bug, OrBug};
 use crate::ring::{Key, Position};
-use crate::session::{SessionId, SessionInfo, SessionLimit};
+use crate::session::{Details, MAX_BINDING_BYTES, MAX_SESSIONS, SessionId, SessionInfo, SessionLimit};
 use crate::time::LogTime;
 use crate::types::Version;
 use bytes::Bytes;
@@ -55,6 +56,9 @@ codec_struct!(BindingRecord { id, key, permit });
 pub struct Session {
     /// The stored state.
     pub record: SessionRecord,
+    /// The details, unless the session was created below feature level 8. They have a record of their own, which
+    /// keep-alives do not rewrite.
+    pub details: Option<Box<Details>>,
     /// The highest permit for each key.
     pub bindings: BTreeMap<Key, Version>,
     /// A number that rises whenever the bindings should be pruned. It is local to the replica.
@@ -66,9 +70,14 @@ pub struct Session {
 }
 
 impl Session {
+    pub(super) fn is_permanent(&self) -> bool {
+        self.details.as_ref().is_some_and(|it| it.is_permanent).or_bug(Bug::PermanentSessionExpires, || false)
+    }
+
     pub(crate) fn info(&self, now: LogTime) -> SessionInfo {
         let SessionRecord { id, ref owner, ttl_ms, deadline, .. } = self.record;
         let remaining_ms = (deadline.0.saturating_sub(now.0) / 1_000).min(ttl_ms.into()) as u32;
+        let remaining_ms = if self.is_permanent() { ttl_ms } else { remaining_ms };
         SessionInfo { id, owner: owner.clone(), ttl_ms, remaining_ms, bindings: self.bindings.len() as u32 }
     }
 }
@@ -86,7 +95,7 @@ pub struct SessionTable {
     sessions: BTreeMap<u64, Session>,
     /// The nonces in ring order.
     positions: BTreeMap<Position, u64>,
-    /// The live sessions by deadline.
+    /// The live sessions that can expire, by deadline.
     deadlines: BTreeSet<(LogTime, SessionId)>,
     /// The sessions that have ended, or are due for pruning.
     to_clean: BTreeMap<Position, u64>,
@@ -118,6 +127,12 @@ impl SessionTable {
         self.bindings
     }
 
+    /// Returns the use of [`MAX_SESSIONS`] or of [`MAX_BINDING_BYTES`] in thousandths, whichever is higher.
+    #[must_use]
+    pub fn fill_permille(&self) -> u64 {
+        (self.len() * 1000 / MAX_SESSIONS).max(self.binding_bytes / (MAX_BINDING_BYTES / 1000)) as u64
+    }
+
     /// Iterates over all sessions in ring order.
     pub fn iter(&self) -> impl Iterator<Item = &Session> {
         self.positions.values().filter_map(|nonce| self.sessions.get(nonce))
@@ -147,7 +162,7 @@ impl SessionTable {
         self.latest_ended.iter().filter_map(|id| self.get(*id))
     }
 
-    /// Iterates over the live sessions in order of deadline.
+    /// Iterates over the live sessions that can expire, in order of deadline.
     pub(crate) fn deadlines(&self) -> impl Iterator<Item = (LogTime, SessionId)> {
         self.deadlines.iter().copied()
     }
@@ -210,15 +225,35 @@ impl SessionTable {
             // The copy keeps the session from pinning a log entry in memory.
             let record = SessionRecord { owner: Bytes::copy_from_slice(&record.owner), ..*record };
             self.owners.entry(record.owner.clone()).or_default().sessions += 1;
-            Session { record, bindings: BTreeMap::new(), prune_requests: 0, added: 0, prune_until: LogTime(0) }
+            Session {
+                record,
+                details: None,
+                bindings: BTreeMap::new(),
+                prune_requests: 0,
+                added: 0,
+                prune_until: LogTime(0),
+            }
         });
         self.deadlines.remove(&(session.record.deadline, record.id));
         (session.record.deadline, session.record.has_ended) = (record.deadline, record.has_ended);
         if !record.has_ended {
-            self.deadlines.insert((record.deadline, record.id));
+            if !session.is_permanent() {
+                self.deadlines.insert((record.deadline, record.id));
+            }
             if record.deadline > session.prune_until && !self.to_clean.is_empty() {
                 self.to_clean.remove(&position());
             }
+        }
+    }
+
+    /// Sets the details of a session that is in the table.
+    pub(in crate::group) fn set_details(&mut self, id: SessionId, details: &Details) {
+        let Some(session) = self.sessions.get_mut(&id.nonce) else { return };
+        // The copies keep the session from pinning a log entry in memory.
+        let (creator, note) = (Bytes::copy_from_slice(&details.creator), Bytes::copy_from_slice(&details.note));
+        session.details = Some(Box::new(Details { creator, note, ..*details }));
+        if session.is_permanent() {
+            self.deadlines.remove(&(session.record.deadline, id));
         }
     }
 
@@ -265,6 +300,9 @@ impl SessionTable {
         for (position, &nonce) in self.positions.iter().filter(|(position, _)| is_kept(position)) {
             let session = &self.sessions[&nonce];
             table.put(&session.record);
+            if let Some(details) = &session.details {
+                table.set_details(session.record.id, details);
+            }
             let bytes: usize = session.bindings.keys().map(weight).sum();
             table.bindings += session.bindings.len();
             table.binding_bytes += bytes;

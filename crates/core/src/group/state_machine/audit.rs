@@ -144,5 +144,8 @@ fn audit_hash(space: Keyspace, age: (LogTime, Version), due: &[u8]) -> u64 {
 
 /// Encodes the replicated part of each session.
 fn sessions(table: &TxnTable) -> impl Iterator<Item = Bytes> {
-    table.sessions().iter().map(|it| (it.record.clone(), Vec::from_iter(it.bindings.clone())).to_bytes())
+    table.sessions().iter().flat_map(|it| {
+        let details = it.details.as_ref().map(|details| details.to_bytes());
+        std::iter::once((it.record.clone(), Vec::from_iter(it.bindings.clone())).to_bytes()).chain(details)
+    })
 }

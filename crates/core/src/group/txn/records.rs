@@ -7,6 +7,7 @@ use crate::group::session::{BindingRecord, SessionRecord};
 use crate::group::tablets::shifted;
 use crate::planted::{Bug, OrBug};
 use crate::ring::Key;
+use crate::session::{Details, SessionId};
 use crate::store::StoreError;
 use crate::txn::{Action, Branch, Decision, TxnId};
 use crate::types::{TabletId, Version};
@@ -98,6 +99,7 @@ pub(in crate::group) enum TxnRecord {
     Commit { record: CommitRecord },
     Session { session: SessionRecord },
     Binding { binding: BindingRecord },
+    Details { id: SessionId, details: Details },
 }
 
 codec_enum!(TxnRecord {
@@ -105,6 +107,7 @@ codec_enum!(TxnRecord {
     2 => Commit { record },
     3 => Session { session },
     4 => Binding { binding },
+    5 => Details { id, details },
 });
 
 impl TxnRecord {
@@ -128,7 +131,7 @@ impl TxnRecord {
         let weight = match self {
             Self::Intent { intent } => intent.weight(),
             Self::Commit { record } => record.weight(),
-            Self::Session { .. } | Self::Binding { .. } => RECORD_BYTES,
+            Self::Session { .. } | Self::Binding { .. } | Self::Details { .. } => RECORD_BYTES,
         };
         // The fixed fields are much smaller in their encoding than in memory.
         let mut out = BytesMut::with_capacity(weight - RECORD_BYTES / 4 * 3);
@@ -144,6 +147,7 @@ impl TxnRecord {
             Self::Commit { record } => record.anchor.clone(),
             Self::Session { session } => session.id.key(),
             Self::Binding { binding } => binding.id.key(),
+            Self::Details { id, .. } => id.key(),
         }
     }
 
@@ -156,9 +160,10 @@ impl TxnRecord {
         match self {
             Self::Intent { intent } => (1u8, intent.id).encode(&mut at),
             Self::Commit { record } => (2u8, record.id).encode(&mut at),
-            // A session sorts before its bindings, so it is loaded first.
+            // A session sorts before its bindings and details, so it is loaded first.
             Self::Session { .. } => 3u8.encode(&mut at),
             Self::Binding { binding } => (4u8, binding.key.clone()).encode(&mut at),
+            Self::Details { .. } => 5u8.encode(&mut at),
         }
         at.freeze()
     }

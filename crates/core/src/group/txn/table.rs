@@ -132,6 +132,7 @@ impl TxnTable {
             }
             TxnRecord::Session { session } => self.sessions.put(&session),
             TxnRecord::Binding { binding } => self.sessions.bind(&binding),
+            TxnRecord::Details { id, details } => self.sessions.set_details(id, &details),
         }
     }
 

@@ -103,6 +103,7 @@ impl Host for View<'_> {
             keys: 1000,
             bytes: 1 << 20,
             busy: group.running.as_ref().map(|_| Busy::ChangingMembers),
+            session_permille: 0,
             neighbour_loads: [Some(self.loads[before]), Some(self.loads[after])],
         })
     }

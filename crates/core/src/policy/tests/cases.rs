@@ -603,3 +603,14 @@ fn leadership_does_not_cycle() {
     fixture.node(3).leaders = 0;
     assert_eq!(fixture.drawn(), None);
 }
+
+#[test]
+fn group_with_many_sessions_splits_and_its_halves_do_not_merge() {
+    let mut fixture = Fixture::new(3);
+    (fixture.load, fixture.successor.2, fixture.session_permille) = (GroupLoad::default(), GroupLoad::default(), 251);
+    assert_eq!(fixture.first(1), Some((Action::Split { by: Measure::Sessions }, "hot")));
+    fixture.session_permille = 110;
+    assert_eq!(fixture.first(1), None);
+    fixture.session_permille = 10;
+    assert_eq!(fixture.first(1), Some((Action::Merge { successor: GroupId(2) }, "cold")));
+}

@@ -213,6 +213,7 @@ impl Model {
         };
         let group = &self.ring[index];
         let facts = GroupFacts {
+            session_permille: 0,
             descriptor: &descriptor(group.id, members(index)),
             load: group.load,
             work_permille: 0,

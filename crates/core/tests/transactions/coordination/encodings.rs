@@ -7,7 +7,7 @@ use scatter_core::group::Expiry;
 use scatter_core::group::session::{BindingRecord, SessionRecord};
 use scatter_core::ring::Key;
 use scatter_core::scan::{Rows, RowsBuilder, Scan};
-use scatter_core::session::{SessionCommand, SessionId, SessionRef};
+use scatter_core::session::{Details, SessionCommand, SessionId, SessionRef};
 use scatter_core::time::LogTime;
 use scatter_core::txn::{Action, KeyRow, OpErrorKind, OpResult, Test, TxnCommand};
 use scatter_core::types::{ClusterId, Version};
@@ -20,7 +20,9 @@ const ID: SessionId = SessionId { nonce: 1, created: Version(2) };
 fn commands_keep_their_layout() {
     let (session, keys, through) =
         (|| SessionRef { id: ID, owner: "u".into() }, || vec![Key::new("k").unwrap()], Version(3));
+    let details = Details { creator: "c".into(), is_anonymous: false, is_permanent: true, note: "n".into() };
     for (command, expected) in [
+        (SessionCommand::Open { nonce: 1, owner: "u".into(), ttl_ms: 9, details }, "21 8 1:8 'u 9:4 'c 0 1 'n"),
         (SessionCommand::Create { nonce: 1, owner: "u".into(), ttl_ms: 9 }, "21 1 1:8 'u 9:4"),
         (SessionCommand::KeepAlive { sessions: vec![session()] }, "21 2 1:4 1:8 2:8 'u"),
         (SessionCommand::End { session: session() }, "21 3 1:8 2:8 'u"),

@@ -14,8 +14,8 @@ use scatter_core::ring::{Key, KeyRange, Position};
 use scatter_core::scan::Scan;
 use scatter_core::serving::list_sessions;
 use scatter_core::session::{
-    Binding, KeptAlive, ListSessions, MAX_BINDINGS, Permit, SessionCommand, SessionId, SessionLimit, SessionOutcome,
-    SessionRef,
+    Binding, Details, KeptAlive, ListSessions, MAX_BINDINGS, Permit, SessionCommand, SessionId, SessionLimit,
+    SessionOutcome, SessionRef,
 };
 use scatter_core::txn::{
     Action, Coordinator, OpResult, Routes, Test, Transaction, TxnCommand, TxnFailure, TxnId, TxnOutcome,
@@ -332,4 +332,43 @@ fn scan_after_a_recovery_deletes_orphans_and_restores_bindings() {
     assert_eq!(ring.state(SECOND).applied, applied, "the scan has ended");
     end(&mut ring, live);
     assert_eq!(ring.values(&[2, 9]), ["-", "-"]);
+}
+
+fn open(is_permanent: bool) -> SessionCommand {
+    let details = Details { is_permanent, creator: "forged".into(), ..Details::default() };
+    SessionCommand::Open { nonce: 1, owner: Bytes::new(), ttl_ms: 2_000, details }
+}
+
+#[test]
+fn permanent_session_lasts_until_it_is_ended() {
+    let mut ring = Ring::with(&[5], Limits::default(), FeatureLevel::RETENTION);
+    let SessionOutcome::Alive { info } = send(&mut ring, open(true)) else { panic!() };
+    let outlive_ttl = |ring: &mut Ring, id| (0..4).for_each(|_| pass(ring, id, 1_000));
+    let changes: [fn(&mut Ring); 3] = [|_| {}, |ring| ring.restart(), |ring| ring.merge(SECOND)];
+    for change in changes {
+        change(&mut ring);
+        outlive_ttl(&mut ring, info.id);
+        ring.run(bound(&[1], info.id)).unwrap();
+        assert!(is_kept_alive(&mut ring, info.id));
+        ring.audit();
+    }
+    end(&mut ring, info.id);
+    ring.settle();
+    assert_eq!(ring.values(&[1]), ["-"]);
+
+    // A later session with the same nonce gets neither the old details nor those of a late duplicate.
+    let later = try_create(&mut ring, 1, "").unwrap();
+    send(&mut ring, open(true));
+    ring.restart();
+    outlive_ttl(&mut ring, later);
+    assert!(!is_kept_alive(&mut ring, later));
+}
+
+#[test]
+fn creation_names_its_sender_and_suits_the_level_of_its_group() {
+    let logged = |is_permanent, level| open(is_permanent).creation_at(level, || "sender".into()).unwrap();
+    let level = |is_permanent| TxnCommand::Session { command: logged(is_permanent, FeatureLevel::INTEGRITY) }.level();
+    assert_eq!([false, true].map(level), [FeatureLevel::SESSIONS, FeatureLevel::RETENTION]);
+    let SessionCommand::Open { details, .. } = logged(false, FeatureLevel::RETENTION) else { panic!() };
+    assert_eq!(details.creator, "sender");
 }

@@ -1,5 +1,6 @@
 //! Sessions and locks over REST.
 
+mod consul;
 mod library;
 
 use crate::scans::split_at;

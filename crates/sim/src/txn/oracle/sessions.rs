@@ -97,7 +97,10 @@ impl Oracle {
         now: Time,
     ) -> CheckResult {
         match (command, outcome) {
-            (SessionCommand::Create { owner, .. }, SessionOutcome::Alive { info }) => {
+            (
+                SessionCommand::Create { owner, .. } | SessionCommand::Open { owner, .. },
+                SessionOutcome::Alive { info },
+            ) => {
                 let new = Life { owner, position: info.id.key().position(), ..Life::default() };
                 self.sessions.entry(info.id).or_insert(new).observe(info.id, true, now)
             }

@@ -81,12 +81,8 @@ fn no_route_reveals_more_than_the_role_allows() {
     let (data, operator) = (gateway(&mut cluster).http, Operator { admin: admin(&mut cluster).http });
     let (node, group, session) = (cluster.nodes[0].id(), split(&operator, data), Session::create(data, "1h"));
     session.put("lock");
-    // Like a session of the client library, this one has no named owner.
-    let unowned = bind(data, &callers[1], "app/own/2");
-    // Reads show the holder of a key, so only a session without a readable key stays hidden.
-    bind(data, &callers[1], "app/own/2");
     let partition = Key::new(BOUNDARIES[3]).expect("a key").position().0;
-    let secrets = [b"canary", &partition[..8], session.id.as_bytes(), unowned.as_bytes()];
+    let secrets = [b"canary", &partition[..8], session.id.as_bytes()];
     for (server, path) in [(operator.admin, "/v1/ring"), (data, "/v1/kv?prefix=app/own/&limit=1")] {
         let reply = http::get(server, path).expect("a reply").text().replace("app/own/", "");
         assert!(reveals(&reply, b"app/own/"), "the test decodes boundaries and cursors: {reply}");
@@ -129,17 +125,6 @@ fn split(operator: &Operator, data: SocketAddr) -> String {
         operator.run_operation(&text(&owner["group"]), "split", &format!(r#"{{"key":"{key}"}}"#));
     }
     operator.wait_for_leaders(BOUNDARIES.len() + 1).remove(0)
-}
-
-/// Binds a key to a new session, and returns the session's ID.
-fn bind(data: SocketAddr, caller: &Credentials, key: &str) -> String {
-    let call = |method, path: &str| {
-        let request = Request::new(method, path).with_credentials(caller);
-        wait::until(path, || request.call(data).ok().filter(|reply| reply.status < 300))
-    };
-    let id = text(&call("POST", "/v1/sessions?ttl=1h").json()["id"]);
-    call("PUT", &format!("/v1/kv/{key}?session={id}"));
-    id
 }
 
 /// Returns the methods and paths in a server's OpenAPI document.

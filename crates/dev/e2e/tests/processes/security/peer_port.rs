@@ -9,7 +9,7 @@ use scatter_core::command::{Command, Condition, Operation, Write};
 use scatter_core::cut::{CutAction, CutCommand, CutCursor, CutId};
 use scatter_core::ring::{Key, Position};
 use scatter_core::scan::{PageLimits, Scan};
-use scatter_core::session::{ListSessions, SessionCommand, SessionId, SessionRef};
+use scatter_core::session::{ListSessions, Lookup, SessionCommand, SessionId, SessionRef};
 use scatter_core::txn::{
     Action, Branch, Commit, Decision, Part, Prepare, ReadPart, ReadPurpose, Step, StepKind, TxnCommand, TxnId,
     TxnRequest, Vote,
@@ -116,6 +116,7 @@ fn session_body(command: SessionCommand) -> ClientBody {
 fn requests_for_writers() -> Vec<ClientBody> {
     vec![
         session_body(SessionCommand::Create { nonce: 2, owner: Default::default(), ttl_ms: 60_000 }),
+        ClientBody::LookUpSessions { ids: vec![SESSION] },
         session_body(SessionCommand::KeepAlive { sessions: vec![session()] }),
         session_body(SessionCommand::Inspect { session: session() }),
         session_body(SessionCommand::End { session: session() }),
@@ -346,7 +347,8 @@ fn certificate_grants_permissions_until_revoked() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn certificate_ends_and_binds_only_sessions_whose_keys_it_may_write() -> Result<(), Box<dyn std::error::Error>> {
+async fn certificate_uses_its_own_sessions_and_those_whose_keys_it_may_write() -> Result<(), Box<dyn std::error::Error>>
+{
     let (mut cluster, security) = Cluster::prepare_secure(1);
     add_edge(&security, "edge");
     cluster.start_all();
@@ -359,24 +361,25 @@ async fn certificate_ends_and_binds_only_sessions_whose_keys_it_may_write() -> R
     other.put(&open, "").await?;
     other.put(&Key::new("private/1")?, "").await?;
     let id = edge.get_with_attributes(&open, Default::default()).await?.1.session().ok_or("no holder")?;
-    assert_eq!(sessions.keep_alive(id, None).await, Ok(ttl));
+    let renewals = tokio::join!(sessions.keep_alive(id, None), sessions.keep_alive(own.id(), None));
+    assert_eq!(renewals, (Err(SessionError::NotFound), Ok(ttl)));
+    assert_eq!(sessions.look_up(&[id], None).await?, [Lookup::Unknown]);
     let bound = edge.commit(Txn::new().then([Op::put_bound(&open, "", id)])).await;
     assert!(matches!(&bound, Err(TxnError::NotApplied { reason }) if reason.forbidden().is_some()), "{bound:?}");
-    // A holder also gets the error, once a client with wider permissions has bound a key to its session.
+    // The creator keeps its session, even after a client with wider permissions has bound a key to its session.
     let widened = edge.session(ttl).await?;
     gateway.commit(Txn::new().then([Op::put_bound(&Key::new("private/2")?, "", widened.id())])).await?;
-    let put = || widened.put(&open, "");
-    // The second put would report `NotFound` if the first one had lost the session.
-    for error in [sessions.end(id, None).await.err(), put().await.err(), put().await.err(), widened.end().await.err()] {
-        let Some(SessionError::NotApplied { reason }) = &error else { panic!("{error:?}") };
-        assert!(reason.forbidden().is_some(), "{reason}");
-    }
+    widened.put(&open, "").await?;
+    assert_eq!(sessions.keep_alive(widened.id(), None).await, Ok(ttl));
+    assert!(sessions.end(widened.id(), None).await?);
+    let ended = sessions.end(id, None).await;
+    assert!(matches!(&ended, Err(SessionError::NotApplied { reason }) if reason.forbidden().is_some()), "{ended:?}");
     assert!(sessions.end(own.id(), None).await? && gateway.sessions("").end(id, None).await?);
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn anonymous_client_ends_and_binds_only_sessions_whose_keys_it_may_write()
+async fn anonymous_client_uses_its_own_sessions_and_those_whose_keys_it_may_write()
 -> Result<(), Box<dyn std::error::Error>> {
     let (mut cluster, security) = Cluster::prepare_secure(1);
     let entry = "[role.open]\nwrite = ['one', 'a/b/', 'a/']\n[who.anyone]\nroles = ['open']\n";
@@ -400,7 +403,16 @@ async fn anonymous_client_ends_and_binds_only_sessions_whose_keys_it_may_write()
             let request = Request::new(method, path).with_body(body.as_bytes()).with_credentials(&anonymous);
             request.call(server).expect("a reply").status
         });
-        assert_eq!(statuses, if is_writable { [200, 200, 200, 204] } else { [403, 403, 200, 403] }, "{key}");
+        assert_eq!(statuses, if is_writable { [200, 200, 200, 204] } else { [403; 4] }, "{key}");
+
+        let call = |method, path: &str| Request::new(method, path).with_credentials(&anonymous).call(server);
+        let own = scatter_e2e::cluster::text(&call("POST", "/v1/sessions?ttl=10m")?.json()["id"]);
+        native.commit(Txn::new().then([Op::put_bound(&Key::new("private")?, "", own.parse()?)])).await?;
+        let listed = call("GET", "/v1/sessions")?.json()["sessions"].take();
+        assert!(listed[0]["id"] == own && listed[1].is_null(), "{listed}");
+        assert_eq!(call("PUT", &format!("/v1/kv/a/own?session={own}"))?.status, 201);
+        let path = format!("/v1/sessions/{own}");
+        assert_eq!([call("PUT", &path)?.status, call("DELETE", &path)?.status], [200, 204]);
     }
     Ok(())
 }
