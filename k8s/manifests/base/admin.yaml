@@ -68,6 +68,7 @@ spec:
         app.kubernetes.io/component: admin
         app.kubernetes.io/instance: scatter
         app.kubernetes.io/name: scatter
+        istio.io/dataplane-mode: none
     spec:
       automountServiceAccountToken: false
       containers:

@@ -85,6 +85,7 @@ spec:
         app.kubernetes.io/component: gateway
         app.kubernetes.io/instance: scatter
         app.kubernetes.io/name: scatter
+        istio.io/dataplane-mode: none
     spec:
       automountServiceAccountToken: false
       containers:

@@ -97,6 +97,7 @@ spec:
         app.kubernetes.io/component: node
         app.kubernetes.io/instance: scatter
         app.kubernetes.io/name: scatter
+        istio.io/dataplane-mode: none
     spec:
       automountServiceAccountToken: false
       containers:

@@ -112,6 +112,17 @@ spec:
           for: 2m
           labels:
             severity: warning
+        - alert: ScatterNodeStalled
+          annotations:
+            description: Its groups may stop if another node does. `scatterctl doctor` names the node.
+            runbook_url: docs/runbooks.md#node-stalled
+            summary: '{{ $labels.scatter_cluster }}: a node runs, but makes no progress'
+          expr: |
+            max by (scatter_cluster) (scatter_node_stalled) > 0
+            or max by (scatter_cluster) (scatter_problems{kind="stalled"}) > 0
+          for: 5m
+          labels:
+            severity: warning
         - alert: ScatterSlowSync
           annotations:
             description: This is the 99th percentile. Writes wait for the fsync, and leaders start to change at 0.3 s.
@@ -186,6 +197,15 @@ spec:
           for: 1m
           labels:
             severity: critical
+        - alert: ScatterChecksOverdue
+          annotations:
+            description: Wrong data can stay unnoticed. `scatterctl doctor` names the group.
+            runbook_url: docs/runbooks.md#checks-overdue
+            summary: '{{ $labels.scatter_cluster }}: a group has passed no replica check for three intervals'
+          expr: max by (scatter_cluster) (scatter_replica_checks_overdue) > 0
+          for: 15m
+          labels:
+            severity: warning
         - alert: ScatterPossiblyLostWrites
           annotations:
             description: Acknowledged writes may have been lost. `scatterctl doctor` names the node.
