@@ -25,9 +25,9 @@ pub(crate) struct Lanes {
     count: u32,
     free: Mutex<Vec<Lane>>,
     permits: Arc<FairSemaphore>,
-    /// The highest group revision seen in any reply. Each new write carries this revision, so that a group can tell
+    /// The highest group revision in any reply or heartbeat. Each new write carries it, so that a group can tell
     /// whether it might already have evicted the write's deduplication record.
-    stamp: AtomicU64,
+    pub(crate) stamp: Arc<AtomicU64>,
 }
 
 impl Lanes {
@@ -38,7 +38,7 @@ impl Lanes {
             count,
             free: Mutex::new(free),
             permits: FairSemaphore::new(count as usize, max_waiters),
-            stamp: AtomicU64::new(0),
+            stamp: Arc::default(),
         }
     }
 

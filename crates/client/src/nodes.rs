@@ -5,6 +5,7 @@
 //! has passed, or until that node itself advertises the address.
 
 use crate::cluster_choice::ClusterChoice;
+use crate::links::Links;
 use arc_swap::ArcSwap;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
@@ -36,6 +37,7 @@ const WRONG_ADDRESS_EXPIRY: Duration = Duration::from_secs(5);
 pub(crate) struct Nodes {
     pool: Pool,
     pub(crate) choice: Arc<ClusterChoice>,
+    pub(crate) links: Links,
     book: Mutex<AddressBook>,
     /// Connections, keyed by the node ID from the handshake.
     connections: ArcSwap<HashMap<NodeId, Connection>>,
@@ -69,9 +71,9 @@ pub(crate) enum NodeError {
 
 impl Nodes {
     pub(crate) fn new(options: ConnectionOptions, seeds: &[String], pin: Option<ClusterId>) -> Self {
-        let pool = Pool::new(options);
+        let (links, pool) = (Links::new(options.clone()), Pool::new(options));
         let choice = Arc::new(ClusterChoice::new(pool.clone(), seeds, pin));
-        Self { pool, choice, book: Mutex::default(), connections: ArcSwap::default() }
+        Self { pool, choice, links, book: Mutex::default(), connections: ArcSwap::default() }
     }
 
     /// Returns the cached connection to a node without waiting. The connection may have closed, in which case calls on
@@ -80,15 +82,21 @@ impl Nodes {
         self.connections.load().get(&node).cloned()
     }
 
+    /// Returns the connection to a node if it is open.
+    pub(crate) fn open(&self, node: NodeId) -> Option<Connection> {
+        self.existing(node).filter(|connection| !connection.is_closed())
+    }
+
     /// Returns the connection to a node, and connects first if necessary. A slow attempt does not keep the caller from
     /// using an address or a connection that the client gains meanwhile.
     pub(crate) async fn connect(&self, node: NodeId) -> Result<Connection, NodeError> {
         let mut last = NodeError::NoAddress(node);
         let (mut tried, mut attempts) = (Vec::new(), FuturesUnordered::new());
         loop {
-            if let Some(connection) = self.existing(node).filter(|connection| !connection.is_closed()) {
+            if let Some(connection) = self.open(node) {
                 return Ok(connection);
             }
+            self.links.schedule(node);
             let untried = self.addresses(node).into_iter().find(|address| !tried.contains(address));
             if let Some(address) = untried.filter(|_| tried.len() < MAX_TRIED_ADDRESSES) {
                 tried.push(Arc::clone(&address));
@@ -276,6 +284,9 @@ impl Nodes {
     /// Stores a connection, unless its node already has an open connection.
     fn register(&self, connection: &Connection) {
         let node = connection.identity().node;
+        if self.open(node).is_none() {
+            self.links.schedule(node);
+        }
         self.connections.rcu(|connections| match connections.get(&node) {
             Some(known) if !known.is_closed() => Arc::clone(connections),
             Some(_) | None => with_connection(connections, connection),

@@ -56,7 +56,17 @@ pub async fn run(settings: GatewaySettings, process: Process) -> Result<(), Box<
     Ok(())
 }
 
-/// Returns a readiness check that passes while at least one group has a known leader. The gateway can serve that
+/// Returns the broken link to a leader, if the client has no working way to any leader.
+fn cut_off(client: &Client) -> Option<String> {
+    let (broken, mut reason) = (client.broken_links(), None);
+    for leader in client.ring().routes().iter().filter_map(|route| route.leader) {
+        let link = broken.get(&leader).filter(|link| link.relay.is_none())?;
+        reason.get_or_insert_with(|| format!("no leader is reachable; the link to node {leader} is broken: {link}"));
+    }
+    reason
+}
+
+/// Returns a readiness check that passes while at least one group has a reachable leader. The gateway can serve that
 /// group's keys even if the rest of the ring is down.
 fn readiness(client: Client, settings: &GatewaySettings) -> Readiness {
     let ClusterSettings { name, seeds, .. } = &settings.cluster;
@@ -70,7 +80,7 @@ fn readiness(client: Client, settings: &GatewaySettings) -> Readiness {
             return Err(conflict);
         }
         if client.is_ready() {
-            return Ok(());
+            return cut_off(&client).map_or(Ok(()), Err);
         }
         Err(if client.ring().routes().is_empty() {
             unknown.clone()

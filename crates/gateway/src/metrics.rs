@@ -33,6 +33,11 @@ fn requests(client: &Client) -> Vec<SampledMetric<Client>> {
             "Writes in flight, each of which holds a lane (a deduplication slot).",
             |client: &Client| client.lanes_in_use() as f64,
         ),
+        SampledMetric::gauge(
+            "scatter_client_broken_links",
+            "Live nodes that cannot be reached directly, or only with small packets.",
+            |client: &Client| client.broken_links().len() as f64,
+        ),
         SampledMetric::gauge("scatter_client_known_groups", "Groups in the routing cache.", |client: &Client| {
             client.ring().routes().len() as f64
         }),

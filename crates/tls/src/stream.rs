@@ -104,6 +104,12 @@ impl Stream {
         &self.socket
     }
 
+    /// Abandons the TLS session, if any, and returns the socket. No data may be in transit.
+    #[must_use]
+    pub fn into_socket(self) -> TcpStream {
+        self.socket
+    }
+
     /// Detaches the connection from its tokio runtime.
     pub fn detach(self) -> io::Result<Detached> {
         // Duplicate the file descriptor instead of calling `into_std`. If `into_std` failed, it would close a socket

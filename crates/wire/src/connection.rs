@@ -5,18 +5,24 @@
 //! the batch after all runnable callers have run. A busy connection thus makes few large writes, and an idle connection
 //! adds no delay.
 
+mod error;
+mod liveness;
 mod waiters;
 
-use crate::dial::Dialler;
+pub use error::{CallError, ConnectError};
+pub use liveness::{HEARTBEAT_ID, heartbeat};
+
+use crate::dial::{Dialler, failure};
 use crate::frame::{DEFAULT_FRAME_LIMIT, FrameBatch, FrameBuffer, FrameError, Versions, decode_batch};
-use crate::handshake::{self, HandshakeError};
-use crate::hello::{Hello, Identity};
+use crate::hello::Identity;
+use crate::path;
 use crate::reply::{ClientReply, ReplyBody};
 use crate::request::{ClientBody, ClientRequest};
 use crate::socket;
 use crate::trace;
-use bytes::{Buf, BytesMut};
+use bytes::{Buf, Bytes, BytesMut};
 use parking_lot::Mutex;
+use scatter_protocol::types::NodeId;
 use scatter_tls::Stream;
 use socket2::SockRef;
 use std::future::Future;
@@ -24,7 +30,7 @@ use std::io;
 use std::net::Shutdown;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::sync::{Notify, oneshot};
@@ -46,7 +52,7 @@ pub struct ConnectionOptions {
     pub frame_limit: usize,
     /// The timeout for connecting to one address, including the handshake but not the DNS lookup.
     pub connect_timeout: Duration,
-    /// How long a write may make no progress before the connection counts as dead.
+    /// How long a write may make no progress, or a ping may get no answer, before the connection counts as dead.
     pub stall_timeout: Duration,
     /// The maximum number of requests awaiting a reply. Further requests fail with [`CallError::Busy`].
     pub max_in_flight: usize,
@@ -99,76 +105,6 @@ pub(crate) fn count(counter: &AtomicU64, by: usize) {
     counter.fetch_add(by as u64, Ordering::Relaxed);
 }
 
-/// An error while establishing a connection.
-#[derive(Debug, thiserror::Error)]
-pub enum ConnectError {
-    /// The address could not be reached in time.
-    #[error("cannot connect to {address} within {timeout_ms} ms")]
-    Timeout {
-        /// The dialled address.
-        address: String,
-        /// The connect timeout in milliseconds.
-        timeout_ms: u64,
-    },
-    /// Connecting failed.
-    #[error("cannot connect to {address}: {error}")]
-    Io {
-        /// The dialled address.
-        address: String,
-        /// The underlying error.
-        error: io::Error,
-    },
-    /// The socket connected, but the handshake failed.
-    #[error("{address}: {error}")]
-    Handshake {
-        /// The dialled address.
-        address: String,
-        /// The underlying error.
-        error: HandshakeError,
-    },
-    /// No attempt was made, because the backoff after the last failure has not elapsed.
-    #[error("{last}")]
-    BackingOff {
-        /// The dialled address.
-        address: String,
-        /// The error message of the last attempt.
-        last: String,
-    },
-}
-
-/// The reason why a request got no reply.
-#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum CallError {
-    /// The limit on requests in flight or on queued bytes is reached. The request was not sent.
-    #[error("too many requests are waiting on the connection")]
-    Busy,
-    /// The request exceeds the frame limit and was not sent.
-    #[error("a request of {length} bytes is over the limit of {limit}")]
-    TooLarge {
-        /// The size of the request in bytes.
-        length: usize,
-        /// The frame limit in bytes.
-        limit: usize,
-    },
-    /// The connection closed before any byte of the request was written.
-    #[error("the connection closed before the request was sent: {0}")]
-    NotSent(String),
-    /// The connection closed before a reply arrived. The request may have been sent, so its outcome is unknown.
-    #[error("the connection was lost: {0}")]
-    Lost(String),
-}
-
-impl CallError {
-    /// Returns true if the node definitely did not receive the request.
-    #[must_use]
-    pub const fn is_definite(&self) -> bool {
-        match self {
-            Self::Busy | Self::TooLarge { .. } | Self::NotSent(_) => true,
-            Self::Lost(_) => false,
-        }
-    }
-}
-
 /// A node in the same process, which is called directly instead of through a socket.
 pub trait LocalNode: std::fmt::Debug + Send + Sync + 'static {
     /// Returns the identity that the node would send in a handshake.
@@ -207,6 +143,7 @@ struct Handle {
     identity: Identity,
     /// The negotiated wire version.
     version: u16,
+    relay: Option<String>,
 }
 
 impl Drop for Handle {
@@ -223,6 +160,10 @@ struct Shared {
     wake: Notify,
     /// The number of reply frames received.
     frames: AtomicU64,
+    /// True if bytes have arrived since [`Self::silence`] last looked.
+    has_received: AtomicBool,
+    /// The highest revision in the node's heartbeats.
+    revision: Mutex<Arc<AtomicU64>>,
     stream: Stream,
     options: ConnectionOptions,
 }
@@ -243,6 +184,8 @@ struct State {
     /// The sequence number of the last request taken from `batch` for writing. Requests up to this number might have
     /// reached the socket.
     taken: u64,
+    /// The value of `appended` when a caller last gave up waiting for a reply.
+    abandoned: u64,
     /// The reason why the connection closed, or `None` while it is open.
     closed: Option<String>,
 }
@@ -252,16 +195,38 @@ impl Connection {
     /// which runs the connection's task.
     pub async fn connect(address: &str, options: ConnectionOptions) -> Result<Self, ConnectError> {
         let (dialler, limit) = (options.dialler.clone(), options.connect_timeout);
-        dialler.connect(address, limit, |stream| Self::establish(stream, address, options)).await
+        dialler.connect(address, limit, |stream| Self::establish(stream, address, options, false)).await
     }
 
-    async fn establish(mut stream: Stream, address: &str, options: ConnectionOptions) -> Result<Self, ConnectError> {
+    /// Connects within `limit` to the node `to` through the node at `relay`. TLS still ends at `to`.
+    pub async fn connect_through(
+        relay: &str,
+        to: NodeId,
+        options: &ConnectionOptions,
+        limit: Duration,
+    ) -> Result<Self, ConnectError> {
+        let failed = |error| failure(relay, limit, error);
+        let connect = async {
+            let socket = path::tunnel(relay, to, options, limit).await?;
+            let stream = match options.dialler.tls.connect(socket).await.map_err(failed)? {
+                Some(stream) => stream,
+                None => path::tunnel(relay, to, options, limit).await?.into(),
+            };
+            Self::establish(stream, relay, options.clone(), true).await
+        };
+        tokio::time::timeout(limit, connect).await.map_err(|elapsed| failed(elapsed.into()))?
+    }
+
+    async fn establish(
+        mut stream: Stream,
+        address: &str,
+        options: ConnectionOptions,
+        is_relayed: bool,
+    ) -> Result<Self, ConnectError> {
         let io_error = |error| ConnectError::Io { address: address.to_owned(), error };
         socket::configure(stream.socket(), options.stall_timeout).map_err(io_error)?;
-        let hello = Hello::Client { cluster_name: options.cluster_name.clone(), agent: options.agent.clone() };
-        let established = handshake::connect(&mut stream, &hello)
-            .await
-            .map_err(|error| ConnectError::Handshake { address: address.to_owned(), error })?;
+        let extension = if is_relayed { path::padded(None) } else { Bytes::new() };
+        let (established, _) = path::greet(&mut stream, address, &options, &extension).await?;
         let (mut buffer, version) = (established.buffer, established.version);
         buffer.set_limit(options.frame_limit);
         buffer.trust();
@@ -275,15 +240,19 @@ impl Connection {
                 peak_in_flight: 0,
                 appended: 0,
                 taken: 0,
+                abandoned: 0,
                 closed: None,
             }),
             wake: Notify::new(),
             frames: AtomicU64::new(0),
+            has_received: AtomicBool::new(false),
+            revision: Mutex::default(),
             stream,
             options,
         });
-        tokio::spawn(run(Arc::clone(&shared), buffer));
-        Ok(Self { transport: Transport::Remote(Arc::new(Handle { shared, identity: established.identity, version })) })
+        tokio::spawn(run(Arc::clone(&shared), buffer, version));
+        let (identity, relay) = (established.identity, is_relayed.then(|| address.to_owned()));
+        Ok(Self { transport: Transport::Remote(Arc::new(Handle { shared, identity, version, relay })) })
     }
 
     /// Returns a connection to a node in the same process. Such a connection never closes.
@@ -299,6 +268,26 @@ impl Connection {
             Transport::Remote(handle) => &handle.identity,
             Transport::Local(node) => node.identity(),
         }
+    }
+
+    /// Returns true if the node runs in this process.
+    #[must_use]
+    pub const fn is_local(&self) -> bool {
+        matches!(self.transport, Transport::Local(_))
+    }
+
+    /// Returns the address of the node that relays this connection, if any.
+    #[must_use]
+    pub fn relay(&self) -> Option<&str> {
+        let Transport::Remote(handle) = &self.transport else { return None };
+        handle.relay.as_deref()
+    }
+
+    /// Raises `highest` to the revisions in the node's past and future heartbeats.
+    pub fn report_revisions(&self, highest: &Arc<AtomicU64>) {
+        let Transport::Remote(handle) = &self.transport else { return };
+        let past = std::mem::replace(&mut *handle.shared.revision.lock(), Arc::clone(highest));
+        highest.fetch_max(past.load(Ordering::Relaxed), Ordering::Relaxed);
     }
 
     /// Returns true if the node supports [`ClientBody::Traced`]. An older node closes the connection on such a request.
@@ -403,7 +392,9 @@ impl Drop for Call {
         if let Some((shared, ticket)) = &self.remote
             && !self.receiver.is_terminated()
         {
-            shared.state.lock().waiters.remove(*ticket);
+            let mut state = shared.state.lock();
+            state.waiters.remove(*ticket);
+            state.abandoned = state.appended;
         }
     }
 }
@@ -491,7 +482,11 @@ impl Shared {
     }
 
     /// Passes replies to their callers, and drops replies to cancelled calls.
-    fn deliver(&self, replies: Vec<ClientReply>) {
+    fn deliver(&self, mut replies: Vec<ClientReply>) {
+        replies.extract_if(.., |reply| reply.id == HEARTBEAT_ID).for_each(|reply| self.on_heartbeat(&reply.body));
+        if replies.is_empty() {
+            return;
+        }
         count(&self.options.metrics.replies, replies.len());
         count(&self.frames, 1);
         let mut found = Vec::with_capacity(replies.len());
@@ -536,8 +531,13 @@ impl Shared {
 }
 
 /// Runs the connection's background task.
-async fn run(shared: Arc<Shared>, mut buffer: FrameBuffer) {
-    let reason = match serve(&shared, &mut buffer).await {
+async fn run(shared: Arc<Shared>, mut buffer: FrameBuffer, version: u16) {
+    let result = tokio::select! {
+        biased;
+        result = serve(&shared, &mut buffer) => result,
+        error = shared.silence(version) => Err(error),
+    };
+    let reason = match result {
         Ok(()) => "the node closed the connection".to_owned(),
         Err(error) => error.to_string(),
     };
@@ -561,6 +561,7 @@ async fn serve(shared: &Shared, buffer: &mut FrameBuffer) -> io::Result<()> {
                     return Ok(());
                 }
                 buffer.filled(read);
+                shared.has_received.store(true, Ordering::Relaxed);
                 count(&shared.options.metrics.bytes_received, read);
             }
             () = shared.wake.notified(), if writing.is_none() => {

@@ -59,7 +59,7 @@ impl Resolver for SystemResolver {
 #[derive(Clone, Debug)]
 pub struct Dialler {
     dns_cache: Arc<DnsCache>,
-    tls: Tls,
+    pub(crate) tls: Tls,
 }
 
 impl Default for Dialler {
@@ -232,7 +232,7 @@ async fn connect_socket(socket: SocketAddr, limit: Duration) -> io::Result<TcpCo
     Ok(TcpConnection { stream, socket, deadline })
 }
 
-fn failure(address: &str, limit: Duration, error: io::Error) -> ConnectError {
+pub(crate) fn failure(address: &str, limit: Duration, error: io::Error) -> ConnectError {
     let address = address.to_owned();
     if error.kind() == io::ErrorKind::TimedOut {
         return ConnectError::Timeout { address, timeout_ms: u64::try_from(limit.as_millis()).unwrap_or(u64::MAX) };

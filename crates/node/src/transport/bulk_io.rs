@@ -3,7 +3,7 @@
 //! Copying one chunk takes about as long as a whole client write. Bulk connections are therefore read and written on
 //! this low-priority thread. The consensus thread still opens, accepts and closes them.
 
-use super::link::wait_for_close;
+use super::acks::Acks;
 use super::metrics::TransportMetrics;
 use crate::priority::lower_thread_priority;
 use bytes::Bytes;
@@ -12,7 +12,6 @@ use scatter_wire::{Frame, FrameBuffer};
 use std::io::{self, IoSlice};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::io::AsyncReadExt;
 use tokio::sync::{mpsc, oneshot};
 
 /// The number of outgoing frames that the bulk thread buffers per connection. Further frames wait in the peer's send
@@ -31,13 +30,11 @@ pub(super) struct BulkThread {
 pub(super) struct BulkWriter {
     /// The channel for outgoing frames. It closes when the connection ends.
     pub(super) frames: mpsc::Sender<Frame>,
-    /// Dropping this sender closes the connection and discards its unwritten frames.
-    _close_on_drop: oneshot::Sender<()>,
 }
 
 enum Task {
-    Read(Detached, FrameBuffer, mpsc::Sender<io::Result<Bytes>>),
-    Write(Detached, mpsc::Receiver<Frame>, oneshot::Receiver<()>),
+    Read(Detached, Acks, FrameBuffer, mpsc::Sender<io::Result<Bytes>>),
+    Write(Detached, Acks, mpsc::Receiver<Frame>, oneshot::Sender<io::Error>),
 }
 
 impl BulkThread {
@@ -62,18 +59,24 @@ impl BulkThread {
 
     /// Reads frames from `buffer` and then from `stream`, until the connection ends or the returned receiver is
     /// dropped. The receiver gets no further items after an error.
-    pub(super) fn read(&self, stream: Stream, buffer: FrameBuffer) -> io::Result<mpsc::Receiver<io::Result<Bytes>>> {
+    pub(super) fn read(
+        &self,
+        stream: Stream,
+        acks: Acks,
+        buffer: FrameBuffer,
+    ) -> io::Result<mpsc::Receiver<io::Result<Bytes>>> {
         let (frames, received) = mpsc::channel(READ_BUFFER_FRAMES);
-        self.submit(Task::Read(stream.detach()?, buffer, frames))?;
+        self.submit(Task::Read(stream.detach()?, acks, buffer, frames))?;
         Ok(received)
     }
 
-    /// Moves a connection to the bulk thread for writing.
-    pub(super) fn write(&self, stream: Stream) -> io::Result<BulkWriter> {
+    /// Moves a connection to the bulk thread for writing. The returned receiver gets the error that ends the
+    /// connection. Dropping the receiver closes the connection and discards its unwritten frames.
+    pub(super) fn write(&self, stream: Stream, acks: Acks) -> io::Result<(BulkWriter, oneshot::Receiver<io::Error>)> {
         let (frames, received) = mpsc::channel(WRITE_BUFFER_FRAMES);
-        let (close_on_drop, closed) = oneshot::channel();
-        self.submit(Task::Write(stream.detach()?, received, closed))?;
-        Ok(BulkWriter { frames, _close_on_drop: close_on_drop })
+        let (report, ended) = oneshot::channel();
+        self.submit(Task::Write(stream.detach()?, acks, received, report))?;
+        Ok((BulkWriter { frames }, ended))
     }
 
     fn submit(&self, task: Task) -> io::Result<()> {
@@ -85,16 +88,16 @@ async fn run(mut tasks: mpsc::UnboundedReceiver<Task>, metrics: &Arc<TransportMe
     while let Some(task) = tasks.recv().await {
         let metrics = Arc::clone(metrics);
         match task {
-            Task::Read(stream, buffer, frames) => {
-                tokio::spawn(async move { read(stream, buffer, &frames, &metrics).await });
+            Task::Read(stream, acks, buffer, frames) => {
+                tokio::spawn(async move { read(stream, &acks, buffer, &frames, &metrics).await });
             }
-            Task::Write(stream, mut frames, closed) => {
+            Task::Write(stream, acks, mut frames, mut report) => {
                 tokio::spawn(async move {
                     tokio::select! {
-                        ended = write(stream, &mut frames, &metrics, stall) => if let Err(error) = ended {
-                            tracing::debug!(%error, "a bulk connection ended");
+                        ended = write(stream, &acks, &mut frames, &metrics, stall) => if let Err(error) = ended {
+                            drop(report.send(error));
                         },
-                        _ = closed => {}
+                        () = report.closed() => {}
                     }
                     frames.close();
                     while frames.recv().await.is_some() {
@@ -108,12 +111,16 @@ async fn run(mut tasks: mpsc::UnboundedReceiver<Task>, metrics: &Arc<TransportMe
 
 async fn read(
     stream: Detached,
+    acks: &Acks,
     mut buffer: FrameBuffer,
     frames: &mpsc::Sender<io::Result<Bytes>>,
     metrics: &TransportMetrics,
 ) {
+    let stream = match stream.attach() {
+        Ok(stream) => stream,
+        Err(error) => return drop(frames.send(Err(error)).await),
+    };
     let ended = async {
-        let mut stream = stream.attach()?;
         buffer.trust();
         loop {
             while let Some(frame) = buffer.next_frame()? {
@@ -123,17 +130,18 @@ async fn read(
             }
             let space = buffer.space();
             let read = tokio::select! {
-                read = stream.read_buf(space) => read?,
+                read = stream.receive(space) => read?,
                 () = frames.closed() => 0,
             };
             if read == 0 {
                 return Ok(());
             }
             buffer.filled(read);
+            acks.on_traffic();
             metrics.bytes_received.add(read);
         }
     };
-    let ended: io::Result<()> = ended.await;
+    let ended: io::Result<()> = acks.send_during(&stream, ended).await;
     if let Err(error) = ended {
         // The error is irrelevant if the receiver is gone.
         let _ = frames.send(Err(error)).await;
@@ -142,20 +150,22 @@ async fn read(
 
 async fn write(
     stream: Detached,
+    acks: &Acks,
     frames: &mut mpsc::Receiver<Frame>,
     metrics: &TransportMetrics,
     stall: Duration,
 ) -> io::Result<()> {
     let stream = stream.attach()?;
+    let mut broken = std::pin::pin!(acks.broken(&stream));
     loop {
         let frame = tokio::select! {
-            error = wait_for_close(&stream) => return Err(error),
+            error = &mut broken => return Err(error),
             frame = frames.recv() => frame,
         };
         let Some(frame) = frame else { return Ok(()) };
         let written = tokio::select! {
-            error = wait_for_close(&stream) => Err(error),
-            written = write_frame(&stream, frame, metrics, stall) => written,
+            error = &mut broken => Err(error),
+            written = write_frame(&stream, acks, frame, metrics, stall) => written,
         };
         match written {
             Ok(()) => metrics.frames_sent.add(1),
@@ -167,7 +177,13 @@ async fn write(
     }
 }
 
-async fn write_frame(stream: &Stream, mut frame: Frame, metrics: &TransportMetrics, stall: Duration) -> io::Result<()> {
+async fn write_frame(
+    stream: &Stream,
+    acks: &Acks,
+    mut frame: Frame,
+    metrics: &TransportMetrics,
+    stall: Duration,
+) -> io::Result<()> {
     while !frame.is_empty() || stream.has_unsent() {
         let parts = frame.parts().map(|part| IoSlice::new(part));
         let written = match stream.try_write_vectored(&parts) {
@@ -178,6 +194,9 @@ async fn write_frame(stream: &Stream, mut frame: Frame, metrics: &TransportMetri
             }
             written => written?,
         };
+        if written > 0 {
+            acks.on_traffic();
+        }
         metrics.writes.add(1);
         metrics.bytes_sent.add(written);
         frame.advance(written);

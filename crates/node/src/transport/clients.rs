@@ -10,12 +10,14 @@ use super::time_slices::Turn;
 use futures::FutureExt as _;
 use scatter_auth::Caller;
 use scatter_tls::Stream;
+use scatter_wire::connection::{HEARTBEAT_ID, heartbeat};
 use scatter_wire::frame::decode_batch;
 use scatter_wire::{ClientRequest, FrameBuffer, WriteBuffers};
 use std::collections::VecDeque;
 use std::io;
 use std::net::IpAddr;
 use std::sync::Arc;
+use tokio::sync::Notify;
 use tokio::time::Instant;
 
 /// The maximum number of requests that a connection serves before it checks again whether its time slice on the
@@ -40,9 +42,34 @@ pub(super) async fn serve(
     let _open = OpenGuard::new(client, inner);
     let caller = inner.config.guard.auth().peer(stream.peer(), Some(from));
     let (decoded, received_at) = (VecDeque::new(), Instant::now());
-    ClientConnection { inner, client, stream, caller, buffer, decoded, received_at, writing: None, held_until: None }
-        .run()
-        .await
+    let (behind, writing, held_until) = (&Notify::new(), None, None);
+    let mut connection =
+        ClientConnection { inner, client, behind, stream, caller, buffer, decoded, received_at, writing, held_until };
+    tokio::select! {
+        biased;
+        result = send_heartbeats(inner, client, behind), if version >= scatter_wire::path::SINCE => result,
+        result = connection.run() => result,
+    }
+}
+
+/// Sends a heartbeat for each announced revision, and shortly after each notification of `behind`.
+async fn send_heartbeats(inner: &Inner, client: &Client, behind: &Notify) -> io::Result<()> {
+    let mut revision = inner.revision.subscribe();
+    if revision.borrow().0 > 0 {
+        revision.mark_changed();
+    }
+    loop {
+        let delay = async {
+            behind.notified().await;
+            tokio::time::sleep(inner.config.dead_after / super::acks::INTERVALS).await;
+        };
+        tokio::select! {
+            biased;
+            changed = revision.changed() => changed.map_err(io::Error::other)?,
+            () = delay => {}
+        }
+        client.reply(HEARTBEAT_ID, 0, None, heartbeat(*revision.borrow()));
+    }
 }
 
 /// Counts a client connection as open in the metrics. Dropping the guard decrements the gauge and closes the `Client`,
@@ -69,6 +96,8 @@ impl Drop for OpenGuard<'_> {
 struct ClientConnection<'a> {
     inner: &'a Inner,
     client: &'a Arc<Client>,
+    /// Notified while a ping from the client would have to wait behind other requests.
+    behind: &'a Notify,
     stream: Stream,
     caller: Caller,
     buffer: FrameBuffer,
@@ -101,6 +130,7 @@ impl ClientConnection<'_> {
             let may_read = self.client.may_read(left, &self.inner.config);
             if !may_read {
                 self.inner.metrics.client_pauses.add(1);
+                self.behind.notify_one();
             } else if self.held_until.is_none() && (self.buffer.has_frame() || !self.decoded.is_empty()) {
                 // Buffered requests remain. Continue without waiting, because no socket event would wake the task for
                 // them.
@@ -135,6 +165,9 @@ impl ClientConnection<'_> {
     fn received(&mut self, bytes: usize) {
         self.received_at = Instant::now();
         self.buffer.filled(bytes);
+        if !self.buffer.has_frame() {
+            self.behind.notify_one();
+        }
         self.inner.metrics.client_bytes_received.add(bytes);
     }
 

@@ -1,11 +1,15 @@
 //! Accepts connections on the peer port, performs the handshake, and then serves the peer or client.
 
+use super::acks::Acks;
+use super::relay::Relay;
 use super::{Inner, Link, busy, check_target, clients, is_routine, listen};
 use bytes::Bytes;
 use scatter_auth::Permission;
+use scatter_core::codec::Decode as _;
 use scatter_core::types::NodeId;
 use scatter_tls::{Mode, Port, Program, Stream};
 use scatter_wire::handshake::{self, HandshakeError, IncomingHandshake};
+use scatter_wire::path::HelloExtension;
 use scatter_wire::{Channel, FrameBuffer, Hello, HelloReply, PeerHello, Refused, RefusedReason, socket};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, HashMap};
@@ -77,7 +81,12 @@ async fn connection(
     };
     handshakes.borrow_mut().remove(&number);
     match result {
-        Ok(Ok(Some((stream, introduced)))) => established(&inner, &readers, stream, introduced, from).await,
+        Ok(Ok(Some((stream, _, Some(relay))))) => {
+            if let Err(error) = relay.serve(stream).await {
+                tracing::debug!(%from, %error, "a relayed connection ended");
+            }
+        }
+        Ok(Ok(Some((stream, introduced, None)))) => established(&inner, &readers, stream, introduced, from).await,
         Ok(Ok(None)) => {}
         Ok(Err(error)) => {
             inner.metrics.handshake_failures.add(1);
@@ -96,7 +105,7 @@ async fn accept_handshake(
     inner: &Inner,
     socket: TcpStream,
     from: SocketAddr,
-) -> Result<Option<(Stream, IncomingHandshake)>, HandshakeError> {
+) -> Result<Option<(Stream, IncomingHandshake, Option<Relay<'_>>)>, HandshakeError> {
     socket::configure(&socket, inner.config.dead_after)?;
     let guard = &inner.config.guard;
     let mut stream = guard.tls().accept(Port::Peer, socket).await.inspect_err(|error| {
@@ -109,19 +118,26 @@ async fn accept_handshake(
     reject_http(&mut stream).await?;
     let introduced = handshake::accept(&mut stream).await?;
     let identity = inner.gatekeeper.identity();
-    let mut extension = Bytes::new();
+    let (mut extension, mut relay) = (Bytes::new(), None);
     let decision = check_certificate(inner, &stream, &introduced.hello, from).and_then(|()| match &introduced.hello {
         Hello::Peer { hello } => {
             // The extension is taken first, because accepting the hello replaces this node's record of the peer.
             extension = inner.gatekeeper.extension(Some(hello.from.node));
             check_target(hello.to, identity.node).and(inner.gatekeeper.check(hello, &introduced.extension))
         }
-        Hello::Client { cluster_name, .. } => check_client(inner, &identity.cluster_name, cluster_name),
+        Hello::Client { cluster_name, .. } => {
+            check_client(inner, &identity.cluster_name, cluster_name)?;
+            let HelloExtension { relay_to, padding } =
+                HelloExtension::decode(&mut introduced.extension.clone()).unwrap_or_default();
+            relay = relay_to.map(|node| Relay::accept(inner, node)).transpose()?;
+            extension = padding;
+            Ok(())
+        }
     });
     match decision {
         Ok(()) => {
             handshake::reply(&mut stream, &HelloReply::Welcome { identity }, &extension).await?;
-            Ok(Some((stream, introduced)))
+            Ok(Some((stream, introduced, relay)))
         }
         Err(refused) => {
             if !is_routine(&refused, &extension) {
@@ -201,7 +217,9 @@ async fn established(
     let mut buffer = introduced.buffer;
     buffer.set_limit(inner.config.frame_limit);
     let result = match introduced.hello {
-        Hello::Peer { hello } if hello.to.is_some() => serve_peer(inner, readers, stream, buffer, &hello, from).await,
+        Hello::Peer { hello } if hello.to.is_some() => {
+            serve_peer(inner, readers, stream, buffer, &hello, introduced.version, from).await
+        }
         // A handshake without a target node ID is a probe, which only asks for this node's identity. No frames follow,
         // but the handshake reveals the sender's address.
         Hello::Peer { hello } => {
@@ -243,6 +261,7 @@ async fn serve_peer(
     stream: Stream,
     buffer: FrameBuffer,
     hello: &PeerHello,
+    version: u16,
     from: SocketAddr,
 ) -> io::Result<()> {
     let key = (hello.from.node, hello.channel);
@@ -251,13 +270,14 @@ async fn serve_peer(
         older.notify_one();
     }
     record_address(inner, hello, from);
-    // The peer has connected to this node, so it is probably reachable again. Retry the outgoing connections to it
-    // without waiting for the backoff.
-    inner.skip_backoff(hello.from.node);
+    inner.for_links(hello.from.node, |link| link.on_peer_connected(hello.from.boot));
+    let acks = inner.acks(hello.channel, version);
     let reads = async {
         match hello.channel {
-            Channel::Control => read_peer(inner, stream, buffer, hello.from.node).await,
-            Channel::Bulk => read_bulk_peer(inner, stream, buffer, hello.from.node).await,
+            Channel::Control => {
+                acks.send_during(&stream, read_peer(inner, &stream, &acks, buffer, hello.from.node)).await
+            }
+            Channel::Bulk => read_bulk_peer(inner, stream, acks, buffer, hello.from.node).await,
         }
     };
     let result = tokio::select! {
@@ -271,7 +291,13 @@ async fn serve_peer(
     result
 }
 
-async fn read_peer(inner: &Inner, mut stream: Stream, mut buffer: FrameBuffer, from: NodeId) -> io::Result<()> {
+async fn read_peer(
+    inner: &Inner,
+    stream: &Stream,
+    acks: &Acks,
+    mut buffer: FrameBuffer,
+    from: NodeId,
+) -> io::Result<()> {
     loop {
         let mut frames = 0;
         while let Some(frame) = buffer.next_frame()? {
@@ -286,11 +312,12 @@ async fn read_peer(inner: &Inner, mut stream: Stream, mut buffer: FrameBuffer, f
         }
         let space = buffer.space();
         let capacity = space.capacity() - space.len();
-        let read = stream.read_buf(space).await?;
+        let read = stream.receive(space).await?;
         if read == 0 {
             return Ok(());
         }
         buffer.filled(read);
+        acks.on_traffic();
         inner.metrics.bytes_received.add(read);
         if read == capacity {
             // The read filled the buffer, so more data is probably waiting. Let the consensus driver process the
@@ -301,8 +328,14 @@ async fn read_peer(inner: &Inner, mut stream: Stream, mut buffer: FrameBuffer, f
 }
 
 /// Like [`read_peer`], but the bulk thread reads the socket.
-async fn read_bulk_peer(inner: &Inner, stream: Stream, buffer: FrameBuffer, from: NodeId) -> io::Result<()> {
-    let mut frames = inner.bulk_io.read(stream, buffer)?;
+async fn read_bulk_peer(
+    inner: &Inner,
+    stream: Stream,
+    acks: Acks,
+    buffer: FrameBuffer,
+    from: NodeId,
+) -> io::Result<()> {
+    let mut frames = inner.bulk_io.read(stream, acks, buffer)?;
     while let Some(frame) = frames.recv().await {
         inner.sink.frame(from, Channel::Bulk, frame?);
         inner.metrics.frames_received.add(1);

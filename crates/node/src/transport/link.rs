@@ -5,12 +5,15 @@
 //! thread](super::bulk_io) instead of a socket.
 
 use super::Inner;
+use super::acks::Acks;
 use super::bulk_io::BulkWriter;
+use super::health::Health;
 use super::queue::FrameQueue;
 use scatter_core::lineage::Progress;
 use scatter_core::message::PeerMessage;
 use scatter_core::types::NodeId;
 use scatter_tls::Stream;
+use scatter_wire::handshake::Established;
 use scatter_wire::{Channel, ConnectError, Frame, socket};
 use std::cell::{Cell, RefCell};
 use std::io;
@@ -18,7 +21,7 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc::error::TrySendError;
-use tokio::sync::{Notify, mpsc};
+use tokio::sync::{Notify, oneshot};
 use tokio::task::AbortHandle;
 
 /// If the node has had no new frame to send to an unreachable peer for this long, it removes the peer's `Link`.
@@ -63,19 +66,24 @@ pub(super) struct Link {
     /// Cancels a connection attempt to an outdated address.
     address_changed: Notify,
     task: RefCell<Option<AbortHandle>>,
+    /// The boot counter of the peer at the other end of the connection.
+    boot: Cell<u64>,
+    /// Closes a connection that leads to an earlier process of the peer.
+    restarted: Notify,
+    pub(super) health: RefCell<Health>,
 }
 
 /// The destination of a connection's frames.
 enum Writer {
-    Socket(Rc<Stream>),
+    Socket(Rc<Stream>, Rc<Acks>),
     /// The [bulk thread](super::bulk_io) writes the frames.
     Bulk(BulkWriter),
 }
 
-/// Detects that a connection has closed.
+/// Detects that a connection has closed or gets no answers.
 enum CloseWatcher {
-    Socket(Rc<Stream>),
-    Bulk(mpsc::Sender<Frame>),
+    Socket(Rc<Stream>, Rc<Acks>),
+    Bulk(oneshot::Receiver<io::Error>),
 }
 
 impl Link {
@@ -101,6 +109,9 @@ impl Link {
             skip_backoff: Notify::new(),
             address_changed: Notify::new(),
             task: RefCell::new(None),
+            boot: Cell::new(0),
+            restarted: Notify::new(),
+            health: RefCell::default(),
         });
         let task = tokio::task::spawn_local(Rc::clone(&link).run());
         *link.task.borrow_mut() = Some(task.abort_handle());
@@ -115,8 +126,13 @@ impl Link {
         self.disconnected();
     }
 
-    /// Reconnects immediately, because the peer has connected to this node.
-    pub(super) fn skip_backoff(&self) {
+    /// Handles a connection from the peer, which is probably reachable again. Reconnects immediately if this link is
+    /// down, or still leads to an earlier `boot` of the peer.
+    pub(super) fn on_peer_connected(&self, boot: u64) {
+        if boot > self.boot.get() {
+            self.restarted.notify_waiters();
+        }
+        self.health.borrow_mut().on_handshake();
         self.refused_at.set(None);
         self.skip_backoff.notify_waiters();
     }
@@ -148,7 +164,7 @@ impl Link {
 
     pub(super) fn round_trip(&self) -> Option<socket::RoundTrip> {
         match &**self.writer.borrow().as_ref()? {
-            Writer::Socket(stream) => socket::round_trip(stream.socket()),
+            Writer::Socket(stream, _) => socket::round_trip(stream.socket()),
             Writer::Bulk(_) => None,
         }
     }
@@ -217,9 +233,10 @@ impl Link {
         let mut queue = self.queue.borrow_mut();
         while !queue.is_empty() {
             match writer {
-                Writer::Socket(stream) => {
+                Writer::Socket(stream, acks) => {
                     let (slices, used) = queue.slices();
                     let written = stream.try_write_vectored(&slices[..used])?;
+                    acks.on_traffic();
                     let metrics = &self.inner.metrics;
                     metrics.writes.add(1);
                     metrics.bytes_sent.add(written);
@@ -238,7 +255,7 @@ impl Link {
         }
         match writer {
             // TLS may have buffered data that the socket has not accepted yet.
-            Writer::Socket(stream) => stream.try_flush(),
+            Writer::Socket(stream, _) => stream.try_flush(),
             Writer::Bulk(_) => Ok(()),
         }
     }
@@ -251,16 +268,25 @@ impl Link {
                 () = self.address_changed.notified() => continue,
             };
             match connected {
-                Ok(stream) => {
+                Ok((stream, peer)) => {
                     self.failed.set(false);
                     self.refused_at.set(None);
                     failures = 0;
-                    let error = self.serve(stream).await;
+                    self.boot.set(peer.identity.boot);
+                    self.health.borrow_mut().on_handshake();
+                    let error = tokio::select! {
+                        error = self.serve(stream, self.inner.acks(self.channel, peer.version)) => error,
+                        () = self.restarted.notified() => io::Error::other("the peer has restarted"),
+                    };
+                    if error.kind() == io::ErrorKind::TimedOut {
+                        self.health.borrow_mut().on_timeout(Instant::now());
+                    }
                     self.disconnected();
                     tracing::debug!(node = %self.node, channel = ?self.channel, %error, "connection to a peer ended");
                 }
                 Err(error) => {
                     self.failed.set(true);
+                    self.health.borrow_mut().on_failure(&error, Instant::now());
                     if let ConnectError::Io { error, .. } = &error
                         && error.kind() == io::ErrorKind::ConnectionRefused
                     {
@@ -300,7 +326,7 @@ impl Link {
         }
     }
 
-    async fn connect(&self) -> Result<Stream, ConnectError> {
+    async fn connect(&self) -> Result<(Stream, Established), ConnectError> {
         let Some(address) = self.inner.address(self.node) else {
             let error = io::Error::new(io::ErrorKind::AddrNotAvailable, "no address is known");
             return Err(ConnectError::Io { address: self.node.to_string(), error });
@@ -308,13 +334,13 @@ impl Link {
         let (stream, peer) = self.inner.connect(&address, Some(self.node), self.channel).await?;
         self.sent_progress
             .set((self.channel == Channel::Control && peer.version >= PROGRESS_SINCE).then(Progress::default));
-        Ok(stream)
+        Ok((stream, peer))
     }
 
     /// Serves a connection until it breaks, and returns the error.
-    async fn serve(&self, stream: Stream) -> io::Error {
+    async fn serve(&self, stream: Stream, acks: Acks) -> io::Error {
         self.remote_address.set(stream.socket().peer_addr().ok());
-        let (writer, mut other_end) = match self.split(stream) {
+        let (writer, other_end) = match self.split(stream, acks) {
             Ok(halves) => halves,
             Err(error) => return error,
         };
@@ -323,33 +349,34 @@ impl Link {
         self.inner.metrics.connected.add(1);
         self.inner.metrics.peers_connected.add(1);
         self.flush();
-        loop {
-            tokio::select! {
-                error = other_end.broken() => return error,
-                () = self.wake.notified() => {}
+        let writes = async {
+            loop {
+                self.wake.notified().await;
+                if self.blocked.get()
+                    && let Err(error) = self.unblock(&writer).await
+                {
+                    return error;
+                }
             }
-            if !self.blocked.get() {
-                continue;
-            }
-            tokio::select! {
-                error = other_end.broken() => return error,
-                result = self.unblock(&writer) => if let Err(error) = result { return error },
-            }
+        };
+        tokio::select! {
+            biased;
+            error = other_end.broken() => error,
+            error = writes => error,
         }
     }
 
     /// Splits a connection into a writer and a watcher that detects when the connection closes. A bulk connection moves
     /// to the bulk thread.
-    fn split(&self, stream: Stream) -> io::Result<(Rc<Writer>, CloseWatcher)> {
+    fn split(&self, stream: Stream, acks: Acks) -> io::Result<(Rc<Writer>, CloseWatcher)> {
         Ok(match self.channel {
             Channel::Control => {
-                let stream = Rc::new(stream);
-                (Rc::new(Writer::Socket(Rc::clone(&stream))), CloseWatcher::Socket(stream))
+                let (stream, acks) = (Rc::new(stream), Rc::new(acks));
+                (Rc::new(Writer::Socket(Rc::clone(&stream), Rc::clone(&acks))), CloseWatcher::Socket(stream, acks))
             }
             Channel::Bulk => {
-                let written = self.inner.bulk_io.write(stream)?;
-                let frames = written.frames.clone();
-                (Rc::new(Writer::Bulk(written)), CloseWatcher::Bulk(frames))
+                let (written, ended) = self.inner.bulk_io.write(stream, acks)?;
+                (Rc::new(Writer::Bulk(written)), CloseWatcher::Bulk(ended))
             }
         })
     }
@@ -358,7 +385,7 @@ impl Link {
     async fn unblock(&self, writer: &Writer) -> io::Result<()> {
         loop {
             match writer {
-                Writer::Socket(stream) => {
+                Writer::Socket(stream, _) => {
                     match tokio::time::timeout(self.inner.config.stall_timeout, stream.socket().writable()).await {
                         Ok(ready) => ready?,
                         Err(_) => return Err(io::Error::new(io::ErrorKind::TimedOut, "writing to the peer timed out")),
@@ -395,26 +422,14 @@ impl Link {
 
 impl CloseWatcher {
     /// Waits until the connection ends.
-    async fn broken(&mut self) -> io::Error {
+    async fn broken(self) -> io::Error {
         match self {
-            Self::Socket(stream) => wait_for_close(stream).await,
-            Self::Bulk(frames) => {
-                frames.closed().await;
-                bulk_closed()
-            }
+            Self::Socket(stream, acks) => acks.broken(&stream).await,
+            Self::Bulk(ended) => ended.await.unwrap_or_else(|_| bulk_closed()),
         }
     }
 }
 
 fn bulk_closed() -> io::Error {
     io::Error::new(io::ErrorKind::BrokenPipe, "the bulk thread closed the connection")
-}
-
-/// Waits until the connection closes. Any received data is an error, because peer connections are one-way.
-pub(super) async fn wait_for_close(stream: &Stream) -> io::Error {
-    match stream.receive(&mut bytes::BytesMut::with_capacity(16)).await {
-        Ok(0) => io::Error::new(io::ErrorKind::UnexpectedEof, "the peer closed the connection"),
-        Ok(_) => io::Error::new(io::ErrorKind::InvalidData, "the peer sent data on a one-way connection"),
-        Err(error) => error,
-    }
 }

@@ -10,9 +10,11 @@
 //! Whole messages may be lost when a queue overflows, a peer is down or a connection breaks. Messages on one connection
 //! arrive intact and in order. The consensus protocol needs no stronger guarantee.
 
+mod acks;
 mod bulk_io;
 mod clients;
 mod gatekeeper;
+mod health;
 mod incoming;
 mod intake;
 mod link;
@@ -22,6 +24,7 @@ mod metrics;
 mod permissions;
 mod queue;
 mod referral;
+mod relay;
 mod responder;
 mod sources;
 mod time_slices;
@@ -35,6 +38,7 @@ pub use permissions::PeerPortRequest;
 pub use queue::QueueLimits;
 pub use responder::{IncomingRequest, Responder};
 
+use acks::Acks;
 use bulk_io::BulkThread;
 use bytes::Bytes;
 use intake::Intake;
@@ -43,7 +47,7 @@ use log_limiter::LogLimiter;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use scatter_core::message::HelloError;
-use scatter_core::types::NodeId;
+use scatter_core::types::{NodeId, Version};
 use scatter_service::http::BusiestUsers;
 use scatter_tls::Stream;
 use scatter_wire::handshake::{self, Established, HandshakeError};
@@ -61,11 +65,15 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use time_slices::TimeSlices;
+use tokio::sync::{Semaphore, watch};
 use tokio::task::AbortHandle;
 
 /// The maximum number of addresses of nodes to which this node sends nothing. Most such nodes have left the cluster. A
 /// new address replaces the oldest of these, which gossip or a handshake can supply again.
 pub const MAX_UNUSED_ADDRESSES: usize = 1024;
+
+/// Clients are told a new revision once it has risen by this much, which is far less than the lifetime of a lane.
+const REVISION_STEP_MICROS: u64 = 10_000_000;
 
 /// The transport's limits and timeouts.
 #[derive(Clone, Debug)]
@@ -82,7 +90,7 @@ pub struct TransportConfig {
     pub guard: scatter_service::SecurityContext,
     /// The timeout for connecting to one address of a peer, including the handshake.
     pub connect_timeout: Duration,
-    /// The time without a TCP acknowledgement after which the kernel closes a connection.
+    /// The time without an acknowledgement, from TCP or from the peer itself, after which a connection is closed.
     pub dead_after: Duration,
     /// How long a write may make no progress before the connection counts as dead.
     pub stall_timeout: Duration,
@@ -165,6 +173,9 @@ struct Inner {
     busiest: Arc<BusiestUsers>,
     intake: Intake,
     time_slices: TimeSlices,
+    relays: Semaphore,
+    /// The revision that heartbeats tell the clients.
+    revision: watch::Sender<Version>,
     /// The address of each node, and the time when it was last set.
     addresses: RefCell<HashMap<NodeId, (String, Instant)>>,
     sources: RefCell<Sources>,
@@ -177,12 +188,14 @@ struct Inner {
 struct StopOnDrop {
     inner: Rc<Inner>,
     accepting: AbortHandle,
+    checking: AbortHandle,
     local_address: SocketAddr,
 }
 
 impl Drop for StopOnDrop {
     fn drop(&mut self) {
         self.accepting.abort();
+        self.checking.abort();
         self.inner.stop_links();
     }
 }
@@ -209,6 +222,8 @@ impl Transport {
             busiest: Arc::default(),
             intake: Intake::default(),
             time_slices: TimeSlices::default(),
+            relays: Semaphore::new(relay::MAX_RELAYS),
+            revision: watch::Sender::new(Version(0)),
             addresses: RefCell::default(),
             sources: RefCell::default(),
             links: RefCell::default(),
@@ -216,7 +231,8 @@ impl Transport {
             log_limiter: RefCell::default(),
         });
         let accepting = tokio::task::spawn_local(incoming::accept(Rc::clone(&inner), listeners)).abort_handle();
-        Ok(Self { guard: Rc::new(StopOnDrop { inner: Rc::clone(&inner), accepting, local_address }), inner })
+        let checking = tokio::task::spawn_local(health::check_paths(Rc::clone(&inner))).abort_handle();
+        Ok(Self { guard: Rc::new(StopOnDrop { inner: Rc::clone(&inner), accepting, checking, local_address }), inner })
     }
 
     /// Returns the first listener's address, with the actual port if port 0 was configured.
@@ -234,6 +250,13 @@ impl Transport {
     /// Adapts the batching of client requests to the node's load. Call this about once per second.
     pub fn adapt_intake(&self, pressure: Pressure, linger: Duration) {
         self.inner.intake.adapt(pressure, linger);
+    }
+
+    /// Tells all clients a recent revision, so that a group can deduplicate the next write of an idle client.
+    pub fn announce_revision(&self, revision: Version) {
+        if revision.0.saturating_sub(self.inner.revision.borrow().0) >= REVISION_STEP_MICROS {
+            self.inner.revision.send_replace(revision);
+        }
     }
 
     /// Logs the busiest clients while their requests are refused. Call this about once per second.
@@ -355,6 +378,11 @@ impl Transport {
 }
 
 impl Inner {
+    fn acks(&self, channel: Channel, version: u16) -> Acks {
+        // The bulk thread has a low priority, so a busy node is slower to acknowledge its frames.
+        Acks::new(version, self.config.dead_after * if channel == Channel::Bulk { 2 } else { 1 })
+    }
+
     fn stop_links(&self) {
         let links = std::mem::take(&mut *self.links.borrow_mut());
         links.values().for_each(|link| link.stop());
@@ -387,11 +415,6 @@ impl Inner {
         for (_, node) in unused.iter().rev().skip(MAX_UNUSED_ADDRESSES) {
             addresses.remove(node);
         }
-    }
-
-    /// Makes the outgoing connections to `node` reconnect now, instead of waiting for their backoff.
-    fn skip_backoff(&self, node: NodeId) {
-        self.for_links(node, Link::skip_backoff);
     }
 
     fn for_links(&self, node: NodeId, action: impl Fn(&Link)) {

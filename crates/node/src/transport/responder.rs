@@ -230,7 +230,13 @@ impl Client {
         }
     }
 
-    fn reply(&self, id: RequestId, weight: usize, reserved: Option<OwnedSemaphorePermit>, mut body: ReplyBody) {
+    pub(super) fn reply(
+        &self,
+        id: RequestId,
+        weight: usize,
+        reserved: Option<OwnedSemaphorePermit>,
+        mut body: ReplyBody,
+    ) {
         body.downgrade(self.version);
         let mut state = self.state.lock();
         state.requests -= usize::from(weight > 0);

@@ -1,0 +1,148 @@
+//! Links that fail between running servers, behind proxies that keep TCP from noticing.
+
+use scatter_client::{Client, ClientConfig, Key, WriteOptions};
+use scatter_e2e::cluster::{Cluster, NO_POLICIES, put_with_retries};
+use scatter_e2e::{http, programs, wait};
+use std::collections::HashMap;
+use std::io::{Read, Write};
+use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::process::Command;
+use std::sync::{Arc, Mutex};
+use std::thread;
+
+/// A read of this size exceeds all messages of an idle cluster.
+const LARGE: usize = 8000;
+
+/// A proxy before each node's peer port. The map holds the size of the first read that is lost, by the ID of the
+/// connecting process and the index of the node. As with TCP, nothing arrives after a lost read.
+#[derive(Clone, Default)]
+struct Proxies(Arc<Mutex<HashMap<(u32, usize), usize>>>);
+
+impl Proxies {
+    fn start(cluster: &mut Cluster) -> Self {
+        let (proxies, mut addresses) = (Self::default(), Vec::new());
+        for (index, node) in cluster.nodes.iter_mut().enumerate() {
+            let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
+            addresses.push(listener.local_addr().expect("bound").to_string());
+            node.set("peer.advertise", &addresses[index]);
+            let (proxies, to) = (proxies.clone(), node.peer);
+            thread::spawn(move || listener.incoming().flatten().for_each(|near| proxies.forward(near, index, to)));
+        }
+        cluster.nodes.iter_mut().for_each(|node| node.set("cluster.founders", &addresses.join(",")));
+        cluster.members().for_each(|member| member.set("cluster.seeds", &addresses.join(",")));
+        cluster.start_all();
+        proxies
+    }
+
+    fn forward(&self, near: TcpStream, node: usize, to: SocketAddr) {
+        let (Some(socket), Ok(far)) = (remote_socket(&near), TcpStream::connect(to)) else { return };
+        let (near, far) = (Arc::new(near), Arc::new(far));
+        for (from, to) in [(near.clone(), far.clone()), (far, near)] {
+            let (proxies, socket) = (self.clone(), socket.clone());
+            thread::spawn(move || {
+                let (mut buffer, mut is_lost) = (vec![0; 1 << 16], to.set_nodelay(true).is_err());
+                while let Ok(read @ 1..) = (&*from).read(&mut buffer) {
+                    let rules = proxies.0.lock().expect("no panic").clone();
+                    is_lost |= rules.iter().any(|((pid, to), size)| *to == node && read >= *size && owns(*pid, &socket));
+                    is_lost = is_lost || (&*to).write_all(&buffer[..read]).is_err();
+                }
+                drop(to.shutdown(Shutdown::Both));
+            });
+        }
+    }
+
+    fn lose(&self, pid: u32, node: usize, from_bytes: usize) {
+        self.0.lock().expect("no panic").insert((pid, node), from_bytes);
+    }
+
+    fn repair(&self) {
+        self.0.lock().expect("no panic").clear();
+    }
+}
+
+/// Returns the kernel's name for the socket at the other end of a loopback connection.
+fn remote_socket(stream: &TcpStream) -> Option<String> {
+    let [from, to] = [stream.peer_addr().ok()?, stream.local_addr().ok()?].map(|it| format!(":{:04X}", it.port()));
+    let table = std::fs::read_to_string("/proc/net/tcp").ok()?;
+    let mut rows = table.lines().map(|line| Vec::from_iter(line.split_whitespace()));
+    rows.find(|row| row[1].ends_with(&from) && row[2].ends_with(&to)).map(|row| format!("socket:[{}]", row[9]))
+}
+
+fn owns(pid: u32, socket: &str) -> bool {
+    let mut files = std::fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
+    files.any(|file| file.path().read_link().is_ok_and(|target| target.as_os_str() == socket))
+}
+
+#[test]
+fn gateway_reaches_two_nodes_through_the_third_with_tls() {
+    let (mut cluster, _security) = Cluster::prepare_secure(3);
+    let proxies = Proxies::start(&mut cluster);
+    let (gateway, leader) = (cluster.gateway.as_ref().expect("a gateway"), cluster.leader());
+    let broken_links = || http::metric(gateway.http, "scatter_client_broken_links");
+    put_with_retries(gateway.http, "key", b"direct");
+    proxies.lose(gateway.pid(), leader, 1);
+    proxies.lose(gateway.pid(), (leader + 1) % 3, 1);
+    put_with_retries(gateway.http, "key", &[7; 100_000]);
+    wait::until_true("both links are counted", || broken_links() == Some(2));
+    wait::until_true("the gateway is ready", || http::get(gateway.http, "/readyz").is_ok_and(|it| it.status == 200));
+    proxies.repair();
+    wait::until_true("the direct links are used again", || broken_links() == Some(0));
+}
+
+#[test]
+fn doctor_names_links_that_lose_large_packets() {
+    let mut cluster = Cluster::prepare(3, &NO_POLICIES);
+    let (gateway, admin) = (cluster.prepare_gateway().http, cluster.prepare_admin().http);
+    let proxies = Proxies::start(&mut cluster);
+    let doctor = || {
+        let mut command = Command::new(programs::path("scatterctl"));
+        command.args([format!("--gateway=http://{gateway}"), format!("--admin=http://{admin}")]).arg("doctor");
+        String::from_utf8_lossy(&command.output().expect("scatterctl runs").stdout).into_owned()
+    };
+    proxies.lose(cluster.nodes[0].pid(), 1, LARGE);
+    (0..3).for_each(|node| proxies.lose(cluster.gateway.as_ref().expect("a gateway").pid(), node, LARGE));
+    let link = format!("from node {} to node {} is broken: small packets", cluster.nodes[0].id(), cluster.nodes[1].id());
+    wait::until_true("doctor names both faults", || {
+        assert!(http::put(gateway, "key?timeout=1s", &[7; 100_000]).is_ok_and(|reply| reply.status >= 500));
+        let report = doctor();
+        report.contains(&link) && report.contains("The gateway is not ready: no leader is reachable")
+    });
+    proxies.repair();
+    wait::until_true("doctor names no link", || !doctor().contains("is broken"));
+}
+
+/// Lanes age by revision, so a version floor stands in for eleven minutes.
+#[test]
+fn write_of_an_idle_client_survives_a_silent_failover() {
+    let mut cluster = Cluster::start_with(3, &NO_POLICIES);
+    let runtime = tokio::runtime::Runtime::new().expect("a runtime");
+    let seeds = Vec::from_iter(cluster.nodes.iter().map(|node| node.peer.to_string()));
+    let (refresh, timeout) = (wait::TIMEOUT * 10, wait::TIMEOUT);
+    let config = ClientConfig { seeds, lanes: 2000, refresh, timeout, ..ClientConfig::default() };
+    let [idle, busy] = [(); 2].map(|()| runtime.block_on(Client::connect(config.clone())).expect("a client"));
+    let put = |client: Client| async move {
+        client.put(Key::new("key").expect("a key"), "value".into(), WriteOptions::default()).await
+    };
+    runtime.block_on(put(idle.clone())).expect("written");
+    wait::until_true("all nodes answer", || runtime.block_on(idle.survey(timeout)).descriptions.len() == 3);
+
+    // Paused nodes make each write take a lane of its own. The newest 1,024 lanes never expire.
+    cluster.nodes.iter_mut().for_each(|node| node.process().pause());
+    let writes = Vec::from_iter((0..1200).map(|_| runtime.spawn(put(busy.clone()))));
+    wait::until_true("all writes have a lane", || busy.lanes_in_use() == writes.len());
+    cluster.nodes.iter_mut().for_each(|node| node.process().resume());
+    writes.into_iter().for_each(|write| drop(runtime.block_on(write)));
+    let to = cluster.nodes[0].http;
+    let floor = put_with_retries(to, "key", b"value").version().expect("a version") + 660_000_000;
+    let path = format!("/v1/version-floor?above={floor}&force=true");
+    let received = || idle.connection_metrics().bytes_received.load(std::sync::atomic::Ordering::Relaxed);
+    let before = received();
+    wait::until_true("the floor rises", || http::Request::new("POST", &path).call(to).is_ok_and(|it| it.status < 300));
+    put_with_retries(to, "key", b"value");
+    wait::until_true("a heartbeat arrives", || received() > before);
+
+    let leader = cluster.leader();
+    cluster.nodes[leader].process().pause();
+    put_with_retries(cluster.nodes[cluster.leader_without(&[leader])].http, "key", b"value");
+    runtime.block_on(put(idle.clone())).expect("written");
+}

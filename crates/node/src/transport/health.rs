@@ -1,0 +1,127 @@
+//! Finds the outgoing links that do not work, for the node's status.
+
+use super::{Inner, Transport};
+use scatter_core::types::NodeId;
+use scatter_wire::handshake::HandshakeError;
+use scatter_wire::path::{self, PathError};
+use scatter_wire::{Channel, ConnectError, ConnectionOptions};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+/// Connection attempts are reported once they have failed for this long.
+const MIN_OUTAGE: Duration = Duration::from_secs(2);
+
+/// A failed attempt is reported for this long. A link that has nothing to send makes no further attempts.
+const FAILURE_EXPIRY: Duration = Duration::from_secs(5);
+
+/// A link is reported while two of its connections have timed out within this period.
+const TIMEOUT_PERIOD: Duration = Duration::from_secs(25);
+
+/// A link is reported once this many checks in a row have lost their large packets.
+const MIN_FAILED_CHECKS: u32 = 2;
+
+/// The maximum number of suspect links that are checked at once.
+const MAX_RECHECKS: usize = 16;
+
+/// The recent failures of one link.
+#[derive(Default)]
+pub(super) struct Health {
+    /// The times of the first and the last of consecutive failed attempts, and the last error.
+    outage: Option<(Instant, Instant, String)>,
+    /// The times at which the last two connections timed out, the older one first.
+    timeouts: [Option<Instant>; 2],
+    checked_at: Option<Instant>,
+    failed_checks: u32,
+}
+
+impl Health {
+    /// Records a handshake in either direction.
+    pub(super) fn on_handshake(&mut self) {
+        self.outage = None;
+    }
+
+    pub(super) fn on_failure(&mut self, error: &ConnectError, now: Instant) {
+        let has_answered = matches!(error, ConnectError::Handshake { error: HandshakeError::Refused(_), .. });
+        let since = self.outage.as_ref().map_or(now, |(since, ..)| *since);
+        self.outage = (!has_answered).then(|| (since, now, error.to_string()));
+        self.failed_checks = 0;
+    }
+
+    pub(super) fn on_timeout(&mut self, now: Instant) {
+        self.timeouts = [self.timeouts[1], Some(now)];
+        self.checked_at = None;
+    }
+
+    fn problem(&self, now: Instant) -> Option<String> {
+        match &self.outage {
+            Some((since, last, error)) if *last - *since >= MIN_OUTAGE && now - *last < FAILURE_EXPIRY => {
+                Some(error.clone())
+            }
+            _ if self.failed_checks >= MIN_FAILED_CHECKS => Some(PathError::DropsLargePackets.to_string()),
+            _ => self.timeouts[0]
+                .filter(|at| now - *at < TIMEOUT_PERIOD)
+                .map(|_| "connections open, but then get no answers".to_owned()),
+        }
+    }
+}
+
+impl Transport {
+    /// Returns the peers to which this node cannot send, each with the reason. The result includes stopped peers.
+    #[must_use]
+    pub fn broken_links(&self) -> BTreeMap<NodeId, String> {
+        let (links, now) = (self.inner.links.borrow(), Instant::now());
+        links.iter().filter_map(|((node, _), link)| Some((*node, link.health.borrow().problem(now)?))).collect()
+    }
+}
+
+/// Tests the connected peers with large packets. Each round takes one peer in turn, and those that failed last time.
+pub(super) async fn check_paths(inner: Rc<Inner>) {
+    let mut rounds = tokio::time::interval(inner.config.dead_after / 2);
+    rounds.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    rounds.reset();
+    loop {
+        rounds.tick().await;
+        let mut links = Vec::from_iter(inner.links.borrow().iter().filter_map(|((_, channel), link)| {
+            Some((Rc::clone(link), link.remote_address().filter(|_| *channel == Channel::Control)?))
+        }));
+        links.sort_by_key(|(link, _)| link.health.borrow().checked_at);
+        let (suspect, others): (Vec<_>, Vec<_>) =
+            links.into_iter().partition(|(link, _)| link.health.borrow().failed_checks > 0);
+        let (cluster_name, dialler) = (inner.gatekeeper.identity().cluster_name, inner.config.dialler.clone());
+        let options = &ConnectionOptions { cluster_name, dialler, ..ConnectionOptions::default() };
+        let limit = 2 * inner.config.connect_timeout;
+        let checks = suspect.iter().take(MAX_RECHECKS).chain(others.first()).map(|(link, address)| async move {
+            let result = path::check(&address.to_string(), options, limit).await;
+            let mut health = link.health.borrow_mut();
+            health.checked_at = Some(Instant::now());
+            health.failed_checks = match result {
+                Err(PathError::DropsLargePackets) => health.failed_checks.saturating_add(1),
+                Ok(_) | Err(PathError::Failed(_)) => 0,
+            };
+        });
+        futures::future::join_all(checks).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_repeated_and_recent_failures_are_reported() {
+        let start = Instant::now();
+        let at = |seconds| start + Duration::from_secs(seconds);
+        let failures: [fn(&mut Health, Instant); 2] = [Health::on_timeout, |health, now| {
+            health.on_failure(&ConnectError::Timeout { address: "a:1".into(), timeout_ms: 1 }, now);
+        }];
+        for fail in failures {
+            let mut health = Health::default();
+            fail(&mut health, at(0));
+            assert_eq!(health.problem(at(3)), None);
+            fail(&mut health, at(6));
+            assert!(health.problem(at(7)).is_some());
+            assert_eq!(health.problem(at(30)), None);
+        }
+    }
+}

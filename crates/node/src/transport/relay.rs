@@ -1,0 +1,45 @@
+//! Connects a client to a peer that the client cannot reach itself.
+//!
+//! The relay copies raw bytes. The client and the peer perform their own handshake, so the peer checks the client's
+//! certificate, and the client gains none of this node's permissions.
+
+use super::{Inner, busy};
+use scatter_core::types::NodeId;
+use scatter_tls::Stream;
+use scatter_wire::{Channel, Refused, RefusedReason, socket};
+use std::io;
+use std::net::SocketAddr;
+use tokio::net::TcpStream;
+use tokio::sync::SemaphorePermit;
+
+/// The maximum number of connections that a node relays.
+pub(super) const MAX_RELAYS: usize = 256;
+
+/// An accepted request to relay a connection.
+pub(super) struct Relay<'a> {
+    inner: &'a Inner,
+    to: SocketAddr,
+    _permit: SemaphorePermit<'a>,
+}
+
+impl<'a> Relay<'a> {
+    /// Accepts a request if this node is connected to `node`. A client can therefore reach only verified peer ports.
+    pub(super) fn accept(inner: &'a Inner, node: NodeId) -> Result<Self, Refused> {
+        let to = inner.links.borrow().get(&(node, Channel::Control)).and_then(|link| link.remote_address());
+        let unknown = || Refused::new(RefusedReason::OtherNode, format!("this node is not connected to node {node}"));
+        let to = to.ok_or_else(unknown)?;
+        Ok(Self { inner, to, _permit: inner.relays.try_acquire().map_err(|_| busy(MAX_RELAYS))? })
+    }
+
+    /// Copies bytes until either side closes its connection.
+    pub(super) async fn serve(self, client: Stream) -> io::Result<()> {
+        let (mut client, config) = (client.into_socket(), &self.inner.config);
+        let mut peer = tokio::time::timeout(config.connect_timeout, TcpStream::connect(self.to)).await??;
+        socket::configure(&peer, config.dead_after)?;
+        let ((mut from_client, mut to_client), (mut from_peer, mut to_peer)) = (client.split(), peer.split());
+        tokio::select! {
+            copied = tokio::io::copy(&mut from_client, &mut to_peer) => copied.map(drop),
+            copied = tokio::io::copy(&mut from_peer, &mut to_client) => copied.map(drop),
+        }
+    }
+}

@@ -1,0 +1,59 @@
+//! Closes a connection whose requests get no answers. TCP cannot tell, because a proxy acknowledges any data.
+//!
+//! Any received byte counts as an answer. A request may rightly take long, so a quiet connection sends a ping, which
+//! the node answers without queueing. A node that cannot read the ping yet sends heartbeats instead.
+
+use super::Shared;
+use crate::path;
+use crate::reply::{Refusal, ReplyBody};
+use crate::request::{Boundary, ClientBody, ClientRequest};
+use scatter_protocol::ring::Position;
+use scatter_protocol::types::{RequestId, Version};
+use std::io;
+use std::sync::atomic::Ordering;
+
+/// The ID of pings, their replies and heartbeats. No call has this ID.
+pub const HEARTBEAT_ID: RequestId = RequestId(u64::MAX);
+
+/// The number of intervals in the timeout. Counting them keeps a pause of this process from looking like silence.
+const INTERVALS: u32 = 5;
+
+/// Returns the body of a heartbeat, which tells the client a recent `revision` for its next writes.
+#[must_use]
+pub const fn heartbeat(revision: Version) -> ReplyBody {
+    ReplyBody::Refused { refusal: Refusal::Unknown, retry_after_ms: 0, descriptors: Vec::new(), stamp: revision }
+}
+
+impl Shared {
+    /// Returns once a ping has been followed by silence for the whole timeout.
+    pub(super) async fn silence(&self, version: u16) -> io::Error {
+        // An older node sends no heartbeats, so it is also silent during a slow upload.
+        let limit = if version >= path::SINCE { INTERVALS } else { 2 * INTERVALS };
+        let (mut silent, mut answered, mut sent) = (0, 0, 0);
+        while silent <= limit {
+            tokio::time::sleep(self.options.stall_timeout / INTERVALS).await;
+            let mut state = self.state.lock();
+            // Only the requests of earlier intervals certainly precede the bytes that arrived in this one.
+            let sent_earlier = std::mem::replace(&mut sent, state.appended);
+            if self.has_received.swap(false, Ordering::Relaxed) {
+                (silent, answered) = (0, sent_earlier);
+            } else if silent > 0 {
+                silent += 1;
+            } else if state.waiters.len() > 0 || state.abandoned > answered {
+                silent = 1;
+                let position = Boundary::new(Position::first()).expect("the first position is short");
+                let body = ClientBody::Locate { position };
+                // The ping is smaller than any usable frame limit.
+                drop(state.batch.push(&ClientRequest { id: HEARTBEAT_ID, budget_ms: u32::MAX, hops: 0, body }));
+                self.wake.notify_one();
+            }
+        }
+        io::Error::new(io::ErrorKind::TimedOut, "the node does not answer")
+    }
+
+    pub(super) fn on_heartbeat(&self, body: &ReplyBody) {
+        if let ReplyBody::Refused { stamp, .. } = body {
+            self.revision.lock().fetch_max(stamp.0, Ordering::Relaxed);
+        }
+    }
+}

@@ -1,0 +1,100 @@
+//! Tests the network path to a node, and opens a path through another node.
+//!
+//! Both use a client handshake that is padded to more than one packet in each direction. A path with a wrong MTU
+//! passes an ordinary handshake, and blocks its connection at the first large request.
+
+use crate::connection::{ConnectError, ConnectionOptions};
+use crate::handshake::{self, Established, HandshakeError};
+use crate::hello::{Hello, Identity};
+use bytes::Bytes;
+use scatter_protocol::codec::Encode as _;
+use scatter_protocol::codec_struct;
+use scatter_protocol::types::NodeId;
+use scatter_tls::Stream;
+use std::io;
+use std::pin::pin;
+use std::time::Duration;
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+
+/// The first wire version with [`HelloExtension`], heartbeats for clients and acknowledgements between nodes.
+pub const SINCE: u16 = 9;
+
+/// The padding exceeds a jumbo frame, and fits into TCP's initial window.
+static PADDING: [u8; 9216] = [0; 9216];
+
+/// The bytes that a client may append to its hello.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct HelloExtension {
+    /// If set, the node connects the socket to this peer after its welcome. Both sides then abandon their TLS session.
+    pub relay_to: Option<NodeId>,
+    /// The bytes that the node appends to its welcome.
+    pub padding: Bytes,
+}
+
+codec_struct!(HelloExtension { relay_to, padding });
+
+/// The reason why a path failed its [`check`].
+#[derive(Debug, thiserror::Error)]
+pub enum PathError {
+    /// A padded handshake timed out, while an ordinary one succeeded.
+    #[error("small packets arrive, but large ones do not; check the MTU")]
+    DropsLargePackets,
+    /// The node is unreachable, stopped or overloaded.
+    #[error(transparent)]
+    Failed(ConnectError),
+}
+
+/// Tests on a separate connection that large packets reach the node at `address` and return within `limit`. Only the
+/// first direction is tested if the node's wire version is older than [`SINCE`].
+pub async fn check(address: &str, options: &ConnectionOptions, limit: Duration) -> Result<Identity, PathError> {
+    let attempt = |extension: Bytes, limit| {
+        options.dialler.connect(address, limit, move |mut stream| async move {
+            Ok(greet(&mut stream, address, options, &extension).await?.0.identity)
+        })
+    };
+    let mut large = pin!(attempt(padded(None), limit));
+    if let Ok(result) = timeout(limit / 4, &mut large).await {
+        return result.map_err(PathError::Failed);
+    }
+    // The small handshake starts later and must end sooner, so a node that is merely slow fails both or neither.
+    match tokio::join!(large, attempt(Bytes::new(), limit / 2)) {
+        (Err(ConnectError::Timeout { .. }), Ok(_)) => Err(PathError::DropsLargePackets),
+        (result, _) => result.map_err(PathError::Failed),
+    }
+}
+
+pub(crate) fn padded(relay_to: Option<NodeId>) -> Bytes {
+    HelloExtension { relay_to, padding: Bytes::from_static(&PADDING) }.to_bytes()
+}
+
+/// Performs a client handshake. Also returns the extension of the welcome.
+pub(crate) async fn greet(
+    stream: &mut Stream,
+    address: &str,
+    options: &ConnectionOptions,
+    extension: &[u8],
+) -> Result<(Established, Bytes), ConnectError> {
+    let failed = |error| ConnectError::Handshake { address: address.to_owned(), error };
+    let hello = Hello::Client { cluster_name: options.cluster_name.clone(), agent: options.agent.clone() };
+    let reply = handshake::connect_with(stream, &hello, extension).await.map_err(failed)?;
+    Ok((reply.result.map_err(|refused| failed(HandshakeError::Refused(refused)))?, reply.extension))
+}
+
+/// Returns a socket that the node at `relay` has connected to the peer port of `to`.
+pub(crate) async fn tunnel(
+    relay: &str,
+    to: NodeId,
+    options: &ConnectionOptions,
+    limit: Duration,
+) -> Result<TcpStream, ConnectError> {
+    let ask = |mut stream: Stream| async move {
+        let (_, echo) = greet(&mut stream, relay, options, &padded(Some(to))).await?;
+        if echo.is_empty() {
+            let error = io::Error::other("the node's release cannot relay connections");
+            return Err(ConnectError::Io { address: relay.to_owned(), error });
+        }
+        Ok(stream.into_socket())
+    };
+    options.dialler.connect(relay, limit, ask).await
+}
