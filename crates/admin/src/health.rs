@@ -20,6 +20,8 @@ pub(crate) struct Health {
     at_ms: u64,
     /// The newest backup that any reachable node knows of.
     last_backup: Option<LastBackup>,
+    /// The live nodes that the admin server cannot reach directly.
+    broken_links: Vec<serde_json::Value>,
     /// The nodes, sorted by ID.
     nodes: Vec<Node>,
 }
@@ -55,6 +57,8 @@ struct Node {
     held_level: Option<u16>,
     /// The highest feature level of the node's replicas.
     feature_level: Option<u16>,
+    /// The peers to which the node cannot send.
+    broken_links: Vec<serde_json::Value>,
     /// The node's findings about rolled-back and copied disks.
     disk_findings: Vec<serde_json::Value>,
 }
@@ -77,6 +81,12 @@ impl Health {
             version: env!("CARGO_PKG_VERSION"),
             commit: scatter_service::commit(),
             at_ms: now_ms(),
+            broken_links: Vec::from_iter(
+                client
+                    .broken_links()
+                    .iter()
+                    .map(|(node, link)| serde_json::json!({ "node": node.to_string(), "text": link.to_string() })),
+            ),
             last_backup,
             nodes,
         }
@@ -109,6 +119,7 @@ async fn node_health(client: &Client, node: NodeId, timeout: Duration) -> (Node,
             overdue_checks,
             held_level: status.held_level,
             feature_level,
+            broken_links: status.broken_links,
             disk_findings: status.disk_findings,
         },
         last_backup,

@@ -35,6 +35,7 @@ pub(crate) struct NodeStatus {
     pub(crate) disk_findings: Vec<serde_json::Value>,
     pub(crate) stalls: Vec<Stall>,
     pub(crate) held_level: Option<u16>,
+    pub(crate) broken_links: Vec<serde_json::Value>,
     pub(crate) departed: Vec<String>,
     #[serde(deserialize_with = "crate::load::or_unknown")]
     load: Option<Load>,

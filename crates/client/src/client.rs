@@ -84,6 +84,7 @@ impl Client {
         }
         let shared = Arc::new(Shared::new(config, tls, cluster));
         shared.nodes.choice.start_poll();
+        tokio::spawn(crate::links::repair_periodically(Arc::downgrade(&shared)));
         tokio::spawn(refresh_periodically(Arc::downgrade(&shared), shared.config.refresh));
         Ok(Self { shared, trace: None, member_reads: true, flow: 0 })
     }

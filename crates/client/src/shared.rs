@@ -119,6 +119,7 @@ impl Shared {
             self.nodes.learn_address(other.node, &other.peer_address);
         }
         self.reads.learn_zones(description);
+        self.nodes.links.learn(description);
         self.learn(&description.descriptors);
         for replica in &description.node.replicas {
             if replica.role == ReplicaRole::Leader {
@@ -220,6 +221,9 @@ impl Shared {
         match reply {
             ReplyBody::Description { description } => {
                 self.nodes.confirm(connection, description.cluster).await?;
+                if description.cluster.is_some() {
+                    connection.report_revisions(&self.lanes.stamp);
+                }
                 self.learn_description(&description);
                 Ok(description)
             }

@@ -325,6 +325,8 @@ pub struct NodeView {
     pub stalled_voters: Vec<scatter_core::readiness::StalledVoter>,
     /// The gossip counters.
     pub gossip_counters: Counters,
+    /// The peers to which the node cannot send, each with the reason.
+    pub broken_links: BTreeMap<NodeId, String>,
     /// The findings about rolled-back and copied disks.
     pub disk_findings: Vec<crate::driver::DiskFinding>,
 }

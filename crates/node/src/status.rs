@@ -120,6 +120,11 @@ pub fn paths() -> Value {
                 "type": ["object", "null"],
                 "description": "The `departures` seen in `node_seconds`; a repair's `wait_seconds` and `copy_seconds`.",
             },
+            "broken_links": {
+                "type": "array",
+                "items": { "type": "object" },
+                "description": "Each `node` to which this node cannot send, with the reason as `text`.",
+            },
             "disk_findings": {
                 "type": "array",
                 "items": { "type": "object" },
@@ -240,6 +245,9 @@ pub fn status(serving: &ServingState, identity: &Identity) -> Value {
         "stalls": stalls(serving, identity.node),
         "held_level": serving.settings.held_level.map(|level| level.0),
         "departed": names(&view.departed),
+        "broken_links": Vec::from_iter(view.broken_links.iter().map(|(node, text)| {
+            json!({ "node": node.to_string(), "text": text })
+        })),
         "disk_findings": view.disk_findings,
         "security": serving.guard.problems(),
     })

@@ -12,8 +12,8 @@
 //!
 //! The protocol is the same with and without TLS. After the handshake, both sides use their highest common version.
 //!
-//! After `Hello::Peer`, the connecting node sends one consensus message per frame. The accepting node sends nothing
-//! back, and opens its own connections instead. After `Hello::Client`, each frame holds a batch of [`ClientRequest`]s
+//! After `Hello::Peer`, the connecting node sends one consensus message per frame. The other node only acknowledges
+//! them, and opens its own connections to reply. After `Hello::Client`, a frame holds a batch of [`ClientRequest`]s
 //! or [`ClientReply`]s. Replies may arrive in any order and are matched to requests by ID.
 //!
 //! The encoding of messages never changes within a wire version. Handshake frames may only be extended at the end, and
@@ -37,6 +37,7 @@
 //! * [`trace`]: request tracing.
 //! * [`dial`]: DNS resolution and connection setup.
 //! * [`connection`] and [`pool`]: client connections, used by gateways, `scatterctl` and nodes that forward requests.
+//! * [`path`]: checks with large packets, and relays. Like heartbeats and acknowledgements, they date from version 9.
 //! * [`platform`]: the system calls that differ between Linux and other Unix systems.
 
 pub mod connection;
@@ -44,6 +45,7 @@ pub mod dial;
 pub mod frame;
 pub mod handshake;
 pub mod hello;
+pub mod path;
 pub mod platform;
 pub mod pool;
 mod replies;

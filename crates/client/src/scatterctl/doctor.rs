@@ -6,6 +6,7 @@ mod disk_copies;
 mod domains;
 mod founders;
 mod lifetimes;
+mod links;
 mod load;
 mod releases;
 mod replicas;
@@ -148,6 +149,8 @@ async fn examine(
     }
     replicas::check(statuses, findings);
     disk_copies::check(statuses, findings);
+    links::check(&health, findings);
+    links::check_gateway(connections, findings).await;
     check_disks(statuses, findings);
     check_clocks(statuses, findings);
     timeouts::check(statuses, findings);

@@ -30,6 +30,9 @@ const FIRST_WARNING_DELAY: Duration = Duration::from_secs(3);
 /// The interval between repeated warnings about a problem.
 const WARNING_INTERVAL: Duration = Duration::from_secs(30);
 
+/// How far an announced revision may be ahead of the clock: half of the hour that a group accepts.
+const MAX_REVISION_LEAD_MICROS: u64 = 30 * 60 * 1_000_000;
+
 /// Delays the first warning about a problem and rate-limits later warnings.
 #[derive(Debug, Default)]
 pub(super) struct WarningTimer {
@@ -83,6 +86,7 @@ impl Driver {
             resolved: self.resolved_peers(&nodes),
             nodes,
             departed: self.gossip.as_ref().map(GossipState::departed).unwrap_or_default(),
+            broken_links: self.transport.as_ref().map(Transport::broken_links).unwrap_or_default(),
             known_peers: self.peers.len(),
             draining: self.draining || self.is_disk_failing,
             level_limit: self.gossip.as_ref().map(|gossip| gossip.level_limit(crate::clock::instant())),
@@ -103,8 +107,18 @@ impl Driver {
             load: self.load(),
             gossip_counters: self.gossip.as_ref().map(GossipState::counters).unwrap_or_default(),
         };
+        self.announce_revision(&view.replicas);
         self.publish_gossip(&view);
         self.serving.view.store(Arc::new(view));
+    }
+
+    /// Tells the clients the highest revision of the local replicas that other groups would also accept in a write.
+    fn announce_revision(&self, replicas: &[ReplicaStatus]) {
+        let limit = crate::clock::now().wall.0.saturating_add(MAX_REVISION_LEAD_MICROS);
+        let revisions = replicas.iter().filter_map(|it| Some(self.serving.group(it.replica.group)?.revision()));
+        if let (Some(transport), Some(revision)) = (&self.transport, revisions.filter(|it| it.0 < limit).max()) {
+            transport.announce_revision(revision);
+        }
     }
 
     fn update_lifetimes(&mut self) -> Option<LifetimeReport> {

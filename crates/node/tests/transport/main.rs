@@ -3,6 +3,7 @@
 mod addresses;
 mod clients;
 mod handshakes;
+mod liveness;
 mod nodes;
 mod peers;
 

@@ -62,6 +62,18 @@ const ALL: &[(&str, &str, &str, &str)] = &[
         "scatterctl check",
     ),
     (
+        "broken_link",
+        "Both servers run, but requests between them fail or take a detour. Stopping a node may now stop its groups.",
+        "Check the firewalls, proxies and MTU between the two hosts. List the nodes' addresses:",
+        "scatterctl nodes",
+    ),
+    (
+        "gateway_not_ready",
+        "Requests through this gateway may fail, and load balancers avoid it.",
+        "Fix the reported cause. A gateway must reach the peer address of every node:",
+        "scatterctl nodes",
+    ),
+    (
         "held_node",
         "The node keeps its data, but its groups have one voter less.",
         "Start all other nodes. If this persists, follow the runbook \"Held node\". List the nodes:",

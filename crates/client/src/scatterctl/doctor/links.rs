@@ -16,7 +16,12 @@ pub(super) fn check(health: &Value, findings: &mut Findings) {
     for (from, report) in reports.chain([("the admin server".to_owned(), health)]) {
         for link in list(report, "broken_links").iter().filter(|link| nodes.iter().any(|it| it["id"] == link["node"])) {
             let (to, text) = (cell(&link["node"]), cell(&link["text"]));
-            findings.add("broken_link", format!("the link from {from} to node {to} is broken: {text}"), None, Some(&to));
+            findings.add(
+                "broken_link",
+                format!("the link from {from} to node {to} is broken: {text}"),
+                None,
+                Some(&to),
+            );
         }
     }
 }
@@ -48,7 +53,8 @@ mod tests {
         let health = json!({ "broken_links": links, "nodes": [{ "id": "1", "broken_links": links }, { "id": "2" }] });
         let mut findings = Findings::default();
         check(&health, &mut findings);
-        let expected = ["node 1", "the admin server"].map(|it| format!("the link from {it} to node 2 is broken: silent"));
+        let expected =
+            ["node 1", "the admin server"].map(|it| format!("the link from {it} to node 2 is broken: silent"));
         assert_eq!(findings.0["broken_link"].what, expected);
     }
 }

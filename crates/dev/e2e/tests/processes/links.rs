@@ -103,7 +103,8 @@ fn doctor_names_links_that_lose_large_packets() {
     (0..3).for_each(|node| proxies.lose(cluster.gateway.as_ref().expect("a gateway").pid(), node, LARGE));
     let link = format!("from node {} to node {} is broken: small packets", cluster.nodes[0].id(), cluster.nodes[1].id());
     wait::until_true("doctor names both faults", || {
-        assert!(http::put(gateway, "key?timeout=1s", &[7; 100_000]).is_ok_and(|reply| reply.status >= 500));
+        let put = http::Request::new("PUT", "/v1/kv/key").with_headers(&["Request-Timeout: 1s"]);
+assert!(put.with_body(&[7; 100_000]).call(gateway).is_ok_and(|reply| reply.status >= 500));
         let report = doctor();
         report.contains(&link) && report.contains("The gateway is not ready: no leader is reachable")
     });

@@ -24,6 +24,7 @@ mod full_disk;
 mod idle_connections;
 mod large_reads;
 mod linger;
+mod links;
 mod log_output;
 mod member_reads;
 mod memory;
