@@ -151,6 +151,12 @@ impl<B: Backend> Guard<'_, B> {
         if self.caller.anonymous_ranges().is_none() {
             return Ok(page);
         }
+        // A whole position contains the nonce of the next session, which may belong to another client.
+        if let (Some(next), Some(last)) = (&mut page.next, page.sessions.last()) {
+            let last = last.id.key().position();
+            let common = next.0.iter().zip(last.0.iter()).take_while(|(next, last)| next == last).count();
+            next.0.truncate(common + 1);
+        }
         let lookups = self.look_up(page.sessions.iter().map(|session| session.id).collect()).await?;
         for (session, lookup) in std::mem::take(&mut page.sessions).into_iter().zip(lookups) {
             let is_visible = match lookup {

@@ -265,7 +265,7 @@ impl Call<'_> {
 
     pub(crate) async fn describe_session(&mut self, id: &str) -> Answer {
         let id = layout::any_session_id(id)?;
-        if self.query.get("index")?.is_some() {
+        if self.query.get("index")?.is_some() && self.query.number("index")? != Some(0) {
             Box::pin(self.restore_copy(id)).await?;
         }
         let scan = Scan::key(&layout::description(id));

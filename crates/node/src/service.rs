@@ -71,6 +71,8 @@ pub struct NodeService {
     listings: Arc<Semaphore>,
     /// See [`session_guard::MAX_CHECKS`].
     session_checks: Arc<Semaphore>,
+    /// The same limit for the checks of keep-alives, which must not wait behind other checks.
+    keep_alive_checks: Arc<Semaphore>,
 }
 
 impl std::fmt::Debug for NodeService {
@@ -108,6 +110,7 @@ impl NodeService {
             watch_polls: Arc::new(Semaphore::new(MAX_WATCH_POLLS)),
             listings: Arc::new(Semaphore::new(watches::MAX_LISTINGS)),
             session_checks: Arc::new(Semaphore::new(session_guard::MAX_CHECKS)),
+            keep_alive_checks: Arc::new(Semaphore::new(session_guard::MAX_CHECKS)),
         })
     }
 

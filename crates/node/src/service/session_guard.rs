@@ -119,6 +119,7 @@ impl NodeService {
         let ids = sessions.iter().map(|session| session.id).collect();
         let (service, check) = (self.clone(), SessionCheck { ids, caller: Some(caller), writable: None });
         tokio::spawn(async move {
+            let _permit = service.keep_alive_checks.acquire().await;
             let findings = match service.check_at(replica, check, &waiter).await {
                 Ok(findings) => findings,
                 Err(refused) => return waiter.answer(refused),
@@ -171,6 +172,9 @@ impl NodeService {
         waiter: &Waiter,
     ) -> Result<Findings, ReplyBody> {
         let replica = self.confirmed_leader(&id.key().position()).await?;
+        // Every Consul renewal looks up one session. That examines no bindings, so the connection's limits suffice.
+        let is_cheap = check.ids.len() == 1 && check.caller.is_none() && check.writable.is_none();
+        let _permit = if is_cheap { None } else { Some(self.session_checks.acquire().await) };
         let findings = self.check_at(replica, check, waiter).await?;
         if findings.contains_key(&id) { Ok(findings) } else { Err(ReplyBody::refused(Refusal::Sealed)) }
     }
@@ -181,7 +185,6 @@ impl NodeService {
         check: SessionCheck,
         waiter: &Waiter,
     ) -> Result<Findings, ReplyBody> {
-        let _permit = self.session_checks.acquire().await;
         if waiter.is_expired() {
             return Err(self.serving.drop_expired());
         }

@@ -150,7 +150,7 @@ fn exchange(server: SocketAddr, request: Request<'_>) -> (u16, String) {
 }
 
 /// Returns true if the reply contains the secret literally, in hexadecimal, or within a word of base64.
-fn reveals(reply: &str, secret: &[u8]) -> bool {
+pub(super) fn reveals(reply: &str, secret: &[u8]) -> bool {
     let contains = |bytes: &[u8]| bytes.windows(secret.len()).any(|window| window == secret);
     let words = reply.split(|it: char| !it.is_ascii_alphanumeric() && !matches!(it, '-' | '_'));
     contains(reply.as_bytes())

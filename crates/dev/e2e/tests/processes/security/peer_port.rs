@@ -414,5 +414,17 @@ async fn anonymous_client_uses_its_own_sessions_and_those_whose_keys_it_may_writ
         let path = format!("/v1/sessions/{own}");
         assert_eq!([call("PUT", &path)?.status, call("DELETE", &path)?.status], [200, 204]);
     }
+
+    let (sessions, ttl) = (native.sessions(""), Duration::from_secs(600));
+    let hidden = [sessions.create(ttl, None).await?, sessions.create(ttl, None).await?];
+    let (mut cursor, mut listed) = (Some(String::new()), 0);
+    while let Some(from) = cursor {
+        let path = format!("/v1/sessions?limit=1&cursor={from}");
+        let page = Request::new("GET", &path).with_credentials(&anonymous).call(servers[1])?.json();
+        assert!(!hidden.iter().any(|id| super::disclosure::reveals(&page.to_string(), id.key().bytes())), "{page}");
+        listed += page["sessions"].as_array().ok_or("no sessions")?.len();
+        cursor = page["cursor"].as_str().map(str::to_owned);
+    }
+    assert_eq!(listed, 0);
     Ok(())
 }

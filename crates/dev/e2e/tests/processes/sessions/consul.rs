@@ -41,7 +41,7 @@ fn locks_work_while_the_group_of_the_copies_is_down() {
         }
         assert_eq!(consul.ok("DELETE kv/lock", ""), true);
     }
-    let info = consul.ok(&format!("GET session/info/{during}"), "")[0].take();
+    let info = consul.ok(&format!("GET session/info/{during}?index=0"), "")[0].take();
     assert_eq!(info["TTL"], "");
 
     cluster.nodes[other].start();
