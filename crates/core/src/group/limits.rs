@@ -27,7 +27,7 @@ pub struct Limits {
     /// because a failover or a range transfer can age a record by a fraction of a second.
     pub idempotency_retention_micros: u64,
     /// The number of idempotency records at which a group refuses new idempotency keys unless it can evict a record. A
-    /// merge can exceed the limit.
+    /// merge can exceed the limit. With the default policy, a group splits at a lower rate of writes than fills it.
     pub max_retained_idempotency_records: u64,
     /// The memory size in bytes at which a group accepts no more intents. Commit records have the same limit
     /// separately. One command or a merge can exceed the limit.
@@ -62,7 +62,7 @@ impl Default for Limits {
             idempotency_ttl_micros: 24 * 3_600_000_000,
             max_idempotency_records: 1 << 17,
             idempotency_retention_micros: 660_000_000,
-            max_retained_idempotency_records: 10_000_000,
+            max_retained_idempotency_records: 15_000_000,
             max_transaction_bytes: 64 << 20,
             max_sessions: MAX_SESSIONS,
             max_bindings: MAX_BINDINGS,

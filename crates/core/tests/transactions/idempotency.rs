@@ -90,6 +90,13 @@ fn full_group_refuses_only_new_keys() {
 }
 
 #[test]
+fn group_splits_at_a_lower_rate_than_fills_it() {
+    let limits = Limits::default();
+    let filling_rate = limits.max_retained_idempotency_records * 1_000_000 / limits.idempotency_retention_micros;
+    assert!(scatter_core::policy::Settings::default().split_operations_per_second < filling_rate);
+}
+
+#[test]
 fn limit_holds_while_a_seal_prevents_eviction() {
     let mut ring = Ring::with(&[5], small_limits(), FeatureLevel::RETENTION);
     assert!((0..3).all(|name| is_written(ring.apply(FIRST, &put_once(4, name)))));

@@ -322,7 +322,7 @@ fn replicas() -> Vec<SampledMetric<Scrape>> {
         ),
         SampledMetric::gauge(
             "scatter_largest_group_idempotency_records",
-            "Highest idempotency record count of any local replica. New keys are refused at 10 million.",
+            "Highest idempotency record count of any local replica. New keys are refused at 15 million.",
             |scrape: &Scrape| max(scrape.stats(|of| &of.idempotency_records)),
         ),
         SampledMetric::gauge(
