@@ -452,6 +452,8 @@ fn a_rolling_upgrade_with_kills_is_linearizable() {
     upgrade.check_watches_and_sessions_work();
     upgrade.check_release_meets_metadata();
     upgrade.check_late_rollback_is_rejected();
+    // The last release has recorded this idempotency key, so the counters must not change.
+    increment_counters(upgrade.current_gateway, "total-", "total-0");
     upgrade.transactions.finish(upgrade.current_gateway);
     upgrade.workload.finish(&upgrade.addresses);
 }
