@@ -92,7 +92,7 @@ pub(super) struct ApplyContext<'a, S: Store> {
     /// This batch's changes of watched keys. They enter the feed once the batch is in the store.
     pub(super) changes: Vec<Record>,
     pub(super) batch: S::Batch,
-    /// The reading of the leader's hybrid clock that is recorded in the entry being applied.
+    /// The reading of the leader's wall clock that is recorded in the entry being applied.
     pub(super) clock: Version,
     /// The size of the kept keys that the entry being applied has rewritten.
     pub(super) rewritten_bytes: usize,

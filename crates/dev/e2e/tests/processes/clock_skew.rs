@@ -80,11 +80,16 @@ fn cluster_created_under_a_wrong_clock_dates_later_writes_correctly() {
     put_with_ttl(node.http, "before", "1h");
     shim.shift_wall(node, 0);
     node.restart();
-    wait::until_true("a write has today's date", || {
+    // `Last-Modified` is never in the future, so only a scan shows the stored date.
+    let year = |key: &str| -> u32 {
+        wait::until("the date of a key", || {
+            let reply = http::get(node.http, &format!("/v1/kv?prefix={key}")).ok().filter(|it| it.status == 200)?;
+            reply.json()["keys"][0]["modified"].as_str()?[..4].parse().ok()
+        })
+    };
+    wait::until_true("a write is dated by the corrected clock", || {
         put_with_ttl(node.http, "after", "1h");
-        let reply = http::get(node.http, "/v1/kv/after").expect("a reply");
-        let [modified, now] = ["last-modified", "date"].map(|name| reply.header(name).map(|date| &date[..16]));
-        modified.is_some() && modified == now
+        (9..=10).contains(&year("before").saturating_sub(year("after")))
     });
     assert!(get_with_retries(node.http, "before").is_some());
     let mut watch = Watch::live(node.http, "prefix=k/");
