@@ -52,7 +52,9 @@ impl Call<'_> {
         let holders: BTreeSet<_> = ops
             .iter()
             .filter(|op| match op.verb {
-                Verb::Lock(_) => before[&op.key].as_ref().is_none_or(|entry| entry.session.is_none()),
+                Verb::Lock(_) | Verb::CheckLockable(_) => {
+                    before[&op.key].as_ref().is_none_or(|entry| entry.session.is_none())
+                }
                 verb => matches!(verb, Verb::Delete | Verb::DeleteCas(_)),
             })
             .filter_map(|op| before[&layout::marker(&op.key)].as_ref()?.session)

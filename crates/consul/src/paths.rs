@@ -14,7 +14,7 @@ use scatter_service::Problem;
 /// The key or prefix that a path stands for.
 pub(crate) struct Resolved {
     pub(crate) name: String,
-    /// The other spelling of a key, if it was absent. A concurrent request for the same path may create it.
+    /// The other spelling of a key, which an earlier or concurrent request for the same path may have chosen.
     pub(crate) rival: Option<Key>,
 }
 
@@ -71,14 +71,13 @@ impl Call<'_> {
         };
         let (grant, _permit) = (self.caller.authorize(Permission::Public)?, self.caller.acquire_permit()?);
         let has_keys = |scan: Scan| Box::pin(self.has_keys(&grant, scan));
+        let may_use_literal = self.caller.may(literal.permission(method));
         // A new key joins a literal folder that is in use, so that the listings of that folder stay complete.
-        if self.caller.may(literal.permission(method)) && has_keys(layout::prefix(&folder)?).await? {
-            if !has_keys(cleaned.scan.clone()).await? {
-                return Ok(Resolved { name: literal.name, rival: cleaned.key });
-            }
-            if has_keys(literal.scan.clone()).await? {
-                return Ok(Resolved { name: literal.name, rival: None });
-            }
+        if may_use_literal
+            && has_keys(layout::prefix(&folder)?).await?
+            && (!has_keys(cleaned.scan.clone()).await? || has_keys(literal.scan.clone()).await?)
+        {
+            return Ok(Resolved { name: literal.name, rival: cleaned.key });
         }
         // An empty variable in `tenants/$name/` must not delete all tenants.
         if deletes_tree && literal.name.split_inclusive('/').next_back().is_some_and(is_redundant) {
@@ -87,7 +86,6 @@ impl Call<'_> {
             }
             return Ok(Resolved { name: literal.name, rival: None });
         }
-        let may_use_literal = self.caller.may(literal.permission(method));
         Ok(Resolved { name: cleaned.name, rival: literal.key.filter(|_| may_use_literal) })
     }
 

@@ -26,6 +26,8 @@ pub(crate) enum Verb {
     CheckIndex(Version),
     CheckSession(Option<SessionId>),
     CheckNotExists,
+    /// Has the conditions and needs the permission of `Lock`, but changes nothing. Clients cannot name it.
+    CheckLockable(SessionId),
 }
 
 impl Verb {
@@ -53,7 +55,8 @@ impl Op {
 
     /// Returns the keys on which the effect depends.
     pub(crate) fn inputs(&self) -> impl Iterator<Item = Key> {
-        let needs_marker = matches!(self.verb, Verb::Lock(_) | Verb::Delete | Verb::DeleteCas(_));
+        let needs_marker =
+            matches!(self.verb, Verb::Lock(_) | Verb::CheckLockable(_) | Verb::Delete | Verb::DeleteCas(_));
         let key = (self.verb != Verb::Delete).then(|| self.key.clone());
         key.into_iter().chain(needs_marker.then(|| layout::marker(&self.key)))
     }
@@ -150,7 +153,7 @@ impl Run<'_> {
             Verb::Unlock(id) => {
                 require(entry?.session == Some(id) && self.sessions.contains_key(&id), Refusal::NotHolder)
             }
-            Verb::Lock(id) => {
+            Verb::Lock(id) | Verb::CheckLockable(id) => {
                 require(self.sessions.contains_key(&id), Refusal::InvalidSession)?;
                 require(self.holder(&op.key).is_none_or(|holder| holder == id), Refusal::Held)?;
                 // A permanent marker stems from an import, and would block the lock for ever.
@@ -170,7 +173,7 @@ impl Run<'_> {
                 let empty = || Entry { created: Some(Version(0)), modified: Some(Version(0)), ..Entry::default() };
                 return Some(self.entry(&op.key).cloned().unwrap_or_else(empty));
             }
-            Verb::CheckIndex(_) | Verb::CheckSession(_) | Verb::CheckNotExists => {}
+            Verb::CheckIndex(_) | Verb::CheckSession(_) | Verb::CheckNotExists | Verb::CheckLockable(_) => {}
             Verb::Set | Verb::Cas(_) => {
                 let lifetime = match self.plan.writes.get(&op.key) {
                     Some(Action::ExtendedPut { lifetime, .. }) => *lifetime,

@@ -121,10 +121,11 @@ impl Call<'_> {
         let flags = query.number("flags")?.unwrap_or(0);
         let (value, _memory) = self.upload(body, self.host.settings().maximum_value_bytes, Some(VALUE_SETTING)).await?;
         let op = Op { verb, key, value, flags };
+        // Two contenders must not both win, each with another spelling of the key.
         match (verb, path.rival) {
-            // Two contenders must not both win, each with another spelling of the key. A delete at index 0 fails if
-            // the key exists, and needs no permission to read.
-            (Verb::Lock(_) | Verb::Cas(Version(0)), Some(rival)) => {
+            (Verb::Lock(id), Some(rival)) => self.write(&[op, Op::new(Verb::CheckLockable(id), rival)]).await,
+            // A delete at index 0 fails if the key exists, and needs no permission to read.
+            (Verb::Cas(Version(0)), Some(rival)) => {
                 self.write(&[op, Op::new(Verb::DeleteCas(Version(0)), rival)]).await
             }
             _ => self.write(&[op]).await,

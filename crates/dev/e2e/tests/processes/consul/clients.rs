@@ -56,4 +56,14 @@ fn contenders_cannot_win_different_spellings_of_a_key() {
         let reply = std::io::read_to_string(socket).expect("a reply");
         assert!(reply.ends_with("false"), "{reply}");
     }
+
+    // The literal key appears while the clean one is locked. The lock and its delay still apply to the path.
+    let holder = consul.ok("PUT session/create", r#"{"TTL":"1h","LockDelay":"60s"}"#);
+    let holder = holder["ID"].as_str().expect("an ID");
+    assert_eq!(consul.ok(&format!("PUT kv/b//lock?acquire={holder}"), ""), true);
+    consul.ok("PUT txn", &txn([op("set", "b//lock")]));
+    let contender = format!("PUT kv/b//lock?{}", acquire());
+    assert_eq!(consul.ok(&contender, ""), false);
+    consul.ok(&format!("PUT session/destroy/{holder}"), "");
+    assert_eq!(consul.ok(&contender, ""), false);
 }
