@@ -37,6 +37,9 @@ const RELAY_ATTEMPTS: usize = 2;
 /// A link is reported once it has failed this many checks in a row.
 const MIN_FAILED_CHECKS: u32 = 2;
 
+/// A link is logged once it has failed this many checks in a row. Gossip suspects a stopped node sooner.
+const LOGGED_FAILED_CHECKS: u32 = 5;
+
 /// A link without a connection is forgotten if no node has called its node alive for this long.
 const EXPIRY: Duration = Duration::from_secs(30);
 
@@ -120,7 +123,7 @@ impl Nodes {
             Some(Err(error)) if is_broken(&error, current.as_ref()) => {
                 if let Some(link) = self.links.links.lock().get_mut(&node) {
                     link.failed_checks = link.failed_checks.saturating_add(1);
-                    if link.failed_checks == MIN_FAILED_CHECKS && current.is_some() {
+                    if link.failed_checks == LOGGED_FAILED_CHECKS {
                         tracing::warn!(%node, %error, is_relayed, "the link to a node is broken");
                     }
                     link.error = Some(error);

@@ -19,7 +19,10 @@ const FAILURE_EXPIRY: Duration = Duration::from_secs(5);
 const TIMEOUT_PERIOD: Duration = Duration::from_secs(25);
 
 /// A link is reported once this many checks in a row have lost their large packets.
-const MIN_FAILED_CHECKS: u32 = 2;
+const MIN_LOSSY_CHECKS: u32 = 2;
+
+/// The same limit for other failures. By then, the connection to a stopped peer has timed out, which resets the count.
+const MIN_FAILED_CHECKS: u32 = 3;
 
 /// The maximum number of suspect links that are checked at once.
 const MAX_RECHECKS: usize = 16;
@@ -32,7 +35,13 @@ pub(super) struct Health {
     /// The times at which the last two connections timed out, the older one first.
     timeouts: [Option<Instant>; 2],
     checked_at: Option<Instant>,
-    failed_checks: u32,
+    /// The number of consecutive failed checks, and the last error.
+    failed_checks: Option<(u32, PathError)>,
+}
+
+/// Returns true if the peer has rejected a handshake, which proves that the link works.
+const fn is_answer(error: &ConnectError) -> bool {
+    matches!(error, ConnectError::Handshake { error: HandshakeError::Refused(_), .. })
 }
 
 impl Health {
@@ -42,10 +51,9 @@ impl Health {
     }
 
     pub(super) fn on_failure(&mut self, error: &ConnectError, now: Instant) {
-        let has_answered = matches!(error, ConnectError::Handshake { error: HandshakeError::Refused(_), .. });
         let since = self.outage.as_ref().map_or(now, |(since, ..)| *since);
-        self.outage = (!has_answered).then(|| (since, now, error.to_string()));
-        self.failed_checks = 0;
+        self.outage = (!is_answer(error)).then(|| (since, now, error.to_string()));
+        self.failed_checks = None;
     }
 
     pub(super) fn on_timeout(&mut self, now: Instant) {
@@ -53,12 +61,23 @@ impl Health {
         self.checked_at = None;
     }
 
+    fn on_check(&mut self, error: Option<PathError>, now: Instant) {
+        let count = self.failed_checks.as_ref().map_or(1, |(count, _)| count.saturating_add(1));
+        let error = error.filter(|error| !matches!(error, PathError::Failed(error) if is_answer(error)));
+        self.failed_checks = error.map(|error| (count, error));
+        self.checked_at = Some(now);
+    }
+
     fn problem(&self, now: Instant) -> Option<String> {
-        match &self.outage {
-            Some((since, last, error)) if *last - *since >= MIN_OUTAGE && now - *last < FAILURE_EXPIRY => {
+        match (&self.outage, &self.failed_checks) {
+            (Some((since, last, error)), _) if *last - *since >= MIN_OUTAGE && now - *last < FAILURE_EXPIRY => {
                 Some(error.clone())
             }
-            _ if self.failed_checks >= MIN_FAILED_CHECKS => Some(PathError::DropsLargePackets.to_string()),
+            (_, Some((MIN_LOSSY_CHECKS.., error @ PathError::DropsLargePackets))) => Some(error.to_string()),
+            // Certificates make every TLS handshake large, so a wrong MTU can also look like this.
+            (_, Some((MIN_FAILED_CHECKS.., error))) => {
+                Some(format!("an old connection is open, but new ones fail: {error}"))
+            }
             _ => self.timeouts[0]
                 .filter(|at| now - *at < TIMEOUT_PERIOD)
                 .map(|_| "connections open, but then get no answers".to_owned()),
@@ -87,18 +106,13 @@ pub(super) async fn check_paths(inner: Rc<Inner>) {
         }));
         links.sort_by_key(|(link, _)| link.health.borrow().checked_at);
         let (suspect, others): (Vec<_>, Vec<_>) =
-            links.into_iter().partition(|(link, _)| link.health.borrow().failed_checks > 0);
+            links.into_iter().partition(|(link, _)| link.health.borrow().failed_checks.is_some());
         let (cluster_name, dialler) = (inner.gatekeeper.identity().cluster_name, inner.config.dialler.clone());
         let options = &ConnectionOptions { cluster_name, dialler, ..ConnectionOptions::default() };
         let limit = 2 * inner.config.connect_timeout;
         let checks = suspect.iter().take(MAX_RECHECKS).chain(others.first()).map(|(link, address)| async move {
             let result = path::check(&address.to_string(), options, limit).await;
-            let mut health = link.health.borrow_mut();
-            health.checked_at = Some(Instant::now());
-            health.failed_checks = match result {
-                Err(PathError::DropsLargePackets) => health.failed_checks.saturating_add(1),
-                Ok(_) | Err(PathError::Failed(_)) => 0,
-            };
+            link.health.borrow_mut().on_check(result.err(), Instant::now());
         });
         futures::future::join_all(checks).await;
     }
@@ -122,6 +136,23 @@ mod tests {
             fail(&mut health, at(6));
             assert!(health.problem(at(7)).is_some());
             assert_eq!(health.problem(at(30)), None);
+        }
+    }
+
+    #[test]
+    fn open_link_is_reported_while_new_connections_get_no_answer() {
+        let refused = scatter_wire::Refused::new(scatter_wire::RefusedReason::Busy, "too many clients");
+        let refusal = ConnectError::Handshake { address: "a:1".into(), error: HandshakeError::Refused(refused) };
+        let (mut health, now) = (Health::default(), Instant::now());
+        for answer in [None, Some(PathError::Failed(refusal))] {
+            for _ in 0..MIN_FAILED_CHECKS {
+                assert_eq!(health.problem(now), None);
+                let timeout = ConnectError::Timeout { address: "a:1".into(), timeout_ms: 1 };
+                health.on_check(Some(PathError::Failed(timeout)), now);
+            }
+            assert!(health.problem(now).is_some_and(|text| text.contains("new ones fail")));
+            health.on_check(answer, now);
+            assert_eq!(health.problem(now), None);
         }
     }
 }
