@@ -8,9 +8,12 @@ use serde_json::{Value, json};
 #[test]
 fn anonymous_requests_are_not_logged_and_audit_lines_stay_json() {
     let (mut cluster, security) = Cluster::prepare_secure(1);
+    let onlooker = super::add_user(&security, "onlooker", "read = [\"*\"]", "");
     cluster.start_all();
     let (operator, anonymous) = (security.operator(), Credentials { header: None, ..security.operator() });
     let data = gateway(&mut cluster).http;
+    let noted = Request::new("DELETE", "/v1/kv/a").with_credentials(&onlooker);
+    assert_eq!(noted.with_headers(&["Scatter-Audit: forged"]).call(data).expect("a reply").status, 403);
     for (credentials, path, id) in [
         (&anonymous, "/v1/kv/a", "refused"),
         (&anonymous, "/v1/kv/a?token=x", "malformed"),
@@ -23,6 +26,7 @@ fn anonymous_requests_are_not_logged_and_audit_lines_stay_json() {
     gateway(&mut cluster).wait_for_log("request_id=allowed");
     let log = gateway(&mut cluster).output();
     assert_eq!(log.matches("request: answered").count(), 1, "{log}");
+    assert!(!log.contains("forged"), "{log}");
 
     let body = json!({ "at": "\u{7f}\u{9b}\u{202e}" });
     let admin = admin(&mut cluster);
