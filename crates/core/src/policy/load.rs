@@ -81,10 +81,20 @@ pub(super) fn session_boundary(range: &KeyRange) -> Option<Position> {
     (half >= u64::MAX / MAX_SESSION_GROUPS).then(|| Position(start.wrapping_add(half).to_be_bytes().to_vec().into()))
 }
 
-fn split(situation: &Situation<'_>, roster: &Roster<'_>, memory: &mut Damping, rng: &mut Rng) -> Option<Proposal> {
+/// Returns true if the group should split because of its sessions.
+pub(super) fn is_filling(situation: &Situation<'_>) -> bool {
+    let group = situation.group;
+    group.session_permille > SPLIT_SESSION_PERMILLE && session_boundary(&group.descriptor.range).is_some()
+}
+
+pub(super) fn split(
+    situation: &Situation<'_>,
+    roster: &Roster<'_>,
+    memory: &mut Damping,
+    rng: &mut Rng,
+) -> Option<Proposal> {
     let Situation { group, settings, now, .. } = *situation;
-    let is_filling =
-        group.session_permille > SPLIT_SESSION_PERMILLE && session_boundary(&group.descriptor.range).is_some();
+    let is_filling = is_filling(situation);
     let by = if is_filling { Measure::Sessions } else { permille(situation, group.load).1 };
     let (value, threshold) = match by {
         Measure::Operations => (group.load.operations_per_second, settings.split_operations_per_second),

@@ -112,13 +112,14 @@ pub fn decide(situation: &Situation<'_>, memory: &mut Damping, rng: &mut Rng) ->
     // new member or to a node that runs the older release 53e02bc. Such a leader would not know how long the voter has
     // been absent, so it would restart the wait before replacing the voter.
     let stays = roster.has_unknown_voter();
-    if repairing
-        || stays
-        || !memory.may_try(now)
-        || memory.is_cooling_down(settings, now)
-        || !budget.allows(settings, now, false)
-    {
+    if repairing || stays || !memory.may_try(now) || !budget.allows(settings, now, false) {
         return proposals;
+    }
+    if memory.is_cooling_down(settings, now) {
+        // A group can fill with sessions during one cool-down.
+        let is_urgent = settings.switches.split && load::is_filling(situation);
+        let split = is_urgent.then(|| load::split(situation, &roster, memory, rng)).flatten();
+        return split.into_iter().chain(proposals).collect();
     }
     if settings.switches.resilience {
         proposals.extend(resilience::improve(situation, &roster, memory, rng));

@@ -527,6 +527,14 @@ fn everything_can_be_switched_off() {
 }
 
 #[test]
+fn split_for_sessions_ignores_cool_down() {
+    let mut fixture = Fixture::new(3);
+    fixture.memory.ended(Outcome::Done, &fixture.settings, at(1000), &mut Rng::new(1));
+    fixture.session_permille = 251;
+    assert_eq!(fixture.decide_at(at(1001), 1)[0].reason.name(), "hot");
+}
+
+#[test]
 fn repairs_ignore_cool_down() {
     let mut fixture = Fixture::new(4);
     let settings = fixture.settings.clone();
