@@ -78,6 +78,8 @@ fn cluster_created_under_a_wrong_clock_dates_later_writes_correctly() {
     shim.shift_wall(node, 10 * 365 * 86_400);
     node.start();
     put_with_ttl(node.http, "before", "1h");
+    // A restart would delay the rise of the level.
+    wait::until_true("level 8", || node.status()["replicas"][0]["feature_level"].as_u64() >= Some(8));
     shim.shift_wall(node, 0);
     node.restart();
     // `Last-Modified` is never in the future, so only a scan shows the stored date.
