@@ -223,20 +223,24 @@ impl GossipState {
     }
 
     /// Returns the highest feature level that all known nodes support, including nodes that are down.
-    pub fn common_level(&mut self, now: Instant) -> FeatureLevel {
+    ///
+    /// An unknown member might hold the level. The search for one visits every group, so it is skipped once `lowest`,
+    /// the lowest level of the local groups, cannot rise.
+    pub fn common_level(&mut self, now: Instant, lowest: Option<FeatureLevel>) -> FeatureLevel {
         let published = |node: &scatter_gossip::Node| {
             node.profile().map_or(FeatureLevel::FIRST, |published| published.flags.level())
         };
         let min = self.gossip.nodes().map(published).min().unwrap_or(FeatureLevel::FIRST);
+        let is_unsure = lowest.is_none_or(|lowest| lowest < min) && !self.knows_all_members();
+        let min = if is_unsure { FeatureLevel::FIRST } else { min };
         if self.level.0 != min {
             self.level = (min, now);
         }
         if self.is_cluster_new(now) { min } else { self.stable_level(now) }
     }
 
-    /// Returns true if gossip knows every member of every known group. An unknown member might hold the feature level.
-    #[must_use]
-    pub fn knows_all_members(&self) -> bool {
+    /// Returns true if gossip knows every member of every known group.
+    fn knows_all_members(&self) -> bool {
         let mut members = self.gossip.descriptors().flat_map(|group| &group.configuration.members).peekable();
         members.peek().is_some() && members.all(|member| self.gossip.node(member.node).is_some())
     }
@@ -381,9 +385,12 @@ mod tests {
         let (start, latest) = (Instant(1), FeatureLevel::SESSIONS);
         for (is_new, at_first) in [(true, latest), (false, FeatureLevel::FIRST)] {
             let mut gossip = GossipState::start(&identity, latest, is_new, Settings::default(), 1, start).unwrap();
-            let mut at = |now| (gossip.common_level(now), gossip.level_limit(now) < latest);
-            assert_eq!(at(start), (at_first, !is_new));
-            assert_eq!(at(start.after(LEVEL_STABLE_TIME)), (latest, false));
+            let mut at = |now, lowest| (gossip.common_level(now, Some(lowest)), gossip.level_limit(now) < latest);
+            assert_eq!(at(start, latest), (at_first, !is_new));
+            let later = start.after(LEVEL_STABLE_TIME);
+            assert_eq!(at(later, latest), (latest, false));
+            // Gossip knows no members, so requests must not wait for a rise.
+            assert_eq!(at(later, FeatureLevel::FIRST), (FeatureLevel::FIRST, true));
         }
     }
 

@@ -8,6 +8,9 @@ use std::time::Duration;
 /// A voter is stalled once it has been behind at the same slot for this long. A slow voter is not stalled.
 const STALL_LIMIT: Duration = Duration::from_secs(10);
 
+/// At most this much of the time between two updates counts. An observer that was paused must not blame its followers.
+const MAX_STEP: Duration = Duration::from_secs(3);
+
 /// A voter that makes no progress.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct StalledVoter {
@@ -19,15 +22,19 @@ pub struct StalledVoter {
     pub time: Duration,
 }
 
-/// Remembers since when each voter that is behind has been at its slot.
+/// Remembers for how long each voter that is behind has been at its slot.
 #[derive(Debug, Default)]
-pub struct StallTracker(BTreeMap<(NodeId, GroupId, Slot), Instant>);
+pub struct StallTracker {
+    times: BTreeMap<(NodeId, GroupId, Slot), Duration>,
+    updated_at: Instant,
+}
 
 impl StallTracker {
     /// Takes the result of [`crate::Node::voters_behind`], and returns each stalled node once.
     pub fn update(&mut self, behind: impl Iterator<Item = (NodeId, GroupId, Slot)>, now: Instant) -> Vec<StalledVoter> {
-        self.0 = behind.map(|voter| (voter, self.0.get(&voter).copied().unwrap_or(now))).collect();
-        let all = self.0.iter().map(|(&(node, group, _), since)| StalledVoter { node, group, time: now.since(*since) });
+        let step = now.since(std::mem::replace(&mut self.updated_at, now)).min(MAX_STEP);
+        self.times = behind.map(|it| (it, self.times.get(&it).map_or(Duration::ZERO, |time| *time + step))).collect();
+        let all = self.times.iter().map(|(&(node, group, _), &time)| StalledVoter { node, group, time });
         let mut stalled = Vec::from_iter(all.filter(|voter| voter.time >= STALL_LIMIT));
         stalled.dedup_by_key(|voter| voter.node);
         stalled
@@ -37,6 +44,14 @@ impl StallTracker {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_pause_of_the_observer_is_no_stall() {
+        let mut tracker = StallTracker::default();
+        for now in [Instant(0), Instant(0).after(10 * STALL_LIMIT)] {
+            assert!(tracker.update([(NodeId(1), GroupId(7), Slot(5))].into_iter(), now).is_empty());
+        }
+    }
 
     #[test]
     fn only_a_voter_that_stays_behind_at_one_slot_is_stalled() {

@@ -98,9 +98,8 @@ impl Driver {
             usage,
         };
         gossip.exchange(crate::clock::instant(), &self.serving, own, &round_trips);
-        let common = gossip.common_level(crate::clock::instant());
-        let may_rise = self.serving.groups.load().iter().any(|it| it.level < common) && gossip.knows_all_members();
-        self.node.note_cluster_level(if may_rise { common } else { FeatureLevel::FIRST });
+        let lowest = self.serving.groups.load().iter().map(|replica| replica.level).min();
+        self.node.note_cluster_level(gossip.common_level(crate::clock::instant(), lowest));
     }
 
     /// Returns the level that this node gossips. To the leaders of every release, a node that holds the level looks

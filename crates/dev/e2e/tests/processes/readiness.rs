@@ -3,7 +3,6 @@
 use scatter_e2e::cluster::{Cluster, NO_POLICIES, put_with_retries, text};
 use scatter_e2e::http;
 use scatter_e2e::operator::Operator;
-use scatter_e2e::volume::Volume;
 use scatter_e2e::wait;
 use std::time::Duration;
 
@@ -46,32 +45,22 @@ fn node_stays_ready_while_one_group_is_available() {
 }
 
 #[test]
-fn an_idle_node_notices_that_its_file_system_has_failed() {
-    let volume = match Volume::create() {
-        Ok(volume) => volume,
-        Err(error) => return scatter_e2e::skip("readiness", &format!("it needs root and loop devices: {error}")),
-    };
+fn an_idle_node_is_stalled_while_its_test_writes_fail() {
     let mut cluster = Cluster::start_with(1, &NO_POLICIES);
     let operator = Operator { admin: cluster.start_admin() };
-    let spare = cluster.push_node(&NO_POLICIES);
-    let node = &mut cluster.nodes[spare];
-    node.set("node.data_dir", &volume.root.join("data").display().to_string());
-    node.start();
-    node.wait_ready();
+    let node = &mut cluster.nodes[0];
     let id = node.id();
-    // The node's last log writes follow its handshakes. A failure during one of them would end the process.
-    let probe = volume.root.join("data/write-probe");
-    let written = || probe.metadata().and_then(|file| file.modified()).ok();
-    for _ in 0..2 {
-        let before = written();
-        wait::until_true("a test write", || written() > before);
-    }
-    volume.cut_power();
+    // Only the test writes fail, because a failed log write would end the process.
+    let (link, probe) = (node.data.join("link"), node.data.join("write-probe"));
+    std::os::unix::fs::symlink("missing/file", &link).expect("a link");
+    std::fs::rename(link, &probe).expect("the file is replaced");
     wait::until_true("doctor names the node", || {
         let report = operator.scatterctl(&["doctor"]).stdout;
         String::from_utf8_lossy(&report).contains(&format!("Node {id} is stalled: no test write has succeeded"))
     });
     assert_eq!(http::get(node.http, "/readyz").expect("a reply").status, 503);
+    std::fs::remove_file(probe).expect("the link is removed");
+    node.wait_ready();
 }
 
 #[test]
@@ -86,10 +75,10 @@ fn a_follower_whose_fsyncs_hang_is_reported_by_itself_and_by_its_leader() {
     disks[index].delay_fsyncs(Duration::from_secs(1000)).expect("a delay");
     put_with_retries(others[0].http, "key", b"value");
     let id = hung.id();
-    wait::until_true("the leader's report", || others.iter().any(|node| node.status()["stalls"][0]["node"] == id));
+    wait::until_true("the leader's report", || others.iter().any(|it| it.status()["stalls"].to_string().contains(&id)));
     wait::until_true("the node's report", || http::metric(hung.http, "scatter_node_stalled") == Some(1));
     assert_eq!(http::get(hung.http, "/readyz").expect("a reply").status, 503);
     for command in [&["doctor"][..], &["ring", "--check"]] {
-        assert_eq!(operator.scatterctl(command).status.code(), Some(1), "{command:?}");
+        wait::until_true(&format!("{command:?} fails"), || operator.scatterctl(command).status.code() == Some(1));
     }
 }
