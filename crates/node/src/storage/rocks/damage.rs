@@ -135,7 +135,9 @@ pub(super) fn table_name(text: &str) -> Option<&str> {
 impl Inner {
     /// Confines the damage behind a corruption error. Returns the error with which the operation fails.
     pub(super) fn confine(&self, what: &str) -> StoreError {
-        let confined = self.db.live_files().map_err(store_error).and_then(|tables| self.damage.confine(what, &tables));
+        let attempt = || self.damage.confine(what, &self.db.live_files().map_err(store_error)?);
+        // Once another thread has repaired the file, a compaction can delete it during the attempt. It then looks lost.
+        let confined = attempt().or_else(|_| attempt());
         if !self.damage.spans.load().is_empty() {
             self.background.announce_damage();
         }
@@ -146,8 +148,10 @@ impl Inner {
 impl RocksStore {
     /// Copies the metadata of new SST files, and deletes the copies of obsolete files. The next call retries failures.
     pub fn copy_metadata(&self) {
-        let (damage, Ok(tables)) = (&self.inner.damage, self.inner.db.live_files()) else { return };
+        let damage = &self.inner.damage;
+        // The copies are listed first, so that one that a concurrent call adds does not look obsolete.
         let mut obsolete = metadata_copies::list(&damage.store);
+        let Ok(tables) = self.inner.db.live_files() else { return };
         for table in &tables {
             let (name, _guard) = (table.name.trim_start_matches('/'), damage.changing.lock());
             if !obsolete.remove(name)

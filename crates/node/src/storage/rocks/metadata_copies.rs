@@ -10,7 +10,7 @@ use rocksdb::LiveFile;
 use scatter_core::codec::{Decode, Encode};
 use std::collections::BTreeSet;
 use std::fs::File;
-use std::io::Result;
+use std::io::{ErrorKind, Result};
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
@@ -27,8 +27,11 @@ pub(super) fn list(store: &Path) -> BTreeSet<String> {
     files.filter_map(|file| Some(format!("{}.sst", file.file_name().to_str()?.strip_suffix(".copy")?))).collect()
 }
 
-/// Copies the metadata of an SST file.
+/// Copies the metadata of an SST file, unless a copy exists.
 pub(super) fn create(store: &Path, name: &str, table: &LiveFile) -> Result<()> {
+    if copy_path(store, name).exists() {
+        return Ok(());
+    }
     let record = TableFile::open(&store.join(name), table.size as u64)?.metadata(&key_span(table))?.to_bytes();
     std::fs::create_dir_all(store.join(DIRECTORY))?;
     std::fs::write(copy_path(store, name), with_checksum(&record)).inspect_err(|_| remove(store, name))
@@ -41,11 +44,14 @@ pub(super) fn remove(store: &Path, name: &str) {
 /// Rewrites the blocks of an SST file that differ from their copy. Deletes a copy that is damaged or belongs to another
 /// file.
 pub(super) fn restore(store: &Path, name: &str) -> Result<()> {
-    let (path, copy) = (store.join(name), copy_path(store, name));
-    if !copy.try_exists()? {
+    // An unreadable copy must not prevent the confinement of other damage.
+    let (path, Ok(copy)) = (store.join(name), std::fs::read(copy_path(store, name))) else { return Ok(()) };
+    if !path.try_exists()? {
+        // RocksDB can reuse the file's number if the manifest has lost its last records.
+        remove(store, name);
         return Ok(());
     }
-    let blocks = checked(&std::fs::read(copy)?).and_then(|record| Vec::<(u64, Bytes)>::from_all(record).ok());
+    let blocks = checked(&copy).and_then(|record| Vec::<(u64, Bytes)>::from_all(record).ok());
     let (blocks, file) = (blocks.unwrap_or_default(), File::options().read(true).write(true).open(&path)?);
     let size = file.metadata()?.len();
     let differs = |(offset, block): &(u64, Bytes)| -> Result<bool> {
@@ -54,7 +60,7 @@ pub(super) fn restore(store: &Path, name: &str) -> Result<()> {
     };
     // The last block is the footer, whose salt is different in each file.
     let is_of_this_file = match blocks.last().filter(|(offset, footer)| offset + footer.len() as u64 == size) {
-        Some(footer) => !differs(footer)? || TableFile::open(&path, size).is_err(),
+        Some(footer) => !differs(footer)? || TableFile::open(&path, size).is_err_and(|it| it.kind() == ErrorKind::InvalidData),
         None => false,
     };
     if !is_of_this_file {

@@ -219,6 +219,28 @@ fn a_damaged_or_foreign_copy_is_never_written_back() {
 }
 
 #[test]
+fn opening_deletes_the_copy_of_a_missing_table() {
+    let (directory, _) = with_metadata_copy("metadata");
+    let copy = files(&directory.path().join("metadata-copies"), "").remove(0);
+    let stale = copy.with_file_name("000099.copy");
+    std::fs::copy(&copy, &stale).unwrap();
+    drop(open(directory.path()));
+    assert!(copy.exists() && !stale.exists());
+}
+
+#[test]
+fn an_unreadable_copy_does_not_prevent_confinement() {
+    let directory = damaged(false, value_of(VICTIM));
+    for table in files(directory.path(), ".sst") {
+        let copy = directory.path().join("metadata-copies").join(table.file_name().unwrap());
+        std::fs::create_dir_all(copy.with_extension("copy")).unwrap();
+    }
+    let store = open(directory.path());
+    assert!(store.get(&key(VICTIM)).is_err());
+    assert_eq!(store.lost_spans().len(), 1);
+}
+
+#[test]
 fn damaged_metadata_without_a_copy_is_not_confined() {
     let directory = tempfile::tempdir().unwrap();
     put(&open(directory.path()), &[("R", "metadata"), ("t", "value")]);
