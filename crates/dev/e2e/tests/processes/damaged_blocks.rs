@@ -4,6 +4,7 @@ use scatter_e2e::cluster::{Cluster, Member, NO_POLICIES, get_with_retries, put_w
 use scatter_e2e::operator::Operator;
 use scatter_e2e::{http, small_disk, wait};
 use serde_json::json;
+use std::os::unix::fs::FileExt as _;
 use std::path::PathBuf;
 
 /// The key prefixes of the three groups.
@@ -64,7 +65,16 @@ impl Ring {
         Self { cluster, operator, groups, ids }
     }
 
-    /// Restarts a node with one flipped bit in a value of `group`. Returns the value's number.
+    /// Restarts each node with a damaged value of its group, and returns the nodes with the numbers of those values. No
+    /// node starts before all are damaged, because it could be rebuilt from a copy that is still good.
+    fn damage<const N: usize>(&mut self, places: [(usize, usize); N]) -> [(usize, usize); N] {
+        let damaged = places.map(|(node, group)| (node, self.flip_bit(node, group)));
+        places.iter().for_each(|(node, _)| self.cluster.nodes[*node].start());
+        self.cluster.wait_ready();
+        damaged
+    }
+
+    /// Stops a node, and flips one bit in a value of `group`. Returns the value's number.
     fn flip_bit(&mut self, node: usize, group: usize) -> usize {
         let node = &mut self.cluster.nodes[node];
         assert!(node.terminate().success());
@@ -85,8 +95,6 @@ impl Ring {
             table[at] ^= 1;
             std::fs::write(path, table).expect("written");
         }
-        node.start();
-        node.wait_ready();
         number
     }
 
@@ -141,7 +149,7 @@ impl Ring {
 /// Damages different groups on two nodes, and lets `meet` find the block of each node.
 fn expect_repair_after(meet: impl Fn(&Ring, usize, usize)) {
     let mut ring = Ring::start(3);
-    for (node, number) in [0, 1].map(|node| (node, ring.flip_bit(node, node))) {
+    for (node, number) in ring.damage([(0, 0), (1, 1)]) {
         wait::until_true("the damage is found", || {
             meet(&ring, node, number);
             ring.cluster.nodes[node].output().contains(FOUND)
@@ -180,7 +188,7 @@ fn blocks_that_a_compaction_meets_cost_only_their_replicas() {
 fn damaged_replicas_keep_their_votes_and_data_until_a_good_copy_returns() {
     let mut ring = Ring::start(3);
     assert!(ring.cluster.nodes[2].terminate().success());
-    for (node, number) in [0, 1].map(|node| (node, ring.flip_bit(node, 1))) {
+    for (node, number) in ring.damage([(0, 1), (1, 1)]) {
         wait::until_true("the damage is found", || {
             drop(ring.read_locally(node, number));
             !ring.damaged_groups(node).is_empty()
@@ -190,7 +198,7 @@ fn damaged_replicas_keep_their_votes_and_data_until_a_good_copy_returns() {
         ring.cluster.nodes[node].kill();
         ring.cluster.nodes[node].start();
         ring.cluster.nodes[node].wait_ready();
-        assert_eq!(ring.damaged_groups(node), ring.groups[1..2]);
+        wait::until_true("the damage is remembered", || ring.damaged_groups(node) == ring.groups[1..2]);
         let finding = format!("has a damaged block, and has not been rebuilt yet on node {}", ring.ids[node]);
         wait::until_true("doctor names the node", || ring.doctor().contains(&finding));
     }
@@ -227,22 +235,37 @@ fn damaged_metadata_on_all_nodes_costs_nothing() {
 fn doctor_reports_damage_that_cannot_be_confined() {
     let mut ring = Ring::start(3);
     let part = &value(KEYS_PER_GROUP + 15)[1000..1032];
-    // The restart empties the cache.
-    ring.restart(0);
-    for path in files(&ring.cluster.nodes[0], "store", "sst") {
-        if std::fs::read(&path).is_ok_and(|table| table.windows(part.len()).any(|bytes| bytes == part)) {
-            std::fs::write(path, []).expect("truncated");
+    // The restart empties the cache and the memtables.
+    let node = &mut ring.cluster.nodes[0];
+    assert!(node.terminate().success());
+    node.start();
+    node.wait_ready();
+    // The node would exit if any reader but the check met the damage.
+    wait::until_true("the compactions end", || {
+        let gauges = ["scatter_rocksdb_compaction_pending_bytes", "scatter_rocksdb_running_compactions"];
+        gauges.iter().all(|gauge| http::metric(node.http, gauge) == Some(0))
+    });
+    for path in files(node, "store", "sst") {
+        let (Ok(table), Ok(file)) = (std::fs::read(&path), std::fs::File::options().write(true).open(&path)) else {
+            continue;
+        };
+        if let Some(at) = table.windows(part.len()).position(|bytes| bytes == part) {
+            // Only one block becomes unreadable, but the node repairs no file of the wrong size.
+            file.set_len(table.len() as u64 + 1).expect("extended");
+            file.write_all_at(&[table[at] ^ 1], at as u64).expect("written");
         }
     }
-    drop(ring.operator.scatterctl(&["check", &ring.groups[1]]));
-    wait::until_true("doctor names the node", || ring.doctor().contains(&format!("Node {} drains", ring.ids[0])));
+    wait::until_true("doctor names the node", || {
+        drop(ring.operator.scatterctl(&["check", &ring.groups[1]]));
+        ring.doctor().contains(&format!("Node {} drains", ring.ids[0]))
+    });
     assert_eq!(ring.cluster.nodes[0].id(), ring.ids[0]);
 }
 
 #[test]
 fn a_sole_voter_keeps_what_it_has() {
     let mut ring = Ring::start(1);
-    let lost = ring.flip_bit(0, 1);
+    let [(_, lost)] = ring.damage([(0, 1)]);
     wait::until_true("the damage is found", || {
         assert_ne!(ring.read_locally(0, lost), Some(value(lost)));
         ring.cluster.nodes[0].output().contains(FOUND)

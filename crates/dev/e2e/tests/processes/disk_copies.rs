@@ -6,6 +6,7 @@ use scatter_e2e::workload::Workload;
 use scatter_e2e::{http, programs, wait};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
+use std::time::Duration;
 
 /// Copies a node's data directory to `to`, as a snapshot of its volume would.
 fn snapshot(node: &Member, to: &Path) -> PathBuf {
@@ -30,10 +31,35 @@ fn restore(node: &Member, snapshot: &Path) {
     std::fs::rename(snapshot, &node.data).expect("the snapshot is restored");
 }
 
+fn has_problem(node: &Member, words: &str) -> bool {
+    node.try_status().is_some_and(|status| status["problem"].as_str().is_some_and(|text| text.contains(words)))
+}
+
 fn wait_for_problem(node: &Member, words: &str) {
-    wait::until_true(&format!("{} reports \"{words}\"", node.name), || {
-        node.try_status().is_some_and(|status| status["problem"].as_str().is_some_and(|text| text.contains(words)))
+    wait::until_true(&format!("{} reports \"{words}\"", node.name), || has_problem(node, words));
+}
+
+/// Prepares and starts a server until it has heard its peers. A starting server waits only a second or two for them,
+/// and then decides without them, so a busy host can need several attempts.
+pub(crate) fn start_until(server: &mut Member, prepare: impl Fn(&Member), has_heard: impl Fn(&Member) -> bool) {
+    wait::until(&format!("{} hears its peers at its start", server.name), || {
+        if server.is_running() {
+            server.kill();
+        }
+        prepare(server);
+        server.start();
+        wait::within(Duration::from_secs(15), || has_heard(server).then_some(()))
     });
+}
+
+/// Runs a copy of the third node until it gives up its ID. The other two nodes are down until the copy has met its
+/// original, because they could accept a copy whose probe has timed out.
+fn run_copy_until_it_gives_up(cluster: &mut Cluster, clone: usize) {
+    snapshot(&cluster.nodes[2], &cluster.nodes[clone].data);
+    cluster.nodes[..2].iter_mut().for_each(Member::kill);
+    start_until(&mut cluster.nodes[clone], |_| {}, |node| has_problem(node, "its disk is a copy"));
+    cluster.nodes[..2].iter_mut().for_each(Member::start);
+    assert_eq!(cluster.nodes[clone].wait().code(), Some(1));
 }
 
 fn wait_for_doctor(operator: &Operator, words: &str) {
@@ -146,10 +172,14 @@ fn cluster_starts_from_snapshots_of_different_moments() {
     let leader = cluster.leader();
     // The last snapshot has seen later states of both other nodes.
     let order = [(leader + 1) % 3, (leader + 2) % 3, leader];
-    let copies = order.map(|index| {
+    let mut copies = vec![snapshot_of(&cluster, order[0]), snapshot_of(&cluster, order[1])];
+    for paused in &order[..2] {
+        // These writes need the node that is not paused.
+        cluster.nodes[*paused].process_ref().pause();
         write_until_witnessed(&cluster, leader);
-        snapshot_of(&cluster, index)
-    });
+        cluster.nodes[*paused].process_ref().resume();
+    }
+    copies.push(snapshot_of(&cluster, leader));
     cluster.nodes.iter_mut().for_each(Member::kill);
     for (index, copy) in order.into_iter().zip(&copies).rev() {
         restore(&cluster.nodes[index], copy);
@@ -199,7 +229,7 @@ fn staging_cluster_from_copied_disks_leaves_production_alone() {
     staging.nodes[joiner].wait_ready();
     wait::until_true("the new node has a replica", || {
         drop(operator.scatterctl(&["members", &staging.group().0, "--add", &staging.nodes[joiner].id()]));
-        staging.group().1.len() == 4
+        staging.group().1.contains(&staging.nodes[joiner].id())
     });
     let mut fresh = staging.gateway.take().expect("a gateway");
     fresh.set("cluster.seeds", &staging.nodes[joiner].peer.to_string());
@@ -222,10 +252,8 @@ fn staging_cluster_from_copied_disks_leaves_production_alone() {
 fn copy_that_advertises_its_originals_address_gives_up_its_id() {
     let mut cluster = Cluster::start(3);
     let (id, address, clone) = (cluster.nodes[2].id(), cluster.nodes[2].peer.to_string(), cluster.push_node(&[]));
-    snapshot(&cluster.nodes[2], &cluster.nodes[clone].data);
     cluster.nodes[clone].set("peer.advertise", &address);
-    cluster.nodes[clone].start();
-    assert_eq!(cluster.nodes[clone].wait().code(), Some(1));
+    run_copy_until_it_gives_up(&mut cluster, clone);
     // The restart makes the original shake hands again.
     cluster.nodes[1].restart();
     cluster.nodes[0].kill();
@@ -238,8 +266,10 @@ fn copy_of_a_running_node_gives_up_its_id() {
     let mut cluster = Cluster::start(3);
     put_with_retries(cluster.nodes[0].http, "owner", b"production");
     let (id, clone) = (cluster.nodes[2].id(), cluster.push_node(&[]));
-    snapshot(&cluster.nodes[2], &cluster.nodes[clone].data);
-    start_until_replaced(&mut cluster.nodes[clone]);
+    run_copy_until_it_gives_up(&mut cluster, clone);
+    cluster.nodes[clone].start();
+    cluster.nodes[clone].wait_ready();
+    assert!(has_set_aside(&cluster.nodes[clone]));
     assert_ne!(cluster.nodes[clone].id(), id);
     // The original still votes.
     cluster.nodes[0].kill();
@@ -297,6 +327,9 @@ fn first_node_founds_no_second_cluster_after_losing_its_disk() {
     }
     wait::until_true("the group has three voters", || cluster.group().1.len() == 3);
     let operator = Operator { admin: cluster.start_admin() };
+    // The new voters must know of their votes before the first node is lost.
+    cluster.wait_ready();
+    operator.wait_for_agreement();
     cluster.nodes[0].kill();
     // No group expects the node any more when it returns.
     wait::until_true("the node is removed", || {
@@ -304,9 +337,8 @@ fn first_node_founds_no_second_cluster_after_losing_its_disk() {
         !cluster.group().1.contains(&old)
     });
     let first = &mut cluster.nodes[0];
-    std::fs::remove_dir_all(&first.data).expect("the disk is lost");
-    first.start();
-    wait_for_problem(first, &format!("expects a member of cluster {cluster_id}"));
+    let lose_disk = |node: &Member| std::fs::remove_dir_all(&node.data).expect("the disk is lost");
+    start_until(first, lose_disk, |node| has_problem(node, &format!("expects a member of cluster {cluster_id}")));
 
     first.set("cluster.id", &cluster_id);
     first.restart();

@@ -53,8 +53,9 @@ fn a_staggered_restart_of_all_nodes_keeps_five_voters() {
 
 #[test]
 fn a_voter_that_returns_during_its_replacement_stays() {
-    // Only refused connections count as a death.
-    let settings = [&SHORT_LIVED[..], &[("gossip.suspect_for_ms", "300000"), ("policy.target_size", "3")]].concat();
+    // Only refused connections count as a death. The damping keeps the surplus voter that the repair leaves.
+    let patient = [("gossip.suspect_for_ms", "300000"), ("policy.damping_ms", "300000")];
+    let settings = [&SHORT_LIVED[..], &patient, &[("policy.target_size", "3"), ("policy.migrate", "false")]].concat();
     let mut cluster = Cluster::start_with(3, &settings);
     put_with_retries(cluster.nodes[0].http, "a", b"1");
     let spare = cluster.push_node(&settings);
@@ -62,12 +63,13 @@ fn a_voter_that_returns_during_its_replacement_stays() {
     let disk = cluster.nodes[spare].attach_disk(&dir).expect("a slow disk");
     cluster.nodes[spare].start();
     cluster.wait_ready();
-    let leader = cluster.leader();
-    let away = (leader + 1) % 3;
+    let away = (cluster.leader() + 1) % 3;
+    // An election can change the leader at any time.
+    let repairs = |cluster: &Cluster| [1, 2].map(|step| decisions(cluster, (away + step) % 3, "member_lost")).concat();
     let id = cluster.nodes[away].id();
     disk.delay_fsyncs(Duration::from_secs(5)).expect("a delay");
     cluster.nodes[away].kill();
-    wait::until_true("the repair starts", || !decisions(&cluster, leader, "member_lost").is_empty());
+    wait::until_true("the repair starts", || !repairs(&cluster).is_empty());
     cluster.nodes[spare].process_ref().pause();
     cluster.nodes[away].start();
     cluster.nodes[away].wait_ready();
@@ -77,7 +79,7 @@ fn a_voter_that_returns_during_its_replacement_stays() {
     // On a busy host, the leader may abandon the slow learner.
     let is_abandoned = |decision: &Value| decision["outcome"].as_str().is_some_and(|outcome| outcome != "done");
     let voters = wait::until("the repair ends", || {
-        let has_failed = decisions(&cluster, leader, "member_lost").iter().any(is_abandoned);
+        let has_failed = repairs(&cluster).iter().any(is_abandoned);
         Some(cluster.group().1).filter(|voters| has_failed || voters.contains(&spare))
     });
     assert!(voters.contains(&id), "node {id} was removed");

@@ -1,5 +1,6 @@
 //! Gateways and the admin server stay with their cluster when another one has the same name.
 
+use crate::disk_copies::start_until;
 use scatter_e2e::cluster::{Cluster, Member, get_with_retries, put_with_retries, text};
 use scatter_e2e::operator::Operator;
 use scatter_e2e::{http, wait};
@@ -17,10 +18,12 @@ fn owner(server: &mut Member) -> String {
     String::from_utf8(get_with_retries(server.http, "owner").expect("a value")).expect("text")
 }
 
+fn is_unready(server: &Member, reason: &str) -> bool {
+    http::get(server.http, "/readyz").is_ok_and(|reply| reply.status == 503 && reply.text().contains(reason))
+}
+
 fn wait_unready(server: &Member, reason: &str) {
-    wait::until_true(&format!("/readyz says `{reason}`"), || {
-        http::get(server.http, "/readyz").is_ok_and(|reply| reply.status == 503 && reply.text().contains(reason))
-    });
+    wait::until_true(&format!("/readyz says `{reason}`"), || is_unready(server, reason));
 }
 
 fn doctor(operator: &Operator) -> String {
@@ -32,7 +35,7 @@ fn servers_refuse_a_cluster_that_replaces_theirs_until_they_restart() {
     let (mut cluster, first) = named("first", 1);
     cluster.start_gateway();
     let operator = Operator { admin: cluster.start_admin() };
-    assert!(doctor(&operator).contains(&format!("Cluster ID: {first}")));
+    wait::until_true("doctor names the cluster", || doctor(&operator).contains(&format!("Cluster ID: {first}")));
     let node = &mut cluster.nodes[0];
     node.kill();
     std::fs::remove_dir_all(&node.data).expect("a data directory");
@@ -52,23 +55,21 @@ fn servers_refuse_a_cluster_that_replaces_theirs_until_they_restart() {
 
 #[test]
 fn a_starting_server_follows_its_pin_or_a_majority_of_its_seeds() {
-    let (mut large, _) = named("large", 2);
+    let (mut large, large_id) = named("large", 2);
     let (small, small_id) = named("small", 1);
     let all = format!("{},{},127.0.0.1:1", small.peers(), large.peers());
     let tie = format!("{},{}", small.peers(), large.nodes[0].peer);
 
-    let operator = Operator { admin: large.start_admin_with(&[("cluster.seeds", &all)]) };
+    let operator = Operator { admin: large.start_admin_with(&[("cluster.seeds", &all), ("cluster.id", &large_id)]) };
     let finding = format!("{} belongs to another cluster, {small_id}", small.peers());
     wait::until_true("doctor names the seed", || doctor(&operator).contains(&finding));
 
     let gateway = large.prepare_gateway();
     gateway.set("cluster.seeds", &tie);
-    gateway.start();
-    wait_unready(gateway, "none has a majority");
+    start_until(gateway, |_| {}, |gateway| is_unready(gateway, "none has a majority"));
 
     gateway.set("cluster.seeds", &all);
-    gateway.restart();
-    assert_eq!(owner(gateway), "large");
+    start_until(gateway, |_| {}, |it| http::get(it.http, "/v1/kv/owner").is_ok_and(|reply| reply.text() == "large"));
     gateway.wait_for_log("ignoring seeds that belong to another cluster");
 
     gateway.set("cluster.id", &small_id);

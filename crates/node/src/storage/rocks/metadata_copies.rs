@@ -60,7 +60,9 @@ pub(super) fn restore(store: &Path, name: &str) -> Result<()> {
     };
     // The last block is the footer, whose salt is different in each file.
     let is_of_this_file = match blocks.last().filter(|(offset, footer)| offset + footer.len() as u64 == size) {
-        Some(footer) => !differs(footer)? || TableFile::open(&path, size).is_err_and(|it| it.kind() == ErrorKind::InvalidData),
+        Some(footer) => {
+            !differs(footer)? || TableFile::open(&path, size).is_err_and(|it| it.kind() == ErrorKind::InvalidData)
+        }
         None => false,
     };
     if !is_of_this_file {
