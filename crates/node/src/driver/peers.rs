@@ -14,7 +14,7 @@ use scatter_core::time::Instant;
 use scatter_core::types::{ClusterId, NodeId};
 use scatter_wire::{Channel, Identity, NodeInfo, NodeState, RefusedReason};
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;

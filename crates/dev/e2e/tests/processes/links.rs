@@ -43,7 +43,8 @@ impl Proxies {
                 let (mut buffer, mut is_lost) = (vec![0; 1 << 16], to.set_nodelay(true).is_err());
                 while let Ok(read @ 1..) = (&*from).read(&mut buffer) {
                     let rules = proxies.0.lock().expect("no panic").clone();
-                    is_lost |= rules.iter().any(|((pid, to), size)| *to == node && read >= *size && owns(*pid, &socket));
+                    is_lost |=
+                        rules.iter().any(|((pid, to), size)| *to == node && read >= *size && owns(*pid, &socket));
                     is_lost = is_lost || (&*to).write_all(&buffer[..read]).is_err();
                 }
                 drop(to.shutdown(Shutdown::Both));
@@ -101,10 +102,11 @@ fn doctor_names_links_that_lose_large_packets() {
     };
     proxies.lose(cluster.nodes[0].pid(), 1, LARGE);
     (0..3).for_each(|node| proxies.lose(cluster.gateway.as_ref().expect("a gateway").pid(), node, LARGE));
-    let link = format!("from node {} to node {} is broken: small packets", cluster.nodes[0].id(), cluster.nodes[1].id());
+    let link =
+        format!("from node {} to node {} is broken: small packets", cluster.nodes[0].id(), cluster.nodes[1].id());
     wait::until_true("doctor names both faults", || {
         let put = http::Request::new("PUT", "/v1/kv/key").with_headers(&["Request-Timeout: 1s"]);
-assert!(put.with_body(&[7; 100_000]).call(gateway).is_ok_and(|reply| reply.status >= 500));
+        assert!(put.with_body(&[7; 100_000]).call(gateway).is_ok_and(|reply| reply.status >= 500));
         let report = doctor();
         report.contains(&link) && report.contains("The gateway is not ready: no leader is reachable")
     });

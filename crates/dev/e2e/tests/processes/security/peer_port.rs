@@ -405,14 +405,15 @@ async fn anonymous_client_uses_its_own_sessions_and_those_whose_keys_it_may_writ
         });
         assert_eq!(statuses, if is_writable { [200, 200, 200, 204] } else { [403; 4] }, "{key}");
 
-        let call = |method, path: &str| Request::new(method, path).with_credentials(&anonymous).call(server);
-        let own = scatter_e2e::cluster::text(&call("POST", "/v1/sessions?ttl=10m")?.json()["id"]);
+        let call =
+            |method, path: &str| Request::new(method, path).with_credentials(&anonymous).call(server).expect("a reply");
+        let own = scatter_e2e::cluster::text(&call("POST", "/v1/sessions?ttl=10m").json()["id"]);
         native.commit(Txn::new().then([Op::put_bound(&Key::new("private")?, "", own.parse()?)])).await?;
-        let listed = call("GET", "/v1/sessions")?.json()["sessions"].take();
+        let listed = call("GET", "/v1/sessions").json()["sessions"].take();
         assert!(listed[0]["id"] == own && listed[1].is_null(), "{listed}");
-        assert_eq!(call("PUT", &format!("/v1/kv/a/own?session={own}"))?.status, 201);
+        assert_eq!(call("PUT", &format!("/v1/kv/a/own?session={own}")).status, 201);
         let path = format!("/v1/sessions/{own}");
-        assert_eq!([call("PUT", &path)?.status, call("DELETE", &path)?.status], [200, 204]);
+        assert_eq!([call("PUT", &path).status, call("DELETE", &path).status], [200, 204]);
     }
 
     let (sessions, ttl) = (native.sessions(""), Duration::from_secs(600));
@@ -420,7 +421,7 @@ async fn anonymous_client_uses_its_own_sessions_and_those_whose_keys_it_may_writ
     let (mut cursor, mut listed) = (Some(String::new()), 0);
     while let Some(from) = cursor {
         let path = format!("/v1/sessions?limit=1&cursor={from}");
-        let page = Request::new("GET", &path).with_credentials(&anonymous).call(servers[1])?.json();
+        let page = Request::new("GET", &path).with_credentials(&anonymous).call(servers[1]).expect("a reply").json();
         assert!(!hidden.iter().any(|id| super::disclosure::reveals(&page.to_string(), id.key().bytes())), "{page}");
         listed += page["sessions"].as_array().ok_or("no sessions")?.len();
         cursor = page["cursor"].as_str().map(str::to_owned);
