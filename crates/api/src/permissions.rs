@@ -106,7 +106,10 @@ impl RequiresPermissions for SweepRequest {
         match action {
             CutAction::RaiseFloor { .. } => check(Permission::Restore),
             CutAction::RecordBackup { .. } => check(Permission::Backup),
-            CutAction::Check { .. } | CutAction::RaiseRevision { .. } => check(Permission::Node),
+            CutAction::Check { .. }
+            | CutAction::RaiseRevision { .. }
+            | CutAction::Pause { .. }
+            | CutAction::Resume { .. } => check(Permission::Node),
             CutAction::Probe { .. }
             | CutAction::Hold { .. }
             | CutAction::Pin { .. }

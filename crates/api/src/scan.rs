@@ -69,13 +69,14 @@ impl<B: Backend> Scans<B> {
         self.pages(query, headers, caller).await
     }
 
-    /// Reads and encodes a snapshot. Also returns its index, and the reservation to hold until the bytes are sent.
+    /// Reads and encodes a snapshot. Also returns its index, whether that is exact, and the reservation to hold until
+    /// the bytes are sent.
     pub(crate) async fn snapshot(
         &self,
         request: &RangeRequest,
         caller: &Caller,
         encode: impl Fn(&Snapshot) -> Vec<u8>,
-    ) -> Result<(Vec<u8>, Version, Arc<Lease>), Problem> {
+    ) -> Result<(Vec<u8>, (Version, bool), Arc<Lease>), Problem> {
         caller.throttle().await;
         let (memory, deadline) = (Arc::new(self.replies.lease(caller)), request.deadline);
         let read = || async {
@@ -84,7 +85,8 @@ impl<B: Backend> Scans<B> {
             // One change can wake many long polls. Only those that get the memory spend time on the encoding.
             let estimate = snapshot.rows.bytes() + snapshot.rows.len() * ROW_OVERHEAD_BYTES;
             let fits = estimate <= SMALL_REPLY_BYTES || memory.try_reserve(estimate);
-            Ok(if fits { Page::Encoded(encode(&snapshot), snapshot.index) } else { Page::Needs(estimate) })
+            let index = (snapshot.index, snapshot.is_index_exact);
+            Ok(if fits { Page::Encoded(encode(&snapshot), index) } else { Page::Needs(estimate) })
         };
         let (bytes, index) = read_within_budget(&memory, &self.rereads, caller, deadline, read).await?;
         Ok((bytes, index, memory))

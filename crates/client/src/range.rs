@@ -50,7 +50,7 @@ pub enum RangeError {
     /// The range spans too many groups.
     #[error("the range is too large for a snapshot, which may span {MAX_GROUPS} groups; read a smaller range")]
     TooManyGroups,
-    /// Until the timeout, several groups of the range kept changing, or transactions kept its keys locked.
+    /// Until the timeout, a transaction kept a key locked, or the range kept changing and could not be paused.
     #[error("writes or transactions prevented a snapshot until the timeout; retry, or read the range without one")]
     Contended,
     /// The cluster has nodes of a release without snapshots.

@@ -838,6 +838,8 @@ bugs! {
     RangeFloorSkipped => "range-floor-skipped" in protocol,
     RangeIndexAfterScan => "range-index-after-scan" in protocol,
     SnapshotUnchecked => "snapshot-unchecked" in protocol,
+    MarkTrustsPause => "mark-trusts-pause" in protocol,
+    MarkIgnoresAnchors => "mark-ignores-anchors" in protocol,
     /// A leader refuses an expired write that is already in its log.
     LoggedWriteWithdrawn => "logged-write-withdrawn",
     /// A leader drops the requests that it holds, so their senders wait for a timer.

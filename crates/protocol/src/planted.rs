@@ -70,6 +70,10 @@ pub enum Bug {
     RangeIndexAfterScan,
     /// A range read returns several pages without checking for changes in between.
     SnapshotUnchecked,
+    /// A range read assumes that no group has applied a write between its `Pause` and its `Resume`.
+    MarkTrustsPause,
+    /// A range read does not pause the groups outside its range that decide the intents inside it.
+    MarkIgnoresAnchors,
 }
 
 /// Defines `OrBug`, `on` and `ENABLED` for the calling module's `Bug` and the calling crate's `planted` feature.

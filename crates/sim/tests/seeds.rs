@@ -178,6 +178,7 @@ fn range_reads_and_attributes_are_exercised() {
         "keys released with a TTL",
         "range floors",
         "range indexes",
+        "range pauses and resumptions",
         "range wake-ups",
         "retained bindings",
         "watched changes with metadata",

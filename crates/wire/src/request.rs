@@ -14,7 +14,7 @@ use scatter_protocol::session::{ListSessions, SessionId};
 use scatter_protocol::txn::{TxnCommand, TxnRequest};
 use scatter_protocol::types::{ConfigurationVersion, FeatureLevel, GroupId, NodeId, RangeVersion, RequestId};
 use scatter_protocol::wait::Ask;
-use scatter_protocol::watch::{HistoryRequest, Poll, Subscription};
+use scatter_protocol::watch::{HistoryRequest, Poll, Query, Subscription};
 use scatter_protocol::{codec_enum, codec_struct};
 
 /// A client request. One frame may carry several requests.
@@ -238,8 +238,10 @@ impl ClientBody {
                 Some(FeatureLevel::SESSIONS) => 7,
                 _ => 5,
             },
+            Self::Cut { command } if command.action.level() > FeatureLevel::INTEGRITY => 9,
             Self::Cut { command } if command.action.level() > FeatureLevel::CUTS => 8,
             Self::Cut { .. } | Self::CutPage { .. } => 6,
+            Self::Watch { poll } if matches!(poll.query, Query::ReadPart { .. }) => 9,
             Self::Watch { poll } if poll.level() > FeatureLevel::SESSIONS => 8,
             Self::Watch { .. } | Self::Subscribe { .. } | Self::Sessions { .. } => 7,
             Self::WatchHistory { .. } | Self::CheckSession { .. } => 8,

@@ -26,6 +26,8 @@ pub(super) fn for_sweep(caller: &Caller, action: &CutAction) -> Option<AuditGuar
         | CutAction::Hold { .. }
         | CutAction::Pin { .. }
         | CutAction::RaiseRevision { .. }
+        | CutAction::Pause { .. }
+        | CutAction::Resume { .. }
         | CutAction::Check { .. } => {
             return None;
         }

@@ -38,8 +38,8 @@ impl<B: Backend> Api<B> {
         }
         request.deadline = deadline.min(Instant::now() + timeout);
         let snapshot = self.scans.snapshot(&request, caller, |snapshot| query.encode(format, &snapshot.rows, None));
-        let (bytes, index, memory) = Box::pin(snapshot).await?;
-        if known == Some(index) {
+        let (bytes, (index, is_exact), memory) = Box::pin(snapshot).await?;
+        if is_exact && known == Some(index) {
             return Ok(not_modified(index));
         }
         Ok(with_index(page_response(bytes.into(), format, memory), index))

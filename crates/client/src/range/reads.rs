@@ -5,12 +5,16 @@
 
 use super::{MAX_SNAPSHOT_BYTES, RangeError, Snapshot, TIMED_OUT};
 use crate::client::Client;
+use crate::error::Reason;
 use crate::limits::InFlightPermit;
-use crate::watch::WatchSpec;
+use crate::watch::{WatchFailure, WatchSpec};
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use scatter_protocol::admission::{Demand, Priority};
-use scatter_protocol::cut::CutOutcome;
-use scatter_protocol::range::{RangeCall, RangeLimit, RangeRead};
+use scatter_protocol::cut::{CutAction, CutCommand, CutOutcome};
+use scatter_protocol::range::{RangeCall, RangeLimit, RangeRead, RangeReply, RangeRequest};
+use scatter_protocol::watch::{Poll, Query};
 use std::collections::hash_map::{Entry, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -26,6 +30,10 @@ const SMALL_SNAPSHOT_BYTES: usize = 64 << 10;
 
 /// How long a caller waits beyond its deadline to learn why the read has timed out.
 const REPORT_GRACE: Duration = Duration::from_millis(10);
+
+/// The delay after a read with an inexact index. A long poll on such an index returns at once, so its caller would
+/// spin.
+const INEXACT_DELAY: Duration = Duration::from_millis(100);
 
 type ReadResult = Result<Arc<Snapshot>, RangeError>;
 
@@ -89,41 +97,39 @@ async fn serve(client: Client, subject: Subject) {
             };
             (std::mem::take(&mut queue.result), queue.deadline, Arc::clone(&queue.is_contended))
         };
-        let read = RangeRead::new(subject.0.clone(), subject.1);
-        tokio::select! {
-            result = run(&client, read, deadline, &is_contended) => drop(callers.send(Some(result))),
-            () = callers.closed() => {}
+        let read = RangeRead::new(subject.0.clone(), subject.1, rand::random(), |at| {
+            client.shared.cache.view().owner(at).map(|route| route.range.end.clone())
+        });
+        let result = tokio::select! {
+            result = run(&client, read, deadline, &is_contended) => result,
+            () = callers.closed() => continue,
+        };
+        let is_inexact = result.as_ref().is_ok_and(|snapshot| !snapshot.is_index_exact);
+        drop(callers.send(Some(result)));
+        if is_inexact {
+            tokio::time::sleep(INEXACT_DELAY).await;
         }
     }
 }
 
 async fn run(client: &Client, mut read: RangeRead, deadline: Instant, is_contended: &AtomicBool) -> ReadResult {
-    let (shared, mut demand) = (&client.shared, Demand::READ);
-    let failed = |reason| RangeError::Failed { reason };
+    let (shared, mut demand, mut calls) = (&client.shared, Demand::READ, FuturesUnordered::new());
     let reserve = |bytes| shared.range_reads.memory.try_acquire_many(bytes as u32).map_err(|_| shared.shed_range());
     let mut memory = reserve(0)?;
     loop {
-        let (poll, delay) = match read.call() {
-            RangeCall::Poll(poll, delay) => (poll, delay),
-            RangeCall::Raise(command) => {
-                if shared.send_cut_command(&command, deadline).await.map_err(failed)? == CutOutcome::Unsupported {
-                    return Err(RangeError::Unsupported);
-                }
-                read.on_raised();
-                continue;
-            }
-        };
-        if Instant::now() + delay >= deadline {
-            return Err(TIMED_OUT);
+        for RangeCall { token, request } in read.take_calls() {
+            calls.push(async move {
+                let reply = match request {
+                    RangeRequest::Poll(poll, delay) => send_poll(client, poll, delay, demand, deadline).await,
+                    RangeRequest::Command(command) => send_command(client, &command, deadline).await,
+                };
+                (token, reply)
+            });
         }
-        if !delay.is_zero() {
-            tokio::time::sleep(delay).await;
-        }
-        let window = shared.poll_window(&poll, move || client.waiting(None, demand, deadline)).await;
-        let _window = window.ok_or_else(|| shared.shed_range())?;
         // A read that has begun goes before new ones, because shedding it would waste its earlier polls.
         demand.priority = Priority::High;
-        match read.on_reply(shared.poll_until(&poll, deadline).await?) {
+        let (token, reply) = calls.next().await.expect("an unfinished read has a call in flight");
+        match read.on_reply(token, reply?) {
             Ok(None) => _ = is_contended.fetch_or(read.is_contended(), Ordering::Relaxed),
             Ok(Some(snapshot)) => {
                 is_contended.store(false, Ordering::Relaxed);
@@ -138,5 +144,42 @@ async fn run(client: &Client, mut read: RangeRead, deadline: Instant, is_contend
         if shared.range_reads.memory.available_permits() < memory.num_permits() {
             return Err(shared.shed_range());
         }
+    }
+}
+
+async fn send_poll(
+    client: &Client,
+    mut poll: Poll,
+    delay: Duration,
+    demand: Demand,
+    deadline: Instant,
+) -> Result<RangeReply, RangeError> {
+    if Instant::now() + delay >= deadline {
+        return Err(TIMED_OUT);
+    }
+    if !delay.is_zero() {
+        tokio::time::sleep(delay).await;
+    }
+    let window = client.shared.poll_window(&poll, move || client.waiting(None, demand, deadline)).await;
+    let _window = window.ok_or_else(|| client.shared.shed_range())?;
+    loop {
+        let reply = client.shared.poll_until(&poll, deadline).await;
+        match poll.query {
+            // Wire version 8 has only `Read`. Its reply is valid too, but can cause needless raises.
+            Query::ReadPart { rows } if matches!(reply, Err(WatchFailure::Unsupported)) => {
+                poll.query = Query::Read { rows }
+            }
+            _ => return Ok(RangeReply::Polled(reply?)),
+        }
+    }
+}
+
+async fn send_command(client: &Client, command: &CutCommand, deadline: Instant) -> Result<RangeReply, RangeError> {
+    let is_raise = matches!(command.action, CutAction::RaiseRevision { .. });
+    match client.shared.send_cut_command(command, deadline).await {
+        Ok(CutOutcome::Unsupported) if is_raise => Err(RangeError::Unsupported),
+        Err(reason) if is_raise && reason != Reason::DiskFull => Err(RangeError::Failed { reason }),
+        Ok(CutOutcome::Unsupported) | Err(_) => Ok(RangeReply::Refused),
+        Ok(outcome) => Ok(RangeReply::Applied(outcome)),
     }
 }

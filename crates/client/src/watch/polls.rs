@@ -56,7 +56,8 @@ impl Shared {
     /// Waits until the reply to a poll fits into the window of its group. Returns `None` if the poll is shed.
     pub(crate) async fn poll_window(&self, poll: &Poll, request: impl FnOnce() -> Waiting) -> Option<Permit> {
         let group = self.cache.view().owner(&poll.position()).map(|route| route.group);
-        let is_empty = matches!(poll.query, Query::Start | Query::Read { rows: false });
+        let is_empty =
+            matches!(poll.query, Query::Start | Query::Read { rows: false } | Query::ReadPart { rows: false });
         let bytes = if is_empty { EMPTY_REPLY_BYTES } else { WatchLimits::default().reply_bytes as usize };
         self.watches.windows.reserve(group, bytes, request).await
     }

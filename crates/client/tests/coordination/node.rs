@@ -7,6 +7,7 @@ use scatter_client::{Client, ClientConfig, Key};
 use scatter_core::applier::Applier;
 use scatter_core::codec::{Decode as _, Encode};
 use scatter_core::command::{Command, CommandOutcome};
+use scatter_core::cut::CutOutcome;
 use scatter_core::effects::{ApplierTask, Apply};
 use scatter_core::entry::{Entry, EntryClock, EntryKind};
 use scatter_core::group::{Configuration, Descriptor, GroupState, Limits, Member, Role};
@@ -217,6 +218,7 @@ impl State {
             }
             ClientBody::Leave { waiter } => return self.waits.leave(waiter, now),
             ClientBody::Watch { poll } => return self.watches.poll(&mut self.applier, group, *poll, reply, now),
+            ClientBody::Cut { .. } => ReplyBody::Cut { outcome: Box::new(CutOutcome::Unsupported) },
             ClientBody::Subscribe { .. } => ReplyBody::Left,
             ClientBody::Sessions { list } => ReplyBody::Sessions {
                 page: list_sessions(&list, self.applier.machine(group).unwrap(), Duration::ZERO).unwrap(),

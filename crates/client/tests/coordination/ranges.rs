@@ -7,7 +7,8 @@ use scatter_client::Reason;
 use scatter_client::range::RangeError;
 use scatter_client::txn::{Op, Txn};
 use scatter_protocol::codec::Decode as _;
-use scatter_protocol::txn::{TxnCommand, TxnRequest};
+use scatter_protocol::txn::{TxnCommand, TxnOutcome, TxnRequest};
+use scatter_protocol::watch::Query;
 use scatter_wire::{ClientBody, Refusal};
 
 fn prefix() -> Scan {
@@ -15,12 +16,13 @@ fn prefix() -> Scan {
 }
 
 #[tokio::test(start_paused = true)]
-async fn unresolved_transaction_and_full_disk_are_reported() {
+async fn full_disk_lowers_the_index_and_unresolved_transaction_is_reported() {
     let (node, client) = start().await;
     node.split(key("k/1").position());
-    put(&client, "k/1", "ahead").await;
+    let ahead = put(&client, "k/1", "ahead").await;
     node.inject(|_, body| matches!(body, ClientBody::Cut { .. }).then_some(Fault::Reject(Refusal::DiskFull)));
-    assert_eq!(client.range_index(&prefix(), None).await, Err(RangeError::Failed { reason: Reason::DiskFull }));
+    let snapshot = client.snapshot(&prefix(), false, None).await.unwrap();
+    assert!(snapshot.rows.len() == 1 && snapshot.index < ahead && !snapshot.is_index_exact, "{snapshot:?}");
     node.inject(|_, body| {
         let ClientBody::Txn { request: TxnRequest::Command { command, .. } } = body else { return None };
         let resolves = matches!(TxnCommand::from_all(command.clone()), Ok(TxnCommand::Resolve { .. }));
@@ -96,4 +98,20 @@ async fn current_index_overtakes_the_checks_of_old_ones() {
     let results: Vec<_> = FuturesUnordered::from_iter((0..50).map(Version).chain([index]).map(wait)).collect().await;
     assert_eq!(results.iter().filter(|result| **result == Ok(true)).count(), 50);
     assert_eq!(results.last(), Some(&Ok(true)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn snapshot_falls_back_to_the_queries_of_wire_version_8() {
+    let (node, client) = start().await;
+    put(&client, "k/1", "a").await;
+    node.split(key("k/1").position());
+    node.inject(|_, body| match body {
+        ClientBody::Watch { poll } if body.since() > 8 => {
+            assert_eq!(poll.query, Query::ReadPart { rows: true });
+            Some(Fault::Answer(TxnOutcome::Unsupported))
+        }
+        _ => None,
+    });
+    assert_eq!(client.snapshot(&prefix(), false, None).await.unwrap().rows.len(), 1);
+    assert!(node.take_count(|body| body.since() > 8) > 0);
 }

@@ -98,6 +98,8 @@ impl<V> Cuts<V> {
             CutAction::Hold { .. }
             | CutAction::RaiseFloor { .. }
             | CutAction::RaiseRevision { .. }
+            | CutAction::Pause { .. }
+            | CutAction::Resume { .. }
             | CutAction::Check { .. } => {}
         }
         None

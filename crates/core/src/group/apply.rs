@@ -96,6 +96,8 @@ pub(super) struct ApplyContext<'a, S: Store> {
     pub(super) clock: Version,
     /// The size of the kept keys that the entry being applied has rewritten.
     pub(super) rewritten_bytes: usize,
+    /// The revisions before and after the last run of `Resume` commands in the entry being applied.
+    pub(super) resumed: Option<(Version, Version)>,
     /// The earliest expiry deadline that this batch set.
     pub(super) earliest: Option<LogTime>,
     /// True if the batch had an `Expire` entry, so the next deadline must be looked up again.
@@ -115,6 +117,7 @@ impl<S: Store> ApplyContext<'_, S> {
         self.state.log_time = self.state.log_time.after_micros(entry.clock.advance_micros);
         self.clock = entry.clock.revision.min(MAX_CLOCK);
         self.rewritten_bytes = 0;
+        self.resumed = None;
         self.extend_sessions(entry.clock.advance_micros)?;
         let mut outcomes = Vec::new();
         match entry.kind {

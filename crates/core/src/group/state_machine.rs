@@ -325,6 +325,7 @@ impl<S: Store> StateMachine<S> {
             batch: S::Batch::default(),
             clock: Version(0),
             rewritten_bytes: 0,
+            resumed: None,
             earliest: None,
             expired: false,
             before: None,

@@ -16,6 +16,7 @@
 mod activity;
 mod holds;
 mod log_time;
+mod pauses;
 mod peer;
 mod proposals;
 mod read_index;
@@ -42,6 +43,7 @@ use crate::time::Instant;
 use crate::types::{Ballot, FeatureLevel, NodeId, ReplicaName, RequestId, Slot};
 use bytes::Bytes;
 use holds::Holds;
+use pauses::Pauses;
 use reads::PendingRead;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -96,6 +98,7 @@ pub(crate) struct Leader {
     /// The time until which queued commands wait for a larger batch, or for the end of a pause.
     lingers_until: Option<Instant>,
     holds: Holds,
+    pauses: Pauses,
     /// Queued internal entries, which are proposed before client commands.
     pub(super) internal_queue: VecDeque<(EntryKind, Bytes)>,
     pub(crate) waiting: BTreeMap<Slot, Vec<RequestId>>,
@@ -160,6 +163,7 @@ impl Leader {
             batched_at: Instant(0),
             lingers_until: None,
             holds: Holds::default(),
+            pauses: Pauses::default(),
             internal_queue: VecDeque::new(),
             waiting: BTreeMap::new(),
             reads: VecDeque::new(),

@@ -6,7 +6,7 @@
 
 mod history;
 
-use super::{Change, ChangeKind, MIN_RETENTION, Span};
+use super::{Change, ChangeKind, Span};
 use crate::attributes::Attributes;
 use crate::planted::{self, Bug, OrBug};
 use crate::ring::{HASH_BYTES, Key, KeyRange, Position};
@@ -133,14 +133,19 @@ impl Feed {
     }
 
     /// Iterates over the changes above `revision`.
-    pub(crate) fn after(&self, revision: Version) -> impl ExactSizeIterator<Item = &Record> {
+    pub(crate) fn after(&self, revision: Version) -> impl ExactSizeIterator<Item = &Record> + DoubleEndedIterator {
         self.records.range(self.records.partition_point(|record| record.change.revision <= revision)..)
     }
 
     /// Returns true if the feed holds all changes of a non-empty span above `revision`.
-    pub(crate) fn is_complete(&self, (from, to): &Span, revision: Version) -> bool {
-        let later = self.segments.range::<[u8], _>((Bound::Excluded(&from.0[..]), upper(to))).map(|(_, it)| *it);
-        later.chain([self.segment(&from.0)]).all(|segment| segment.floor.is_some_and(|floor| floor <= revision))
+    pub(crate) fn is_complete(&self, span: &Span, revision: Version) -> bool {
+        self.highest_floor(span).is_some_and(|floor| floor <= revision)
+    }
+
+    /// Returns the revision above which the feed holds all changes of a non-empty span, if all of it is subscribed.
+    pub(crate) fn highest_floor(&self, (from, to): &Span) -> Option<Version> {
+        let mut later = self.segments.range::<[u8], _>((Bound::Excluded(&from.0[..]), upper(to)));
+        later.try_fold(self.segment(&from.0).floor?, |floor, (_, segment)| Some(floor.max(segment.floor?)))
     }
 
     /// Records the changes of a non-empty span from the group's current `revision` on.
@@ -164,9 +169,10 @@ impl Feed {
     }
 
     /// Records the changes of a span that has been read, in case a long poll follows.
-    pub(crate) fn subscribe_reader(&mut self, span: &Span, revision: Version, now: Instant) {
-        if self.boundary_bytes < MAX_READER_BOUNDARY_BYTES {
-            self.subscribe(span, revision, now.after(MIN_RETENTION), Fill::Deferred);
+    pub(crate) fn subscribe_reader(&mut self, span: &Span, revision: Version, until: Instant) {
+        let is_renewal = span.1.iter().chain([&span.0]).all(|at| self.segments.contains_key(&at.0));
+        if is_renewal || self.boundary_bytes < MAX_READER_BOUNDARY_BYTES {
+            self.subscribe(span, revision, until, Fill::Deferred);
         }
     }
 

@@ -1,4 +1,4 @@
-//! Tests of a leader that pauses writes for a cut. `A` is the first leader, and all times are virtual.
+//! Tests of a leader that pauses writes for a cut or a range read. `A` is the first leader, and all times are virtual.
 
 use crate::cluster::written;
 use crate::harness::{self, Cluster};
@@ -9,7 +9,8 @@ use scatter_core::effects::{Refused, Reply};
 use scatter_core::entry::DiskSpace;
 use scatter_core::ops::admin::AdminOperation;
 use scatter_core::ring::Position;
-use scatter_core::types::{FeatureLevel, RequestId};
+use scatter_core::scan::Scan;
+use scatter_core::types::{FeatureLevel, RequestId, Version};
 use scatter_core::{Config, Input, ReadMode};
 
 /// The time in which a leader decides a few entries.
@@ -112,6 +113,49 @@ fn range_read_does_not_interrupt_a_cut() {
     cluster.run(ROUND_MS);
     assert!(cluster.pin(id(1), mark));
     assert_eq!(cluster.hold(id(2), 1).revision, to);
+}
+
+fn pause(reader: u64) -> CutAction {
+    CutAction::Pause { reader, scan: Scan::all() }
+}
+
+#[test]
+fn readers_share_a_pause_and_resume_before_the_writes() {
+    let mut cluster = cluster_with(|config| config.feature_level = FeatureLevel::RETENTION);
+    let Ok(CutOutcome::Paused { mark: paused, .. }) = cluster.execute(pause(1)) else { panic!("no pause") };
+    let put = cluster.put('A', "k", "v");
+    cluster.execute(pause(2)).unwrap();
+    let resumes = [1, 2].map(|reader| {
+        assert!(!written(&cluster, put));
+        let resume = cluster.submit(CutAction::Resume { reader, to: Version(paused.revision.0 + reader) });
+        cluster.run(3 * ROUND_MS);
+        resume
+    });
+    assert!(written(&cluster, put));
+    for resume in resumes {
+        assert!(
+            matches!(&cluster.cut_outcomes[&resume], CutOutcome::Done { mark } if mark.revision == paused.revision)
+        );
+    }
+}
+
+#[test]
+fn readers_that_never_resume_starve_neither_writers_nor_cuts() {
+    let mut cluster = cluster_with(|config| config.feature_level = FeatureLevel::RETENTION);
+    let (mut paused_ms, mut total_ms) = (0, 0);
+    while total_ms < 12_000 {
+        cluster.submit(pause(total_ms));
+        let delay = cluster.write_delay();
+        assert!(delay <= 400 + ROUND_MS, "{delay} ms");
+        (paused_ms, total_ms) = (paused_ms + delay, total_ms + delay + ROUND_MS);
+    }
+    assert!((3_000..5_000).contains(&paused_ms), "{paused_ms} ms");
+    cluster.execute(CutAction::Probe { id: id(1) }).unwrap();
+    cluster.submit(pause(1));
+    let mark = cluster.hold(id(1), 2_000);
+    cluster.submit(CutAction::Resume { reader: 1, to: mark.revision.next() });
+    cluster.run(ROUND_MS);
+    assert!(cluster.pin(id(1), mark));
 }
 
 #[test]

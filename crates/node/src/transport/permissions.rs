@@ -65,7 +65,10 @@ fn needs<E>(body: &ClientBody, need: &mut impl FnMut(Permission<'_>) -> Result<(
             CutAction::RecordBackup { .. } => need(Permission::Backup),
             CutAction::Check { step: CheckStep::Start } => need(Permission::AdminOperation(AdminOperation::Check)),
             CutAction::Check { step: CheckStep::Report { .. } } => need(Permission::Node),
-            CutAction::Probe { .. }
+            CutAction::Resume { to, .. } if is_far_ahead(to) => need(Permission::Restore),
+            CutAction::Pause { .. }
+            | CutAction::Resume { .. }
+            | CutAction::Probe { .. }
             | CutAction::Hold { .. }
             | CutAction::Pin { .. }
             | CutAction::Renew { .. }

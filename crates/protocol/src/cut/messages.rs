@@ -3,6 +3,7 @@
 use crate::check::CheckStep;
 use crate::codec::{Decode, DecodeError, Encode};
 use crate::ring::{KeyRange, MAX_POSITION_BYTES, Position};
+use crate::scan::Scan;
 use crate::txn::{Decision, TxnId};
 use crate::types::{FeatureLevel, GroupId, MAX_CLOCK, NodeId, RangeVersion, Slot, Version};
 use crate::{codec_enum, codec_struct};
@@ -27,7 +28,7 @@ pub const MAX_FLOOR: Version = MAX_CLOCK;
 /// The first byte of an encoded [`CutCommand`]. The other types of commands begin with lower bytes.
 const COMMAND_TAG: u8 = 64;
 
-/// The first byte of a [`CutCommand`] that the leader queues and batches like a write.
+/// The first byte of a [`CutCommand`] that may share an entry.
 const BATCHED_TAG: u8 = 65;
 
 /// The ID of a cut. Its text form has 18 hexadecimal digits.
@@ -149,6 +150,20 @@ pub enum CutAction {
         /// The lowest revision afterwards.
         to: Version,
     },
+    /// Asks the leader to pause writes for a range read. The outcome does not say whether it has done so.
+    Pause {
+        /// The read's random ID.
+        reader: u64,
+        /// The whole range of the read.
+        scan: Scan,
+    },
+    /// Ends a `Pause`, and raises the revision before any paused write is applied.
+    Resume {
+        /// The read's random ID.
+        reader: u64,
+        /// The lowest revision afterwards.
+        to: Version,
+    },
 }
 
 codec_enum!(CutAction {
@@ -161,21 +176,23 @@ codec_enum!(CutAction {
     7 => RecordBackup { age_ms, keys, bytes },
     8 => Check { step },
     9 => RaiseRevision { to },
+    10 => Pause { reader, scan },
+    11 => Resume { reader, to },
 });
 
 impl CutAction {
     /// Returns the feature level that the action needs.
     #[must_use]
     pub const fn level(&self) -> FeatureLevel {
-        if matches!(self, Self::Check { .. } | Self::RaiseRevision { .. }) {
-            FeatureLevel::INTEGRITY
-        } else {
-            FeatureLevel::CUTS
+        match self {
+            Self::Pause { .. } | Self::Resume { .. } => FeatureLevel::RETENTION,
+            Self::Check { .. } | Self::RaiseRevision { .. } => FeatureLevel::INTEGRITY,
+            _ => FeatureLevel::CUTS,
         }
     }
 }
 
-/// A logged command of the cut protocol. It has an entry of its own, except for [`CutAction::RaiseRevision`].
+/// A logged command of the cut protocol. It has an entry of its own, unless it belongs to a range read.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct CutCommand {
     /// The position whose owner must apply the command.
@@ -198,7 +215,10 @@ impl CutCommand {
     }
 
     const fn tag(&self) -> u8 {
-        if matches!(self.action, CutAction::RaiseRevision { .. }) { BATCHED_TAG } else { COMMAND_TAG }
+        match self.action {
+            CutAction::RaiseRevision { .. } | CutAction::Pause { .. } | CutAction::Resume { .. } => BATCHED_TAG,
+            _ => COMMAND_TAG,
+        }
     }
 
     /// Returns true if the command respects all limits.
@@ -217,6 +237,8 @@ impl CutCommand {
                 | CutAction::Free { .. }
                 | CutAction::RecordBackup { .. }
                 | CutAction::RaiseRevision { .. }
+                | CutAction::Pause { .. }
+                | CutAction::Resume { .. }
                 | CutAction::Check { .. } => true,
             }
     }
@@ -280,6 +302,13 @@ pub enum CutOutcome {
     },
     /// The group's feature level does not allow cuts yet.
     Unsupported,
+    /// A `Pause` has been applied.
+    Paused {
+        /// The group's state.
+        mark: GroupMark,
+        /// The anchors outside the read's range of the exclusive intents inside it, or `None` if there are too many.
+        anchors: Option<Vec<Position>>,
+    },
 }
 
 // The tags do not overlap with those of `Outcome` and `TxnOutcome`.
@@ -289,6 +318,7 @@ codec_enum!(CutOutcome {
     66 => Changed,
     67 => TooManyCuts { open },
     68 => Unsupported,
+    69 => Paused { mark, anchors },
 });
 
 impl CutOutcome {

@@ -119,7 +119,7 @@ impl CutProtocol for Sweep {
 /// Returns the mark of a successful outcome.
 pub(super) fn mark_of<'a>(command: &CutCommand, outcome: Option<&'a CutOutcome>) -> Result<&'a GroupMark, CutFailure> {
     match outcome {
-        Some(CutOutcome::Done { mark } | CutOutcome::Held { mark, .. }) => Ok(mark),
+        Some(CutOutcome::Done { mark } | CutOutcome::Held { mark, .. } | CutOutcome::Paused { mark, .. }) => Ok(mark),
         Some(CutOutcome::Changed) => Err(CutFailure::Interrupted),
         Some(CutOutcome::TooManyCuts { open }) => Err(CutFailure::TooManyCuts(open.clone())),
         Some(CutOutcome::Unsupported) => Err(CutFailure::Unsupported),

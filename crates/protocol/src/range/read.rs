@@ -1,25 +1,53 @@
-//! The client's state machine for one snapshot. It has one request in flight, because the proof needs their order.
+//! The client's state machine for one snapshot.
+//!
+//! The range is cut into *stripes*, which follow the boundaries of its groups. The stripes proceed in parallel, with
+//! one request in flight each. A round begins only after all requests of the last one have ended, as the proof
+//! requires.
 
+use super::mark::Mark;
 use super::table::Table;
 use super::{MAX_SNAPSHOT_BYTES, Snapshot};
-use crate::cut::{CutAction, CutCommand};
+use crate::cut::{CutAction, CutCommand, CutOutcome};
 use crate::planted::{self, Bug, OrBug};
 use crate::ring::Position;
 use crate::types::Version;
-use crate::watch::{Batch, Cursor, MAX_GROUPS, Poll, PollReply, Query, Span, WatchSpec, is_before};
+use crate::watch::{Batch, Cursor, MAX_GROUPS, Poll, PollReply, Query, WatchSpec, is_before};
 use std::time::Duration;
 
-/// The first delay of a poll that waits for the end of an intent. It doubles up to [`MAX_DELAY`].
+/// The first delay of a repeated poll. It doubles up to [`MAX_DELAY`].
 const MIN_DELAY: Duration = Duration::from_millis(1);
 const MAX_DELAY: Duration = Duration::from_millis(64);
 
+/// The number of failed rounds after which a read pauses writes, even if only one group changes at a time.
+const MAX_OPTIMISTIC_ROUNDS: u32 = 4;
+
 /// An instruction to the I/O layer: send a request to the leader of its position. Requests may be repeated.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum RangeCall {
-    /// Send the poll after the delay, and pass the reply to [`RangeRead::on_reply`].
+pub struct RangeCall {
+    /// The token under which the reply must be reported, exactly once.
+    pub token: usize,
+    /// The request.
+    pub request: RangeRequest,
+}
+
+/// The request of a [`RangeCall`].
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum RangeRequest {
+    /// A poll, and how long to wait before sending it.
     Poll(Poll, Duration),
-    /// Send the command, and call [`RangeRead::on_raised`] once it has an outcome.
-    Raise(CutCommand),
+    /// A logged command.
+    Command(CutCommand),
+}
+
+/// The result of a [`RangeCall`].
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum RangeReply {
+    /// The reply to a poll.
+    Polled(PollReply),
+    /// The outcome of a command.
+    Applied(CutOutcome),
+    /// The group does not accept the command, for example because its disks are full.
+    Refused,
 }
 
 /// A limit that a range exceeds.
@@ -31,188 +59,324 @@ pub enum RangeLimit {
     Groups,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+#[derive(Debug)]
 enum Phase {
-    /// Reads the pages in ring order.
-    #[default]
+    /// Reads the pages.
     Listing,
     /// Applies changes until all rows are known to have been current at one moment.
     Checking,
-    /// Brings all groups to the index.
+    /// Brings all groups to the index, and verifies that no further change has a version up to it.
     Raising,
+    /// Pauses all groups to fix the index.
+    Marking(Box<Mark>),
+    /// Applies the changes whose versions are at most the index of a mark.
+    Collecting,
 }
 
-/// The state that is discarded if a leader lacks the changes since the listing.
-#[derive(Default, Debug)]
-struct Attempt {
-    phase: Phase,
-    /// The position of the next call.
-    at: Position,
-    delay: Duration,
-    needs_raise: bool,
-    table: Table,
-    /// The revisions through which the table has all changes.
-    cursor: Cursor,
-    index: Version,
-    groups: usize,
-    /// The revision of the first page of the group that is being listed.
-    first_page: Option<Version>,
-    /// The spans that have not been found unchanged since the table's last change. The next one is last.
-    unchecked: Vec<Span>,
-    /// The end of the span at `at`, and a revision at which it had no intents, if the changes need several replies.
-    goal: Option<(Option<Position>, Version)>,
+#[derive(Clone, Default, Debug)]
+struct Stripe {
+    from: Position,
+    /// `None` is the end of the range.
+    to: Option<Position>,
+    /// False if the next stripe may belong to the same group.
+    ends_group: bool,
+    /// The revision through which the table has all changes.
+    through: Version,
+    /// The oldest exclusive intent at the last listing or check.
+    intent: Option<Version>,
+    round: Round,
 }
 
-/// Reads one range. The caller delivers [`Self::call`] until there is a result, or until its deadline.
+/// The progress of a stripe in the current round.
+#[derive(Clone, Default, Debug)]
+struct Round {
+    /// The start of the latest page, unless that is the first.
+    page: Option<Position>,
+    /// The revision through which changes have been examined.
+    seen: Version,
+    /// The revision at which the round ends. It stays fixed, because the head can outrun the replies.
+    goal: Option<Version>,
+    /// The number of polls that have waited for an intent.
+    waits: u32,
+    has_changed: bool,
+    is_history_lost: bool,
+    is_raise_refused: bool,
+}
+
+/// Reads one range. The caller delivers [`Self::take_calls`] concurrently until there is a result, or until its
+/// deadline.
 #[derive(Debug)]
 pub struct RangeRead {
     spec: WatchSpec,
     wants_rows: bool,
-    is_contended: bool,
-    attempt: Attempt,
+    /// The ID for pauses, or `None` once a group has refused one.
+    reader: Option<u64>,
+    phase: Phase,
+    /// The stripes by token.
+    stripes: Vec<Stripe>,
+    table: Table,
+    index: Version,
+    failed_rounds: u32,
+    calls: Vec<RangeCall>,
+    in_flight: usize,
 }
 
 impl RangeRead {
-    /// Starts a read. Without `wants_rows`, the result has only an index, and writes cannot prevent it.
+    /// Starts a read. Without `wants_rows`, the result has only an index. `reader` is a random number. `group_end`
+    /// returns the end of a position's group, if the caller knows it. A wrong answer costs only time.
     #[must_use]
-    pub fn new(spec: WatchSpec, wants_rows: bool) -> Self {
-        Self { spec, wants_rows, is_contended: false, attempt: Attempt::default() }
+    pub fn new(
+        spec: WatchSpec,
+        wants_rows: bool,
+        reader: u64,
+        group_end: impl Fn(&Position) -> Option<Position>,
+    ) -> Self {
+        let (mut stripes, mut next) = (Vec::new(), Some(spec.scan().edge()));
+        while let Some(from) = next {
+            next = spec.inner_bound(group_end(&from).filter(|end| *end > from && stripes.len() < MAX_GROUPS));
+            stripes.push(Stripe { from, to: next.clone(), ..Stripe::default() });
+        }
+        let mut read = Self {
+            spec,
+            wants_rows,
+            reader: Some(reader),
+            phase: Phase::Listing,
+            stripes,
+            table: Table::default(),
+            index: Version(0),
+            failed_rounds: 0,
+            calls: Vec::new(),
+            in_flight: 0,
+        };
+        read.begin_round(Phase::Listing, |_| true);
+        read
     }
 
     /// Returns the approximate memory size of the rows so far.
     #[must_use]
     pub const fn bytes(&self) -> usize {
-        self.attempt.table.bytes
+        self.table.bytes
     }
 
     /// Returns true if writes or intents have prolonged the read.
     #[must_use]
-    pub const fn is_contended(&self) -> bool {
-        self.is_contended
+    pub fn is_contended(&self) -> bool {
+        self.failed_rounds > 0 || self.stripes.iter().any(|stripe| stripe.round.waits > 0)
     }
 
-    /// Returns the next request.
-    #[must_use]
-    pub fn call(&self) -> RangeCall {
-        let Attempt { phase, at, delay, needs_raise, cursor, index, .. } = &self.attempt;
-        let scan = self.spec.scan().clipped((at.clone(), None));
-        if *needs_raise {
-            return RangeCall::Raise(CutCommand { at: scan.edge(), action: CutAction::RaiseRevision { to: *index } });
+    /// Removes and returns the requests to send.
+    pub fn take_calls(&mut self) -> Vec<RangeCall> {
+        self.in_flight += self.calls.len();
+        std::mem::take(&mut self.calls)
+    }
+
+    /// Handles the result of a call. A snapshot or an error ends the read.
+    pub fn on_reply(&mut self, token: usize, reply: RangeReply) -> Result<Option<Snapshot>, RangeLimit> {
+        self.in_flight -= 1;
+        match (&mut self.phase, reply) {
+            (Phase::Marking(mark), reply) => mark.on_reply(token, reply),
+            (_, RangeReply::Polled(reply)) => self.on_polled(token, reply),
+            // The poll verifies the effect of the raise, because the stripe may have another owner by now.
+            (_, RangeReply::Applied(_)) => self.poll(token, Duration::ZERO),
+            (_, RangeReply::Refused) => self.stripes[token].round.is_raise_refused = true,
         }
-        let query = if self.wants_rows && *phase != Phase::Listing {
-            Query::Changes { after: cursor.within(&scan.span()) }
-        } else {
-            Query::Read { rows: self.wants_rows }
-        };
-        RangeCall::Poll(Poll { scan, keys_only: self.spec.keys_only(), query, confirm: true, wait_ms: 0 }, *delay)
-    }
-
-    /// Handles the end of a [`RangeCall::Raise`]. The next poll verifies its effect.
-    pub const fn on_raised(&mut self) {
-        self.attempt.needs_raise = false;
-    }
-
-    /// Handles the reply to a [`RangeCall::Poll`]. A snapshot or an error ends the read.
-    pub fn on_reply(&mut self, mut reply: PollReply) -> Result<Option<Snapshot>, RangeLimit> {
-        let attempt = &mut self.attempt;
-        let Some(mut batch) = reply.batch.take() else {
-            (*attempt, self.is_contended) = (Attempt { delay: MIN_DELAY, ..Attempt::default() }, true);
-            return Ok(None);
-        };
-        (batch.to, reply.group_end) = (self.spec.inner_bound(batch.to), self.spec.inner_bound(reply.group_end));
-        let is_complete = batch.through == reply.head;
-        let is_later = is_complete && batch.changes.iter().all(|change| change.version > attempt.index);
-        let is_locked = reply.oldest_intent.is_some_and(|intent| match attempt.phase {
-            Phase::Listing => false,
-            Phase::Checking => is_complete && batch.changes.is_empty(),
-            Phase::Raising => is_later && intent <= attempt.index && attempt.index <= reply.head,
-        });
-        self.is_contended |= is_locked || attempt.phase != Phase::Listing && !batch.changes.is_empty();
-        attempt.delay = if is_locked { (2 * attempt.delay).clamp(MIN_DELAY, MAX_DELAY) } else { Duration::ZERO };
-        match attempt.phase {
-            _ if is_locked => return Ok(None),
-            Phase::Listing => attempt.on_page(&reply, batch, self.wants_rows),
-            Phase::Raising if is_later && reply.head < attempt.index => {
-                attempt.needs_raise = true;
-                return Ok(None);
-            }
-            Phase::Raising if is_later => attempt.advance(batch.to, attempt.index),
-            Phase::Checking | Phase::Raising => attempt.on_changes(&reply, batch),
-        }
-        if attempt.table.bytes > MAX_SNAPSHOT_BYTES {
+        if self.table.bytes > MAX_SNAPSHOT_BYTES {
             return Err(RangeLimit::Bytes);
         }
-        if attempt.groups > MAX_GROUPS {
+        if self.stripes.iter().filter(|stripe| stripe.ends_group).count() > MAX_GROUPS {
             return Err(RangeLimit::Groups);
         }
-        if attempt.phase == Phase::Listing || attempt.choose_next() {
-            return Ok(None);
+        while self.in_flight == 0 && self.calls.is_empty() {
+            if let Some(snapshot) = self.end_round() {
+                return Ok(Some(snapshot));
+            }
         }
-        let Attempt { table, index, .. } = std::mem::take(attempt);
-        if planted::on(Bug::RangeIndexAfterScan) && std::mem::take(&mut self.wants_rows) {
-            attempt.table = table;
-            return Ok(None);
+        Ok(None)
+    }
+
+    fn begin_round(&mut self, phase: Phase, takes_part: impl Fn(&Stripe) -> bool) {
+        self.phase = phase;
+        for at in 0..self.stripes.len() {
+            let (is_wanted, through) = (takes_part(&self.stripes[at]), self.stripes[at].through);
+            self.stripes[at].round = Round { seen: through, ..Round::default() };
+            match self.phase {
+                _ if !is_wanted => {}
+                Phase::Raising if through < self.index => self.raise(at),
+                Phase::Listing | Phase::Checking => self.poll(at, backoff(self.failed_rounds)),
+                _ => self.poll(at, Duration::ZERO),
+            }
         }
-        Ok(Some(Snapshot { index, rows: table.into_rows(self.spec.keys_only()) }))
+    }
+
+    /// Returns the result, or begins the next round, which may be empty.
+    fn end_round(&mut self) -> Option<Snapshot> {
+        let count = |holds: fn(&Stripe) -> bool| self.stripes.iter().filter(|stripe| holds(stripe)).count();
+        let (changed, locked) = (count(|it| it.round.has_changed), count(|it| it.intent.is_some()));
+        let (lost, refused) = (count(|it| it.round.is_history_lost), count(|it| it.round.is_raise_refused));
+        let is_single = self.stripes.len() == 1;
+        match &mut self.phase {
+            _ if lost > 0 => {
+                (self.table, self.index) = (Table::default(), Version(0));
+                self.failed_rounds += 1;
+                self.begin_round(Phase::Listing, |_| true);
+            }
+            Phase::Listing => {
+                self.index = self.index.max(self.stripes.iter().map(|it| it.through).min().unwrap_or_default());
+                let is_current = is_single && locked == 0 && self.stripes[0].round.page.is_none();
+                if (self.wants_rows && !is_current).or_bug(Bug::SnapshotUnchecked, || false) {
+                    self.begin_round(Phase::Checking, |_| true);
+                } else {
+                    self.begin_raising();
+                }
+            }
+            Phase::Checking if locked == 0 && (changed == 0 || is_single) => self.begin_raising(),
+            // The only stripe that has changed was current at its goal, so only the others need another check.
+            Phase::Checking => self.retry(changed, |it| changed > 1 || !it.round.has_changed || it.intent.is_some()),
+            Phase::Raising if refused > 0 => {
+                let settled = |it: &Stripe| it.intent.map_or(it.through, |intent| Version(intent.0.saturating_sub(1)));
+                self.index = self.stripes.iter().map(settled).fold(self.index, Version::min);
+                return Some(Snapshot { is_index_exact: false, ..self.take_snapshot() });
+            }
+            Phase::Raising if changed > 0 => self.retry(changed, |_| true),
+            Phase::Marking(mark) => {
+                self.calls = mark.next_round();
+                self.reader = self.reader.filter(|_| !mark.is_refused);
+                match mark.index {
+                    _ if !self.calls.is_empty() => {}
+                    Some(index) => {
+                        self.index = index;
+                        self.begin_round(Phase::Collecting, |_| true);
+                    }
+                    None => self.begin_round(Phase::Checking, |_| true),
+                }
+            }
+            Phase::Raising | Phase::Collecting if planted::on(Bug::RangeIndexAfterScan) && self.wants_rows => {
+                self.wants_rows = false;
+                self.begin_round(Phase::Listing, |_| true);
+            }
+            Phase::Raising | Phase::Collecting => return Some(self.take_snapshot()),
+        }
+        None
+    }
+
+    fn begin_raising(&mut self) {
+        let index = self.index;
+        let lags = |it: &Stripe| (it.through < index || it.intent.is_some()).or_bug(Bug::RangeFloorSkipped, || false);
+        self.begin_round(Phase::Raising, lags);
+    }
+
+    /// Continues after a failed round, in which `changed` stripes had changes.
+    fn retry(&mut self, changed: usize, needs_check: impl Fn(&Stripe) -> bool) {
+        self.failed_rounds += 1;
+        match self.reader.filter(|_| changed > 1 || self.failed_rounds >= MAX_OPTIMISTIC_ROUNDS) {
+            Some(reader) => {
+                let starts = self.stripes.iter().map(|stripe| stripe.from.clone()).collect();
+                self.phase = Phase::Marking(Box::new(Mark::new(reader, self.spec.scan().clone(), starts, self.index)));
+            }
+            None => self.begin_round(Phase::Checking, needs_check),
+        }
+    }
+
+    fn take_snapshot(&mut self) -> Snapshot {
+        Snapshot::new(self.index, std::mem::take(&mut self.table).into_rows(self.spec.keys_only()))
+    }
+
+    fn poll(&mut self, at: usize, delay: Duration) {
+        let Stripe { from, to, round, .. } = &self.stripes[at];
+        let scan = self.spec.scan().clipped((round.page.as_ref().unwrap_or(from).clone(), to.clone()));
+        let query = match self.phase {
+            Phase::Listing if self.stripes.len() > 1 => Query::ReadPart { rows: self.wants_rows },
+            Phase::Listing => Query::Read { rows: self.wants_rows },
+            _ if self.wants_rows => Query::Changes { after: Cursor::uniform(round.seen) },
+            _ => Query::Read { rows: false },
+        };
+        let poll = Poll { scan, keys_only: self.spec.keys_only(), query, confirm: true, wait_ms: 0 };
+        self.calls.push(RangeCall { token: at, request: RangeRequest::Poll(poll, delay) });
+    }
+
+    fn raise(&mut self, at: usize) {
+        let action = CutAction::RaiseRevision { to: self.index };
+        let request = RangeRequest::Command(CutCommand { at: self.stripes[at].from.clone(), action });
+        self.calls.push(RangeCall { token: at, request });
+    }
+
+    fn on_polled(&mut self, at: usize, mut reply: PollReply) {
+        self.follow_boundary(at, self.spec.inner_bound(reply.group_end.take()));
+        match (reply.batch.take(), &self.phase) {
+            (None, _) => self.stripes[at].round.is_history_lost = true,
+            (Some(batch), Phase::Listing) => self.on_page(at, &reply, batch),
+            (Some(batch), Phase::Checking) => self.on_checked(at, &reply, batch),
+            (Some(batch), _) => self.on_late_changes(at, &reply, &batch),
+        }
+    }
+
+    /// Ends a stripe where its group ends. The rest joins the round as a new stripe.
+    fn follow_boundary(&mut self, at: usize, group_end: Option<Position>) {
+        let stripe = &mut self.stripes[at];
+        if let Some(from) = group_end.clone().filter(|end| is_before(end, stripe.to.as_ref())) {
+            let mut rest = Stripe { from, ..stripe.clone() };
+            (rest.round.page, stripe.to) = (None, group_end.clone());
+            self.stripes.push(rest);
+            self.poll(self.stripes.len() - 1, Duration::ZERO);
+        }
+        self.stripes[at].ends_group = self.stripes[at].to == group_end;
+    }
+
+    fn on_page(&mut self, at: usize, reply: &PollReply, batch: Batch) {
+        self.table.apply(&batch, |_| true);
+        self.index = self.index.max(batch.through);
+        let stripe = &mut self.stripes[at];
+        // The check starts at the first page. Replaying changes that a later page already has is harmless.
+        if stripe.round.page.is_none() {
+            (stripe.through, stripe.intent) = (reply.head, reply.oldest_intent);
+        }
+        if let Some(next) = self.spec.inner_bound(batch.to).filter(|next| is_before(next, stripe.to.as_ref())) {
+            stripe.round.page = Some(next);
+            self.poll(at, Duration::ZERO);
+        }
+    }
+
+    fn on_checked(&mut self, at: usize, reply: &PollReply, batch: Batch) {
+        let Stripe { through, intent, round, .. } = &mut self.stripes[at];
+        if round.goal.is_none() {
+            *intent = reply.oldest_intent;
+        }
+        let goal = *round.goal.get_or_insert(reply.head);
+        let last_change = self.table.apply(&batch, |change| change.revision <= goal);
+        self.index = self.index.max(last_change.unwrap_or_default());
+        round.has_changed |= last_change.is_some();
+        round.seen = batch.through.min(goal);
+        *through = round.seen;
+        if round.seen < goal {
+            self.poll(at, Duration::ZERO);
+        }
+    }
+
+    /// Follows a stripe until it can have no further change with a version up to the index.
+    fn on_late_changes(&mut self, at: usize, reply: &PollReply, batch: &Batch) {
+        let (index, round) = (self.index, &mut self.stripes[at].round);
+        round.seen = batch.through;
+        if matches!(self.phase, Phase::Collecting) {
+            self.table.apply(batch, |change| change.version <= index);
+        } else if batch.changes.iter().any(|change| change.version <= index) {
+            round.has_changed = true;
+            return;
+        } else if reply.head < index {
+            return self.raise(at);
+        }
+        round.goal = round.goal.or(reply.oldest_intent.is_none_or(|intent| intent > index).then_some(reply.head));
+        if round.seen < round.goal.unwrap_or(reply.head) {
+            self.poll(at, Duration::ZERO);
+        } else if round.goal.is_none() {
+            round.waits += 1;
+            let delay = backoff(round.waits);
+            self.poll(at, delay);
+        }
     }
 }
 
-impl Attempt {
-    fn on_page(&mut self, reply: &PollReply, batch: Batch, wants_rows: bool) {
-        self.table.apply(&batch);
-        self.index = self.index.max(reply.head);
-        let is_current = self.first_page.is_none() && reply.oldest_intent.is_none();
-        let revision = match reply.oldest_intent {
-            Some(intent) if !wants_rows => Version(intent.0.saturating_sub(1)),
-            // One revision per group keeps the cursor small. Replaying changes that a page already has is harmless.
-            _ => reply.head.min(*self.first_page.get_or_insert(reply.head)),
-        };
-        self.advance(batch.to.clone(), revision);
-        if batch.to == reply.group_end {
-            (self.first_page, self.groups) = (None, self.groups + 1);
-        }
-        if let Some(to) = batch.to {
-            self.at = to;
-            return;
-        }
-        self.phase = Phase::Checking;
-        if wants_rows.or_bug(Bug::SnapshotUnchecked, || false) {
-            self.unchecked = vec![(Position::first(), is_current.then(|| self.at.clone()))];
-        }
-    }
-
-    fn on_changes(&mut self, reply: &PollReply, mut batch: Batch) {
-        // The goal stays fixed, because the head can move faster than the replies follow it.
-        let earlier = self.goal.take().filter(|(to, _)| *to == batch.to).map(|(_, revision)| revision);
-        let goal = earlier.or(reply.oldest_intent.is_none().then_some(reply.head));
-        batch.through = batch.through.min(goal.unwrap_or(reply.head));
-        let (last_change, is_current) = (self.table.apply(&batch), goal == Some(batch.through));
-        self.index = self.index.max(last_change.unwrap_or_default());
-        self.advance(batch.to.clone(), batch.through);
-        if last_change.is_some() || !is_current {
-            self.unchecked = vec![(Position::first(), Some(self.at.clone())), (self.at.clone(), None)];
-        }
-        if !is_current {
-            self.goal = goal.map(|revision| (batch.to, revision));
-        } else if let Some((_, end)) = self.unchecked.pop() {
-            self.unchecked.extend(batch.to.map(|to| (to, end)));
-        }
-    }
-
-    fn advance(&mut self, to: Option<Position>, revision: Version) {
-        self.cursor = self.cursor.raised((self.at.clone(), to), revision);
-    }
-
-    /// Moves to the next span that is unchecked, or else below the index. Returns false if there is none.
-    fn choose_next(&mut self) -> bool {
-        self.unchecked.retain(|(from, to)| is_before(from, to.as_ref()));
-        if let Some((from, _)) = self.unchecked.last() {
-            (self.phase, self.at) = (Phase::Checking, from.clone());
-            return true;
-        }
-        let lagging = self.cursor.spans().find(|(_, revision)| *revision < Some(self.index));
-        let Some(((from, _), _)) = lagging.or_bug(Bug::RangeFloorSkipped, || None) else { return false };
-        (self.phase, self.at, self.needs_raise) = (Phase::Raising, from, self.groups > 1);
-        true
-    }
+fn backoff(failures: u32) -> Duration {
+    failures
+        .checked_sub(1)
+        .map_or(Duration::ZERO, |doublings| (MIN_DELAY * 2u32.saturating_pow(doublings)).min(MAX_DELAY))
 }

@@ -5,7 +5,7 @@ use crate::attributes::Attributes;
 use crate::ring::{HASH_BYTES, Position};
 use crate::scan::{Row, Rows, RowsBuilder};
 use crate::types::Version;
-use crate::watch::{Batch, ChangeKind};
+use crate::watch::{Batch, Change, ChangeKind};
 use std::collections::BTreeMap;
 
 /// A row that owns its bytes, so that it does not pin a whole reply in memory.
@@ -24,10 +24,10 @@ pub(super) struct Table {
 }
 
 impl Table {
-    /// Applies the changes up to [`Batch::through`]. Returns the revision of the last one.
-    pub(super) fn apply(&mut self, batch: &Batch) -> Option<Version> {
+    /// Applies the wanted changes. Returns the revision of the last one.
+    pub(super) fn apply(&mut self, batch: &Batch, is_wanted: impl Fn(&Change) -> bool) -> Option<Version> {
         let mut last = None;
-        for (at, change) in batch.changes.iter().enumerate().take_while(|(_, it)| it.revision <= batch.through) {
+        for (at, change) in batch.changes.iter().enumerate().filter(|(_, it)| is_wanted(it)) {
             let weight = |Entry { value, attributes, .. }: &Entry| {
                 let value = value.as_deref().unwrap_or_default();
                 ROW_OVERHEAD_BYTES + change.key.bytes().len() + value.len() + attributes.meta().len()

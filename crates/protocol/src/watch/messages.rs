@@ -72,14 +72,28 @@ pub enum Query {
         /// The cursor.
         after: Cursor,
     },
-    /// A step of a [range read](crate::range). The replica subscribes only briefly, and only if that is cheap.
+    /// A step of a [range read](crate::range). The replica subscribes only if that is cheap.
     Read {
         /// True for the reply to [`Self::List`], and false for the reply to [`Self::Start`].
         rows: bool,
     },
+    /// Like [`Self::Read`], for a range of several groups. [`Batch::through`] is the lowest revision since which the
+    /// keys are known to be unchanged, so the other groups need not follow this group's unrelated writes.
+    ReadPart {
+        /// As for [`Self::Read`].
+        rows: bool,
+    },
 }
 
-codec_enum!(Query { 1 => Start, 2 => List, 3 => Changes { after }, 4 => Read { rows } });
+codec_enum!(Query { 1 => Start, 2 => List, 3 => Changes { after }, 4 => Read { rows }, 5 => ReadPart { rows } });
+
+impl Query {
+    /// Returns true if only range reads send the query.
+    #[must_use]
+    pub const fn is_read(&self) -> bool {
+        matches!(self, Self::Read { .. } | Self::ReadPart { .. })
+    }
+}
 
 /// A request to the leader of the group that owns [`Poll::position`]. It also subscribes that replica to the keys.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -102,7 +116,7 @@ impl Poll {
     /// Returns the feature level that the poll needs.
     #[must_use]
     pub const fn level(&self) -> FeatureLevel {
-        if matches!(self.query, Query::Read { .. }) { FeatureLevel::INTEGRITY } else { FeatureLevel::SESSIONS }
+        if self.query.is_read() { FeatureLevel::INTEGRITY } else { FeatureLevel::SESSIONS }
     }
 
     /// Returns the position whose owner serves the poll.

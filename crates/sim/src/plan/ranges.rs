@@ -14,7 +14,7 @@ pub(super) fn draw(seed: u64) -> Plan {
         plan.faults.extend([Fault::WallJump; 4]);
         plan.coordination.iter_mut().for_each(|plan| plan.takes_cuts |= random.permille(200));
     }
-    // A range of several groups has a snapshot only in a pause between writes.
+    // Slower writers let some snapshots of several groups succeed without a pause.
     plan.txn.think_time *= random.between(1, 3);
     plan
 }

@@ -234,7 +234,9 @@ impl World {
             (Sender::Reader(reader), Some(token)) if let Request::Watch(poll) = &call.request => {
                 return self.on_poll_ended(reader, token, poll, response);
             }
-            (Sender::RangeClient(client), _) => return self.on_range_call_ended(client, response),
+            (Sender::RangeClient(client), Some(token)) => {
+                return self.on_range_call_ended(client, token as usize, response);
+            }
             (Sender::RangeWatch(range, role), Some(token)) => {
                 return self.on_range_poll_ended(range, role, token, response);
             }

@@ -13,10 +13,12 @@ use crate::invariants::{CheckResult, InvariantViolation, require};
 use crate::plan::SECOND;
 use crate::world::World;
 use scatter_core::codec::Encode;
+use scatter_core::cut::CutAction;
+use scatter_core::ring::Position;
 use scatter_core::time::nanos;
 use scatter_core::types::{GroupId, Version};
-use scatter_protocol::range::{RangeCall, RangeRead, Snapshot, Waiter};
-use std::collections::BTreeSet;
+use scatter_protocol::range::{RangeCall, RangeRead, RangeReply, RangeRequest, Snapshot, Waiter};
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The number of ranges that a run reads.
 const RANGES: usize = 3;
@@ -35,6 +37,8 @@ struct Reading {
     since: usize,
     /// The groups that have replied.
     groups: BTreeSet<GroupId>,
+    /// The requests in flight, by token.
+    requests: BTreeMap<usize, RangeRequest>,
 }
 
 #[derive(Default, Debug)]
@@ -58,6 +62,8 @@ struct Client {
     was_outdated: bool,
     /// The number of waits that have ended without a change.
     needless_wakeups: usize,
+    /// The group boundaries that the last read has seen. They may be outdated.
+    boundaries: BTreeSet<Position>,
 }
 
 /// The range clients of a run.
@@ -102,43 +108,67 @@ impl World {
     }
 
     fn read_range(&mut self, client: usize) {
-        let (ranges, wants_rows) = (&self.txn.ranges, self.txn.random.permille(750));
-        let read = RangeRead::new(ranges.watched[ranges.clients[client].range].spec.clone(), wants_rows);
-        let (call, since) = (read.call(), self.txn.oracle.moment());
-        let reading = Reading { read, wants_rows, since, groups: BTreeSet::new() };
+        let (wants_rows, reader) = (self.txn.random.permille(750), self.txn.random.next());
+        let ranges = &mut self.txn.ranges;
+        let known = std::mem::take(&mut ranges.clients[client].boundaries);
+        let spec = ranges.watched[ranges.clients[client].range].spec.clone();
+        let mut read = RangeRead::new(spec, wants_rows, reader, |at| known.iter().find(|end| *end > at).cloned());
+        let (calls, since) = (read.take_calls(), self.txn.oracle.moment());
+        let reading = Reading { read, wants_rows, since, groups: BTreeSet::new(), requests: BTreeMap::new() };
         self.start_range_task(client, Task::Read(Box::new(reading)));
-        self.send_range_call(client, call);
+        calls.into_iter().for_each(|call| self.send_range_call(client, call));
     }
 
-    fn send_range_call(&mut self, client: usize, call: RangeCall) {
-        let (position, delay, request) = match call {
-            RangeCall::Poll(poll, delay) => (poll.position(), nanos(delay), Request::Watch(Box::new(poll))),
-            RangeCall::Raise(command) => (command.at.clone(), 0, Request::Command(command.to_bytes(), 0)),
+    fn send_range_call(&mut self, client: usize, RangeCall { token, request }: RangeCall) {
+        if let Task::Read(reading) = &mut self.txn.ranges.clients[client].task {
+            reading.requests.insert(token, request.clone());
+        }
+        let (position, delay, request) = match request {
+            RangeRequest::Poll(poll, delay) => (poll.position(), nanos(delay), Request::Watch(Box::new(poll))),
+            RangeRequest::Command(command) => (command.at.clone(), 0, Request::Command(command.to_bytes(), 0)),
         };
         let pause = if self.txn_fault(self.plan.txn.pause_permille) { self.txn.random.below(SECOND / 2) } else { 0 };
-        let call = OpenCall::new(Sender::RangeClient(client), position, request, self.now + CALL_TIMEOUT);
+        let mut call = OpenCall::new(Sender::RangeClient(client), position, request, self.now + CALL_TIMEOUT);
+        call.token = Some(token as u64);
         self.schedule_call(call, delay + pause);
     }
 
     /// Handles the result of a read's call. `None` means that the call has timed out.
-    pub(super) fn on_range_call_ended(&mut self, client: usize, response: Option<Response>) -> CheckResult {
+    pub(super) fn on_range_call_ended(
+        &mut self,
+        client: usize,
+        token: usize,
+        response: Option<Response>,
+    ) -> CheckResult {
         let Task::Read(mut reading) = std::mem::take(&mut self.txn.ranges.clients[client].task) else { return Ok(()) };
-        match response {
+        let request = reading.requests.remove(&token).expect("each call ends once");
+        let action = if let RangeRequest::Command(command) = &request { Some(&command.action) } else { None };
+        let is_raise = matches!(action, Some(CutAction::RaiseRevision { .. }));
+        let reply = match response {
             Some(Response::Watched(reply)) => {
                 reading.groups.insert(reply.group);
-                let failed = |limit| InvariantViolation { number: 105, text: format!("a read exceeds {limit:?}") };
-                if let Some(snapshot) = reading.read.on_reply(*reply).map_err(failed)? {
-                    return self.end_range_read(client, &reading, &snapshot);
-                }
+                self.txn.ranges.clients[client].boundaries.extend(reply.group_end.clone());
+                Some(RangeReply::Polled(*reply))
             }
-            Some(Response::Cut(_)) => {
-                self.txn.counts.count("range floors", 1);
-                reading.read.on_raised();
+            Some(Response::Cut(outcome)) => {
+                self.txn.counts.count(if is_raise { "range floors" } else { "range pauses and resumptions" }, 1);
+                Some(RangeReply::Applied(*outcome))
             }
-            _ => {}
-        }
-        self.send_range_call(client, reading.read.call());
+            // The group's feature level is too low for pauses.
+            Some(Response::Txn(..)) if action.is_some() && !is_raise => Some(RangeReply::Refused),
+            _ => None,
+        };
+        let calls = if let Some(reply) = reply {
+            let failed = |limit| InvariantViolation { number: 105, text: format!("a read exceeds {limit:?}") };
+            if let Some(snapshot) = reading.read.on_reply(token, reply).map_err(failed)? {
+                return self.end_range_read(client, &reading, &snapshot);
+            }
+            reading.read.take_calls()
+        } else {
+            vec![RangeCall { token, request }]
+        };
         self.txn.ranges.clients[client].task = Task::Read(reading);
+        calls.into_iter().for_each(|call| self.send_range_call(client, call));
         Ok(())
     }
 

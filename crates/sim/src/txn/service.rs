@@ -22,7 +22,7 @@ use scatter_core::serving::{ReadBasis, Wake};
 use scatter_core::time::{Instant, LogTime, nanos};
 use scatter_core::txn::{MAX_LOCK_WAIT, TxnCommand, TxnOutcome};
 use scatter_core::types::GroupId;
-use scatter_core::watch::{Poll, Query, Subscription};
+use scatter_core::watch::{Poll, Subscription};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -129,7 +129,7 @@ impl World {
             Request::Part(read) if level < Some(read.part.level()) => {
                 self.respond(host, attempt, Response::Txn(group, TxnOutcome::Unsupported));
             }
-            Request::Watch(poll) if matches!(poll.query, Query::Read { .. }) && level < Some(poll.level()) => {
+            Request::Watch(poll) if poll.query.is_read() && level < Some(poll.level()) => {
                 self.respond(host, attempt, Response::Refused);
             }
             Request::Watch(poll) if !poll.confirm => self.queue_work(host, Work::Txn(TxnWork::Watch(attempt, poll))),

@@ -1,12 +1,17 @@
-//! Computes the outcomes of cut commands. Only `RaiseFloor` and `RaiseRevision` change the replicated state.
+//! Computes the outcomes of cut commands. They change no replicated state except the revision.
 
 use crate::command::{CommandOutcome, Outcome};
 use crate::cut::{CutAction, CutCommand, CutOutcome, GroupMark, MAX_CUT_TRANSACTIONS, MAX_FLOOR};
 use crate::group::apply::ApplyContext;
 use crate::planted::{Bug, OrBug};
 use crate::ring::Position;
+use crate::scan::Scan;
 use crate::store::Store;
+use crate::watch::is_before;
 use std::collections::BTreeSet;
+
+/// The maximum size of the anchors in the outcome of a `Pause`.
+const MAX_ANCHOR_BYTES: usize = 256 << 10;
 
 impl<S: Store> ApplyContext<'_, S> {
     pub(in crate::group) fn cut_command(&mut self, command: &CutCommand) -> CommandOutcome {
@@ -20,8 +25,22 @@ impl<S: Store> ApplyContext<'_, S> {
             // The other groups are paused, so the coordinator must not spend time on finding the position's new owner.
             (CutAction::Hold { .. } | CutAction::Pin { .. }, _) => CutOutcome::Changed,
             // As for transactions, the cap rises with the clock, so that groups can follow one that has reached it.
-            (CutAction::RaiseRevision { to }, _) if to.0 > MAX_FLOOR.0 + self.clock.0 => {
+            (CutAction::RaiseRevision { to } | CutAction::Resume { to, .. }, _)
+                if to.0 > MAX_FLOOR.0 + self.clock.0 =>
+            {
                 return Outcome::Malformed.into();
+            }
+            (CutAction::Pause { .. } | CutAction::Resume { .. }, None) => CutOutcome::Changed,
+            (CutAction::Pause { scan, .. }, Some(mark)) => {
+                CutOutcome::Paused { mark, anchors: self.anchors_outside(scan) }
+            }
+            (CutAction::Resume { to, .. }, Some(mark)) => {
+                // Readers that share a pause must not mistake each other's raises for writes.
+                let run = self.resumed.filter(|(_, after)| *after == mark.revision);
+                let revision = run.map_or(mark.revision, |(before, _)| before);
+                self.state.revision = mark.revision.max(*to);
+                self.resumed = Some((revision, self.state.revision));
+                CutOutcome::Done { mark: GroupMark { revision, ..mark } }
             }
             (_, None) => return Outcome::NotOwner.into(),
             (CutAction::RaiseFloor { above } | CutAction::RaiseRevision { to: above }, Some(mark)) => {
@@ -50,6 +69,14 @@ impl<S: Store> ApplyContext<'_, S> {
             keys,
             bytes,
         })
+    }
+
+    fn anchors_outside(&self, scan: &Scan) -> Option<Vec<Position>> {
+        let (from, to) = scan.span();
+        let intents = self.transactions.intents().filter(|it| it.is_exclusive() && scan.contains(&it.key));
+        let anchors = intents.map(|intent| intent.anchor.position());
+        let outside: BTreeSet<_> = anchors.filter(|at| *at < from || !is_before(at, to.as_ref())).collect();
+        (outside.iter().map(|at| at.0.len()).sum::<usize>() <= MAX_ANCHOR_BYTES).then(|| outside.into_iter().collect())
     }
 
     fn held(&self, mark: GroupMark) -> CutOutcome {

@@ -1,6 +1,6 @@
 //! Proposals: queues client commands with backpressure, batches them into entries, and bounds the pipeline.
 
-use super::{Activity, COMMAND_OVERHEAD, Leader, Leading};
+use super::{Activity, COMMAND_OVERHEAD, Leader, Leading, pauses};
 use crate::cut::CutCommand;
 use crate::effects::{Refused, Reply};
 use crate::entry::{DiskSpace, Entry, EntryKind, MAX_ENTRY_BYTES};
@@ -42,7 +42,9 @@ impl Leading<'_> {
             return cx.reply(request, Reply::Refused(Refused::NotLeader { leader: None }));
         }
         let bytes = self.leader.queue_bytes + command.len();
-        let factor = if TxnCommand::is_finishing(&command) { FINISHING_QUEUE_FACTOR } else { 1 };
+        // A queue that fills during a pause must still accept the command that ends it.
+        let is_urgent = TxnCommand::is_finishing(&command) || pauses::is_due(&command, false);
+        let factor = if is_urgent { FINISHING_QUEUE_FACTOR } else { 1 };
         // An empty queue accepts one command of any size, because a transaction may be larger than the whole queue.
         let is_full = self.leader.queue.len() >= cx.config.queue_commands.saturating_mul(factor)
             || bytes > cx.config.queue_bytes.saturating_mul(factor) && !self.leader.queue.is_empty();
@@ -63,7 +65,8 @@ impl Leading<'_> {
             None if CutCommand::is_encoded_in(&command) => self.queue_cut_command(request, command, cx),
             None => {
                 self.leader.queue_bytes = bytes;
-                self.leader.queue.push_back((request, command));
+                let place = self.place_command(&command, cx.now);
+                self.leader.queue.insert(place, (request, command));
             }
         }
     }
@@ -102,8 +105,11 @@ impl Leading<'_> {
             // message, which must fit into a network frame.
             let undecided = self.state.log.bytes_above(self.state.decided);
             let cut_command = self.next_cut_command();
+            let pause_end = self.leader.pauses.paused_until(cx.now.instant);
+            let pause_batch = self.leader.pause_batch_bytes(pause_end.is_some());
             let next = match self.leader.internal_queue.front() {
                 _ if let Some(command) = &cut_command => command.len(),
+                _ if let Some(bytes) = pause_batch => bytes,
                 Some((EntryKind::Expire | EntryKind::TransferDecide, body)) => body.len(),
                 Some(_) => 0,
                 None => self.leader.next_batch_bytes(cx.config.entry_bytes),
@@ -117,6 +123,15 @@ impl Leading<'_> {
             }
             if let Some(end) = self.leader.holds.paused_until(cx.now.instant) {
                 self.leader.lingers_until = Some(end);
+                return;
+            }
+            if let Some(bytes) = pause_batch {
+                let (body, waiting) = self.leader.take_batch(bytes.min(cx.config.entry_bytes));
+                self.propose(EntryKind::Commands, body, waiting, cx);
+                continue;
+            }
+            if pause_end.is_some() {
+                self.leader.lingers_until = pause_end;
                 return;
             }
             if let Some((kind, body)) = self.leader.internal_queue.pop_front() {

@@ -8,7 +8,9 @@ use crate::scan::{Page, PageLimits, Row, Scan};
 use crate::store::{RangeScan, Store, StoreError};
 use crate::time::{Instant, LogTime};
 use crate::types::Version;
-use crate::watch::{Batch, Change, ChangeKind, Cursor, Feed, Poll, PollReply, Query, SHORT_WAIT, WatchLimits};
+use crate::watch::{
+    Batch, Change, ChangeKind, Cursor, Feed, MIN_RETENTION, Poll, PollReply, Query, SHORT_WAIT, WatchLimits,
+};
 use bytes::Bytes;
 
 /// The number of changes that one poll examines, including those of other keys. It bounds the pause of the applier.
@@ -63,6 +65,7 @@ pub struct Listing<V> {
     scan: Scan,
     limits: PageLimits,
     log_time: LogTime,
+    through: Version,
     reply: PollReply,
 }
 
@@ -72,7 +75,7 @@ impl<V: RangeScan> Listing<V> {
         let corrupt = |what: &str| StoreError::Corrupt(what.to_owned());
         let page = read_page(&self.view, &self.tablets, &self.scan, self.limits, self.log_time)?;
         let Page { rows, rest } = page.ok_or_else(|| corrupt("no tablet holds a served position"))?;
-        let through = self.reply.head;
+        let through = self.through;
         let change = |(Row { key, version, modified, bytes, ttl_ms, value }, attributes): (Row<'_>, _)| {
             let key = Key::new(Bytes::copy_from_slice(key)).map_err(|_| corrupt("a stored key"))?;
             let kind = ChangeKind::Put { value: value.map(Bytes::copy_from_slice), bytes, modified, ttl_ms };
@@ -98,8 +101,10 @@ pub(super) fn serve<S: Store>(
     let (group, head, log_time) = (state.group, state.revision, state.log_time);
     let group_end = state.served_until(&from).filter(|_| state.has_sessions()).ok_or(PollError::NotServed)?;
     let scan = poll.scan.clipped((from, group_end.clone().or_bug(Bug::PollPassesGroupEnd, || None)));
-    if matches!(poll.query, Query::Read { .. }) {
-        machine.feed.subscribe_reader(&scan.span(), head, now);
+    if poll.query.is_read() {
+        // Lookups of absent keys are numerous, and would use up the room for subscriptions.
+        let retention = if poll.scan.single_key().is_some() { MIN_RETENTION } else { limits.retention };
+        machine.feed.subscribe_reader(&scan.span(), head, now.after(retention));
     } else {
         let fill = initial_fill(machine);
         machine.feed.subscribe(&scan.span(), head, now.after(limits.retention), fill);
@@ -107,19 +112,36 @@ pub(super) fn serve<S: Store>(
     let is_short = u128::from(poll.wait_ms) <= SHORT_WAIT.as_millis();
     let oldest_intent = if is_short { machine.transactions().oldest_exclusive_intent(&scan) } else { Some(Version(0)) };
     let reply = PollReply { group, group_end, head, oldest_intent, batch: None };
+    let through = match poll.query {
+        // An intent may belong to an acknowledged transaction, which counts as a change.
+        Query::ReadPart { .. } if oldest_intent.is_none() => {
+            unchanged_since(&machine.feed, &scan).unwrap_or(head).min(head)
+        }
+        _ => head,
+    };
     let batch = match &poll.query {
-        Query::Start | Query::Read { rows: false } => Some(Batch::new(scan.span().1, head, Vec::new())),
+        Query::Start | Query::Read { rows: false } | Query::ReadPart { rows: false } => {
+            Some(Batch::new(scan.span().1, through, Vec::new()))
+        }
         Query::Changes { after } => read_changes(&machine.feed, &scan, after, head, poll.keys_only, limits.reply_bytes),
-        Query::List | Query::Read { rows: true } => {
+        Query::List | Query::Read { rows: true } | Query::ReadPart { rows: true } => {
             let limits = PageLimits { bytes: limits.reply_bytes, keys_only: poll.keys_only, ..PageLimits::default() };
             let (view, tablets) = (machine.store().view(), machine.readable_tablets());
-            return Ok(Served::Listing(Listing { view, tablets, scan, limits, log_time, reply }));
+            return Ok(Served::Listing(Listing { view, tablets, scan, limits, log_time, through, reply }));
         }
     };
     if batch.is_none() && machine.feed.is_filling(&scan.span()) {
         return Err(PollError::Backfilling);
     }
     Ok(Served::Reply(PollReply { batch, ..reply }))
+}
+
+/// Returns a revision above which the feed is complete and has no change of `scan`.
+fn unchanged_since(feed: &Feed, scan: &Scan) -> Option<Version> {
+    let floor = feed.highest_floor(&scan.span())?;
+    let mut newest_first = feed.after(floor).rev().enumerate();
+    let last = newest_first.find(|(examined, record)| *examined >= MAX_EXAMINED || scan.covers(&record.position));
+    Some(last.map_or(floor, |(_, record)| record.change.revision))
 }
 
 /// Returns the changes after a cursor, or `None` if the feed lacks some of them or the cursor is ahead of the replica.

@@ -7,7 +7,7 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::test_runner::FileFailurePersistence::WithSource;
 use scatter_core::codec::Encode as _;
-use scatter_core::command::Outcome;
+use scatter_core::command::{CommandOutcome, Outcome};
 use scatter_core::cut::{CutAction, CutCommand};
 use scatter_core::entry::{DiskSpace, EntryKind};
 use scatter_core::group::Limits;
@@ -15,55 +15,74 @@ use scatter_core::ring::{Key, Position};
 use scatter_core::scan::Scan;
 use scatter_core::serving::{Served, WatchServer};
 use scatter_core::txn::{Action, Routes};
-use scatter_core::types::{FeatureLevel, Version};
+use scatter_core::types::{FeatureLevel, GroupId, Version};
 use scatter_core::watch::{MAX_GROUPS, WatchLimits, WatchSpec};
 use scatter_protocol::range::{
-    CheckStep, MAX_SNAPSHOT_BYTES, RangeCall, RangeLimit, RangeRead, RangeWaits, Snapshot, Verdict, Waiter,
+    CheckStep, MAX_SNAPSHOT_BYTES, RangeCall, RangeLimit, RangeRead, RangeReply, RangeRequest, RangeWaits, Snapshot,
+    Verdict, Waiter,
 };
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// Reply sizes that fit one key or command, and all of them.
 const TINY: u32 = 1;
 const LARGE: u32 = 1 << 20;
 
 fn ring(boundaries: &[usize], reply_bytes: u32) -> Ring {
-    let mut ring = Ring::with(boundaries, Limits::default(), FeatureLevel::INTEGRITY);
+    let mut ring = Ring::with(boundaries, Limits::default(), FeatureLevel::RETENTION);
     ring.watches = WatchServer::new(&mut ring.applier, WatchLimits { reply_bytes, ..WatchLimits::default() }, ring.now);
     ring
 }
 
-fn begin(scan: Scan, wants_rows: bool) -> RangeRead {
-    RangeRead::new(WatchSpec::new(scan, false).unwrap(), wants_rows)
+struct Read {
+    machine: RangeRead,
+    calls: VecDeque<RangeCall>,
+    /// The groups between a `Pause` and its `Resume`. The ring has no leaders that would enforce this.
+    paused: BTreeSet<GroupId>,
+    refuses_commands: bool,
+}
+
+fn begin(scan: Scan, wants_rows: bool) -> Read {
+    begin_with_routes(scan, wants_rows, &[])
+}
+
+fn begin_with_routes(scan: Scan, wants_rows: bool, boundaries: &[usize]) -> Read {
+    let group_end = |at: &Position| boundaries.iter().map(|it| key(*it).position()).find(|end| end > at);
+    let mut machine = RangeRead::new(WatchSpec::new(scan, false).unwrap(), wants_rows, 1, group_end);
+    Read { calls: machine.take_calls().into(), machine, paused: BTreeSet::new(), refuses_commands: false }
 }
 
 /// Delivers one call.
-fn step(ring: &mut Ring, read: &mut RangeRead) -> Result<Option<Snapshot>, RangeLimit> {
+fn step(ring: &mut Ring, read: &mut Read) -> Result<Option<Snapshot>, RangeLimit> {
     let owner = |at: &Position| ring.groups().into_iter().find(|it| ring.state(*it).serves(&at.0)).unwrap();
-    match read.call() {
-        RangeCall::Raise(command) => {
+    let RangeCall { token, request } = read.calls.pop_front().unwrap();
+    let reply = match request {
+        RangeRequest::Command(_) if read.refuses_commands => RangeReply::Refused,
+        RangeRequest::Command(command) => {
             let group = owner(&command.at);
-            ring.apply(group, &command);
-            read.on_raised();
-            Ok(None)
+            read.paused.remove(&group);
+            read.paused.extend(matches!(command.action, CutAction::Pause { .. }).then_some(group));
+            match ring.apply(group, &command) {
+                CommandOutcome::Cut(outcome) => RangeReply::Applied(*outcome),
+                _ => RangeReply::Refused,
+            }
         }
-        RangeCall::Poll(poll, _) => {
+        RangeRequest::Poll(poll, _) => {
             let group = owner(&poll.position());
             ring.watches.poll(&mut ring.applier, group, poll, 0, ring.now);
-            read.on_reply(match ring.watches.take_replies().pop().unwrap().1.unwrap() {
+            RangeReply::Polled(match ring.watches.take_replies().pop().unwrap().1.unwrap() {
                 Served::Reply(reply) => reply,
                 Served::Listing(listing) => listing.read().unwrap(),
             })
         }
-    }
+    };
+    let result = read.machine.on_reply(token, reply);
+    read.calls.extend(read.machine.take_calls());
+    result
 }
 
-/// Delivers up to 400 calls, and runs `disturb` between them.
-fn run(
-    ring: &mut Ring,
-    read: &mut RangeRead,
-    mut disturb: impl FnMut(&mut Ring),
-) -> Result<Option<Snapshot>, RangeLimit> {
-    for _ in 0..400 {
+/// Delivers up to 1,000 calls, and runs `disturb` between them.
+fn run(ring: &mut Ring, read: &mut Read, mut disturb: impl FnMut(&mut Ring)) -> Result<Option<Snapshot>, RangeLimit> {
+    for _ in 0..1_000 {
         if let Some(snapshot) = step(ring, read)? {
             return Ok(Some(snapshot));
         }
@@ -129,7 +148,7 @@ proptest! {
                 _ => {
                     if let Some(snapshot) = step(&mut ring, &mut read).unwrap() {
                         snapshots.push((known, snapshot));
-                        (read, known) = (begin(Scan::all(), true), history.len());
+                        (read, known) = (begin_with_routes(Scan::all(), true, &[4, 8]), history.len());
                     }
                 }
             }
@@ -172,21 +191,96 @@ fn one_busy_group_cannot_prevent_a_snapshot() {
 }
 
 #[test]
-fn two_busy_groups_prevent_a_snapshot_but_not_an_index() {
+fn constant_writes_in_eight_groups_cost_five_rounds() {
+    let boundaries = [1, 2, 3, 4, 5, 6, 7];
+    let (mut ring, mut read) = (ring(&boundaries, LARGE), begin_with_routes(Scan::all(), true, &boundaries));
+    (0..100).for_each(|_| count(&mut ring, &[3]));
+    let (mut snapshot, mut while_paused) = (None, Vec::new());
+    for _round in 0..5 {
+        assert_eq!(read.calls.len(), 8);
+        for _call in 0..8 {
+            snapshot = step(&mut ring, &mut read).unwrap();
+            let running = Vec::from_iter((0..8).filter(|at| !read.paused.contains(&ring.owner(&key(*at)).unwrap())));
+            running.iter().for_each(|at| count(&mut ring, &[*at]));
+            if running.is_empty() {
+                while_paused = ring.values(&Vec::from_iter(0..8));
+            }
+        }
+    }
+    assert_eq!(values(&snapshot.unwrap()), while_paused);
+}
+
+#[test]
+fn mark_includes_a_commit_outside_the_range() {
+    let (mut ring, mut read) = (ring(&[2], LARGE), begin(Scan::key(&key(1)), true));
+    (0..10).for_each(|_| count(&mut ring, &[2]));
+    let coordinator = ring.begin(each(&[1, 2], add(1)));
+    ring.drive(coordinator, Ring::deliver).unwrap();
+    assert_eq!(run(&mut ring, &mut read, |_| {}), Ok(None));
+    ring.resolve();
+    // A later intent does not delay the read.
+    ring.send(&lock(1, &[1]));
+    assert_eq!(values(&step(&mut ring, &mut read).unwrap().unwrap()), ["1"]);
+}
+
+#[test]
+fn read_waits_for_a_quiet_round_below_level_8() {
+    let (mut ring, mut read) = (Ring::with(&[2], Limits::default(), FeatureLevel::INTEGRITY), begin(Scan::all(), true));
+    assert_eq!(run(&mut ring, &mut read, |ring| count(ring, &[1, 2])), Ok(None));
+    assert_eq!(values(&run(&mut ring, &mut read, |_| {}).unwrap().unwrap()), ["1000"; 2]);
+}
+
+#[test]
+fn only_changes_of_the_range_cause_log_entries() {
+    for wants_rows in [true, false] {
+        let (mut ring, scan) = (ring(&[2], LARGE), Scan::all().clipped((key(1).position(), Some(key(3).position()))));
+        let read = |ring: &mut Ring| {
+            let snapshot = run(ring, &mut begin_with_routes(scan.clone(), wants_rows, &[2]), |_| {}).unwrap().unwrap();
+            (snapshot.index, ring.state(FIRST).applied)
+        };
+        count(&mut ring, &[2]);
+        let before = read(&mut ring);
+        count(&mut ring, &[5]);
+        assert_eq!(read(&mut ring), before);
+        let deleted = ring.run(each(&[2], Action::Delete)).map(|_| ring.state(SECOND).revision).unwrap();
+        assert_eq!((read(&mut ring).0, ring.state(FIRST).revision), (deleted, deleted));
+    }
+}
+
+#[test]
+fn refused_raise_lowers_the_index() {
+    let (mut ring, mut read) = (ring(&[2], LARGE), Read { refuses_commands: true, ..begin(Scan::all(), true) });
+    [1, 2, 2, 2].into_iter().for_each(|at| count(&mut ring, &[at]));
+    let snapshot = run(&mut ring, &mut read, |_| {}).unwrap().unwrap();
+    assert_eq!(values(&snapshot), ["1", "3"]);
+    assert_eq!((snapshot.index, snapshot.is_index_exact), (ring.state(FIRST).revision, false));
+}
+
+#[test]
+fn late_first_poll_finds_the_subscription_of_its_read() {
+    let mut ring = ring(&[], LARGE);
+    let before = index(&mut ring, Scan::all());
+    ring.tick(55_000);
+    ring.send(&release(1, &[1]));
+    assert_eq!(verdict(&mut ring, &mut RangeWaits::default(), before), Verdict::Unchanged);
+}
+
+#[test]
+fn ignored_pauses_prevent_a_snapshot_but_not_an_index() {
     let (mut ring, write) = (ring(&[2], LARGE), |ring: &mut Ring| count(ring, &[1, 2]));
     let mut read = begin(Scan::all(), true);
-    assert_eq!((run(&mut ring, &mut read, write), read.is_contended()), (Ok(None), true));
+    assert_eq!((run(&mut ring, &mut read, write), read.machine.is_contended()), (Ok(None), true));
     assert!(run(&mut ring, &mut begin(Scan::all(), false), write).unwrap().is_some());
 }
 
 #[test]
-fn reads_wait_for_intents_without_writing() {
+fn reads_wait_for_intents_after_at_most_one_pause() {
     for wants_rows in [true, false] {
         let (mut ring, mut read) = (ring(&[], LARGE), begin(Scan::all(), wants_rows));
         ring.send(&lock(1, &[1]));
-        let applied = ring.state(FIRST).applied;
-        assert_eq!((run(&mut ring, &mut read, |_| {}), ring.state(FIRST).applied), (Ok(None), applied));
-        assert!(matches!(read.call(), RangeCall::Poll(_, delay) if !delay.is_zero()));
+        let applied = ring.state(FIRST).applied.0 + if wants_rows { 2 } else { 0 };
+        assert_eq!((run(&mut ring, &mut read, |_| {}), ring.state(FIRST).applied.0), (Ok(None), applied));
+        assert!(matches!(read.calls[0].request, RangeRequest::Poll(_, delay) if !delay.is_zero()));
         ring.send(&release(1, &[1]));
         assert!(step(&mut ring, &mut read).unwrap().is_some());
     }
@@ -217,7 +311,7 @@ fn bytes_and_groups_are_limited() {
 }
 
 #[test]
-fn reads_subscribe_briefly_and_leave_room_for_watches() {
+fn reads_of_one_key_subscribe_briefly_and_leave_room_for_watches() {
     let mut ring = ring(&[], LARGE);
     index(&mut ring, Scan::key(&key(0)));
     count(&mut ring, &[0]);
@@ -248,6 +342,7 @@ fn waiters_share_a_check_and_see_a_delete_in_a_lagging_group() {
     let (mut ring, mut waits) = (ring(&[2], LARGE), RangeWaits::default());
     [1, 2, 2, 2, 2].into_iter().for_each(|at| count(&mut ring, &[at]));
     let [oldest, old, new] = [(); 3].map(|()| {
+        ring.send(&release(1, &[1]));
         ring.send(&release(1, &[2]));
         waits.waiter(index(&mut ring, Scan::all()))
     });

@@ -57,6 +57,7 @@ fn layouts_are_stable() {
         pin(CutCommand { at: position("p"), action }, &format!("64 'p {}", expand(text)));
     }
     pin(CutCommand { at: position("p"), action: CutAction::RaiseRevision { to: Version(7) } }, "65 'p 9 7:8");
+    pin(CutCommand { at: position("p"), action: CutAction::Resume { reader: 1, to: Version(7) } }, "65 'p 11 1:8 7:8");
     let committed = vec![(ATTEMPT, DECISION.unwrap())];
     for (outcome, text) in [
         (CutOutcome::Done { mark: mark() }, "64 MARK"),
@@ -64,6 +65,7 @@ fn layouts_are_stable() {
         (CutOutcome::Changed, "66"),
         (CutOutcome::TooManyCuts { open: vec![CUT] }, "67 1:4 CUT"),
         (CutOutcome::Unsupported, "68"),
+        (CutOutcome::Paused { mark: mark(), anchors: Some(vec![position("p")]) }, "69 MARK 1 1:4 'p"),
     ] {
         pin(CommandOutcome::Cut(Box::new(outcome)), &expand(text));
     }

@@ -64,6 +64,37 @@ async fn snapshots_keep_the_sum_of_transfers_through_a_failover() -> Result<(), 
 }
 
 #[tokio::test]
+async fn snapshots_keep_the_order_of_constant_writes_in_all_groups() -> Result<(), RangeError> {
+    const WRITERS: usize = 16;
+    let (cluster, mut writers) = (three_groups(), JoinSet::new());
+    // One client would carry revisions between the groups, so that versions alone would order its writes.
+    let clients = [connect(&cluster).await, connect(&cluster).await, connect(&cluster).await];
+    for writer in 0..WRITERS {
+        let clients = clients.clone();
+        // A writer stores values of one length in each group in turn, and then longer ones.
+        writers.spawn(async move {
+            for step in 0..usize::MAX {
+                put(&clients[step % 3], &format!("k/{}-{writer:02}", step % 3), step / 3).await;
+            }
+        });
+    }
+    let (reader, mut checked) = (connect(&cluster).await, 0);
+    while checked < 10 {
+        assert!(writers.try_join_next().is_none());
+        let snapshot = reader.snapshot(&prefix(), true, Some(wait::TIMEOUT)).await?;
+        let lengths = Vec::from_iter(snapshot.rows.iter().filter(|row| row.key.contains(&b'-')).map(|row| row.bytes));
+        if lengths.len() == 3 * WRITERS {
+            for writer in 0..WRITERS {
+                let [first, second, third] = [0, 1, 2].map(|group| lengths[group * WRITERS + writer]);
+                assert!([third, second, first, third + 1].is_sorted(), "{lengths:?}");
+            }
+            checked += 1;
+        }
+    }
+    Ok(())
+}
+
+#[tokio::test]
 async fn thousand_waiters_share_a_watch_and_their_snapshots() -> Result<(), RangeError> {
     let cluster = Cluster::start_with(1, &NO_POLICIES);
     let (client, scan, mut waiters) = (connect(&cluster).await, prefix(), JoinSet::new());

@@ -255,6 +255,8 @@ fn node_authorizes_requests_by_certificate() {
     let list = Box::new(ListSessions { from: Position::first(), owner: None, limit: 1 });
     for (requests, users) in [
         (requests_for_backups(), &["archiver"][..]),
+        (vec![cut_body(CutAction::Pause { reader: 1, scan: Scan::all() })], &["archiver"]),
+        (vec![cut_body(CutAction::Resume { reader: 1, to: Version(1) })], &["archiver"]),
         (vec![floor], &["restorer"]),
         (watch_requests(Scan::all()), &["archiver", "powerful"]),
         (requests_for_writers(), &["edge", "powerful"]),
