@@ -228,7 +228,7 @@ fn staging_cluster_from_copied_disks_leaves_production_alone() {
     staging.nodes[joiner].start();
     staging.nodes[joiner].wait_ready();
     wait::until_true("the new node has a replica", || {
-        drop(operator.scatterctl(&["members", &staging.group().0, "--add", &staging.nodes[joiner].id()]));
+        drop(operator.scatterctl(&["members", "--yes", &staging.group().0, "--add", &staging.nodes[joiner].id()]));
         staging.group().1.contains(&staging.nodes[joiner].id())
     });
     let mut fresh = staging.gateway.take().expect("a gateway");
