@@ -61,12 +61,21 @@ impl Proxies {
     }
 }
 
-/// Returns the kernel's name for the socket at the other end of a loopback connection.
+/// Returns the kernel's name for the socket at the other end of a loopback connection. See `sock_diag(7)`. Reading
+/// `/proc/net/tcp` would delay handshakes beyond their timeout while other tests hold thousands of sockets.
 fn remote_socket(stream: &TcpStream) -> Option<String> {
-    let [from, to] = [stream.peer_addr().ok()?, stream.local_addr().ok()?].map(|it| format!(":{:04X}", it.port()));
-    let table = std::fs::read_to_string("/proc/net/tcp").ok()?;
-    let mut rows = table.lines().map(|line| Vec::from_iter(line.split_whitespace()));
-    rows.find(|row| row[1].ends_with(&from) && row[2].ends_with(&to)).map(|row| format!("socket:[{}]", row[9]))
+    const SOCK_DIAG_BY_FAMILY: [u8; 2] = 20u16.to_ne_bytes();
+    const INODE: std::ops::Range<usize> = 84..88;
+    let [from, to] = [stream.peer_addr().ok()?, stream.local_addr().ok()?].map(|it| it.port().to_be_bytes());
+    let (loopback, ipv4_tcp, any) = ([&[127, 0, 0, 1][..], &[0; 12]].concat(), [2, 6, 0, 0], [0xff; 4]);
+    let header = [&72u32.to_ne_bytes()[..], &SOCK_DIAG_BY_FAMILY, &1u16.to_ne_bytes(), &[0; 8]].concat();
+    let request = [&header[..], &ipv4_tcp, &any, &from, &to, &loopback, &loopback, &[0; 4], &any, &any].concat();
+    let protocol = Some(libc::NETLINK_SOCK_DIAG.into());
+    let mut kernel = socket2::Socket::new(libc::AF_NETLINK.into(), socket2::Type::DGRAM, protocol).expect("netlink");
+    kernel.write_all(&request).expect("sent");
+    let mut reply = [0; 1024];
+    let is_found = kernel.read(&mut reply).expect("a reply") >= INODE.end && reply[4..6] == SOCK_DIAG_BY_FAMILY;
+    is_found.then(|| format!("socket:[{}]", u32::from_ne_bytes(reply[INODE].try_into().expect("four bytes"))))
 }
 
 fn owns(pid: u32, socket: &str) -> bool {
