@@ -68,6 +68,10 @@ def test_the_last_backup_is_shown(page: Page, real: RealCluster, tmp_path: Path)
     # The admin server caches its report briefly.
     eventually(lambda: page.find("#refresh").click() or "Last" in page.text("#backup"), "the backup is shown")
     page.expect("#backup", "Last backup", "ago · 40 keys")
+    record = ["curl", "-fsS", "-XPUT", f"{real.gateway}/v1/last-restore-point?age=2h&every=10s"]
+    eventually(lambda: subprocess.run(record, check=False).returncode == 0, "a restore point is recorded", 90)
+    eventually(lambda: page.find("#refresh").click() or "point" in page.text("#backup"), "the restore point is shown")
+    page.expect("#backup", "Last restore point 2 h ago (overdue)", "40 keys")
     page.screenshot("backup")
 
 

@@ -1,8 +1,8 @@
 //! The report of `GET /v1/health`: the version, disk space and clock offset of each reachable node, and the last
-//! backup.
+//! backup and restore point.
 
 use crate::history::now_ms;
-use crate::node_status::{Disk, LastBackup, NodeStatus, POLL_CONCURRENCY, Release};
+use crate::node_status::{Disk, LastBackup, NodeStatus, POLL_CONCURRENCY, Release, RestorePoint};
 use futures::StreamExt as _;
 use scatter_client::Client;
 use scatter_protocol::types::NodeId;
@@ -20,6 +20,8 @@ pub(crate) struct Health {
     at_ms: u64,
     /// The newest backup that any reachable node knows of.
     last_backup: Option<LastBackup>,
+    /// The newest restore point, unless an operator has ended the continuous backup since.
+    last_restore_point: Option<RestorePoint>,
     /// The live nodes that the admin server cannot reach directly.
     broken_links: Vec<serde_json::Value>,
     /// The nodes, sorted by ID.
@@ -75,7 +77,8 @@ impl Health {
         // `buffered` keeps the nodes in ID order.
         let replies =
             futures::stream::iter(nodes).map(|node| node_health(client, node, timeout)).buffered(POLL_CONCURRENCY);
-        let (nodes, backups): (Vec<_>, Vec<_>) = replies.unzip().await;
+        let (nodes, backups, points): (Vec<_>, Vec<_>, Vec<_>) = replies.collect().await;
+        let newest_point = points.into_iter().flatten().max_by_key(|point| point.time_ms);
         let last_backup = backups.into_iter().flatten().max_by_key(|backup| backup.time_ms);
         Self {
             version: env!("CARGO_PKG_VERSION"),
@@ -88,12 +91,17 @@ impl Health {
                     .map(|(node, link)| serde_json::json!({ "node": node.to_string(), "text": link.to_string() })),
             ),
             last_backup,
+            last_restore_point: newest_point.filter(|point| point.due_ms.is_some()),
             nodes,
         }
     }
 }
 
-async fn node_health(client: &Client, node: NodeId, timeout: Duration) -> (Node, Option<LastBackup>) {
+async fn node_health(
+    client: &Client,
+    node: NodeId,
+    timeout: Duration,
+) -> (Node, Option<LastBackup>, Option<RestorePoint>) {
     let before = now_ms();
     let status = NodeStatus::fetch(client, node, timeout).await.unwrap_or_else(NodeStatus::unanswered);
     let clock = status.at_ms.map(|at| clock(before, at, now_ms()));
@@ -123,6 +131,7 @@ async fn node_health(client: &Client, node: NodeId, timeout: Duration) -> (Node,
             disk_findings: status.disk_findings,
         },
         last_backup,
+        status.last_restore_point,
     )
 }
 

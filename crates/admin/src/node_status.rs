@@ -32,6 +32,7 @@ pub(crate) struct NodeStatus {
     pub(crate) short_timeouts: Option<serde_json::Value>,
     pub(crate) lifetimes: Option<serde_json::Value>,
     pub(crate) last_backup: Option<LastBackup>,
+    pub(crate) last_restore_point: Option<RestorePoint>,
     pub(crate) disk_findings: Vec<serde_json::Value>,
     pub(crate) stalls: Vec<Stall>,
     pub(crate) held_level: Option<u16>,
@@ -141,6 +142,14 @@ pub(crate) struct LastBackup {
     pub(crate) time_ms: u64,
     keys: u64,
     bytes: u64,
+}
+
+/// The newest restore point that a node knows of. The times are Unix times in milliseconds.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct RestorePoint {
+    pub(crate) time_ms: u64,
+    /// When the next restore point is overdue. `None` if an operator ended the continuous backup at `time_ms`.
+    pub(crate) due_ms: Option<u64>,
 }
 
 /// A replica's entry in a node's status document.

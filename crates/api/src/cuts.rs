@@ -1,5 +1,5 @@
-//! The routes for backup and restore: `/v1/cuts`, `/v1/last-backup` and `/v1/version-floor`. The pages of a cut share
-//! the limits and encoders of scans, and are served by `scan/cut.rs`.
+//! The routes for backup and restore: `/v1/cuts`, `/v1/last-backup`, `/v1/last-restore-point` and `/v1/version-floor`.
+//! The pages of a cut share the limits and encoders of scans, and are served by `scan/cut.rs`.
 
 mod audit;
 pub(crate) mod query;
@@ -28,6 +28,8 @@ pub(crate) enum CutOperation<'a> {
     Renew(&'a str),
     Free(&'a str),
     RecordBackup,
+    RecordRestorePoint,
+    Unfollow,
     RaiseFloor,
 }
 
@@ -38,6 +40,11 @@ impl<'a> CutOperation<'a> {
         Some(match path {
             "/v1/cuts" => only("POST", Self::Create),
             "/v1/last-backup" => only("PUT", Self::RecordBackup),
+            "/v1/last-restore-point" => match *method {
+                Method::PUT => Ok(Self::RecordRestorePoint),
+                Method::DELETE => Ok(Self::Unfollow),
+                _ => Err("PUT, DELETE"),
+            },
             "/v1/version-floor" => only("POST", Self::RaiseFloor),
             _ => match (method, path.strip_prefix("/v1/cuts/")?) {
                 (&Method::GET, id) => Ok(Self::Read(id)),
@@ -57,7 +64,7 @@ impl<'a> CutOperation<'a> {
 
     fn precheck(self, caller: &Caller) -> Result<(), Problem> {
         Ok(match self {
-            Self::RecordBackup => caller.precheck(Permission::Backup),
+            Self::RecordBackup | Self::RecordRestorePoint | Self::Unfollow => caller.precheck(Permission::Backup),
             Self::RaiseFloor => caller.precheck(Permission::Restore),
             _ => check_cut_permissions(|permission| caller.precheck(permission)),
         }?)
@@ -86,8 +93,13 @@ impl<B: Backend> Cuts<'_, B> {
         let deadline = Instant::now() + Headers::parse_unconditional(&head.headers)?.timeout(self.settings)?;
         // For PUT and POST, the server does not acquire the user's in-flight permit, so the handler must. A renewal
         // needs none, so that the user's other requests cannot end a cut.
-        let needs_permit =
-            matches!(operation, CutOperation::Create | CutOperation::RecordBackup | CutOperation::RaiseFloor);
+        let needs_permit = matches!(
+            operation,
+            CutOperation::Create
+                | CutOperation::RecordBackup
+                | CutOperation::RecordRestorePoint
+                | CutOperation::RaiseFloor
+        );
         let _permit = if needs_permit { self.caller.acquire_permit()? } else { None };
         let query = head.uri.query();
         let action = match operation {
@@ -101,6 +113,11 @@ impl<B: Backend> Cuts<'_, B> {
                 CutAction::Free { id: query::id(id)? }
             }
             CutOperation::RecordBackup => query::last_backup(query)?,
+            CutOperation::RecordRestorePoint => query::last_restore_point(query)?,
+            CutOperation::Unfollow => {
+                request::no_parameters(query)?;
+                CutAction::RecordRestorePoint { age_ms: 0, every_ms: 0 }
+            }
             CutOperation::RaiseFloor => query::floor(query)?,
         };
         self.sweep(SweepRequest { action, deadline }).await

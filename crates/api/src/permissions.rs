@@ -105,7 +105,7 @@ impl RequiresPermissions for SweepRequest {
         let Self { action, deadline: _ } = self;
         match action {
             CutAction::RaiseFloor { .. } => check(Permission::Restore),
-            CutAction::RecordBackup { .. } => check(Permission::Backup),
+            CutAction::RecordBackup { .. } | CutAction::RecordRestorePoint { .. } => check(Permission::Backup),
             CutAction::Check { .. }
             | CutAction::RaiseRevision { .. }
             | CutAction::Pause { .. }

@@ -19,6 +19,8 @@ use std::time::{Duration, Instant};
 const PROGRAM: Program = Program { name: "scatter-test", about: "A test.", version: "1", flags: &[] };
 
 const RECORD: &str = "PUT /v1/last-backup?age=12s&keys=3&bytes=4";
+const POINT: &str = "PUT /v1/last-restore-point?age=0ms&every=10s";
+const UNFOLLOW: &str = "DELETE /v1/last-restore-point";
 const FLOOR: &str = "POST /v1/version-floor?above=5";
 
 struct Server {
@@ -112,6 +114,8 @@ async fn parameters_reach_the_backend() {
     for (line, action) in [
         (RECORD, CutAction::RecordBackup { age_ms: 12_000, keys: 3, bytes: 4 }),
         ("PUT /v1/last-backup?age=0s&keys=0&bytes=0", CutAction::RecordBackup { age_ms: 0, keys: 0, bytes: 0 }),
+        (POINT, CutAction::RecordRestorePoint { age_ms: 0, every_ms: 10_000 }),
+        (UNFOLLOW, CutAction::RecordRestorePoint { age_ms: 0, every_ms: 0 }),
         (FLOOR, CutAction::RaiseFloor { above: Version(5) }),
         (&format!("POST /v1/version-floor?above={far}&force=true"), CutAction::RaiseFloor { above: far }),
         (&format!("PUT /v1/cuts/{id}?ttl=2m"), CutAction::Renew { id, ttl_ms: 120_000 }),
@@ -142,6 +146,9 @@ async fn bad_input_is_named_and_has_no_effect() {
         (&format!("GET /v1/cuts/{id}?cursor={cursor}&limit=0"), "from 1 to 10000"),
         ("PUT /v1/last-backup?age=1s&keys=1", "`bytes` is required"),
         ("PUT /v1/last-backup?age=1s&keys=-1&bytes=1", "`keys` = `-1`"),
+        ("PUT /v1/last-restore-point?age=1s", "`every` is required"),
+        ("PUT /v1/last-restore-point?age=1s&every=0s", "more than zero"),
+        ("DELETE /v1/last-restore-point?age=1s", "takes none"),
         ("POST /v1/version-floor", "`above` is required"),
         ("POST /v1/version-floor?above=1000000000000000000", "force=true"),
         ("POST /v1/version-floor?above=9000000000000000000&force=true", "not a number from 0 to"),
@@ -171,6 +178,8 @@ async fn each_route_needs_its_permissions() {
             (&format!("PUT /v1/cuts/{id}"), cuts),
             (&format!("DELETE /v1/cuts/{id}"), cuts),
             (RECORD, records),
+            (POINT, records),
+            (UNFOLLOW, records),
             (FLOOR, restores),
         ] {
             let status = server.send(line).await.status();
@@ -180,13 +189,15 @@ async fn each_route_needs_its_permissions() {
 }
 
 #[tokio::test]
-async fn audit_log_has_all_requests_except_pages_and_renewals() {
+async fn audit_log_has_all_requests_except_the_frequent_ones() {
     let mut server = Server::new();
     server.log_in("backup = true\nrestore = true\nread = ['*']");
     let [id, cursor] = server.cut().await;
     for (method, query) in [("GET", &*format!("?cursor={cursor}")), ("PUT", ""), ("DELETE", "")] {
         server.send(&format!("{method} /v1/cuts/{id}{query}")).await;
     }
+    server.send(POINT).await;
+    server.send(UNFOLLOW).await;
     server.send(FLOOR).await;
     server.memory.inject(InjectedResult::Failure(Failure::rejected(Reason::Unavailable, "a test")));
     server.send(RECORD).await;
@@ -199,17 +210,18 @@ async fn audit_log_has_all_requests_except_pages_and_renewals() {
         assert!(begun.elapsed() < Duration::from_secs(30), "{text}");
         std::thread::yield_now();
     };
-    let ended = wait_for(8).into_iter().filter(|line| line["event"] == "backup_request_ended");
+    let ended = wait_for(10).into_iter().filter(|line| line["event"] == "backup_request_ended");
     assert_eq!(
         ended.map(|line| json!([line["caller"], line["action"], line["cut"], line["status"]])).collect::<Value>(),
         json!([
             ["ada", "create_cut", id, 201],
             ["ada", "free_cut", id, 204],
+            ["ada", "unfollow", null, 204],
             ["ada", "raise_version_floor", null, 204],
             ["ada", "record_backup", null, 503],
         ])
     );
     server.log_in("backup = true");
     server.send(FLOOR).await;
-    assert!(wait_for(9)[8]["text"].as_str().unwrap().starts_with("ada may not restore backups"));
+    assert!(wait_for(11)[10]["text"].as_str().unwrap().starts_with("ada may not restore backups"));
 }

@@ -295,6 +295,8 @@ async fn cuts(checker: &mut Checker) {
         (&format!("DELETE /v1/cuts/{id}"), 204),
         (&read, 410),
         ("PUT /v1/last-backup?age=1s&keys=1&bytes=1", 204),
+        ("PUT /v1/last-restore-point?age=1s&every=1s", 204),
+        ("DELETE /v1/last-restore-point", 204),
         ("POST /v1/version-floor?above=1", 204),
     ] {
         assert_eq!(checker.send(line, &[], "").await.status(), status, "{line}");

@@ -13,12 +13,13 @@ pub use stats::ReplicaStats;
 
 use crate::admission::Admission;
 use crate::disk_reads::DiskReads;
-use crate::last_backup::LastBackup;
+use crate::last_backup::Latest;
 use crate::metrics::NodeCounts;
 use crate::policy_runner::DecisionLog;
 use crate::storage::rocks::{CacheReader, DiskReader, RocksStore};
 use arc_swap::ArcSwap;
 use parking_lot::{Mutex, RwLock};
+use scatter_core::cut::{BackupRecord, RestorePointRecord};
 use scatter_core::group::read_gate::ReadGate;
 use scatter_core::group::txn::LockedKeys;
 use scatter_core::group::{Configuration, Descriptor, Links, TabletMap, ValueRead};
@@ -362,7 +363,9 @@ pub struct ServingState {
     /// The node's metric counters.
     pub counts: NodeCounts,
     /// The cluster's last complete backup.
-    pub last_backup: LastBackup,
+    pub last_backup: Latest<BackupRecord>,
+    /// The last restore point of a continuous backup.
+    pub last_restore_point: Latest<RestorePointRecord>,
     /// The pending work of replica checks.
     pub checks: crate::checks::CheckQueues,
     /// The stored results of replica checks.
@@ -398,7 +401,8 @@ impl ServingState {
             routes: RwLock::new(RoutingTable::new(MAX_NODE_ROUTES)),
             policies: Mutex::default(),
             counts,
-            last_backup: LastBackup::default(),
+            last_backup: Latest::default(),
+            last_restore_point: Latest::default(),
             checks: Default::default(),
             check_history: Default::default(),
             watchdog: Default::default(),

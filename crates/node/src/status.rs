@@ -93,6 +93,10 @@ pub fn paths() -> Value {
                 "type": ["object", "null"],
                 "description": "The `time_ms`, `keys` and `bytes` of the last complete backup that the node knows of.",
             },
+            "last_restore_point": {
+                "type": ["object", "null"],
+                "description": "Its `time_ms`, and the `due_ms` of the next. Without `due_ms`, following ended then.",
+            },
             "version": { "type": "string", "description": "The node's release." },
             "commit": { "type": "string", "description": "The Git commit from which the node was built." },
             "at_ms": { "type": "integer", "description": "The node's clock, in milliseconds since the Unix epoch." },
@@ -232,6 +236,9 @@ pub fn status(serving: &ServingState, identity: &Identity) -> Value {
         "disk": serving.store.disk_bytes().map(|(all, free)| json!({ "bytes": all, "available_bytes": free })),
         "last_backup": serving.last_backup.get().map(|backup| {
             json!({ "time_ms": backup.time_ms, "keys": backup.keys, "bytes": backup.bytes })
+        }),
+        "last_restore_point": serving.last_restore_point.get().map(|point| {
+            json!({ "time_ms": point.time_ms, "due_ms": point.due_ms() })
         }),
         "version": env!("CARGO_PKG_VERSION"),
         "commit": scatter_service::commit(),

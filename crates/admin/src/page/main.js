@@ -105,7 +105,7 @@ async function refreshHealth() {
   // On failure, a full refresh detects whether the admin server is unreachable.
   if (!health) return refreshSoon(PAUSE_MS);
   model.health = new Map(health.nodes.map((node) => [node.id, node]));
-  if (health.nodes.length) model.backup = health.last_backup;
+  if (health.nodes.length) model.backups = health;
   // Check again sooner while a node has a problem, so that its resolution shows up quickly.
   if (health.nodes.some((node) => node.problem || node.disk_full)) refreshSoon(HEALTH_MS);
   return showAll();

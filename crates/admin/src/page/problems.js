@@ -285,10 +285,14 @@ function linkFor({ kind, groups, nodes }) {
   return hole ? "#arc/" + hole.from + "-" + hole.until : null;
 }
 
-// `backup` is undefined until a node has replied.
-function backupText(backup) {
-  if (!backup) return backup === null ? "No backup recorded" : "";
-  return `Last backup ${span(now() - backup.time_ms)} ago · ${plural(backup.keys, "key")} · ${bytes(backup.bytes)}`;
+// The report is undefined until a node has replied. Restore points are more frequent than reports, so their age is
+// that at the time of the report.
+function backupText({ last_backup: backup, last_restore_point: point, at_ms } = {}) {
+  const text = backup
+    ? `Last backup ${span(now() - backup.time_ms)} ago · ${plural(backup.keys, "key")} · ${bytes(backup.bytes)}`
+    : "No backup recorded";
+  if (!point) return backup === undefined ? "" : text;
+  return `Last restore point ${span(at_ms - point.time_ms)} ago${at_ms > point.due_ms ? " (overdue)" : ""} · ${text}`;
 }
 
 function showProblems(isGone) {
@@ -316,7 +320,7 @@ function showProblems(isGone) {
           .filter(Boolean)
           .join(" · "),
   );
-  put(by("backup"), backupText(model.backup));
+  put(by("backup"), backupText(model.backups));
   show(
     by("problems"),
     all.map((one) => {

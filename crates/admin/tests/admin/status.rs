@@ -146,6 +146,18 @@ async fn health_reports_the_newest_backup_of_any_node() {
 }
 
 #[tokio::test]
+async fn health_reports_the_newest_restore_point_unless_following_ended_later() {
+    let point = |time_ms: u64| json!({ "time_ms": time_ms, "due_ms": 99 });
+    for (end_ms, expected) in [(6, point(7)), (8, Value::Null)] {
+        let admin = Admin::start().await;
+        for (node, record) in [(1, point(5)), (2, point(7)), (3, json!({ "time_ms": end_ms, "due_ms": null }))] {
+            admin.cluster.extra_status.lock().insert(NodeId(node), format!(r#","last_restore_point":{record}"#));
+        }
+        assert_eq!(admin.get("/v1/health").await.1.get("last_restore_point"), Some(&expected));
+    }
+}
+
+#[tokio::test]
 async fn health_report_is_cached() {
     let admin = Admin::start_with("admin.keep_ms=60000").await;
     let first = admin.get("/v1/health").await;

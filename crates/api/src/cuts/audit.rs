@@ -13,7 +13,7 @@ pub(super) fn for_cut(caller: &Caller, request: &CutRequest) -> AuditGuard {
     AuditGuard::begin(caller, EVENT, json!({ "action": "create_cut", "ttl_ms": ttl_ms, "hold_ms": hold_ms }))
 }
 
-/// Returns `None` for a renewal, which every backup repeats many times.
+/// Returns `None` for renewals and restore points, which a backup repeats many times.
 pub(super) fn for_sweep(caller: &Caller, action: &CutAction) -> Option<AuditGuard> {
     let fields = match action {
         CutAction::Free { id } => json!({ "action": "free_cut", "cut": id.to_string() }),
@@ -21,7 +21,9 @@ pub(super) fn for_sweep(caller: &Caller, action: &CutAction) -> Option<AuditGuar
         CutAction::RecordBackup { age_ms, keys, bytes } => {
             json!({ "action": "record_backup", "age_ms": age_ms, "keys": keys, "bytes": bytes })
         }
+        CutAction::RecordRestorePoint { every_ms: 0, .. } => json!({ "action": "unfollow" }),
         CutAction::Renew { .. }
+        | CutAction::RecordRestorePoint { .. }
         | CutAction::Probe { .. }
         | CutAction::Hold { .. }
         | CutAction::Pin { .. }

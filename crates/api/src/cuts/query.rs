@@ -40,11 +40,21 @@ pub(super) fn renew(cut: &str, query: Option<&str>) -> Result<CutAction, Problem
 
 pub(super) fn last_backup(query: Option<&str>) -> Result<CutAction, Problem> {
     let [age, keys, bytes] = parameters(query, ["age", "keys", "bytes"])?;
-    let age = required("age", age)?;
-    let is_zero = duration::parse(&age) == Err(DurationError::Zero);
-    let age_ms = if is_zero { 0 } else { parse_duration("query parameter", "age", &age)?.as_millis() as u64 };
+    let age_ms = age_ms(age)?;
     let (keys, bytes) = (number("keys", keys, u64::MAX)?, number("bytes", bytes, u64::MAX)?);
     Ok(CutAction::RecordBackup { age_ms, keys, bytes })
+}
+
+pub(super) fn last_restore_point(query: Option<&str>) -> Result<CutAction, Problem> {
+    let [age, every] = parameters(query, ["age", "every"])?;
+    let every = parse_duration("query parameter", "every", &required("every", every)?)?;
+    Ok(CutAction::RecordRestorePoint { age_ms: age_ms(age)?, every_ms: (every.as_millis() as u64).max(1) })
+}
+
+fn age_ms(value: Option<String>) -> Result<u64, Problem> {
+    let age = required("age", value)?;
+    let is_zero = duration::parse(&age) == Err(DurationError::Zero);
+    Ok(if is_zero { 0 } else { parse_duration("query parameter", "age", &age)?.as_millis() as u64 })
 }
 
 pub(super) fn floor(query: Option<&str>) -> Result<CutAction, Problem> {

@@ -15,7 +15,7 @@ const DONE: Reply = Reply {
 };
 
 /// Returns the paths with their path items.
-pub(super) fn paths() -> [(String, Value); 4] {
+pub(super) fn paths() -> [(String, Value); 5] {
     let id = json!({ "name": "id", "in": "path", "required": true, "schema": { "type": "string" } });
     let cut = json!({
         "parameters": [id],
@@ -27,6 +27,7 @@ pub(super) fn paths() -> [(String, Value); 4] {
         ("/v1/cuts", json!({ "post": create() })),
         ("/v1/cuts/{id}", cut),
         ("/v1/last-backup", json!({ "put": record_backup() })),
+        ("/v1/last-restore-point", last_restore_point()),
         ("/v1/version-floor", json!({ "post": raise_floor() })),
     ]
     .map(|(path, item)| (path.to_owned(), item))
@@ -75,6 +76,17 @@ fn record_backup() -> Value {
         required("bytes", "The size of the backup's files.", unsigned()),
     ];
     operation("recordBackup", "Records a complete backup for monitoring", parameters, DONE)
+}
+
+fn last_restore_point() -> Value {
+    let parameters = vec![
+        required("age", "The time since the restore point.", duration_schema()),
+        required("every", "The time between restore points.", duration_schema()),
+    ];
+    json!({
+        "put": operation("recordRestorePoint", "Records a restore point for monitoring", parameters, DONE),
+        "delete": operation("unfollow", "Records that no more restore points are expected", Vec::new(), DONE),
+    })
 }
 
 fn raise_floor() -> Value {

@@ -10,6 +10,7 @@ mod links;
 mod load;
 mod releases;
 mod replicas;
+mod restore_points;
 mod timeouts;
 
 use crate::admin_api::{list, query};
@@ -53,6 +54,7 @@ const WARNING_KINDS: &[&str] = &[
     releases::KIND,
     releases::HELD_KIND,
     replicas::OVERDUE_KIND,
+    restore_points::KIND,
     FRAGILE_KIND,
 ];
 
@@ -72,6 +74,7 @@ struct Summary {
     /// A text such as "3 nodes, 1 group".
     counts: String,
     cluster_id: Option<String>,
+    restore_point_age_ms: Option<u64>,
 }
 
 /// Findings, keyed by the kind of problem.
@@ -170,7 +173,8 @@ async fn examine(
         counted(nodes.iter().filter(|node| is_reachable(node)).count(), "node"),
         counted(groups.len(), "group")
     );
-    Ok(Summary { counts, cluster_id: ring["cluster_id"].as_str().map(str::to_owned) })
+    let restore_point_age_ms = restore_points::check(&health, notes);
+    Ok(Summary { counts, restore_point_age_ms, cluster_id: ring["cluster_id"].as_str().map(str::to_owned) })
 }
 
 fn is_reachable(node: &Value) -> bool {
@@ -296,7 +300,7 @@ fn print_report(
     findings: &[(Advice, String, Finding)],
     notes: &[(Advice, String, Finding)],
     scatterctl: &str,
-    Summary { counts, cluster_id }: &Summary,
+    Summary { counts, cluster_id, restore_point_age_ms }: &Summary,
 ) -> Result<(), Failure> {
     let is_healthy = findings.is_empty();
     if output.is_json() {
@@ -314,6 +318,9 @@ fn print_report(
         if let Some(id) = cluster_id {
             report["cluster_id"] = json!(id);
         }
+        if let Some(age_ms) = restore_point_age_ms {
+            report["restore_point_age_ms"] = json!(age_ms);
+        }
         return output.json(&report);
     }
     let has_warning = notes.iter().any(|(_, kind, _)| WARNING_KINDS.contains(&kind.as_str()));
@@ -321,6 +328,9 @@ fn print_report(
     let mut text = if is_healthy { format!("{verdict}: {counts}\n\n") } else { paragraphs(findings, scatterctl) };
     if !notes.is_empty() {
         text.push_str(&format!("Notes:\n\n{}", paragraphs(notes, scatterctl)));
+    }
+    if let Some(age_ms) = restore_point_age_ms {
+        text.push_str(&format!("Last restore point: {} ago\n", restore_points::span(*age_ms)));
     }
     if let Some(id) = cluster_id {
         text.push_str(&format!("Cluster ID: {id}"));

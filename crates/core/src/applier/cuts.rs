@@ -2,7 +2,9 @@
 
 use super::Applier;
 use crate::command::CommandOutcome;
-use crate::cut::{BackupRecord, CutAction, CutCursor, CutId, CutOutcome, CutView, MAX_CUTS, MissingView};
+use crate::cut::{
+    BackupRecord, CutAction, CutCursor, CutId, CutOutcome, CutView, MAX_CUTS, MissingView, RestorePointRecord,
+};
 use crate::entry::Entry;
 use crate::group::{GroupState, StateMachine};
 use crate::planted::{self, Bug, OrBug};
@@ -52,11 +54,12 @@ pub(super) struct Cuts<V> {
     open: BTreeMap<CutId, OpenCut<V>>,
     freed: VecDeque<CutId>,
     backup: Option<BackupRecord>,
+    restore_point: Option<RestorePointRecord>,
 }
 
 impl<V> Cuts<V> {
     pub(super) const fn new() -> Self {
-        Self { open: BTreeMap::new(), freed: VecDeque::new(), backup: None }
+        Self { open: BTreeMap::new(), freed: VecDeque::new(), backup: None, restore_point: None }
     }
 
     /// Carries out the local effects of `entry`, which `machine` has just applied. If this node cannot keep the cut,
@@ -90,6 +93,10 @@ impl<V> Cuts<V> {
             CutAction::Renew { id, ttl_ms } => {
                 let cut = self.open.get_mut(&id).or_bug(Bug::RenewalIgnored, || None)?;
                 cut.lifetime.restart(machine.state(), ttl_ms);
+            }
+            CutAction::RecordRestorePoint { age_ms, every_ms } => {
+                let time_ms = (entry.clock.revision.0 / 1_000).saturating_sub(age_ms);
+                self.restore_point = Some(RestorePointRecord { time_ms, every_ms });
             }
             CutAction::RecordBackup { age_ms, keys, bytes } => {
                 let time_ms = (entry.clock.revision.0 / 1_000).saturating_sub(age_ms);
@@ -172,5 +179,10 @@ impl<S: Store> Applier<S> {
     /// Returns the last backup that was recorded since the previous call.
     pub const fn take_backup_record(&mut self) -> Option<BackupRecord> {
         self.cuts.backup.take()
+    }
+
+    /// Returns the last restore point that was recorded since the previous call.
+    pub const fn take_restore_point_record(&mut self) -> Option<RestorePointRecord> {
+        self.cuts.restore_point.take()
     }
 }

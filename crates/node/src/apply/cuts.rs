@@ -25,6 +25,9 @@ impl Worker {
         if let Some(record) = self.applier.take_backup_record() {
             crate::last_backup::record(&self.serving, record);
         }
+        if let Some(record) = self.applier.take_restore_point_record() {
+            crate::last_backup::record_restore_point(&self.serving, record);
+        }
         let now = (self.applier.open_cuts().len() > 0).then(crate::clock::instant);
         let next = now.and_then(|now| Some(self.applier.expire_cuts(now)?.since(now)));
         self.serving.counts.cuts.set_open(self.applier.open_cuts().len());

@@ -62,7 +62,7 @@ fn needs<E>(body: &ClientBody, need: &mut impl FnMut(Permission<'_>) -> Result<(
                 (None, false) => need(Permission::List(Keys::All)),
                 (None, true) => need(Permission::WriteRange(Keys::All)),
             },
-            CutAction::RecordBackup { .. } => need(Permission::Backup),
+            CutAction::RecordBackup { .. } | CutAction::RecordRestorePoint { .. } => need(Permission::Backup),
             CutAction::Check { step: CheckStep::Start } => need(Permission::AdminOperation(AdminOperation::Check)),
             CutAction::Check { step: CheckStep::Report { .. } } => need(Permission::Node),
             CutAction::Resume { to, .. } if is_far_ahead(to) => need(Permission::Restore),

@@ -139,6 +139,13 @@ pub enum CutAction {
         /// The size of the backup's files.
         bytes: u64,
     },
+    /// Tells the members' nodes that a continuous backup has stored a restore point, for monitoring.
+    RecordRestorePoint {
+        /// The time since the restore point.
+        age_ms: u64,
+        /// The time between restore points, or 0 if an operator has ended the continuous backup.
+        every_ms: u64,
+    },
     /// Advances a [replica check](crate::check), which also pins views between two entries.
     Check {
         /// The step.
@@ -178,6 +185,7 @@ codec_enum!(CutAction {
     9 => RaiseRevision { to },
     10 => Pause { reader, scan },
     11 => Resume { reader, to },
+    14 => RecordRestorePoint { age_ms, every_ms },
 });
 
 impl CutAction {
@@ -185,7 +193,7 @@ impl CutAction {
     #[must_use]
     pub const fn level(&self) -> FeatureLevel {
         match self {
-            Self::Pause { .. } | Self::Resume { .. } => FeatureLevel::RETENTION,
+            Self::Pause { .. } | Self::Resume { .. } | Self::RecordRestorePoint { .. } => FeatureLevel::RETENTION,
             Self::Check { .. } | Self::RaiseRevision { .. } => FeatureLevel::INTEGRITY,
             _ => FeatureLevel::CUTS,
         }
@@ -236,6 +244,7 @@ impl CutCommand {
                 CutAction::Probe { .. }
                 | CutAction::Free { .. }
                 | CutAction::RecordBackup { .. }
+                | CutAction::RecordRestorePoint { .. }
                 | CutAction::RaiseRevision { .. }
                 | CutAction::Pause { .. }
                 | CutAction::Resume { .. }
@@ -347,4 +356,25 @@ pub struct BackupRecord {
     pub keys: u64,
     /// The size of the backup's files.
     pub bytes: u64,
+}
+
+/// The last restore point of a continuous backup, or its end. The end is a dated record too, so that it overrides the
+/// restore points of nodes that missed it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct RestorePointRecord {
+    /// The time in milliseconds since the Unix epoch, by a leader's clock.
+    pub time_ms: u64,
+    /// The time between restore points, or 0 for the end.
+    pub every_ms: u64,
+}
+
+impl RestorePointRecord {
+    /// How late a restore point may be, for example during a rollout.
+    const GRACE_MS: u64 = 5 * 60 * 1_000;
+
+    /// Returns the time after which the next restore point is overdue, or `None` if none is expected.
+    #[must_use]
+    pub fn due_ms(self) -> Option<u64> {
+        (self.every_ms > 0).then(|| self.time_ms.saturating_add(self.every_ms).saturating_add(Self::GRACE_MS))
+    }
 }

@@ -20,7 +20,7 @@ pub use coordinator::{Cut, CutCoordinator, CutPart};
 pub use cursor::CutCursor;
 pub use messages::{
     BackupRecord, CutAction, CutCall, CutCommand, CutId, CutOutcome, GroupMark, MAX_CUT_TRANSACTIONS, MAX_CUT_TTL,
-    MAX_CUTS, MAX_FLOOR, MAX_HOLD, MissingView,
+    MAX_CUTS, MAX_FLOOR, MAX_HOLD, MissingView, RestorePointRecord,
 };
 pub use sources::PageSources;
 pub use sweep::{CutFailure, CutProtocol, Sweep};

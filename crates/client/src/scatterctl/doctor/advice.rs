@@ -254,6 +254,12 @@ const ALL: &[(&str, &str, &str, &str)] = &[
         "scatterctl doctor",
     ),
     (
+        "restore_point_old",
+        "A restore would lose all writes since that point.",
+        "Check the log of `scatterctl backup follow`. If you stopped it on purpose, end this warning:",
+        "scatterctl backup unfollow",
+    ),
+    (
         "sole_founder",
         "If the node loses its disk while the other nodes cannot reach it, it bootstraps a second, empty cluster.",
         "Set its `cluster.id` to the ID below, or add other nodes to its `cluster.seeds`. List their peer addresses:",

@@ -328,3 +328,36 @@ fn last_backup_survives_a_restart() {
     cluster.start_nodes();
     cluster.nodes.iter().for_each(wait_for_metrics);
 }
+
+#[test]
+fn overdue_restore_point_is_reported_until_following_ends() {
+    let mut cluster = Cluster::start_with(1, &[FREQUENT_FLUSHES]);
+    let gateway = cluster.start_gateway();
+    expect_status(204, gateway, "PUT", "/v1/last-restore-point?age=1h&every=10s");
+    let saved = cluster.nodes[0].data.join("last-restore-point");
+    wait::until_true("the record is saved", || saved.exists());
+    write(gateway, "a", "");
+    wait_for_flush(&cluster.nodes);
+    cluster.nodes[0].kill();
+    cluster.start_nodes();
+
+    let operator = Operator { admin: cluster.start_admin() };
+    let doctor = || String::from_utf8_lossy(&operator.scatterctl(&["doctor"]).stdout).into_owned();
+    let metrics = || {
+        ["restore_point", "restore_point_due", "unfollow"]
+            .map(|name| http::metric(cluster.nodes[0].http, &format!("scatter_backup_{name}_timestamp_seconds")))
+    };
+    wait::until_true("doctor warns", || {
+        let report = doctor();
+        report.contains("backup unfollow") && report.contains("Last restore point: ")
+    });
+    let time = cluster.nodes[0].status()["last_restore_point"]["time_ms"].as_u64().expect("a time") / 1000;
+    assert_eq!(metrics(), [time, time + 310, 0].map(Some));
+
+    expect_status(204, gateway, "DELETE", "/v1/last-restore-point");
+    wait::until_true("the metrics show the end", || matches!(metrics(), [Some(0), Some(0), Some(end)] if end > time));
+    wait::until_true("doctor is silent", || {
+        let report = doctor();
+        report.contains("Cluster ID") && !report.contains("restore point")
+    });
+}

@@ -54,6 +54,8 @@ fn cases(method: &str, path: &str) -> &'static [Case] {
         ("GET", "/v1/sessions") => &[(200, "", ""), (200, "limit=1", "")],
         ("GET" | "PUT" | "DELETE", "/v1/sessions/{id}") => &[(404, "", "")],
         ("PUT", "/v1/last-backup") => &[(204, "age=1s&keys=1&bytes=1", "")],
+        ("PUT", "/v1/last-restore-point") => &[(204, "age=1s&every=1s", "")],
+        ("DELETE", "/v1/last-restore-point") => &[(204, "", "")],
         ("POST", "/v1/version-floor") => &[(204, "above=1", "")],
         ("POST", "/v1/nodes/{id}/undrain") => &[(200, "dry_run=true", "{}")],
         ("POST", "/v1/nodes/{id}/remove" | "/v1/nodes/{id}/drain") => &[(409, "dry_run=true", "{}")],
