@@ -36,18 +36,6 @@ COPY dist /scatter/dist
 
 FROM ${BINARIES} AS binaries
 
-FROM ${SHELL_IMAGE} AS setup
-ARG VERSION
-ARG REVISION
-LABEL org.opencontainers.image.title="scatter-setup" \
-      org.opencontainers.image.version="${VERSION}" \
-      org.opencontainers.image.revision="${REVISION}" \
-      org.opencontainers.image.description="Generates certificates and tokens for Scatter's Compose cluster"
-COPY --from=binaries /scatter/dist/scatterctl /usr/local/bin/
-COPY docker/setup.sh /usr/local/bin/scatter-setup
-USER 65532:65532
-ENTRYPOINT ["scatter-setup"]
-
 FROM ${RUNTIME_IMAGE} AS runtime
 ARG VERSION
 ARG REVISION
@@ -57,6 +45,20 @@ LABEL org.opencontainers.image.version="${VERSION}" \
 COPY LICENSE /usr/share/doc/scatter/copyright
 # The user is numeric so that Kubernetes can verify that it is not root.
 USER 65532:65532
+
+FROM ${SHELL_IMAGE} AS setup
+ARG VERSION
+ARG REVISION
+LABEL org.opencontainers.image.title="scatter-setup" \
+      org.opencontainers.image.version="${VERSION}" \
+      org.opencontainers.image.revision="${REVISION}" \
+      org.opencontainers.image.description="Generates certificates and tokens for Scatter's Compose cluster"
+COPY --from=binaries /scatter/dist/scatterctl /usr/local/bin/
+# Backups to S3 need the public root certificates.
+COPY --from=runtime /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/
+COPY docker/setup.sh /usr/local/bin/scatter-setup
+USER 65532:65532
+ENTRYPOINT ["scatter-setup"]
 
 # Settings are environment variables so that the health check sees the program's actual listen address. The check tests
 # liveness rather than readiness: some engines restart unhealthy containers, and a restart cannot restore a lost quorum.

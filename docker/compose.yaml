@@ -3,6 +3,7 @@
 #   docker compose -f docker/compose.yaml up --wait
 #   docker compose -f docker/compose.yaml run --rm ctl ring
 #   docker compose -f docker/compose.yaml --profile monitoring up --wait
+#   docker compose -f docker/compose.yaml --profile follow up --wait
 #
 # Ports are published only on 127.0.0.1. The programs require TLS and tokens, which the `setup` service generates. See
 # docs/how-to/docker.md for how to fetch the credentials and inject faults.
@@ -172,6 +173,39 @@ services:
     pull_policy: never
     volumes: ["ctl-files:/etc/scatter:ro"]
 
+  # The continuous backup. Its default target is a directory of the host, which `down --volumes` does not delete.
+  follow:
+    <<: *service
+    profiles: [follow]
+    depends_on:
+      setup: {condition: service_completed_successfully}
+      follow-setup: {condition: service_completed_successfully}
+    image: scatter-setup:${SCATTER_VERSION:?see docker/.env}
+    pull_policy: never
+    entrypoint: ["scatter-setup", "ctl"]
+    command: backup follow "${BACKUP_TARGET:-/backups}" ${FOLLOW_OPTIONS:---keep-for=7d}
+    environment:
+      - TMPDIR=/scratch
+      - XDG_STATE_HOME=/scratch
+      - AWS_ACCESS_KEY_ID
+      - AWS_SECRET_ACCESS_KEY
+      - AWS_REGION
+      - AWS_ENDPOINT_URL
+    volumes: ["ctl-files:/etc/scatter:ro", "${BACKUP_VOLUME:-./backups}:/backups", "scratch:/scratch"]
+
+  # Docker creates volumes and directories as root.
+  follow-setup:
+    <<: *service
+    restart: "no"
+    profiles: [follow]
+    image: scatter-setup:${SCATTER_VERSION:?see docker/.env}
+    pull_policy: never
+    entrypoint: ["chown", "65532:65532", "/backups", "/scratch"]
+    user: "0:0"
+    cap_add: [CHOWN]
+    network_mode: none
+    volumes: ["${BACKUP_VOLUME:-./backups}:/backups", "scratch:/scratch"]
+
   prometheus:
     <<: *service
     profiles: [monitoring]
@@ -198,3 +232,6 @@ volumes:
   admin-files:
   ctl-files:
   prometheus-files:
+  scratch:
+  # Used with BACKUP_VOLUME=backups.
+  backups:

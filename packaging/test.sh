@@ -329,7 +329,7 @@ enable_consul() {
     [ "$(on 2 scatterctl get consul/colour)" = blue ] || fail "the write through the Consul port is missing"
 }
 
-backups() { on 3 find /var/backups/scatter -name manifest.json; }
+backups() { on 3 find /var/backups/scatter -name 'chain-*' -prune -o -name manifest.json -print; }
 has_backup() { [ -n "$(backups)" ]; }
 
 # Follows docs/how-to/debian.md.
@@ -379,9 +379,22 @@ scheduled_backups() {
     until_true "a newer backup has replaced the first" on 3 test ! -e "$first"
 }
 
+has_restore_point() { [[ $(on 1 scatterctl doctor 2>&1) == *'Last restore point: '* ]]; }
+
+continuous_backup() {
+    local unit=/usr/lib/systemd/system/scatter-follow.service
+    on 3 systemd-analyze verify --man=no $unit || fail "the follower's unit is invalid"
+    on 3 systemd-analyze security --no-pager --offline=true --threshold=25 $unit | tail -n 1 \
+        || fail "scatter-follow is not sandboxed enough"
+    if on 3 systemctl --quiet is-enabled scatter-follow; then fail "the follower is on by default"; fi
+    on 3 systemctl enable --quiet --now scatter-follow
+    until_true "the follower has stored a restore point" has_restore_point
+}
+
 backup_has_ended() { [ "$(on 3 systemctl show --property MainPID --value scatter-backup)" = 0 ]; }
 
 backups_outlive_the_package() {
+    if is_active 3 scatter-follow; then fail "the follower still runs after the package was removed"; fi
     if is_active 3 scatter-backup.timer; then fail "the timer still runs after the package was removed"; fi
     # A backup that began during the removal waits for the gateway. Without one, systemd no longer knows the unit.
     on 3 systemctl stop scatter-backup 2>/dev/null || true
@@ -424,6 +437,8 @@ enable_consul
 say "one setting opened the Consul port"
 scheduled_backups
 say "the timer took backups and deleted the older ones"
+continuous_backup
+say "one unit started the continuous backup"
 remove_and_purge
 backups_outlive_the_package
 say "removed and purged the package on machine 3; the cluster still serves"

@@ -12,7 +12,8 @@ target=${CARGO_TARGET_DIR:-target}
 clients=$target/debug/scatter-churn
 SCATTER_VERSION=$(sed -n '/^\[workspace.package\]/,/^\[/s/^version = "\(.*\)"$/\1/p' Cargo.toml)
 export SCATTER_VERSION COMPOSE_PROJECT_NAME=scatter-containers
-unset SECURITY
+export BACKUP_VOLUME=backups
+unset SECURITY BACKUP_TARGET FOLLOW_OPTIONS
 files=(--file docker/compose.yaml --file docker/consul.yaml)
 proxies=()
 services=(node-{1..5} gateway-1 gateway-2 admin)
@@ -186,6 +187,16 @@ start_proxies() {
     done
 }
 
+has_restore_point() { [[ $(admin_get /v1/health) == *'"last_restore_point":{'* ]]; }
+
+check_follower() {
+    files+=(--profile follow)
+    start_all
+    await "the follower has stored a restore point" has_restore_point
+    quietly compose run --rm --no-deps -T follow backup verify /backups
+    say "one profile started the continuous backup"
+}
+
 upgrade_unprotected() {
     quietly compose down --timeout 20
     quietly docker volume rm "$COMPOSE_PROJECT_NAME"_{authority,{node,gateway,admin,ctl,prometheus}-files}
@@ -241,5 +252,6 @@ exec {to_checker}>&-
 cat <&"$from_checker"
 wait "$checker_pid" || fail "the clients' histories failed the check"
 checker_pid=
+check_follower
 upgrade_unprotected
 say "PASSED in $SECONDS s"

@@ -200,7 +200,7 @@ ctl:
   # Like `node.merge`, for ConfigMap, Job, Pod.
   merge: {}
 
-# Scheduled backups to a volume or to S3.
+# Scheduled and continuous backups to a volume or to S3.
 backup:
   # Creates the backup CronJob and the template for restore jobs, and lets the `operator` role back up and restore.
   enabled: false
@@ -208,7 +208,7 @@ backup:
   schedule: "0 3 * * *"
   # Time zone of the schedule, such as Europe/Paris.
   timeZone: Etc/UTC
-  # Pauses the schedule. Set it until a new cluster is restored, or the newest backup may be an empty one.
+  # Pauses the schedule and the follower. Set it until a new cluster is restored, or the newest backup may be empty.
   suspend: false
   # Number of backups to keep. Older ones are deleted after a successful backup. 0 keeps all.
   keep: 7
@@ -218,9 +218,16 @@ backup:
   alertAfterHours: 26
   # More arguments for `scatterctl backup create`, such as `--hold=1s`.
   extraArgs: []
+  follow:
+    # Runs `scatterctl backup follow`, with or without the schedule. Like `backup.enabled`, it also allows restores.
+    enabled: false
+    # How far back a restore can go. If empty, nothing is deleted.
+    keepFor: 7d
+    # More arguments for `scatterctl backup follow`, such as `--every=30s`.
+    extraArgs: []
   # The volume holds the backups unless `s3.url` is set. Uninstalling keeps it.
   volume:
-    # Size of the volume. It must hold one backup more than `keep`.
+    # Size of the volume. It must hold one backup more than `keep`, and the follower's backups and changes.
     size: 50Gi
     # Storage class. If empty, the cluster's default class is used.
     class: ""
@@ -253,7 +260,8 @@ backup:
   affinity: {}
   # Priority class of the pods.
   priorityClassName: ""
-  # Like `node.merge`, for CronJob, Job, PersistentVolumeClaim, ServiceAccount, NetworkPolicy, PrometheusRule.
+  # Like `node.merge`, for CronJob, Deployment, Job, PersistentVolumeClaim, ServiceAccount, NetworkPolicy,
+  # PrometheusRule.
   merge: {}
 
 # TLS and authentication. An empty mode means the strictest mode on installation, and the current mode on upgrade.

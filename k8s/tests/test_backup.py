@@ -1,4 +1,4 @@
-"""Tests the chart's scheduled backups."""
+"""Tests the chart's scheduled and continuous backups."""
 
 import subprocess
 from pathlib import Path
@@ -13,6 +13,9 @@ from test_chart import only, templates
 
 def enabled(**backup: object) -> Values:
     return Values({"backup": {"enabled": True, **backup}})
+
+
+FOLLOW = {"backup": {"follow": {"enabled": True}}}
 
 
 def pods(values: Values) -> list[Any]:
@@ -94,10 +97,46 @@ def test_the_alerts_get_the_age_limit() -> None:
     assert rule["record"] in str(only(found, "PrometheusRule", "monitoring"))
 
 
+def test_one_switch_runs_the_follower() -> None:
+    found = objects(Values(FOLLOW))
+    follower = only(found, "Deployment", "backup")["spec"]
+    pod = follower["template"]["spec"]
+    assert (follower["replicas"], pod["restartPolicy"]) == (1, "Always")
+    assert pod["containers"][0]["args"] == ["backup", "follow", "/backups", "--keep-for=7d"]
+    assert "backup.token" in str(pod)
+    assert "operator.token" not in str(pod)
+    assert "[who.backup-job]" in auth_file(found)
+    assert "[role.backup-job]" in auth_file(found)
+    assert [job["spec"]["suspend"] for job in of_kind(found, "CronJob")] == [True, True]
+    policy = only(found, "NetworkPolicy", "backup")["spec"]["podSelector"]
+    assert policy["matchLabels"].items() < follower["selector"]["matchLabels"].items()
+    assert follower["selector"]["matchLabels"].items() <= follower["template"]["metadata"]["labels"].items()
+    for spec in (pod, *pods(Values(FOLLOW))):
+        assert {mount["mountPath"] for mount in spec["containers"][0]["volumeMounts"]} >= {"/backups", "/tmp"}
+        (same_host,) = spec["affinity"]["podAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"]
+        assert same_host["labelSelector"] == policy
+
+
+def test_the_follower_gets_the_bucket_and_its_credentials() -> None:
+    found = objects(Values(merge_values(SETS["s3"].values, FOLLOW)))
+    pod = only(found, "Deployment", "backup")["spec"]["template"]["spec"]
+    assert "s3://bucket/scatter" in pod["containers"][0]["args"]
+    assert pod["containers"][0]["envFrom"] == [{"secretRef": {"name": "keys"}}]
+    assert "affinity" not in pod
+
+
+@pytest.mark.parametrize("replicas", [0, 1])
+def test_suspend_stops_the_follower_and_its_recording_rule(replicas: int) -> None:
+    found = objects(Values(merge_values(EVERYTHING_ON, enabled(follow={"enabled": True}, suspend=not replicas).values)))
+    assert only(found, "Deployment", "backup")["spec"]["replicas"] == replicas
+    assert str(only(found, "PrometheusRule", "backup")).count("scatter:backup_follows") == replicas
+
+
 @pytest.mark.parametrize(
     ("values", "error"),
     [
         (enabled(keep=-1), "keep"),
+        (enabled(follow={"keepFor": "7"}), "keepFor"),
         (enabled(s3={"url": "bucket"}), "url"),
         (enabled(s3={"secret": "keys"}), "backup.s3.url is missing"),
         (enabled(s3={"url": "s3://bucket"}, volume={"existingClaim": "mine"}), "not both"),

@@ -71,3 +71,54 @@ tests:
               summary: "failing: there is no backup"
               description: Backups are scheduled, but none has succeeded. Check the backup job and its target.
               runbook_url: "docs/runbooks.md#backup-old-or-missing"
+  - name: "ScatterRestorePointOld: fires when a point is overdue, until any node knows that following has ended"
+    interval: 5m
+    input_series:
+      - series: 'scatter_backup_restore_point_timestamp_seconds{scatter_cluster="late", instance="a"}'
+        values: '300x12'
+      - series: 'scatter_backup_restore_point_due_timestamp_seconds{scatter_cluster="late", instance="a"}'
+        values: '1210x12'
+      - series: 'scatter_backup_unfollow_timestamp_seconds{scatter_cluster="late", instance="a"}'
+        values: '0x12'
+      - series: 'scatter_backup_unfollow_timestamp_seconds{scatter_cluster="late", instance="b"}'
+        values: '0x7 2400x4'
+      - series: 'scatter_backup_restore_point_timestamp_seconds{scatter_cluster="never", instance="a"}'
+        values: '0x12'
+      - series: 'scatter_backup_restore_point_due_timestamp_seconds{scatter_cluster="never", instance="a"}'
+        values: '0x12'
+      - series: 'scatter_backup_unfollow_timestamp_seconds{scatter_cluster="never", instance="a"}'
+        values: '0x12'
+    alert_rule_test:
+      - {eval_time: 20m, alertname: ScatterRestorePointOld, exp_alerts: []}
+      - eval_time: 30m
+        alertname: ScatterRestorePointOld
+        exp_alerts:
+          - exp_labels: {scatter_cluster: late, severity: warning}
+            exp_annotations:
+              summary: "late: the last restore point is 25m 0s old"
+              description: A restore would lose all writes since that point. Check the follower and its target.
+              runbook_url: "docs/runbooks.md#restore-point-old-or-missing"
+      - {eval_time: 45m, alertname: ScatterRestorePointOld, exp_alerts: []}
+  - name: "ScatterRestorePointMissing: fires only where a follower is expected, until its first point"
+    interval: 5m
+    input_series:
+      - series: 'scatter_backup_restore_point_timestamp_seconds{scatter_cluster="new", instance="a"}'
+        values: '0x14 4400x5'
+      - series: 'scatter_backup_unfollow_timestamp_seconds{scatter_cluster="new", instance="a"}'
+        values: '0x20'
+      - series: 'scatter_backup_restore_point_timestamp_seconds{scatter_cluster="never", instance="a"}'
+        values: '0x20'
+      - series: 'scatter_backup_unfollow_timestamp_seconds{scatter_cluster="never", instance="a"}'
+        values: '0x20'
+      - {series: 'scatter:backup_follows{scatter_cluster="new"}', values: '1x20'}
+    alert_rule_test:
+      - {eval_time: 55m, alertname: ScatterRestorePointMissing, exp_alerts: []}
+      - eval_time: 65m
+        alertname: ScatterRestorePointMissing
+        exp_alerts:
+          - exp_labels: {scatter_cluster: new, severity: warning}
+            exp_annotations:
+              summary: "new: there is no restore point"
+              description: Continuous backup is on, but has not succeeded. Check the follower and its target.
+              runbook_url: "docs/runbooks.md#restore-point-old-or-missing"
+      - {eval_time: 80m, alertname: ScatterRestorePointMissing, exp_alerts: []}

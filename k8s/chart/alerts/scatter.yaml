@@ -412,3 +412,31 @@ groups:
           summary: "{{ $labels.scatter_cluster }}: there is no backup"
           description: Backups are scheduled, but none has succeeded. Check the backup job and its target.
           runbook_url: docs/runbooks.md#backup-old-or-missing
+
+      - alert: ScatterRestorePointOld
+        # A node without replicas misses `backup unfollow`, so the newest record counts.
+        expr: |
+          time() - (
+            max by (scatter_cluster) (scatter_backup_restore_point_timestamp_seconds)
+            > max by (scatter_cluster) (scatter_backup_unfollow_timestamp_seconds)
+          )
+          and max by (scatter_cluster) (scatter_backup_restore_point_due_timestamp_seconds) < time()
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.scatter_cluster }}: the last restore point is {{ $value | humanizeDuration }} old"
+          description: A restore would lose all writes since that point. Check the follower and its target.
+          runbook_url: docs/runbooks.md#restore-point-old-or-missing
+
+      - alert: ScatterRestorePointMissing
+        # The recording rule shows that the cluster is meant to have a follower.
+        expr: |
+          max by (scatter_cluster) (scatter_backup_restore_point_timestamp_seconds)
+          <= max by (scatter_cluster) (scatter_backup_unfollow_timestamp_seconds)
+          and on (scatter_cluster) scatter:backup_follows
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.scatter_cluster }}: there is no restore point"
+          description: Continuous backup is on, but has not succeeded. Check the follower and its target.
+          runbook_url: docs/runbooks.md#restore-point-old-or-missing

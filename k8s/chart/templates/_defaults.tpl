@@ -100,6 +100,10 @@ backup:
   deadlineSeconds: 21600
   alertAfterHours: 26
   extraArgs: []
+  follow:
+    enabled: false
+    keepFor: 7d
+    extraArgs: []
   volume:
     size: 50Gi
     class: ''

@@ -1,11 +1,11 @@
 {{- include "scatter.secure" . }}
-{{- if .Values.backup.enabled }}
+{{- if or .Values.backup.enabled .Values.backup.follow.enabled }}
 {{- include "scatter.backup.check" . }}
-{{- include "scatter.objects" (list . "backup" "ServiceAccount" "PersistentVolumeClaim" "Job" "CronJob" "NetworkPolicy" "PrometheusRule") }}
+{{- include "scatter.objects" (list . "backup" "ServiceAccount" "PersistentVolumeClaim" "Job" "CronJob" "Deployment" "NetworkPolicy" "PrometheusRule") }}
 {{- end }}
 
 {{- define "scatter.backup.check" -}}
-{{- if not .Values.gateway.enabled }}{{ fail "backup.enabled needs gateway.enabled: backups are read through the gateways" }}{{ end -}}
+{{- if not .Values.gateway.enabled }}{{ fail "backups need gateway.enabled: they are read through the gateways" }}{{ end -}}
 {{- with .Values.backup -}}
 {{- if and .s3.url .volume.existingClaim }}{{ fail "set either backup.s3.url or backup.volume.existingClaim, not both" }}{{ end -}}
 {{- if and (not .s3.url) (or .s3.secret .s3.endpoint .s3.region) }}{{ fail "backup.s3.url is missing, but other backup.s3 values are set" }}{{ end -}}
@@ -71,7 +71,7 @@ metadata: {{ include "scatter.metadata" (list . "backup" (include "scatter.backu
 spec:
   schedule: {{ quote $backup.schedule }}
   timeZone: {{ quote $backup.timeZone }}
-  suspend: {{ $backup.suspend }}
+  suspend: {{ or $backup.suspend (not $backup.enabled) }}
   concurrencyPolicy: Forbid
   jobTemplate:
     spec:
@@ -92,6 +92,28 @@ spec:
       template: {{ include "scatter.backup.pod" (list . "operator" (list "restore" $target)) | nindent 8 }}
 {{- end }}
 
+{{- define "scatter.backup.Deployment" -}}
+{{- $backup := .Values.backup }}
+{{- if $backup.follow.enabled }}
+{{- $follow := list "backup" "follow" ($backup.s3.url | default "/backups") }}
+{{- with $backup.follow.keepFor }}{{ $follow = append $follow (print "--keep-for=" .) }}{{ end }}
+{{- $pod := fromYaml (include "scatter.backup.pod" (list . "backup" (concat $follow $backup.follow.extraArgs))) }}
+{{- $_ := set $pod.spec "restartPolicy" "Always" }}
+{{- $_ := set $pod.metadata.labels "scatter.internal/follower" "true" }}
+apiVersion: apps/v1
+kind: Deployment
+metadata: {{ include "scatter.metadata" (list . "backup" (print (include "scatter.name" .) "-follow") dict) | nindent 2 }}
+spec:
+  replicas: {{ ternary 0 1 $backup.suspend }}
+  # The new pod continues where the old one stopped.
+  strategy: {type: Recreate}
+  selector:
+    matchLabels: {{ include "scatter.selector" (list . "backup") | nindent 6 }}
+      scatter.internal/follower: "true"
+  template: {{ toJson $pod }}
+{{- end }}
+{{- end }}
+
 {{/* A pod that runs scatterctl with access to the backups. Takes (list $ token arguments). */}}
 {{- define "scatter.backup.pod" -}}
 {{- $ := index . 0 -}}
@@ -101,14 +123,23 @@ spec:
 {{- $access := fromYaml (include "scatter.ctl.access" (list $security "SCATTER_GATEWAY" $gateway)) -}}
 {{- $volumes := (fromYaml (include "scatter.ctl.volumes" $security)).volumes | default list -}}
 {{- $mounts := $access.volumeMounts | default list -}}
+{{- $volumes = append $volumes (dict "name" "scratch" "emptyDir" dict) -}}
+{{- $mounts = append $mounts (dict "name" "scratch" "mountPath" "/tmp") -}}
+{{- $spec := fromYaml (include "scatter.podSpec" (list $ "backup")) -}}
 {{- if not $backup.s3.url -}}
 {{- $claim := $backup.volume.existingClaim | default (include "scatter.backup.name" $) -}}
 {{- $volumes = append $volumes (dict "name" "backups" "persistentVolumeClaim" (dict "claimName" $claim)) -}}
 {{- $mounts = append $mounts (dict "name" "backups" "mountPath" "/backups") -}}
+{{- if $backup.follow.enabled -}}
+{{- /* The follower keeps the volume attached to one host. The first pod can go anywhere, as it matches the term itself. */ -}}
+{{- $pods := dict "matchLabels" (fromYaml (include "scatter.selector" (list $ "backup"))) -}}
+{{- $term := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" $pods -}}
+{{- $_ := merge $spec (dict "affinity" (dict "podAffinity" (dict "requiredDuringSchedulingIgnoredDuringExecution" (list $term)))) -}}
+{{- end -}}
 {{- end -}}
 metadata: {{ include "scatter.podMetadata" (list $ "backup") | nindent 2 }}
 spec:
-  {{- include "scatter.podSpec" (list $ "backup") | nindent 2 }}
+  {{- toYaml $spec | nindent 2 }}
   serviceAccountName: {{ include "scatter.backup.name" $ }}
   restartPolicy: Never
   volumes: {{ toJson $volumes }}
@@ -134,7 +165,7 @@ spec:
       {{- end }}
 {{- end -}}
 
-{{/* The jobs accept no connections. Their egress is restricted only if that of the programs is. */}}
+{{/* The pods accept no connections. Their egress is restricted only if that of the programs is. */}}
 {{- define "scatter.backup.NetworkPolicy" -}}
 {{- if .Values.networkPolicy.enabled }}
 {{- $programs := fromYaml (include "scatter.security.egress" .) }}
@@ -159,7 +190,7 @@ spec:
 {{- end }}
 {{- end }}
 
-{{/* Tells the alerts that this cluster has scheduled backups, and how old the last one may be. */}}
+{{/* Tells the alerts which kinds of backup this cluster has, and how old the last one may be. */}}
 {{- define "scatter.backup.PrometheusRule" -}}
 {{- if .Values.monitoring.rules.enabled }}
 apiVersion: monitoring.coreos.com/v1
@@ -172,5 +203,10 @@ spec:
         - record: scatter:backup_max_age_seconds
           expr: vector({{ mul .Values.backup.alertAfterHours 3600 }})
           labels: {scatter_cluster: "{{ .Release.Namespace }}/{{ include "scatter.name" . }}"}
+        {{- if and .Values.backup.follow.enabled (not .Values.backup.suspend) }}
+        - record: scatter:backup_follows
+          expr: vector(1)
+          labels: {scatter_cluster: "{{ .Release.Namespace }}/{{ include "scatter.name" . }}"}
+        {{- end }}
 {{- end }}
 {{- end }}

@@ -5,7 +5,7 @@
 {{- if not .Values.security.tokens -}}
 {{- $found := fromJson (include "scatter.found" (list . "Secret" .Values.security.wanted.tokens)) -}}
 {{- $tokens := dict -}}
-{{- range compact (list "operator" "app" "prometheus" (ternary "backup" "" .Values.backup.enabled)) -}}
+{{- range compact (list "operator" "app" "prometheus" (ternary "backup" "" (or .Values.backup.enabled .Values.backup.follow.enabled))) -}}
 {{- $_ := set $tokens . (dig "data" (print . ".token") "" $found | b64dec | trim | default (print "scatter_" (randAlphaNum 43))) -}}
 {{- end -}}
 {{- $_ := set .Values.security "tokens" $tokens -}}
@@ -91,7 +91,7 @@ write = ["*"]
 [role.operator]
 status = true
 orders = ["*", "recover"]
-{{- if .Values.backup.enabled }}
+{{- if or .Values.backup.enabled .Values.backup.follow.enabled }}
 backup = true
 restore = true
 

@@ -384,6 +384,32 @@ spec:
           for: 26h
           labels:
             severity: warning
+        - alert: ScatterRestorePointOld
+          annotations:
+            description: A restore would lose all writes since that point. Check the follower and its target.
+            runbook_url: docs/runbooks.md#restore-point-old-or-missing
+            summary: '{{ $labels.scatter_cluster }}: the last restore point is {{ $value | humanizeDuration }} old'
+          expr: |
+            time() - (
+              max by (scatter_cluster) (scatter_backup_restore_point_timestamp_seconds)
+              > max by (scatter_cluster) (scatter_backup_unfollow_timestamp_seconds)
+            )
+            and max by (scatter_cluster) (scatter_backup_restore_point_due_timestamp_seconds) < time()
+          for: 1m
+          labels:
+            severity: warning
+        - alert: ScatterRestorePointMissing
+          annotations:
+            description: Continuous backup is on, but has not succeeded. Check the follower and its target.
+            runbook_url: docs/runbooks.md#restore-point-old-or-missing
+            summary: '{{ $labels.scatter_cluster }}: there is no restore point'
+          expr: |
+            max by (scatter_cluster) (scatter_backup_restore_point_timestamp_seconds)
+            <= max by (scatter_cluster) (scatter_backup_unfollow_timestamp_seconds)
+            and on (scatter_cluster) scatter:backup_follows
+          for: 1h
+          labels:
+            severity: warning
 ---
 apiVersion: monitoring.coreos.com/v1
 kind: ServiceMonitor

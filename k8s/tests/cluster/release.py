@@ -79,6 +79,12 @@ class Release:
         token = f"X-Consul-Token: {(self.folder / 'app.token').read_text()}"
         return run("curl", "-fsS", "-m10", "--cacert", self.folder / "ca.crt", "-H", "@-", *options, url, stdin=token)
 
+    def health(self) -> Any:
+        """The admin server's health report."""
+        url = f"https://scatter-admin.{self.namespace}.svc:8081/v1/health"
+        token = f"Authorization: Bearer {(self.folder / 'operator.token').read_text()}"
+        return json.loads(run("curl", "-fsS", "-m10", "--cacert", self.folder / "ca.crt", "-H", "@-", url, stdin=token))
+
     def pods(self) -> dict[str, Any]:
         """The pods by name, without those of hooks and backups."""
         pods = self.get("pods", SERVERS)["items"]

@@ -217,6 +217,9 @@ def backup(release: Release) -> None:
     release.say(f"{restored} transfers restored; {len(required)} were acknowledged before the backup")
     with fails_with("--overwrite"):
         release.run_job("restore-again", "scatter-restore")
+    with release.step("the follower stores a restore point"):
+        release.upgrade("backup.enabled=false", "backup.suspend=false", "backup.follow.enabled=true")
+        until("there is a restore point", lambda: release.health()["last_restore_point"])
     release.start_load()
 
 

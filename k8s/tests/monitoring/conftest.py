@@ -34,6 +34,8 @@ def cluster(programs: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterato
                 until("merge", lambda: cluster.run_scatterctl("merge", group["id"], "--yes"))
                 backup = ("--gateway", cluster.url(8080), "backup", "create", str(folder / "backups"))
                 until("backup", lambda: cluster.run_scatterctl(*backup))
+                record = ["curl", "-fsS", "-XPUT", cluster.url(8080, "/v1/last-restore-point?age=1s&every=1h")]
+                until("restore point", lambda: subprocess.run(record, check=False).returncode == 0)
                 yield cluster
             finally:
                 done.set()

@@ -12,8 +12,8 @@ from live import Cluster, running, until
 from watched import ALERTS, BUILT_IN_SERIES, TOP, anchors, documented, rules, selectors
 
 TESTS = sorted((TOP / "k8s/alerts/tests").glob("*.yaml"))
-# The chart records these series only for clusters with scheduled backups.
-OPTIONAL_SERIES = {"scatter:backup_max_age_seconds"}
+# The chart records these series only for clusters with backups.
+OPTIONAL_SERIES = {"scatter:backup_max_age_seconds", "scatter:backup_follows"}
 
 
 def promtool(*arguments: object, stdin: bytes | None = None) -> None:

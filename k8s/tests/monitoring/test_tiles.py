@@ -13,6 +13,8 @@ TILES = {panel["title"]: panel for path in DASHBOARDS for panel in panels(path) 
 NODE_UP = 'up{scatter_cluster="local",job="scatter-node",instance="a"}'
 DEAD = 'scatter_ring_nodes{scatter_cluster="local",instance="admin",state="dead"}'
 BACKUP = 'scatter_backup_last_success_timestamp_seconds{scatter_cluster="local"}'
+POINT = 'scatter_backup_restore_point_timestamp_seconds{scatter_cluster="local"}'
+UNFOLLOW = 'scatter_backup_unfollow_timestamp_seconds{scatter_cluster="local"}'
 GOOD, BAD = (f'scatter_requests_total{{scatter_cluster="local",status="{status}"}}' for status in (200, 503))
 
 
@@ -46,6 +48,8 @@ def test_tiles_distinguish_zero_from_no_data(tmp_path: Path) -> None:
         case("Nodes down", {NODE_UP: "1", DEAD: "1"}, 1),
         case("Backup age", {BACKUP: "0"}),
         case("Backup age", {BACKUP: "20"}, 40),
+        case("Restore point", {POINT: "20", UNFOLLOW: "0"}, 40),
+        case("Restore point", {POINT: "20", UNFOLLOW: "30"}),
         case("Failed requests", {GOOD: "0+0x4", BAD: "0+0x4"}, 0),
         case("Failed requests", {GOOD: "0+15x4"}, 0),
         case("Failed requests", {GOOD: "0+15x4", BAD: "0+15x4"}, 0.5),
