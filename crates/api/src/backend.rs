@@ -9,7 +9,7 @@ use bytes::Bytes;
 use scatter_auth::Authorized;
 use scatter_protocol::attributes::Attributes;
 use scatter_protocol::command::{Found, Idempotency, Operation, Outcome};
-use scatter_protocol::cut::{Cut, CutAction, CutCursor};
+use scatter_protocol::cut::{Cut, CutAction, CutCursor, CutKind};
 use scatter_protocol::range::Snapshot;
 use scatter_protocol::ring::Key;
 use scatter_protocol::scan::{Page, Rows, Scan};
@@ -291,6 +291,8 @@ pub struct TxnRequest {
 /// A request to take a cut: a linearizable snapshot of all keys.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct CutRequest {
+    /// Whether the cut has views, a mark or both.
+    pub kind: CutKind,
     /// The limit for the pause of writes.
     pub hold: Duration,
     /// How long the nodes keep the cut.

@@ -12,9 +12,9 @@ use crate::request::{self, Headers, malformed};
 use crate::scan::Scans;
 use crate::settings::ApiSettings;
 use http::request::Parts;
-use http::{Method, Response};
+use http::{Method, Response, StatusCode};
 use scatter_auth::{Caller, Permission};
-use scatter_protocol::cut::{CutAction, CutPart};
+use scatter_protocol::cut::{CutAction, CutKind, CutPart};
 use scatter_service::Problem;
 use scatter_service::http::Body;
 use serde_json::{Value, json};
@@ -125,13 +125,16 @@ impl<B: Backend> Cuts<'_, B> {
 
     async fn create(&self, request: CutRequest) -> Result<Response<Body>, Problem> {
         let request = self.caller.authorize(request)?;
-        let (ttl, mut audit) = (request.ttl, audit::for_cut(self.caller, &request));
+        let (kind, ttl, audit) = (request.kind, request.ttl, audit::for_cut(self.caller, &request));
         let reply = self.backend.take_cut(request).await.map_err(|failure| reply::failure(failure, Access::Read));
-        let answer = reply.map(|reply| {
-            audit.fields["cut"] = reply.cut.id.to_string().into();
-            created(&reply, ttl)
-        });
-        audit.end(&answer);
+        let id = reply.as_ref().ok().map(|reply| reply.cut.id);
+        let answer = reply.map(|reply| created(&reply, kind, ttl));
+        if let Some(mut audit) = audit {
+            if let Some(id) = id {
+                audit.fields["cut"] = id.to_string().into();
+            }
+            audit.end(&answer);
+        }
         answer
     }
 
@@ -148,18 +151,24 @@ impl<B: Backend> Cuts<'_, B> {
     }
 }
 
-fn created(CutReply { cut, cluster }: &CutReply, ttl: Duration) -> Response<Body> {
+fn created(CutReply { cut, cluster }: &CutReply, kind: CutKind, ttl: Duration) -> Response<Body> {
     let part = |CutPart { cursor, keys, bytes }: &CutPart| {
         let (start, end) = (cursor.from.to_string(), cursor.to.as_ref().map(ToString::to_string));
         json!({ "cursor": query::cursor_text(cursor), "start": start, "end": end, "keys": keys, "bytes": bytes })
     };
-    let document = json!({
-        "id": cut.id.to_string(),
+    let mut document = json!({
         "version": cut.version.0,
+        "mark": kind != CutKind::Plain,
         "time": humantime::format_rfc3339_millis(SystemTime::now()).to_string(),
-        "ttl_ms": ttl.as_millis() as u64,
         "cluster": cluster.to_string(),
-        "parts": cut.parts.iter().map(part).collect::<Value>(),
     });
+    if kind == CutKind::MarkOnly {
+        let mut response = reply::json(format!("{document}\n").into_bytes());
+        *response.status_mut() = StatusCode::CREATED;
+        return response;
+    }
+    document["id"] = cut.id.to_string().into();
+    document["ttl_ms"] = (ttl.as_millis() as u64).into();
+    document["parts"] = cut.parts.iter().map(part).collect();
     reply::created(&document, format!("/v1/cuts/{}", cut.id))
 }

@@ -88,7 +88,7 @@ impl RequiresPermissions for SessionRequest {
 
 impl RequiresPermissions for CutRequest {
     fn check_permissions<E>(&self, check: impl FnMut(Permission<'_>) -> Result<(), E>) -> Result<(), E> {
-        let Self { hold: _, ttl: _, deadline: _ } = self;
+        let Self { kind: _, hold: _, ttl: _, deadline: _ } = self;
         check_cut_permissions(check)
     }
 }
@@ -108,11 +108,13 @@ impl RequiresPermissions for SweepRequest {
             CutAction::RecordBackup { .. } | CutAction::RecordRestorePoint { .. } => check(Permission::Backup),
             CutAction::Check { .. }
             | CutAction::RaiseRevision { .. }
+            | CutAction::Mark { .. }
             | CutAction::Pause { .. }
             | CutAction::Resume { .. } => check(Permission::Node),
             CutAction::Probe { .. }
             | CutAction::Hold { .. }
             | CutAction::Pin { .. }
+            | CutAction::ProbeMark { .. }
             | CutAction::Renew { .. }
             | CutAction::Free { .. } => check_cut_permissions(check),
         }

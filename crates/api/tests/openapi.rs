@@ -279,7 +279,9 @@ async fn transactions(checker: &mut Checker) {
 async fn cuts(checker: &mut Checker) {
     let cut: Value = serde_json::from_slice(checker.send("POST /v1/cuts", &[], "").await.body()).expect("JSON");
     let fields = |object: &Value| object.as_object().expect("an object").keys().cloned().collect::<BTreeSet<_>>();
-    for (schema, object) in [("Cut", &cut), ("CutPart", &cut["parts"][0])] {
+    let mark = checker.send("POST /v1/cuts?view=false", &[], "").await;
+    let mark: Value = serde_json::from_slice(mark.body()).expect("JSON");
+    for (schema, object) in [("Cut", &cut), ("Mark", &mark), ("CutPart", &cut["parts"][0])] {
         assert_eq!(fields(&checker.document["components"]["schemas"][schema]["properties"]), fields(object));
     }
     let [id, cursor] = [&cut["id"], &cut["parts"][0]["cursor"]].map(|text| text.as_str().expect("text"));

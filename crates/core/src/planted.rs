@@ -840,6 +840,10 @@ bugs! {
     SnapshotUnchecked => "snapshot-unchecked" in protocol,
     MarkTrustsPause => "mark-trusts-pause" in protocol,
     MarkIgnoresAnchors => "mark-ignores-anchors" in protocol,
+    /// A `Mark` does not raise the revision, so later writes can have versions below the mark.
+    MarkKeepsRevision => "mark-keeps-revision",
+    /// A `Mark` accepts any revision up to its own, as if only an earlier copy of it could have raised the group.
+    MarkMistakesWriteForRaise => "mark-mistakes-write-for-raise",
     /// A leader refuses an expired write that is already in its log.
     LoggedWriteWithdrawn => "logged-write-withdrawn",
     /// A leader drops the requests that it holds, so their senders wait for a timer.

@@ -2,15 +2,17 @@
 
 use crate::backend::CutRequest;
 use scatter_auth::Caller;
-use scatter_protocol::cut::CutAction;
+use scatter_protocol::cut::{CutAction, CutKind};
 use scatter_service::http::AuditGuard;
 use serde_json::json;
 
 const EVENT: &str = "backup_request";
 
-pub(super) fn for_cut(caller: &Caller, request: &CutRequest) -> AuditGuard {
+/// Returns `None` for a mark without views, which reveals no data and is taken every few seconds.
+pub(super) fn for_cut(caller: &Caller, request: &CutRequest) -> Option<AuditGuard> {
     let [ttl_ms, hold_ms] = [request.ttl, request.hold].map(|span| span.as_millis() as u64);
-    AuditGuard::begin(caller, EVENT, json!({ "action": "create_cut", "ttl_ms": ttl_ms, "hold_ms": hold_ms }))
+    let fields = json!({ "action": "create_cut", "ttl_ms": ttl_ms, "hold_ms": hold_ms });
+    (request.kind != CutKind::MarkOnly).then(|| AuditGuard::begin(caller, EVENT, fields))
 }
 
 /// Returns `None` for renewals and restore points, which a backup repeats many times.
@@ -27,6 +29,8 @@ pub(super) fn for_sweep(caller: &Caller, action: &CutAction) -> Option<AuditGuar
         | CutAction::Probe { .. }
         | CutAction::Hold { .. }
         | CutAction::Pin { .. }
+        | CutAction::ProbeMark { .. }
+        | CutAction::Mark { .. }
         | CutAction::RaiseRevision { .. }
         | CutAction::Pause { .. }
         | CutAction::Resume { .. }

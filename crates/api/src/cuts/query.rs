@@ -5,7 +5,7 @@ use crate::duration::{self, DurationError};
 use crate::request::{flag, malformed, parameters, parse_duration, parse_limit, truncate};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use scatter_protocol::cut::{CutAction, CutCursor, CutId, MAX_CUT_TTL, MAX_FLOOR, MAX_HOLD};
+use scatter_protocol::cut::{CutAction, CutCursor, CutId, CutKind, MAX_CUT_TTL, MAX_FLOOR, MAX_HOLD};
 use scatter_protocol::scan::MAX_PAGE_ROWS;
 use scatter_protocol::types::Version;
 use scatter_service::Problem;
@@ -19,9 +19,18 @@ const DEFAULT_HOLD: Duration = Duration::from_millis(250);
 const MAX_FLOOR_LEAD: Duration = Duration::from_secs(365 * 24 * 3600);
 
 pub(super) fn create(query: Option<&str>, deadline: Instant) -> Result<CutRequest, Problem> {
-    let [ttl, hold] = parameters(query, ["ttl", "hold"])?;
+    let [ttl, hold, mark, view] = parameters(query, ["ttl", "hold", "mark", "view"])?;
+    let given = |name, value: Option<String>| value.map(|value| flag(name, Some(value))).transpose();
+    let kind = match (given("view", view)?, given("mark", mark)?) {
+        (Some(false), mark) if mark == Some(false) || ttl.is_some() => {
+            return Err(malformed("view=false takes only a mark, so it allows neither `ttl` nor mark=false"));
+        }
+        (Some(false), _) => CutKind::MarkOnly,
+        (_, Some(true)) => CutKind::Marked,
+        _ => CutKind::Plain,
+    };
     let ttl = duration_up_to("ttl", ttl, MAX_CUT_TTL)?.unwrap_or(DEFAULT_TTL);
-    Ok(CutRequest { hold: duration_up_to("hold", hold, MAX_HOLD)?.unwrap_or(DEFAULT_HOLD), ttl, deadline })
+    Ok(CutRequest { kind, hold: duration_up_to("hold", hold, MAX_HOLD)?.unwrap_or(DEFAULT_HOLD), ttl, deadline })
 }
 
 pub(super) fn page(cut: &str, query: Option<&str>, deadline: Instant) -> Result<CutPageRequest, Problem> {

@@ -35,12 +35,21 @@ pub(super) fn paths() -> [(String, Value); 5] {
 
 fn create() -> Value {
     let hold = optional("hold", "The longest pause of writes: 250ms by default, at most 2s.", duration_schema());
-    let headers = &["Cache-Control", "X-Content-Type-Options", "Location"];
-    let created = Reply { status: 201, description: "The cut.", required_headers: headers, ..DONE };
-    let mut create = operation("createCut", "Takes a linearizable snapshot of all keys", vec![ttl(), hold], created);
+    let flag = |name, description| optional(name, description, json!({ "type": "boolean" }));
+    let mark = flag("mark", "With true, the cut's version is a mark.");
+    let view = flag("view", "With false, the request takes only a mark, and must have no `ttl`.");
+    let created = Reply {
+        status: 201,
+        description: "The cut. With view=false, a mark without a Location.",
+        media_type: None,
+        required_headers: &["Cache-Control", "X-Content-Type-Options"],
+        optional_headers: &["Location"],
+    };
+    let parameters = vec![ttl(), hold, mark, view];
+    let mut create = operation("createCut", "Takes a linearizable snapshot of all keys", parameters, created);
     create["description"] = format!("If {MAX_CUTS} cuts are open, the request fails with 429 and lists them.").into();
-    create["responses"]["201"]["content"] =
-        json!({ "application/json": { "schema": { "$ref": "#/components/schemas/Cut" } } });
+    let schemas = ["Cut", "Mark"].map(|name| json!({ "$ref": format!("#/components/schemas/{name}") }));
+    create["responses"]["201"]["content"] = json!({ "application/json": { "schema": { "anyOf": schemas } } });
     create
 }
 
@@ -125,7 +134,7 @@ fn unsigned() -> Value {
     json!({ "type": "integer", "format": "int64", "minimum": 0 })
 }
 
-pub(super) fn schemas() -> [(&'static str, Value); 2] {
+pub(super) fn schemas() -> [(&'static str, Value); 3] {
     let text = |description| json!({ "type": "string", "description": description });
     let number = |description| json!({ "type": "integer", "format": "int64", "description": description });
     let cut = json!({
@@ -135,6 +144,10 @@ pub(super) fn schemas() -> [(&'static str, Value); 2] {
             "id": text("The ID of the cut."),
             "version": number("An upper bound on all versions that were assigned before the cut."),
             "time": { "type": "string", "format": "date-time", "description": "The time by the server's clock." },
+            "mark": {
+                "type": "boolean",
+                "description": "True if `version` is a mark: all later changes have higher versions.",
+            },
             "ttl_ms": number("The time to live."),
             "cluster": text("The ID of the cluster."),
             "parts": { "type": "array", "items": { "$ref": "#/components/schemas/CutPart" } },
@@ -151,5 +164,8 @@ pub(super) fn schemas() -> [(&'static str, Value); 2] {
             "bytes": number("The estimated size of the keys and values."),
         },
     });
-    [("Cut", cut), ("CutPart", part)]
+    let shared = ["version", "mark", "time", "cluster"];
+    let properties: Value = shared.into_iter().map(|name| (name, cut["properties"][name].clone())).collect();
+    let mark = json!({ "type": "object", "required": shared, "properties": properties });
+    [("Cut", cut), ("CutPart", part), ("Mark", mark)]
 }

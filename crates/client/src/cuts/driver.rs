@@ -92,8 +92,14 @@ impl Driver {
         };
         match (&command.action, reason) {
             // This cut's own interrupted attempts have used up the leader's budget for pauses.
-            (CutAction::Probe { id }, Reason::Overloaded { .. }) if id.attempt > 0 => CutError::Interrupted,
-            (CutAction::Probe { .. }, Reason::Overloaded { .. }) => CutError::Throttled(group),
+            (CutAction::Probe { id } | CutAction::ProbeMark { id, .. }, Reason::Overloaded { .. })
+                if id.attempt > 0 =>
+            {
+                CutError::Interrupted
+            }
+            (CutAction::Probe { .. } | CutAction::ProbeMark { .. }, Reason::Overloaded { .. }) => {
+                CutError::Throttled(group)
+            }
             (_, reason) => CutError::Group { group, reason },
         }
     }

@@ -9,7 +9,7 @@ use crate::error::Reason;
 use crate::limits::InFlight;
 use driver::{CLEANUP_TIMEOUT, Driver};
 use pages::FailedSources;
-use scatter_protocol::cut::{Cut, CutAction, CutCommand, CutCoordinator, CutId, CutOutcome, MAX_CUTS, Sweep};
+use scatter_protocol::cut::{Cut, CutAction, CutCommand, CutCoordinator, CutId, CutKind, CutOutcome, MAX_CUTS, Sweep};
 use scatter_protocol::ring::Position;
 use scatter_protocol::types::{ClusterId, GroupId};
 use std::sync::Arc;
@@ -44,8 +44,8 @@ pub enum CutError {
     /// These cuts are open, and the limit allows no more.
     #[error("at most {MAX_CUTS} cuts can be open; free one of these, or wait until it expires: {}", list(.0))]
     TooManyCuts(Vec<CutId>),
-    /// A node or a group does not support cuts yet.
-    #[error("backup and restore are unavailable until all nodes run a release that supports them")]
+    /// A node or a group does not support the request yet.
+    #[error("this backup or restore request is unavailable until all nodes run a release that supports it")]
     Unsupported,
     /// No node has the view of a part.
     #[error("no node has this part of the cut: the cut has expired, was freed, or was lost; take a new cut")]
@@ -77,9 +77,15 @@ impl Default for CutState {
 impl Client {
     /// Takes a cut. If the future is dropped, the cut is finished and freed in the background.
     #[doc(hidden)]
-    pub async fn take_cut(&self, hold: Duration, ttl: Duration, timeout: Option<Duration>) -> Result<Cut, CutError> {
+    pub async fn take_cut(
+        &self,
+        kind: CutKind,
+        hold: Duration,
+        ttl: Duration,
+        timeout: Option<Duration>,
+    ) -> Result<Cut, CutError> {
         let (driver, deadline) = (self.cut_driver(&self.shared.cuts.cuts)?, self.deadline(timeout));
-        let coordinator = CutCoordinator::new(rand::random(), hold, ttl, self.range_starts());
+        let coordinator = CutCoordinator::of_kind(kind, rand::random(), hold, ttl, self.range_starts());
         let ((sender, receiver), (accept, accepted)) = (oneshot::channel(), oneshot::channel());
         tokio::spawn(async move {
             let result = driver.run(coordinator, deadline).await;

@@ -4,7 +4,7 @@ use super::{LONG_TIMEOUT, config, start};
 use crate::fake::{Cluster, GROUP, NEIGHBOUR, Neighbour};
 use futures::FutureExt as _;
 use scatter_client::{Client, CutError, NodeId, Position, Reason};
-use scatter_protocol::cut::{Cut, CutAction, CutCursor, CutId, CutOutcome, MissingView};
+use scatter_protocol::cut::{Cut, CutAction, CutCursor, CutId, CutKind, CutOutcome, MissingView};
 use scatter_protocol::types::Slot;
 use scatter_wire::Refusal;
 use std::sync::atomic::Ordering;
@@ -14,7 +14,7 @@ const ID: CutId = CutId { request: 1, attempt: 0 };
 const SHORT: Option<Duration> = Some(Duration::from_millis(300));
 
 async fn take(client: &Client, timeout: Option<Duration>) -> Result<Cut, CutError> {
-    client.take_cut(Duration::from_millis(250), Duration::from_secs(60), timeout).await
+    client.take_cut(CutKind::Plain, Duration::from_millis(250), Duration::from_secs(60), timeout).await
 }
 
 /// Reads a page from one of `nodes`, and returns the node that served it.

@@ -79,9 +79,12 @@ impl<V> Cuts<V> {
         match action {
             CutAction::Free { id } => self.free(id),
             _ if !is_done => {}
-            CutAction::Probe { id } => return self.refusal(id),
-            CutAction::Pin { id, .. } if let Some(refusal) = self.refusal(id) => return Some(refusal),
-            CutAction::Pin { id, decisions, ttl_ms, .. } => {
+            CutAction::ProbeMark { has_views: false, .. } | CutAction::Mark { ttl_ms: 0, .. } => {}
+            CutAction::Probe { id } | CutAction::ProbeMark { id, .. } => return self.refusal(id),
+            CutAction::Pin { id, decisions, ttl_ms, .. } | CutAction::Mark { id, decisions, ttl_ms, .. } => {
+                if let Some(refusal) = self.refusal(id) {
+                    return Some(refusal);
+                }
                 self.open.retain(|other, _| other.request != id.request || *other == id);
                 let lifetime = Lifetime { ttl: Duration::from_millis(ttl_ms.into()), ..Lifetime::default() };
                 let cut = self.open.entry(id).or_insert_with(|| OpenCut { views: BTreeMap::new(), lifetime });

@@ -330,3 +330,17 @@ fn cut_works_until_the_disks_are_completely_full() {
     assert_eq!(low.open_cuts(), [1; 3]);
     assert_eq!(with_space(DiskSpace::Reserve).execute(CutAction::Probe { id: id(1) }), Err(Refused::DiskFull));
 }
+
+#[test]
+fn mark_ends_the_pause_and_shares_the_budget_of_cuts() {
+    let mut cluster = cluster_with(|config| config.feature_level = FeatureLevel::RETENTION);
+    let held = cluster.hold(id(1), 2_000);
+    let (put, to) = (cluster.put('A', "a", "1"), held.revision.next());
+    cluster.run(1_000);
+    assert!(!written(&cluster, put));
+    let mark = CutAction::Mark { id: id(1), held, decisions: Vec::new(), ttl_ms: 0, to };
+    assert!(matches!(cluster.execute(mark), Ok(CutOutcome::Done { .. })));
+    assert_eq!(cluster.open_cuts(), [0; 3]);
+    assert!(written(&cluster, put));
+    assert_eq!(cluster.execute(CutAction::ProbeMark { id: id(2), has_views: false }), Err(Refused::Overloaded));
+}

@@ -65,12 +65,17 @@ fn needs<E>(body: &ClientBody, need: &mut impl FnMut(Permission<'_>) -> Result<(
             CutAction::RecordBackup { .. } | CutAction::RecordRestorePoint { .. } => need(Permission::Backup),
             CutAction::Check { step: CheckStep::Start } => need(Permission::AdminOperation(AdminOperation::Check)),
             CutAction::Check { step: CheckStep::Report { .. } } => need(Permission::Node),
+            CutAction::Mark { to, .. } if is_far_ahead(to) => {
+                CUT_PERMISSIONS.into_iter().chain([Permission::Restore]).try_for_each(need)
+            }
             CutAction::Resume { to, .. } if is_far_ahead(to) => need(Permission::Restore),
             CutAction::Pause { .. }
             | CutAction::Resume { .. }
             | CutAction::Probe { .. }
             | CutAction::Hold { .. }
             | CutAction::Pin { .. }
+            | CutAction::ProbeMark { .. }
+            | CutAction::Mark { .. }
             | CutAction::Renew { .. }
             | CutAction::Free { .. } => CUT_PERMISSIONS.into_iter().try_for_each(need),
         },

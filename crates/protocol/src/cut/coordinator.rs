@@ -1,4 +1,4 @@
-//! Takes a cut in three rounds: `Probe`, `Hold` and `Pin`.
+//! Takes a cut in three rounds: `Probe`, `Hold` and `Pin`. A mark uses variants of the first and the last.
 
 use super::sweep::mark_of;
 use super::{
@@ -17,6 +17,26 @@ const MAX_ATTEMPTS: u8 = 5;
 
 /// The delay before the second attempt. It doubles for each further attempt.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
+
+/// The kind of result that a [`CutCoordinator`] produces.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum CutKind {
+    /// A snapshot. Later writes can have versions below the cut's.
+    Plain,
+    /// A snapshot whose version is a *mark*: exactly the changes that committed before it have versions up to it.
+    Marked,
+    /// A mark without views. Its parts cannot be read.
+    MarkOnly,
+}
+
+impl CutKind {
+    fn probe(self, id: CutId) -> CutAction {
+        match self {
+            Self::Plain => CutAction::Probe { id },
+            Self::Marked | Self::MarkOnly => CutAction::ProbeMark { id, has_views: self == Self::Marked },
+        }
+    }
+}
 
 /// A snapshot of the whole ring.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -58,6 +78,7 @@ enum Round {
 #[derive(Debug)]
 pub struct CutCoordinator {
     id: CutId,
+    kind: CutKind,
     hold_ms: u32,
     ttl_ms: u32,
     round: Round,
@@ -67,12 +88,23 @@ pub struct CutCoordinator {
 }
 
 impl CutCoordinator {
-    /// Starts a cut. `request` must be random. See [`Sweep::new`] for `starts`.
+    /// Starts a plain cut. `request` must be random. See [`Sweep::new`] for `starts`.
     pub fn new(request: u64, hold: Duration, ttl: Duration, starts: impl IntoIterator<Item = Position>) -> Self {
+        Self::of_kind(CutKind::Plain, request, hold, ttl, starts)
+    }
+
+    /// Like [`Self::new`], for any kind of cut.
+    pub fn of_kind(
+        kind: CutKind,
+        request: u64,
+        hold: Duration,
+        ttl: Duration,
+        starts: impl IntoIterator<Item = Position>,
+    ) -> Self {
         let id = CutId { request, attempt: 0 };
         let [hold_ms, ttl_ms] = [hold.min(MAX_HOLD), ttl.min(MAX_CUT_TTL)].map(|span| span.as_millis() as u32);
-        let sweep = Sweep::new(CutAction::Probe { id }, starts);
-        Self { id, hold_ms, ttl_ms, round: Round::Probe, sweep, calls: Vec::new() }
+        let sweep = Sweep::new(kind.probe(id), starts);
+        Self { id, kind, hold_ms, ttl_ms, round: Round::Probe, sweep, calls: Vec::new() }
     }
 
     /// Returns the ID of the current attempt.
@@ -83,7 +115,9 @@ impl CutCoordinator {
 
     fn awaits(&self, command: &CutCommand) -> bool {
         match (&self.round, &command.action) {
-            (Round::Pin { pending, .. }, CutAction::Pin { id, .. }) => *id == self.id && pending.contains(&command.at),
+            (Round::Pin { pending, .. }, CutAction::Pin { id, .. } | CutAction::Mark { id, .. }) => {
+                *id == self.id && pending.contains(&command.at)
+            }
             _ => self.sweep.awaits(command),
         }
     }
@@ -106,12 +140,15 @@ impl CutCoordinator {
                 unfinished.insert(mark.group, Unfinished { committed, writers });
                 if planted::on(Bug::PinBeforeAllHeld) {
                     let decisions = unfinished.values().flat_map(|group| &group.committed).copied().collect();
-                    self.calls.push(pin_call(self.id, mark.clone(), decisions, self.ttl_ms));
+                    let pin = CutAction::Pin { id: self.id, held: mark.clone(), decisions, ttl_ms: self.ttl_ms };
+                    self.calls.push(call(mark.served.start.clone(), pin));
                 }
                 if let Some(marks) = self.sweep.on_outcome(command, Some(CutOutcome::Done { mark })).transpose()? {
                     let unfinished = std::mem::take(unfinished);
                     if planted::on(Bug::PinBeforeAllHeld) {
-                        return self.pin(marks.clone(), &unfinished).map(|()| Some(assemble(self.id, &marks)));
+                        return self
+                            .pin(marks.clone(), &unfinished)
+                            .map(|()| Some(assemble(self.id, self.kind, &marks)));
                     }
                     self.pin(marks, &unfinished)?;
                 }
@@ -119,7 +156,7 @@ impl CutCoordinator {
             Round::Pin { pending, pinned } => {
                 pending.remove(&command.at);
                 pinned.push(mark);
-                return Ok(pending.is_empty().then(|| assemble(self.id, pinned)));
+                return Ok(pending.is_empty().then(|| assemble(self.id, self.kind, pinned)));
             }
         }
         Ok(None)
@@ -136,10 +173,17 @@ impl CutCoordinator {
         let committed: BTreeMap<TxnId, Decision> =
             unfinished.values().flat_map(|group| &group.committed).copied().collect();
         let committed = committed.or_bug(Bug::CutOmitsDecisions, BTreeMap::new);
+        let (id, ttl_ms, to) = (self.id, self.ttl_ms, highest_revision(&marks));
         for held in marks {
             let writers = unfinished[&held.group].writers.iter();
             let decisions = writers.filter_map(|id| Some((*id, *committed.get(id)?))).collect();
-            self.calls.push(pin_call(self.id, held, decisions, self.ttl_ms));
+            let at = held.served.start.clone();
+            let action = match self.kind {
+                CutKind::Plain => CutAction::Pin { id, held, decisions, ttl_ms },
+                CutKind::Marked => CutAction::Mark { id, held, decisions, ttl_ms, to },
+                CutKind::MarkOnly => CutAction::Mark { id, held, decisions: Vec::new(), ttl_ms: 0, to },
+            };
+            self.calls.push(call(at, action));
         }
         self.round = Round::Pin { pending, pinned: Vec::new() };
         Ok(())
@@ -157,7 +201,7 @@ impl CutCoordinator {
         }
         let delay = RETRY_DELAY * (1 << self.id.attempt);
         self.id.attempt += 1;
-        self.sweep = Sweep::new(CutAction::Probe { id: self.id }, starts).delayed(delay);
+        self.sweep = Sweep::new(self.kind.probe(self.id), starts).delayed(delay);
         self.round = Round::Probe;
         None
     }
@@ -181,13 +225,16 @@ impl CutProtocol for CutCoordinator {
     }
 }
 
-fn pin_call(id: CutId, held: GroupMark, decisions: Vec<(TxnId, Decision)>, ttl_ms: u32) -> CutCall {
-    let command = CutCommand { at: held.served.start.clone(), action: CutAction::Pin { id, held, decisions, ttl_ms } };
-    CutCall { command, delay: Duration::ZERO, is_awaited: true }
+const fn call(at: Position, action: CutAction) -> CutCall {
+    CutCall { command: CutCommand { at, action }, delay: Duration::ZERO, is_awaited: true }
+}
+
+fn highest_revision(groups: &[GroupMark]) -> Version {
+    groups.iter().map(|group| group.revision).max().unwrap_or_default()
 }
 
 /// Builds the cut from the outcomes of the `Pin`s. A range that wraps around the end of the ring becomes two parts.
-fn assemble(id: CutId, pinned: &[GroupMark]) -> Cut {
+fn assemble(id: CutId, kind: CutKind, pinned: &[GroupMark]) -> Cut {
     let mut parts = Vec::new();
     for mark in pinned {
         let spans = mark.served.spans();
@@ -199,6 +246,10 @@ fn assemble(id: CutId, pinned: &[GroupMark]) -> Cut {
         }));
     }
     parts.sort_by(|a, b| a.cursor.from.cmp(&b.cursor.from));
-    let version = pinned.iter().map(|mark| mark.revision.max(mark.clock)).max().unwrap_or_default();
+    let version = match kind {
+        CutKind::Plain => pinned.iter().map(|mark| mark.revision.max(mark.clock)).max().unwrap_or_default(),
+        // Each group reports its revision before the raise, which equals that of its `Hold`.
+        CutKind::Marked | CutKind::MarkOnly => highest_revision(pinned),
+    };
     Cut { id, version: version.or_bug(Bug::CutVersionOfOneGroup, || pinned[0].revision), parts }
 }

@@ -113,6 +113,26 @@ pub enum CutAction {
         /// How long the nodes keep the views.
         ttl_ms: u32,
     },
+    /// Like [`Self::Probe`], and also checks that the group's feature level allows a [`Self::Mark`].
+    ProbeMark {
+        /// The cut.
+        id: CutId,
+        /// False if the node needs no room for another cut.
+        has_views: bool,
+    },
+    /// Like [`Self::Pin`], and on success also raises the revision before any paused write is applied.
+    Mark {
+        /// The cut.
+        id: CutId,
+        /// The state that the `Hold` returned.
+        held: GroupMark,
+        /// The committed transactions that still have intents in this group.
+        decisions: Vec<(TxnId, Decision)>,
+        /// How long the nodes keep the views. With 0, they pin none.
+        ttl_ms: u32,
+        /// The highest revision that any group's `Hold` returned.
+        to: Version,
+    },
     /// Restarts the TTL of a cut. It affects all of a member node's views, including those of other groups.
     Renew {
         /// The cut.
@@ -185,6 +205,8 @@ codec_enum!(CutAction {
     9 => RaiseRevision { to },
     10 => Pause { reader, scan },
     11 => Resume { reader, to },
+    12 => ProbeMark { id, has_views },
+    13 => Mark { id, held, decisions, ttl_ms, to },
     14 => RecordRestorePoint { age_ms, every_ms },
 });
 
@@ -193,7 +215,11 @@ impl CutAction {
     #[must_use]
     pub const fn level(&self) -> FeatureLevel {
         match self {
-            Self::Pause { .. } | Self::Resume { .. } | Self::RecordRestorePoint { .. } => FeatureLevel::RETENTION,
+            Self::ProbeMark { .. }
+            | Self::Mark { .. }
+            | Self::Pause { .. }
+            | Self::Resume { .. }
+            | Self::RecordRestorePoint { .. } => FeatureLevel::RETENTION,
             Self::Check { .. } | Self::RaiseRevision { .. } => FeatureLevel::INTEGRITY,
             _ => FeatureLevel::CUTS,
         }
@@ -236,12 +262,13 @@ impl CutCommand {
         self.at.0.len() <= MAX_POSITION_BYTES
             && match &self.action {
                 CutAction::Hold { hold_ms, .. } => fits(*hold_ms, MAX_HOLD),
-                CutAction::Pin { decisions, ttl_ms, .. } => {
+                CutAction::Pin { decisions, ttl_ms, .. } | CutAction::Mark { decisions, ttl_ms, .. } => {
                     decisions.len() <= MAX_CUT_TRANSACTIONS && fits(*ttl_ms, MAX_CUT_TTL)
                 }
                 CutAction::Renew { ttl_ms, .. } => fits(*ttl_ms, MAX_CUT_TTL),
                 CutAction::RaiseFloor { above } => *above <= MAX_FLOOR,
                 CutAction::Probe { .. }
+                | CutAction::ProbeMark { .. }
                 | CutAction::Free { .. }
                 | CutAction::RecordBackup { .. }
                 | CutAction::RecordRestorePoint { .. }

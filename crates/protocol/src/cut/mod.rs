@@ -2,7 +2,7 @@
 //!
 //! | job | code | runs at |
 //! | --- | --- | --- |
-//! | takes a cut | [`CutCoordinator`] | a gateway |
+//! | takes a cut or a mark | [`CutCoordinator`] | a gateway |
 //! | sends a command to every group | [`Sweep`] | a gateway |
 //! | pauses writes | `paxos/leader/holds.rs` | the leader |
 //! | applies [`CutCommand`]s | `group/cut/apply.rs` | every replica |
@@ -16,7 +16,7 @@ mod messages;
 mod sources;
 mod sweep;
 
-pub use coordinator::{Cut, CutCoordinator, CutPart};
+pub use coordinator::{Cut, CutCoordinator, CutKind, CutPart};
 pub use cursor::CutCursor;
 pub use messages::{
     BackupRecord, CutAction, CutCall, CutCommand, CutId, CutOutcome, GroupMark, MAX_CUT_TRANSACTIONS, MAX_CUT_TTL,

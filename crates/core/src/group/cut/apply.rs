@@ -25,12 +25,21 @@ impl<S: Store> ApplyContext<'_, S> {
             // The other groups are paused, so the coordinator must not spend time on finding the position's new owner.
             (CutAction::Hold { .. } | CutAction::Pin { .. }, _) => CutOutcome::Changed,
             // As for transactions, the cap rises with the clock, so that groups can follow one that has reached it.
-            (CutAction::RaiseRevision { to } | CutAction::Resume { to, .. }, _)
+            (CutAction::RaiseRevision { to } | CutAction::Resume { to, .. } | CutAction::Mark { to, .. }, _)
                 if to.0 > MAX_FLOOR.0 + self.clock.0 =>
             {
                 return Outcome::Malformed.into();
             }
-            (CutAction::Pause { .. } | CutAction::Resume { .. }, None) => CutOutcome::Changed,
+            // A repeated `Mark` fails after its own raise, because a write can lead to the same revision.
+            (CutAction::Mark { held, to, .. }, Some(mark))
+                if is_unchanged(held, &mark).or_bug(Bug::MarkMistakesWriteForRaise, || mark.revision <= *to) =>
+            {
+                self.state.revision = mark.revision.max(*to).or_bug(Bug::MarkKeepsRevision, || mark.revision);
+                CutOutcome::Done { mark }
+            }
+            (CutAction::Mark { .. }, _) | (CutAction::Pause { .. } | CutAction::Resume { .. }, None) => {
+                CutOutcome::Changed
+            }
             (CutAction::Pause { scan, .. }, Some(mark)) => {
                 CutOutcome::Paused { mark, anchors: self.anchors_outside(scan) }
             }

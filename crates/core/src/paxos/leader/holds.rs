@@ -88,7 +88,7 @@ impl Leading<'_> {
             }
             Some(_) if queued >= MAX_QUEUED => Refused::Overloaded,
             // Rejecting the `Probe` makes the cut wait before it has paused any group.
-            Some(CutCommand { action: CutAction::Probe { .. }, .. })
+            Some(CutCommand { action: CutAction::Probe { .. } | CutAction::ProbeMark { .. }, .. })
                 if !self.leader.holds.has_budget(cx.now.instant) =>
             {
                 Refused::Overloaded
@@ -113,7 +113,9 @@ impl Leading<'_> {
         let serves = |at: &Position| self.state.report.as_ref().is_some_and(|report| report.state.serves(&at.0));
         match CutCommand::from_all(command).map(|command| (command.action, serves(&command.at))) {
             Ok((CutAction::Hold { id, hold_ms }, true)) => holds.begin(id, Duration::from_millis(hold_ms.into()), now),
-            Ok((CutAction::Pin { id, .. } | CutAction::Free { id }, _)) => holds.end(id, now),
+            Ok((CutAction::Pin { id, .. } | CutAction::Mark { id, .. } | CutAction::Free { id }, _)) => {
+                holds.end(id, now)
+            }
             Ok(_) | Err(_) => {}
         }
         let (body, waiting) = self.leader.take_batch(0);

@@ -51,6 +51,11 @@ fn layouts_are_stable() {
         (pin_action(1, 9), "3 CUT MARK 1:4 ID 7:8 2 9:4"),
         (CutAction::Renew { id: CUT, ttl_ms: 9 }, "4 CUT 9:4"),
         (CutAction::Free { id: CUT }, "5 CUT"),
+        (CutAction::ProbeMark { id: CUT, has_views: true }, "12 CUT 1"),
+        (
+            CutAction::Mark { id: CUT, held: mark(), decisions: Vec::new(), ttl_ms: 9, to: Version(7) },
+            "13 CUT MARK 0:4 9:4 7:8",
+        ),
         (CutAction::RaiseFloor { above: Version(9) }, "6 9:8"),
         (CutAction::RecordBackup { age_ms: 1, keys: 2, bytes: 3 }, "7 1:8 2:8 3:8"),
         (CutAction::RecordRestorePoint { age_ms: 1, every_ms: 2 }, "14 1:8 2:8"),

@@ -4,6 +4,7 @@ mod commands;
 mod coordinator;
 mod encodings;
 mod lifetime;
+mod marks;
 mod views;
 
 use crate::transactions::ring::Ring;

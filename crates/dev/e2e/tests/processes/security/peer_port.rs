@@ -190,6 +190,7 @@ fn requests_for_backups() -> Vec<ClientBody> {
     let limits = PageLimits { rows: 1, bytes: 1, records: 1, keys_only: false };
     vec![
         cut_body(CutAction::Probe { id }),
+        cut_body(CutAction::ProbeMark { id, has_views: false }),
         cut_body(CutAction::Hold { id, hold_ms: 1 }),
         cut_body(CutAction::Renew { id, ttl_ms: 1 }),
         cut_body(CutAction::Free { id }),
