@@ -12,8 +12,8 @@ use crate::reply::{self, Access};
 use crate::request::{Headers, malformed};
 use crate::settings::ApiSettings;
 use futures::StreamExt as _;
-use http::Response;
 use http::request::Parts;
+use http::{HeaderName, HeaderValue, Response};
 use limits::{WatchLimits, WatchPermit};
 use query::WatchQuery;
 use scatter_auth::Caller;
@@ -25,6 +25,9 @@ use scatter_service::{Kind, Problem, Shutdown};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use stream::WatchStream;
+
+/// The header by which a backup recognises a server that omits no field of a row.
+const FORMAT: HeaderName = HeaderName::from_static("scatter-watch-format");
 
 /// Answers watches through a backend.
 pub struct Watches<B>(Arc<Shared<B>>);
@@ -66,12 +69,16 @@ impl<B: Backend> Watches<B> {
 
     /// Handles one watch request. The response is returned when the first event is ready.
     pub async fn respond(&self, head: &Parts, caller: Caller) -> Response<Body> {
-        self.start(head, caller).await.map(events::response).unwrap_or_else(|problem| {
+        let mut response = self.start(head, caller).await.map(events::response).unwrap_or_else(|problem| {
             if let Some(metrics) = &self.0.metrics {
                 metrics.record_error(RequestKind::Watch, problem.kind);
             }
             events::refusal(problem, &head.uri, &head.headers)
-        })
+        });
+        if response.status().is_success() {
+            response.headers_mut().insert(FORMAT, HeaderValue::from_static("2"));
+        }
+        response
     }
 
     /// Counts the range of a long poll as watched. The future holds the reservation, and completes if it is revoked.

@@ -15,11 +15,14 @@ pub const MAX_META_BYTES: usize = 255;
 
 const MARKER: u8 = 2;
 
+/// The marker of an [`OnEnd`], which precedes the other attributes. It needs wire version 9.
+const ON_END_MARKER: u8 = 3;
+
 /// The properties of a value beyond its version and times. Those of a plain value are empty, and allocate nothing.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
-pub struct Attributes(Option<Arc<Fields>>);
+pub struct Attributes(Option<Arc<(Fields, Option<OnEnd>)>>);
 
-#[derive(PartialEq, Eq, Default, Debug)]
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
 struct Fields {
     created: Option<Version>,
     meta: Bytes,
@@ -32,7 +35,11 @@ impl Attributes {
     /// Creates attributes. `meta` must not exceed [`MAX_META_BYTES`].
     #[must_use]
     pub fn new(created: Option<Version>, meta: Bytes, session: Option<SessionId>) -> Self {
-        Self(Some(Fields { created, meta, session }).filter(|it| *it != Fields::default()).map(Arc::new))
+        Self(
+            Some(Fields { created, meta, session })
+                .filter(|it| *it != Fields::default())
+                .map(|it| Arc::new((it, None))),
+        )
     }
 
     /// Returns true for the attributes of a plain value.
@@ -44,36 +51,59 @@ impl Attributes {
     /// Returns the version of the key's creation or last plain put, or `None` if that is the key's current version.
     #[must_use]
     pub fn created(&self) -> Option<Version> {
-        self.0.as_ref()?.created
+        self.0.as_ref()?.0.created
     }
 
     /// Returns the metadata, which Scatter does not interpret.
     #[must_use]
     pub fn meta(&self) -> &[u8] {
-        self.0.as_ref().map_or(&[], |fields| &fields.meta)
+        self.0.as_ref().map_or(&[], |it| &it.0.meta)
     }
 
     /// Returns the session that the key is bound to.
     #[must_use]
     pub fn session(&self) -> Option<SessionId> {
-        self.0.as_ref()?.session
+        self.0.as_ref()?.0.session
+    }
+
+    /// Returns the action on a bound key when its session ends. Only watches report it, and only from release 0.3.0.
+    #[must_use]
+    pub fn on_end(&self) -> Option<OnEnd> {
+        self.0.as_ref()?.1
+    }
+
+    /// Sets or removes [`Self::on_end`]. An unbound key never has one.
+    #[doc(hidden)]
+    #[inline]
+    #[must_use]
+    pub fn with_on_end(mut self, on_end: Option<OnEnd>) -> Self {
+        if let Some(shared) = self.0.as_mut().filter(|it| it.0.session.is_some() && it.1 != on_end) {
+            Arc::make_mut(shared).1 = on_end;
+        }
+        self
     }
 }
 
 impl Encode for Attributes {
     fn encode(&self, out: &mut BytesMut) {
-        encode_marked(self.0.as_deref(), out);
+        encode_marked(ON_END_MARKER, self.on_end().as_ref(), out);
+        encode_marked(MARKER, self.0.as_deref().map(|(fields, _)| fields), out);
     }
 }
 
 impl Decode for Attributes {
     fn decode(from: &mut Bytes) -> Result<Self, DecodeError> {
-        let Some(Fields { created, meta, session }) = decode_marked(from)? else { return Ok(Self::default()) };
+        let on_end = decode_marked::<OnEnd>(ON_END_MARKER, from)?;
+        let fields = decode_marked::<Fields>(MARKER, from)?;
+        if on_end.is_some() && fields.as_ref().is_none_or(|fields| fields.session.is_none()) {
+            return Err(DecodeError::Invalid("an unbound key has an `on_end`"));
+        }
+        let Some(Fields { created, meta, session }) = fields else { return Ok(Self::default()) };
         if meta.len() > MAX_META_BYTES {
             return Err(DecodeError::TooLong { what: "metadata", length: meta.len(), limit: MAX_META_BYTES });
         }
         // The copy keeps the attributes from pinning a whole message in memory.
-        let attributes = Self::new(created, Bytes::copy_from_slice(&meta), session);
+        let attributes = Self::new(created, Bytes::copy_from_slice(&meta), session).with_on_end(on_end);
         if attributes.is_empty() { Err(DecodeError::Invalid("marked attributes are empty")) } else { Ok(attributes) }
     }
 }
@@ -92,6 +122,13 @@ impl AttributeList {
         self.0.binary_search_by_key(&index, |(at, _)| *at as usize).map_or(&Attributes(None), |at| &self.0[at].1)
     }
 
+    /// Removes each [`Attributes::on_end`].
+    pub fn remove_on_end(&mut self) {
+        for (_, attributes) in &mut self.0 {
+            *attributes = std::mem::take(attributes).with_on_end(None);
+        }
+    }
+
     /// Returns the total length of the metadata.
     #[must_use]
     pub fn meta_bytes(&self) -> usize {
@@ -107,13 +144,13 @@ impl FromIterator<Attributes> for AttributeList {
 
 impl Encode for AttributeList {
     fn encode(&self, out: &mut BytesMut) {
-        encode_marked(Some(&self.0).filter(|list| !list.is_empty()), out);
+        encode_marked(MARKER, Some(&self.0).filter(|list| !list.is_empty()), out);
     }
 }
 
 impl Decode for AttributeList {
     fn decode(from: &mut Bytes) -> Result<Self, DecodeError> {
-        let Some(list) = decode_marked::<Vec<(u32, Attributes)>>(from)? else { return Ok(Self::EMPTY) };
+        let Some(list) = decode_marked::<Vec<(u32, Attributes)>>(MARKER, from)? else { return Ok(Self::EMPTY) };
         if list.is_empty() || !list.is_sorted_by(|a, b| a.0 < b.0) || list.iter().any(|(_, it)| it.is_empty()) {
             return Err(DecodeError::Invalid("listed attributes are empty or out of order"));
         }
@@ -121,15 +158,15 @@ impl Decode for AttributeList {
     }
 }
 
-fn encode_marked(value: Option<&impl Encode>, out: &mut BytesMut) {
+fn encode_marked(marker: u8, value: Option<&impl Encode>, out: &mut BytesMut) {
     if let Some(value) = value {
-        MARKER.encode(out);
+        marker.encode(out);
         value.encode(out);
     }
 }
 
-fn decode_marked<T: Decode>(from: &mut Bytes) -> Result<Option<T>, DecodeError> {
-    if from.first() != Some(&MARKER) {
+fn decode_marked<T: Decode>(marker: u8, from: &mut Bytes) -> Result<Option<T>, DecodeError> {
+    if from.first() != Some(&marker) {
         return Ok(None);
     }
     from.advance(1);

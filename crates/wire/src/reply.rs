@@ -303,6 +303,10 @@ impl ReplyBody {
             Self::Refused { refusal: refusal @ Refusal::IdempotencyFull, .. } if version < 9 => {
                 *refusal = Refusal::Overloaded;
             }
+            Self::Watched { reply } if version == 8 => {
+                reply.batch.iter_mut().for_each(|it| it.attributes.remove_on_end())
+            }
+            Self::WatchHistory { page } if version == 8 => page.attributes.remove_on_end(),
             _ if version >= Self::ATTRIBUTES_SINCE => {}
             Self::Value { attributes, .. } => *attributes = Attributes::default(),
             Self::Page { page, .. } => page.rows.remove_attributes(),

@@ -3,7 +3,7 @@
 use bytes::{Bytes, BytesMut};
 use proptest::option;
 use proptest::prelude::*;
-use scatter_protocol::attributes::{Attributes, Lifetime};
+use scatter_protocol::attributes::{Attributes, Lifetime, OnEnd};
 use scatter_protocol::codec::{Decode, Encode};
 use scatter_protocol::command::{Found, Outcome};
 use scatter_protocol::cut::{CutAction, CutCommand, CutCursor, CutId, CutOutcome, MissingView};
@@ -23,7 +23,9 @@ use scatter_protocol::types::{
     Version,
 };
 use scatter_protocol::wait::{Ask, Until, Wakeup};
-use scatter_protocol::watch::{Batch, Change, ChangeKind, HistoryRequest, Poll, PollReply, Query, Subscription};
+use scatter_protocol::watch::{
+    Batch, Change, ChangeKind, HistoryPage, HistoryRequest, Poll, PollReply, Query, Subscription,
+};
 use scatter_wire::frame::decode_batch;
 use scatter_wire::{
     AdminRequest, Boundary, Channel, ClientBody, ClientReply, ClientRequest, Consistency, Description, Epoch, Hello,
@@ -708,5 +710,23 @@ fn idempotency_limit_is_an_overload_below_version_9() {
         let mut reply = timed(ReplyBody::refused(Refusal::IdempotencyFull));
         reply.downgrade(version);
         assert_eq!(reply, timed(ReplyBody::refused(refusal)));
+    }
+}
+
+#[test]
+fn only_version_9_gets_on_end() {
+    let replies = |on_end| {
+        let session = SessionId { nonce: 2, created: Version(3) };
+        let attributes = Attributes::new(None, "m".into(), Some(session)).with_on_end(on_end);
+        let watched = replies_with(&attributes).pop().expect("the reply to a poll");
+        let page = Box::new(HistoryPage { attributes: [attributes].into_iter().collect(), ..HistoryPage::default() });
+        [watched, ReplyBody::WatchHistory { page }]
+    };
+    for (mut reply, old) in replies(Some(OnEnd::Expire { ttl_ms: 4 })).into_iter().zip(replies(None)) {
+        reply.downgrade(9);
+        assert_ne!(reply, old);
+        (0..reply.to_bytes().len()).try_for_each(|cut| check(&reply, cut)).expect("a round trip");
+        reply.downgrade(8);
+        assert_eq!(reply.to_bytes(), old.to_bytes());
     }
 }

@@ -8,6 +8,7 @@ const DESCRIPTION: &str = "Streams each key's changes once and in order. The dat
     {\"changes\": […]}, with a Row for a put, and `key`, `version` and `deleted` (request, expired or session) for a \
     delete. After `reset`, the client must forget all keys: the current ones follow as changes. `live` means that the \
     watch has caught up, and `progress` only renews the event ID. `closed` ends the stream with a Problem. \
+    A Row with `session` also has `on_end`: delete, keep or a duration such as 15000ms. \
     Request-Timeout limits only the wait for the first event.";
 
 /// Returns the OpenAPI path item for watches.
@@ -36,7 +37,7 @@ pub fn watch_path() -> Value {
             description: "The events. A request that resumes gets a retryable error as the event `closed`.",
             media_type: Some("text/event-stream"),
             required_headers: &["Cache-Control", "X-Accel-Buffering"],
-            optional_headers: &[],
+            optional_headers: &["Scatter-Watch-Format"],
         },
         problem(400, "A parameter is malformed, or the event ID is corrupt or belongs to another range or cluster."),
         problem(413, "The range spans too many groups. Watch it in segments."),

@@ -2,7 +2,7 @@
 
 use crate::reply::whole_seconds;
 use base64::Engine as _;
-use scatter_protocol::attributes::Attributes;
+use scatter_protocol::attributes::{Attributes, OnEnd};
 use scatter_protocol::scan::{Row, Rows};
 use scatter_protocol::types::Version;
 use serde::Serialize as _;
@@ -142,6 +142,12 @@ impl Writer {
         }
         if let Some(session) = attributes.session() {
             self.put(&format!(r#","session":"{session}""#));
+        }
+        match attributes.on_end() {
+            Some(OnEnd::Delete) => self.put(r#","on_end":"delete""#),
+            Some(OnEnd::Keep) => self.put(r#","on_end":"keep""#),
+            Some(OnEnd::Expire { ttl_ms }) => self.put(&format!(r#","on_end":"{ttl_ms}ms""#)),
+            _ => {}
         }
         if !attributes.meta().is_empty() {
             self.put(r#","meta"#);

@@ -5,7 +5,8 @@ use super::sessions::create;
 use super::{Server, assert_problem, change, document};
 use http_body_util::BodyExt as _;
 use scatter_api::{ApiSettings, Failure, Reason};
-use scatter_protocol::attributes::Attributes;
+use scatter_protocol::attributes::{Attributes, OnEnd};
+use scatter_protocol::session::SessionId;
 use scatter_protocol::time::LogTime;
 use scatter_protocol::types::Version;
 use scatter_protocol::watch::{ChangeKind, Cursor, Event, EventKind};
@@ -71,4 +72,23 @@ async fn bad_input_is_named_and_writes_nothing() {
     }
     assert_problem(server.send(Ada, "PUT /v1/kv/k?session=retain&ttl=1s").await, 400, "not both").await;
     assert_eq!(server.send(Ada, "GET /v1/kv/k").await.status(), 404);
+}
+
+#[tokio::test]
+async fn watch_reports_on_end_and_announces_it() {
+    let server = Server::new(ApiSettings::default());
+    let put = ChangeKind::Put { value: Some("x".into()), bytes: 1, modified: LogTime(0), ttl_ms: None };
+    let bound = Attributes::new(None, "".into(), Some(SessionId { nonce: 1, created: Version(2) }));
+    let actions = [None, Some(OnEnd::Delete), Some(OnEnd::Keep), Some(OnEnd::Expire { ttl_ms: 1_500 })];
+    let attributes = actions.into_iter().map(|on_end| bound.clone().with_on_end(on_end)).collect();
+    let event = Event::new(EventKind::Changes, vec![change(b"a/1", put); 4], Cursor::uniform(Version(7)).into());
+    server.memory.publish(Ok(event.with_attributes(attributes)));
+    server.memory.publish(Err(Failure::rejected(Reason::TooLarge, "the end")));
+    let response = server.send(Ada, "GET /v1/watch?prefix=a/").await;
+    assert_eq!(response.headers()["scatter-watch-format"], "2");
+    let text = response.into_body().collect().await.unwrap().to_bytes();
+    let mut events = str::from_utf8(&text).unwrap().lines().filter_map(|line| line.strip_prefix("data: "));
+    let data: Value = events.find(|data| data.contains("changes")).unwrap().parse().unwrap();
+    let reported: Value = (0..4).map(|index: usize| data["changes"][index]["on_end"].clone()).collect();
+    assert_eq!(reported, json!([null, "delete", "keep", "1500ms"]));
 }

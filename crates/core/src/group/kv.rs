@@ -362,7 +362,7 @@ impl<S: Store> ApplyContext<'_, S> {
             // A poll subtracts the log time since `modified` from the TTL.
             let (value, ttl_ms) = (payload.slice(head.meta_bytes()..), head.ttl_ms(location, modified));
             let kind = ChangeKind::Put { bytes: value.len() as u32, value: Some(value), modified, ttl_ms };
-            (kind, head.attributes(payload))
+            (kind, head.attributes(payload).with_on_end(Some(extras.on_end)))
         });
     }
 

@@ -37,6 +37,7 @@ pub use limits::{BufferLimits, Limits};
 pub(crate) use lost_spans::touches;
 pub use lost_spans::{is_referenced, is_tablet_data};
 pub use page::read_page;
+pub(crate) use page::read_watched_page;
 pub(crate) use quarantine::Quarantine;
 pub use read_set::{Lookup, read_set};
 pub(crate) use records::{delete_merge_marker, has_merge_marker, merged_replicas};

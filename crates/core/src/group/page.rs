@@ -27,10 +27,29 @@ pub fn read_page(
     limits: PageLimits,
     now: LogTime,
 ) -> Result<Option<Page>, StoreError> {
+    build_page(view, tablets, PageBuilder::new(scan, limits, now))
+}
+
+/// Like [`read_page`], for the listing of a watch. Its bound keys have their `on_end`.
+pub(crate) fn read_watched_page(
+    view: &impl RangeScan,
+    tablets: &TabletMap,
+    scan: &Scan,
+    limits: PageLimits,
+    now: LogTime,
+) -> Result<Option<Page>, StoreError> {
+    build_page(view, tablets, PageBuilder { shows_on_end: true, ..PageBuilder::new(scan, limits, now) })
+}
+
+fn build_page(
+    view: &impl RangeScan,
+    tablets: &TabletMap,
+    mut builder: PageBuilder<'_>,
+) -> Result<Option<Page>, StoreError> {
+    let scan = builder.scan;
     if tablets.find(&scan.edge().0).is_none() {
         return Ok(None);
     }
-    let mut builder = PageBuilder::new(scan, limits, now);
     let mut rest = Some(scan.clone());
     while let Some(left) = rest.as_ref().filter(|left| !left.is_empty()) {
         let edge = left.edge();
@@ -65,6 +84,7 @@ struct PageBuilder<'a> {
     scan: &'a Scan,
     now: LogTime,
     rows: RowsBuilder,
+    shows_on_end: bool,
     max_rows: usize,
     max_bytes: usize,
     records_left: u32,
@@ -79,6 +99,7 @@ impl<'a> PageBuilder<'a> {
             scan,
             now,
             rows: RowsBuilder::new(limits.keys_only),
+            shows_on_end: false,
             max_rows: limits.rows.clamp(1, MAX_PAGE_ROWS) as usize,
             max_bytes: limits.bytes.clamp(1, MAX_PAGE_BYTES) as usize,
             records_left: limits.records.clamp(1, MAX_PAGE_RECORDS),
@@ -118,6 +139,7 @@ impl<'a> PageBuilder<'a> {
                 let (modified, ttl_ms) = (location.group_time(head.modified), head.ttl_ms(location, self.now));
                 let payload = &record[payload_at..];
                 let (value, attributes) = (&payload[head.meta_bytes()..], head.attributes(payload));
+                let attributes = attributes.with_on_end(self.shows_on_end.then_some(head.extras.on_end));
                 self.rows.push_with(key, head.version, modified, ttl_ms, value, &attributes);
                 if self.rows.count() == SAMPLE_ROWS {
                     self.rows.reserve(self.max_rows, self.max_bytes);

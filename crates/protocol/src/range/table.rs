@@ -35,8 +35,9 @@ impl Table {
             let replaced = match change.kind {
                 ChangeKind::Put { ref value, bytes, modified, ttl_ms } => {
                     let header = Row { key: &[], version: change.version, modified, bytes, ttl_ms, value: None };
-                    let (value, attributes) = (value.as_deref().map(Box::from), batch.attributes(at).clone());
-                    let entry = Entry { header, value, attributes };
+                    // A snapshot has the rows of a scan, which lack `on_end`.
+                    let attributes = batch.attributes(at).clone().with_on_end(None);
+                    let entry = Entry { header, value: value.as_deref().map(Box::from), attributes };
                     self.bytes += weight(&entry);
                     self.entries.insert(change.key.position(), entry)
                 }

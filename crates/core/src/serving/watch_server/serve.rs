@@ -1,7 +1,7 @@
 //! Answers one poll from a replica's current state.
 
 use super::backfill::initial_fill;
-use crate::group::{StateMachine, TabletMap, read_page};
+use crate::group::{StateMachine, TabletMap, read_watched_page};
 use crate::planted::{Bug, OrBug};
 use crate::ring::Key;
 use crate::scan::{Page, PageLimits, Row, Scan};
@@ -73,7 +73,7 @@ impl<V: RangeScan> Listing<V> {
     /// Reads the page. It ignores intents, because their writes follow as changes.
     pub fn read(self) -> Result<PollReply, StoreError> {
         let corrupt = |what: &str| StoreError::Corrupt(what.to_owned());
-        let page = read_page(&self.view, &self.tablets, &self.scan, self.limits, self.log_time)?;
+        let page = read_watched_page(&self.view, &self.tablets, &self.scan, self.limits, self.log_time)?;
         let Page { rows, rest } = page.ok_or_else(|| corrupt("no tablet holds a served position"))?;
         let through = self.through;
         let change = |(Row { key, version, modified, bytes, ttl_ms, value }, attributes): (Row<'_>, _)| {

@@ -77,6 +77,11 @@ fn extended_puts_and_attributes_keep_their_layout() {
         (Batch::new(None, Version(7), Vec::new()), [row.attributes.clone()].into_iter().collect());
     pin(plain.clone(), "0 7:8 0:4");
     pin(Batch { attributes, ..plain }, "2 1:4 0:4 2 1 5:8 'm 1 1:8 2:8 0 7:8 0:4");
+    let kept: AttributeList = [row.attributes.clone().with_on_end(Some(OnEnd::Keep))].into_iter().collect();
+    pin(
+        Batch { attributes: kept, ..Batch::new(None, Version(7), Vec::new()) },
+        "2 1:4 0:4 3 2 2 1 5:8 'm 1 1:8 2:8 0 7:8 0:4",
+    );
     pin(row, "7:8 8:8 2 1 5:8 'm 1 1:8 2:8 0 'v");
 }
 
@@ -84,6 +89,7 @@ fn extended_puts_and_attributes_keep_their_layout() {
 fn invalid_attributes_are_rejected() {
     let decodes = |list: &str| AttributeList::from_all(layout(list).into()).is_ok();
     assert!(decodes("2 2:4 0:4 2 0 'm 0 1:4 2 0 'm 0"));
+    assert!(!decodes("2 1:4 0:4 3 2 2 0 'm 0"), "an unbound key has no on_end");
     let long = format!("2 1:4 0:4 2 0 '{} 0", "m".repeat(256));
     for list in ["2 0:4", "2 1:4 0:4", "2 1:4 0:4 2 0 ' 0", "2 2:4 1:4 2 0 'm 0 1:4 2 0 'm 0", &long] {
         assert!(!decodes(list), "{list}");

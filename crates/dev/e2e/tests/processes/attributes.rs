@@ -38,7 +38,9 @@ fn every_read_shows_the_attributes_of_a_kept_key() {
     let mut watch = Watch::live(gateway, "prefix=k/");
     let mut check = |holder: Option<&str>| {
         let expected = json!(["m", holder, created]);
-        assert_eq!(attributes(&watch.read_until("changes")["changes"][0]), expected);
+        let row = watch.read_until("changes")["changes"][0].clone();
+        assert_eq!(attributes(&row), expected);
+        assert_eq!(row["on_end"].as_str(), holder.map(|_| "keep"));
         for server in [node, gateway] {
             for (method, query) in [("GET", ""), ("HEAD", ""), ("GET", "?wait=1m")] {
                 let read = reply(send(server, method, &format!("/v1/kv/k/1{query}"), &["If-Match: *"]));

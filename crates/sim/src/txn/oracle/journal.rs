@@ -30,7 +30,7 @@ impl Put {
     fn is_reported_by(&self, change: &Change, attributes: &Attributes) -> bool {
         let ChangeKind::Put { value, bytes, ttl_ms, .. } = &change.kind else { return false };
         (change.version, *bytes as usize) == (self.row.version, self.row.value.len())
-            && *attributes == self.row.attributes
+            && *attributes == self.row.attributes.clone().with_on_end(self.on_end)
             && ttl_ms.is_some() == self.row.ttl_ms.is_some()
             && value.as_ref().is_none_or(|value| *value == self.row.value)
     }

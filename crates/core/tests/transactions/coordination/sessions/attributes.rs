@@ -46,7 +46,10 @@ fn end_of_a_session_deletes_keeps_or_expires_each_key() {
     ring.restart();
     let mut reader = Reader::new(&mut ring, Scan::all(), Start::State);
     assert_eq!(reader.read(&mut ring), ["held held held", "live"]);
-    assert_eq!(*reader.events[1].attributes(2), Attributes::new(None, "m".into(), Some(session)));
+    assert_eq!(
+        *reader.events[1].attributes(2),
+        Attributes::new(None, "m".into(), Some(session)).with_on_end(Some(EXPIRE))
+    );
     end(&mut ring, session);
     ring.settle();
     reader.read(&mut ring);
