@@ -844,6 +844,11 @@ bugs! {
     MarkKeepsRevision => "mark-keeps-revision",
     /// A `Mark` accepts any revision up to its own, as if only an earlier copy of it could have raised the group.
     MarkMistakesWriteForRaise => "mark-mistakes-write-for-raise",
+    BasePrecedesWatches => "base-precedes-watches" in protocol,
+    OldWatchEndsRound => "old-watch-ends-round" in protocol,
+    ChainSurvivesReset => "chain-survives-reset" in protocol,
+    RestorePassesMark => "restore-passes-mark" in protocol,
+    ChainDropsKeptKeys => "chain-drops-kept-keys" in protocol,
     /// A leader refuses an expired write that is already in its log.
     LoggedWriteWithdrawn => "logged-write-withdrawn",
     /// A leader drops the requests that it holds, so their senders wait for a timer.

@@ -3,6 +3,7 @@
 //! * [`ring`] places keys and finds the [`group`] that owns them.
 //! * [`command`] and [`scan`] define writes and scans, and [`codec`] defines their binary format.
 //! * [`admission`] ranks and queues requests under overload.
+//! * [`chain`] has the rules of continuous backups.
 //! * [`attempts`], [`txn`], [`cut`], [`watch`], [`session`] and [`wait`] have the messages and the client's state
 //!   machines. The client library and the simulator both run these state machines.
 //!
@@ -12,6 +13,7 @@
 pub mod admission;
 pub mod attempts;
 pub mod attributes;
+pub mod chain;
 pub mod check;
 pub mod codec;
 pub mod command;

@@ -74,6 +74,16 @@ pub enum Bug {
     MarkTrustsPause,
     /// A range read does not pause the groups outside its range that decide the intents inside it.
     MarkIgnoresAnchors,
+    /// A backup takes the base of a chain before all its watches have started.
+    BasePrecedesWatches,
+    /// A backup trusts the `live` or `progress` of a watch that was opened before the mark.
+    OldWatchEndsRound,
+    /// A backup continues its chain after a `reset`, and so misses deletes.
+    ChainSurvivesReset,
+    /// A restore applies all changes that arrived in a round, including those above its mark.
+    RestorePassesMark,
+    /// A backup omits the bound keys that outlive their session.
+    ChainDropsKeptKeys,
 }
 
 /// Defines `OrBug`, `on` and `ENABLED` for the calling module's `Bug` and the calling crate's `planted` feature.

@@ -1,5 +1,6 @@
 //! Tests of watches and sessions.
 
+mod chains;
 mod encodings;
 mod ranges;
 mod reader;
