@@ -22,7 +22,7 @@ MODEL ?=
 
 .PHONY: help deps deps-lint run test unified verify fmt-check fmt shellcheck clippy doc deny fix chart manifests
 .PHONY: monitor dashboards settings sim compare processes planted model loom openapi scale churn soak clean browser
-.PHONY: bench paper recipes external-test consul-test deps-test
+.PHONY: bench paper python-test recipes external-test consul-test deps-test
 .PHONY: dist images containers package package-test chirp chirp-test fuzz
 .PHONY: build-tests verify-all lint script-test released upgrade-test interface-test interface-list pods
 
@@ -189,6 +189,11 @@ consul-test: deps ## Tests docs/how-to/consul.md with the real programs, and com
 browser: deps ## Tests the admin page in Chromium and saves screenshots in target/browser; ARGS goes to pytest
 	@$(BUILD) $(PROGRAMS)
 	@$(WITH_PROGRAMS) exec scripts/browser.sh crates/admin/browser $(ARGS)
+
+python-test: deps ## Tests the Python client and its guides, with lost replies and killed nodes; ARGS goes to pytest
+	@$(BUILD) $(PROGRAMS)
+	@python=$$(scripts/python.sh crates/admin/browser/requirements.txt); \
+	    $(WITH_PROGRAMS) exec "$$python/python" -B -m pytest -q -p no:cacheprovider python/tests $(ARGS)
 
 recipes: deps ## Tests docs/how-to/coordination.md with curl, Python, and Chromium behind nginx; ARGS goes to pytest
 	@$(BUILD) $(PROGRAMS)

@@ -3,12 +3,11 @@
 import sys
 import time
 
-from coordination import lock, session, transact
+from scatter_client import Client, Op
 
-with session(ttl=10) as owner:
-    token = lock("leaders/clock", sys.argv[1], owner)
-    print("leading with token", token, flush=True)
+with Client() as client, client.session(ttl=10) as session, session.lock("leaders/clock", sys.argv[1]) as lock:
+    print("leading with token", lock.token, flush=True)
     # The condition rejects the write of a leader that has been replaced.
-    while transact([{"key": "leaders/clock", "version": token}], [{"op": "add", "key": "ticks", "by": 1}]):
+    while client.commit([Op.add("ticks", 1)], when=[lock.held]):
         time.sleep(1)
     sys.exit("no longer the leader")

@@ -2,7 +2,7 @@
 
 import sys
 
-from coordination import mirror
+from scatter_client import Client
 
-for state in mirror(sys.argv[1]):
-    print(state, flush=True)
+for state in Client().mirror(sys.argv[1]):
+    print({key: value.decode(errors="backslashreplace") for key, value in state.items()}, flush=True)

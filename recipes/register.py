@@ -1,11 +1,10 @@
 """register.py KEY ADDRESS: publishes an address for as long as this process runs."""
 
-import signal
 import sys
 
-from coordination import session, transact
+from scatter_client import Client
 
 key, address = sys.argv[1:]
-with session(ttl=10) as owner:
-    transact([], [{"op": "put", "key": key, "value": address, "session": owner}])
-    signal.pause()  # Serve requests here.
+with Client() as client, client.session(ttl=10) as session:
+    client.put(key, address, session=session.id)
+    session.lost.wait()  # Serve requests until then.

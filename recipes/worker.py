@@ -3,28 +3,19 @@
 import subprocess
 import sys
 
-from coordination import mirror, session, transact
+from scatter_client import Client, If, Op
 
-with session(ttl=10) as owner:
-    for queue in mirror("queue/"):
+with Client() as client, client.session(ttl=10) as session:
+    for queue in client.mirror("queue/"):
+        session.check()
         names = (key.removeprefix("jobs/") for key in queue if key.startswith("jobs/"))
         name = next((name for name in names if f"claims/{name}" not in queue), None)
         if name is None:
             continue
-        job, claim, text = f"queue/jobs/{name}", f"queue/claims/{name}", queue[f"jobs/{name}"]
-        token = transact(
-            [{"key": job, "exists": True}, {"key": claim, "exists": False}],
-            [{"op": "put", "key": claim, "value": "", "session": owner}],
-        )
-        if token is None:
+        job, claim = f"queue/jobs/{name}", f"queue/claims/{name}"
+        claimed = client.commit([Op.put(claim, "", session=session.id)], when=[If.exists(job), If.absent(claim)])
+        if not claimed:
             continue  # The mirror is behind, so another change is on its way.
-        done = subprocess.run(sys.argv[1:], input=text, stdout=subprocess.PIPE, text=True, check=False)
-        result = f"failures/{name}" if done.returncode else f"results/{name}"
-        transact(
-            [{"key": claim, "version": token}],
-            [
-                {"op": "put", "key": result, "value": done.stdout},
-                {"op": "delete", "key": job},
-                {"op": "delete", "key": claim},
-            ],
-        )
+        done = subprocess.run(sys.argv[1:], input=queue[f"jobs/{name}"], stdout=subprocess.PIPE, check=False)
+        result = Op.put(f"failures/{name}" if done.returncode else f"results/{name}", done.stdout)
+        client.commit([result, Op.delete(job), Op.delete(claim)], when=[If.version(claim, claimed.version)])

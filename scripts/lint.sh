@@ -31,7 +31,7 @@ lint_python() {
     # One run per directory, because several have a module of the same name. Several use the recipes' harness.
     while read -r folder; do
         mapfile -t new < <(new_files ":(glob)$folder/*.py")
-        [ ${#new[@]} = 0 ] || MYPYPATH=$folder:recipes/tests \
+        [ ${#new[@]} = 0 ] || MYPYPATH=$folder:recipes/tests:python \
             check "$python/mypy" --strict --config-file scripts/lint/mypy.ini --cache-dir "$scratch/mypy" "${new[@]}"
     done < <(folders "${all[@]}")
 }

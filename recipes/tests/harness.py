@@ -91,7 +91,8 @@ class Terminal(ExitStack):
 
     def python(self, name: str, *arguments: str, port: int | None = None) -> Process:
         gateway = f"http://127.0.0.1:{port or self.gateway_port}"
-        return self.start(sys.executable, "-B", TOP / "recipes" / name, *arguments, SCATTER_GATEWAY=gateway)
+        variables = {"SCATTER_GATEWAY": gateway, "PYTHONPATH": str(TOP / "python")}
+        return self.start(sys.executable, "-B", TOP / "recipes" / name, *arguments, **variables)
 
     def shell(self, heading: str, index: int = 0) -> Process:
         """Starts one of the shell examples under a heading."""

@@ -4,10 +4,7 @@ import json
 import re
 import signal
 import sqlite3
-import sys
 from contextlib import closing
-from http.server import BaseHTTPRequestHandler, HTTPServer
-from threading import Thread
 
 from harness import GUIDE, TOP, Terminal, until
 
@@ -15,7 +12,7 @@ from harness import GUIDE, TOP, Terminal, until
 def test_guide_shows_the_tested_files() -> None:
     files = [path for pattern in ("*.py", "*/*.js", "*/*.conf") for path in (TOP / "recipes").glob(pattern)]
     shown = re.findall(r"```(?:python|js|nginx)\n(.*?)```", GUIDE, re.DOTALL)
-    assert sorted(shown) == sorted(path.read_text() for path in files if path.name != "coordination.py")
+    assert sorted(shown) == sorted(path.read_text() for path in files)
 
 
 def test_configuration_is_pushed_across_a_gateway_crash(terminal: Terminal) -> None:
@@ -140,24 +137,3 @@ def test_listing_of_several_events_is_read_whole(terminal: Terminal) -> None:
     for name, value in state.items():
         terminal.run("put", f"config/{name}", value)
     terminal.python("follow.py", "config/").expect_state(state)
-
-
-def test_only_retryable_conflicts_are_repeated(terminal: Terminal) -> None:
-    keys: list[str] = []
-
-    class Conflicts(BaseHTTPRequestHandler):
-        def do_POST(self) -> None:
-            self.rfile.read(int(self.headers["Content-Length"]))
-            keys.append(self.headers["Idempotency-Key"])
-            self.send_response(409)
-            self.send_header("Content-Type", "application/problem+json")
-            self.end_headers()
-            self.wfile.write(json.dumps({"retryable": len(keys) == 1}).encode())
-
-    server = terminal.enter_context(HTTPServer(("127.0.0.1", 0), Conflicts))
-    Thread(target=server.serve_forever).start()
-    terminal.callback(server.shutdown)
-    variables = {"PYTHONPATH": str(TOP / "recipes"), "SCATTER_GATEWAY": f"http://127.0.0.1:{server.server_port}"}
-    client = terminal.start(sys.executable, "-Bc", "import coordination; coordination.transact([], [])", **variables)
-    assert client.wait() == 1
-    assert keys == [keys[0]] * 2

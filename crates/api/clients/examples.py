@@ -3,13 +3,11 @@
 import os
 import re
 import subprocess
-import sys
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[3]
 PAGE = ROOT / "docs/how-to/clients.md"
 SOURCES = {
-    "python": ROOT / "crates/api/clients/transfer.py",
     "js": ROOT / "crates/api/clients/transfer.mjs",
     "rust": ROOT / "crates/client/examples/transfer.rs",
 }
@@ -20,9 +18,8 @@ def output(*command: str | Path) -> str:
 
 
 def check_examples(programs: Path, offset: int, directory: Path) -> None:
-    """`directory` contains the generated package `scatter`. `offset` is added to the default ports."""
+    """`directory` receives copies of the examples. `offset` is added to the default ports."""
     commands: dict[str, list[str | Path]] = {
-        "python": [sys.executable, directory / "transfer.py"],
         "js": [output("scripts/tools.sh", "node"), directory / "transfer.mjs"],
         "rust": [programs / "examples/transfer", f"127.0.0.1:{7001 + offset}"],
     }
@@ -32,8 +29,3 @@ def check_examples(programs: Path, offset: int, directory: Path) -> None:
         (directory / source.name).write_text(code.replace("127.0.0.1:8080", f"127.0.0.1:{8080 + offset}"))
         printed = output(*commands[language])
         assert printed == expected, f"{source} printed:\n{printed}"
-
-    # scripts/lint.sh cannot check the calls into the generated package.
-    mypy = Path(output("scripts/python.sh", "k8s/tests/requirements.txt")) / "mypy"
-    options = ["--strict", "--follow-imports=silent", "--python-executable", sys.executable]
-    subprocess.run([mypy, *options, "transfer.py"], cwd=directory, check=True)

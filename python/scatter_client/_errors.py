@@ -1,0 +1,44 @@
+"""The exceptions, grouped by what the caller may conclude."""
+
+
+class ScatterError(Exception):
+    """The base class of this package's exceptions."""
+
+
+class UnknownOutcomeError(ScatterError):
+    """The write may have been applied, or may be applied later. Repeating the call can apply it twice."""
+
+
+class NotAppliedError(ScatterError):
+    """The call wrote nothing."""
+
+
+class UnavailableError(NotAppliedError):
+    """No server could serve the request within the timeout."""
+
+
+class ConflictError(NotAppliedError):
+    """Other clients kept changing the keys of a transaction until the timeout."""
+
+
+class ConditionFailedError(NotAppliedError):
+    """A condition of the write is false."""
+
+
+class RefusedError(NotAppliedError):
+    """An error response. `kind` is the problem's type, such as "forbidden", or empty if a proxy answered."""
+
+    def __init__(self, status: int, kind: str, detail: str) -> None:
+        super().__init__(status, kind, detail)
+        self.status, self.kind, self.detail = status, kind, detail
+
+    def __str__(self) -> str:
+        return f"{self.status} {self.kind or 'error'}: {self.detail}"
+
+
+class SessionLostError(ScatterError):
+    """The session may have ended, so others may hold its locks."""
+
+
+class LockLostError(ScatterError):
+    """The lock's key was deleted or replaced before the holder released it."""

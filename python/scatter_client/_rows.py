@@ -1,0 +1,54 @@
+"""Converts keys, values and durations to and from their forms in the HTTP API."""
+
+import base64
+import math
+from typing import Any, NamedTuple
+from urllib.parse import quote, urlencode
+
+Data = str | bytes
+Json = dict[str, Any]
+
+
+class Entry(NamedTuple):
+    """A key that exists. Bytes of the key that are not UTF-8 appear as surrogates, as in file names."""
+
+    key: str
+    version: int
+    value: bytes
+
+
+def to_bytes(data: Data) -> bytes:
+    if isinstance(data, str):
+        return data.encode(errors="surrogateescape")
+    if isinstance(data, bytes):
+        return data
+    raise TypeError(f"keys and values must be str or bytes, not {type(data).__name__}")
+
+
+def to_text(data: Data) -> str:
+    return to_bytes(data).decode(errors="surrogateescape")
+
+
+def to_base64(data: Data) -> str:
+    return base64.b64encode(to_bytes(data)).decode()
+
+
+def to_entry(row: Json) -> Entry:
+    def field(name: str) -> bytes:
+        return to_bytes(row[name]) if name in row else base64.b64decode(row.get(f"{name}_base64", ""))
+
+    return Entry(to_text(field("key")), row["version"], field("value"))
+
+
+def milliseconds(seconds: float | None) -> int | None:
+    return None if seconds is None else math.ceil(seconds * 1000)
+
+
+def query(**parameters: Data | bool | None) -> str:
+    """Encodes the parameters that are neither None nor False."""
+    pairs = [
+        (name, b"true" if value is True else to_bytes(value))
+        for name, value in parameters.items()
+        if value is not None and value is not False
+    ]
+    return urlencode(pairs, quote_via=quote)
