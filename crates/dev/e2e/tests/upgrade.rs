@@ -238,7 +238,7 @@ impl Upgrade {
         Request::new("PUT", "/v1/session/create").with_body(body.as_bytes()).call(self.consul.address).expect("a reply")
     }
 
-    /// Checks that only a session without a TTL is rejected, because it needs the new feature level.
+    /// Checks that a session without a TTL and a mark are rejected, because they need the new feature level.
     fn check_new_level_is_rejected(&self) {
         wait::until_true("a session with a TTL", || self.create_consul_session(r#"{"TTL":"10s"}"#).status == 200);
         wait::until_true("a session without a TTL is rejected with the reason", || {
@@ -246,6 +246,14 @@ impl Upgrade {
             assert!(reply.status >= 500, "{}", reply.text());
             reply.text().contains("all nodes")
         });
+        for path in ["/v1/cuts?view=false", "/v1/cuts?mark=true"] {
+            expect_status(400, self.released_gateway.http, "POST", path);
+            wait::until_true("a mark is rejected with the reason", || {
+                let reply = Request::new("POST", path).call(self.current_gateway).expect("a reply");
+                assert!(reply.status >= 500, "{}", reply.text());
+                reply.text().contains("upgrade-incomplete")
+            });
+        }
     }
 
     /// Waits until every group has raised its feature level, and checks that the level's requests succeed.
@@ -255,6 +263,9 @@ impl Upgrade {
             status["replicas"].as_array().into_iter().flatten().filter(|it| it["feature_level"] == 8).count() == 3
         });
         wait::until_true("a session without a TTL", || self.create_consul_session("{}").status == 200);
+        wait::until_true("a mark", || {
+            Request::new("POST", "/v1/cuts?view=false").call(self.current_gateway).is_ok_and(|it| it.status == 201)
+        });
     }
 
     /// Checks that the last release rejects a store of the new feature level, and leaves it intact.
