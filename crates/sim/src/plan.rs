@@ -4,6 +4,7 @@
 //! random stream, seeded with the seed XOR a salt, so that the modules' choices are independent.
 
 mod adverse;
+mod backups;
 mod coordination;
 mod copies;
 mod cuts;
@@ -116,6 +117,8 @@ profiles! {
     Coordination => "coordination", 10;
     /// The coordination profile, with range reads, metadata, and keys that outlive their sessions.
     Ranges => "ranges", 10;
+    /// The ranges profile without unsafe recovery, with followers that take continuous backups.
+    Backups => "backups", 5;
     /// Hosts become slow but stay alive.
     Degraded => "degraded", 1;
     /// A disk is restored from a snapshot, the cluster is copied, or a node could found a second cluster.
@@ -346,6 +349,7 @@ impl Plan {
             Profile::Cuts => cuts::draw(plan_seed),
             Profile::Coordination => coordination::draw(plan_seed),
             Profile::Ranges => ranges::draw(plan_seed),
+            Profile::Backups => backups::draw(plan_seed),
             Profile::Degraded => degraded::draw(plan_seed),
             Profile::Copies => copies::draw(plan_seed),
             Profile::Damage => damage::draw(plan_seed),

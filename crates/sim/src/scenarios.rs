@@ -220,6 +220,8 @@ pub enum Scenario {
     ChangesUnderCut,
     /// A member is down while a cut is taken and expires, and then replays the `Pin`.
     ReplayedPin,
+    /// A continuous backup meets an unresolved transaction, a split and a merge, and restarts in between.
+    FollowedChanges,
     /// A leader change, a split, a repartition and a merge occur under a connected and a disconnected watch.
     SteadyWatch,
     /// A busy key overflows the history while a watch is disconnected: first of a quiet key, then across a merge.
@@ -319,6 +321,7 @@ impl World {
             Some(Scenario::CutsOverIntents) => self.with_cut_keys(Self::cut_over_intents),
             Some(Scenario::ChangesUnderCut) => self.with_cut_keys(Self::change_under_cut),
             Some(Scenario::ReplayedPin) => self.with_cut_keys(Self::replay_expired_pin),
+            Some(Scenario::FollowedChanges) => self.with_cut_keys(Self::follow_changes),
             Some(Scenario::SteadyWatch) => self.watch_steadily(),
             Some(Scenario::QuietRange) => self.watch_quiet_range(),
             Some(Scenario::WatchedRecovery) => self.watch_recovery(),

@@ -164,7 +164,7 @@ fn cuts_succeed_under_faults_and_meet_committed_intents() {
 #[test]
 fn watches_and_sessions_are_exercised() {
     let wanted = ["joins of shared feeds", "locks", "progress events", "resets", "resumptions", "watched cleanups"];
-    must_exercise(Profile::Coordination, &wanted);
+    must_exercise(Profile::Coordination, &wanted, 60);
 }
 
 #[test]
@@ -183,14 +183,28 @@ fn range_reads_and_attributes_are_exercised() {
         "retained bindings",
         "watched changes with metadata",
     ];
-    must_exercise(Profile::Ranges, &wanted);
+    must_exercise(Profile::Ranges, &wanted, 60);
+}
+
+#[test]
+fn restore_points_are_exercised() {
+    let wanted = [
+        "ended chains",
+        "restore points across range changes",
+        "restore points after a restart",
+        "restore points under faults",
+        "restore points with bound keys",
+        "restore points with intents",
+        "restore points with later changes",
+    ];
+    must_exercise(Profile::Backups, &wanted, 200);
 }
 
 /// Runs seeds until each of the `wanted` cases has occurred ten times.
-fn must_exercise(profile: Profile, wanted: &[&str]) {
+fn must_exercise(profile: Profile, wanted: &[&str], last_seed: u64) {
     catch_panics();
     let mut counts = CoordinationCounts::default();
-    for seed in 13..=60 {
+    for seed in 13..=last_seed {
         let report = run(seed, Some(profile), false);
         assert_eq!(report.failure, None, "replay: scatter-sim run --seed {seed} --profile {} --trace", profile.name());
         counts += &report.coordination;
@@ -212,6 +226,7 @@ fn runs_are_deterministic() {
         Profile::Cuts,
         Profile::Coordination,
         Profile::Ranges,
+        Profile::Backups,
     ] {
         let first = run(77, Some(profile), true);
         let second = run(77, Some(profile), true);

@@ -156,7 +156,8 @@ pub(super) fn faults_of(profile: Profile) -> Vec<Fault> {
         | Profile::Transactions
         | Profile::Cuts
         | Profile::Coordination
-        | Profile::Ranges => vec![
+        | Profile::Ranges
+        | Profile::Backups => vec![
             Triggered,
             Triggered,
             Triggered,

@@ -22,6 +22,6 @@ pub(super) fn draw(seed: u64) -> Plan {
 impl Plan {
     /// Returns true if the run has range reads and extended puts.
     pub(crate) fn has_ranges(&self) -> bool {
-        self.profile == Profile::Ranges
+        matches!(self.profile, Profile::Ranges | Profile::Backups)
     }
 }

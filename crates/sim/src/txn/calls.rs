@@ -78,6 +78,8 @@ pub(super) enum Sender {
     CutClient(usize),
     /// The reader of a watch.
     Reader(usize),
+    /// The follower of a continuous backup, and the segment that it watches.
+    Follower(usize, usize),
     RangeClient(usize),
     /// A watch for the long polls of the range with this index.
     RangeWatch(usize, WatchRole),
@@ -148,6 +150,7 @@ impl World {
             Sender::Client(client)
             | Sender::CutClient(client)
             | Sender::Reader(client)
+            | Sender::Follower(client, _)
             | Sender::RangeClient(client)
             | Sender::RangeWatch(client, _)
             | Sender::Waiter(client) => self.hosts.len() + client % self.workload.clients(),
@@ -233,6 +236,9 @@ impl World {
             (Sender::CutClient(client), Some(_)) => return self.on_cut_call_ended(client, call.request, response),
             (Sender::Reader(reader), Some(token)) if let Request::Watch(poll) = &call.request => {
                 return self.on_poll_ended(reader, token, poll, response);
+            }
+            (Sender::Follower(follower, segment), Some(token)) => {
+                return self.on_follower_poll_ended(follower, segment, token, response);
             }
             (Sender::RangeClient(client), Some(token)) => {
                 return self.on_range_call_ended(client, token as usize, response);

@@ -40,6 +40,7 @@ impl World {
         self.renew_sessions();
         self.disconnect_during_recovery();
         self.tick_ranges()?;
+        self.tick_followers()?;
         if self.now >= self.plan.duration + OVERTIME {
             return Ok(());
         }

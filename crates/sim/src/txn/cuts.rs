@@ -1,9 +1,10 @@
-//! Cuts and version floors.
+//! Cuts, continuous backups and version floors.
 //!
 //! The clients drive the shipped `CutCoordinator`, `Sweep` and `PageSources`. Their calls suffer the same faults as
 //! those of transactions, and the same oracle checks the results.
 
 mod clients;
+mod followers;
 mod reader;
 mod scenarios;
 mod views;
@@ -19,6 +20,7 @@ use std::fmt;
 #[derive(Default, Debug)]
 pub(crate) struct Cuts {
     clients: Vec<clients::Client>,
+    followers: Vec<followers::Follower>,
     /// The time at which each TTL was first requested. The `Pin` and the renewals of a cut all have different TTLs.
     ttl_starts: BTreeMap<(CutId, u32), Time>,
     /// The attempts that have met intents of committed transactions.

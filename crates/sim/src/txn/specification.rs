@@ -23,7 +23,7 @@ pub(super) type Change = (Key, Version, Option<KeyRow>);
 
 /// Returns a row without clock readings. The specification knows only whether a key has a time-to-live.
 /// [`super::deadlines`] checks the remaining time.
-fn row(version: Version, value: Bytes, ttl_ms: Option<u64>) -> KeyRow {
+pub(super) fn row(version: Version, value: Bytes, ttl_ms: Option<u64>) -> KeyRow {
     KeyRow { version, modified: LogTime(0), ttl_ms: ttl_ms.map(|_| 1), value, attributes: Attributes::default() }
 }
 

@@ -2,17 +2,21 @@
 
 use super::reader::Reader;
 use crate::history::Time;
-use crate::invariants::CheckResult;
+use crate::invariants::{CheckResult, InvariantViolation};
 use crate::plan::{MILLISECOND, SECOND};
 use crate::txn::TxnEvent;
 use crate::txn::calls::{OpenCall, Request, Response, Sender};
 use crate::txn::phases::{OVERTIME, TIMEOUT};
+use crate::txn::specification::Rows;
 use crate::world::{Event, World};
 use scatter_core::codec::{Decode, Encode};
-use scatter_core::cut::{CutAction, CutCall, CutCommand, CutCoordinator, CutFailure, CutProtocol, MAX_HOLD, Sweep};
+use scatter_core::cut::{
+    Cut, CutAction, CutCall, CutCommand, CutCoordinator, CutFailure, CutKind, CutProtocol, MAX_HOLD, Sweep,
+};
 use scatter_core::ring::Position;
 use scatter_core::time::nanos;
 use scatter_core::types::Version;
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 /// The timeout of sweeps and of clean-up commands.
@@ -29,6 +33,7 @@ pub(super) enum Delayed {
 /// The behaviour of a client that takes a cut.
 #[derive(Clone, Debug)]
 pub(super) struct Script {
+    pub(super) kind: CutKind,
     pub(super) hold: Time,
     pub(super) ttl: Time,
     /// The time after which the client gives up taking the cut, or reading one page.
@@ -43,7 +48,15 @@ pub(super) struct Script {
 impl Default for Script {
     fn default() -> Self {
         let hold = nanos(MAX_HOLD);
-        Self { hold, ttl: 20 * SECOND, timeout: TIMEOUT, think_time: 0, abandons: false, delayed: None }
+        Self {
+            kind: CutKind::Plain,
+            hold,
+            ttl: 20 * SECOND,
+            timeout: TIMEOUT,
+            think_time: 0,
+            abandons: false,
+            delayed: None,
+        }
     }
 }
 
@@ -58,10 +71,21 @@ pub(super) enum Task {
     Failed,
 }
 
+/// A mark that a client has taken.
+#[derive(Debug)]
+pub(super) struct Mark {
+    pub(super) version: Version,
+    /// The oracle's moments between the request and the reply.
+    pub(super) moments: RangeInclusive<usize>,
+    /// The rows of a marked cut, once they have been read.
+    pub(super) rows: Rows,
+}
+
 #[derive(Debug)]
 pub(super) struct Client {
     pub(super) script: Script,
     pub(super) task: Task,
+    pub(super) mark: Option<Mark>,
     /// The calls that the script has delayed.
     pub(super) held: Vec<OpenCall>,
     deadline: Time,
@@ -88,6 +112,7 @@ impl World {
         }
         let holds = [MILLISECOND, random.spread(10 * MILLISECOND, nanos(MAX_HOLD)), 100 * MILLISECOND];
         let script = Script {
+            kind: CutKind::Plain,
             hold: *random.pick(&holds),
             ttl: random.spread(SECOND, 5 * SECOND),
             timeout: random.between(SECOND, 4 * SECOND),
@@ -101,7 +126,8 @@ impl World {
     /// Starts a client that takes and reads a cut, and returns its index.
     pub(super) fn start_cut(&mut self, script: Script) -> usize {
         let [hold, ttl] = [script.hold, script.ttl].map(Duration::from_nanos);
-        let mut coordinator = CutCoordinator::new(self.txn.random.next(), hold, ttl, self.draw_starts());
+        let mut coordinator =
+            CutCoordinator::of_kind(script.kind, self.txn.random.next(), hold, ttl, self.draw_starts());
         self.txn.cuts.counts.requested += 1;
         self.add_cut_client(script, coordinator.take_calls(), Task::Take(coordinator, self.txn.oracle.moment()))
     }
@@ -121,7 +147,13 @@ impl World {
     fn add_cut_client(&mut self, script: Script, calls: Vec<CutCall>, task: Task) -> usize {
         let client = self.txn.cuts.clients.len();
         self.note([55, client as u64, 0], || format!("CutClient({client}) starts {task:?} with {script:?}"));
-        self.txn.cuts.clients.push(Client { deadline: self.now + script.timeout, script, task, held: Vec::new() });
+        self.txn.cuts.clients.push(Client {
+            deadline: self.now + script.timeout,
+            script,
+            task,
+            mark: None,
+            held: Vec::new(),
+        });
         self.send_cut_calls(client, calls);
         client
     }
@@ -144,12 +176,15 @@ impl World {
     fn send_cut_calls(&mut self, client: usize, calls: Vec<CutCall>) {
         for CutCall { command, delay, is_awaited } in calls {
             self.note([55, client as u64, 1], || format!("CutClient({client}) sends {command:?}"));
-            if let CutAction::Pin { id, ttl_ms, .. } | CutAction::Renew { id, ttl_ms } = command.action {
+            if let CutAction::Pin { id, ttl_ms, .. }
+            | CutAction::Mark { id, ttl_ms, .. }
+            | CutAction::Renew { id, ttl_ms } = command.action
+            {
                 self.txn.cuts.ttl_starts.entry((id, ttl_ms)).or_insert(self.now);
             }
             let kind = match &command.action {
                 CutAction::Hold { .. } => Some(Delayed::Hold(command.at.clone())),
-                CutAction::Pin { id, decisions, .. } => {
+                CutAction::Pin { id, decisions, .. } | CutAction::Mark { id, decisions, .. } => {
                     self.txn.cuts.with_intents.extend(decisions.first().map(|_| *id));
                     Some(Delayed::Pin(command.at.clone()))
                 }
@@ -193,7 +228,7 @@ impl World {
             (Task::Take(mut coordinator, since), Some(command)) => {
                 match self.advance_protocol(client, &mut coordinator, &command, response) {
                     None => Task::Take(coordinator, since),
-                    Some(Ok(cut)) => self.begin_reading(client, cut, since)?,
+                    Some(Ok(cut)) => self.on_cut_taken(client, cut, since)?,
                     Some(Err(_)) => Task::Failed,
                 }
             }
@@ -214,6 +249,21 @@ impl World {
         };
         self.txn.cuts.clients[client].task = task;
         Ok(())
+    }
+
+    /// I87: a mark is a floor for all later writes.
+    fn on_cut_taken(&mut self, client: usize, cut: Cut, since: usize) -> Result<Task, InvariantViolation> {
+        self.txn.cuts.counts.taken += 1;
+        let (state, oracle) = (&mut self.txn.cuts.clients[client], &mut self.txn.oracle);
+        if state.script.kind != CutKind::Plain {
+            oracle.floor = oracle.floor.max(cut.version);
+            state.mark = Some(Mark { version: cut.version, moments: since..=oracle.moment(), rows: Rows::new() });
+        }
+        if state.script.kind == CutKind::MarkOnly {
+            Ok(Task::Succeeded)
+        } else {
+            self.begin_reading(client, cut, since)
+        }
     }
 
     fn advance_protocol<P: CutProtocol<Output: std::fmt::Debug>>(

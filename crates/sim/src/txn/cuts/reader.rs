@@ -61,7 +61,6 @@ impl World {
         let starts = parts.iter().map(|part| Some(part.from.clone())).chain([None]);
         let ends = [Some(Position::first())].into_iter().chain(parts.iter().map(|part| part.to.clone()));
         require(86, starts.eq(ends), || format!("the parts {parts:?} do not cover the ring"))?;
-        self.txn.cuts.counts.taken += 1;
         self.txn.random.shuffle(&mut parts);
         let reader = Reader {
             search: self.search_for(parts.swap_remove(0)),
@@ -117,6 +116,9 @@ impl World {
                 reader.add(&page)?;
                 let Some(cursor) = reader.search.cursor.after(&page).or_else(|| reader.parts.pop()) else {
                     self.check_complete_cut(&reader)?;
+                    if let Some(mark) = &mut self.txn.cuts.clients[client].mark {
+                        mark.rows.clone_from(&reader.rows);
+                    }
                     return Ok(self.end_reading(client, &reader, Task::Succeeded));
                 };
                 reader.search = self.search_for(cursor);

@@ -147,6 +147,33 @@ impl World {
         require(89, !is_recorded || !self.has_views(host), || format!("host {host} has pinned an expired cut"))
     }
 
+    /// Takes restore points over a committed intent, after a split and after a merge.
+    pub(crate) fn follow_changes(&mut self, CutKeys { first, second, group, .. }: CutKeys) -> CheckResult {
+        let mut states = self.groups().into_iter().filter_map(|group| self.observer.newest(group));
+        if states.any(|state| state.feature_level < FeatureLevel::RETENTION) {
+            return Ok(());
+        }
+        self.with_restore_point(|_| Ok(()))?;
+
+        self.txn.withholds_decisions = true;
+        self.add_held_client(Job::unconditional([put(&first), put(&second)]));
+        self.stop_txn_clients();
+        self.release_call(&first)?;
+        self.with_restore_point(|world| {
+            world.idle_for(SECOND)?;
+            world.txn.withholds_decisions = false;
+            Ok(())
+        })?;
+
+        self.run_job(Job::unconditional([put(&first)]))?;
+        let Some(child) = self.split_at(group, &first)? else { return Ok(()) };
+        self.with_restore_point(|_| Ok(()))?;
+        self.run_job(Job::unconditional([(first, Action::Delete)]))?;
+        self.request_transfer_from(child, Side::Predecessor, true)?;
+        self.await_settled()?;
+        self.with_restore_point(|_| Ok(()))
+    }
+
     /// Starts a cut, and runs until its client has reached the delayed call.
     fn start_delayed_cut(&mut self, delayed: Delayed, script: Script) -> Result<usize, InvariantViolation> {
         let client = self.start_cut(Script { delayed: Some(delayed), ..script });

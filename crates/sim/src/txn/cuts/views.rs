@@ -68,7 +68,7 @@ impl World {
             require(91, is_enabled, || format!("group {group} applies {command:?} below the feature level"))?;
             txn.pinned.0.retain(|_, period| self.now < period.end);
             match (command.action, &**outcome) {
-                (CutAction::Pin { id, ttl_ms, .. }, CutOutcome::Done { .. }) => {
+                (CutAction::Pin { id, ttl_ms, .. } | CutAction::Mark { id, ttl_ms, .. }, CutOutcome::Done { .. }) => {
                     let cursor = CutCursor { id, group, slot, nodes: Vec::new(), from: command.at, to: None };
                     if applier.cut_view(&cursor).is_ok() {
                         txn.pinned.0.entry((id, group)).or_insert(self.now..end_of(id, ttl_ms));
