@@ -137,7 +137,9 @@ class Transport:
                 if start >= last_start:
                     break
                 limit = min(self.attempt_timeout, attempt_timeout, deadline - start)
-                headers["Request-Timeout"] = f"{milliseconds(wait + limit * SERVER_SHARE)}ms"
+                # The header would have to include the wait, which can exceed the server's maximum timeout.
+                if not wait:
+                    headers["Request-Timeout"] = f"{milliseconds(limit * SERVER_SHARE)}ms"
                 limits = httpx.Timeout(limit, read=wait + limit)
                 try:
                     reply = self.http.request(

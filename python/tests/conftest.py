@@ -14,7 +14,8 @@ from scatter_client import Client
 @pytest.fixture(scope="session")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Terminal]:
     with Terminal(tmp_path_factory.mktemp("cluster"), free_offset()) as terminal:
-        run_script(terminal, "run.sh").expect("Scatter is ready")
+        # Locks must work although their wait exceeds this maximum.
+        run_script(terminal, "run.sh", SCATTER_API__MAXIMUM_TIMEOUT_MS="29000").expect("Scatter is ready")
         with Client(f"127.0.0.1:{terminal.gateway_port}", timeout=TIMEOUT) as client:
             client.snapshot("bank/")  # A new cluster enables its features after a delay.
         split(terminal, "bank/50")
