@@ -139,7 +139,7 @@ pub(crate) async fn get(remote: &Remote, output: &Output, get: Get) -> Result<()
 }
 
 /// Sets the field `name`, or `name_hex` if the bytes are not UTF-8.
-fn set_bytes(document: &mut Value, name: &str, bytes: &[u8]) {
+pub(crate) fn set_bytes(document: &mut Value, name: &str, bytes: &[u8]) {
     match std::str::from_utf8(bytes) {
         Ok(text) => document[name] = text.into(),
         Err(_) => {

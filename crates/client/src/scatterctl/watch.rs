@@ -1,6 +1,10 @@
 //! `scatterctl watch`.
 
+mod connection;
 mod events;
+
+pub(crate) use connection::Connection;
+pub(crate) use events::Event;
 
 use crate::backoff::Backoff;
 use crate::error::{Exit, Failure};
@@ -8,23 +12,17 @@ use crate::escape;
 use crate::keys::{Row, invalid_row, printable};
 use crate::output::{self, Output, print_stderr};
 use crate::remote::{Remote, WATCH_PATH, encoded};
-use crate::response::{self, Problem};
-use crate::server::Effect;
 use crate::signals::{self, SignalStream};
 use clap::{ArgGroup, Args};
-use events::{Event, Parser};
 use futures::FutureExt as _;
-use reqwest::header::ACCEPT;
-use reqwest::{Method, Response, StatusCode};
+use reqwest::StatusCode;
 use serde::Deserialize as _;
 use serde_json::Value;
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt as _;
 use std::time::Duration;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
-/// The server sends a comment after this time without an event.
-const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(5);
 /// The time to wait for a signal after the output is closed. Ctrl-C also ends the reader, but must print the cursor.
 const SIGNAL_DELAY: Duration = Duration::from_millis(100);
 
@@ -102,7 +100,7 @@ struct Watcher<'a> {
     backoff: Backoff,
 }
 
-impl Watcher<'_> {
+impl<'a> Watcher<'a> {
     /// Prints events until the reader closes the pipe or a permanent error occurs.
     async fn run(&mut self) -> Result<(), Failure> {
         // The first connection is not retried, so that a wrong URL is reported.
@@ -121,53 +119,28 @@ impl Watcher<'_> {
         result
     }
 
-    async fn connect(&self) -> Result<Response, Failure> {
-        let remote = self.remote;
-        let mut request = remote.without_timeout(Method::GET, &self.watch.path()).header(ACCEPT, "text/event-stream");
-        if let Some(cursor) = &self.watch.cursor {
-            request = request.header("Last-Event-ID", cursor);
-        }
-        let connect = async {
-            let response = remote.begin(request, Effect::Read).await?;
-            if response::is_event_stream(response.status(), response.headers()) {
-                return Ok(response);
-            }
-            let other = remote.finish(response, Effect::Read).await?;
-            Err(remote.foreign(other.status, &other.headers, Effect::Read))
-        };
-        self.unless_silent(connect).await?
-    }
-
-    async fn unless_silent<T>(&self, read: impl Future<Output = T>) -> Result<T, Failure> {
-        let limit = HEARTBEAT_INTERVAL + 2 * self.remote.timeout();
-        let silent = |_| Failure::new(Exit::Unavailable, format!("{} sent nothing for {limit:?}", self.remote.url()));
-        timeout(limit, read).await.map_err(silent)
+    async fn connect(&self) -> Result<Connection<'a>, Failure> {
+        Connection::open(self.remote, &self.watch.path(), self.watch.cursor.as_deref()).await
     }
 
     /// Prints the events of one connection. Returns `Ok` if the reader has closed the pipe.
-    async fn follow(&mut self, mut response: Response) -> Result<(), Failure> {
-        let mut parser = Parser::default();
-        while let Ok(Some(chunk)) = self.unless_silent(response.chunk()).await? {
-            for event in parser.push(&chunk)? {
-                if event.name == "closed" {
-                    return Err(closed(&event));
-                }
-                let (output, text) = (self.output, self.format(&event)?);
-                // Another thread writes, so that a full pipe does not block the handling of signals.
-                let written = tokio::task::spawn_blocking(move || output.write_if_open(text.as_bytes()));
-                if !written.await.map_err(std::io::Error::from)?? {
-                    return Ok(());
-                }
-                self.watch.cursor = event.id.or(self.watch.cursor.take());
-                if event.name == "live" {
-                    self.backoff = Backoff::default();
-                    if !output.is_json() {
-                        print_stderr("watching for changes");
-                    }
+    async fn follow(&mut self, mut connection: Connection<'a>) -> Result<(), Failure> {
+        loop {
+            let event = connection.next().await?;
+            let (output, text) = (self.output, self.format(&event)?);
+            // Another thread writes, so that a full pipe does not block the handling of signals.
+            let written = tokio::task::spawn_blocking(move || output.write_if_open(text.as_bytes()));
+            if !written.await.map_err(std::io::Error::from)?? {
+                return Ok(());
+            }
+            self.watch.cursor = event.id.or(self.watch.cursor.take());
+            if event.name == "live" {
+                self.backoff = Backoff::default();
+                if !output.is_json() {
+                    print_stderr("watching for changes");
                 }
             }
         }
-        Err(Failure::new(Exit::Unavailable, format!("the connection to {} was lost", self.remote.url())))
     }
 
     fn format(&self, event: &Event) -> Result<String, Failure> {
@@ -198,13 +171,6 @@ impl Watcher<'_> {
     }
 }
 
-/// Returns the reason why the server has ended the watch.
-fn closed(event: &Event) -> Failure {
-    let Some(problem) = Problem::read(event.data.as_bytes()) else { return invalid(event) };
-    let Ok(status) = StatusCode::from_u16(problem.status) else { return invalid(event) };
-    Failure { status: Some(status), ..problem.failure(status, Effect::Read) }
-}
-
-fn invalid(event: &Event) -> Failure {
+pub(crate) fn invalid(event: &Event) -> Failure {
     Failure::new(Exit::Error, format!("the server sent an invalid `{}` event", event.name))
 }

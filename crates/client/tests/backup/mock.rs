@@ -50,6 +50,9 @@ pub(crate) struct Mock {
     pub(crate) version: u64,
     /// The number of writes of each key, which serves as its version.
     pub(crate) writes: BTreeMap<Vec<u8>, u64>,
+    /// The changes that watches deliver, and the number of leading ones that cause a reset instead.
+    pub(crate) changes: Vec<Value>,
+    pub(crate) evicted_changes: usize,
     pub(crate) floor: u64,
     pub(crate) open_cuts: usize,
     pub(crate) max_value_bytes: Option<usize>,
@@ -174,20 +177,24 @@ pub(crate) fn position(key: &[u8]) -> Bytes {
 impl Mock {
     fn respond(&mut self, head: &Parts, body: Bytes) -> Response<Bytes> {
         match (head.method.as_str(), head.uri.path()) {
+            ("GET", "/v1/watch") => return self.watch(head),
+            ("POST", "/v1/cuts") if parameter(head, "view") == "false" => {
+                return document(201, json!({ "mark": true, "version": self.version, "cluster": self.cluster }));
+            }
             ("POST", "/v1/cuts") => {
                 self.open_cuts += 1;
                 self.version += 1;
                 let part = |part| json!({ "cursor": format!("{part}x0"), "keys": self.data.len() / 4, "bytes": 1 });
                 let time = humantime::format_rfc3339(SystemTime::now()).to_string();
                 let (parts, Self { version, cluster, .. }) = ((0..PARTS).map(part).collect::<Value>(), &self);
-                return document(
-                    201,
-                    json!({ "id": "c", "version": version, "time": time, "cluster": cluster, "parts": parts }),
-                );
+                let mut cut =
+                    json!({ "id": "c", "version": version, "time": time, "cluster": cluster, "parts": parts });
+                cut["mark"] = (parameter(head, "mark") == "true").into();
+                return document(201, cut);
             }
             ("GET", "/v1/cuts/c") => return self.page(&parameter(head, "cursor")),
             ("DELETE", "/v1/cuts/c") => self.open_cuts -= 1,
-            ("PUT", "/v1/cuts/c" | "/v1/last-backup") => {}
+            ("PUT", "/v1/cuts/c" | "/v1/last-backup" | "/v1/last-restore-point") => {}
             ("POST", "/v1/version-floor") => self.floor = parameter(head, "above").parse().expect("a version"),
             ("GET", "/v1/kv") if parameter(head, "cursor").is_empty() => {
                 return document(200, json!({ "keys": [], "cursor": "more" }));
@@ -202,6 +209,19 @@ impl Mock {
             _ => return self.key(head, body),
         }
         reply(204, &[], "")
+    }
+
+    /// Sends the missed changes and `live`, and ends the stream. A cursor is the cluster and a number of changes.
+    fn watch(&self, head: &Parts) -> Response<Bytes> {
+        let end = format!("{}{}", self.cluster, self.changes.len());
+        let cursor = head.headers.get("last-event-id").map_or(end.as_str(), |id| id.to_str().expect("ASCII"));
+        let Some(seen) = cursor.strip_prefix(self.cluster).and_then(|seen| seen.parse::<usize>().ok()) else {
+            return problem(400, "malformed");
+        };
+        let (name, data) =
+            (if seen < self.evicted_changes { "reset" } else { "changes" }, json!({ "changes": self.changes[seen..] }));
+        let body = format!("event: {name}\nid: {end}\ndata: {data}\n\nevent: live\nid: {end}\ndata: {{}}\n\n");
+        reply(200, &[("content-type", "text/event-stream"), ("scatter-watch-format", "2")], body)
     }
 
     fn row(&self, key: &[u8]) -> Value {

@@ -1,6 +1,7 @@
 //! Tests `scatterctl backup` and `scatterctl restore` against a mock gateway.
 
 mod create;
+mod follow;
 mod mock;
 mod restore;
 mod s3;

@@ -1,6 +1,7 @@
 //! The arguments of `backup` and `restore`. Doc comments in this module become `--help` texts.
 
-use crate::duration::duration;
+use super::moment::When;
+use crate::duration::{duration, time_to_live};
 use clap::{Args, Subcommand, value_parser};
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -14,16 +15,24 @@ pub(crate) enum BackupCommand {
     /// Saves all keys as they are at one moment
     #[command(after_help = S3_HELP)]
     Create(Create),
-    /// Lists the backups in a target, oldest first
+    /// Saves all keys and then every change, for `restore --at` and `backup undo`; runs until it is stopped
+    #[command(after_help = S3_HELP)]
+    Follow(Follow),
+    /// Tells the cluster that `backup follow` was stopped for good, which ends the warnings about it
+    Unfollow,
+    /// Reverts the changes of a period, except for keys that have changed again since
+    #[command(after_help = S3_HELP)]
+    Undo(Undo),
+    /// Lists the backups and the restorable periods in a target, oldest first
     #[command(after_help = S3_HELP)]
     List {
         /// A directory or s3://BUCKET/PREFIX
         target: PathBuf,
     },
-    /// Reads a whole backup, and checks its checksums and rows
+    /// Reads a whole backup or chain, and checks its checksums and rows
     #[command(after_help = S3_HELP)]
     Verify {
-        /// One backup, or a target to use its newest complete backup
+        /// One backup or chain, or a target to check its newest complete backup and all its chains
         source: PathBuf,
     },
 }
@@ -47,10 +56,52 @@ pub(crate) struct Create {
 }
 
 #[derive(Args, Debug)]
+pub(crate) struct Follow {
+    /// A directory or s3://BUCKET/PREFIX; each chain (a full backup and its changes) gets its own subdirectory
+    pub(super) target: PathBuf,
+    /// Time between restore points, each of which pauses writes briefly
+    #[arg(long, value_name = "TIME", value_parser = duration, default_value = "10s")]
+    pub(super) every: Duration,
+    /// Time between full backups, each of which starts a new chain
+    #[arg(long, value_name = "TIME", value_parser = duration, default_value = "1d")]
+    pub(super) full_every: Duration,
+    /// Deletes the chains of this cluster that are not needed to go back this far, such as 7d
+    #[arg(long, value_name = "TIME", value_parser = time_to_live)]
+    pub(super) keep_for: Option<Duration>,
+    /// Longest pause of writes for each attempt, at most 2s [default: 250ms, then 1s and 2s]
+    #[arg(long, value_name = "TIME", value_parser = duration)]
+    pub(super) hold: Option<Duration>,
+    /// Limits how fast full backups read the cluster, measured before compression
+    #[arg(long, value_name = "BYTES_PER_SECOND", value_parser = value_parser!(u64).range(1..))]
+    pub(super) rate: Option<u64>,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct Undo {
+    /// The target of `backup follow`, or one chain in it
+    pub(super) source: PathBuf,
+    /// A time before the first bad write: 2027-01-31T14:30:00Z, 14:30 or '10m ago'
+    #[arg(long, value_name = "TIME", value_parser = When::parse)]
+    pub(super) from: When,
+    /// A time after the last bad write; `now` waits for the next restore point
+    #[arg(long, value_name = "TIME", value_parser = When::parse)]
+    pub(super) to: When,
+    /// Reverts only the keys with this prefix; may be repeated
+    #[arg(long)]
+    pub(super) prefix: Vec<OsString>,
+    /// Lists what would happen to each key, and writes nothing
+    #[arg(long)]
+    pub(super) dry_run: bool,
+}
+
+#[derive(Args, Debug)]
 #[command(after_help = S3_HELP)]
 pub(crate) struct Restore {
-    /// One backup, or a target (a directory or s3://BUCKET/PREFIX) to use its newest complete backup
+    /// One backup or chain, or a target (a directory or s3://BUCKET/PREFIX) to use its newest data
     pub(super) source: PathBuf,
+    /// Uses the last restore point up to this time: 2027-01-31T14:30:00Z, 14:30, '10m ago' or latest
+    #[arg(long, value_name = "TIME", value_parser = When::parse)]
+    pub(super) at: Option<When>,
     /// Restores only the keys with this prefix
     #[arg(long)]
     pub(super) prefix: Option<OsString>,

@@ -2,7 +2,7 @@
 
 use super::manifest::{self, Defect, Manifest, Summary};
 use super::store::{Listing, Store};
-use super::{data_file, error, folder};
+use super::{change_file, data_file, error, folder};
 use crate::error::Failure;
 use crate::keys::key_count;
 use crate::output::print_stderr;
@@ -15,7 +15,7 @@ pub(super) const MARKER: &str = "in-progress";
 /// The number of backups that are examined at once.
 const MAX_CONCURRENT_BACKUPS: usize = 4;
 /// The maximum number of backups that an error lists.
-const MAX_CANDIDATES: usize = 10;
+pub(super) const MAX_CANDIDATES: usize = 10;
 
 /// Returns a name such as `20261228T111832.123Z-5be1c0de`. Names sort by time.
 pub(super) fn new_name() -> String {
@@ -33,10 +33,10 @@ pub(super) fn is_name(name: &str) -> bool {
         })
 }
 
-/// Returns true if `backup create` writes files with this name.
+/// Returns true if `backup create` or `backup follow` writes files with this name.
 pub(super) fn is_backup_file(name: &str) -> bool {
     let name = name.strip_suffix(folder::TEMPORARY).unwrap_or(name);
-    name == manifest::NAME || name == MARKER || data_file::is_name(name)
+    name == manifest::NAME || name == MARKER || data_file::is_name(name) || change_file::Name::parse(name).is_some()
 }
 
 /// A backup in a target, as far as its manifest and the sizes of its files describe it.
@@ -77,7 +77,7 @@ async fn examine(store: Store) -> Option<Entry> {
     Some(Entry { store, summary, defect, last_progress: listing.files.contains_key(MARKER).then_some(modified) })
 }
 
-async fn read_manifest(backup: &Store, listing: &Listing) -> Result<Manifest, Defect> {
+pub(super) async fn read_manifest(backup: &Store, listing: &Listing) -> Result<Manifest, Defect> {
     /// Limits the total size of the manifests that are read at once.
     static BYTES: Semaphore = Semaphore::const_new(manifest::MAX_BYTES as usize);
     let size = listing.files.get(manifest::NAME).ok_or(Defect::Incomplete)?.bytes;

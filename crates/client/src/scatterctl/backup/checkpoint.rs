@@ -18,6 +18,8 @@ pub(super) struct Progress {
     /// The location of the backup, and the checksum of its manifest.
     pub(super) backup: String,
     pub(super) manifest_sha256: String,
+    /// For a chain: the time of the restore point. The name of its file takes the place of the checksum.
+    pub(super) point_ms: Option<u64>,
     /// The number of leading files that are fully restored, and the number of their selected keys.
     pub(super) files: usize,
     pub(super) keys: u64,
@@ -29,8 +31,8 @@ pub(super) struct Progress {
 }
 
 impl Progress {
-    pub(super) fn new(backup: String, manifest_sha256: String) -> Self {
-        Self { backup, manifest_sha256, ..Self::default() }
+    pub(super) fn new(backup: String, manifest_sha256: String, point_ms: Option<u64>) -> Self {
+        Self { backup, manifest_sha256, point_ms, ..Self::default() }
     }
 
     /// Counts a restored file. Returns the new witness if one of the file's keys has a longer TTL than the old one.

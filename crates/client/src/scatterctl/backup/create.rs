@@ -24,7 +24,7 @@ const MAX_CUTS: u32 = 100;
 /// Each lost cut lengthens the pause before the next one by this much.
 const PAUSE_PER_LOSS: Duration = Duration::from_millis(250);
 /// The time limit for deleting the files of a failed backup.
-const CLEANUP_TIMEOUT: Duration = Duration::from_secs(15);
+pub(super) const CLEANUP_TIMEOUT: Duration = Duration::from_secs(15);
 
 pub(super) async fn create(remote: &Remote, output: &Output, options: Create) -> Result<(), Failure> {
     let mut run = Run {
@@ -149,7 +149,7 @@ impl Run<'_> {
 }
 
 /// Reports the backup to the cluster, for its metrics and the admin page.
-async fn record(remote: &Remote, Summary { keys, bytes, .. }: &Summary, taken: Instant) {
+pub(super) async fn record(remote: &Remote, Summary { keys, bytes, .. }: &Summary, taken: Instant) {
     let request = || {
         let age = taken.elapsed().as_millis().max(1);
         remote.data_request(Method::PUT, &format!("/v1/last-backup?age={age}ms&keys={keys}&bytes={bytes}"))

@@ -1,4 +1,4 @@
-//! Takes, reads, renews and frees a cut.
+//! Takes, reads, renews and frees a cut, and takes marks.
 
 use super::arguments::Create;
 use super::error;
@@ -16,6 +16,7 @@ use reqwest::header::{ACCEPT, HeaderName};
 use reqwest::{Method, RequestBuilder, StatusCode};
 use scatter_client::MAX_PAGE_ROWS;
 use serde::Deserialize;
+use serde::de::DeserializeOwned;
 use std::cell::Cell;
 use std::convert::Infallible;
 use std::time::{Duration, Instant};
@@ -42,6 +43,8 @@ const MAX_PAGE_ATTEMPTS: usize = 5;
 #[derive(Deserialize)]
 pub(super) struct Cut {
     id: String,
+    #[serde(default)]
+    mark: bool,
     version: u64,
     time: Time,
     cluster: String,
@@ -73,40 +76,16 @@ pub(super) struct Page {
 impl Cut {
     /// If this future is dropped, the server frees the cut, or the cut expires.
     pub(super) async fn take(remote: &Remote, options: &Create, ttl: Duration) -> Result<Self, Failure> {
-        let mut longer_holds = LONGER_HOLDS.into_iter().filter(|_| options.hold.is_none());
-        let (mut hold, mut client, mut waiting_since) = (options.hold.unwrap_or(DEFAULT_HOLD), remote.clone(), None);
-        loop {
-            let failure = match Self::take_once(&client, hold, ttl).await {
-                Ok(cut) => return Ok(cut),
-                Err(failure) => failure,
-            };
-            let problem = failure.problem.as_ref();
-            if problem.is_some_and(Problem::needs_more_time)
-                && let Some(longer) = longer_holds.next()
-            {
-                print_stderr(&format!("retrying with --hold {longer:?}: {}", failure.text));
-                (hold, client) = (longer, remote.with_default_timeout(longer * TIMEOUT_IN_HOLDS));
-                continue;
-            }
-            let is_outage = failure.exit == Exit::Unavailable && !problem.is_some_and(Problem::is_upgrade_incomplete);
-            let waits = is_throttled(&failure) || (is_outage && !options.dry_run);
-            let begin_wait = || {
-                print_stderr(&format!("waiting up to {MAX_WAIT:?} to retry: {}", failure.text));
-                Instant::now()
-            };
-            if !waits || waiting_since.get_or_insert_with(begin_wait).elapsed() > MAX_WAIT {
-                return Err(failure);
-            }
-            sleep(WAIT_INTERVAL).await;
-        }
+        let query = format!("ttl={}s", ttl.as_secs());
+        let cut = pause(remote, &query, options.hold, !options.dry_run, |cut: &Self| !cut.parts.is_empty()).await?;
+        Ok(Self { ttl: ttl.into(), ..cut })
     }
 
-    async fn take_once(remote: &Remote, hold: Duration, ttl: Duration) -> Result<Self, Failure> {
-        let path = format!("/v1/cuts?ttl={}s&hold={}ms", ttl.as_secs(), hold.as_millis());
-        let HttpResponse { status, headers, body } =
-            remote.send(remote.data_request(Method::POST, &path), Effect::Read).await?;
-        let cut = serde_json::from_slice(&body).ok().filter(|cut: &Self| !cut.parts.is_empty());
-        Ok(Self { ttl: ttl.into(), ..cut.ok_or_else(|| remote.foreign(status, &headers, Effect::Read))? })
+    /// Takes a cut whose version is a [`Mark`].
+    pub(super) async fn take_marked(remote: &Remote, hold: Option<Duration>) -> Result<Self, Failure> {
+        let query = format!("mark=true&ttl={}s", TTL.as_secs());
+        let cut = pause(remote, &query, hold, true, |cut: &Self| cut.mark && !cut.parts.is_empty()).await;
+        Ok(Self { ttl: TTL.into(), ..cut.map_err(explain_old_gateway)? })
     }
 
     /// Returns the summary with the server's estimates of the number and uncompressed size of the keys.
@@ -194,6 +173,74 @@ impl Cut {
     fn request(&self, remote: &Remote, method: Method, query: &str) -> RequestBuilder {
         remote.data_request(method, &format!("/v1/cuts/{}{query}", encoded(self.id.as_bytes())))
     }
+}
+
+/// A version that divides history: exactly the changes up to it were committed before the mark was taken.
+#[derive(Deserialize)]
+pub(super) struct Mark {
+    pub(super) version: u64,
+    pub(super) cluster: String,
+}
+
+impl Mark {
+    pub(super) async fn take(remote: &Remote, hold: Option<Duration>) -> Result<Self, Failure> {
+        pause(remote, "view=false", hold, false, |_: &Self| true).await.map_err(explain_old_gateway)
+    }
+}
+
+/// An older gateway rejects the parameters of marks. This is temporary during a rollout.
+fn explain_old_gateway(failure: Failure) -> Failure {
+    if failure.exit == Exit::Usage && ["`mark`", "`view`"].iter().any(|name| failure.text.contains(name)) {
+        return Failure::new(Exit::Unavailable, format!("upgrade the gateway for continuous backup: {}", failure.text));
+    }
+    failure
+}
+
+/// Requests a cut or a mark, with longer holds if necessary.
+async fn pause<T: DeserializeOwned>(
+    remote: &Remote,
+    query: &str,
+    max_hold: Option<Duration>,
+    outlasts_outage: bool,
+    is_valid: fn(&T) -> bool,
+) -> Result<T, Failure> {
+    let mut longer_holds = LONGER_HOLDS.into_iter().filter(|_| max_hold.is_none());
+    let (mut hold, mut client, mut waiting_since) = (max_hold.unwrap_or(DEFAULT_HOLD), remote.clone(), None);
+    loop {
+        let failure = match pause_once(&client, query, hold, is_valid).await {
+            Ok(reply) => return Ok(reply),
+            Err(failure) => failure,
+        };
+        let problem = failure.problem.as_ref();
+        if problem.is_some_and(Problem::needs_more_time)
+            && let Some(longer) = longer_holds.next()
+        {
+            print_stderr(&format!("retrying with --hold {longer:?}: {}", failure.text));
+            (hold, client) = (longer, remote.with_default_timeout(longer * TIMEOUT_IN_HOLDS));
+            continue;
+        }
+        let is_outage = failure.exit == Exit::Unavailable && !problem.is_some_and(Problem::is_upgrade_incomplete);
+        let waits = is_throttled(&failure) || (is_outage && outlasts_outage);
+        let begin_wait = || {
+            print_stderr(&format!("waiting up to {MAX_WAIT:?} to retry: {}", failure.text));
+            Instant::now()
+        };
+        if !waits || waiting_since.get_or_insert_with(begin_wait).elapsed() > MAX_WAIT {
+            return Err(failure);
+        }
+        sleep(WAIT_INTERVAL).await;
+    }
+}
+
+async fn pause_once<T: DeserializeOwned>(
+    remote: &Remote,
+    query: &str,
+    hold: Duration,
+    is_valid: fn(&T) -> bool,
+) -> Result<T, Failure> {
+    let request = remote.data_request(Method::POST, &format!("/v1/cuts?{query}&hold={}ms", hold.as_millis()));
+    let HttpResponse { status, headers, body } = remote.send(request, Effect::Read).await?;
+    serde_json::from_slice(&body).ok().filter(is_valid).ok_or_else(|| remote.foreign(status, &headers, Effect::Read))
 }
 
 fn is_throttled(failure: &Failure) -> bool {

@@ -1,6 +1,7 @@
 //! The data files of a backup: JSON lines in ring order, with one zstd frame for each page of the cut.
 
 use super::manifest::{Defect, FileEntry};
+use super::sorter::Row;
 use super::store::Store;
 use super::{blocking, error, joined, sha256};
 use crate::duration::MAX_TTL_MS;
@@ -11,17 +12,19 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use futures::{Stream, StreamExt as _, stream};
 use scatter_client::Key;
+use scatter_protocol::attributes::OnEnd;
+use scatter_protocol::chain::is_backed_up;
 use serde::Deserialize;
 use std::borrow::Cow;
 
 const SUFFIX: &str = ".jsonl.zst";
 /// A file ends with the page that brings its uncompressed size to this value.
-const TARGET_BYTES: u64 = 8 << 20;
+pub(super) const TARGET_BYTES: u64 = 8 << 20;
 /// The maximum size of a file. It leaves space for the largest value with every byte escaped.
 pub(super) const MAX_BYTES: u64 = 128 << 20;
 /// The maximum number of keys in a file. Even the shortest lines fill a file with fewer.
 pub(super) const MAX_KEYS: u64 = 500_000;
-const ZSTD_LEVEL: i32 = 1;
+pub(super) const ZSTD_LEVEL: i32 = 1;
 /// The number of files that are fetched and decoded at once.
 const MAX_CONCURRENT_READS: usize = 3;
 
@@ -95,7 +98,7 @@ impl Selection {
         file.last >= start && (file.first < start || file.first.starts_with(&start))
     }
 
-    fn apply(&self, mut writes: Vec<Write>) -> Result<Vec<Write>, String> {
+    pub(super) fn apply(&self, mut writes: Vec<Write>) -> Result<Vec<Write>, String> {
         writes.retain(|write| write.key.bytes().starts_with(&self.from));
         if self.from != self.to {
             for Write { key, .. } in &mut writes {
@@ -120,13 +123,19 @@ pub(super) fn read_all<'a>(
 async fn read(backup: Store, file: FileEntry, selection: Selection) -> Result<Vec<Write>, Failure> {
     let frames = backup.get(&file.name, file.bytes).await?;
     blocking(move || {
-        let writes = decode(frames, &file).map_err(|why| Defect::damaged(&file.name, why).failure(&backup))?;
+        let writes = decode(frames, &file, |line, buffer| line.into_write(buffer))
+            .map_err(|why| Defect::damaged(&file.name, why).failure(&backup))?;
         selection.apply(writes).map_err(|why| error(format!("{backup}/{}: {why}", file.name)))
     })
     .await
 }
 
-fn decode(frames: Bytes, file: &FileEntry) -> Result<Vec<Write>, String> {
+/// Checks a file, and converts each line. `convert` also gets the buffer from which the line borrows.
+pub(super) fn decode<T>(
+    frames: Bytes,
+    file: &FileEntry,
+    convert: impl Fn(Line<'_>, &Bytes) -> Result<T, String>,
+) -> Result<Vec<T>, String> {
     if sha256(&frames) != file.sha256 {
         return Err("its SHA-256 checksum does not match the manifest".to_owned());
     }
@@ -139,7 +148,7 @@ fn decode(frames: Bytes, file: &FileEntry) -> Result<Vec<Write>, String> {
         if writes.len() as u64 == file.keys {
             return Err(format!("it has more than {} keys", file.keys));
         }
-        let write = line.map_err(|why| why.to_string())?.into_write(&buffer);
+        let write = convert(line.map_err(|why| why.to_string())?, &buffer);
         writes.push(write.map_err(|why| format!("line {}: {why}", writes.len() + 1))?);
     }
     if writes.len() as u64 != file.keys {
@@ -150,7 +159,7 @@ fn decode(frames: Bytes, file: &FileEntry) -> Result<Vec<Write>, String> {
 
 /// The fields of a line that a restore uses.
 #[derive(Deserialize)]
-struct Line<'a> {
+pub(super) struct Line<'a> {
     #[serde(borrow)]
     key: Option<Text<'a>>,
     key_base64: Option<Text<'a>>,
@@ -159,20 +168,53 @@ struct Line<'a> {
     meta: Option<String>,
     meta_base64: Option<String>,
     ttl_ms: Option<u64>,
+    version: Option<u64>,
+    /// Only changes have these two fields.
+    on_end: Option<Text<'a>>,
+    deleted: Option<Text<'a>>,
 }
 
 /// A string that is copied only if it has escapes. Serde always copies a `Cow` that is directly inside an `Option`.
 #[derive(Deserialize)]
 struct Text<'a>(#[serde(borrow)] Cow<'a, str>);
 
+fn owned_bytes(name: &str, text: Option<Text<'_>>, base64: Option<Text<'_>>) -> Result<Vec<u8>, String> {
+    match (text, base64) {
+        (Some(Text(text)), None) => Ok(text.into_owned().into_bytes()),
+        (None, Some(Text(text))) => STANDARD.decode(&*text).map_err(|why| why.to_string()),
+        _ => Err(format!("expected either `{name}` or `{name}_base64`")),
+    }
+}
+
 impl Line<'_> {
+    /// Converts a key or a change whose TTL counts from `received_ms`.
+    pub(super) fn into_row(self, received_ms: u64) -> Result<Row, String> {
+        let key = Key::new(owned_bytes("key", self.key, self.key_base64)?).map_err(|why| why.to_string())?;
+        let on_end = self.on_end.map(|Text(text)| match text.strip_suffix("ms").and_then(|ms| ms.parse().ok()) {
+            Some(ttl_ms) => Ok(OnEnd::Expire { ttl_ms }),
+            None if text == "keep" => Ok(OnEnd::Keep),
+            None if text == "delete" => Ok(OnEnd::Delete),
+            None => Err("`on_end` is invalid"),
+        });
+        let on_end = on_end.transpose()?;
+        let has_value = self.deleted.is_none() && is_backed_up(on_end);
+        Ok(Row {
+            position: key.position().0.into(),
+            version: self.version.ok_or("`version` is missing")?,
+            value: if has_value { Some(owned_bytes("value", self.value, self.value_base64)?) } else { None },
+            meta: meta_of(&self.meta, &self.meta_base64)?,
+            ttl_ms: self.ttl_ms,
+            received_ms,
+            has_session: on_end.is_some(),
+            is_expiry: self.deleted.is_some_and(|Text(cause)| cause == "expired"),
+        })
+    }
+
     /// Converts a line that was parsed from `buffer`. The result shares that buffer.
     fn into_write(self, buffer: &Bytes) -> Result<Write, String> {
         let bytes = |name: &str, text: Option<Text<'_>>, base64: Option<Text<'_>>| match (text, base64) {
             (Some(Text(Cow::Borrowed(text))), None) => Ok(buffer.slice_ref(text.as_bytes())),
-            (Some(Text(Cow::Owned(text))), None) => Ok(text.into()),
-            (None, Some(Text(text))) => STANDARD.decode(&*text).map(Bytes::from).map_err(|why| why.to_string()),
-            _ => Err(format!("expected either `{name}` or `{name}_base64`")),
+            (text, base64) => owned_bytes(name, text, base64).map(Bytes::from),
         };
         if self.ttl_ms == Some(0) {
             return Err("`ttl_ms` is 0".to_owned());

@@ -1,9 +1,12 @@
 //! `scatterctl backup list` and `scatterctl backup verify`. Neither needs a cluster.
 
 use super::catalog::{self, Entry, Source};
+use super::chain::Chain;
 use super::data_file::{self, Selection};
 use super::error;
 use super::manifest::{Defect, Summary};
+use super::moment::Moment;
+use super::replay::RestorePoint;
 use super::store::Store;
 use crate::error::Failure;
 use crate::keys::{key_count, progress};
@@ -35,13 +38,51 @@ pub(super) async fn list(output: &Output, target: &Store) -> Result<(), Failure>
         document
     };
     let backups: Vec<_> = catalog::entries(target).await?.iter().map(entry_document).collect();
+    let chains = Chain::find_all(target).await?;
     if output.is_json() {
-        return output.json(&json!({ "backups": backups }));
+        return output
+            .json(&json!({ "backups": backups, "chains": Value::from_iter(chains.iter().map(chain_document)) }));
     }
-    if backups.is_empty() {
-        print_stderr(&format!("{target} has no backups"));
-        return Ok(());
+    match (backups.is_empty(), chains.is_empty()) {
+        (true, true) => print_stderr(&format!("{target} has no backups")),
+        (false, true) => print_backups(output, &backups)?,
+        (true, false) => print_chains(output, &chains)?,
+        (false, false) => {
+            print_backups(output, &backups)?;
+            output.line("")?;
+            print_chains(output, &chains)?;
+        }
     }
+    Ok(())
+}
+
+fn chain_document(chain: &Chain) -> Value {
+    let (from, to) = chain.period().unzip();
+    json!({
+        "name": chain.store.name(),
+        "location": chain.store.to_string(),
+        "cluster": chain.cluster,
+        "state": chain.defect.as_ref().map_or("complete", Defect::state),
+        "problem": chain.check().err().map(|failure| failure.text),
+        "from": from.map(Moment::utc),
+        "to": to.map(Moment::utc),
+        "points": chain.times.partition_point(|time| Some(*time) <= to),
+        "bytes": chain.bytes,
+    })
+}
+
+fn print_chains(output: &Output, chains: &[Chain]) -> Result<(), Failure> {
+    let row = |chain: &Chain| {
+        let (from, to) = chain.period().map(|(from, to)| (from.to_string(), to.to_string())).unzip();
+        let (fields, size) = (chain_document(chain), json!(HumanBytes(chain.bytes).to_string()));
+        [&fields["name"], &fields["state"], &json!(from), &json!(to), &size, &fields["cluster"]].map(cell).to_vec()
+    };
+    output.table(&["chain", "state", "from", "to", "size", "cluster"], &chains.iter().map(row).collect::<Vec<_>>())?;
+    chains.iter().filter_map(|chain| chain.check().err()).for_each(|failure| print_stderr(&failure.text));
+    Ok(())
+}
+
+fn print_backups(output: &Output, backups: &[Value]) -> Result<(), Failure> {
     let row = |backup: &Value| {
         let size = backup["bytes"].as_u64().map(|bytes| HumanBytes(bytes).to_string()).into();
         [&backup["name"], &backup["state"], &backup["time"], &backup["keys"], &size, &backup["cluster"]]
@@ -55,6 +96,31 @@ pub(super) async fn list(output: &Output, target: &Store) -> Result<(), Failure>
 }
 
 pub(super) async fn verify(output: &Output, source: Store) -> Result<(), Failure> {
+    let (mut chains, mut lines) = (Vec::new(), Vec::new());
+    for chain in Chain::find_all(&source).await? {
+        if !matches!(chain.defect, Some(Defect::NoRestorePoint)) {
+            chain.check()?;
+        }
+        let Some((from, to)) = chain.period() else {
+            print_stderr(&format!("skipping {}: it has no restore point", chain.store));
+            continue;
+        };
+        RestorePoint::open((chain.store.clone(), to)).await?.verify_chain().await?;
+        lines.push(format!("verified {}: restore points from {from} to {to}", chain.store));
+        chains.push(chain_document(&chain));
+    }
+    let is_finished = |entry: &Entry| !matches!(entry.defect, Some(Defect::Incomplete));
+    let mut result = json!({});
+    if chains.is_empty() || catalog::entries(&source).await?.iter().any(is_finished) {
+        let (store, summary) = verify_backup(source).await?;
+        lines.insert(0, format!("verified {store}: {}", describe(&summary)));
+        result = document(&store, Some(&summary));
+    }
+    result["chains"] = chains.into();
+    output.show(&result, &lines.join("\n"))
+}
+
+async fn verify_backup(source: Store) -> Result<(Store, Summary), Failure> {
     let Source { store, manifest, doubt } = Source::find(source).await?;
     if let Some(doubt) = doubt {
         print_stderr(&format!("warning: {doubt}"));
@@ -65,7 +131,6 @@ pub(super) async fn verify(output: &Output, source: Store) -> Result<(), Failure
     while let Some(rows) = files.try_next().await? {
         bar.inc(rows.len() as u64);
     }
-    drop(bar);
-    let message = format!("verified {store}: {}", describe(&manifest.summary));
-    output.show(&document(&store, Some(&manifest.summary)), &message)
+    drop(files);
+    Ok((store, manifest.summary))
 }

@@ -76,6 +76,7 @@ impl From<Time> for String {
 /// The reason why a backup cannot be restored.
 pub(super) enum Defect {
     Incomplete,
+    NoRestorePoint,
     NewerFormat(u64),
     Damaged { file: String, why: String },
     Unreadable(String),
@@ -88,7 +89,7 @@ impl Defect {
 
     pub(super) const fn state(&self) -> &'static str {
         match self {
-            Self::Incomplete => "incomplete",
+            Self::Incomplete | Self::NoRestorePoint => "incomplete",
             Self::NewerFormat(_) => "newer-format",
             Self::Damaged { .. } => "damaged",
             Self::Unreadable(_) => "unreadable",
@@ -98,6 +99,7 @@ impl Defect {
     pub(super) fn failure(&self, backup: &Store) -> Failure {
         error(match self {
             Self::Incomplete => format!("{backup}/{NAME} is missing: the backup is incomplete"),
+            Self::NoRestorePoint => format!("{backup} is incomplete: it has no restore point"),
             Self::NewerFormat(format) => format!(
                 "{backup}/{NAME} has format {format}, but this release reads formats up to {FORMAT}; use a newer \
                  scatterctl"

@@ -5,9 +5,13 @@ use super::catalog::Source;
 use super::checkpoint::{Checkpoint, Progress};
 use super::data_file::{self, Selection};
 use super::manifest::{FileEntry, Summary};
+use super::moment::{Moment, When};
+use super::replay::{self, RestorePoint};
 use super::signals::Signals;
+use super::sorter::Run;
 use super::store::Store;
-use super::{error, inspect, sha256};
+use super::timeline::{Side, Timeline};
+use super::{error, inspect, prefix_bytes, sha256, unwritten};
 use crate::error::{Exit, Failure};
 use crate::keys::{Pacer, Write, Writer, bulk_exit_code, has_keys, key_count, printable, progress};
 use crate::output::{Output, print_stderr};
@@ -17,6 +21,7 @@ use crate::server::Effect;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
+use futures::stream::{self, LocalBoxStream};
 use futures::{StreamExt as _, TryStreamExt as _};
 use reqwest::{Method, StatusCode};
 use scatter_protocol::cut::MAX_FLOOR;
@@ -35,13 +40,17 @@ const MAX_CLOCK_SKEW: Duration = Duration::from_secs(3600);
 const FORCE_AHEAD: Duration = Duration::from_secs(360 * 86_400);
 
 pub(crate) async fn restore(remote: &Remote, output: &Output, options: Restore) -> Result<(), Failure> {
-    let unwritten = |Failure { exit, text, .. }| Failure::new(exit, format!("{text}; nothing was written"));
     let mut job = Job::open(remote, &options).await.map_err(unwritten)?;
     let keys = job.check(&options).await.map_err(unwritten)?;
     let mut document = inspect::document(&job.backup, Some(&job.summary));
     document["restored"] = keys.into();
     document["dry_run"] = options.dry_run.into();
-    let what = format!("{} as of {} from {}", key_count(keys), String::from(job.summary.time), job.backup);
+    let mut time = String::from(job.summary.time);
+    if let Contents::Point(_, point) = &job.contents {
+        document["time"] = point.utc().into();
+        time = point.to_string();
+    }
+    let what = format!("{} as of {time} from {}", key_count(keys), job.backup);
     if options.dry_run {
         return output.show(&document, &format!("would restore {what}"));
     }
@@ -51,7 +60,7 @@ pub(crate) async fn restore(remote: &Remote, output: &Output, options: Restore) 
         let next = if job.checkpoint.read().is_ok_and(|saved| saved.manifest_sha256 == job.done.manifest_sha256) {
             "continue with --resume".to_owned()
         } else {
-            restart_advice(&job.backup)
+            job.restart_advice()
         };
         let text = format!("{text}; at least {} of {what} were restored; {next}", job.done.keys);
         return Err(Failure::new(bulk_exit_code(exit), text));
@@ -60,24 +69,45 @@ pub(crate) async fn restore(remote: &Remote, output: &Output, options: Restore) 
     output.done(&document, &format!("restored {what}"))
 }
 
+enum Contents {
+    /// The files of a full backup that may have selected keys, without those that an earlier run has restored.
+    Files(Vec<FileEntry>),
+    /// The selected keys at a restore point.
+    Point(Run, Moment),
+}
+
+impl Contents {
+    /// Yields the writes that follow the first `done` files or batches.
+    fn read<'a>(
+        &'a self,
+        backup: &'a Store,
+        selection: &'a Selection,
+        done: usize,
+    ) -> Result<LocalBoxStream<'a, Result<Vec<Write>, Failure>>, Failure> {
+        match self {
+            Self::Files(files) => Ok(data_file::read_all(backup, files, selection).boxed_local()),
+            Self::Point(run, time) => {
+                let mut batches = replay::batches(run, *time, selection)?;
+                batches.by_ref().take(done).try_for_each(|batch| batch.map(drop))?;
+                Ok(stream::iter(batches).boxed_local())
+            }
+        }
+    }
+}
+
 struct Job<'a> {
     remote: &'a Remote,
     backup: Store,
     summary: Summary,
     selection: Selection,
-    /// The files that may have selected keys, without those that an earlier run has restored.
-    files: Vec<FileEntry>,
+    contents: Contents,
     done: Progress,
     checkpoint: Checkpoint,
 }
 
 impl<'a> Job<'a> {
     async fn open(remote: &'a Remote, options: &Restore) -> Result<Self, Failure> {
-        if options.prefix.as_ref().is_some_and(|prefix| prefix.is_empty()) {
-            // An empty prefix most likely comes from an unset shell variable.
-            return Err(Failure::new(Exit::Usage, "--prefix is empty, which would match every key"));
-        }
-        let from = options.prefix.clone().unwrap_or_default().into_vec();
+        let from = prefix_bytes(options.prefix.as_ref())?;
         let selection =
             Selection { to: options.to_prefix.clone().map_or_else(|| from.clone(), OsString::into_vec), from };
         let (mut source, checkpoint) = (Store::open(&options.source)?, Checkpoint::new(&selection, remote.url()));
@@ -88,22 +118,35 @@ impl<'a> Job<'a> {
         {
             source = source.child(name);
         }
-        let Source { store: backup, mut manifest, doubt } = Source::find(source).await?;
-        let manifest_sha256 = sha256(&manifest.encode()?);
-        let done = match (saved, doubt) {
-            (Some(saved), _) if saved.manifest_sha256 == manifest_sha256 => saved,
-            (Some(saved), _) => {
-                return Err(error(format!(
-                    "cannot resume: the interrupted restore used {}, not {backup}",
-                    saved.backup
-                )));
-            }
-            (None, Some(doubt)) => return Err(error(format!("{doubt}; name the backup to restore"))),
-            (None, None) => Progress::new(backup.to_string(), manifest_sha256),
+        let point = match saved.as_ref().map(|saved| saved.point_ms) {
+            Some(Some(ms)) => Some((source.clone(), Moment(ms))),
+            Some(None) if options.at.is_none() => None,
+            _ => choose_point(&source, options.at).await?,
         };
+        if let Some(point) = point {
+            let point = RestorePoint::open(point).await?;
+            let done =
+                resumed(saved, Progress::new(point.chain.to_string(), point.file.to_string(), Some(point.time.0)))?;
+            let contents = Contents::Point(point.replay(std::slice::from_ref(&selection)).await?, point.time);
+            return Ok(Self {
+                remote,
+                summary: point.summary(),
+                backup: point.chain,
+                selection,
+                contents,
+                done,
+                checkpoint,
+            });
+        }
+        let Source { store: backup, mut manifest, doubt } = Source::find(source).await?;
+        if let Some(doubt) = doubt.filter(|_| saved.is_none()) {
+            return Err(error(format!("{doubt}; name the backup to restore")));
+        }
+        let done = resumed(saved, Progress::new(backup.to_string(), sha256(&manifest.encode()?), None))?;
         manifest.files = manifest.files.into_iter().filter(|file| selection.may_match(file)).skip(done.files).collect();
         manifest.check_sizes(&backup.list().await?).map_err(|defect| defect.failure(&backup))?;
-        Ok(Self { remote, backup, summary: manifest.summary, selection, files: manifest.files, done, checkpoint })
+        let contents = Contents::Files(manifest.files);
+        Ok(Self { remote, backup, summary: manifest.summary, selection, contents, done, checkpoint })
     }
 
     /// Checks the backup and the destination. Returns the number of selected keys.
@@ -113,19 +156,21 @@ impl<'a> Job<'a> {
                         it with lower versions and fencing tokens";
             return Err(Failure::new(Exit::Usage, text));
         }
-        let bar = progress("verifying", Some(self.files.iter().map(|file| file.keys).sum()));
-        let mut files = data_file::read_all(&self.backup, &self.files, &self.selection);
+        let mut entries = if let Contents::Files(files) = &self.contents { files.iter() } else { Default::default() };
+        let bar = progress("verifying", entries.clone().map(|file| file.keys).reduce(u64::saturating_add));
+        let mut files = self.contents.read(&self.backup, &self.selection, self.done.files)?;
         let (mut keys, mut largest, mut with_meta) = (self.done.keys, None, None);
         let size = |write: &&Write| write.value.as_ref().map_or(0, Bytes::len);
-        for file in &self.files {
-            let writes = files.try_next().await?.unwrap_or_default();
+        while let Some(writes) = files.try_next().await? {
+            let file = entries.next();
+            let origin = file.map_or_else(|| self.backup.to_string(), |file| format!("{}/{}", self.backup, file.name));
             let candidate =
-                writes.iter().max_by_key(size).map(|write| (size(&write), write.key.bytes().to_vec(), &file.name));
+                writes.iter().max_by_key(size).map(|write| (size(&write), write.key.bytes().to_vec(), origin));
             largest = largest.max(candidate);
             let has_meta = |write: &&Write| !write.meta.is_empty();
             with_meta = with_meta.or_else(|| Some(writes.iter().find(has_meta)?.key.bytes().to_vec()));
             keys += writes.len() as u64;
-            bar.inc(file.keys);
+            bar.inc(file.map_or(writes.len() as u64, |file| file.keys));
         }
         drop(bar);
         if keys == 0 && options.prefix.is_some() {
@@ -139,10 +184,10 @@ impl<'a> Job<'a> {
         } else if !options.overwrite {
             self.check_empty(&pacer).await?;
         }
-        if let Some((bytes, key, file)) = largest {
+        if let Some((bytes, key, origin)) = largest {
             probe_write(&pacer, &key, bytes, false).await.map_err(|Failure { exit, text, .. }| {
                 let key = printable(&key);
-                Failure::new(exit, format!("cannot write `{key}` ({bytes} bytes) of {}/{file}: {text}", self.backup))
+                Failure::new(exit, format!("cannot write `{key}` ({bytes} bytes) of {origin}: {text}"))
             })?;
         }
         if let Some(key) = with_meta {
@@ -174,7 +219,7 @@ impl<'a> Job<'a> {
             version if version == self.done.witness_version => return Ok(()),
             Some(_) => "has another version of",
         };
-        let (key, advice) = (printable(key), restart_advice(&self.backup));
+        let (key, advice) = (printable(key), self.restart_advice());
         Err(error(format!("cannot resume: the cluster {change} the restored key `{key}`; {advice}")))
     }
 
@@ -209,7 +254,7 @@ impl<'a> Job<'a> {
             })?;
             Ok::<_, Failure>(writes)
         };
-        let files = data_file::read_all(&self.backup, &self.files, &self.selection);
+        let files = self.contents.read(&self.backup, &self.selection, self.done.files)?;
         let mut written = files.map(&write_file).buffered(MAX_CONCURRENT_FILES);
         while let Some(writes) = written.try_next().await? {
             if let Some(witness) = self.done.add_file(&writes) {
@@ -220,10 +265,34 @@ impl<'a> Job<'a> {
         }
         Ok(())
     }
+
+    fn restart_advice(&self) -> String {
+        let at = self.done.point_ms.map(|ms| format!(" --at {}", Moment(ms))).unwrap_or_default();
+        format!("start again with --overwrite{at} and the source {}", self.backup)
+    }
 }
 
-fn restart_advice(backup: &Store) -> String {
-    format!("start again with --overwrite and the source {backup}")
+/// Returns `saved` if it belongs to the same data as `new`, and `new` if there is no checkpoint.
+fn resumed(saved: Option<Progress>, new: Progress) -> Result<Progress, Failure> {
+    match saved {
+        Some(saved) if saved.manifest_sha256 != new.manifest_sha256 => {
+            Err(error(format!("cannot resume: the interrupted restore used {}, not {}", saved.backup, new.backup)))
+        }
+        saved => Ok(saved.unwrap_or(new)),
+    }
+}
+
+/// Returns the chain and the time of the restore point, or `None` if the source stands for a full backup.
+async fn choose_point(source: &Store, at: Option<When>) -> Result<Option<(Store, Moment)>, Failure> {
+    let timeline = Timeline::read(source).await?;
+    let is_clear = matches!(at, Some(When::At(time)) if timeline.has_one_cluster_until(time));
+    if let Some(doubt) = timeline.doubt().filter(|_| !is_clear) {
+        return Err(error(format!("{doubt}; name the chain or backup to restore")));
+    }
+    match at.unwrap_or(When::Latest) {
+        When::Latest if !timeline.ends_with_chain() => Ok(None),
+        when => timeline.choose(when, Side::Before).map(Some),
+    }
 }
 
 async fn version_of(pacer: &Pacer<'_>, key: &[u8]) -> Result<Option<u64>, Failure> {

@@ -1,9 +1,12 @@
-//! Chooses and deletes the backups that `--keep` no longer keeps.
+//! Chooses and deletes the backups and chains that `--keep` and `--keep-for` no longer keep.
 
 use super::catalog::{self, Entry, MARKER};
+use super::chain::Chain;
 use super::manifest::{self, Defect, Summary};
+use super::moment::Moment;
 use super::store::Store;
 use crate::error::Failure;
+use crate::output::print_stderr;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use std::time::Duration;
 
@@ -46,6 +49,30 @@ pub(super) async fn expired(
     Ok(older.into_iter().chain(abandoned).map(|entry| entry.store.clone()).collect())
 }
 
+/// Deletes the chains that are not needed to go back by `keep_for` from the last restore point of `current`.
+pub(super) async fn delete_chains(target: &Store, current: &Chain, keep_for: Duration) -> Result<(), Failure> {
+    for chain in expired_chains(&Chain::find_all(target).await?, current, keep_for) {
+        mark_and_delete(&chain).await?;
+        print_stderr(&format!("deleted {chain}"));
+    }
+    Ok(())
+}
+
+fn expired_chains(chains: &[Chain], current: &Chain, keep_for: Duration) -> Vec<Store> {
+    let Some(now) = current.intact_until else { return Vec::new() };
+    let is_old = |time: Option<Moment>| time.is_some_and(|time| now.since(time) > keep_for);
+    // The last intact chain that began before the period stays, even if a gap follows it.
+    let intact = chains.iter().filter(|chain| chain.cluster == current.cluster && chain.defect.is_none());
+    let oldest_needed = intact.map(Chain::first).filter(|first| is_old(*first)).max().flatten();
+    let is_expired = |chain: &&Chain| match chain.defect {
+        Some(Defect::NoRestorePoint) if chain.cluster.is_none() || chain.cluster == current.cluster => {
+            chain.last_progress.and_then(|time| time.elapsed().ok()) > Some(ABANDONED_AFTER)
+        }
+        _ => chain.cluster == current.cluster && is_old(chain.last()) && chain.first() < oldest_needed,
+    };
+    chains.iter().filter(is_expired).map(|chain| chain.store.clone()).collect()
+}
+
 /// Deletes an expired backup. The marker lets a later run finish an interrupted deletion.
 pub(super) async fn mark_and_delete(backup: &Store) -> Result<(), Failure> {
     if backup.put(MARKER, Vec::new()).await.is_err() {
@@ -69,4 +96,25 @@ pub(super) async fn delete(backup: &Store) -> Result<(), Failure> {
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn retention_keeps_the_period_running_chains_and_other_clusters() {
+        let chains = [
+            Chain::example("lost", &[1, 2]),
+            Chain::example("a", &[5, 99]),
+            Chain::example("a", &[10, 21]),
+            Chain::example("a", &[20, 30]),
+            Chain { defect: Some(Defect::damaged("file", "missing")), ..Chain::example("a", &[40, 45]) },
+            Chain::example("a", &[90, 100]),
+        ];
+        for (seconds, expected) in [(79, &[][..]), (78, &["a10"]), (50, &["a10"]), (5, &["a10", "a20", "a40"])] {
+            let expired = expired_chains(&chains, &chains[5], Duration::from_secs(seconds));
+            assert_eq!(expired.iter().map(Store::name).collect::<Vec<_>>(), expected, "{seconds}");
+        }
+    }
 }

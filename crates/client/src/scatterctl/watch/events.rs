@@ -6,10 +6,10 @@ use crate::error::{Exit, Failure};
 const MAX_EVENT_BYTES: usize = 256 << 20;
 
 #[derive(Default, PartialEq, Eq, Debug)]
-pub(super) struct Event {
-    pub(super) name: String,
-    pub(super) id: Option<String>,
-    pub(super) data: String,
+pub(crate) struct Event {
+    pub(crate) name: String,
+    pub(crate) id: Option<String>,
+    pub(crate) data: String,
 }
 
 #[derive(Default)]

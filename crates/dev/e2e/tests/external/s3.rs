@@ -94,3 +94,25 @@ fn backup_in_s3_restores_into_another_cluster() {
     s3.run(&new, "scatterctl backup create local");
     assert_eq!(s3.run(&new, &format!("cd local/*\n{commands}")).lines().count(), 3002);
 }
+
+#[test]
+fn chain_in_s3_serves_undo_and_restore() {
+    let (old, new) = (Cluster::start(1), Cluster::start(1));
+    let (s3, target) = (S3::start(old.dir()), "s3://bucket/follow");
+    put_with_retries(old.nodes[0].http, "a", b"good");
+    let script = format!(
+        "scatterctl backup follow {target} --every 1s > follow.log 2>&1 &
+         trap 'kill $!; wait; cat follow.log' EXIT
+         timeout 60 sh -c 'until grep -qs \"first restore point\" follow.log; do sleep 0.1; done'
+         from=$(scatterctl backup list {target} -o json | jq -r '.chains[0].to')
+         scatterctl put a bad
+         scatterctl put b new
+         until scatterctl restore {target} --prefix b --overwrite --dry-run; do test $SECONDS -lt 120; done
+         scatterctl backup undo {target} --from $from --to latest --prefix a"
+    );
+    s3.run(&old, &script);
+    assert_eq!(get_with_retries(old.nodes[0].http, "a").as_deref(), Some(&b"good"[..]));
+    assert_eq!(get_with_retries(new.nodes[0].http, "b"), None);
+    s3.run(&new, &format!("scatterctl backup verify {target}; scatterctl restore {target} --at latest"));
+    assert_eq!(get_with_retries(new.nodes[0].http, "b").as_deref(), Some(&b"new"[..]));
+}

@@ -1,5 +1,7 @@
 //! A disaster drill: a backup during bank transfers and churn, the loss of the whole cluster, and a restore.
 
+mod continuous;
+
 use crate::cuts::{DAY, OPEN_CUTS, write};
 use crate::transactions::{post, put};
 use scatter_e2e::cluster::{Cluster, NO_POLICIES};

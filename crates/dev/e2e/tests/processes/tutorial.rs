@@ -177,6 +177,8 @@ impl DevCluster {
 
 impl Drop for DevCluster {
     fn drop(&mut self) {
+        // A failure in the backup guide can leave its follower running.
+        self.run("test -e follow.pid && kill $(cat follow.pid)");
         // SIGTERM makes the supervisor stop every process, including a node that the tutorial restarted.
         self.supervisor.terminate();
         self.supervisor.wait();

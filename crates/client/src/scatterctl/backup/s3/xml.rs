@@ -1,6 +1,6 @@
 //! Reads the XML of S3's responses. Text cannot be mistaken for a tag, because S3 escapes `<`.
 
-use crate::backup::catalog;
+use crate::backup::{catalog, chain};
 
 /// Returns the content of the first element with this name.
 pub(super) fn element<'a>(xml: &'a str, name: &str) -> Option<&'a str> {
@@ -14,7 +14,9 @@ pub(super) fn without_foreign_entries(listing: &str) -> String {
         element(entry, "Key").and_then(|key| key.rsplit('/').next()).is_some_and(catalog::is_backup_file)
     });
     retain(&listing, "CommonPrefixes", |entry| {
-        element(entry, "Prefix").and_then(|prefix| prefix.rsplit_terminator('/').next()).is_some_and(catalog::is_name)
+        element(entry, "Prefix")
+            .and_then(|prefix| prefix.rsplit_terminator('/').next())
+            .is_some_and(|name| catalog::is_name(name) || chain::is_name(name))
     })
 }
 

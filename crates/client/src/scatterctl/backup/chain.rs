@@ -1,0 +1,147 @@
+//! Finds the chains of a target. A chain is a directory with a full backup and the change files that follow it.
+
+use super::catalog::{self, MARKER};
+use super::change_file::Name;
+use super::manifest::{self, Defect};
+use super::moment::Moment;
+use super::store::{Listing, Store};
+use crate::error::Failure;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::SystemTime;
+
+/// The prefix hides chains from `backup create --keep`, also from that of earlier releases.
+const PREFIX: &str = "chain-";
+
+pub(super) fn new_name() -> String {
+    format!("{PREFIX}{}", catalog::new_name())
+}
+
+pub(super) fn is_name(name: &str) -> bool {
+    name.strip_prefix(PREFIX).is_some_and(catalog::is_name)
+}
+
+/// The change files of a chain by number and checksum. Followers that continue from the same file form branches.
+pub(super) struct Files(BTreeMap<(u32, u64), Name>);
+
+impl Files {
+    pub(super) fn new(listing: &Listing) -> Self {
+        let names = listing.files.keys().filter_map(|name| Name::parse(name));
+        Self(names.map(|name| ((name.number, name.checksum), name)).collect())
+    }
+
+    pub(super) fn names(&self) -> impl Iterator<Item = Name> {
+        self.0.values().copied()
+    }
+
+    /// Returns `last` and all its predecessors.
+    pub(super) fn path_to(&self, mut last: Name) -> Result<Vec<Name>, Defect> {
+        let mut path = vec![last];
+        while last.number > 1 {
+            last = *self.0.get(&(last.number - 1, last.previous)).ok_or_else(|| missing(&last.predecessor()))?;
+            path.push(last);
+        }
+        Ok(path)
+    }
+
+    /// Returns the time of the last restore point that has all its files, and the first missing file.
+    fn check(&self) -> (Option<Moment>, Option<Defect>) {
+        let (mut reached, mut until, mut defect) = (BTreeSet::from([(0, 0)]), None, None);
+        for name in self.names() {
+            if reached.contains(&(name.number - 1, name.previous)) {
+                reached.insert((name.number, name.checksum));
+                until = until.max(name.time);
+            } else {
+                defect.get_or_insert_with(|| missing(&name.predecessor()));
+            }
+        }
+        (until, defect)
+    }
+}
+
+fn missing(file: &str) -> Defect {
+    Defect::damaged(file, "the file is missing")
+}
+
+/// A chain, as far as its manifest and the names of its files describe it.
+pub(super) struct Chain {
+    pub(super) store: Store,
+    pub(super) cluster: Option<String>,
+    /// The times of all restore points in ascending order, including those that a defect affects.
+    pub(super) times: Vec<Moment>,
+    /// The time of the last restore point that no defect affects.
+    pub(super) intact_until: Option<Moment>,
+    pub(super) defect: Option<Defect>,
+    pub(super) bytes: u64,
+    /// The time of the last write to any of its files, if it has the marker.
+    pub(super) last_progress: Option<SystemTime>,
+}
+
+impl Chain {
+    /// Returns `source` if it is a chain, and otherwise the chains in it, ordered by name.
+    pub(super) async fn find_all(source: &Store) -> Result<Vec<Self>, Failure> {
+        let listing = source.list().await?;
+        let mut chains = Vec::new();
+        for name in listing.directories.iter().filter(|name| is_name(name)) {
+            chains.push(Self::examine(source.child(name)).await?);
+        }
+        if chains.is_empty() && listing.files.keys().any(|name| Name::parse(name).is_some()) {
+            chains.push(Self::examine(source.clone()).await?);
+        }
+        Ok(chains)
+    }
+
+    pub(super) async fn examine(store: Store) -> Result<Self, Failure> {
+        let mut listing = store.list().await?;
+        if let Some(last) = Files::new(&listing).names().last().filter(|_| matches!(store, Store::Folder(_))) {
+            // A directory can show a file that was written during the listing, and omit an earlier one.
+            listing = store.list().await?;
+            listing.files.retain(|name, _| Name::parse(name).is_none_or(|name| name.number <= last.number));
+        }
+        let (files, has_marker) = (Files::new(&listing), listing.files.contains_key(MARKER));
+        let mut times: Vec<_> = files.names().filter_map(|name| name.time).collect();
+        times.sort_unstable();
+        let (base_defect, cluster) = match catalog::read_manifest(&store, &listing).await {
+            Ok(manifest) => (manifest.check_sizes(&listing).err(), Some(manifest.summary.cluster)),
+            Err(Defect::Incomplete) if !has_marker => (Some(missing(manifest::NAME)), None),
+            Err(defect) => (Some(defect), None),
+        };
+        let (intact_until, defect) = match base_defect {
+            Some(Defect::Incomplete) => {
+                times.clear();
+                (None, Some(Defect::NoRestorePoint))
+            }
+            None if times.is_empty() && !has_marker => (None, Some(missing("*.changes.zst"))),
+            _ if times.is_empty() => (None, Some(Defect::NoRestorePoint)),
+            Some(defect) => (None, Some(defect)),
+            None => files.check(),
+        };
+        let bytes = listing.files.values().map(|file| file.bytes).sum();
+        let last_progress = listing.files.values().map(|file| file.modified).max().filter(|_| has_marker);
+        Ok(Self { store, cluster, times, intact_until, defect, bytes, last_progress })
+    }
+
+    pub(super) fn first(&self) -> Option<Moment> {
+        self.times.first().copied()
+    }
+
+    pub(super) fn last(&self) -> Option<Moment> {
+        self.times.last().copied()
+    }
+
+    /// Returns the period that can be restored.
+    pub(super) fn period(&self) -> Option<(Moment, Moment)> {
+        self.first().zip(self.intact_until)
+    }
+
+    pub(super) fn check(&self) -> Result<(), Failure> {
+        self.defect.as_ref().map_or(Ok(()), |defect| Err(defect.failure(&self.store)))
+    }
+
+    /// Returns an intact chain with restore points at these seconds.
+    #[cfg(test)]
+    pub(super) fn example(cluster: &str, seconds: &[u64]) -> Self {
+        let times: Vec<_> = seconds.iter().map(|second| Moment(second * 1000)).collect();
+        let (store, intact_until) = (Store::Folder(format!("{cluster}{}", seconds[0]).into()), times.last().copied());
+        Self { store, cluster: Some(cluster.into()), times, intact_until, defect: None, bytes: 0, last_progress: None }
+    }
+}

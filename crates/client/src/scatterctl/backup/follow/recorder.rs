@@ -1,0 +1,139 @@
+//! Turns the events of the watches into change files. [`Rounds`] decides when they form a restore point.
+
+use super::segment::{self, segment_path};
+use super::uploads::Upload;
+use super::{Follower, gap};
+use crate::backoff::Backoff;
+use crate::backup::change_file::{self, Base, Name, Point};
+use crate::backup::cut::Mark;
+use crate::backup::data_file::TARGET_BYTES;
+use crate::backup::moment::Moment;
+use crate::backup::replay::RestorePoint;
+use crate::backup::{blocking, temporary_error};
+use crate::error::Failure;
+use crate::watch::{Event, invalid};
+use futures::StreamExt as _;
+use futures::stream::{LocalBoxStream, SelectAll};
+use scatter_protocol::chain::{Rounds, Stream};
+use scatter_protocol::types::Version;
+use scatter_protocol::watch::EventKind;
+use std::pin::pin;
+use tokio::sync::mpsc::Sender;
+
+/// An event with its segment and stream.
+type Delivery = (usize, Stream, Result<Event, Failure>);
+
+pub(super) struct Recorder<'a> {
+    follower: &'a Follower<'a>,
+    queue: Sender<Upload>,
+    rounds: Rounds,
+    watches: SelectAll<LocalBoxStream<'a, Delivery>>,
+    /// The ID of each segment's last recorded event.
+    cursors: Vec<String>,
+    /// The content of the next file.
+    lines: Vec<u8>,
+    previous: Name,
+    last_time: Moment,
+}
+
+impl<'a> Recorder<'a> {
+    /// Begins a chain. All writes after the return are recorded.
+    pub(super) async fn start(
+        follower: &'a Follower<'a>,
+        queue: Sender<Upload>,
+        segments: usize,
+    ) -> Result<Self, Failure> {
+        let mut recorder = Self::new(follower, queue, vec![String::new(); segments], None);
+        while !recorder.rounds.is_watching() {
+            recorder.record_next().await?;
+        }
+        Ok(recorder)
+    }
+
+    pub(super) fn resume(follower: &'a Follower<'a>, queue: Sender<Upload>, last: &RestorePoint) -> Self {
+        let recorder = Self::new(follower, queue, last.point.cursors.clone(), Some(Version(last.point.version)));
+        Self { previous: last.file, last_time: last.time, ..recorder }
+    }
+
+    fn new(follower: &'a Follower<'a>, queue: Sender<Upload>, cursors: Vec<String>, last: Option<Version>) -> Self {
+        let (rounds, watches, previous) = (Rounds::new(cursors.len(), last), SelectAll::new(), Name::default());
+        let mut recorder =
+            Self { follower, queue, rounds, watches, cursors, lines: Vec::new(), previous, last_time: Moment(0) };
+        recorder.open_watches();
+        recorder
+    }
+
+    /// Records changes while `work` runs, because the nodes keep only a short history.
+    pub(super) async fn during<T>(&mut self, work: impl Future<Output = T>) -> Result<T, Failure> {
+        let mut work = pin!(work);
+        loop {
+            tokio::select! {
+                result = &mut work => return Ok(result),
+                delivery = self.watches.select_next_some() => self.record(delivery).await?,
+            }
+        }
+    }
+
+    /// Takes a mark, and queues its restore point. Returns the name of that file.
+    pub(super) async fn round(&mut self, base: &Base) -> Result<Name, Failure> {
+        let (follower, Moment(requested_ms)) = (self.follower, Moment::now());
+        let Mark { version, cluster } = self.during(take_mark(follower)).await??;
+        if cluster != base.cluster {
+            return Err(gap(format!("the gateway now serves cluster {cluster} instead of {}", base.cluster)));
+        }
+        // The time is rounded up, so that the restore point has no write that began after it.
+        self.last_time = Moment(Moment::now().max(self.last_time).0 + 1);
+        self.rounds.on_mark(Version(version)).map_err(gap)?;
+        self.open_watches();
+        while self.rounds.restore_point().is_none() {
+            self.record_next().await?;
+        }
+        let point = Point { base: base.clone(), version, requested_ms, cursors: self.cursors.clone() };
+        self.finish_file(Some((self.last_time, point))).await?;
+        Ok(self.previous)
+    }
+
+    fn open_watches(&mut self) {
+        self.watches.clear();
+        for (index, cursor) in self.cursors.iter().enumerate() {
+            let stream = self.rounds.open(index);
+            let events = segment::events(self.follower, segment_path(index, self.cursors.len()), cursor.clone());
+            self.watches.push(events.map(move |event| (index, stream, event)).boxed_local());
+        }
+    }
+
+    async fn record_next(&mut self) -> Result<(), Failure> {
+        let delivery = self.watches.select_next_some().await;
+        self.record(delivery).await
+    }
+
+    async fn record(&mut self, (segment, stream, event): Delivery) -> Result<(), Failure> {
+        let event = event?;
+        let kinds = [EventKind::Changes, EventKind::Live, EventKind::Progress, EventKind::Reset];
+        let Some(kind) = kinds.into_iter().find(|kind| kind.name() == event.name) else { return Ok(()) };
+        if kind == EventKind::Changes {
+            change_file::push(&mut self.lines, &event)?;
+        }
+        self.rounds.on_event(stream, kind).map_err(gap)?;
+        self.cursors[segment].clone_from(event.id.as_ref().ok_or_else(|| invalid(&event))?);
+        if self.lines.len() as u64 >= TARGET_BYTES { self.finish_file(None).await } else { Ok(()) }
+    }
+
+    async fn finish_file(&mut self, point: Option<(Moment, Point)>) -> Result<(), Failure> {
+        let (previous, lines) = (self.previous, std::mem::take(&mut self.lines));
+        let upload = blocking(move || change_file::encode(previous, &lines, point).and_then(Upload::new));
+        let upload = upload.await.map_err(temporary_error)?;
+        self.previous = upload.name;
+        self.queue.send(upload).await.map_err(|_| gap("a change file could not be stored"))
+    }
+}
+
+async fn take_mark(follower: &Follower<'_>) -> Result<Mark, Failure> {
+    let mut backoff = Backoff::default();
+    loop {
+        match Mark::take(follower.remote, follower.options.hold).await {
+            Err(failure) if !follower.is_fatal(&failure) => backoff.pause(&failure).await,
+            result => return result,
+        }
+    }
+}

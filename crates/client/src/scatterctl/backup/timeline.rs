@@ -1,0 +1,163 @@
+//! Chooses the restore point for a time.
+
+use super::catalog::{self, MAX_CANDIDATES};
+use super::chain::Chain;
+use super::error;
+use super::manifest::Defect;
+use super::moment::{Moment, When};
+use super::store::Store;
+use crate::error::Failure;
+use crate::output::print_stderr;
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+/// A cluster's last restore point also serves the times up to this long after it, such as the moment of a disaster.
+const MAX_OVERHANG: Duration = Duration::from_secs(15);
+/// A restore point that is further from the requested time causes a warning.
+const MAX_QUIET_DISTANCE: Duration = Duration::from_secs(60);
+
+/// The side of the requested time on which the restore point lies, unless one has exactly that time.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Side {
+    Before,
+    After,
+}
+
+/// The chains of a source, and the full backups next to them.
+pub(super) struct Timeline {
+    source: Store,
+    chains: Vec<Chain>,
+    backups: Vec<catalog::Entry>,
+}
+
+impl Timeline {
+    pub(super) async fn read(source: &Store) -> Result<Self, Failure> {
+        let chains = Chain::find_all(source).await?;
+        let backups = if chains.is_empty() { Vec::new() } else { catalog::entries(source).await? };
+        Ok(Self { source: source.clone(), chains, backups })
+    }
+
+    pub(super) fn last(&self) -> Option<Moment> {
+        self.chains.iter().filter_map(Chain::last).max()
+    }
+
+    /// Returns true if the newest data is a restore point instead of a full backup.
+    pub(super) fn ends_with_chain(&self) -> bool {
+        // The time of a full backup is rounded down to seconds.
+        let ends =
+            self.backups.iter().filter_map(|entry| Some(entry.summary.as_ref()?.time.0 + Duration::from_secs(1)));
+        !self.chains.is_empty() && self.last().map(Moment::system_time) >= ends.max()
+    }
+
+    /// Returns true if all data up to `time` is of one cluster, which therefore has replaced no other.
+    pub(super) fn has_one_cluster_until(&self, time: Moment) -> bool {
+        let backups = self.backups.iter().filter_map(|entry| entry.summary.as_ref());
+        let backups = backups.filter(|backup| backup.time.0 <= time.system_time()).map(|backup| Some(&backup.cluster));
+        let chains = self.chains.iter().filter(|chain| chain.first().is_some_and(|first| first <= time));
+        BTreeSet::from_iter(chains.map(|chain| chain.cluster.as_ref()).chain(backups)).len() <= 1
+    }
+
+    /// Describes the candidates if they belong to several clusters. The newest can then be of an empty replacement.
+    pub(super) fn doubt(&self) -> Option<String> {
+        let backups = self.backups.iter().filter_map(|entry| {
+            entry.summary.as_ref().map(|summary| (&entry.store, summary.cluster.as_str(), String::from(summary.time)))
+        });
+        let chains =
+            self.chains.iter().filter(|chain| chain.cluster.is_some() || chain.last().is_some()).map(|chain| {
+                let period =
+                    chain.period().map_or_else(|| "unusable".to_owned(), |(from, to)| format!("{from} to {to}"));
+                (&chain.store, chain.cluster.as_deref().unwrap_or("unknown"), period)
+            });
+        let mut clusters = BTreeSet::new();
+        let latest = backups.chain(chains).rev().filter(|(_, cluster, _)| clusters.insert(*cluster));
+        let latest = latest.map(|(store, cluster, time)| format!("{store} (cluster {cluster}, {time})"));
+        let latest: Vec<_> = latest.take(MAX_CANDIDATES).collect();
+        (latest.len() > 1).then(|| format!("{} has data of several clusters: {}", self.source, latest.join(", ")))
+    }
+
+    /// Returns the chain and the time of a restore point.
+    pub(super) fn choose(&self, when: When, side: Side) -> Result<(Store, Moment), Failure> {
+        let time = match when {
+            When::At(time) => time,
+            When::Latest => {
+                let newest = self.chains.iter().rfind(|chain| !matches!(chain.defect, Some(Defect::NoRestorePoint)));
+                newest.map_or(Ok(()), Chain::check)?;
+                self.last().ok_or_else(|| self.no_point(Moment::now()))?
+            }
+        };
+        let covering: Vec<_> = self.chains.iter().filter(|chain| self.covers(chain, time, side)).collect();
+        let intact = covering.iter().filter(|chain| chain.defect.is_none() || chain.intact_until >= Some(time));
+        let points = intact.filter_map(|chain| {
+            let point = match side {
+                Side::Before => chain.times.iter().rfind(|point| **point <= time),
+                Side::After => chain.times.iter().find(|point| **point >= time),
+            };
+            Some((chain, *point?))
+        });
+        let Some((chain, point)) = points.min_by_key(|(_, point)| point.0.abs_diff(time.0)) else {
+            covering.iter().try_for_each(|chain| chain.check())?;
+            return Err(self.no_point(time));
+        };
+        if let Some(doubt) = self.doubt().filter(|_| covering.iter().any(|other| other.cluster != chain.cluster)) {
+            return Err(error(format!("{doubt}; name the chain to use")));
+        }
+        if time.since(point).max(point.since(time)) > MAX_QUIET_DISTANCE {
+            print_stderr(&format!("warning: the nearest restore point for {time} is {point}"));
+        }
+        Ok((chain.store.clone(), point))
+    }
+
+    fn covers(&self, chain: &Chain, time: Moment, side: Side) -> bool {
+        let Some((first, last)) = chain.first().zip(chain.last()) else { return false };
+        let is_final = self.chains.iter().all(|other| other.cluster != chain.cluster || other.last() <= Some(last));
+        first <= time && (time <= last || (side == Side::Before && is_final && time.since(last) <= MAX_OVERHANG))
+    }
+
+    fn no_point(&self, time: Moment) -> Failure {
+        let before = self.chains.iter().filter_map(Chain::last).filter(|last| *last < time).max();
+        let after = self.chains.iter().filter_map(Chain::first).filter(|first| *first > time).min();
+        error(match (before, after) {
+            (Some(before), Some(after)) => {
+                format!("{time} is in a gap between two chains; the nearest restore points are {before} and {after}")
+            }
+            (Some(last), None) => format!("{time} is after the last restore point, {last}; use that time or `latest`"),
+            (None, Some(first)) => format!("{time} is before the first restore point, {first}"),
+            (None, None) => format!("{} has no restore points; `scatterctl backup follow` records them", self.source),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn times_select_a_point_or_name_the_obstacle() {
+        let defect = Some(Defect::damaged("file", "missing"));
+        let chains = vec![
+            Chain::example("a", &[10, 20, 30]),
+            Chain { defect, intact_until: Some(Moment(40_000)), ..Chain::example("a", &[28, 40, 60]) },
+            Chain::example("a", &[70, 80]),
+            Chain::example("b", &[90, 200]),
+        ];
+        let timeline = Timeline { source: Store::Folder("t".into()), chains, backups: Vec::new() };
+        for (second, side, expected) in [
+            (9, Side::Before, "before the first"),
+            (19, Side::Before, "a10 at 10"),
+            (11, Side::After, "a10 at 20"),
+            (20, Side::After, "a10 at 20"),
+            (29, Side::Before, "a28 at 28"),
+            (40, Side::Before, "a28 at 40"),
+            (55, Side::Before, "a28/file is damaged"),
+            (61, Side::Before, "in a gap"),
+            (85, Side::Before, "a70 at 80"),
+            (91, Side::Before, "several clusters"),
+            (201, Side::After, "after the last"),
+            (216, Side::Before, "after the last"),
+        ] {
+            let chosen = timeline.choose(When::At(Moment(second * 1000)), side);
+            let text = chosen.map_or_else(|it| it.text, |(chain, time)| format!("{chain} at {}", time.0 / 1000));
+            assert!(text.contains(expected), "{second}: {text}");
+        }
+    }
+}

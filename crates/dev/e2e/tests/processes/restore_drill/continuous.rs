@@ -1,0 +1,152 @@
+//! Continuous backup: restore points under churn, and the undo of a bad deploy.
+
+use super::{ACCOUNTS, Journal, OPENING_BALANCE, Site, account, audit, length, run_client};
+use crate::cuts::write;
+use scatter_e2e::cluster::{get_with_retries, scan_with_retries, text};
+use scatter_e2e::cuts::{Rows, expect_status};
+use scatter_e2e::process::Process;
+use scatter_e2e::sessions::Session;
+use scatter_e2e::{programs, wait};
+use serde_json::{Value, json};
+use std::path::Path;
+use std::process::Command;
+use std::sync::Arc;
+
+impl Site {
+    fn command(&self, line: &str, target: &Path) -> Command {
+        let mut command = Command::new(programs::path("scatterctl"));
+        command.args(line.split(' ')).arg(target).args(["--gateway", &self.gateway.to_string(), "--timeout", "20s"]);
+        command.env("XDG_STATE_HOME", self.cluster.dir());
+        command
+    }
+
+    /// Runs `scatterctl`, and returns its standard output.
+    fn expect(&self, code: i32, line: &str, target: &Path) -> String {
+        let run = self.command(line, target).output().expect("scatterctl starts");
+        assert_eq!(run.status.code(), Some(code), "{line}: {run:?}");
+        String::from_utf8_lossy(&run.stdout).into_owned()
+    }
+
+    fn follow(&self, name: &str, target: &Path) -> Process {
+        let command = self.command("backup follow --every 1s", target);
+        let follower = Process::start(name, command, &self.cluster.dir().join(format!("{name}.log")));
+        wait::until_true("the follower has a restore point", || follower.output().contains("first restore point"));
+        follower
+    }
+
+    fn chains(&self, target: &Path) -> Vec<Value> {
+        let list: Value = serde_json::from_str(&self.expect(0, "backup list -o json", target)).expect("JSON");
+        list["chains"].as_array().expect("a list").clone()
+    }
+
+    /// Returns the time of a restore point that has all earlier writes.
+    fn next_point(&self, name: &str, target: &Path) -> String {
+        write(self.gateway, &format!("point/{name}"), "");
+        wait::until("a restore point has the key", || {
+            let line = format!("restore --prefix point/{name} --overwrite --dry-run -o json");
+            let run = self.command(&line, target).output().expect("scatterctl starts");
+            Some(text(&serde_json::from_slice::<Value>(&run.stdout).ok()?["time"]))
+        })
+    }
+}
+
+#[test]
+fn restore_points_are_consistent_through_kills_rollouts_splits_and_merges() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let (target, mut old, journal) = (dir.path(), Site::start(3, &["a0", "50"]), Journal::default());
+    let mut second_gateway = old.cluster.gateway.take().expect("a gateway");
+    old.gateway = old.cluster.start_gateway();
+    for number in 0..ACCOUNTS {
+        write(old.gateway, &account(number), &OPENING_BALANCE.to_string());
+    }
+    let mut points = Vec::new();
+    std::thread::scope(|scope| {
+        let running = Arc::new(());
+        for (seed, gateway) in (0..).zip([old.gateway, second_gateway.http]) {
+            let (journal, running) = (&journal, Arc::downgrade(&running));
+            scope.spawn(move || run_client(seed, gateway, journal, &running));
+        }
+        let mut first = old.follow("first", target);
+        let mut second = old.follow("second", target);
+        points.push((length(&journal), old.next_point("overlap", target)));
+        first.kill().expect("the follower was running");
+        second.kill().expect("the follower was running");
+
+        let _third = old.follow("third", target);
+        let group = old.operator.settled_with(3).remove(0).id;
+        for (operation, body, count) in [("merge", json!({}), 2), ("split", json!({"at": "40"}), 3)] {
+            old.operator.run_operation(&group, operation, &body.to_string());
+            let _ = old.operator.settled_with(count);
+        }
+        points.push((length(&journal), old.next_point("reshaped", target)));
+        for node in &mut old.cluster.nodes {
+            assert!(node.terminate().success());
+            node.start();
+            node.wait_ready();
+        }
+        points.push((length(&journal), old.next_point("rollout", target)));
+    });
+    assert_eq!(old.chains(target).len(), 1);
+    second_gateway.kill();
+    drop(old);
+
+    let (new, transfers) = (Site::start(1, &[]), journal.into_inner().expect("no client has failed"));
+    new.expect(0, "backup verify", target);
+    for (nth, (acknowledged, time)) in points.into_iter().enumerate() {
+        let prefix = format!("{nth}/");
+        new.expect(0, &format!("restore --at {time} --to-prefix {prefix}"), target);
+        let rows = scan_with_retries(new.gateway).into_iter();
+        let rows: Rows =
+            rows.filter_map(|(key, value)| Some((key.strip_prefix(&prefix)?.into(), (0, value)))).collect();
+        audit(&rows);
+        let whole = transfers.iter().take_while(|it| rows.contains_key(&it.receipt)).count();
+        assert!(whole >= acknowledged, "{time} lacks an acknowledged transfer");
+        assert!(transfers.iter().all(|it| !rows.contains_key(&it.receipt) || it.predecessors <= whole), "{time}");
+    }
+}
+
+#[test]
+fn undo_reverts_a_bad_deploy_across_a_gap_and_keeps_later_writes() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let (target, mut site) = (dir.path(), Site::start(1, &[]));
+    let gateway = site.gateway;
+    let write_all = |keys: &str, value| {
+        for key in keys.split(' ') {
+            write(gateway, key, value);
+        }
+    };
+    write_all("a/corrupt?meta=m a/deleted a/later other", "good");
+    let mut follower = site.follow("first", target);
+    let session = Session::create(gateway, "10m");
+    session.put("a/old-lock");
+    write_all("b/lease?ttl=1h a/token?ttl=3s", "good");
+    let from = site.next_point("before", target);
+    follower.kill().expect("the follower was running");
+
+    write_all("a/corrupt a/new a/later b/lease other", "bad");
+    expect_status(204, gateway, "DELETE", "/v1/kv/a/deleted");
+    expect_status(204, gateway, "DELETE", "/v1/kv/a/old-lock");
+    wait::until_true("the token expires", || get_with_retries(gateway, "a/token").is_none());
+    // The only node forgets its history.
+    assert!(site.cluster.nodes[0].terminate().success());
+    site.cluster.nodes[0].start();
+    let mut follower = site.follow("second", target);
+    session.put("a/new-lock");
+    let to = site.next_point("after", target);
+    follower.kill().expect("the follower was running");
+    assert_eq!(site.chains(target).len(), 2);
+    write_all("a/later", "newer");
+
+    let undo = format!("backup undo --from {from} --to {to} --prefix a/ --prefix b/");
+    let plan = site.expect(4, &format!("{undo} --dry-run"), target);
+    for line in ["restore a/corrupt", "restore a/deleted", "restore b/lease", "delete  a/new\n", "skip    a/later"] {
+        assert!(plan.contains(line), "{plan}");
+    }
+    assert!(site.expect(4, &undo, target).contains("restored 3 keys and deleted 1 key"));
+    assert!(site.expect(4, &undo, target).contains("restored 0 keys and deleted 0 keys"));
+    let rows = scan_with_retries(gateway).into_iter().filter(|(key, _)| !key.starts_with("point/"));
+    let rows = Vec::from_iter(rows.map(|(key, value)| format!("{key}={value}"))).join(" ");
+    assert_eq!(rows, "a/corrupt=good a/deleted=good a/later=newer a/new-lock= b/lease=good other=bad");
+    let row = |key| expect_status(200, gateway, "GET", &format!("/v1/kv?prefix={key}")).json()["keys"][0].take();
+    assert!(row("a/corrupt")["meta"] == "m" && row("b/lease")["ttl_ms"].is_u64());
+}
