@@ -165,6 +165,8 @@ bugs! {
     PositionIgnored => "position-ignored",
     /// A restarted node votes without asking its peers what they have seen.
     StartsWithoutProbes => "starts-without-probes",
+    /// A copy that another copy has held resumes before its original has answered.
+    ResumesBeforeProbes => "resumes-before-probes",
     /// A rolled-back node gives up its data as soon as one peer rejects it.
     GivesUpWithoutMajority => "gives-up-without-majority",
     /// A copy with a new address and new seeds dials the addresses that its original knew.

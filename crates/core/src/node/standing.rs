@@ -67,7 +67,7 @@ pub(super) struct Answer {
 pub(super) struct Witness {
     pub(super) lineage: Lineage,
     pub(super) position: u64,
-    /// The addresses that a starting node waits for. It is `None` once the node has started.
+    /// The addresses that a restarted node waits for, even if it is held meanwhile. It is `None` after that wait.
     awaited: Option<BTreeSet<String>>,
     /// The time at which a starting node stops waiting. It is `None` until the node has sent its probes.
     start_by: Option<Instant>,
@@ -235,13 +235,16 @@ impl Node {
         if now.instant < self.standing_deadline() {
             return;
         }
-        if self.standing() == Standing::Starting && self.witness.start_by.is_some() {
+        if now.instant >= *self.witness.start_by.get_or_insert(now.instant.after(START_TIMEOUT)) {
             self.witness.awaited = None;
+        }
+        if self.is_active() {
             return;
         }
-        self.witness.start_by = Some(now.instant.after(START_TIMEOUT));
         self.witness.probe_at = now.instant.after(PROBE_INTERVAL);
-        effects.dials.extend(self.witness_addresses());
+        let mut addresses = self.witness_addresses();
+        addresses.extend(self.witness.awaited.iter().flatten().cloned());
+        effects.dials.extend(addresses);
         self.witness.callers.clear();
     }
 
@@ -252,7 +255,8 @@ impl Node {
             Some(Hold::RolledBack { .. }) if !matches!(hold, Hold::RolledBack { .. }) => {}
             Some(_) => return,
         }
-        (self.witness.lineage.hold, self.witness.awaited) = (Some(hold), None);
+        self.witness.lineage.hold = Some(hold);
+        self.witness.awaited = self.witness.awaited.take().or_bug(Bug::ResumesBeforeProbes, || None);
         for group in self.groups().collect::<Vec<GroupId>>() {
             self.with_replica(self.now, group, effects, |replica, cx| replica.step_down(None, cx));
         }
@@ -274,7 +278,8 @@ impl Node {
         let needy: Vec<&Configuration> = groups().filter(|group| !has_majority(group, |it| it.is_intact)).collect();
         let is_present = |node: NodeId| node == own || answers.contains_key(&node);
         let are_present = needy.iter().all(|group| group.voters().all(|voter| is_present(voter.node)));
-        let may_resume = hold != Hold::Copy && self.witness.is_hold_stored;
+        // Copies can hold each other before their originals have answered.
+        let may_resume = hold != Hold::Copy && self.witness.is_hold_stored && self.witness.awaited.is_none();
         if may_resume && !needy.is_empty() && are_present && !answers.values().any(|answer| answer.objects) {
             self.witness.lineage.revive();
             self.witness.restored.insert(own);
