@@ -7,7 +7,7 @@ use super::moment::Moment;
 use super::store::{Listing, Store};
 use crate::error::Failure;
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 /// The prefix hides chains from `backup create --keep`, also from that of earlier releases.
 const PREFIX: &str = "chain-";
@@ -126,6 +126,13 @@ impl Chain {
 
     pub(super) fn last(&self) -> Option<Moment> {
         self.times.last().copied()
+    }
+
+    /// Returns the median time between restore points.
+    pub(super) fn usual_interval(&self) -> Duration {
+        let mut intervals: Vec<_> = self.times.windows(2).map(|pair| pair[1].since(pair[0])).collect();
+        intervals.sort_unstable();
+        intervals.get(intervals.len().saturating_sub(1) / 2).copied().unwrap_or_default()
     }
 
     /// Returns the period that can be restored.

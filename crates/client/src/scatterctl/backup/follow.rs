@@ -231,7 +231,9 @@ impl Task<'_> {
                 (Ok(Chain { defect: Some(defect), .. }), _) if !matches!(defect, Defect::Unreadable(_)) => {
                     return defect.failure(&self.store);
                 }
-                (Ok(current), Some(keep_for)) => retention::delete_chains(target, &current, keep_for).await,
+                (Ok(current), Some(keep_for)) => {
+                    retention::delete_chains(target, &current, keep_for, options.every).await
+                }
                 (result, _) => result.map(drop),
             };
             if let Err(Failure { text, .. }) = result {

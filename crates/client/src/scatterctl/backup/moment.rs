@@ -9,6 +9,9 @@ const EXPECTED: &str =
 /// The format in file names.
 const COMPACT: &str = "%Y%m%dT%H%M%S%.3fZ";
 
+/// Times that should be equal may differ by this much, because of delays and imprecise clocks.
+pub(super) const CLOCK_TOLERANCE: Duration = Duration::from_secs(60);
+
 /// A time in milliseconds since 1970. It is displayed in the local zone, in a form that [`When::parse`] accepts.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) struct Moment(pub(super) u64);

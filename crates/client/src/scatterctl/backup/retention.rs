@@ -12,6 +12,9 @@ use std::time::Duration;
 
 /// An incomplete backup with the marker counts as abandoned once none of its files has been written for this long.
 const ABANDONED_AFTER: Duration = Duration::from_secs(24 * 3600);
+/// The time between two restore points counts towards `--keep-for` up to `--every` plus this much. An outage or a jump
+/// of the clock therefore cannot expire the whole history.
+const MAX_COUNTED_DELAY: Duration = Duration::from_secs(3600);
 const MAX_CONCURRENT_DELETES: usize = 8;
 /// A deletion may need several passes, because the cancelled writes of a failed backup can still create and rename
 /// files until their directory is gone.
@@ -50,19 +53,32 @@ pub(super) async fn expired(
 }
 
 /// Deletes the chains that are not needed to go back by `keep_for` from the last restore point of `current`.
-pub(super) async fn delete_chains(target: &Store, current: &Chain, keep_for: Duration) -> Result<(), Failure> {
-    for chain in expired_chains(&Chain::find_all(target).await?, current, keep_for) {
+pub(super) async fn delete_chains(
+    target: &Store,
+    current: &Chain,
+    keep_for: Duration,
+    every: Duration,
+) -> Result<(), Failure> {
+    for chain in expired_chains(&Chain::find_all(target).await?, current, keep_for, every) {
         mark_and_delete(&chain).await?;
         print_stderr(&format!("deleted {chain}"));
     }
     Ok(())
 }
 
-fn expired_chains(chains: &[Chain], current: &Chain, keep_for: Duration) -> Vec<Store> {
+fn expired_chains(chains: &[Chain], current: &Chain, keep_for: Duration, every: Duration) -> Vec<Store> {
     let Some(now) = current.intact_until else { return Vec::new() };
-    let is_old = |time: Option<Moment>| time.is_some_and(|time| now.since(time) > keep_for);
+    let own = chains.iter().filter(|chain| chain.cluster == current.cluster);
+    let mut times: Vec<_> = own.clone().flat_map(|chain| &chain.times).copied().filter(|time| *time <= now).collect();
+    times.sort_unstable();
+    let mut age = Duration::ZERO;
+    let newest_old = times.windows(2).rev().find_map(|pair| {
+        age += pair[1].since(pair[0]).min(every.saturating_add(MAX_COUNTED_DELAY));
+        (age > keep_for).then_some(pair[0])
+    });
+    let is_old = |time: Option<Moment>| time.is_some() && time <= newest_old;
     // The last intact chain that began before the period stays, even if a gap follows it.
-    let intact = chains.iter().filter(|chain| chain.cluster == current.cluster && chain.defect.is_none());
+    let intact = own.filter(|chain| chain.defect.is_none());
     let oldest_needed = intact.map(Chain::first).filter(|first| is_old(*first)).max().flatten();
     let is_expired = |chain: &&Chain| match chain.defect {
         Some(Defect::NoRestorePoint) if chain.cluster.is_none() || chain.cluster == current.cluster => {
@@ -103,6 +119,14 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_jump_of_the_clock_expires_nothing() {
+        let chains = [Chain::example("a", &[10, 20]), Chain::example("a", &[20, 30, 30_000_000])];
+        let day = Duration::from_secs(86_400);
+        assert!(expired_chains(&chains, &chains[1], day, Duration::from_secs(10)).is_empty());
+        assert_eq!(expired_chains(&chains, &chains[1], day, day).len(), 1);
+    }
+
+    #[test]
     fn retention_keeps_the_period_running_chains_and_other_clusters() {
         let chains = [
             Chain::example("lost", &[1, 2]),
@@ -113,7 +137,7 @@ mod tests {
             Chain::example("a", &[90, 100]),
         ];
         for (seconds, expected) in [(79, &[][..]), (78, &["a10"]), (50, &["a10"]), (5, &["a10", "a20", "a40"])] {
-            let expired = expired_chains(&chains, &chains[5], Duration::from_secs(seconds));
+            let expired = expired_chains(&chains, &chains[5], Duration::from_secs(seconds), Duration::ZERO);
             assert_eq!(expired.iter().map(Store::name).collect::<Vec<_>>(), expected, "{seconds}");
         }
     }

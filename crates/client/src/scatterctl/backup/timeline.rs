@@ -4,7 +4,7 @@ use super::catalog::{self, MAX_CANDIDATES};
 use super::chain::Chain;
 use super::error;
 use super::manifest::Defect;
-use super::moment::{Moment, When};
+use super::moment::{CLOCK_TOLERANCE, Moment, When};
 use super::store::Store;
 use crate::error::Failure;
 use crate::output::print_stderr;
@@ -13,7 +13,8 @@ use std::time::Duration;
 
 /// A cluster's last restore point also serves the times up to this long after it, such as the moment of a disaster.
 const MAX_OVERHANG: Duration = Duration::from_secs(15);
-/// A restore point that is further from the requested time causes a warning.
+/// A restore point that is further from the requested time causes a warning. It is refused if the distance exceeds
+/// the chain's usual interval by this much.
 const MAX_QUIET_DISTANCE: Duration = Duration::from_secs(60);
 
 /// The side of the requested time on which the restore point lies, unless one has exactly that time.
@@ -82,7 +83,13 @@ impl Timeline {
             When::Latest => {
                 let newest = self.chains.iter().rfind(|chain| !matches!(chain.defect, Some(Defect::NoRestorePoint)));
                 newest.map_or(Ok(()), Chain::check)?;
-                self.last().ok_or_else(|| self.no_point(Moment::now()))?
+                let last = self.last().ok_or_else(|| self.no_point(Moment::now()))?;
+                // A chain that was written with a fast clock would hide its successors.
+                if self.chains.len() > 1 && last.since(Moment::now()) > CLOCK_TOLERANCE {
+                    let advice = "check the clocks, and name a time or a chain";
+                    return Err(error(format!("the last restore point, {last}, is in the future; {advice}")));
+                }
+                last
             }
         };
         let covering: Vec<_> = self.chains.iter().filter(|chain| self.covers(chain, time, side)).collect();
@@ -101,7 +108,12 @@ impl Timeline {
         if let Some(doubt) = self.doubt().filter(|_| covering.iter().any(|other| other.cluster != chain.cluster)) {
             return Err(error(format!("{doubt}; name the chain to use")));
         }
-        if time.since(point).max(point.since(time)) > MAX_QUIET_DISTANCE {
+        let distance = time.since(point).max(point.since(time));
+        if distance > MAX_QUIET_DISTANCE + chain.usual_interval() {
+            let advice = format!("to use the restore point at {point}, pass that time");
+            return Err(error(format!("{time} is in a gap in which the follower stored nothing; {advice}")));
+        }
+        if distance > MAX_QUIET_DISTANCE {
             print_stderr(&format!("warning: the nearest restore point for {time} is {point}"));
         }
         Ok((chain.store.clone(), point))
@@ -130,6 +142,28 @@ impl Timeline {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn outages_and_fast_clocks_never_select_a_distant_point() {
+        let chains = vec![
+            Chain::example("a", &[10, 20, 30, 1000]),
+            Chain::example("a", &[2000, 3000, 4000]),
+            Chain::example("a", &[Moment::now().0 / 1000 + 86_400]),
+        ];
+        let timeline = Timeline { source: Store::Folder("t".into()), chains, backups: Vec::new() };
+        let at = |second: u64| When::At(Moment(second * 1000));
+        for (when, side, expected) in [
+            (at(100), Side::Before, "a10 at 30"),
+            (at(101), Side::Before, "stored nothing"),
+            (at(31), Side::After, "stored nothing"),
+            (at(2999), Side::Before, "a2000 at 2000"),
+            (When::Latest, Side::Before, "in the future"),
+        ] {
+            let chosen = timeline.choose(when, side);
+            let text = chosen.map_or_else(|it| it.text, |(chain, time)| format!("{chain} at {}", time.0 / 1000));
+            assert!(text.contains(expected), "{when:?}: {text}");
+        }
+    }
 
     #[test]
     fn times_select_a_point_or_name_the_obstacle() {

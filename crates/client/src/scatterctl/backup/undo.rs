@@ -3,7 +3,7 @@
 use super::arguments::Undo;
 use super::data_file::Selection;
 use super::follow::segment_path;
-use super::moment::{Moment, When};
+use super::moment::{CLOCK_TOLERANCE, Moment, When};
 use super::replay::{BATCH_BYTES, RestorePoint};
 use super::sorter::{Reader, Row, Run};
 use super::store::Store;
@@ -159,9 +159,11 @@ fn needs_undo(old: &Row, new: &Row) -> bool {
     if old.value.is_none() {
         return new.value.is_some() && !new.has_session;
     }
-    // A renewed TTL stays, and so does an expiry, whatever this host's clock says.
+    let end = |row: &Row| Moment(row.received_ms.saturating_add(row.ttl_ms.unwrap_or(0)));
+    let is_shortened = old.version != new.version && old.ttl_ms.is_some() && end(old).since(end(new)) > CLOCK_TOLERANCE;
+    // A renewed TTL stays, and so does a punctual expiry, whatever this host's clock says.
     let is_same = old.value == new.value && old.meta == new.meta && old.ttl_ms.is_some() == new.ttl_ms.is_some();
-    !(is_same || (new.is_expiry && old.ttl_ms.is_some()))
+    is_shortened || !(is_same || (new.is_expiry && old.ttl_ms.is_some()))
 }
 
 struct Job<'a> {
@@ -252,4 +254,18 @@ impl Job<'_> {
 fn has_content(current: &HttpResponse, row: &Row) -> bool {
     let meta = current.headers.get("scatter-meta").map(|meta| meta.as_bytes()).unwrap_or_default();
     row.value.as_deref() == Some(&current.body[..]) && percent_decode(meta).eq(row.meta.iter().copied())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn shortened_ttls_are_undone_but_renewals_and_punctual_expiries_are_not() {
+        let old = Row { version: 1, value: Some(vec![1]), ttl_ms: Some(900_000), ..Row::default() };
+        let put = |ttl_ms| Row { version: 2, received_ms: 5000, ttl_ms: Some(ttl_ms), ..old.clone() };
+        let expiry = |received_ms| Row { version: 3, received_ms, is_expiry: true, ..Row::default() };
+        let results = [put(1000), expiry(6000), put(900_000), expiry(899_000)].map(|new| needs_undo(&old, &new));
+        assert_eq!(results, [true, true, false, false]);
+    }
 }

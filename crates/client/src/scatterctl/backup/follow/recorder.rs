@@ -7,7 +7,7 @@ use crate::backoff::Backoff;
 use crate::backup::change_file::{self, Base, Name, Point};
 use crate::backup::cut::Mark;
 use crate::backup::data_file::TARGET_BYTES;
-use crate::backup::moment::Moment;
+use crate::backup::moment::{CLOCK_TOLERANCE, Moment};
 use crate::backup::replay::RestorePoint;
 use crate::backup::{blocking, temporary_error};
 use crate::error::Failure;
@@ -81,8 +81,7 @@ impl<'a> Recorder<'a> {
         if cluster != base.cluster {
             return Err(gap(format!("the gateway now serves cluster {cluster} instead of {}", base.cluster)));
         }
-        // The time is rounded up, so that the restore point has no write that began after it.
-        self.last_time = Moment(Moment::now().max(self.last_time).0 + 1);
+        self.last_time = next_time(self.last_time, Moment::now())?;
         self.rounds.on_mark(Version(version)).map_err(gap)?;
         self.open_watches();
         while self.rounds.restore_point().is_none() {
@@ -128,6 +127,14 @@ impl<'a> Recorder<'a> {
     }
 }
 
+/// Returns the time of the next restore point. It is rounded up, so that the point has no write that began after it.
+fn next_time(last: Moment, now: Moment) -> Result<Moment, Failure> {
+    if last.since(now) > CLOCK_TOLERANCE {
+        return Err(gap(format!("this host's clock is behind the last restore point, {last}")));
+    }
+    Ok(Moment(now.max(last).0 + 1))
+}
+
 async fn take_mark(follower: &Follower<'_>) -> Result<Mark, Failure> {
     let mut backoff = Backoff::default();
     loop {
@@ -135,5 +142,16 @@ async fn take_mark(follower: &Follower<'_>) -> Result<Mark, Failure> {
             Err(failure) if !follower.is_fatal(&failure) => backoff.pause(&failure).await,
             result => return result,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_large_step_back_of_the_clock_ends_the_chain() {
+        let times = [200_000, 99_000, 1000].map(|now| next_time(Moment(100_000), Moment(now)).ok());
+        assert_eq!(times, [Some(Moment(200_001)), Some(Moment(100_001)), None]);
     }
 }
