@@ -1,5 +1,5 @@
-//! The routes for backup and restore: `/v1/cuts`, `/v1/last-backup`, `/v1/last-restore-point` and `/v1/version-floor`.
-//! The pages of a cut share the limits and encoders of scans, and are served by `scan/cut.rs`.
+//! The routes for backup and restore: `/v1/cuts`, `/v1/marks`, `/v1/last-backup`, `/v1/last-restore-point` and
+//! `/v1/version-floor`. The pages of a cut share the limits and encoders of scans, and are served by `scan/cut.rs`.
 
 mod audit;
 pub(crate) mod query;
@@ -24,6 +24,7 @@ use std::time::{Duration, Instant, SystemTime};
 #[derive(Clone, Copy)]
 pub(crate) enum CutOperation<'a> {
     Create,
+    Mark,
     Read(&'a str),
     Renew(&'a str),
     Free(&'a str),
@@ -39,6 +40,7 @@ impl<'a> CutOperation<'a> {
         let only = |allowed: &'static str, operation| if method == allowed { Ok(operation) } else { Err(allowed) };
         Some(match path {
             "/v1/cuts" => only("POST", Self::Create),
+            "/v1/marks" => only("POST", Self::Mark),
             "/v1/last-backup" => only("PUT", Self::RecordBackup),
             "/v1/last-restore-point" => match *method {
                 Method::PUT => Ok(Self::RecordRestorePoint),
@@ -96,6 +98,7 @@ impl<B: Backend> Cuts<'_, B> {
         let needs_permit = matches!(
             operation,
             CutOperation::Create
+                | CutOperation::Mark
                 | CutOperation::RecordBackup
                 | CutOperation::RecordRestorePoint
                 | CutOperation::RaiseFloor
@@ -104,6 +107,7 @@ impl<B: Backend> Cuts<'_, B> {
         let query = head.uri.query();
         let action = match operation {
             CutOperation::Create => return self.create(query::create(query, deadline)?).await,
+            CutOperation::Mark => return self.create(query::mark(query, deadline)?).await,
             CutOperation::Read(id) => {
                 return self.scans.cut_page(query::page(id, query, deadline)?, &head.headers, self.caller).await;
             }

@@ -136,9 +136,8 @@ async fn bad_input_is_named_and_has_no_effect() {
         ("POST /v1/cuts?ttl=25h", "`ttl` is over the limit"),
         ("POST /v1/cuts?ttl=0s", "more than zero"),
         ("POST /v1/cuts?tll=1h", "expected one of: ttl, hold"),
-        ("POST /v1/cuts?view=no", "`view` = `no` is not true or false"),
-        ("POST /v1/cuts?view=false&ttl=1m", "takes only a mark"),
-        ("POST /v1/cuts?view=false&mark=false", "takes only a mark"),
+        ("POST /v1/cuts?mark=no", "`mark` = `no` is not true or false"),
+        ("POST /v1/marks?ttl=1m", "`ttl`"),
         ("DELETE /v1/cuts/", "not the ID of a cut"),
         ("PUT /v1/cuts/abc", "not the ID of a cut"),
         (&format!("PUT /v1/cuts/{id}?ttl=50d"), "`ttl` is over the limit"),
@@ -177,7 +176,7 @@ async fn each_route_needs_its_permissions() {
         server.log_in(role);
         for (line, is_allowed) in [
             ("POST /v1/cuts", cuts),
-            ("POST /v1/cuts?view=false", cuts),
+            ("POST /v1/marks", cuts),
             (&format!("GET /v1/cuts/{id}?cursor={cursor}"), cuts),
             (&format!("PUT /v1/cuts/{id}"), cuts),
             (&format!("DELETE /v1/cuts/{id}"), cuts),
@@ -197,7 +196,7 @@ async fn audit_log_has_all_requests_except_the_frequent_ones() {
     let mut server = Server::new();
     server.log_in("backup = true\nrestore = true\nread = ['*']");
     let [id, cursor] = server.cut().await;
-    assert_eq!(server.send("POST /v1/cuts?view=false").await.status(), 201);
+    assert_eq!(server.send("POST /v1/marks").await.status(), 201);
     for (method, query) in [("GET", &*format!("?cursor={cursor}")), ("PUT", ""), ("DELETE", "")] {
         server.send(&format!("{method} /v1/cuts/{id}{query}")).await;
     }
@@ -233,10 +232,10 @@ async fn audit_log_has_all_requests_except_the_frequent_ones() {
 
 #[tokio::test]
 async fn reply_says_whether_its_version_is_a_mark() {
-    for (query, is_mark, has_views) in [("", false, true), ("?mark=true", true, true), ("?view=false", true, false)] {
-        let response = Server::new().send(&format!("POST /v1/cuts{query}")).await;
+    for (path, is_mark, has_views) in [("cuts", false, true), ("cuts?mark=true", true, true), ("marks", true, false)] {
+        let response = Server::new().send(&format!("POST /v1/{path}")).await;
         assert_eq!(response.headers().contains_key("location"), has_views);
         let cut = lines(response).await.remove(0);
-        assert_eq!((cut["mark"].as_bool(), cut["id"].is_string()), (Some(is_mark), has_views), "{query}");
+        assert_eq!((cut["mark"].as_bool(), cut["id"].is_string()), (Some(is_mark), has_views), "{path}");
     }
 }

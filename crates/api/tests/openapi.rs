@@ -279,7 +279,10 @@ async fn transactions(checker: &mut Checker) {
 async fn cuts(checker: &mut Checker) {
     let cut: Value = serde_json::from_slice(checker.send("POST /v1/cuts", &[], "").await.body()).expect("JSON");
     let fields = |object: &Value| object.as_object().expect("an object").keys().cloned().collect::<BTreeSet<_>>();
-    let mark = checker.send("POST /v1/cuts?view=false", &[], "").await;
+    // Generated clients derive the return type of `createCut` from this schema.
+    let created = &checker.document["paths"]["/v1/cuts"]["post"]["responses"]["201"];
+    assert_eq!(created["content"]["application/json"]["schema"]["$ref"], "#/components/schemas/Cut");
+    let mark = checker.send("POST /v1/marks", &[], "").await;
     let mark: Value = serde_json::from_slice(mark.body()).expect("JSON");
     for (schema, object) in [("Cut", &cut), ("Mark", &mark), ("CutPart", &cut["parts"][0])] {
         assert_eq!(fields(&checker.document["components"]["schemas"][schema]["properties"]), fields(object));
@@ -293,6 +296,7 @@ async fn cuts(checker: &mut Checker) {
     }
     for (line, status) in [
         ("POST /v1/cuts", 201),
+        ("POST /v1/marks", 201),
         (&format!("PUT /v1/cuts/{id}"), 204),
         (&format!("DELETE /v1/cuts/{id}"), 204),
         (&read, 410),

@@ -19,18 +19,16 @@ const DEFAULT_HOLD: Duration = Duration::from_millis(250);
 const MAX_FLOOR_LEAD: Duration = Duration::from_secs(365 * 24 * 3600);
 
 pub(super) fn create(query: Option<&str>, deadline: Instant) -> Result<CutRequest, Problem> {
-    let [ttl, hold, mark, view] = parameters(query, ["ttl", "hold", "mark", "view"])?;
-    let given = |name, value: Option<String>| value.map(|value| flag(name, Some(value))).transpose();
-    let kind = match (given("view", view)?, given("mark", mark)?) {
-        (Some(false), mark) if mark == Some(false) || ttl.is_some() => {
-            return Err(malformed("view=false takes only a mark, so it allows neither `ttl` nor mark=false"));
-        }
-        (Some(false), _) => CutKind::MarkOnly,
-        (_, Some(true)) => CutKind::Marked,
-        _ => CutKind::Plain,
-    };
+    let [ttl, hold, mark] = parameters(query, ["ttl", "hold", "mark"])?;
+    let kind = if flag("mark", mark)? { CutKind::Marked } else { CutKind::Plain };
     let ttl = duration_up_to("ttl", ttl, MAX_CUT_TTL)?.unwrap_or(DEFAULT_TTL);
     Ok(CutRequest { kind, hold: duration_up_to("hold", hold, MAX_HOLD)?.unwrap_or(DEFAULT_HOLD), ttl, deadline })
+}
+
+pub(super) fn mark(query: Option<&str>, deadline: Instant) -> Result<CutRequest, Problem> {
+    let [hold] = parameters(query, ["hold"])?;
+    let hold = duration_up_to("hold", hold, MAX_HOLD)?.unwrap_or(DEFAULT_HOLD);
+    Ok(CutRequest { kind: CutKind::MarkOnly, hold, ttl: DEFAULT_TTL, deadline })
 }
 
 pub(super) fn page(cut: &str, query: Option<&str>, deadline: Instant) -> Result<CutPageRequest, Problem> {

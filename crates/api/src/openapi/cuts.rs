@@ -15,7 +15,7 @@ const DONE: Reply = Reply {
 };
 
 /// Returns the paths with their path items.
-pub(super) fn paths() -> [(String, Value); 5] {
+pub(super) fn paths() -> [(String, Value); 6] {
     let id = json!({ "name": "id", "in": "path", "required": true, "schema": { "type": "string" } });
     let cut = json!({
         "parameters": [id],
@@ -26,6 +26,7 @@ pub(super) fn paths() -> [(String, Value); 5] {
     [
         ("/v1/cuts", json!({ "post": create() })),
         ("/v1/cuts/{id}", cut),
+        ("/v1/marks", json!({ "post": take_mark() })),
         ("/v1/last-backup", json!({ "put": record_backup() })),
         ("/v1/last-restore-point", last_restore_point()),
         ("/v1/version-floor", json!({ "post": raise_floor() })),
@@ -34,23 +35,24 @@ pub(super) fn paths() -> [(String, Value); 5] {
 }
 
 fn create() -> Value {
-    let hold = optional("hold", "The longest pause of writes: 250ms by default, at most 2s.", duration_schema());
-    let flag = |name, description| optional(name, description, json!({ "type": "boolean" }));
-    let mark = flag("mark", "With true, the cut's version is a mark.");
-    let view = flag("view", "With false, the request takes only a mark, and must have no `ttl`.");
-    let created = Reply {
-        status: 201,
-        description: "The cut. With view=false, a mark without a Location.",
-        media_type: None,
-        required_headers: &["Cache-Control", "X-Content-Type-Options"],
-        optional_headers: &["Location"],
-    };
-    let parameters = vec![ttl(), hold, mark, view];
+    let mark = optional("mark", "With true, the cut's version is a mark.", json!({ "type": "boolean" }));
+    let headers = &["Cache-Control", "X-Content-Type-Options", "Location"];
+    let created = Reply { status: 201, description: "The cut.", required_headers: headers, ..DONE };
+    let parameters = vec![ttl(), hold(), mark];
     let mut create = operation("createCut", "Takes a linearizable snapshot of all keys", parameters, created);
     create["description"] = format!("If {MAX_CUTS} cuts are open, the request fails with 429 and lists them.").into();
-    let schemas = ["Cut", "Mark"].map(|name| json!({ "$ref": format!("#/components/schemas/{name}") }));
-    create["responses"]["201"]["content"] = json!({ "application/json": { "schema": { "anyOf": schemas } } });
+    create["responses"]["201"]["content"] =
+        json!({ "application/json": { "schema": { "$ref": "#/components/schemas/Cut" } } });
     create
+}
+
+fn take_mark() -> Value {
+    let headers = &["Cache-Control", "X-Content-Type-Options"];
+    let created = Reply { status: 201, description: "The mark.", required_headers: headers, ..DONE };
+    let mut take = operation("takeMark", "Returns a version that divides the history", vec![hold()], created);
+    take["responses"]["201"]["content"] =
+        json!({ "application/json": { "schema": { "$ref": "#/components/schemas/Mark" } } });
+    take
 }
 
 fn read() -> Value {
@@ -124,6 +126,10 @@ pub(super) fn optional(name: &str, description: &str, schema: Value) -> Value {
 
 fn required(name: &str, description: &str, schema: Value) -> Value {
     json!({ "name": name, "in": "query", "required": true, "description": description, "schema": schema })
+}
+
+fn hold() -> Value {
+    optional("hold", "The longest pause of writes: 250ms by default, at most 2s.", duration_schema())
 }
 
 fn ttl() -> Value {

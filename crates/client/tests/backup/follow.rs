@@ -8,7 +8,7 @@ use std::fs;
 use tokio::process::Child;
 
 const BUCKET: &str = "s3://bucket/t";
-const MARK: &str = "view=false";
+const MARK: &str = "POST /v1/marks";
 const REPORT: &str = "PUT /v1/last-restore-point";
 
 fn put(key: &str, version: u64) -> Value {
@@ -218,6 +218,7 @@ async fn follower_waits_for_an_upgrade_but_reports_a_wrong_setup() {
     setup.inject("PUT /bucket", &[S3(403, "AccessDenied")]);
     setup.expect(1, &format!("backup follow {BUCKET}"), "AccessDenied").await;
     setup.inject("POST /v1/cuts", &[Problem(503, "upgrade-incomplete")]);
+    setup.inject(MARK, &[Problem(404, "unknown-path")]);
     setup.inject("/v1/watch", &[Header("scatter-watch-format", None)]);
     setup.follow_once("t").await;
     setup.wait_for_log("Scatter-Watch-Format").await;

@@ -246,8 +246,8 @@ impl Upgrade {
             assert!(reply.status >= 500, "{}", reply.text());
             reply.text().contains("all nodes")
         });
-        for path in ["/v1/cuts?view=false", "/v1/cuts?mark=true"] {
-            expect_status(400, self.released_gateway.http, "POST", path);
+        for (path, released_status) in [("/v1/marks", 404), ("/v1/cuts?mark=true", 400)] {
+            expect_status(released_status, self.released_gateway.http, "POST", path);
             wait::until_true("a mark is rejected with the reason", || {
                 let reply = Request::new("POST", path).call(self.current_gateway).expect("a reply");
                 assert!(reply.status >= 500, "{}", reply.text());
@@ -264,7 +264,7 @@ impl Upgrade {
         });
         wait::until_true("a session without a TTL", || self.create_consul_session("{}").status == 200);
         wait::until_true("a mark", || {
-            Request::new("POST", "/v1/cuts?view=false").call(self.current_gateway).is_ok_and(|it| it.status == 201)
+            Request::new("POST", "/v1/marks").call(self.current_gateway).is_ok_and(|it| it.status == 201)
         });
     }
 

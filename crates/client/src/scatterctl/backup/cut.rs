@@ -76,15 +76,15 @@ pub(super) struct Page {
 impl Cut {
     /// If this future is dropped, the server frees the cut, or the cut expires.
     pub(super) async fn take(remote: &Remote, options: &Create, ttl: Duration) -> Result<Self, Failure> {
-        let query = format!("ttl={}s", ttl.as_secs());
-        let cut = pause(remote, &query, options.hold, !options.dry_run, |cut: &Self| !cut.parts.is_empty()).await?;
+        let prefix = format!("/v1/cuts?ttl={}s&", ttl.as_secs());
+        let cut = pause(remote, &prefix, options.hold, !options.dry_run, |cut: &Self| !cut.parts.is_empty()).await?;
         Ok(Self { ttl: ttl.into(), ..cut })
     }
 
     /// Takes a cut whose version is a [`Mark`].
     pub(super) async fn take_marked(remote: &Remote, hold: Option<Duration>) -> Result<Self, Failure> {
-        let query = format!("mark=true&ttl={}s", TTL.as_secs());
-        let cut = pause(remote, &query, hold, true, |cut: &Self| cut.mark && !cut.parts.is_empty()).await;
+        let prefix = format!("/v1/cuts?mark=true&ttl={}s&", TTL.as_secs());
+        let cut = pause(remote, &prefix, hold, true, |cut: &Self| cut.mark && !cut.parts.is_empty()).await;
         Ok(Self { ttl: TTL.into(), ..cut.map_err(explain_old_gateway)? })
     }
 
@@ -184,22 +184,27 @@ pub(super) struct Mark {
 
 impl Mark {
     pub(super) async fn take(remote: &Remote, hold: Option<Duration>) -> Result<Self, Failure> {
-        pause(remote, "view=false", hold, false, |_: &Self| true).await.map_err(explain_old_gateway)
+        let mark = pause(remote, "/v1/marks?", hold, false, |_: &Self| true).await;
+        mark.map_err(
+            |failure| if failure.status == Some(StatusCode::NOT_FOUND) { upgrade_needed(&failure) } else { failure },
+        )
     }
 }
 
-/// An older gateway rejects the parameters of marks. This is temporary during a rollout.
+/// An older gateway rejects the parameter `mark`.
 fn explain_old_gateway(failure: Failure) -> Failure {
-    if failure.exit == Exit::Usage && ["`mark`", "`view`"].iter().any(|name| failure.text.contains(name)) {
-        return Failure::new(Exit::Unavailable, format!("upgrade the gateway for continuous backup: {}", failure.text));
-    }
-    failure
+    if failure.exit == Exit::Usage && failure.text.contains("`mark`") { upgrade_needed(&failure) } else { failure }
 }
 
-/// Requests a cut or a mark, with longer holds if necessary.
+/// The error is temporary during a rollout.
+fn upgrade_needed(failure: &Failure) -> Failure {
+    Failure::new(Exit::Unavailable, format!("upgrade the gateway for continuous backup: {}", failure.text))
+}
+
+/// Requests a cut or a mark, with longer holds if necessary. `prefix` is the path and the query before `hold`.
 async fn pause<T: DeserializeOwned>(
     remote: &Remote,
-    query: &str,
+    prefix: &str,
     max_hold: Option<Duration>,
     outlasts_outage: bool,
     is_valid: fn(&T) -> bool,
@@ -207,7 +212,7 @@ async fn pause<T: DeserializeOwned>(
     let mut longer_holds = LONGER_HOLDS.into_iter().filter(|_| max_hold.is_none());
     let (mut hold, mut client, mut waiting_since) = (max_hold.unwrap_or(DEFAULT_HOLD), remote.clone(), None);
     loop {
-        let failure = match pause_once(&client, query, hold, is_valid).await {
+        let failure = match pause_once(&client, prefix, hold, is_valid).await {
             Ok(reply) => return Ok(reply),
             Err(failure) => failure,
         };
@@ -234,11 +239,11 @@ async fn pause<T: DeserializeOwned>(
 
 async fn pause_once<T: DeserializeOwned>(
     remote: &Remote,
-    query: &str,
+    prefix: &str,
     hold: Duration,
     is_valid: fn(&T) -> bool,
 ) -> Result<T, Failure> {
-    let request = remote.data_request(Method::POST, &format!("/v1/cuts?{query}&hold={}ms", hold.as_millis()));
+    let request = remote.data_request(Method::POST, &format!("{prefix}hold={}ms", hold.as_millis()));
     let HttpResponse { status, headers, body } = remote.send(request, Effect::Read).await?;
     serde_json::from_slice(&body).ok().filter(is_valid).ok_or_else(|| remote.foreign(status, &headers, Effect::Read))
 }

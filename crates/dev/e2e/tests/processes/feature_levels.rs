@@ -16,7 +16,7 @@ fn features_above_a_held_level_are_rejected_with_the_reason() {
         for (method, path) in [
             ("POST", "/v1/kv/counter?add=1"),
             ("POST", "/v1/cuts"),
-            ("POST", "/v1/cuts?view=false"),
+            ("POST", "/v1/marks"),
             ("PUT", "/v1/last-restore-point?age=1s&every=1s"),
             ("POST", "/v1/version-floor?above=1"),
             ("POST", "/v1/sessions?ttl=10m"),

@@ -66,7 +66,7 @@ fn cases(method: &str, path: &str) -> &'static [Case] {
         ("GET", "/v1/status" | "/v1/ring" | "/v1/nodes" | "/v1/health" | "/v1/lookup")
         | ("GET", "/v1/groups/{id}" | "/v1/operations" | "/v1/events")
         | ("POST", "/v1/groups/{id}/split" | "/v1/groups/{id}/merge" | "/v1/groups/{id}/repartition")
-        | ("POST", "/v1/recover" | "/v1/cuts")
+        | ("POST", "/v1/recover" | "/v1/cuts" | "/v1/marks")
         | ("GET" | "PUT" | "DELETE", "/v1/cuts/{id}") => &[(403, "", "")],
         _ => panic!("{method} {path} needs a case"),
     }
