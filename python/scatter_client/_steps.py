@@ -4,6 +4,7 @@ import json
 from collections.abc import Iterable
 from dataclasses import dataclass
 
+from ._errors import UnavailableError, UnknownOutcomeError
 from ._rows import Data, Json, milliseconds, to_base64
 from ._transport import Transport
 
@@ -90,5 +91,10 @@ def commit(transport: Transport, operations: Iterable[Op], when: Iterable[If]) -
     request = {"if": [step._json for step in when], "then": [step._json for step in operations], "else": []}
     if not any(request.values()):
         return Result(None, 0, [])
-    reply = transport.call("POST", "/v1/txn", json.dumps(request).encode(), is_write=bool(request["then"])).json()
-    return Result(None if reply["succeeded"] else reply["failed"], reply.get("version", 0), reply["results"])
+    response = transport.call("POST", "/v1/txn", json.dumps(request).encode(), is_write=bool(request["then"]))
+    try:
+        reply = response.json()
+        return Result(None if reply["succeeded"] else reply["failed"], reply.get("version", 0), reply["results"])
+    except (ValueError, KeyError, TypeError) as error:
+        kind = UnknownOutcomeError if request["then"] else UnavailableError
+        raise kind(f"the reply from {response.url} is incomplete or not from Scatter") from error

@@ -20,9 +20,11 @@ class Transaction:
         self._values: dict[bytes, bytes | None] = {}
         self._unchanged: list[If] = []
         self._writes: dict[bytes, Op] = {}
+        self._has_ended = False
 
     def get(self, key: Data) -> bytes | None:
         """Returns the value, including this run's own writes, or None if the key is absent."""
+        self._check_open()
         key = to_bytes(key)
         if key not in self._values:
             entry = self._read(key)
@@ -32,13 +34,19 @@ class Transaction:
 
     def put(self, key: Data, value: Data, *, ttl: float | None = None, session: str | None = None) -> None:
         """Stores a value at the commit. See `Op.put`."""
-        self._writes[to_bytes(key)] = Op.put(key, value, ttl=ttl, session=session)
-        self._values[to_bytes(key)] = to_bytes(value)
+        self._write(to_bytes(key), to_bytes(value), Op.put(key, value, ttl=ttl, session=session))
 
     def delete(self, key: Data) -> None:
         """Deletes a key at the commit."""
-        self._writes[to_bytes(key)] = Op.delete(key)
-        self._values[to_bytes(key)] = None
+        self._write(to_bytes(key), None, Op.delete(key))
+
+    def _write(self, key: bytes, value: bytes | None, operation: Op) -> None:
+        self._check_open()
+        self._values[key], self._writes[key] = value, operation
+
+    def _check_open(self) -> None:
+        if self._has_ended:
+            raise RuntimeError("the transaction ended when its function returned; do not use async or a generator")
 
 
 def transact(
@@ -59,6 +67,8 @@ def transact(
                 return value
             if failed < len(when):
                 raise ConditionFailedError(f"when[{failed}] is false")
+        finally:
+            txn._has_ended = True
         time.sleep(backoff(runs))
         runs += 1
     raise ConflictError(f"other clients changed the transaction's keys during all {runs} runs")

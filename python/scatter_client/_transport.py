@@ -1,5 +1,6 @@
 """Sends requests with retries and failover, and decides whether a failed write may have been applied."""
 
+import os
 import random
 import ssl
 import sys
@@ -87,9 +88,21 @@ class Transport:
         self.servers = list(dict.fromkeys(_base_url(server.strip()) for server in servers))
         self.server = self.servers[0]
         self.token, self.timeout, self.attempt_timeout = token, timeout, attempt_timeout
+        self._tls = tls
+        self._open_pool()
+
+    def _open_pool(self) -> None:
         # Each thread or watch uses one connection. With a limit, watches could block keep-alives.
         limits = httpx.Limits(max_connections=None, max_keepalive_connections=MAX_IDLE_CONNECTIONS)
-        self.http = httpx.Client(verify=tls, limits=limits, trust_env=False)
+        self._http = httpx.Client(verify=self._tls, limits=limits, trust_env=False)
+        self._process = os.getpid()
+
+    @property
+    def http(self) -> httpx.Client:
+        """This process's connections. On inherited ones, a forked child could receive its parent's replies."""
+        if self._process != os.getpid():
+            self._open_pool()
+        return self._http
 
     def credentials(self) -> dict[str, str]:
         token = self.token().strip()
@@ -166,6 +179,9 @@ class Transport:
 
 
 def _base_url(server: str) -> str:
+    # Errors and logs show the URL.
+    if "@" in server:
+        raise ValueError("a server URL must not contain credentials; use `token`")
     with suppress(httpx.InvalidURL):
         url = httpx.URL(server if "://" in server else f"http://{server}")
         if url.scheme in ("http", "https") and url.host and not (url.query or url.fragment):

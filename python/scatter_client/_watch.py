@@ -14,6 +14,8 @@ from ._transport import Failure, Transport, backoff
 
 # A server writes to an idle watch every 3 s.
 MAX_SILENCE = 15.0
+# A server that is cut off from the cluster sends only comments. A healthy one sends an event after at most three.
+MAX_COMMENTS = 10
 Kind = Literal["reset", "changes", "live", "progress"]
 
 
@@ -38,16 +40,21 @@ def _change(row: Json) -> Change:
     return Change(key, version, None if "deleted" in row else value)
 
 
-def _messages(reply: httpx.Response) -> Iterator[dict[str, str]]:
+def _messages(reply: httpx.Response, can_fail_over: bool) -> Iterator[dict[str, str]]:
     """Yields the fields of each complete server-sent event."""
     fields: dict[str, str] = {}
+    comments = 0
     for line in reply.iter_lines():
-        if line:
+        if line.startswith(":"):
+            comments += 1
+            if can_fail_over and comments >= MAX_COMMENTS:
+                raise httpx.ReadError("the server reports no progress")
+        elif line:
             name, _, value = line.partition(":")
             fields[name] = value.strip()
         elif "data" in fields:
             yield fields
-            fields = {}
+            fields, comments = {}, 0
 
 
 def watch(transport: Transport, path: str, after: str) -> Generator[Event, None, None]:
@@ -61,7 +68,7 @@ def watch(transport: Transport, path: str, after: str) -> Generator[Event, None,
                 if not reply.is_success:
                     reply.read()
                     failure = Failure.of_reply(reply)
-                for message in _messages(reply) if reply.is_success else ():
+                for message in _messages(reply, len(transport.servers) > 1) if reply.is_success else ():
                     data = json.loads(message["data"])
                     if message["event"] == "closed":
                         # An expired token may have been renewed. If not, the next request is refused.

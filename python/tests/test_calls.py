@@ -1,5 +1,6 @@
 """The calls of the client on a healthy cluster."""
 
+import os
 import time
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
@@ -106,3 +107,25 @@ def test_an_ended_session_is_reported(client: Client, cluster: Terminal) -> None
 def test_a_paused_process_distrusts_its_session(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
     with pytest.raises(SessionLostError), client.session(1000):
         monkeypatch.setattr("scatter_client._session.now", lambda: time.clock_gettime(time.CLOCK_BOOTTIME) + 900)
+
+
+def test_a_password_in_a_url_is_rejected_but_not_shown() -> None:
+    with pytest.raises(ValueError, match="credentials") as caught:
+        Client("http://ada:secret@127.0.0.1")
+    assert "secret" not in str(caught.value)
+
+
+def test_a_transaction_cannot_outlive_its_function(client: Client) -> None:
+    txn = client.transact(lambda txn: txn)
+    for late in (txn.get, txn.delete):
+        with pytest.raises(RuntimeError, match="ended"):
+            late("late")
+
+
+def test_a_child_process_uses_its_own_connections(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    def connection() -> object:
+        return client._transport.call("GET", "/version").extensions["network_stream"]
+
+    inherited, child = connection(), os.getpid() + 1
+    monkeypatch.setattr("os.getpid", lambda: child)
+    assert connection() is not inherited

@@ -53,6 +53,7 @@ def test_retries_return_the_first_outcome(proxied: Client, proxy: Proxy) -> None
     [
         (["lose", OUTAGE], UnknownOutcomeError),
         (["lose", EXPIRED], UnknownOutcomeError),
+        (["lose", httpx.Response(200, text='{"succeeded":')], UnknownOutcomeError),
         ([httpx.Response(502), OUTAGE], UnknownOutcomeError),
         ([refusal(409, "conflict", 0), OUTAGE], UnavailableError),
         ([refusal(409, "conflict", 0), refusal(409, "conflict")], RefusedError),
@@ -132,3 +133,13 @@ def test_a_watch_resumes_at_another_server_with_every_missed_change(cluster: Ter
         versions = [client.put("missed/a", "") for _ in range(3)]
         changes = (change for event in events for change in event.changes)
         assert all(next(changes).version == version for version in versions)
+
+
+def test_a_watch_leaves_a_server_that_makes_no_progress() -> None:
+    def serve(request: httpx.Request) -> httpx.Response:
+        event = f"event: progress\nid: {request.headers.get('Last-Event-ID', '')}{request.url.port}\ndata: {{}}\n\n"
+        return httpx.Response(200, text="".join(":\n\n" * comments + event for comments in (9, 9, 10)))
+
+    with Client("127.0.0.1:1,127.0.0.1:2") as client:
+        client._transport._http = httpx.Client(transport=httpx.MockTransport(serve))
+        assert [event.id for event in islice(client.watch("a/"), 3)] == ["1", "1", "12"]

@@ -40,7 +40,7 @@ def test_the_bank_keeps_its_sum_and_detects_damage(cluster: Terminal, client: Cl
     def shell(script: str) -> Process:
         path, gateway = f"{Path(sys.executable).parent}:{os.environ['PATH']}", os.environ["SCATTER_GATEWAY"]
         variables = {"PATH": path, "PYTHONPATH": "python", "PYTHONDONTWRITEBYTECODE": "1", "SCATTER_GATEWAY": gateway}
-        return cluster.start("env", "-C", TOP, "sh", "-ec", f"exec 2>&1; {script}", **variables)
+        return cluster.start("env", "--default-signal", "-C", TOP, "sh", "-ec", f"exec 2>&1; {script}", **variables)
 
     bank, correct = "exec python3 python/examples/bank.py", "correct: 100 accounts hold 100000"
     shell(blocks("python.md", "sh")).expect(correct)
