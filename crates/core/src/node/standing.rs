@@ -139,8 +139,10 @@ impl Node {
         self.witness.set_restored(own, lineage.is_restored);
         self.note_lineage_stored(&lineage);
         (self.witness.lineage, self.witness.position) = (lineage, position);
-        let addresses = self.witness_addresses();
+        let mut addresses = self.witness_addresses();
         let asks = (self.record.cluster.is_some() && !addresses.is_empty()).or_bug(Bug::StartsWithoutProbes, || false);
+        // A clone that has kept its original's settings finds the original at its own advertised address.
+        addresses.insert(self.bootstrap.origin.address.clone());
         self.witness.awaited = asks.then_some(addresses);
     }
 
@@ -215,12 +217,7 @@ impl Node {
         let stored = members.chain([&lineage.address]).filter(|address| !lineage.is_former(address));
         let recent = self.witness.answers.values().map(|answer| &answer.address);
         let all = stored.chain(recent).chain(&self.witness.callers).chain(&lineage.seeds);
-        let mut all: BTreeSet<_> = all.filter(|it| **it != origin.address && !it.is_empty()).cloned().collect();
-        if !all.is_empty() && lineage.hold.is_none() {
-            // A clone that has kept its original's settings finds the original at its own advertised address.
-            all.insert(origin.address.clone());
-        }
-        all
+        all.filter(|address| **address != origin.address && !address.is_empty()).cloned().collect()
     }
 
     /// Returns the time of the next tick of a node that is not active.
