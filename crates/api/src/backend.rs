@@ -75,6 +75,9 @@ pub trait Backend: Clone + Send + Sync + 'static {
     /// Returns the ID of the cluster, as soon as it is known.
     fn cluster(&self, deadline: Instant) -> impl Future<Output = Result<ClusterId, Failure>> + Send;
 
+    /// Returns the boot nonces of at least one node that is running now.
+    fn boots(&self, deadline: Instant) -> impl Future<Output = Result<Vec<u64>, Failure>> + Send;
+
     /// Estimates the number of groups that a watch of `spec` polls. The result is at least 1.
     fn watched_groups(&self, spec: &WatchSpec) -> usize;
 

@@ -1,5 +1,5 @@
-//! The routes for backup and restore: `/v1/cuts`, `/v1/marks`, `/v1/last-backup`, `/v1/last-restore-point` and
-//! `/v1/version-floor`. The pages of a cut share the limits and encoders of scans, and are served by `scan/cut.rs`.
+//! The routes for backup and restore. The pages of a cut share the limits and encoders of scans, and are served by
+//! `scan/cut.rs`.
 
 mod audit;
 pub(crate) mod query;
@@ -17,7 +17,7 @@ use scatter_auth::{Caller, Permission};
 use scatter_protocol::cut::{CutAction, CutKind, CutPart};
 use scatter_service::Problem;
 use scatter_service::http::Body;
-use serde_json::{Value, json};
+use serde_json::json;
 use std::time::{Duration, Instant, SystemTime};
 
 /// An operation of these routes. The text is the ID of a cut, not yet validated.
@@ -25,6 +25,7 @@ use std::time::{Duration, Instant, SystemTime};
 pub(crate) enum CutOperation<'a> {
     Create,
     Mark,
+    ListBoots,
     Read(&'a str),
     Renew(&'a str),
     Free(&'a str),
@@ -41,6 +42,7 @@ impl<'a> CutOperation<'a> {
         Some(match path {
             "/v1/cuts" => only("POST", Self::Create),
             "/v1/marks" => only("POST", Self::Mark),
+            "/v1/boots" => only("GET", Self::ListBoots),
             "/v1/last-backup" => only("PUT", Self::RecordBackup),
             "/v1/last-restore-point" => match *method {
                 Method::PUT => Ok(Self::RecordRestorePoint),
@@ -108,6 +110,13 @@ impl<B: Backend> Cuts<'_, B> {
         let action = match operation {
             CutOperation::Create => return self.create(query::create(query, deadline)?).await,
             CutOperation::Mark => return self.create(query::mark(query, deadline)?).await,
+            CutOperation::ListBoots => {
+                request::no_parameters(query)?;
+                let boots =
+                    self.backend.boots(deadline).await.map_err(|failure| reply::failure(failure, Access::Read))?;
+                let boots = Vec::from_iter(boots.iter().map(|boot| format!("{boot:016x}")));
+                return Ok(reply::json(format!("{}\n", json!({ "boots": boots })).into_bytes()));
+            }
             CutOperation::Read(id) => {
                 return self.scans.cut_page(query::page(id, query, deadline)?, &head.headers, self.caller).await;
             }

@@ -280,6 +280,10 @@ impl Backend for MemoryBackend {
         Ok(())
     }
 
+    async fn boots(&self, _deadline: Instant) -> Result<Vec<u64>, Failure> {
+        self.state.lock().injected_failure().map(|()| vec![1])
+    }
+
     async fn cluster(&self, _deadline: Instant) -> Result<ClusterId, Failure> {
         self.state.lock().injected_failure().map(|()| ClusterId(1))
     }

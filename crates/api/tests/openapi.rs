@@ -297,6 +297,7 @@ async fn cuts(checker: &mut Checker) {
     for (line, status) in [
         ("POST /v1/cuts", 201),
         ("POST /v1/marks", 201),
+        ("GET /v1/boots", 200),
         (&format!("PUT /v1/cuts/{id}"), 204),
         (&format!("DELETE /v1/cuts/{id}"), 204),
         (&read, 410),

@@ -210,7 +210,7 @@ impl Shared {
         Ok(descriptors)
     }
 
-    async fn describe(&self, connection: &Connection) -> Result<Description, NodeError> {
+    pub(crate) async fn describe(&self, connection: &Connection) -> Result<Description, NodeError> {
         let failed = |text: String| NodeError::Failed(text);
         let budget_ms = u32::try_from(DESCRIBE_TIMEOUT.as_millis()).unwrap_or(u32::MAX);
         let call = connection.call(ClientBody::Describe, budget_ms, NO_FORWARDING).map_err(|error| {

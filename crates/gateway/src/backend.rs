@@ -125,6 +125,11 @@ impl Backend for ClientBackend {
         self.client.sweep(action, time_left(deadline)).await.map_err(cut_failure)
     }
 
+    async fn boots(&self, deadline: Instant) -> Result<Vec<u64>, Failure> {
+        let boots = self.client.boots(deadline.saturating_duration_since(Instant::now())).await;
+        if boots.is_empty() { Err(Failure::rejected(Reason::Unavailable, "no node has replied")) } else { Ok(boots) }
+    }
+
     async fn cluster(&self, deadline: Instant) -> Result<ClusterId, Failure> {
         if self.client.cluster_id().is_none() {
             // A timeout leaves the ID unknown, which is reported below.

@@ -165,6 +165,10 @@ impl Backend for NodeBackend {
         self.routed.sweep(request).await
     }
 
+    async fn boots(&self, deadline: Instant) -> Result<Vec<u64>, Failure> {
+        self.routed.boots(deadline).await
+    }
+
     async fn cluster(&self, deadline: Instant) -> Result<ClusterId, Failure> {
         self.routed.cluster(deadline).await
     }

@@ -18,6 +18,15 @@ pub enum Gap {
     /// A mark is below an earlier one.
     #[error("the cluster's versions have fallen, so it has lost writes or runs on older copies of its disks")]
     VersionFell,
+    /// No node has run without interruption since the last restore point.
+    #[error("all nodes have restarted, so they may run on older copies of their disks")]
+    FullRestart,
+}
+
+/// Compares the boots of the nodes before a round's first event and after its last one. A node that has run throughout
+/// keeps rolled-back peers from voting. Without such a node, a cursor of a lost history can resume without a reset.
+pub fn check_boots<B: PartialEq>(before: &[B], after: &[B]) -> Result<(), Gap> {
+    if before.iter().any(|boot| after.contains(boot)) { Ok(()) } else { Err(Gap::FullRestart) }
 }
 
 /// Identifies the segment of a watch request, and the marks that preceded the request.

@@ -15,7 +15,7 @@ const DONE: Reply = Reply {
 };
 
 /// Returns the paths with their path items.
-pub(super) fn paths() -> [(String, Value); 6] {
+pub(super) fn paths() -> [(String, Value); 7] {
     let id = json!({ "name": "id", "in": "path", "required": true, "schema": { "type": "string" } });
     let cut = json!({
         "parameters": [id],
@@ -27,6 +27,7 @@ pub(super) fn paths() -> [(String, Value); 6] {
         ("/v1/cuts", json!({ "post": create() })),
         ("/v1/cuts/{id}", cut),
         ("/v1/marks", json!({ "post": take_mark() })),
+        ("/v1/boots", json!({ "get": list_boots() })),
         ("/v1/last-backup", json!({ "put": record_backup() })),
         ("/v1/last-restore-point", last_restore_point()),
         ("/v1/version-floor", json!({ "post": raise_floor() })),
@@ -53,6 +54,16 @@ fn take_mark() -> Value {
     take["responses"]["201"]["content"] =
         json!({ "application/json": { "schema": { "$ref": "#/components/schemas/Mark" } } });
     take
+}
+
+fn list_boots() -> Value {
+    let headers = &["Cache-Control", "X-Content-Type-Options"];
+    let listed = Reply { status: 200, description: "One ID for each process.", required_headers: headers, ..DONE };
+    let mut list = operation("listBoots", "Identifies some running node processes", Vec::new(), listed);
+    let boots = json!({ "type": "array", "items": { "type": "string" } });
+    let schema = json!({ "type": "object", "required": ["boots"], "properties": { "boots": boots } });
+    list["responses"]["200"]["content"] = json!({ "application/json": { "schema": schema } });
+    list
 }
 
 fn read() -> Value {

@@ -1,6 +1,7 @@
 //! Cuts: linearizable snapshots of the whole ring, for backups. The core has the protocol, and this module adds the
 //! network. It serves the HTTP API, and is not part of the stable interface.
 
+mod boots;
 mod driver;
 mod pages;
 

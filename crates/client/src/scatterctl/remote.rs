@@ -30,8 +30,8 @@ const MAX_RESPONSE_BYTES: usize = 256 << 20;
 const TXN_PATH: &str = "/v1/txn";
 pub(crate) const SESSIONS_PATH: &str = "/v1/sessions";
 pub(crate) const WATCH_PATH: &str = "/v1/watch";
-const BACKUP_PATHS: [&str; 5] =
-    ["/v1/cuts", "/v1/marks", "/v1/last-backup", "/v1/last-restore-point", "/v1/version-floor"];
+const BACKUP_PATHS: [&str; 6] =
+    ["/v1/cuts", "/v1/marks", "/v1/boots", "/v1/last-backup", "/v1/last-restore-point", "/v1/version-floor"];
 
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
 const ADMIN_TIMEOUT: Duration = Duration::from_secs(90);

@@ -178,6 +178,7 @@ impl Mock {
     fn respond(&mut self, head: &Parts, body: Bytes) -> Response<Bytes> {
         match (head.method.as_str(), head.uri.path()) {
             ("GET", "/v1/watch") => return self.watch(head),
+            ("GET", "/v1/boots") => return document(200, json!({ "boots": ["1"] })),
             ("POST", "/v1/marks") => {
                 return document(201, json!({ "mark": true, "version": self.version, "cluster": self.cluster }));
             }

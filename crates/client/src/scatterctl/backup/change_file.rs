@@ -77,6 +77,8 @@ pub(super) struct Point {
     pub(super) requested_ms: u64,
     /// For each segment of the ring, the cursor after the last change in the files.
     pub(super) cursors: Vec<String>,
+    /// Node processes that were running after the changes up to `version` had arrived.
+    pub(super) boots: Vec<String>,
 }
 
 /// The cut of a chain's full backup.

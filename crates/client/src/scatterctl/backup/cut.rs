@@ -184,11 +184,23 @@ pub(super) struct Mark {
 
 impl Mark {
     pub(super) async fn take(remote: &Remote, hold: Option<Duration>) -> Result<Self, Failure> {
-        let mark = pause(remote, "/v1/marks?", hold, false, |_: &Self| true).await;
-        mark.map_err(
-            |failure| if failure.status == Some(StatusCode::NOT_FOUND) { upgrade_needed(&failure) } else { failure },
-        )
+        pause(remote, "/v1/marks?", hold, false, |_: &Self| true).await.map_err(explain_missing_route)
     }
+}
+
+/// Returns the IDs of some running node processes.
+pub(super) async fn boots(remote: &Remote) -> Result<Vec<String>, Failure> {
+    #[derive(Deserialize)]
+    struct Reply {
+        boots: Vec<String>,
+    }
+    let response = remote.send(remote.data_request(Method::GET, "/v1/boots"), Effect::Read).await;
+    let reply = serde_json::from_slice::<Reply>(&response.map_err(explain_missing_route)?.body);
+    Ok(reply.map_err(|cause| error(format!("the list of boots is invalid: {cause}")))?.boots)
+}
+
+fn explain_missing_route(failure: Failure) -> Failure {
+    if failure.status == Some(StatusCode::NOT_FOUND) { upgrade_needed(&failure) } else { failure }
 }
 
 /// An older gateway rejects the parameter `mark`.

@@ -21,12 +21,12 @@ fn snapshot(node: &Member, to: &Path) -> PathBuf {
     to.to_owned()
 }
 
-fn snapshot_of(cluster: &Cluster, index: usize) -> PathBuf {
+pub(crate) fn snapshot_of(cluster: &Cluster, index: usize) -> PathBuf {
     snapshot(&cluster.nodes[index], &cluster.dir().join(format!("snapshot-{index}")))
 }
 
 /// Replaces the disk of a stopped node.
-fn restore(node: &Member, snapshot: &Path) {
+pub(crate) fn restore(node: &Member, snapshot: &Path) {
     std::fs::remove_dir_all(&node.data).expect("the old disk is removed");
     std::fs::rename(snapshot, &node.data).expect("the snapshot is restored");
 }

@@ -5,7 +5,7 @@ use super::uploads::Upload;
 use super::{Follower, gap};
 use crate::backoff::Backoff;
 use crate::backup::change_file::{self, Base, Name, Point};
-use crate::backup::cut::Mark;
+use crate::backup::cut::{self, Mark};
 use crate::backup::data_file::TARGET_BYTES;
 use crate::backup::moment::{CLOCK_TOLERANCE, Moment};
 use crate::backup::replay::RestorePoint;
@@ -14,7 +14,7 @@ use crate::error::Failure;
 use crate::watch::{Event, invalid};
 use futures::StreamExt as _;
 use futures::stream::{LocalBoxStream, SelectAll};
-use scatter_protocol::chain::{Rounds, Stream};
+use scatter_protocol::chain::{Rounds, Stream, check_boots};
 use scatter_protocol::types::Version;
 use scatter_protocol::watch::EventKind;
 use std::pin::pin;
@@ -30,6 +30,8 @@ pub(super) struct Recorder<'a> {
     watches: SelectAll<LocalBoxStream<'a, Delivery>>,
     /// The ID of each segment's last recorded event.
     cursors: Vec<String>,
+    /// Node processes that were running before the first event of this round.
+    boots: Vec<String>,
     /// The content of the next file.
     lines: Vec<u8>,
     previous: Name,
@@ -44,6 +46,8 @@ impl<'a> Recorder<'a> {
         segments: usize,
     ) -> Result<Self, Failure> {
         let mut recorder = Self::new(follower, queue, vec![String::new(); segments], None);
+        // The watches send no request until they are polled.
+        recorder.boots = retry(follower, || cut::boots(follower.remote)).await?;
         while !recorder.rounds.is_watching() {
             recorder.record_next().await?;
         }
@@ -52,13 +56,13 @@ impl<'a> Recorder<'a> {
 
     pub(super) fn resume(follower: &'a Follower<'a>, queue: Sender<Upload>, last: &RestorePoint) -> Self {
         let recorder = Self::new(follower, queue, last.point.cursors.clone(), Some(Version(last.point.version)));
-        Self { previous: last.file, last_time: last.time, ..recorder }
+        Self { previous: last.file, last_time: last.time, boots: last.point.boots.clone(), ..recorder }
     }
 
     fn new(follower: &'a Follower<'a>, queue: Sender<Upload>, cursors: Vec<String>, last: Option<Version>) -> Self {
         let (rounds, watches, previous) = (Rounds::new(cursors.len(), last), SelectAll::new(), Name::default());
-        let mut recorder =
-            Self { follower, queue, rounds, watches, cursors, lines: Vec::new(), previous, last_time: Moment(0) };
+        let (boots, lines, last_time) = (Vec::new(), Vec::new(), Moment(0));
+        let mut recorder = Self { follower, queue, rounds, watches, cursors, boots, lines, previous, last_time };
         recorder.open_watches();
         recorder
     }
@@ -77,7 +81,8 @@ impl<'a> Recorder<'a> {
     /// Takes a mark, and queues its restore point. Returns the name of that file.
     pub(super) async fn round(&mut self, base: &Base) -> Result<Name, Failure> {
         let (follower, Moment(requested_ms)) = (self.follower, Moment::now());
-        let Mark { version, cluster } = self.during(take_mark(follower)).await??;
+        let mark = retry(follower, || Mark::take(follower.remote, follower.options.hold));
+        let Mark { version, cluster } = self.during(mark).await??;
         if cluster != base.cluster {
             return Err(gap(format!("the gateway now serves cluster {cluster} instead of {}", base.cluster)));
         }
@@ -87,7 +92,10 @@ impl<'a> Recorder<'a> {
         while self.rounds.restore_point().is_none() {
             self.record_next().await?;
         }
-        let point = Point { base: base.clone(), version, requested_ms, cursors: self.cursors.clone() };
+        let boots = self.during(retry(follower, || cut::boots(follower.remote))).await??;
+        check_boots(&self.boots, &boots).map_err(gap)?;
+        self.boots.clone_from(&boots);
+        let point = Point { base: base.clone(), version, requested_ms, cursors: self.cursors.clone(), boots };
         self.finish_file(Some((self.last_time, point))).await?;
         Ok(self.previous)
     }
@@ -135,10 +143,13 @@ fn next_time(last: Moment, now: Moment) -> Result<Moment, Failure> {
     Ok(Moment(now.max(last).0 + 1))
 }
 
-async fn take_mark(follower: &Follower<'_>) -> Result<Mark, Failure> {
+async fn retry<T, F>(follower: &Follower<'_>, request: impl Fn() -> F) -> Result<T, Failure>
+where
+    F: Future<Output = Result<T, Failure>>,
+{
     let mut backoff = Backoff::default();
     loop {
-        match Mark::take(follower.remote, follower.options.hold).await {
+        match request().await {
             Err(failure) if !follower.is_fatal(&failure) => backoff.pause(&failure).await,
             result => return result,
         }

@@ -2,6 +2,7 @@
 
 use super::{ACCOUNTS, Journal, OPENING_BALANCE, Site, account, audit, length, run_client};
 use crate::cuts::write;
+use crate::disk_copies::{restore, snapshot_of};
 use scatter_e2e::cluster::{get_with_retries, scan_with_retries, text};
 use scatter_e2e::cuts::{Rows, expect_status};
 use scatter_e2e::process::Process;
@@ -152,4 +153,25 @@ fn undo_reverts_a_bad_deploy_across_a_gap_and_keeps_later_writes() {
     assert_eq!(rows, "a/corrupt=good a/deleted=good a/later=newer a/new-lock= b/lease=good other=bad");
     let row = |key| expect_status(200, gateway, "GET", &format!("/v1/kv?prefix={key}")).json()["keys"][0].take();
     assert!(row("a/corrupt")["meta"] == "m" && row("b/lease")["ttl_ms"].is_u64());
+}
+
+#[test]
+fn rollback_of_all_disks_ends_the_chain() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let (target, mut site) = (dir.path(), Site::start(1, &[]));
+    let mut follower = site.follow("first", target);
+    let snapshot = snapshot_of(&site.cluster, 0);
+    site.next_point("lost", target);
+    follower.kill().expect("the follower was running");
+    site.cluster.nodes[0].kill();
+    restore(&site.cluster.nodes[0], &snapshot);
+    site.cluster.nodes[0].start();
+    // This write lifts the revision above the follower's cursor.
+    write(site.gateway, "later", "");
+
+    let _follower = site.follow("second", target);
+    let time = site.next_point("kept", target);
+    site.expect(0, &format!("restore --at {time} --prefix point/ --to-prefix restored/"), target);
+    let is_restored = ["restored/lost", "restored/kept"].map(|key| get_with_retries(site.gateway, key).is_some());
+    assert_eq!(is_restored, [false, true]);
 }

@@ -64,7 +64,7 @@ fn cases(method: &str, path: &str) -> &'static [Case] {
         ("GET", "/v1/groups/{id}/digests") | ("POST", "/v1/groups/{id}/check") => &[(403, "", "")],
         // These routes show range boundaries or all keys.
         ("GET", "/v1/status" | "/v1/ring" | "/v1/nodes" | "/v1/health" | "/v1/lookup")
-        | ("GET", "/v1/groups/{id}" | "/v1/operations" | "/v1/events")
+        | ("GET", "/v1/groups/{id}" | "/v1/operations" | "/v1/events" | "/v1/boots")
         | ("POST", "/v1/groups/{id}/split" | "/v1/groups/{id}/merge" | "/v1/groups/{id}/repartition")
         | ("POST", "/v1/recover" | "/v1/cuts" | "/v1/marks")
         | ("GET" | "PUT" | "DELETE", "/v1/cuts/{id}") => &[(403, "", "")],
