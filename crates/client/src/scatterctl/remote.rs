@@ -165,8 +165,11 @@ impl Remote {
         let is_txn = is_route(TXN_PATH);
         let is_watch = is_route(WATCH_PATH);
         let is_session = response.url().path().contains(SESSIONS_PATH) && !is_key(response.url());
-        let format_of =
-            if is_txn || is_route("/v1/auth") || is_route("/version") { Server::Admin } else { self.server };
+        let format_of = if is_txn || ["/v1/auth", "/v1/boots", "/version"].into_iter().any(is_route) {
+            Server::Admin
+        } else {
+            self.server
+        };
         let is_backup = BACKUP_PATHS.iter().any(|path| response.url().path().contains(path)) && !is_key(response.url());
         let is_expected = is_page
             || (is_session && response::is_session_reply(status, &headers))
