@@ -1,6 +1,6 @@
 //! `backup follow` and the commands that read its chains, with scripted changes.
 
-use crate::backup::mock::Fault::{Delay, Header, Problem, S3};
+use crate::backup::mock::Fault::{Delay, Hang, Header, Problem, S3};
 use crate::backup::mock::{Data, wait_until};
 use crate::backup::{Setup, finish, sample, signal};
 use serde_json::{Value, json};
@@ -183,6 +183,20 @@ async fn reset_fallen_versions_and_another_cluster_start_new_chains() {
     }
     setup.expect(1, &format!("backup undo t --from {before} --to {last}"), "another cluster").await;
     assert_eq!(setup.restored(&format!("t --at {last}")).await, sample_with(&[]));
+}
+
+#[tokio::test]
+async fn recovery_during_a_round_and_a_full_restart_end_the_chain() {
+    let setup = Setup::new().await;
+    let first = setup.follow_once("t").await;
+    // The watch that precedes the mark gets no reply. The next one becomes live, and only the third is reset.
+    setup.inject(MARK, &[Delay]);
+    setup.inject("/v1/watch", &[Hang]);
+    setup.mock.lock().watches_before_reset = Some(1);
+    let second = setup.follow_once("t").await;
+    setup.mock.lock().boot += 1;
+    let third = setup.follow_once("t").await;
+    assert_eq!(setup.chains("t", "to").await, [first, second, third]);
 }
 
 #[tokio::test]

@@ -53,6 +53,10 @@ pub(crate) struct Mock {
     /// The changes that watches deliver, and the number of leading ones that cause a reset instead.
     pub(crate) changes: Vec<Value>,
     pub(crate) evicted_changes: usize,
+    /// The number of watch requests that succeed before one is reset.
+    pub(crate) watches_before_reset: Option<usize>,
+    /// The ID of the only node's process.
+    pub(crate) boot: u64,
     pub(crate) floor: u64,
     pub(crate) open_cuts: usize,
     pub(crate) max_value_bytes: Option<usize>,
@@ -178,7 +182,7 @@ impl Mock {
     fn respond(&mut self, head: &Parts, body: Bytes) -> Response<Bytes> {
         match (head.method.as_str(), head.uri.path()) {
             ("GET", "/v1/watch") => return self.watch(head),
-            ("GET", "/v1/boots") => return document(200, json!({ "boots": ["1"] })),
+            ("GET", "/v1/boots") => return document(200, json!({ "boots": [self.boot.to_string()] })),
             ("POST", "/v1/marks") => {
                 return document(201, json!({ "mark": true, "version": self.version, "cluster": self.cluster }));
             }
@@ -213,14 +217,15 @@ impl Mock {
     }
 
     /// Sends the missed changes and `live`, and ends the stream. A cursor is the cluster and a number of changes.
-    fn watch(&self, head: &Parts) -> Response<Bytes> {
+    fn watch(&mut self, head: &Parts) -> Response<Bytes> {
         let end = format!("{}{}", self.cluster, self.changes.len());
         let cursor = head.headers.get("last-event-id").map_or(end.as_str(), |id| id.to_str().expect("ASCII"));
         let Some(seen) = cursor.strip_prefix(self.cluster).and_then(|seen| seen.parse::<usize>().ok()) else {
             return problem(400, "malformed");
         };
-        let (name, data) =
-            (if seen < self.evicted_changes { "reset" } else { "changes" }, json!({ "changes": self.changes[seen..] }));
+        let is_reset = seen < self.evicted_changes || self.watches_before_reset == Some(0);
+        self.watches_before_reset = self.watches_before_reset.and_then(|count| count.checked_sub(1));
+        let (name, data) = (if is_reset { "reset" } else { "changes" }, json!({ "changes": self.changes[seen..] }));
         let body = format!("event: {name}\nid: {end}\ndata: {data}\n\nevent: live\nid: {end}\ndata: {{}}\n\n");
         reply(200, &[("content-type", "text/event-stream"), ("scatter-watch-format", "2")], body)
     }

@@ -87,17 +87,26 @@ impl<'a> Recorder<'a> {
             return Err(gap(format!("the gateway now serves cluster {cluster} instead of {}", base.cluster)));
         }
         self.last_time = next_time(self.last_time, Moment::now())?;
-        self.rounds.on_mark(Version(version)).map_err(gap)?;
-        self.open_watches();
-        while self.rounds.restore_point().is_none() {
-            self.record_next().await?;
-        }
+        self.catch_up(Version(version)).await?;
+        // An unsafe recovery may have lost a commit that one group had delivered, so that another group has aborted its
+        // part of the transaction. The recovered group then resets a new request.
+        self.catch_up(Version(version)).await?;
         let boots = self.during(retry(follower, || cut::boots(follower.remote))).await??;
         check_boots(&self.boots, &boots).map_err(gap)?;
         self.boots.clone_from(&boots);
         let point = Point { base: base.clone(), version, requested_ms, cursors: self.cursors.clone(), boots };
         self.finish_file(Some((self.last_time, point))).await?;
         Ok(self.previous)
+    }
+
+    /// Resumes all watches with new requests, and records their changes until they are live.
+    async fn catch_up(&mut self, mark: Version) -> Result<(), Failure> {
+        self.rounds.on_mark(mark).map_err(gap)?;
+        self.open_watches();
+        while self.rounds.restore_point().is_none() {
+            self.record_next().await?;
+        }
+        Ok(())
     }
 
     fn open_watches(&mut self) {
