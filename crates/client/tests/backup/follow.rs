@@ -186,6 +186,22 @@ async fn reset_fallen_versions_and_another_cluster_start_new_chains() {
 }
 
 #[tokio::test]
+async fn rollout_between_two_restore_points_keeps_the_chain() {
+    let setup = Setup::new().await;
+    setup.follow_once("t").await;
+    setup.inject(MARK, &[Problem(503, "unavailable"); 1000]);
+    let _follower = setup.follow("t");
+    for _ in 0..2 {
+        setup.mock.lock().boot += 1;
+        setup.more_requests("GET /v1/boots", 2).await;
+    }
+    let reported = setup.more_requests(REPORT, 1);
+    setup.mock.lock().faults.clear();
+    reported.await;
+    assert_eq!(setup.chains("t", "to").await.len(), 1);
+}
+
+#[tokio::test]
 async fn recovery_during_a_round_and_a_full_restart_end_the_chain() {
     let setup = Setup::new().await;
     let first = setup.follow_once("t").await;
@@ -194,7 +210,7 @@ async fn recovery_during_a_round_and_a_full_restart_end_the_chain() {
     setup.inject("/v1/watch", &[Hang]);
     setup.mock.lock().watches_before_reset = Some(1);
     let second = setup.follow_once("t").await;
-    setup.mock.lock().boot += 1;
+    setup.mock.lock().boot += 2;
     let third = setup.follow_once("t").await;
     assert_eq!(setup.chains("t", "to").await, [first, second, third]);
 }

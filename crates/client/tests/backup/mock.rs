@@ -55,7 +55,7 @@ pub(crate) struct Mock {
     pub(crate) evicted_changes: usize,
     /// The number of watch requests that succeed before one is reset.
     pub(crate) watches_before_reset: Option<usize>,
-    /// The ID of the only node's process.
+    /// The ID of the older of two node processes. The other has the next ID.
     pub(crate) boot: u64,
     pub(crate) floor: u64,
     pub(crate) open_cuts: usize,
@@ -182,7 +182,9 @@ impl Mock {
     fn respond(&mut self, head: &Parts, body: Bytes) -> Response<Bytes> {
         match (head.method.as_str(), head.uri.path()) {
             ("GET", "/v1/watch") => return self.watch(head),
-            ("GET", "/v1/boots") => return document(200, json!({ "boots": [self.boot.to_string()] })),
+            ("GET", "/v1/boots") => {
+                return document(200, json!({ "boots": [self.boot.to_string(), (self.boot + 1).to_string()] }));
+            }
             ("POST", "/v1/marks") => {
                 return document(201, json!({ "mark": true, "version": self.version, "cluster": self.cluster }));
             }

@@ -18,7 +18,11 @@ use scatter_protocol::chain::{Rounds, Stream, check_boots};
 use scatter_protocol::types::Version;
 use scatter_protocol::watch::EventKind;
 use std::pin::pin;
+use std::time::Duration;
 use tokio::sync::mpsc::Sender;
+
+/// The interval at which the follower tracks the node processes, so that a quick rollout does not end the chain.
+const BOOTS_INTERVAL: Duration = Duration::from_millis(500);
 
 /// An event with its segment and stream.
 type Delivery = (usize, Stream, Result<Event, Failure>);
@@ -30,8 +34,9 @@ pub(super) struct Recorder<'a> {
     watches: SelectAll<LocalBoxStream<'a, Delivery>>,
     /// The ID of each segment's last recorded event.
     cursors: Vec<String>,
-    /// Node processes that were running before the first event of this round.
+    /// The node processes last seen. Since the chain began, each such list has shared a process with the previous one.
     boots: Vec<String>,
+    boot_samples: LocalBoxStream<'a, Vec<String>>,
     /// The content of the next file.
     lines: Vec<u8>,
     previous: Name,
@@ -61,8 +66,14 @@ impl<'a> Recorder<'a> {
 
     fn new(follower: &'a Follower<'a>, queue: Sender<Upload>, cursors: Vec<String>, last: Option<Version>) -> Self {
         let (rounds, watches, previous) = (Rounds::new(cursors.len(), last), SelectAll::new(), Name::default());
+        let sample = move |()| async move {
+            tokio::time::sleep(BOOTS_INTERVAL).await;
+            cut::boots(follower.remote).await.ok()
+        };
+        let boot_samples = futures::stream::repeat(()).filter_map(sample).boxed_local();
         let (boots, lines, last_time) = (Vec::new(), Vec::new(), Moment(0));
-        let mut recorder = Self { follower, queue, rounds, watches, cursors, boots, lines, previous, last_time };
+        let mut recorder =
+            Self { follower, queue, rounds, watches, cursors, boots, boot_samples, lines, previous, last_time };
         recorder.open_watches();
         recorder
     }
@@ -73,7 +84,7 @@ impl<'a> Recorder<'a> {
         loop {
             tokio::select! {
                 result = &mut work => return Ok(result),
-                delivery = self.watches.select_next_some() => self.record(delivery).await?,
+                delivery = self.next_delivery() => self.record(delivery).await?,
             }
         }
     }
@@ -118,8 +129,21 @@ impl<'a> Recorder<'a> {
         }
     }
 
+    /// Returns the next event, and tracks the node processes meanwhile. It is cancel-safe.
+    async fn next_delivery(&mut self) -> Delivery {
+        loop {
+            tokio::select! {
+                delivery = self.watches.select_next_some() => return delivery,
+                // A sample may be incomplete, so only the check at the end of a round ends the chain.
+                Some(boots) = self.boot_samples.next() => if check_boots(&self.boots, &boots).is_ok() {
+                    self.boots = boots;
+                },
+            }
+        }
+    }
+
     async fn record_next(&mut self) -> Result<(), Failure> {
-        let delivery = self.watches.select_next_some().await;
+        let delivery = self.next_delivery().await;
         self.record(delivery).await
     }
 
