@@ -352,7 +352,7 @@ fn overdue_restore_point_is_reported_until_following_ends() {
         report.contains("backup unfollow") && report.contains("Last restore point: ")
     });
     let time = cluster.nodes[0].status()["last_restore_point"]["time_ms"].as_u64().expect("a time") / 1000;
-    assert_eq!(metrics(), [time, time + 310, 0].map(Some));
+    wait::until_true("the metrics show the record", || metrics() == [time, time + 310, 0].map(Some));
 
     expect_status(204, gateway, "DELETE", "/v1/last-restore-point");
     wait::until_true("the metrics show the end", || matches!(metrics(), [Some(0), Some(0), Some(end)] if end > time));

@@ -140,8 +140,13 @@ fn write_of_an_idle_client_survives_a_silent_failover() {
 
     // Paused nodes make each write take a lane of its own. The newest 1,024 lanes never expire.
     cluster.nodes.iter_mut().for_each(|node| node.process().pause());
-    let writes = Vec::from_iter((0..1200).map(|_| runtime.spawn(put(busy.clone()))));
-    wait::until_true("all writes have a lane", || busy.lanes_in_use() == writes.len());
+    let mut writes = vec![runtime.spawn(put(busy.clone()))];
+    wait::until_true("all writes have a lane", || {
+        // A node can still answer until all its threads have stopped.
+        writes.retain(|write| !write.is_finished());
+        writes.resize_with(1200, || runtime.spawn(put(busy.clone())));
+        busy.lanes_in_use() == writes.len()
+    });
     cluster.nodes.iter_mut().for_each(|node| node.process().resume());
     writes.into_iter().for_each(|write| drop(runtime.block_on(write)));
     let to = cluster.nodes[0].http;

@@ -98,7 +98,9 @@ fn background_checks_delete_nothing_without_a_majority() {
     wait::until_true("the dispute is known", || {
         node.try_status().is_some_and(|status| status["replicas"][0]["dispute"]["result"] == "disputed")
     });
-    assert_eq!(http::metric(node.http, r#"scatter_replica_checks{result="disputed"}"#), Some(1));
+    wait::until_true("the dispute is counted", || {
+        http::metric(node.http, r#"scatter_replica_checks{result="disputed"}"#) == Some(1)
+    });
     assert_eq!(http::metric(node.http, "scatter_replica_agreement_timestamp_seconds"), agreed);
 }
 
