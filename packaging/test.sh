@@ -233,7 +233,7 @@ check_secured() {
 upgrade_keeps_security_off() {
     access=()
     install_on 3 released
-    on 3 sh -c 'rm -rf /etc/scatter/*.env /etc/scatter/security /etc/scatter/authority'
+    on 3 rm -rf /etc/scatter/{node,gateway,admin}.env /etc/scatter/security /etc/scatter/authority
     founders='["127.0.0.3:7000"]' configure 3
     on 3 sh -c "echo 'name = \"alone\"' >>/etc/scatter/node.toml"
     on 3 systemctl enable --quiet --now scatter-node
