@@ -792,6 +792,8 @@ bugs! {
     RebuildNeedsLaterSlot => "rebuild-needs-later-slot",
     /// A merge or repartition does not wait for a rebuild.
     TransferIgnoresRebuild => "transfer-ignores-rebuild",
+    /// A membership change keeps only quarantined voters.
+    LastGoodCopyRemoved => "last-good-copy-removed",
     /// A quarantined leader waits for a new member, to which it sends no snapshot.
     QuarantinedAwaitsLearner => "quarantined-awaits-learner",
     /// A quarantined follower accepts the leadership.

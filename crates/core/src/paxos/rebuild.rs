@@ -14,6 +14,7 @@
 //! again between attempts, because the group may need that for a membership change or a recovery.
 
 use crate::effects::ApplierTask;
+use crate::group::Configuration;
 use crate::paxos::leader::{Activity, Leading};
 use crate::paxos::leader_transfer::LeaderTransfer;
 use crate::planted::{self, Bug};
@@ -98,6 +99,17 @@ impl Leading<'_> {
     pub(crate) fn awaits_rebuild(&self, cx: &Context<'_>) -> bool {
         let has_follower = self.leader.peers.values().any(|peer| cx.now.instant < peer.rebuilds_until);
         (self.state.rebuild.is_some() || has_follower) && !planted::on(Bug::TransferIgnoresRebuild)
+    }
+
+    /// Returns true if `next` removes a voter, and keeps only voters that are being rebuilt.
+    pub(crate) fn removes_last_good_copy(&self, own: &Configuration, next: &Configuration, cx: &Context<'_>) -> bool {
+        let is_rebuilding = |node: NodeId| match self.leader.peers.get(&node) {
+            Some(peer) => cx.now.instant < peer.rebuilds_until,
+            None => node == self.state.name.node && self.state.rebuild.is_some(),
+        };
+        next.voters().all(|voter| is_rebuilding(voter.node))
+            && own.voters().any(|voter| next.member(voter.node).is_none())
+            && !planted::on(Bug::LastGoodCopyRemoved)
     }
 
     /// Transfers leadership, because a quarantined leader serves no client. The successor is random, because the leader

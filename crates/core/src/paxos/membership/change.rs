@@ -243,6 +243,12 @@ impl Leading<'_> {
             "a range transfer from a neighbour still waits for members that do not reply: remove those first"
         } else if self.is_connected(cx) && !self.can_decide_configuration(configuration, cx) {
             "too few healthy members have applied the group's last split or range transfer"
+        } else if self.removes_last_good_copy(
+            configuration,
+            &with_voters(configuration, &change.add, &change.remove),
+            cx,
+        ) {
+            "all remaining voters have damaged replicas: wait for their rebuilds"
         } else if change.pauses_writes {
             "earlier entries could not be decided"
         } else {

@@ -26,6 +26,9 @@ impl Leading<'_> {
         cx: &mut Context<'_>,
     ) {
         let next = with_voters(configuration, &change.add, &change.remove);
+        if self.removes_last_good_copy(configuration, &next, cx) {
+            return change.resume_writes();
+        }
         if change.asked.is_none() && !cx.is_recent(self.leader.applied_at) && self.state.advances_on_events() {
             // An idle group needs the probe in any case, so the probe shares the round trip of the heartbeat round.
             self.probe_disks(change, cx);
