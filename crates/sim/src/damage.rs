@@ -83,7 +83,7 @@ impl World {
             keys.push(key.to_vec());
             Visit::Continue
         });
-        if keys.is_empty() || !self.groups().into_iter().all(|group| self.has_good_copy_without(group, host)) {
+        if keys.is_empty() || self.has_last_good_copy(host) {
             return;
         }
         let first = self.damage.random.index(keys.len());
@@ -91,6 +91,12 @@ impl World {
         let span: StoreSpan = (keys[first].clone(), [&keys[last][..], &[0]].concat());
         self.note([60, host as u64, first as u64], || format!("host {host} loses the keys {span:?}"));
         store.lose(span);
+    }
+
+    /// Returns true if damaged blocks may have left a group without a good copy on another host.
+    pub(crate) fn has_last_good_copy(&self, host: usize) -> bool {
+        self.plan.profile == Profile::Damage
+            && !self.groups().into_iter().all(|group| self.has_good_copy_without(group, host))
     }
 
     /// Returns true if the group has a voter besides `host` that has a current copy and no damaged replica. All other

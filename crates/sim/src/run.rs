@@ -225,7 +225,7 @@ fn quiesce(world: &mut World) -> CheckResult {
 }
 
 /// I20: all members of each group reach the same applied slot, and the ring settles.
-fn converge(world: &mut World) -> CheckResult {
+pub(crate) fn converge(world: &mut World) -> CheckResult {
     let end = world.now + CONVERGENCE_BOUND;
     while world.now < end {
         world.run_until(world.now + 500 * MILLISECOND)?;

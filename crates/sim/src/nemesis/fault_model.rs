@@ -27,8 +27,11 @@ pub(super) struct RequestedVoters {
 }
 
 impl World {
-    /// Returns true if every group would keep its majority after also losing `node`.
+    /// Returns true if every group would keep its majority and a good copy after also losing `node`.
     pub(crate) fn may_lose(&self, node: NodeId) -> bool {
+        if self.directory.get(&node).is_some_and(|host| self.has_last_good_copy(*host)) {
+            return false;
+        }
         let groups = self.groups();
         let current = groups.iter().flat_map(|group| self.in_force(*group, Some(node))).map(voters);
         // Ignore the requested membership changes of a group that has been merged into another: the members of the

@@ -274,7 +274,8 @@ impl World {
         let Some(configuration) = self.observer.configuration(group) else { return Ok(()) };
         let here = |node: &NodeId| self.directory.get(node) == Some(&host);
         let (kept, gone): (Vec<NodeId>, _) = voters(configuration).into_iter().partition(here);
-        if kept.len() != 1 || gone.is_empty() {
+        // A sole voter cannot repair damage that it finds later.
+        if kept.len() != 1 || gone.is_empty() || self.plan.profile == crate::plan::Profile::Damage {
             return Ok(());
         }
         self.change_members(group, Vec::new(), gone)

@@ -159,6 +159,11 @@ impl World {
 
     /// I81, I82: at the end of a run, every member stores the reference's data and no transaction records.
     pub(crate) fn check_final_transactions(&mut self) -> CheckResult {
+        // An abandoned `Prepare` can be between its lock queue and the log while everything else is at rest.
+        if self.plan.has_transactions() && !self.members().into_iter().all(|(host, it)| self.is_at_rest(host, it)) {
+            self.finish_transactions(None)?;
+            crate::run::converge(self)?;
+        }
         for (host, group) in if self.plan.has_transactions() { self.members() } else { Vec::new() } {
             require(82, self.is_at_rest(host, group), || format!("host {host} keeps transactions of group {group}"))?;
             self.compare_with_reference(host, group)?;
