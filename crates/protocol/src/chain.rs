@@ -1,4 +1,4 @@
-//! The rules of a continuous backup, which `scatterctl` and the simulator both run.
+//! The rules of a continuous backup, which `scatterctl` runs. The simulator runs all but the checks of boots and TTLs.
 //!
 //! A *chain* is a [marked cut](crate::cut::CutKind), its *base*, and all later changes. The follower gets the changes
 //! from one watch per segment of the ring. A later mark becomes a *restore point* once the follower has all changes up
@@ -18,12 +18,12 @@ pub enum Gap {
     /// A mark is below an earlier one.
     #[error("the cluster's versions have fallen, so it has lost writes or runs on older copies of its disks")]
     VersionFell,
-    /// No node has run without interruption since the last restore point.
+    /// No node process has survived since the follower last saw the nodes.
     #[error("all nodes have restarted, so they may run on older copies of their disks")]
     FullRestart,
 }
 
-/// Compares the boots of the nodes before a round's first event and after its last one. A node that has run throughout
+/// Checks that two successive lists of running node processes have one in common. A node that has run throughout
 /// keeps rolled-back peers from voting. Without such a node, a cursor of a lost history can resume without a reset.
 pub fn check_boots<B: PartialEq>(before: &[B], after: &[B]) -> Result<(), Gap> {
     if before.iter().any(|boot| after.contains(boot)) { Ok(()) } else { Err(Gap::FullRestart) }

@@ -17,7 +17,7 @@ const NAME: &str = "replica-checks";
 /// A check is overdue after this many intervals without an agreement. One missed check, as in a restart, is normal.
 const OVERDUE_INTERVALS: u32 = 3;
 
-/// What the checks of one group have established.
+/// The stored results of one group's replica checks.
 #[derive(Clone, PartialEq, Default, Debug, Serialize, Deserialize)]
 pub(crate) struct CheckRecord {
     /// The Unix time at which this node first saw the group.
