@@ -1,9 +1,8 @@
 #!/usr/bin/env bash
 # Runs cargo with the cached RocksDB build and the commit, for example `scripts/cargo.sh test -p scatter-node`.
 #
-# Plain `cargo` would spend minutes compiling RocksDB for each profile and target directory. The variables below are
-# build inputs, so alternating between this script and plain `cargo` causes rebuilds. Crates that do not depend on the
-# node (scatter-core, scatter-sim) need only plain `cargo`.
+# Without the variables below, cargo spends minutes compiling RocksDB for each profile and target directory. This script
+# also saves them in .cargo/local.toml, so that plain `cargo` and editors share its debug builds.
 set -euo pipefail
 scripts=$(cd "$(dirname "$0")" && pwd)
 
@@ -23,6 +22,22 @@ remap_paths() {
     export CARGO_ENCODED_RUSTFLAGS
 }
 
+# save_variables NAME...: writes those that are set to .cargo/local.toml. Cargo rebuilds when a variable differs, so
+# every variable that this script sets for debug builds must be saved.
+save_variables() {
+    local file=${scripts%/*}/.cargo/local.toml text=$'# Written by scripts/cargo.sh.\n[env]' name value
+    for name; do
+        [ -n "${!name+set}" ] || continue
+        value=${!name//\\/\\\\}
+        text+=$'\n'"$name = \"${value//\"/\\\"}\""
+    done
+    # Editors may reload the workspace after each write. The rename hides a partial file from concurrent builds.
+    if [ -w "${file%/*}" ] && [ "$text" != "$(cat "$file" 2>/dev/null)" ]; then
+        echo "$text" >"$file.$$"
+        mv -f "$file.$$" "$file"
+    fi
+}
+
 kind=quick
 for argument; do
     case $argument in
@@ -36,6 +51,9 @@ SCATTER_COMMIT=$("$scripts/commit.sh")
 export SCATTER_COMMIT ROCKSDB_LIB_DIR ROCKSDB_STATIC=1
 # A prebuilt library is linked dynamically, because it needs other libraries from its directory.
 [ ! -e "$ROCKSDB_LIB_DIR/librocksdb.so" ] || unset ROCKSDB_STATIC
+save_variables ROCKSDB_LIB_DIR ROCKSDB_STATIC SCATTER_COMMIT
+# The saved commit becomes stale with the next edit, so release programs read a variable that is not saved.
+[ $kind = quick ] || export SCATTER_RELEASE_COMMIT=$SCATTER_COMMIT
 # Rust ships a fast linker on x86-64. On other architectures, use mold if it is installed. `mold -run` needs no compiler
 # flag, so it does not invalidate cargo's cache.
 if [ "$(uname -m)" != x86_64 ] && command -v mold >/dev/null; then

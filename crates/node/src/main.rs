@@ -57,11 +57,15 @@ const PROGRAM: Program = Program {
     ],
 };
 
+/// Release builds ignore `SCATTER_COMMIT`, because plain `cargo` may take a stale value from `.cargo/local.toml`.
+const COMMIT: Option<&str> =
+    if cfg!(debug_assertions) { option_env!("SCATTER_COMMIT") } else { option_env!("SCATTER_RELEASE_COMMIT") };
+
 fn main() -> ExitCode {
     if std::env::args_os().nth(1).is_some_and(|first| first == "revive") {
         return revive_command::run(&Vec::from_iter(std::env::args_os().skip(2)));
     }
-    process::run(PROGRAM, option_env!("SCATTER_COMMIT"), run)
+    process::run(PROGRAM, COMMIT, run)
 }
 
 async fn run(mut settings: NodeSettings, process: Process) -> Result<(), Failure> {

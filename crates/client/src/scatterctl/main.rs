@@ -48,9 +48,13 @@ use output::Output;
 use std::process::ExitCode;
 use std::sync::LazyLock;
 
+/// Release builds ignore `SCATTER_COMMIT`, because plain `cargo` may take a stale value from `.cargo/local.toml`.
+const COMMIT: Option<&str> =
+    if cfg!(debug_assertions) { option_env!("SCATTER_COMMIT") } else { option_env!("SCATTER_RELEASE_COMMIT") };
+
 /// The version and commit that `--version` prints.
 static RELEASE: LazyLock<String> =
-    LazyLock::new(|| format!("{} ({})", env!("CARGO_PKG_VERSION"), option_env!("SCATTER_COMMIT").unwrap_or("unknown")));
+    LazyLock::new(|| format!("{} ({})", env!("CARGO_PKG_VERSION"), COMMIT.unwrap_or("unknown")));
 
 #[cfg(feature = "fuzz")]
 libfuzzer_sys::fuzz_target!(|input: &[u8]| {
