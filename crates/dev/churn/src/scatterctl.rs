@@ -2,19 +2,21 @@
 
 use scatter_testbed::process::Process;
 use scatter_testbed::programs;
-use std::io::{BufRead as _, BufReader};
+use serde_json::Value;
+use std::io::{self, BufRead as _, BufReader};
 use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// Exit codes of `scatterctl`.
 pub(crate) const UNAVAILABLE: i32 = 6;
 pub(crate) const LOCK_LOST: i32 = 9;
 
 const READ_TIMEOUT: Duration = Duration::from_millis(100);
+const RUN_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// `Process` logs standard output and redirects standard error, so this script swaps the two.
 const SWAP_STREAMS: &str = r#"exec "$0" "$@" 3>&1 1>&2 2>&3 3>&-"#;
@@ -32,18 +34,40 @@ pub(crate) enum Output {
     Exited(Option<i32>),
 }
 
+/// Returns a path of the program that is valid in every working directory.
+pub(crate) fn program() -> PathBuf {
+    std::path::absolute(programs::path("scatterctl")).expect("a working directory")
+}
+
 impl Scatterctl {
     /// Starts the process in `dir`, and appends its errors to `scatterctl.log` there.
     pub(crate) fn start(gateway: SocketAddr, dir: &Path, arguments: &[&str]) -> Self {
         let (output, other_end) = UnixStream::pair().expect("a socket pair");
         output.set_read_timeout(Some(READ_TIMEOUT)).expect("a valid timeout");
-        let program = std::path::absolute(programs::path("scatterctl")).expect("a working directory");
         let mut command = Command::new("sh");
-        command.current_dir(dir).args(["-c", SWAP_STREAMS]).arg(program);
+        command.current_dir(dir).env("XDG_STATE_HOME", dir).args(["-c", SWAP_STREAMS]).arg(program());
         command.args(["--gateway", &gateway.to_string()]).args(arguments);
         let (log, stderr) = (dir.join("scatterctl.log"), OwnedFd::from(other_end).into());
         let process = Process::spawn("scatterctl", command, &log, Some(stderr)).expect("the program starts");
         Self { process, output: BufReader::new(output), line: Vec::new() }
+    }
+
+    /// Runs a command to its end, and returns its output. The error is `ResourceBusy` if the cluster was unavailable.
+    pub(crate) fn json(gateway: SocketAddr, dir: &Path, arguments: &[&str]) -> io::Result<Value> {
+        let mut process = Self::start(gateway, dir, &[arguments, &["-o", "json"]].concat());
+        let (began, mut output) = (Instant::now(), String::new());
+        while began.elapsed() < RUN_TIMEOUT {
+            match process.read() {
+                Output::Line(line) => output.push_str(&line),
+                Output::Pending => {}
+                Output::Exited(Some(0)) => return Ok(serde_json::from_str(&output)?),
+                Output::Exited(Some(UNAVAILABLE)) => return Err(io::ErrorKind::ResourceBusy.into()),
+                Output::Exited(code) => {
+                    return Err(io::Error::other(format!("{arguments:?} exited with {code:?}; see scatterctl.log")));
+                }
+            }
+        }
+        Err(io::ErrorKind::TimedOut.into())
     }
 
     /// Waits briefly for the next line.

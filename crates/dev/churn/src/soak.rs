@@ -1,5 +1,5 @@
 //! `scatter-churn soak`: runs all workloads and faults on a constant amount of data, and checks that the resources of
-//! the *survivors* level off. The survivors are the first node, the gateway and the admin server.
+//! the *survivors* level off. The survivors are the first node, the gateway, the admin server and the backup follower.
 
 mod abandoned;
 mod backups;
@@ -7,7 +7,9 @@ mod base_data;
 mod context;
 mod expiry;
 mod faults;
+mod follower;
 mod idempotency;
+mod overload;
 mod samples;
 mod trend;
 
@@ -18,6 +20,7 @@ use base_data::BaseData;
 use clap::{Args, Parser, value_parser};
 use context::Context;
 use expiry::Expiry;
+use follower::Follower;
 use samples::Samples;
 use scatter_sim::random::Random;
 use std::io;
@@ -117,7 +120,7 @@ pub(crate) fn run(soak: &SoakOptions) -> Result<bool, Error> {
         return Err(Error::Options("--duration must be at most 12h"));
     }
     if soak.fault_every.is_zero() || soak.fault_every > soak.duration / faults::KINDS.len() as u32 {
-        return Err(Error::Options("--fault-every must be positive, and at most a quarter of --duration"));
+        return Err(Error::Options("--fault-every must be positive, and at most a fifth of --duration"));
     }
     let options = soak.churn_options();
     let events = crate::prepare(&options)?;
@@ -125,12 +128,15 @@ pub(crate) fn run(soak: &SoakOptions) -> Result<bool, Error> {
     enable_loopback().map_err(at(Path::new("lo")))?;
     let mut random = Random::new(options.seed);
     let mut fleet = Fleet::start(&options, &events, random.fork());
-    let mut samples = Samples::create(&options.out, &fleet.cluster).map_err(at(&options.out))?;
     let context = Context::new(&events, [fleet.gateway(), fleet.cluster.nodes[0].http]);
     events.show("writing the base data");
     let mut base_data = BaseData::load(&context, soak.data_mib.into(), random.fork());
     let mut expiry = Expiry::new(&context);
     let (dir, base_keys) = (fleet.cluster.dir().to_owned(), base_data.keys());
+    events.show("waiting for the first restore point");
+    let follower = Follower::start(&context, &dir, soak.fault_every / 3);
+    let mut samples =
+        Samples::create(&options.out, &fleet.cluster, follower.process.pid()).map_err(at(&options.out))?;
 
     let results = crate::churn(&options, &events, &mut fleet, &mut random.fork(), |fleet, workloads| {
         let (context, shared) = (&context, workloads.shared);
@@ -141,6 +147,7 @@ pub(crate) fn run(soak: &SoakOptions) -> Result<bool, Error> {
             scope.spawn(|| expiry.run(shared));
             scope.spawn(|| abandoned::run(context, shared));
             scope.spawn(|| backups::run(context, workloads, &dir, base_keys));
+            scope.spawn(|| follower.run(shared));
             for number in 0..idempotency::WRITERS {
                 scope.spawn(move || idempotency::run(context, shared, number));
             }
@@ -149,10 +156,13 @@ pub(crate) fn run(soak: &SoakOptions) -> Result<bool, Error> {
     });
     base_data.finish(options.patience);
     expiry.finish();
+    events.show("restoring the last restore point");
+    follower.finish();
 
     let (table, growth) = samples.judge();
     let workloads = [base_data::CHECKED, expiry::KEYS, expiry::SESSIONS, abandoned::OPENED, idempotency::REPEATED];
-    let required = [&workloads[..], &[backups::VERIFIED], &faults::KINDS.map(|(_, name)| name)].concat();
+    let checks = [backups::VERIFIED, follower::RESTORED, overload::SHED, overload::REFUSED];
+    let required = [&workloads[..], &checks, &faults::KINDS.map(|(_, name)| name)].concat();
     let failures = [results.failures(), context.failures(&required), growth].concat();
     let run = report::line("run", &format!("{:.0} s, {} MiB of base data", results.seconds, soak.data_mib));
     let text = format!("{run}{}{}\n{table}", report::workload_rows(&results), context.rows());

@@ -37,7 +37,7 @@ fn short_run_kills_nodes_and_checks_histories() {
 fn short_soak_runs_every_workload_and_samples_the_survivors() {
     let out = std::path::Path::new(env!("CARGO_TARGET_TMPDIR")).join("soak");
     let run = Command::new(env!("CARGO_BIN_EXE_scatter-churn"))
-        .args(["soak", "--duration", "6s", "--fault-every", "1500ms", "--pace", "50ms", "--data-mib", "1"])
+        .args(["soak", "--duration", "6s", "--fault-every", "1200ms", "--pace", "50ms", "--data-mib", "1"])
         .args(["--node-set", "gossip.probe_period_ms=300", "--node-set", "gossip.suspect_for_ms=1000"])
         .arg("--programs")
         .arg(programs::path("scatter-node").parent().expect("a parent directory"))

@@ -3,17 +3,16 @@
 use super::base_data::VALUE_BYTES;
 use super::context::{Context, every};
 use crate::Workloads;
-use crate::scatterctl::{Output, Scatterctl, UNAVAILABLE};
+use crate::scatterctl::Scatterctl;
 use serde_json::Value;
 use std::io;
 use std::path::Path;
 use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 pub(super) const VERIFIED: &str = "backups verified";
 /// This period differs from that of the faults, so that backups meet every kind of fault.
 const PERIOD: Duration = Duration::from_secs(137);
-const TIMEOUT: Duration = Duration::from_secs(300);
 const MAX_BACKUPS: usize = 2;
 const TARGET: &str = "backups";
 
@@ -35,9 +34,10 @@ pub(super) fn run(context: &Context<'_>, workloads: &Workloads<'_>, dir: &Path, 
 
 /// Creates and verifies a backup. Returns its rows without the base data.
 fn back_up(context: &Context<'_>, dir: &Path, base_keys: usize) -> io::Result<Vec<Value>> {
-    let created = scatterctl(context, dir, &["create", TARGET, "--keep", &MAX_BACKUPS.to_string()])?;
+    let gateway = context.gateway();
+    let created = Scatterctl::json(gateway, dir, &["backup", "create", TARGET, "--keep", &MAX_BACKUPS.to_string()])?;
     let backup = format!("{TARGET}/{}", created["name"].as_str().unwrap_or_default());
-    scatterctl(context, dir, &["verify", &backup])?;
+    Scatterctl::json(gateway, dir, &["backup", "verify", &backup])?;
     let (mut rows, mut large_rows) = (Vec::new(), 0);
     for entry in std::fs::read_dir(dir.join(&backup))? {
         let path = entry?.path();
@@ -62,22 +62,4 @@ fn back_up(context: &Context<'_>, dir: &Path, base_keys: usize) -> io::Result<Ve
         ..=MAX_BACKUPS => Ok(rows),
         count => Err(io::Error::other(format!("{count} backups remain"))),
     }
-}
-
-fn scatterctl(context: &Context<'_>, dir: &Path, arguments: &[&str]) -> io::Result<Value> {
-    let arguments = [&["backup"], arguments, &["-o", "json"]].concat();
-    let mut process = Scatterctl::start(context.gateway(), dir, &arguments);
-    let (began, mut output) = (Instant::now(), String::new());
-    while began.elapsed() < TIMEOUT {
-        match process.read() {
-            Output::Line(line) => output.push_str(&line),
-            Output::Pending => {}
-            Output::Exited(Some(0)) => return Ok(serde_json::from_str(&output)?),
-            Output::Exited(Some(UNAVAILABLE)) => return Err(io::ErrorKind::ResourceBusy.into()),
-            Output::Exited(code) => {
-                return Err(io::Error::other(format!("{arguments:?} exited with {code:?}; see scatterctl.log")));
-            }
-        }
-    }
-    Err(io::ErrorKind::TimedOut.into())
 }

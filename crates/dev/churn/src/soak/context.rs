@@ -34,7 +34,11 @@ impl<'a> Context<'a> {
 
     /// Adds one to a row of the report.
     pub(super) fn count(&self, row: &'static str) {
-        *lock(&self.counts).entry(row).or_default() += 1;
+        self.add(row, 1);
+    }
+
+    pub(super) fn add(&self, row: &'static str, amount: u64) {
+        *lock(&self.counts).entry(row).or_default() += amount;
     }
 
     /// Prints a violation at once, and fails the run at its end.
@@ -67,7 +71,7 @@ impl<'a> Context<'a> {
     /// Returns the violations, and a failure for each `required` row that was never counted.
     pub(super) fn failures(&self, required: &[&str]) -> Vec<String> {
         let counts = lock(&self.counts);
-        let missing = required.iter().filter(|row| !counts.contains_key(**row));
+        let missing = required.iter().filter(|row| counts.get(**row).is_none_or(|count| *count == 0));
         let missing = missing.map(|row| format!("no {row}, so the run is inconclusive"));
         missing.chain(lock(&self.violations).iter().cloned()).collect()
     }

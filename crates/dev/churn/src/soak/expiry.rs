@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 pub(super) const KEYS: &str = "TTL keys expired";
 pub(super) const SESSIONS: &str = "abandoned sessions expired";
+pub(super) const PREFIX: &str = "expiring-";
 const PERIOD: Duration = Duration::from_millis(200);
 const TTL: Duration = Duration::from_secs(3);
 /// One in this many keys has a session.
@@ -73,7 +74,7 @@ impl<'a> Expiry<'a> {
         let mut call = |method, path: &str, expected: &[u16]| {
             self.context.call(&mut self.connection, Request::new(method, path), expected)
         };
-        let (path, sent) = (format!("/v1/kv/expiring-{number}"), Instant::now());
+        let (path, sent) = (format!("/v1/kv/{PREFIX}{number}"), Instant::now());
         let (row, earliest) = if number.is_multiple_of(SESSION_EVERY) {
             let session = call("POST", &format!("/v1/sessions?ttl={TTL:?}"), &[201])?.json();
             // If the session has already ended, the key is absent, and the first read judges the time.

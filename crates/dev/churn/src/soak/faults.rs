@@ -1,6 +1,7 @@
 //! Injects one fault at a time, and only while every group can survive it.
 
 use super::context::Context;
+use super::overload;
 use crate::client::Shared;
 use crate::fleet::Fleet;
 use crate::options::Options;
@@ -14,6 +15,7 @@ use std::time::{Duration, Instant};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Fault {
+    Overload,
     SlowDisk,
     Pause,
     Restart,
@@ -21,7 +23,8 @@ pub(super) enum Fault {
 }
 
 /// The faults in their order, each with its row of the report.
-pub(super) const KINDS: [(Fault, &str); 4] = [
+pub(super) const KINDS: [(Fault, &str); 5] = [
+    (Fault::Overload, "bursts of overload"),
     (Fault::SlowDisk, "disks slowed"),
     (Fault::Pause, "nodes paused"),
     (Fault::Restart, "nodes restarted"),
@@ -87,7 +90,7 @@ fn has_recovered(context: &Context<'_>, options: &Options, fleet: &Fleet<'_>, ri
         && fleet.cluster.nodes.iter().all(is_ready)
 }
 
-/// Injects a fault into a random node, and returns when the fault is over.
+/// Injects a fault into a random node or the whole cluster, and returns when the fault is over.
 fn inject(
     context: &Context<'_>,
     fault: Fault,
@@ -96,7 +99,7 @@ fn inject(
     shared: &Shared,
     random: &mut Random,
 ) -> io::Result<()> {
-    // A slow disk is the only fault of the surviving node.
+    // A slow disk is the only fault that singles out the surviving node.
     let first = usize::from(fault != Fault::SlowDisk);
     let index = first + random.index(fleet.len() - first);
     let node = &mut fleet.cluster.nodes[index];
@@ -106,6 +109,12 @@ fn inject(
         std::thread::sleep(length);
     };
     match fault {
+        Fault::Overload => {
+            let nodes = &fleet.cluster.nodes;
+            nodes.iter().try_for_each(|node| delay_disk(node, overload::FSYNC))?;
+            overload::burst(context, nodes, max_length);
+            nodes.iter().try_for_each(|node| delay_disk(node, NORMAL_FSYNC))
+        }
         Fault::SlowDisk => {
             let delay = Duration::from_millis(random.spread(SLOW_FSYNC_MS.0, SLOW_FSYNC_MS.1));
             delay_disk(node, delay)?;

@@ -1,6 +1,7 @@
 //! Samples the survivors, and keeps the files up to date that show a run while it goes on.
 
 use super::context::{Context, every};
+use super::follower;
 use super::trend::{self, MIN_SECONDS, Rule, WARM_UP_SECONDS};
 use crate::Workloads;
 use crate::timeline::Timeline;
@@ -30,8 +31,9 @@ pub(super) struct Samples {
     out: PathBuf,
     csv: File,
     /// The name, process ID and HTTP address of each survivor.
-    survivors: Vec<(&'static str, u32, SocketAddr)>,
+    survivors: Vec<(&'static str, u32, Option<SocketAddr>)>,
     data: PathBuf,
+    chains: PathBuf,
     /// The number of reads that the node's replicas had served at the last sample.
     reads: f64,
     columns: Vec<Column>,
@@ -55,15 +57,17 @@ struct Sample {
 }
 
 impl Samples {
-    pub(super) fn create(out: &Path, cluster: &Cluster) -> io::Result<Self> {
+    pub(super) fn create(out: &Path, cluster: &Cluster, follower_pid: u32) -> io::Result<Self> {
         fs::create_dir_all(out.join("metrics"))?;
         let members = cluster.nodes.iter().take(1).chain(&cluster.gateway).chain(&cluster.admin);
         let named = ["node", "gateway", "admin"].into_iter().zip(members);
+        let servers = named.map(|(name, member)| (name, member.pid(), Some(member.http)));
         Ok(Self {
             out: out.to_owned(),
             csv: File::create(out.join("samples.csv"))?,
-            survivors: named.map(|(name, member)| (name, member.pid(), member.http)).collect(),
+            survivors: servers.chain([("follower", follower_pid, None)]).collect(),
             data: cluster.nodes[0].data.clone(),
+            chains: cluster.dir().join(follower::TARGET),
             reads: 0.0,
             columns: Vec::new(),
             seconds: 0.0,
@@ -103,12 +107,11 @@ impl Samples {
         for &(name, pid, http) in &self.survivors {
             let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
             let descriptors = fs::read_dir(format!("/proc/{pid}/fd")).ok().map(|entries| entries.count() as f64);
-            let reply = Request { timeout: PERIOD, ..Request::new("GET", "/metrics") }.call(http);
-            let metrics = reply.ok().filter(|reply| reply.status == 200).map(|reply| reply.text()).unwrap_or_default();
-            let series = metrics.lines().filter(|line| line.starts_with(char::is_alphabetic)).count();
             add(name, "memory_mib", MEMORY_MIB, sum(&status, "RssAnon:").map(|kib| kib / 1024.0));
             add(name, "descriptors", DESCRIPTORS, descriptors);
             add(name, "threads", THREADS, sum(&status, "Threads:"));
+            let Some(metrics) = http.map(metrics) else { continue };
+            let series = metrics.lines().filter(|line| line.starts_with(char::is_alphabetic)).count();
             add(name, "series", SERIES, (series > 0).then_some(series as f64));
             if name == "node" {
                 let mut files = String::new();
@@ -120,6 +123,8 @@ impl Samples {
             }
             sample.sources.push((name, metrics));
         }
+        // The size depends on the moments at which chains start, so the follower's check limits their age instead.
+        add("follower", "disk_mib", Rule::Any, disk_bytes(&self.chains, &mut String::new()).map(|it| it as f64 / MIB));
         add("client", "p99_ms", P99_MS, timeline.recent_p99_us().map(|us| us as f64 / 1e3));
         let load = fs::read_to_string("/proc/loadavg").ok().and_then(|text| text.split(' ').next()?.parse().ok());
         add("host", "load", Rule::Any, load);
@@ -162,8 +167,14 @@ impl Samples {
     }
 }
 
+/// Returns a server's metrics, or an empty text if the request fails.
+pub(super) fn metrics(server: SocketAddr) -> String {
+    let reply = Request { timeout: PERIOD, ..Request::new("GET", "/metrics") }.call(server);
+    reply.ok().filter(|reply| reply.status == 200).map(|reply| reply.text()).unwrap_or_default()
+}
+
 /// Adds up the second words of the lines that start with `prefix`.
-fn sum(text: &str, prefix: &str) -> Option<f64> {
+pub(super) fn sum(text: &str, prefix: &str) -> Option<f64> {
     let lines = text.lines().filter(|line| line.starts_with(prefix));
     lines.filter_map(|line| line.split_whitespace().nth(1)?.parse::<f64>().ok()).reduce(|sum, value| sum + value)
 }
