@@ -520,3 +520,12 @@ fn trace_is_deterministic() {
     let script = "> bootstrap A B C\n> run 800\n> propose A x=1\n> crash A\n> run 900\n> status\n";
     assert_eq!(run_script(script), run_script(script));
 }
+
+#[test]
+fn quarantined_leader_abandons_the_removal_of_the_good_copies() {
+    let trace = run_script(
+        "> bootstrap A B C\n> quiet 3000\n> propose A p/a=1 p/z=1\n> quiet 500\n\
+         > change A -B -C\n> damage A p/a\n> replies 10000\n> status\n",
+    );
+    assert!(trace.contains("abandoned, all remaining voters") && !trace.contains("quarantined"), "{trace}");
+}

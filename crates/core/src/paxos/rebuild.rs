@@ -101,13 +101,15 @@ impl Leading<'_> {
         (self.state.rebuild.is_some() || has_follower) && !planted::on(Bug::TransferIgnoresRebuild)
     }
 
-    /// Returns true if `next` removes a voter, and keeps only voters that are being rebuilt.
+    /// Returns true if `next` removes a voter, and all responding voters that it keeps are being rebuilt.
     pub(crate) fn removes_last_good_copy(&self, own: &Configuration, next: &Configuration, cx: &Context<'_>) -> bool {
         let is_rebuilding = |node: NodeId| match self.leader.peers.get(&node) {
             Some(peer) => cx.now.instant < peer.rebuilds_until,
             None => node == self.state.name.node && self.state.rebuild.is_some(),
         };
-        next.voters().all(|voter| is_rebuilding(voter.node))
+        let is_silent = |node: NodeId| self.leader.peers.get(&node).is_some_and(|peer| !peer.has_replied_recently(cx));
+        next.voters().any(|voter| is_rebuilding(voter.node))
+            && next.voters().all(|voter| is_rebuilding(voter.node) || is_silent(voter.node))
             && own.voters().any(|voter| next.member(voter.node).is_none())
             && !planted::on(Bug::LastGoodCopyRemoved)
     }

@@ -236,19 +236,19 @@ impl Leading<'_> {
         if let Some(node) = change.silent_learner(&self.leader.peers, cx).filter(|_| self.is_connected(cx)) {
             return Some(format!("node {node} does not reply"));
         }
-        if cx.now.instant < change.deadline {
+        let lacks_good_copy =
+            || self.removes_last_good_copy(configuration, &with_voters(configuration, &change.add, &change.remove), cx);
+        // No rebuild can finish until a quarantined leader has handed over, and the change prevents that.
+        let is_stuck = change.stage == ChangeStage::Learning && self.state.rebuild.is_some() && lacks_good_copy();
+        if cx.now.instant < change.deadline && !is_stuck {
             return None;
         }
         let why = if self.removes_witness(change, cx) {
             "a range transfer from a neighbour still waits for members that do not reply: remove those first"
         } else if self.is_connected(cx) && !self.can_decide_configuration(configuration, cx) {
             "too few healthy members have applied the group's last split or range transfer"
-        } else if self.removes_last_good_copy(
-            configuration,
-            &with_voters(configuration, &change.add, &change.remove),
-            cx,
-        ) {
-            "all remaining voters have damaged replicas: wait for their rebuilds"
+        } else if lacks_good_copy() {
+            "all remaining voters have damaged replicas or do not reply: wait for the rebuilds"
         } else if change.pauses_writes {
             "earlier entries could not be decided"
         } else {
