@@ -127,7 +127,11 @@ impl Backend for ClientBackend {
 
     async fn boots(&self, deadline: Instant) -> Result<Vec<u64>, Failure> {
         let boots = self.client.boots(deadline.saturating_duration_since(Instant::now())).await;
-        if boots.is_empty() { Err(Failure::rejected(Reason::Unavailable, "no node has replied")) } else { Ok(boots) }
+        if boots.is_empty() {
+            Err(Failure::rejected(Reason::Unavailable, "no node reports a leader"))
+        } else {
+            Ok(boots)
+        }
     }
 
     async fn cluster(&self, deadline: Instant) -> Result<ClusterId, Failure> {

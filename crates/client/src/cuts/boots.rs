@@ -15,7 +15,7 @@ const MAX_BOOTS: usize = 16;
 const STRAGGLER_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Client {
-    /// Returns the boot nonces of some members that reply now.
+    /// Returns the boot nonces of some members that reply now, and know a leader.
     #[doc(hidden)]
     pub async fn boots(&self, timeout: Duration) -> Vec<u64> {
         let members: BTreeSet<NodeId> = self
@@ -39,7 +39,9 @@ impl Client {
     async fn boot(&self, node: NodeId) -> Option<u64> {
         let connection = self.shared.nodes.connect(node).await.ok()?;
         // An open connection alone does not prove that the process still runs.
-        self.shared.describe(&connection).await.ok()?;
-        Some(connection.identity().nonce)
+        let description = self.shared.describe(&connection).await.ok()?;
+        // A node that starts on a rolled-back disk replies too, and resumes once its witnesses are rolled back. Its
+        // process would link the two histories. It hears of no leader while it is starting or held.
+        description.descriptors.iter().any(|group| group.leader.is_some()).then(|| connection.identity().nonce)
     }
 }

@@ -123,6 +123,8 @@ fn restored_node_waits_for_a_majority_and_is_replaced() {
     wait_for_problem(&cluster.nodes[restored], "its disk was rolled back");
     wait_for_doctor(&operator, "does not vote");
     assert_eq!(cluster.nodes[restored].id(), old_id);
+    // Neither process has seen a leader, so neither shows a backup follower that the history has continued.
+    assert_eq!(http::get(cluster.nodes[leader].http, "/v1/boots").expect("a reply").status, 503);
 
     cluster.nodes[absent].start();
     assert_eq!(cluster.nodes[restored].wait().code(), Some(1));
