@@ -14,7 +14,7 @@ say() { echo "paper.sh: $*" >&2; }
 fail() { say "$*"; exit 2; }
 
 # `elections` is almost idle and runs beside `placement`. `loss` uses the repair times that `churn` has measured.
-all=(elections placement churn loss rounds zone-reads operations scaling balance primaries)
+all=(elections placement churn loss churn-data rounds zone-reads operations scaling balance primaries)
 command="make paper${*:+ ARGS=\"$*\"}"
 parts=("${all[@]}") options=() profile=release publish=--publish
 while (($#)); do
@@ -36,7 +36,7 @@ if selected loss && ! selected churn; then fail "loss needs the repair times of 
 
 scripts/tools.sh ip >/dev/null
 if selected scaling; then scripts/tools.sh zookeeper >/dev/null; fi
-if selected churn; then scripts/tools.sh nft >/dev/null; fi
+if selected churn || selected churn-data; then scripts/tools.sh nft >/dev/null; fi
 packages=(-p scatter-churn -p scatter-scale -p scatter-unify)
 if [ $profile = release ]; then
     etcd=$(scripts/etcd.sh)
@@ -45,7 +45,7 @@ else
     etcd=$(scripts/tools.sh etcd)
     packages+=(-p scatter-node -p scatter-gateway -p scatter-admin -p scatter-bench)
 fi
-if [ -z "${PREBUILT:-}" ] && { [ $profile = debug ] || selected churn; }; then
+if [ -z "${PREBUILT:-}" ] && { [ $profile = debug ] || selected churn || selected churn-data; }; then
     scripts/cargo.sh build "${packages[@]}"
 fi
 
@@ -71,6 +71,7 @@ run() {
     local part=$1 started=$SECONDS status=0 program before conditions
     case $part in
         churn) program=("$target/debug/scatter-churn" paper --programs "$programs" --out "$out") ;;
+        churn-data) program=("$target/debug/scatter-churn" paper --with-data --programs "$programs" --out "$out") ;;
         loss) program=("$target/debug/scatter-scale" loss --repair-times "$out/repair-times.txt") ;;
         *) program=("$programs/scatter-bench" paper "$part" --etcd "$etcd") ;;
     esac
@@ -87,7 +88,7 @@ run() {
         status=1
     fi
     local row="$part,$conditions,$((SECONDS - started)) s"
-    flock "$(dirname "$page")" sed -i "/^$part,/c\\$row" "$data/paper-runs.csv"
+    flock "$(dirname "$page")" sed -i -e "\$a\\$row" -e "/^$part,/d" "$data/paper-runs.csv"
     local plot=../figures/paper-$part.svg
     [ ! -f "$(dirname "$page")/$plot" ] \
         || flock "$(dirname "$page")" sed -i "s#^<!-- paper-$part:begin -->#&\n\n![Plot of $part]($plot)#" "$page"

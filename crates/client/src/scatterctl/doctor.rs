@@ -8,6 +8,7 @@ mod founders;
 mod lifetimes;
 mod links;
 mod load;
+mod loss_model;
 mod releases;
 mod replicas;
 mod restore_points;

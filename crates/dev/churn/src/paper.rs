@@ -3,9 +3,14 @@
 mod case;
 mod chirp;
 mod kills;
+#[path = "../../../client/src/scatterctl/doctor/loss_model.rs"]
+mod loss_model;
 mod plan;
 mod repairs;
 mod report;
+mod safe_lifetimes;
+mod values;
+mod with_data;
 
 use crate::options::{Options, parse_duration, parse_setting};
 use crate::{Error, at};
@@ -34,6 +39,9 @@ pub(crate) struct PaperOptions {
     /// Output directory for the tables, the plot, repair-times.txt, and the logs of runs that fail or lose a group.
     #[arg(long, default_value = "target/churn")]
     out: PathBuf,
+    /// Run the plan with data instead: up to 1 GiB on six vanishing nodes with the documented settings. Needs nftables.
+    #[arg(long, conflicts_with_all = SELECTIONS)]
+    with_data: bool,
     /// Run only these median lifetimes, in seconds [default: 30 with --seeds or --vanish, otherwise 30,15,100].
     #[arg(long, value_delimiter = ',', value_parser = value_parser!(u32).range(1..))]
     medians: Vec<u32>,
@@ -99,11 +107,15 @@ pub(crate) fn run(options: &PaperOptions) -> Result<bool, Error> {
     if options.duration.is_some_and(|duration| duration.is_zero() || duration > CASE_DURATION) {
         return Err(Error::Options("--duration must be positive and at most 75s; --stretch makes runs longer"));
     }
-    if cases.iter().any(|case| case.vanish) && scatter_testbed::run(Command::new("nft").arg("--version")).is_err() {
+    let needs_nft = options.with_data || cases.iter().any(|case| case.vanish);
+    if needs_nft && scatter_testbed::run(Command::new("nft").arg("--version")).is_err() {
         return Err(Error::Options("vanishing nodes need the program nft; install nftables"));
     }
     scatter_e2e::programs::set_dir(crate::programs(options.programs.clone(), &[])?);
     publication::check(options.write.as_deref(), &crate::SERVERS.map(scatter_e2e::programs::path))?;
+    if options.with_data {
+        return with_data::run(options);
+    }
     let (mut results, mut failures) = (Vec::new(), String::new());
     print(&report::runs_header());
     for case in cases {

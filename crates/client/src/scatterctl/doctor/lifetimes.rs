@@ -3,6 +3,7 @@
 //! The warning does not change the exit code, because it lasts for days and the rollout that fixes it must not wait.
 
 use super::Findings;
+use super::loss_model::{Model, YEAR_SECONDS};
 use crate::admin_api::list;
 use serde::Deserialize;
 use serde_json::Value;
@@ -12,9 +13,6 @@ pub(super) const KIND: &str = "short_lifetimes";
 
 /// Fewer departures than this say nothing about lifetimes.
 const MIN_DEPARTURES: u32 = 3;
-
-/// A cluster is safe if a lost majority is expected at most once in this time.
-const YEAR_SECONDS: f64 = 365.0 * 86_400.0;
 
 /// The wait before a repair that is assumed with `policy.short_lived_nodes`.
 const SHORT_WAIT_SECONDS: f64 = 2.0;
@@ -31,34 +29,11 @@ struct Report {
     copy_seconds: f64,
 }
 
-/// A cluster whose nodes depart independently, at a constant rate.
-#[derive(Clone, Copy)]
-struct Model {
-    nodes: usize,
-    departures_per_node_second: f64,
-    repair_seconds: f64,
-}
-
 impl Model {
-    /// Returns the expected time until one of `sets` distinct sets of `size` voters loses its majority.
-    fn seconds_to_loss(self, size: usize, sets: usize) -> f64 {
-        let (rate, nodes, fatal) = (self.departures_per_node_second, self.nodes.max(size), size.div_ceil(2));
-        let fatal_sets = (sets as f64 * choose(size, fatal)).min(choose(nodes, fatal));
-        // One node of a fatal set departs, and the others follow within the repair time.
-        let follows = -(-rate * self.repair_seconds).exp_m1();
-        let losses = fatal_sets * fatal as f64 * rate * follows.powf(fatal as f64 - 1.0);
-        // Even without repairs, the departures take time.
-        losses.recip().max(fatal as f64 / (nodes as f64 * rate))
-    }
-
     /// Returns the smallest safe group size. Even sizes tolerate no more failures than the next smaller size.
     fn safe_size(self, sets: usize) -> Option<usize> {
         (3..=MAX_SUGGESTED_SIZE).step_by(2).find(|size| self.seconds_to_loss(*size, sets) >= YEAR_SECONDS)
     }
-}
-
-fn choose(from: usize, count: usize) -> f64 {
-    (0..count).map(|index| (from - index) as f64 / (index + 1) as f64).product()
 }
 
 /// Returns the lower 90 % confidence limit for the mean of a Poisson count, by the Wilson-Hilferty approximation.

@@ -41,9 +41,21 @@ pub(super) struct CaseResult {
     pub errors: Vec<String>,
 }
 
+/// A started cluster, on which several cases can run in turn.
+pub(super) struct Deployment<'a> {
+    pub gateways: Vec<Member>,
+    pub events: &'a Events,
+    cluster: &'a mut Cluster,
+    sites: &'a [Site],
+    settings: &'a [(&'a str, &'a str)],
+    /// A time before the first line of any log.
+    origin: SystemTime,
+    /// The number of cases that have started.
+    cases: usize,
+}
+
 /// Runs a case, and leaves all logs in the directory `logs`. Returns `None` if the run did not finish.
 pub(super) fn run(case: Case, options: &Options, sites: &[Site], logs: &Path) -> Result<Option<CaseResult>, Error> {
-    let events = Events::create(&logs.join("events.log")).map_err(at(logs))?;
     let size = options.group_size.to_string();
     let mut settings = vec![
         ("policy.short_lived_nodes", "true"),
@@ -52,9 +64,27 @@ pub(super) fn run(case: Case, options: &Options, sites: &[Site], logs: &Path) ->
         ("policy.merge", "false"),
     ];
     settings.extend(options.node_set.iter().map(|(key, value)| (key.as_str(), value.as_str())));
-    let mut cluster = Cluster::prepare_at(sites, options.group_size, &settings);
-    let killer = Killer { case, sites, settings: &settings, events: &events };
-    let result = catch_unwind(AssertUnwindSafe(|| measure(&mut cluster, options, &killer))).ok();
+    deploy(options, &settings, sites, logs, |deployment| measure(deployment, case, options))
+}
+
+/// Runs `experiment` on a new cluster, and leaves all logs in the directory `logs`. Returns `None` after a panic.
+pub(super) fn deploy<T>(
+    options: &Options,
+    settings: &[(&str, &str)],
+    sites: &[Site],
+    logs: &Path,
+    experiment: impl FnOnce(&mut Deployment<'_>) -> T,
+) -> Result<Option<T>, Error> {
+    let events = &Events::create(&logs.join("events.log")).map_err(at(logs))?;
+    let (origin, mut cluster) = (SystemTime::now(), Cluster::prepare_at(sites, options.group_size, settings));
+    for _ in options.group_size..options.nodes {
+        cluster.push_node(settings);
+    }
+    let run = || {
+        let gateways = start(&mut cluster, options, sites, events);
+        experiment(&mut Deployment { gateways, events, cluster: &mut cluster, sites, settings, origin, cases: 0 })
+    };
+    let result = catch_unwind(AssertUnwindSafe(run)).ok();
     for file in std::fs::read_dir(cluster.dir()).map_err(at(cluster.dir()))?.flatten() {
         if file.path().extension().is_some_and(|extension| extension == "log") {
             std::fs::copy(file.path(), logs.join(file.file_name())).map_err(at(logs))?;
@@ -64,29 +94,31 @@ pub(super) fn run(case: Case, options: &Options, sites: &[Site], logs: &Path) ->
 }
 
 /// Starts the nodes and lays out the groups. Returns the sites' gateways.
-fn start(cluster: &mut Cluster, options: &Options, killer: &Killer<'_>) -> Vec<Member> {
-    for _ in options.group_size..options.nodes {
-        cluster.push_node(killer.settings);
-    }
+fn start(cluster: &mut Cluster, options: &Options, sites: &[Site], events: &Events) -> Vec<Member> {
     cluster.start_nodes();
     cluster.wait_ready();
-    cluster.nodes.iter().for_each(|node| killer.events.record_start(&node.id()));
-    killer.events.log("the nodes are ready");
+    cluster.nodes.iter().for_each(|node| events.record_start(&node.id()));
+    events.log("the nodes are ready");
     let operator = Operator { admin: cluster.start_admin() };
     let gateways = std::thread::scope(|scope| {
-        scope.spawn(|| AdminOps::new(operator, options, killer.events).prepare());
-        killer.sites.iter().map(|site| cluster.start_gateway_at(site)).collect()
+        scope.spawn(|| AdminOps::new(operator, options, events).prepare());
+        sites.iter().map(|site| cluster.start_gateway_at(site)).collect()
     });
     // The admin server's surveys would add load.
     cluster.admin = None;
     gateways
 }
 
-fn measure(cluster: &mut Cluster, options: &Options, killer: &Killer<'_>) -> CaseResult {
-    let (origin, case, events) = (SystemTime::now(), killer.case, killer.events);
-    let mut gateways = start(cluster, options, killer);
+/// Runs a case, and waits until its repairs have ended.
+pub(super) fn measure(deployment: &mut Deployment<'_>, case: Case, options: &Options) -> CaseResult {
+    deployment.cases += 1;
+    let Deployment { events, sites, settings, origin, cases, .. } = *deployment;
+    let (cluster, gateways) = (&mut *deployment.cluster, &mut deployment.gateways);
+    let killer = Killer { case, sites, settings, events };
     events.log("the churn begins");
-    let shared = Shared::new(options, gateways.iter().map(|gateway| gateway.http).collect());
+    let addresses = gateways.iter().map(|gateway| gateway.http).collect();
+    // The checker assumes that its keys do not exist yet.
+    let shared = Shared { prefix: format!("churn-{cases}"), ..Shared::new(options, addresses) };
     let (chirp, mut random) = (Chirp::new(&shared, options.duration, case.seed), Random::new(!case.seed));
     let (kills, mut errors) = std::thread::scope(|scope| {
         let _stop = Stop { shared: &shared, admin_ops: &[] };
@@ -112,7 +144,7 @@ fn measure(cluster: &mut Cluster, options: &Options, killer: &Killer<'_>) -> Cas
     let ((chirp, freshness), checks, is_whole) = (chirp.finish(), shared.histories.checks(), repairs.lost == 0);
     errors.extend(checks.violations);
     errors.extend(shared.unexpected.into_inner().unwrap_or_else(PoisonError::into_inner));
-    errors.extend(cluster.nodes.iter_mut().chain(&mut gateways).filter_map(Member::exit_report));
+    errors.extend(cluster.nodes.iter_mut().chain(gateways).filter_map(Member::exit_report));
     let problems = [
         (repairs.groups < options.groups, "the nodes' logs lack the configurations of a group"),
         (repairs.details.is_empty(), "no voter died, so the run is inconclusive"),

@@ -10,7 +10,7 @@ use scatter_figure::with_commas;
 const PAPER_FAILED: [(&str, [f64; 2]); 2] = [("Scatter", [1.0, 2.0]), ("OpenDHT", [9.0, 18.0])];
 
 /// A heading, and the function that fills a cell.
-type Column<T> = (&'static str, fn(&T) -> String);
+pub(super) type Column<T> = (&'static str, fn(&T) -> String);
 
 const SUMMARY: &[Column<[CaseResult]>] = &[
     ("median lifetime", |runs| {
@@ -56,7 +56,7 @@ const RUNS: &[Column<CaseResult>] = &[
     ("post p99 (ms)", |run| milliseconds(&run.chirp.writes, 0.99)),
 ];
 
-const fn alone(run: &CaseResult) -> &[CaseResult] {
+pub(super) const fn alone(run: &CaseResult) -> &[CaseResult] {
     std::slice::from_ref(run)
 }
 
@@ -69,12 +69,12 @@ fn failed(runs: &[CaseResult]) -> f64 {
 }
 
 /// A group that never repairs itself counts as lost, even if it has a live majority.
-fn lost(runs: &[CaseResult]) -> f64 {
+pub(super) fn lost(runs: &[CaseResult]) -> f64 {
     sum(runs, |run| (run.repairs.lost + run.repairs.stalled) as u64)
 }
 
 /// Returns a percentile of the finished repairs.
-fn repair(runs: &[CaseResult], percent: u8) -> f64 {
+pub(super) fn repair(runs: &[CaseResult], percent: u8) -> f64 {
     percentile(runs.iter().flat_map(|run| &run.repairs.seconds).copied(), percent)
 }
 
@@ -93,7 +93,7 @@ fn percentile(values: impl IntoIterator<Item = f64>, percent: u8) -> f64 {
     below + (above - below) * rank.fract()
 }
 
-fn seconds(value: f64) -> String {
+pub(super) fn seconds(value: f64) -> String {
     if value.is_nan() { "-".to_owned() } else { format!("{value:.2}") }
 }
 
@@ -101,12 +101,12 @@ fn milliseconds(tally: &Tally, quantile: f64) -> String {
     format!("{:.0}", tally.latency_us.value_at_quantile(quantile) as f64 / 1000.0)
 }
 
-fn header<T: ?Sized>(columns: &[Column<T>]) -> String {
+pub(super) fn header<T: ?Sized>(columns: &[Column<T>]) -> String {
     let headings = Vec::from_iter(columns.iter().map(|(heading, _)| *heading)).join(" | ");
     format!("| {headings} |\n| --- |{}\n", " ---: |".repeat(columns.len() - 1))
 }
 
-fn row<T: ?Sized>(columns: &[Column<T>], subject: &T) -> String {
+pub(super) fn row<T: ?Sized>(columns: &[Column<T>], subject: &T) -> String {
     format!("| {} |\n", Vec::from_iter(columns.iter().map(|(_, cell)| cell(subject))).join(" | "))
 }
 
