@@ -277,7 +277,7 @@ deny:
 
 ##@ Benchmarks (see docs/reference/benchmarks.md)
 
-bench-%: deps ## transactions, coordination, consul, neighbours, full, scans, backup, security, groups, field, scale
+bench-%: deps ## Runs one benchmark, such as bench-backup; each section of benchmarks.md names its target
 	@exec scripts/bench.sh $* $(ARGS)
 
 scale: deps ## Models a ring of 100,000 groups; updates benchmarks.md

@@ -3,7 +3,7 @@
 #
 #   scripts/bench.sh [BENCHMARK] [--no-publish] [OPTION...]
 #
-# `make help` lists the benchmarks, which get the options.
+# That page lists the benchmarks, which get the options.
 #   --no-publish   only prints the results, and so accepts a modified tree and any build
 #   PREBUILT=1     uses the release programs in the target directory without building them
 #   ETCD           path of the etcd binary (default: that of scripts/etcd.sh)
@@ -26,15 +26,16 @@ case $benchmark in
     groups) options+=(--json "$binaries/groups.json") ;;
     consul) options+=(--consul "$(scripts/tools.sh consul)") ;;
     scale | field) publish= ;;
-    scans | full | transactions | coordination | backup | security | neighbours) ;;
-    *) echo "bench.sh: there is no benchmark $benchmark; see \`make help\`" >&2 && exit 2 ;;
+    scans | full | transactions | coordination | backup | follow | snapshots | security | neighbours) ;;
+    *) echo "bench.sh: there is no benchmark $benchmark; see docs/reference/benchmarks.md" >&2 && exit 2 ;;
 esac
 if [ "$benchmark" = scale ] && [ "$(id -u)" != 0 ]; then
     echo "bench.sh: this benchmark sets CPU quotas with cgroups, which needs root" >&2
     exit 1
 fi
 [ -z "$publish" ] || options+=(--made-by "$made_by" --write docs/reference/benchmarks.md)
-[[ $benchmark =~ ^(security|neighbours|field|groups|consul)$ ]] || options+=(--etcd "$(scripts/etcd.sh)")
+[[ $benchmark =~ ^(security|neighbours|field|groups|follow|snapshots|consul)$ ]] ||
+    options+=(--etcd "$(scripts/etcd.sh)")
 scripts/bench-build.sh "$publish"
 echo "bench.sh: measuring; run nothing else on this host" >&2
 # A container engine's packet filters cost as much CPU as a bare HTTP server. A new network namespace has no filters.

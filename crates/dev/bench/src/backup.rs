@@ -1,8 +1,8 @@
 //! `scatter-bench backup`: measures cuts, backups and restores, and compares them with etcd's snapshots.
 
 mod data;
+pub mod follow;
 mod latency;
-mod steady;
 mod steps;
 
 use std::net::SocketAddr;
@@ -17,7 +17,7 @@ use crate::error::BoxError;
 use crate::groups::setup::{node_ids, operator, policies_off};
 use crate::options::{PathOptions, TableOptions, parse_duration};
 use crate::workload::MAX_KEYS;
-use crate::{batches, etcd, process, scans};
+use crate::{batches, etcd, process, scans, steady};
 use steps::Steps;
 
 /// Name of the section of the benchmarks page that this subcommand generates.
@@ -65,6 +65,10 @@ impl BackupOptions {
         (self.etcd_keys > 0).then_some(&self.paths.etcd)
     }
 
+    fn load(&self) -> steady::Load {
+        steady::Load { rate: self.requests, has_reads: true, keys: self.keys, pair: data::pair }
+    }
+
     /// Describes the load in one sentence.
     pub fn describe(&self) -> String {
         let (Self { keys, groups, requests, .. }, bytes) = (self, data::VALUE_BYTES);
@@ -85,11 +89,12 @@ pub fn measure(options: &BackupOptions, programs: &Programs, dir: &Path) -> Resu
             let command = scatterctl(programs, gateway(cluster)?, words, backups.path());
             steps.run(&format!("scatterctl {words}"), command, Some(cluster), keys, backups.path())
         };
-        let cluster = start_filled(options, programs, source.path(), keys)?;
+        let cluster = start_filled(options.groups, programs, source.path(), keys)?;
+        settle(&cluster, options.settle)?;
         run("backup create", &cluster)?;
         run("backup verify", &cluster)?;
         if keys == options.keys {
-            text += &latency::during_cuts(options, gateway(&cluster)?)?;
+            text += &latency::during_pauses("cut", options.cuts, options.load(), gateway(&cluster)?)?;
             text += &latency::during_backups(options, programs, gateway(&cluster)?, source.path())?;
         }
         drop((cluster, source));
@@ -101,14 +106,13 @@ pub fn measure(options: &BackupOptions, programs: &Programs, dir: &Path) -> Resu
     Ok(text + &steps.markdown())
 }
 
-fn start_filled(options: &BackupOptions, programs: &Programs, dir: &Path, keys: u64) -> Result<Cluster, BoxError> {
+fn start_filled(groups: u16, programs: &Programs, dir: &Path, keys: u64) -> Result<Cluster, BoxError> {
     eprintln!("writing {keys} keys to Scatter");
     let setup = Setup { settings: policies_off().collect(), admin: true, ..Setup::default() };
     let (mut cluster, _) = Cluster::start_with(&setup, programs, dir)?;
-    operator(&cluster)?.split_evenly(options.groups.into(), &node_ids(&cluster)?)?;
+    operator(&cluster)?.split_evenly(groups.into(), &node_ids(&cluster)?)?;
     cluster.admin = None;
     batches::fill(cluster.nodes[0].http, keys, data::pair)?;
-    settle(&cluster, options.settle)?;
     Ok(cluster)
 }
 

@@ -40,6 +40,10 @@ pub enum Command {
     Transactions(crate::transactions::TransactionOptions),
     /// Measure cuts, backups and restores, beside etcd's snapshots.
     Backup(crate::backup::BackupOptions),
+    /// Measure the cost of a continuous backup, and the age of its restore points.
+    Follow(crate::backup::follow::FollowOptions),
+    /// Measure snapshots of eight groups under constant writes, with network delay. Needs root.
+    Snapshots(crate::scans::snapshots::SnapshotOptions),
     /// Compare watches, sessions and locks with etcd.
     Coordination(crate::coordination::CoordinationOptions),
     /// Compare Scatter's Consul API with Consul.

@@ -41,6 +41,7 @@ pub mod scale;
 pub mod scans;
 pub mod security;
 pub mod socket;
+mod steady;
 pub mod table;
 pub mod transactions;
 pub mod workload;

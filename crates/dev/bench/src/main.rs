@@ -35,6 +35,8 @@ fn main() -> ExitCode {
         Command::Field(options) => run_field(&options),
         Command::Transactions(options) => run_transactions(&options),
         Command::Backup(options) => run_backup(&options),
+        Command::Follow(options) => run_follow(&options),
+        Command::Snapshots(options) => run_snapshots(&options),
         Command::Coordination(options) => run_coordination(&options),
         Command::Consul(options) => run_consul(&options),
         Command::Chirp(options) => chirp::run(&options),
@@ -238,6 +240,18 @@ fn run_backup(options: &backup::BackupOptions) -> Result<(), BoxError> {
     let facts = host::Provenance::gather(&options.tables, &programs, options.describe(), options.peer(), dir.path())?;
     let tables = backup::measure(options, &programs, dir.path())?;
     options.tables.publish(backup::SECTION, &(facts.markdown() + &tables))
+}
+
+fn run_follow(options: &backup::follow::FollowOptions) -> Result<(), BoxError> {
+    interrupt::listen()?;
+    let (programs, dir) = prepare(&options.paths)?;
+    backup::follow::run(options, &programs, dir.path())
+}
+
+fn run_snapshots(options: &scans::snapshots::SnapshotOptions) -> Result<(), BoxError> {
+    interrupt::listen()?;
+    let (programs, dir) = prepare(&options.paths)?;
+    scans::snapshots::run(options, &programs, dir.path())
 }
 
 fn run_coordination(options: &coordination::CoordinationOptions) -> Result<(), BoxError> {

@@ -3,6 +3,7 @@
 
 pub mod long;
 pub mod pages;
+pub mod snapshots;
 
 /// Name of the generated section in the benchmarks page.
 pub const SECTION: &str = "scans";

@@ -5,11 +5,11 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use tokio::sync::oneshot;
 
-use super::{BackupOptions, data};
 use crate::connection::Connection;
 use crate::error::BoxError;
 use crate::interrupt;
@@ -21,24 +21,37 @@ const MAX_IN_FLIGHT: usize = 2_048;
 const DEADLINE: Duration = Duration::from_secs(10);
 const WARM_UP: Duration = Duration::from_secs(1);
 
+/// The client's load.
+#[derive(Clone, Copy)]
+pub(crate) struct Load {
+    /// Requests per second.
+    pub rate: u32,
+    /// True if every second request is a GET. All other requests are PUTs.
+    pub has_reads: bool,
+    pub keys: u64,
+    /// Returns the key and a value for a number below `keys`.
+    pub pair: fn(u64) -> (String, Bytes),
+}
+
 /// The client's requests. The timings include those of failed requests.
 #[derive(Default)]
-pub(super) struct Requests {
+pub(crate) struct Requests {
     pub puts: Vec<Timing>,
     pub gets: Vec<Timing>,
+    pub succeeded: u64,
     pub failed: u64,
 }
 
-/// Reads and overwrites random existing keys while `work` runs.
-pub(super) fn beside<T>(
-    options: &BackupOptions,
+/// Sends requests for random existing keys while `work` runs.
+pub(crate) fn beside<T>(
+    load: Load,
     gateway: SocketAddr,
     work: impl FnOnce() -> Result<T, BoxError>,
 ) -> Result<(Requests, T), BoxError> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     std::thread::scope(|scope| {
         let (running, stopped) = oneshot::channel();
-        let client = scope.spawn(|| runtime.block_on(run(options, gateway, stopped)));
+        let client = scope.spawn(|| runtime.block_on(run(load, gateway, stopped)));
         interrupt::sleep(WARM_UP)?;
         let outcome = work()?;
         drop(running);
@@ -46,17 +59,18 @@ pub(super) fn beside<T>(
     })
 }
 
-async fn run(options: &BackupOptions, gateway: SocketAddr, mut stopped: oneshot::Receiver<()>) -> Requests {
-    let mut ticks = tokio::time::interval(Duration::from_secs(1) / options.requests);
+async fn run(load: Load, gateway: SocketAddr, mut stopped: oneshot::Receiver<()>) -> Requests {
+    let mut ticks = tokio::time::interval(Duration::from_secs(1) / load.rate);
     let (mut idle, mut in_flight) = (VecDeque::new(), FuturesUnordered::new());
     let (mut requests, mut op, mut is_running) = (Requests::default(), Op::Get, true);
     loop {
         tokio::select! {
             _ = &mut stopped, if is_running => is_running = false,
             _ = ticks.tick(), if is_running => {
-                op = if op == Op::Put { Op::Get } else { Op::Put };
+                op = if op == Op::Put && load.has_reads { Op::Get } else { Op::Put };
                 if in_flight.len() < MAX_IN_FLIGHT {
-                    in_flight.push(send(idle.pop_front(), gateway, op, rand::random_range(0..options.keys)));
+                    let pair = (load.pair)(rand::random_range(0..load.keys));
+                    in_flight.push(send(idle.pop_front(), gateway, op, pair));
                 } else {
                     requests.failed += 1;
                 }
@@ -66,6 +80,7 @@ async fn run(options: &BackupOptions, gateway: SocketAddr, mut stopped: oneshot:
                     Op::Put => requests.puts.push(timing),
                     Op::Get => requests.gets.push(timing),
                 }
+                requests.succeeded += u64::from(outcome.is_ok());
                 match outcome {
                     Ok(connection) => idle.push_back(connection),
                     Err(error) => {
@@ -82,8 +97,13 @@ async fn run(options: &BackupOptions, gateway: SocketAddr, mut stopped: oneshot:
 }
 
 /// Sends one request. Returns the connection for reuse if the request succeeds.
-async fn send(idle: Option<Connection>, gateway: SocketAddr, op: Op, key: u64) -> (Op, Timing, io::Result<Connection>) {
-    let ((key, value), sent_at) = (data::pair(key), Instant::now());
+async fn send(
+    idle: Option<Connection>,
+    gateway: SocketAddr,
+    op: Op,
+    (key, value): (String, Bytes),
+) -> (Op, Timing, io::Result<Connection>) {
+    let sent_at = Instant::now();
     let request = async {
         let mut connection = match idle {
             Some(connection) => connection,
