@@ -26,7 +26,7 @@ case $benchmark in
     groups) options+=(--json "$binaries/groups.json") ;;
     consul) options+=(--consul "$(scripts/tools.sh consul)") ;;
     scale | field) publish= ;;
-    scans | full | transactions | coordination | backup | follow | snapshots | security | neighbours) ;;
+    deployed | scans | full | transactions | coordination | backup | follow | snapshots | security | neighbours) ;;
     *) echo "bench.sh: there is no benchmark $benchmark; see docs/reference/benchmarks.md" >&2 && exit 2 ;;
 esac
 if [ "$benchmark" = scale ] && [ "$(id -u)" != 0 ]; then

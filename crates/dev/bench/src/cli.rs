@@ -22,6 +22,8 @@ pub enum Command {
     Load(LoadOptions),
     /// Start the systems and compare them in interleaved rounds.
     Compare(CompareOptions),
+    /// Compare with etcd over TLS and with tokens, through a gateway to eight groups.
+    Deployed(crate::deployed::DeployedOptions),
     /// Measure the cost of groups, splits, merges and the replacement of a dead member.
     Groups(GroupsOptions),
     /// Compare scan pages with etcd, and measure the effect of one long scan on other requests.

@@ -11,6 +11,7 @@ use scatter_testbed::sites::Site;
 use serde::{Deserialize, Serialize};
 
 use crate::error::BoxError;
+use crate::socket::Credentials;
 use crate::{etcd, interrupt, probe};
 
 /// Cluster name used by all benchmarks.
@@ -69,6 +70,10 @@ pub struct Cluster {
     pub admin: Option<Member>,
     /// Peer addresses of the initial nodes. Empty for systems other than Scatter.
     pub seeds: Vec<SocketAddr>,
+    /// Credentials of status requests.
+    pub operator: Credentials,
+    /// Credentials of the load in a comparison.
+    pub user: Credentials,
 }
 
 /// Deviations of a Scatter cluster from the default setup.
@@ -93,6 +98,8 @@ pub struct Setup {
     pub zones: Vec<String>,
     /// True if each node gets a disk with adjustable latency.
     pub slow_disks: bool,
+    /// Credentials of status requests and admin operations. If they include TLS, all of etcd's URLs use `https`.
+    pub operator: Credentials,
 }
 
 impl Setup {
@@ -108,8 +115,9 @@ impl Setup {
         (1..=count).map(node).collect()
     }
 
-    /// Sets the cluster name, then `own`, and then the common settings.
+    /// Sets the cluster name, then `own`, and then the common settings. Registers the operator's credentials.
     fn apply(&self, member: &mut Member, program: &str, own: &[String]) -> Result<(), BoxError> {
+        scatter_testbed::http::set_default_credentials(member.http, self.operator.for_probes());
         member.set("cluster.name", NAME);
         for setting in own.iter().chain(&self.common_settings) {
             let (key, value) = setting.split_once('=').ok_or_else(|| format!("`{setting}` is not key=value"))?;
@@ -139,6 +147,11 @@ impl Programs {
 }
 
 impl Cluster {
+    fn new(system: System, nodes: Vec<Member>, setup: &Setup) -> Self {
+        let (operator, user) = (setup.operator.clone(), Credentials::default());
+        Self { system, nodes, gateway: None, admin: None, seeds: Vec::new(), operator, user }
+    }
+
     /// Starts `system` with its data and logs in `dir`, and waits until it is ready.
     pub fn start(system: System, programs: &Programs, dir: &Path) -> Result<Self, BoxError> {
         match system {
@@ -152,7 +165,7 @@ impl Cluster {
                 std::fs::create_dir_all(dir)?;
                 let mut server = Member::new(programs.bench.clone(), "floor", dir, None)?;
                 server.arguments = vec!["floor".into(), format!("--listen={}", server.http)];
-                Self { system, nodes: vec![server], gateway: None, admin: None, seeds: Vec::new() }.launch()
+                Self::new(system, vec![server], &Setup::default()).launch()
             }
         }
     }
@@ -182,7 +195,7 @@ impl Cluster {
         let (gateway, admin) = (server("gateway")?, setup.admin.then(|| server("admin")).transpose()?);
         let spare = nodes.split_off(initial);
         let seeds = nodes.iter().map(|node| node.peer).collect();
-        Ok((Self { system: System::Scatter, nodes, gateway: Some(gateway), admin, seeds }.launch()?, spare))
+        Ok((Self { gateway: Some(gateway), admin, seeds, ..Self::new(System::Scatter, nodes, setup) }.launch()?, spare))
     }
 
     /// Starts etcd with a storage quota above the default 2 GiB. To save memory, `--snapshot-count` is set to the
@@ -201,10 +214,10 @@ impl Cluster {
         Self::start_etcd(programs, dir, setup, &[])
     }
 
-    fn start_etcd(programs: &Programs, dir: &Path, setup: &Setup, more: &[&str]) -> Result<Self, BoxError> {
+    pub(crate) fn start_etcd(programs: &Programs, dir: &Path, setup: &Setup, more: &[&str]) -> Result<Self, BoxError> {
         let mut nodes = setup.nodes(&programs.etcd, "etcd", setup.founders.unwrap_or(NODES), dir)?;
-        configure_etcd(&mut nodes, more);
-        Self { system: System::Etcd, nodes, gateway: None, admin: None, seeds: Vec::new() }.launch()
+        configure_etcd(&mut nodes, setup.operator.scheme(), more);
+        Self::new(System::Etcd, nodes, setup).launch()
     }
 
     /// Starts another gateway at `site`, and waits until it is ready. `zone` is its setting `client.zone`.
@@ -223,7 +236,7 @@ impl Cluster {
             gateway.set("client.zone", zone);
         }
         gateway.launch()?;
-        gateway.wait_until(|endpoint| is_ready(self.system, endpoint))?;
+        gateway.wait_until(|endpoint| is_ready(self.system, &self.operator, endpoint))?;
         Ok(gateway)
     }
 
@@ -235,7 +248,7 @@ impl Cluster {
     /// Waits until every server is ready and there is a leader.
     pub fn wait_ready(&mut self) -> Result<(), BoxError> {
         for member in self.nodes.iter_mut().chain(&mut self.gateway).chain(&mut self.admin) {
-            member.wait_until(|endpoint| is_ready(self.system, endpoint))?;
+            member.wait_until(|endpoint| is_ready(self.system, &self.operator, endpoint))?;
         }
         self.leader().map(|_| ())
     }
@@ -247,7 +260,7 @@ impl Cluster {
         }
         let deadline = Instant::now() + ELECTION_TIMEOUT;
         loop {
-            if let Some(index) = self.nodes.iter().position(|node| is_leader(self.system, node.http)) {
+            if let Some(index) = self.nodes.iter().position(|node| is_leader(self.system, &self.operator, node.http)) {
                 return Ok(index);
             }
             if Instant::now() >= deadline {
@@ -269,17 +282,17 @@ impl Cluster {
     }
 }
 
-fn configure_etcd(nodes: &mut [Member], more: &[&str]) {
-    let members = Vec::from_iter(nodes.iter().map(|node| format!("{}=http://{}", node.name, node.peer))).join(",");
+fn configure_etcd(nodes: &mut [Member], scheme: &str, more: &[&str]) {
+    let members = Vec::from_iter(nodes.iter().map(|node| format!("{}={scheme}://{}", node.name, node.peer))).join(",");
     let fixed = ["--initial-cluster-state=new", "--logger=zap", "--log-outputs=stderr", "--log-level=error"];
     for node in nodes {
         node.arguments = vec![
             format!("--name={}", node.name),
             format!("--data-dir={}", node.data.display()),
-            format!("--listen-peer-urls=http://{}", node.peer),
-            format!("--initial-advertise-peer-urls=http://{}", node.peer),
-            format!("--listen-client-urls=http://{}", node.http),
-            format!("--advertise-client-urls=http://{}", node.http),
+            format!("--listen-peer-urls={scheme}://{}", node.peer),
+            format!("--initial-advertise-peer-urls={scheme}://{}", node.peer),
+            format!("--listen-client-urls={scheme}://{}", node.http),
+            format!("--advertise-client-urls={scheme}://{}", node.http),
             format!("--initial-cluster={members}"),
         ];
         node.arguments.extend(fixed.iter().chain(more).map(ToString::to_string));
@@ -287,19 +300,19 @@ fn configure_etcd(nodes: &mut [Member], more: &[&str]) {
 }
 
 /// Probes a server once. Fails if this program is interrupted.
-fn is_ready(system: System, endpoint: SocketAddr) -> io::Result<bool> {
+fn is_ready(system: System, operator: &Credentials, endpoint: SocketAddr) -> io::Result<bool> {
     interrupt::check().map_err(io::Error::other)?;
     Ok(match system {
-        System::Etcd => etcd::status(endpoint, PROBE_TIMEOUT).is_ok_and(|status| status.leader != 0),
+        System::Etcd => etcd::status_as(operator, endpoint, PROBE_TIMEOUT).is_ok_and(|status| status.leader != 0),
         System::Scatter | System::ScatterLease | System::Floor => {
             probe::get(endpoint, "/readyz", PROBE_TIMEOUT).is_ok_and(|(status, _)| status == 200)
         }
     })
 }
 
-fn is_leader(system: System, endpoint: SocketAddr) -> bool {
+fn is_leader(system: System, operator: &Credentials, endpoint: SocketAddr) -> bool {
     match system {
-        System::Etcd => etcd::status(endpoint, PROBE_TIMEOUT).is_ok_and(|status| {
+        System::Etcd => etcd::status_as(operator, endpoint, PROBE_TIMEOUT).is_ok_and(|status| {
             status.leader != 0 && status.header.is_some_and(|header| header.member_id == status.leader)
         }),
         System::Scatter | System::ScatterLease => probe::get(endpoint, "/v1/status", PROBE_TIMEOUT)
@@ -321,7 +334,7 @@ mod tests {
     fn etcd_arguments_list_all_members() {
         let dir = tempfile::tempdir().unwrap();
         let mut nodes = Setup::default().nodes(Path::new("etcd"), "etcd", 2, dir.path()).unwrap();
-        configure_etcd(&mut nodes, &[]);
+        configure_etcd(&mut nodes, "http", &[]);
         for argument in [
             "--name=etcd-2".to_owned(),
             format!("--data-dir={}/etcd-2", dir.path().display()),

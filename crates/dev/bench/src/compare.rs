@@ -20,9 +20,12 @@ use crate::workload::{Op, Workload};
 pub const SECTION: &str = "compare";
 
 /// Length of two pauses: one before the first memory reading, and one after the keys are written.
-const SETTLE: Duration = Duration::from_secs(3);
+pub(crate) const SETTLE: Duration = Duration::from_secs(3);
 /// Connections used to write the initial keys.
 const FILL_CONNECTIONS: usize = 32;
+
+/// Returns the routes on which a system is measured with a number of connections.
+pub(crate) type Routes = fn(System, usize) -> &'static [Route];
 
 /// Parameters of a comparison.
 #[derive(Clone, Debug)]
@@ -78,7 +81,7 @@ pub fn compare(settings: &Settings, programs: &Programs, dir: &Path) -> Result<M
         fill(settings, cluster)?;
     }
     interrupt::sleep(SETTLE)?;
-    let runs = rounds(settings, &clusters)?;
+    let runs = rounds(settings, &clusters, routes)?;
     record_peaks(&mut memory, &clusters)?;
     let mut gaps = Vec::new();
     // The read mode does not affect failover, so the Scatter cluster with lease reads is skipped.
@@ -91,7 +94,7 @@ pub fn compare(settings: &Settings, programs: &Programs, dir: &Path) -> Result<M
 }
 
 /// Returns the cases of one round. Cases that differ only in system or route are adjacent.
-fn cases(systems: &[System], operations: &[Op], connections: &[usize], round: usize) -> Vec<Case> {
+fn cases(systems: &[System], operations: &[Op], connections: &[usize], routes: Routes, round: usize) -> Vec<Case> {
     let mut cases = Vec::new();
     for &connections in connections {
         for &op in operations {
@@ -123,10 +126,10 @@ pub(crate) fn routes(system: System, connections: usize) -> &'static [Route] {
     }
 }
 
-fn rounds(settings: &Settings, clusters: &[Cluster]) -> Result<Vec<Run>, BoxError> {
+pub(crate) fn rounds(settings: &Settings, clusters: &[Cluster], routes: Routes) -> Result<Vec<Run>, BoxError> {
     let mut runs = Vec::new();
     let started = Instant::now();
-    let cases = |round| cases(&settings.systems, &settings.operations, &settings.connections, round);
+    let cases = |round| cases(&settings.systems, &settings.operations, &settings.connections, routes, round);
     let total = settings.rounds * cases(0).len();
     for round in 0..settings.rounds {
         for case in cases(round) {
@@ -146,9 +149,10 @@ fn target(settings: &Settings, cluster: &Cluster, route: Route) -> Result<Target
         (Route::Gateway, Some(gateway)) => vec![gateway.http],
         (Route::Leader | Route::Gateway, _) => vec![cluster.nodes[cluster.leader()?].http],
     };
+    let credentials = cluster.user.clone();
     Ok(match cluster.system {
-        System::Etcd => Target::Etcd { endpoints, channels: settings.channels },
-        System::Scatter | System::ScatterLease | System::Floor => Target::Http(endpoints),
+        System::Etcd => Target::SecureEtcd { endpoints, channels: settings.channels, credentials },
+        System::Scatter | System::ScatterLease | System::Floor => Target::SecureHttp(endpoints, credentials),
     })
 }
 
@@ -165,7 +169,7 @@ fn plan(settings: &Settings, target: Target, connections: usize, put_percent: u8
     }
 }
 
-fn fill(settings: &Settings, cluster: &Cluster) -> Result<(), BoxError> {
+pub(crate) fn fill(settings: &Settings, cluster: &Cluster) -> Result<(), BoxError> {
     let target = target(settings, cluster, Route::Leader)?;
     let tally = load::start(plan(settings, target, FILL_CONNECTIONS, 100, Length::EachOnce))?.finish()?;
     interrupt::check()?;
@@ -248,7 +252,7 @@ mod tests {
 
     #[test]
     fn rounds_reorder_the_same_cases() {
-        let (first, second) = (cases(&ALL, &BOTH, &[64, 1], 0), cases(&ALL, &BOTH, &[64, 1], 1));
+        let (first, second) = (cases(&ALL, &BOTH, &[64, 1], routes, 0), cases(&ALL, &BOTH, &[64, 1], routes, 1));
         assert_ne!(first, second);
         let sorted = |mut cases: Vec<Case>| {
             cases.sort();
@@ -260,6 +264,6 @@ mod tests {
 
     #[test]
     fn one_connection_goes_to_the_leader_or_the_gateway() {
-        assert!(cases(&ALL, &BOTH, &[1], 0).iter().all(|case| case.route != Route::All));
+        assert!(cases(&ALL, &BOTH, &[1], routes, 0).iter().all(|case| case.route != Route::All));
     }
 }

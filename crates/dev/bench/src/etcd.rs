@@ -1,6 +1,7 @@
 //! Load generator for etcd's gRPC API. The message types declare only the fields that the benchmarks use.
 
 pub(crate) mod lease;
+mod secure;
 pub(crate) mod txn;
 
 use std::cell::RefCell;
@@ -16,6 +17,7 @@ use futures::{StreamExt as _, TryStreamExt as _};
 use http::uri::PathAndQuery;
 use tokio::task::LocalSet;
 use tonic::client::Grpc;
+use tonic::metadata::AsciiMetadataValue;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Request, Status};
 use tonic_prost::ProstCodec;
@@ -25,6 +27,7 @@ use crate::error::BoxError;
 use crate::interrupt;
 use crate::load::{LoadError, PAUSE_AFTER_FAILURE, Shared};
 use crate::measure::{Failure, Tally};
+use crate::socket::Credentials;
 use crate::workload::{Op, OpSource, key_text};
 use txn::{RequestOp, TxnRequest, TxnResponse};
 
@@ -122,15 +125,26 @@ pub struct StatusResponse {
 #[derive(Clone)]
 pub(crate) struct Client {
     grpc: Grpc<Channel>,
+    token: Option<AsciiMetadataValue>,
 }
 
 impl Client {
     /// Creates a client that connects on first use. Must be called inside a Tokio runtime.
     pub(crate) fn new(endpoint: SocketAddr) -> Result<Self, LoadError> {
-        let endpoint = Endpoint::from_shared(format!("http://{endpoint}"))
+        Self::with_credentials(endpoint, &Credentials::default())
+    }
+
+    /// Like [`Self::new`], but with optional TLS, and an optional token for unary requests.
+    pub(crate) fn with_credentials(address: SocketAddr, credentials: &Credentials) -> Result<Self, LoadError> {
+        let endpoint = Endpoint::from_shared(format!("{}://{address}", credentials.scheme()))
             .map_err(|_| LoadError::Plan("invalid endpoint address"))?;
-        let channel = endpoint.connect_timeout(CONNECT_TIMEOUT).tcp_nodelay(true).connect_lazy();
-        Ok(Self { grpc: Grpc::new(channel) })
+        let endpoint = endpoint.connect_timeout(CONNECT_TIMEOUT).tcp_nodelay(true);
+        let channel = match &credentials.tls {
+            Some(tls) => secure::channel(&endpoint, address, tls),
+            None => endpoint.connect_lazy(),
+        };
+        let token = credentials.token.as_deref().map(str::parse::<AsciiMetadataValue>).transpose();
+        Ok(Self { grpc: Grpc::new(channel), token: token.map_err(|_| LoadError::Plan("invalid token"))? })
     }
 
     async fn call<Q, A>(&mut self, path: &'static str, request: Q) -> Result<A, Status>
@@ -140,7 +154,11 @@ impl Client {
     {
         self.grpc.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
         let codec = ProstCodec::<Q, A>::default();
-        let response = self.grpc.unary(Request::new(request), PathAndQuery::from_static(path), codec).await?;
+        let mut request = Request::new(request);
+        if let Some(token) = &self.token {
+            request.metadata_mut().insert("token", token.clone());
+        }
+        let response = self.grpc.unary(request, PathAndQuery::from_static(path), codec).await?;
         Ok(response.into_inner())
     }
 
@@ -167,9 +185,18 @@ impl Client {
 
 /// Fetches a node's status within `limit`. Must not be called inside a Tokio runtime.
 pub fn status(endpoint: SocketAddr, limit: Duration) -> Result<StatusResponse, LoadError> {
+    status_as(&Credentials::default(), endpoint, limit)
+}
+
+/// Like [`status`], but with `credentials`.
+pub fn status_as(
+    credentials: &Credentials,
+    endpoint: SocketAddr,
+    limit: Duration,
+) -> Result<StatusResponse, LoadError> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
-        let mut client = Client::new(endpoint)?;
+        let mut client = Client::with_credentials(endpoint, credentials)?;
         let call = client.call("/etcdserverpb.Maintenance/Status", StatusRequest {});
         match tokio::time::timeout(limit, call).await {
             Ok(Ok(status)) => Ok(status),
@@ -229,6 +256,7 @@ pub fn run(
     shared: &Arc<Shared>,
     endpoints: &[SocketAddr],
     channels: usize,
+    credentials: &Credentials,
     workers: Range<usize>,
 ) -> Result<Tally, LoadError> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -237,7 +265,8 @@ pub fn run(
     local.block_on(&runtime, async {
         let mut sets = Vec::new();
         for _ in 0..channels.max(1) {
-            sets.push(endpoints.iter().map(|endpoint| Client::new(*endpoint)).collect::<Result<Vec<_>, _>>()?);
+            let clients = endpoints.iter().map(|endpoint| Client::with_credentials(*endpoint, credentials));
+            sets.push(clients.collect::<Result<Vec<_>, _>>()?);
         }
         let mut tasks = Vec::new();
         for number in workers {

@@ -5,6 +5,7 @@
 //! - [`cluster`] runs the servers, and [`process`] reads their resource usage.
 //! - [`compare`], [`groups`], [`scans`], [`full`], [`security`], [`neighbours`], [`scale`], [`backup`],
 //!   [`transactions`], [`coordination`], [`consul`], [`field`], [`chirp`] and [`paper`] implement those subcommands.
+//! - [`deployed`] repeats the rounds of [`compare`] with TLS, tokens and eight groups.
 
 pub mod affinity;
 pub mod backup;
@@ -17,6 +18,7 @@ pub mod compare;
 mod connection;
 pub mod consul;
 pub mod coordination;
+pub mod deployed;
 pub mod error;
 pub mod etcd;
 pub mod field;

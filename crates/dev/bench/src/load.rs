@@ -44,6 +44,15 @@ pub enum Target {
         /// HTTP/2 connections per node, shared by the workers.
         channels: usize,
     },
+    /// etcd's native gRPC interface with TLS, a token, or both.
+    SecureEtcd {
+        /// Client addresses of the nodes.
+        endpoints: Vec<SocketAddr>,
+        /// HTTP/2 connections per node, shared by the workers.
+        channels: usize,
+        /// TLS configuration and token.
+        credentials: Credentials,
+    },
     /// Independent ensembles of etcd or ZooKeeper, each with a fixed range of keys.
     Partitioned(partitioned::Ensembles),
 }
@@ -151,7 +160,8 @@ fn start_in_order(plan: Plan, order: KeyOrder) -> Result<LoadHandle, LoadError> 
         Target::Http(endpoints)
         | Target::Consul(endpoints)
         | Target::SecureHttp(endpoints, _)
-        | Target::Etcd { endpoints, .. } => endpoints.len(),
+        | Target::Etcd { endpoints, .. }
+        | Target::SecureEtcd { endpoints, .. } => endpoints.len(),
         Target::Client { seeds, .. } => seeds.len(),
         Target::Partitioned(ensembles) => ensembles.endpoints.iter().map(Vec::len).min().unwrap_or(0),
     };
@@ -185,7 +195,12 @@ fn start_in_order(plan: Plan, order: KeyOrder) -> Result<LoadHandle, LoadError> 
             }
             Target::SecureHttp(endpoints, credentials) => http_load::run(&shared, endpoints, credentials, workers),
             Target::Client { seeds, clients } => client_load::run(&shared, seeds, *clients, workers),
-            Target::Etcd { endpoints, channels } => etcd::run(&shared, endpoints, *channels, workers),
+            Target::Etcd { endpoints, channels } => {
+                etcd::run(&shared, endpoints, *channels, &Credentials::default(), workers)
+            }
+            Target::SecureEtcd { endpoints, channels, credentials } => {
+                etcd::run(&shared, endpoints, *channels, credentials, workers)
+            }
             Target::Partitioned(ensembles) => ensembles.run(&shared, workers),
         })?);
     }

@@ -16,7 +16,7 @@ use scatter_bench::options::{CompareOptions, FullOptions, GroupsOptions, LoadOpt
 use scatter_bench::report::Report;
 use scatter_bench::workload::{Values, key_text};
 use scatter_bench::{
-    backup, batches, chirp, compare, consul, coordination, field, floor, full, groups, host, interrupt, load,
+    backup, batches, chirp, compare, consul, coordination, deployed, field, floor, full, groups, host, interrupt, load,
     neighbours, options, paper, process, scale, scans, security, transactions,
 };
 
@@ -26,6 +26,7 @@ fn main() -> ExitCode {
     let outcome = match Options::from_arg_matches(&matches).unwrap_or_else(|error| error.exit()).command {
         Command::Load(options) => run_load(&options),
         Command::Compare(options) => run_compare(&options),
+        Command::Deployed(options) => run_deployed(&options),
         Command::Groups(options) => run_groups(&options),
         Command::Scans(options) => run_scans(&options),
         Command::Full(options) => run_full(&options),
@@ -179,6 +180,12 @@ fn run_compare(options: &CompareOptions) -> Result<(), BoxError> {
         serde_json::to_writer_pretty(File::create(path)?, &report)?;
     }
     options.tables.publish(compare::SECTION, &report.markdown())
+}
+
+fn run_deployed(options: &deployed::DeployedOptions) -> Result<(), BoxError> {
+    interrupt::listen()?;
+    let (programs, dir) = prepare(&options.paths)?;
+    deployed::run(options, &programs, dir.path())
 }
 
 fn run_groups(options: &GroupsOptions) -> Result<(), BoxError> {

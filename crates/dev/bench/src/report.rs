@@ -173,6 +173,39 @@ impl Report {
     }
 }
 
+/// Renders runs in which Scatter was measured only through its gateway.
+pub(crate) fn gateway_markdown(runs: &[Run]) -> String {
+    let tables = [
+        ("Gateway against etcd's best route", gateway_table(runs)),
+        ("Every route", case_table(runs)),
+        ("Every round", round_table(runs)),
+    ];
+    tables.map(|(title, table)| format!("\n### {title}\n\n{table}")).concat()
+}
+
+/// Renders the rate, p99 and CPU time of each system's fastest route.
+fn gateway_table(runs: &[Run]) -> String {
+    type Format = fn(Option<Spread>) -> String;
+    let rows: [(&str, Metric, Format); 3] = [
+        ("per second", RATE, rate_cell),
+        ("p99, ms", |run| P99(run) / 1e3, cell),
+        ("server CPU, µs", |run| run.server_cpu_us, rate_cell),
+    ];
+    let mut table = Table::new(&["", "Scatter", "etcd", "Ratio"]);
+    for (connections, op) in loads(runs, System::Scatter) {
+        let of =
+            |system: System| move |case: &Case| (case.system, case.connections, case.op) == (system, connections, op);
+        for (name, metric, format) in rows {
+            let [scatter, etcd] = [System::Scatter, System::Etcd].map(|system| {
+                let fastest = rounds_of(runs).into_iter().filter_map(|round| best(runs, round, of(system)));
+                format(spread(fastest.map(metric)))
+            });
+            table.row([format!("{op} {name}"), scatter, etcd, cell(ratio(runs, metric, of(System::Scatter)))]);
+        }
+    }
+    table.text()
+}
+
 /// Returns the pairs of connection count and operation with which `system` was measured.
 fn loads(runs: &[Run], system: System) -> BTreeSet<(usize, Op)> {
     runs.iter().filter(|run| run.case.system == system).map(|run| (run.case.connections, run.case.op)).collect()
@@ -349,6 +382,22 @@ mod tests {
         let table = ratio_table(&runs);
         assert!(table.contains("| 64 | PUT | ops/s | 5.00 (5.00–5.00) | 2.90 (2.90–2.90) |"), "{table}");
         assert!(table.contains("| 64 | PUT | p99 | 0.20 (0.20–0.20) |"), "{table}");
+    }
+
+    #[test]
+    fn the_gateway_is_compared_with_the_fastest_route_of_etcd() {
+        let table = gateway_table(&[
+            run(0, System::Etcd, Route::Leader, Op::Get, 64, 500.0),
+            run(0, System::Etcd, Route::All, Op::Get, 64, 1_000.0),
+            run(0, System::Scatter, Route::Gateway, Op::Get, 64, 2_000.0),
+        ]);
+        for row in [
+            "| GET per second | 2,000 (2,000–2,000) | 1,000 (1,000–1,000) | 2.00 (2.00–2.00) |",
+            "| GET p99, ms | 1.50 (1.50–1.50) | 3.00 (3.00–3.00) | 0.50 (0.50–0.50) |",
+            "| GET server CPU, µs | 100 (100–100) | 200 (200–200) | 0.50 (0.50–0.50) |",
+        ] {
+            assert!(table.contains(row), "{table}");
+        }
     }
 
     #[test]

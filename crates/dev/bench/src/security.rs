@@ -1,6 +1,6 @@
 //! `scatter-bench security`: measures the cost of TLS and authentication, and the effect of abusive clients.
 
-mod files;
+pub(crate) mod files;
 mod floods;
 mod requests;
 

@@ -21,6 +21,17 @@ impl Credentials {
         self.token.iter().map(|token| format!("authorization: Bearer {token}\r\n")).collect()
     }
 
+    /// Returns the scheme of a server's URL.
+    pub(crate) fn scheme(&self) -> &'static str {
+        if self.tls.is_some() { "https" } else { "http" }
+    }
+
+    /// Converts the credentials for the blocking client that sends one-off requests.
+    pub(crate) fn for_probes(&self) -> scatter_testbed::http::Credentials {
+        let header = self.token.as_ref().map(|token| format!("authorization: Bearer {token}"));
+        scatter_testbed::http::Credentials { tls: self.tls.clone(), header }
+    }
+
     /// Wraps `socket` in TLS if TLS is configured.
     pub fn wrap<S>(&self, socket: S, to: SocketAddr) -> io::Result<Socket<S>> {
         let tls = self.tls.clone().map(|config| ClientConnection::new(config, to.ip().into()).map(Box::new));

@@ -17,9 +17,9 @@ use crate::error::BoxError;
 /// Request limit of the rate-limited user, per second.
 pub(super) const LIMITED_RATE: u32 = 2000;
 
-pub(super) struct Files {
-    dir: PathBuf,
-    pub(super) tls: Arc<rustls::ClientConfig>,
+pub(crate) struct Files {
+    pub(crate) dir: PathBuf,
+    pub(crate) tls: Arc<rustls::ClientConfig>,
     pub(super) token: String,
     pub(super) jwt: String,
     /// Tokens of the two flooding users. Only the second user is rate-limited.
@@ -27,7 +27,7 @@ pub(super) struct Files {
 }
 
 impl Files {
-    pub(super) fn create(dir: &Path) -> Result<Self, BoxError> {
+    pub(crate) fn create(dir: &Path) -> Result<Self, BoxError> {
         Authority::create(dir, NAME)?.sign_programs(NAME, &issue::LOCAL_HOSTS.map(str::to_owned))?;
         let (key, keys) = (Ed25519KeyPair::generate()?, dir.join("keys.json"));
         let set =
@@ -54,7 +54,7 @@ impl Files {
 
     /// Returns the settings that all programs share: the paths of these files, followed by the settings in `modes`,
     /// such as `auth.mode=on`.
-    pub(super) fn settings(&self, modes: &[&str]) -> Vec<String> {
+    pub(crate) fn settings(&self, modes: &[&str]) -> Vec<String> {
         let dir = self.dir.display();
         let files = [
             format!("tls.certificate={dir}/{PROGRAM}.pem"),
