@@ -1,6 +1,7 @@
 //! The `scatter-node` binary: starts the node's threads and HTTP server, and coordinates shutdown.
 
 mod allocator;
+mod old_glibc;
 mod revive_command;
 mod startup_http;
 
