@@ -25,8 +25,8 @@ case $benchmark in
     compare) options+=(--json "$binaries/benchmarks.json") ;;
     groups) options+=(--json "$binaries/groups.json") ;;
     consul) options+=(--consul "$(scripts/tools.sh consul)") ;;
-    scale | field) publish= ;;
     deployed | scans | full | transactions | coordination | backup | follow | snapshots | security | neighbours) ;;
+    scale | field) ;;
     *) echo "bench.sh: there is no benchmark $benchmark; see docs/reference/benchmarks.md" >&2 && exit 2 ;;
 esac
 if [ "$benchmark" = scale ] && [ "$(id -u)" != 0 ]; then

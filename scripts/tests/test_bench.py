@@ -38,4 +38,6 @@ def test_a_modified_tree_is_measured_only_without_publishing(monkeypatch: pytest
         bench("scans")
     assert refusal.value.output == ""
     assert bench("scans", "--no-publish", "--keys", "1")[-1] == "scans --etcd true --keys 1"
-    assert bench("field")[-1] == "field"
+    with pytest.raises(subprocess.CalledProcessError):
+        bench("field")
+    assert bench("field", "--no-publish")[-1] == "field"

@@ -22,4 +22,9 @@ impl Network {
         let chain = format!("chain input {{ type filter hook input priority 0; {} }}", rules.concat());
         self.0.run(|| crate::run(Command::new("nft").arg(format!("table inet loss {{ {chain}; }}"))))?
     }
+
+    /// Ends the loss that [`Self::drop_packets`] has started.
+    pub fn stop_dropping(&self) -> io::Result<()> {
+        self.0.run(|| crate::run(Command::new("nft").arg("delete table inet loss")))?
+    }
 }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use clap::ValueEnum;
 use rand::seq::SliceRandom as _;
+use scatter_figure::with_commas;
 use serde_json::json;
 
 use super::clients::{Clients, put, send, transact};
@@ -38,41 +39,42 @@ pub(super) enum Load {
 type Row = (&'static str, f64, usize);
 
 pub(super) fn measure(options: &FieldOptions, programs: &Programs, dir: &Path) -> Result<Table, BoxError> {
-    let (fast, slow) = (column(options, Duration::ZERO, programs, dir)?, column(options, DISK_DELAY, programs, dir)?);
-    let mut table = Table::new(&["measurement", "no read delay", "1 ms per read", "ratio", "failed"]);
-    for ((title, fast, failed_fast), (_, slow, failed_slow)) in fast.into_iter().zip(slow) {
-        let (ratio, failed) = (format!("{:.2}", slow / fast), failed_fast + failed_slow);
-        table.row([title.to_owned(), format!("{fast:.1}"), format!("{slow:.1}"), ratio, failed.to_string()]);
-    }
-    Ok(table)
-}
-
-/// Runs the loads on a new cluster whose disk reads take `delay`.
-fn column(options: &FieldOptions, delay: Duration, programs: &Programs, dir: &Path) -> Result<Vec<Row>, BoxError> {
     let setup = Setup { settings: vec!["policy.merge=false".to_owned()], admin: true, ..Setup::default() };
     let mut rig = Rig::start(options, setup, programs, dir)?;
     operator(&rig.cluster)?.split_evenly(GROUPS, &node_ids(&rig.cluster)?)?;
     rig.cluster.admin = None;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let mut rows = Vec::new();
-    for load in Load::value_variants().iter().filter(|load| options.loads.contains(load)) {
+    // No run uses a key twice, because its first use leaves it in memory. Each delay has its own half of the keys, so
+    // that the second run of a load does not meet the keys that the first has overwritten or deleted.
+    let mut run = |load: Load, delay: Duration| -> Result<Vec<Row>, BoxError> {
+        let mut numbers: Vec<u64> = (u64::from(delay.is_zero())..options.keys).step_by(2).collect();
+        numbers.shuffle(&mut rand::rng());
         rig.restart()?;
         for node in &rig.cluster.nodes {
             node.disk()?.delay_reads(delay)?;
             node.disk()?.delay_fsyncs(DISK_DELAY)?;
         }
-        let found = runtime.block_on(load.run(Clients::light(rig.gateway, options.duration), options.keys))?;
+        let found = runtime.block_on(load.run(Clients::light(rig.gateway, options.duration), &numbers))?;
         eprintln!("reads delayed by {delay:?}: {found:.1?}");
-        rows.extend(found);
         for node in &rig.cluster.nodes {
             node.disk()?.delay_reads(Duration::ZERO)?;
         }
+        Ok(found)
+    };
+    let number = |value: f64| if value < 100.0 { format!("{value:.1}") } else { with_commas(value) };
+    let mut table = Table::new(&["measurement", "no read delay", "1 ms per read", "ratio", "failed"]);
+    for &load in Load::value_variants().iter().filter(|load| options.loads.contains(load)) {
+        let (fast, slow) = (run(load, Duration::ZERO)?, run(load, DISK_DELAY)?);
+        for ((title, fast, failed_fast), (_, slow, failed_slow)) in fast.into_iter().zip(slow) {
+            let (ratio, failed) = (format!("{:.2}", slow / fast), failed_fast + failed_slow);
+            table.row([title.to_owned(), number(fast), number(slow), ratio, failed.to_string()]);
+        }
     }
-    Ok(rows)
+    Ok(table)
 }
 
 impl Load {
-    async fn run(self, light: Clients, keys: u64) -> Result<Vec<Row>, BoxError> {
+    async fn run(self, light: Clients, numbers: &[u64]) -> Result<Vec<Row>, BoxError> {
         let heavy = Clients { connections: CONNECTIONS, period: Duration::ZERO, ..light };
         let (title, clients, keys_per_request) = match self {
             Self::Get => ("GET/s", heavy, 1),
@@ -82,9 +84,6 @@ impl Load {
             Self::Transaction => ("transactions/s", heavy, 2),
             Self::Delete => ("DELETE/s", heavy, 1),
         };
-        // No key is used twice, because its first use leaves it in memory.
-        let mut numbers: Vec<u64> = (0..keys).collect();
-        numbers.shuffle(&mut rand::rng());
         let is_running = Cell::new(true);
         let load = async {
             let requests = numbers.chunks_exact(keys_per_request);

@@ -1,11 +1,12 @@
 //! The rate of successful requests while clients ask for more than nodes with a small CPU quota can do.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::net::SocketAddr;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
 use clap::ValueEnum;
+use scatter_figure::with_commas;
 use serde_json::{Value, json};
 
 use super::FieldOptions;
@@ -14,12 +15,11 @@ use crate::cluster::{Cluster, Programs, Setup};
 use crate::connection::Connection;
 use crate::error::BoxError;
 use crate::groups::setup::{node_ids, operator};
-use crate::table::Table;
+use crate::table::{Table, spread};
 use crate::workload::{Values, key_text};
 use crate::{batches, interrupt, probe};
 
 const KEYS: u64 = 20_000;
-const QUOTA_PERCENT: u32 = 10;
 const TIMEOUT: Duration = Duration::from_millis(500);
 /// The clients start within the first half of this time.
 const WARM_UP: Duration = Duration::from_secs(4);
@@ -39,12 +39,13 @@ pub(super) enum Load {
     Scan,
 }
 
-/// The numbers of replies after the warm-up.
+/// The replies after the warm-up.
 #[derive(Default)]
 struct Replies {
-    served: Cell<u32>,
+    /// The latency of each successful request.
+    served_millis: RefCell<Vec<f64>>,
     refused: Cell<u32>,
-    unknown: Cell<u32>,
+    timed_out: Cell<u32>,
 }
 
 pub(super) fn measure(options: &FieldOptions, programs: &Programs, dir: &Path) -> Result<Table, BoxError> {
@@ -52,8 +53,9 @@ pub(super) fn measure(options: &FieldOptions, programs: &Programs, dir: &Path) -
         "load",
         "clients",
         "served/s",
+        "p99, ms",
         "refused/s",
-        "unknown",
+        "timed out",
         "PUT afterwards, ms",
         "new ballots",
         "session",
@@ -77,15 +79,21 @@ pub(super) fn measure(options: &FieldOptions, programs: &Programs, dir: &Path) -
                 async |connection: &mut Connection, ()| send(connection, "PUT /v1/kv/light", b"v").await.map(drop);
             let light =
                 runtime.block_on(Clients::light(gateway, Duration::from_secs(1)).run(std::iter::repeat(()), write))?;
-            let [served, refused, unknown] =
-                [replies.served, replies.refused, replies.unknown].map(|it| f64::from(it.get()));
+            let millis = replies.served_millis.take();
+            let served = millis.len() as f64;
+            let [refused, timed_out] = [replies.refused, replies.timed_out].map(|it| f64::from(it.get()));
             let row = [
                 format!("{load:?}").to_lowercase(),
-                clients.to_string(),
-                format!("{:.0}", served / options.duration.as_secs_f64()),
-                format!("{:.0}", refused / options.duration.as_secs_f64()),
-                format!("{:.1} %", 100.0 * unknown / (served + refused + unknown)),
-                format!("{:.1}", light.millis.median),
+                with_commas(clients as f64),
+                with_commas(served / options.window.as_secs_f64()),
+                spread(millis).map_or_else(|| "–".to_owned(), |millis| with_commas(millis.p99)),
+                with_commas(refused / options.window.as_secs_f64()),
+                format!("{:.1} %", 100.0 * timed_out / (served + refused + timed_out)),
+                if light.failed == 0 {
+                    format!("{:.1}", light.millis.median)
+                } else {
+                    format!("{} failed", light.failed)
+                },
                 (ballots()? - before).to_string(),
                 if has_survived { "alive" } else { "lost" }.to_owned(),
             ];
@@ -98,7 +106,7 @@ pub(super) fn measure(options: &FieldOptions, programs: &Programs, dir: &Path) -
 
 fn start(options: &FieldOptions, load: Load, programs: &Programs, dir: &Path) -> Result<Cluster, BoxError> {
     let all_cores = 100 * u32::try_from(std::thread::available_parallelism()?.get())?;
-    let settings = [&["policy.merge=false".to_owned()], &options.set[..]].concat();
+    let settings = [&["policy.merge=false".to_owned(), "policy.split=false".to_owned()], &options.set[..]].concat();
     let setup = Setup { settings, admin: true, quota: Some(all_cores), ..Setup::default() };
     let (cluster, _) = Cluster::start_with(&setup, programs, dir)?;
     batches::fill(cluster.nodes[0].http, KEYS, |number| (key_text(number), Values::Text.value(super::VALUE_BYTES)))?;
@@ -106,14 +114,14 @@ fn start(options: &FieldOptions, load: Load, programs: &Programs, dir: &Path) ->
         operator(&cluster)?.split_evenly(4, &node_ids(&cluster)?)?;
     }
     for node in &cluster.nodes {
-        node.quota().ok_or("the node has no quota")?.set(QUOTA_PERCENT)?;
+        node.quota().ok_or("the node has no quota")?.set(options.quota)?;
     }
     Ok(cluster)
 }
 
 /// Keeps a session alive during one step. Returns false if the session has ended.
 async fn keep_session(gateway: SocketAddr, options: &FieldOptions) -> Result<bool, BoxError> {
-    let (mut connection, end) = (Connection::open(gateway).await?, Instant::now() + WARM_UP + options.duration);
+    let (mut connection, end) = (Connection::open(gateway).await?, Instant::now() + WARM_UP + options.window);
     let create = format!("POST /v1/sessions?ttl={}s", 3 * KEEP_ALIVE_INTERVAL.as_secs());
     let session: Value = serde_json::from_slice(send(&mut connection, &create, b"").await?)?;
     let renew = format!("PUT /v1/sessions/{}", session["id"].as_str().ok_or("the session has no ID")?);
@@ -160,21 +168,22 @@ impl Load {
         let requests: Vec<_> = (0..REQUESTS).map(|_| self.request()).collect();
         let headers = format!("request-timeout: {}ms\r\n", TIMEOUT.as_millis());
         let begin = Instant::now() + WARM_UP;
-        let measured = begin..begin + options.duration;
+        let measured = begin..begin + options.window;
         let client = async |_| {
             tokio::time::sleep(WARM_UP.mul_f64(rand::random::<f64>() / 2.0)).await;
             let mut connection = Connection::open(gateway).await?;
             while Instant::now() < measured.end {
                 interrupt::check()?;
                 let (line, body) = &requests[rand::random_range(0..REQUESTS)];
+                let sent_at = Instant::now();
                 let (status, reply) = connection.exchange(line, &headers, body).await?;
-                let count = match status {
-                    200..300 => &replies.served,
-                    409 | 503 => &replies.refused,
-                    504 => &replies.unknown,
+                match status {
+                    200..300 | 409 | 503 | 504 if !measured.contains(&Instant::now()) => {}
+                    200..300 => replies.served_millis.borrow_mut().push(sent_at.elapsed().as_secs_f64() * 1e3),
+                    409 | 503 => replies.refused.update(|count| count + 1),
+                    504 => replies.timed_out.update(|count| count + 1),
                     _ => return Err(format!("{line}: {}", String::from_utf8_lossy(reply)).into()),
-                };
-                count.update(|count| count + u32::from(measured.contains(&Instant::now())));
+                }
                 if status == 503 {
                     tokio::time::sleep(TIMEOUT).await;
                 }

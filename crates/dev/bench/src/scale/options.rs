@@ -7,7 +7,7 @@ use clap::{Args, value_parser};
 
 use super::results::{Generator, Part, Work};
 use crate::cluster::NODES;
-use crate::options::{PathOptions, parse_duration};
+use crate::options::{PathOptions, TableOptions, parse_duration};
 use crate::workload::MAX_KEYS;
 
 /// Maximum number of nodes in one run.
@@ -18,13 +18,13 @@ const MAX_NODES: usize = 96;
 #[command(args_override_self = true)]
 pub struct ScaleOptions {
     /// The parts to measure.
-    #[arg(long, value_delimiter = ',', default_values = ["steps", "control", "etcd"])]
+    #[arg(long, value_delimiter = ',', default_values = ["steps", "control"])]
     pub parts: Vec<Part>,
     /// Workloads of the `steps`, `direct`, `control` and `etcd` parts.
-    #[arg(long, value_delimiter = ',', default_values = ["put", "get", "mix"])]
+    #[arg(long, value_delimiter = ',', default_values = ["put"])]
     pub workloads: Vec<Work>,
     /// Node counts of the `steps` and `control` parts: 3, then increasing multiples of 3.
-    #[arg(long, value_delimiter = ',', default_values_t = [3, 6, 9, 12])]
+    #[arg(long, value_delimiter = ',', default_values_t = [3, 6, 9])]
     pub nodes: Vec<usize>,
     /// Final node count of the `direct` part.
     #[arg(long, default_value_t = 9)]
@@ -51,7 +51,7 @@ pub struct ScaleOptions {
     #[arg(long, default_value = "35s", value_parser = parse_duration)]
     pub warm_up: Duration,
     /// The longest duration of a growth step.
-    #[arg(long, default_value = "150s", value_parser = parse_duration)]
+    #[arg(long, default_value = "75s", value_parser = parse_duration)]
     pub step: Duration,
     /// A step ends early once rate and layout have been steady for this long.
     #[arg(long, default_value = "20s", value_parser = parse_duration)]
@@ -71,6 +71,9 @@ pub struct ScaleOptions {
     /// Paths of the binaries and the data.
     #[command(flatten)]
     pub paths: PathOptions,
+    /// Output options.
+    #[command(flatten)]
+    pub tables: TableOptions,
 }
 
 impl ScaleOptions {

@@ -201,8 +201,8 @@ impl Results {
         self.runs.iter().filter(|run| parts.contains(&run.case.part))
     }
 
-    /// Returns the rate in the last stage of a case, if the case was run and that rate is valid.
-    pub fn rate(&self, case: Case) -> Option<f64> {
-        self.runs.iter().find(|run| run.case == case)?.stages.last()?.rate()
+    /// Returns the last stage of a case, if the case was run.
+    pub fn last_stage(&self, case: Case) -> Option<&Stage> {
+        self.runs.iter().find(|run| run.case == case)?.stages.last()
     }
 }

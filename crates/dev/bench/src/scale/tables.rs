@@ -70,32 +70,46 @@ fn describe_growth(run: &Run) -> String {
     format!("{}{generator}, {}", describe(run.case.load), name(run.case.part))
 }
 
-fn read_back(run: &Run) -> String {
-    run.read_back.map_or_else(|| NONE.to_owned(), |read| format!("{} of {}", read.wrong, with_commas(read.keys as f64)))
+fn growth(results: &Results) -> String {
+    results.of(&GROWTH).map(|run| steps(results, run) + &read_back(run)).collect()
 }
 
-fn growth(results: &Results) -> String {
+fn steps(results: &Results, run: &Run) -> String {
+    let has_etcd = results.of(&[Part::Etcd]).next().is_some();
+    let cpu = |stage: &Stage| valid(stage, stage.cpu_per_operation());
     let mut rows = Vec::new();
-    for run in results.of(&GROWTH) {
-        for (index, stage) in run.steps().iter().enumerate() {
-            let against = |part| ratio(stage.rate(), results.rate(Case { part, nodes: stage.nodes(), ..run.case }));
-            let previous = run.steps()[..index].last();
-            rows.push(vec![
-                describe_growth(run),
-                stage.nodes().to_string(),
-                final_rate(stage),
-                times(ratio(stage.rate(), run.stages[0].rate())),
-                percent(against(Part::Control)),
-                times(against(Part::Etcd)),
-                stage.groups().to_string(),
-                time(previous.and(stage.rate()).and(stage.time_to_90_percent())),
-                percent(ratio(valid(stage, stage.worst_rate()), previous.and_then(Stage::rate))),
-                analysis::failed(&stage.samples).to_string(),
-            ]);
-        }
+    for (index, stage) in run.steps().iter().enumerate() {
+        let other = |part: Part| results.last_stage(Case { part, nodes: stage.nodes(), ..run.case });
+        let against = |part: Part| ratio(stage.rate(), other(part).and_then(Stage::rate));
+        let previous = run.steps()[..index].last();
+        let mut row = vec![
+            stage.nodes().to_string(),
+            final_rate(stage),
+            times(ratio(stage.rate(), run.stages[0].rate())),
+            percent(against(Part::Control)),
+            percent(ratio(cpu(stage), other(Part::Control).and_then(cpu))),
+            stage.groups().to_string(),
+            time(previous.and(stage.rate()).and(stage.time_to_90_percent())),
+            percent(ratio(valid(stage, stage.worst_rate()), previous.and_then(Stage::rate))),
+            analysis::failed(&stage.samples).to_string(),
+        ];
+        row.extend(has_etcd.then(|| times(against(Part::Etcd))));
+        rows.push(row);
     }
-    let columns = "load | nodes | ops/s | speed-up | vs. control | vs. etcd | groups | ramp-up | worst 15 s | failed";
-    table("Rate by node count", columns, rows)
+    let columns =
+        "nodes | ops/s | speed-up | rate vs. control | CPU/op vs. control | groups | ramp-up | worst 15 s | failed";
+    let etcd = if has_etcd { " | rate vs. etcd" } else { "" };
+    table(&describe_growth(run), &format!("{columns}{etcd}"), rows)
+}
+
+fn read_back(run: &Run) -> String {
+    let Some(read) = run.read_back else { return String::new() };
+    format!(
+        "\nFailed requests in the whole run: {}. Keys that were wrong or unreadable afterwards: {} of {}.\n",
+        run.failed(),
+        read.wrong,
+        with_commas(read.keys as f64)
+    )
 }
 
 fn holds(results: &Results) -> String {
@@ -109,10 +123,9 @@ fn holds(results: &Results) -> String {
             rate(valid(hold, analysis::moves(&hold.samples).total() as f64)),
             times(valid(hold, hold.imbalance())),
             analysis::failed(&hold.samples).to_string(),
-            read_back(run),
         ])
     };
-    let columns = "load | nodes | duration | ops/s | moves | imbalance | failed | wrong on read-back";
+    let columns = "load | nodes | duration | ops/s | moves | imbalance | failed";
     table("Stability after growth", columns, results.of(&GROWTH).filter_map(row))
 }
 
@@ -173,7 +186,7 @@ mod tests {
             run(Part::Control, &[(9, 3_000)]),
         ];
         let text = markdown(&Results { runs });
-        assert!(text.contains("| 9 | 2,400 | 2.40 | 80 % | 24.00 |"), "{text}");
+        assert!(text.contains("| 9 | 2,400 | 2.40 | 80 % | 125 % |") && text.contains("| 0 | 24.00 |\n"), "{text}");
     }
 
     #[test]
