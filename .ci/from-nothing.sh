@@ -95,13 +95,18 @@ wait_for_exit() {
     return "$code"
 }
 
-mkdir -p "$scratch"/{home,cargo,bin}
+mkdir -p "$scratch"/{home,cargo,bin,tree}
 if [ "$mode" != full ]; then
     : "${SCATTER_PROGRAMS:?must name the directory of the built programs}"
+    SCATTER_PROGRAMS=$(realpath "$SCATTER_PROGRAMS")
     write_compiler
     write_cargo
     chmod +x "$scratch"/bin/*
 fi
+# The build runs in a copy, because it saves the path of the temporary cache in .cargo/local.toml.
+git ls-files -z --cached --others --exclude-standard \
+    | tar --create --null --ignore-failed-read --files-from - | tar --extract --directory "$scratch/tree"
+cd "$scratch/tree"
 
 start
 [ "$(curl -s -o /dev/null -w '%{http_code}' -X PUT --data hello "$gateway/v1/kv/greeting")" = 201 ] \

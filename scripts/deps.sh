@@ -2,7 +2,7 @@
 # Checks the build dependencies, and installs missing ones from Debian.
 #
 #   scripts/deps.sh         for building: cargo, a C++ compiler, libclang, flock
-#   scripts/deps.sh test    zstd, jq and ps as well
+#   scripts/deps.sh test    curl, zstd, jq and ps as well, if they can be installed without a password
 #   scripts/deps.sh lint    rustfmt, clippy and shellcheck as well
 #
 #   CXX             the C++ compiler (default: c++)
@@ -91,9 +91,12 @@ check_packages() {
 
 check_test() {
     local program missing=()
-    for program in zstd jq; do command -v $program >/dev/null || missing+=("$program"); done
+    for program in curl zstd jq; do command -v $program >/dev/null || missing+=("$program"); done
     command -v ps >/dev/null || missing+=(procps)
-    [ ${#missing[@]} = 0 ] || install_packages "${missing[@]}"
+    [ ${#missing[@]} != 0 ] || return 0
+    if { [ "$(id -u)" = 0 ] || sudo -n true 2>/dev/null; } && (install_packages "${missing[@]}"); then return; fi
+    [ -z "${SCATTER_RUN_ALL:-}" ] || fail "missing: ${missing[*]}"
+    say "missing: ${missing[*]}; the few tests that need them are skipped"
 }
 
 check_lint() {

@@ -36,3 +36,12 @@ def test_libclang_path_must_hold_the_library() -> None:
     Path("libclang.so.19").touch()
     assert deps(LIBCLANG_PATH=".").returncode == 0
     assert deps(LIBCLANG_PATH="libclang.so.19").returncode == 0
+
+
+@pytest.mark.parametrize(("run_all", "code"), [("", 0), ("1", 1)])
+def test_a_user_without_root_needs_no_test_tools(run_all: str, code: int) -> None:
+    Path("stubs").write_text('id() { echo 1000; }; sudo() { false; }; command() { [ "$2" != jq ]; }')
+    variables = os.environ | {"BASH_ENV": "stubs", "SCATTER_RUN_ALL": run_all}
+    done = subprocess.run(["scripts/deps.sh", "test"], env=variables, capture_output=True, text=True, check=False)
+    assert done.returncode == code
+    assert "missing: jq" in done.stderr

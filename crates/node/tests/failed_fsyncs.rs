@@ -176,6 +176,8 @@ fn newest_segment(log: &Path) -> (u32, PathBuf) {
 
 #[test]
 fn recovery_that_cannot_fsync_deletes_no_needed_segment() {
+    // A child of another test could inherit the log's lock, and hold it while this test reopens the log.
+    let _guard = MANIFESTS.lock();
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("log");
     let (mut log, _) = SegmentLog::recover(&path, small()).unwrap();

@@ -35,6 +35,9 @@ fn short_run_kills_nodes_and_checks_histories() {
 
 #[test]
 fn short_soak_runs_every_workload_and_samples_the_survivors() {
+    if Command::new("zstd").arg("--version").output().is_err() {
+        return scatter_e2e::skip("the short soak run", "zstd is not installed");
+    }
     let out = std::path::Path::new(env!("CARGO_TARGET_TMPDIR")).join("soak");
     let run = Command::new(env!("CARGO_BIN_EXE_scatter-churn"))
         .args(["soak", "--duration", "6s", "--fault-every", "1200ms", "--pace", "50ms", "--data-mib", "1"])

@@ -25,6 +25,7 @@ pub fn enter(test: &str, mebibytes: u32) -> Option<PathBuf> {
         .arg(std::env::current_exe().expect("this test's own path"))
         .args(["--exact", test, "--nocapture"])
         .env(DISK_VAR, disk.path())
+        .env("SCATTER_PROGRAMS", crate::programs::path("scatter-node").with_file_name(""))
         .status();
     match status {
         Ok(status) if status.success() => {}

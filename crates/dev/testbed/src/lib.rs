@@ -11,6 +11,7 @@
 use std::io;
 use std::process::Command;
 
+mod concurrency;
 pub mod disk;
 pub mod http;
 pub mod loss;

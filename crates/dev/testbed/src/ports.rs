@@ -7,6 +7,7 @@ use std::fs::{self, File, Permissions};
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::ops::Range;
+use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::PermissionsExt as _;
 use std::sync::atomic::{AtomicU32, Ordering};
 
@@ -58,7 +59,11 @@ fn take(port: u16) -> io::Result<Port> {
     let path = dir.join(port.to_string());
     let lock = File::open(&path).or_else(|_| File::create_new(&path))?;
     lock.try_lock()?;
-    let address = TcpListener::bind((Ipv4Addr::LOCALHOST, port))?.local_addr()?;
+    let probe = TcpListener::bind((Ipv4Addr::LOCALHOST, port))?;
+    let address = probe.local_addr()?;
+    // A child that another thread has just forked holds a copy of the socket, which would keep listening.
+    // SAFETY: the descriptor is open, and the call takes no pointer.
+    unsafe { libc::shutdown(probe.as_raw_fd(), libc::SHUT_RDWR) };
     Ok(Port { address, _lock: lock })
 }
 

@@ -9,7 +9,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::OnceLock;
 
-const PACKAGES: [&str; 4] = ["scatter-node", "scatter-gateway", "scatter-admin", "scatter-client"];
+/// `scatter-unify` gives the dependencies the Cargo features of a workspace build, so they are not compiled again.
+const PACKAGES: [&str; 5] = ["scatter-node", "scatter-gateway", "scatter-admin", "scatter-client", "scatter-unify"];
 
 static PROGRAM_DIR: OnceLock<PathBuf> = OnceLock::new();
 
@@ -25,12 +26,14 @@ pub fn dir_or_own(chosen: Option<&Path>) -> PathBuf {
     chosen.map(Path::to_owned).or_else(own).unwrap_or_default()
 }
 
-/// Returns the path of an executable, building it first if necessary.
+/// Returns the path of an executable, building it first if necessary. A test's first call also waits until few enough
+/// other tests are running.
 ///
 /// # Panics
 /// If the build fails or the executable does not exist.
 #[must_use]
 pub fn path(name: &str) -> PathBuf {
+    crate::concurrency::admit_test();
     let path = PROGRAM_DIR.get_or_init(find_or_build).join(name);
     assert!(path.is_file(), "{} does not exist", path.display());
     path
@@ -75,7 +78,8 @@ fn once_per_run(dir: &Path, build: impl FnOnce()) {
 
 fn build(dir: &Path) {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../..");
-    let mut command = Command::new(root.join("scripts/cargo.sh"));
+    // Cargo inherits the variables with which this test was built. `scripts/cargo.sh` could choose others.
+    let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     command.current_dir(&root).args(["build", "--quiet", "--bins", "--target-dir"]);
     command.arg(dir.parent().expect("the target directory"));
     for package in PACKAGES {
@@ -84,6 +88,6 @@ fn build(dir: &Path) {
     if dir.ends_with("release") {
         command.arg("--release");
     }
-    let status = command.status().expect("scripts/cargo.sh");
+    let status = command.status().expect("cargo");
     assert!(status.success(), "building the programs failed");
 }

@@ -192,8 +192,10 @@ impl Drop for DevCluster {
 }
 
 fn check_page(page: &str) {
-    if Command::new("curl").arg("--version").output().is_err() {
-        return scatter_e2e::skip("the tutorial", "curl is not installed");
+    for program in ["curl", "jq", "zstd"] {
+        if page.contains(program) && Command::new(program).arg("--version").output().is_err() {
+            return scatter_e2e::skip("the tutorial", &format!("{program} is not installed"));
+        }
     }
     let cluster = DevCluster::start();
     let mut bindings = Bindings::new();
@@ -229,9 +231,6 @@ fn clients_guide_matches_real_output() {
 
 #[test]
 fn backup_guide_matches_real_output() {
-    if ["zstd", "jq"].iter().any(|program| Command::new(program).arg("--version").output().is_err()) {
-        return scatter_e2e::skip("the backup guide", "zstd or jq is not installed");
-    }
     check_page(include_str!("../../../../../docs/how-to/backup.md"));
 }
 
