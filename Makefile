@@ -20,7 +20,7 @@ SEED ?=
 ARGS ?=
 MODEL ?=
 
-.PHONY: help deps deps-lint run test unified verify fmt-check fmt shellcheck clippy doc deny fix chart manifests
+.PHONY: help deps deps-lint run test test-quick unified verify fmt-check fmt shellcheck clippy doc deny fix chart manifests
 .PHONY: monitor dashboards settings sim compare processes planted model loom openapi scale churn soak clean browser
 .PHONY: bench paper python-test recipes external-test consul-test deps-test
 .PHONY: dist images containers package package-test chirp chirp-test fuzz
@@ -38,11 +38,8 @@ QUICK := $(if $(filter 1,$(OPTIMISE)),,$(addprefix --config profile.dev., \
     opt-level=0 debug=false incremental=false package.scatter-core.opt-level=0 package.scatter-protocol.opt-level=0))
 
 # The scatter-e2e tests start the real programs, so those must be built first.
-BUILD_TESTS := $(CARGO) build --workspace --bins --tests --example transfer
+BUILD_TESTS := $(CARGO) build --workspace --bins --tests --examples
 WITH_PROGRAMS := SCATTER_PROGRAMS="$(abspath $(TARGET))/debug"
-NEXTEST := cargo nextest --version >/dev/null 2>&1
-# Process tests mostly wait, so more tests run at once than there are cores.
-export NEXTEST_TEST_THREADS ?= $(shell echo $$(($$(getconf _NPROCESSORS_ONLN) + 2)))
 
 INTERFACE := python3 -B crates/dev/e2e/interface/interface.py
 
@@ -55,14 +52,12 @@ run: deps ## Runs three nodes, a gateway and the admin page; SECURE=1 adds TLS, 
 	@$(CARGO) build $(QUICK) $(PROGRAMS)
 	@exec scripts/run.sh
 
-test: build-tests ## Runs the tests; ARGS goes to the test runner
+test: build-tests ## Runs the tests; ARGS goes to the test runner, and NEXTEST=0 ignores cargo-nextest
 	@$(CARGO) test --workspace --doc --quiet
-	@if $(NEXTEST); then \
-	    $(WITH_PROGRAMS) exec $(CARGO) nextest run --workspace $(ARGS); \
-	else \
-	    $(CARGO) test --workspace --exclude scatter-e2e --lib --bins --tests --no-fail-fast $(ARGS); \
-	    $(MAKE) processes; \
-	fi
+	@$(WITH_PROGRAMS) exec scripts/test.sh all $(ARGS)
+
+test-quick: build-tests ## Runs only the libraries' unit tests and the golden traces
+	@exec scripts/test.sh quick $(ARGS)
 
 fix: deps-lint ## Formats, and applies clippy's suggestions
 	cargo fmt --all
@@ -154,12 +149,7 @@ build-tests: deps-test
 	@$(BUILD_TESTS)
 
 processes: build-tests ## Runs only the tests that start real processes: kills, pauses, corruption, full disks
-	@if $(NEXTEST); then \
-	    $(WITH_PROGRAMS) exec $(CARGO) nextest run --workspace \
-	        --filterset 'package(scatter-e2e) + (package(scatter-churn) & kind(test))' $(ARGS); \
-	else \
-	    $(WITH_PROGRAMS) RUST_TEST_THREADS=1 exec $(CARGO) test --workspace --test processes $(ARGS); \
-	fi
+	@$(WITH_PROGRAMS) exec scripts/test.sh processes $(ARGS)
 
 churn: deps ## Kills and replaces real nodes under load for two minutes; ARGS="--duration 1h --median-lifetime 10m"
 	@$(BUILD) -p scatter-churn $(PROGRAMS)
