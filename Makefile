@@ -20,10 +20,10 @@ SEED ?=
 ARGS ?=
 MODEL ?=
 
-.PHONY: help deps deps-lint run test test-quick unified verify fmt-check fmt shellcheck clippy doc deny fix chart manifests
+.PHONY: help deps deps-lint run test unified verify fmt-check fmt shellcheck clippy doc deny fix chart manifests
 .PHONY: monitor dashboards settings sim compare processes planted model loom openapi scale churn soak clean browser
 .PHONY: bench paper python-test recipes external-test consul-test deps-test
-.PHONY: dist images containers package package-test chirp chirp-test fuzz
+.PHONY: test-quick dist images containers package package-test chirp chirp-test fuzz
 .PHONY: build-tests verify-all lint script-test released upgrade-test interface-test interface-list pods
 
 # The steps of `verify` run in sequence, because each of them uses every core.
