@@ -23,7 +23,7 @@ MODEL ?=
 .PHONY: help deps deps-lint run test unified verify fmt-check fmt shellcheck clippy doc deny fix chart manifests
 .PHONY: monitor dashboards settings sim compare processes planted model loom openapi scale churn soak clean browser
 .PHONY: bench paper python-test recipes external-test consul-test deps-test
-.PHONY: test-quick dist images containers package package-test chirp chirp-test fuzz
+.PHONY: test-quick dist images containers package package-test chirp chirp-test fuzz nightly advisories
 .PHONY: build-tests verify-all lint script-test released upgrade-test interface-test interface-list pods
 
 # The steps of `verify` run in sequence, because each of them uses every core.
@@ -226,11 +226,20 @@ package-test: deps ## Installs, upgrades and removes the Debian package in three
 verify-all: ## Runs every step of CI, including chart, images, containers, package and Kubernetes (as root)
 	@exec bash .ci/run --all
 
+nightly: SEEDS = 10000
+nightly: PARTS = advisories sim model fuzz
+nightly: ## Runs the long checks, even after one fails: advisories, SEEDS=10000, the model and fuzzing; PARTS selects
+	@$(MAKE) --keep-going $(PARTS) SEEDS=$(SEEDS)
+	@echo "nightly: passed: $(PARTS)"
+
+advisories: ## Checks the dependencies against the RustSec database, which it downloads
+	@deny=$$(scripts/tools.sh cargo-deny); exec "$$deny" --locked check advisories $(ARGS)
+
 interface-test: $(if $(PREBUILT),,doc) ## Checks that the public interface is compatible with the last release
 	@$(BUILD) $(PROGRAMS)
 	@exec $(INTERFACE) check $(RELEASE) "$(TARGET)/debug" "$(TARGET)/doc/scatter_client"
 
-lint: ## Lints Python, JavaScript and YAML, and checks types
+lint: ## Lints Python, JavaScript, YAML and the workflow, and checks types
 	@exec scripts/lint.sh
 
 script-test: deps ## Tests the CI runner, the build scripts and the Compose file; ARGS goes to pytest

@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Lints and type-checks every file that git does not ignore: ruff and mypy for Python, Biome and tsc for JavaScript,
-# yamllint for k8s/. Mypy, Biome and tsc skip the older files in scripts/lint/exempt.txt.
+# yamllint for k8s/, actionlint for the workflows. Mypy, Biome and tsc skip the older files in
+# scripts/lint/exempt.txt.
 #
 #   scripts/lint.sh [python | javascript | yaml]...    (default: all)
 set -euo pipefail
@@ -63,7 +64,12 @@ lint_javascript() {
     popd >/dev/null
 }
 
-lint_yaml() { check "$python/yamllint" --strict -c k8s/tests/yamllint.yaml k8s; }
+lint_yaml() {
+    local actionlint
+    check "$python/yamllint" --strict -c k8s/tests/yamllint.yaml k8s
+    actionlint=$(scripts/tools.sh actionlint)
+    check "$actionlint" .github/workflows/*.yaml
+}
 
 [ $# != 0 ] || set -- python javascript yaml
 for language in "$@"; do

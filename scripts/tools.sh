@@ -81,16 +81,21 @@ debian() {
 
 find_dpkg-shlibdeps() { debian dpkg-shlibdeps dpkg-dev; }
 
-find_cargo-deb() {
-    on_path cargo-deb && return
-    if [ ! -x "$cache/bin/cargo-deb" ]; then
-        say "compiling cargo-deb, once for this machine"
+# crate NAME: a program that cargo compiles from the crate of that name.
+crate() {
+    on_path "$1" && return
+    if [ ! -x "$cache/bin/$1" ]; then
+        say "compiling $1, once for this machine"
         # Without the variable, cargo builds in a temporary directory instead of the project's.
-        env -u CARGO_TARGET_DIR cargo install --quiet --locked --root "$cache" cargo-deb >&2 \
-            || fail "cargo could not install cargo-deb"
+        env -u CARGO_TARGET_DIR cargo install --quiet --locked --root "$cache" "$1" >&2 \
+            || fail "cargo could not install $1"
     fi
-    echo "$cache/bin/cargo-deb"
+    echo "$cache/bin/$1"
 }
+
+find_cargo-deb() { crate cargo-deb; }
+
+find_cargo-fuzz() { crate cargo-fuzz; }
 
 find_buildah() { debian buildah buildah; }
 
@@ -228,6 +233,8 @@ find_node() {
         javascript node
     fi
 }
+
+find_actionlint() { conda actionlint=1.7.12 actionlint; }
 
 find_cargo-deny() { conda cargo-deny=0.19.0 cargo-deny; }
 

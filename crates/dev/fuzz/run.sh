@@ -5,6 +5,8 @@ cd "$(dirname "$0")/../../.."
 here=crates/dev/fuzz
 work=$(realpath -m "${CARGO_TARGET_DIR:-target}/fuzz")
 [ $# -gt 0 ] || set -- frames log cursors transactions imports manifests
+cargo_fuzz=$(scripts/tools.sh cargo-fuzz)
+failed=()
 
 if [ ! -d "$work/codec" ]; then
     mkdir -p "$work/codec.new"
@@ -26,8 +28,9 @@ for parser; do
         manifests) target=files samples=crates/client/tests/backup/format-1 ;;
         *) echo "fuzz: unknown parser $parser" >&2 && exit 2 ;;
     esac
-    cargo fuzz run --fuzz-dir $here --target-dir "$work" --dev --sanitizer none --no-cfg-fuzzing \
+    "$cargo_fuzz" fuzz run --fuzz-dir $here --target-dir "$work" --dev --sanitizer none --no-cfg-fuzzing \
         --features fuzz,libfuzzer-sys/link_libfuzzer "fuzz-$target" "$corpus" "$samples" -- \
         -max_total_time="${FUZZ_SECONDS:-600}" -timeout=60 -malloc_limit_mb=256 -print_final_stats=1 \
-        -artifact_prefix="$corpus-"
+        -artifact_prefix="$corpus-" || failed+=("$parser")
 done
+[ ${#failed[@]} = 0 ] || { echo "fuzz: failed: ${failed[*]}" >&2; exit 1; }
