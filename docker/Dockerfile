@@ -17,10 +17,10 @@ ARG VERSION=unknown
 ARG REVISION=unknown
 
 FROM ${RUST_IMAGE} AS compile
-# Generating the RocksDB bindings needs libclang. Any version works.
+# Generating the RocksDB bindings needs libclang, and generating the notices needs Python. Any version works.
 # hadolint ignore=DL3008
 RUN apt-get update \
-    && apt-get install --yes --no-install-recommends libclang-dev \
+    && apt-get install --yes --no-install-recommends libclang-dev python3 \
     && rm -rf /var/lib/apt/lists/*
 WORKDIR /scatter
 COPY Cargo.toml Cargo.lock ./
@@ -43,6 +43,7 @@ LABEL org.opencontainers.image.version="${VERSION}" \
       org.opencontainers.image.revision="${REVISION}" \
       org.opencontainers.image.licenses="Apache-2.0"
 COPY LICENSE /usr/share/doc/scatter/copyright
+COPY --from=binaries /scatter/dist/THIRD-PARTY-NOTICES.txt /usr/share/doc/scatter/
 # The user is numeric so that Kubernetes can verify that it is not root.
 USER 65532:65532
 
@@ -56,6 +57,8 @@ LABEL org.opencontainers.image.title="scatter-setup" \
 COPY --from=binaries /scatter/dist/scatterctl /usr/local/bin/
 # Backups to S3 need the public root certificates.
 COPY --from=runtime /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/
+COPY LICENSE /usr/share/doc/scatter/copyright
+COPY --from=binaries /scatter/dist/THIRD-PARTY-NOTICES.txt /usr/share/doc/scatter/
 COPY docker/setup.sh /usr/local/bin/scatter-setup
 USER 65532:65532
 ENTRYPOINT ["scatter-setup"]

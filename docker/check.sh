@@ -23,7 +23,8 @@ check_content() {
     [ "$(config "$image" .OCIv1.Config.User)" = 65532:65532 ] || fail "$image does not run as user 65532"
     found=$(cd "$root" && find . \( -name '*sh' -o -name busybox \) ! -type d -perm /111)
     [ -z "$found" ] || fail "$image has a shell: $found"
-    found=$(added "$base" "$root" | grep -v -x -e "./usr/local/bin/$name" -e ./usr/share/doc/scatter/copyright || true)
+    found=$(added "$base" "$root" | grep -v -x -e "./usr/local/bin/$name" -e ./usr/share/doc/scatter/copyright \
+        -e ./usr/share/doc/scatter/THIRD-PARTY-NOTICES.txt || true)
     [ -z "$found" ] || fail "$image has unexpected files: $found"
     IFS=: read -ra private <<<"${PRIVATE_PATHS:-}"
     for path in "${private[@]}"; do

@@ -18,6 +18,7 @@ mkdir -p "$root/usr/local/lib"
 cp -a "$rust"/bin "$root/usr/local/"
 tar --create --directory="$rust/lib" --exclude=rustlib/src --exclude='*.log' . \
     | tar --extract --directory="$root/usr/local/lib"
+(cd "$rust" && cp -r --parents share/doc/rust/{COPYRIGHT-library.html,licenses} "$root/usr/local")
 mkdir -p "$(dirname "$file")"
 tar --create --file="$file.new" --directory="$root" --exclude='./dev/*' --numeric-owner .
 mv "$file.new" "$file"

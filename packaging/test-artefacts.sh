@@ -1,14 +1,16 @@
 #!/usr/bin/env bash
-# Checks the output of scripts/artefacts.sh: the checksums, the version and commit of every artefact, and that the
-# tarball runs a cluster in a root that has only Debian 12's C and C++ libraries.
+# Checks the output of scripts/artefacts.sh: the checksums, the version, commit and notices of the artefacts, that the
+# wheel installs, and that the tarball runs a cluster in a root that has only Debian 12's C libraries.
 #
 #   packaging/test-artefacts.sh            checks dist/release
 #   packaging/test-artefacts.sh --debug    checks dist/debug
 set -euo pipefail
 cd "$(dirname "$0")/.."
 programs=(scatter-node scatter-gateway scatter-admin scatterctl)
-# docs/how-to/tarball.md lists these libraries.
-libraries='ld-linux.*|libc\.so\.6|libm\.so\.6|libgcc_s\.so\.1|libstdc\+\+\.so\.6'
+# docs/how-to/tarball.md lists these libraries and this version.
+libraries='ld-linux.*|libc\.so\.6|libm\.so\.6|libgcc_s\.so\.1'
+oldest_glibc=2.34
+notices=THIRD-PARTY-NOTICES.txt
 
 fail() { echo "artefacts test: $*" >&2; exit 1; }
 
@@ -19,7 +21,7 @@ check_checksums() {
     (cd "$out" && sha256sum --check --strict --quiet SHA256SUMS)
     expect "files without a checksum" "$(find "$out" -mindepth 1 -printf '%P\n' \
         | grep -v -x -F -f <(awk '{print $2}' "$out/SHA256SUMS"))" SHA256SUMS
-    expect "artefacts" "$(wc -l <"$out/SHA256SUMS")" 8
+    expect "artefacts" "$(wc -l <"$out/SHA256SUMS")" 9
 }
 
 check_tarball() {
@@ -35,6 +37,18 @@ check_tarball() {
     done
     expect "undocumented libraries" "$(readelf --dynamic "$unpacked"/bin/* \
         | sed -n 's/.*(NEEDED).*\[\(.*\)\]/\1/p' | grep -v -x -E "$libraries")" ""
+    expect "the required glibc" "$(readelf --version-info "$unpacked"/bin/* \
+        | sed -n 's/.*Name: GLIBC_\([^ ]*\).*/\1/p' | sort --version-sort | tail -n 1)" $oldest_glibc
+}
+
+# Looks for each kind of notice in the tarball. The package and the images must have the same file.
+check_notices() {
+    local text
+    for text in "Tokio Contributors" "Apache Arrow Object Store" "Mozilla Public License" /crates/foca/ \
+        "The LevelDB Authors" "Daan Leijen" "LZ4 Library" "For Zstandard software" aws-lc/LICENSE \
+        "The Rust Standard Library" "GCC RUNTIME LIBRARY EXCEPTION"; do
+        grep -q -F "$text" "$unpacked/$notices" || fail "$notices lacks '$text'"
+    done
 }
 
 check_package() {
@@ -42,12 +56,14 @@ check_package() {
     expect "the package's version" "$(dpkg-deb --field "${package[0]}" Version)" "${tag//-/\~}-1"
     [[ $(dpkg-deb --field "${package[0]}" Description) = *"commit $commit."* ]] || fail "the package lacks the commit"
     dpkg-deb --extract "${package[0]}" "$work/package"
+    cmp "$work/package/usr/share/doc/scatter/$notices" "$unpacked/$notices"
+    grep -q -F $notices "$work/package/usr/share/doc/scatter/copyright" || fail "the package's copyright omits $notices"
     for name in "${programs[@]}"; do cmp "$work/package/usr/bin/$name" "$unpacked/bin/$name"; done
 }
 
-# Loads each archive, and compares its program with the tarball's.
+# Loads each archive, and compares its program and notices with the tarball's.
 check_images() {
-    local name archive container program label='index .OCIv1.Config.Labels "org.opencontainers.image'
+    local name archive container root file program label='index .OCIv1.Config.Labels "org.opencontainers.image'
     for name in "${programs[@]}" scatter-setup; do
         archive=$out/$name-$tag-image-$(uname -m).tar program=${name/scatter-setup/scatterctl}
         [[ $(tar --extract --to-stdout --file "$archive" manifest.json) = *"$name:$tag\""* ]] \
@@ -55,7 +71,13 @@ check_images() {
         container=$(store from --quiet "docker-archive:$archive")
         expect "the labels of $name" \
             "$(store inspect --format "{{$label.version\"}} {{$label.revision\"}}" "$container")" "$version $commit"
-        cmp "$(store mount "$container")/usr/local/bin/$program" "$unpacked/bin/$program"
+        root=$(store mount "$container")
+        cmp "$root/usr/local/bin/$program" "$unpacked/bin/$program"
+        cmp "$root/usr/share/doc/scatter/$notices" "$unpacked/$notices"
+        cmp "$root/usr/share/doc/scatter/copyright" LICENSE
+        for file in "$root"/usr/share/{doc/{libc6,gcc-*-base}/copyright,common-licenses/{LGPL-2.1,GPL-3}}; do
+            [ -s "$file" ] || fail "$name lacks ${file#"$root"}"
+        done
     done
 }
 
@@ -65,12 +87,22 @@ store() { buildah --root "$work/store" --runroot "$work/run" --storage-driver vf
 check_chart() {
     local helm line metadata chart=$out/scatter-$tag.tgz
     helm=$(scripts/tools.sh helm)
+    tar --extract --to-stdout --file "$chart" scatter/LICENSE | cmp - LICENSE
     metadata=$("$helm" show chart "$chart" | tr -d '"')
     for line in "version: $tag" "appVersion: $tag" "  org.opencontainers.image.revision: $commit"; do
         grep -q -x -F "$line" <<<"$metadata" || fail "the chart lacks '$line'"
     done
     expect "the chart's image tags" \
         "$({ echo "$metadata"; "$helm" template "$chart"; } | tr -d '"' | sed -n 's/.* image: .*://p' | sort -u)" "$tag"
+}
+
+# Installs the wheel and its declared dependencies into an empty environment.
+check_wheel() {
+    local name=scatter_client-${tag/%-debug/+debug}
+    python3 -m venv "$work/python"
+    "$work/python/bin/pip" --disable-pip-version-check -q install "$out/$name-py3-none-any.whl"
+    "$work/python/bin/python" -I -c 'import scatter_client'
+    cmp "$work"/python/lib/*/site-packages/"$name.dist-info/licenses/LICENSE" LICENSE
 }
 
 # run_cluster ROOT: runs in private namespaces, as an ordinary user without environment variables.
@@ -111,12 +143,14 @@ unpacked=$work/root/scatter
 runtime=${SCATTER_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/scatter}/images/runtime.tar
 [ -f "$runtime" ] || docker/runtime.sh "$runtime"
 mkdir "$work/root"
-tar --extract --file "$runtime" --directory "$work/root"
+tar --extract --file "$runtime" --directory "$work/root" --exclude 'libstdc++*'
 
 check_checksums
 check_tarball
+check_notices
 check_package
 check_images
 check_chart
+check_wheel
 unshare --net --mount --pid --fork --kill-child packaging/test-artefacts.sh --inside "$work/root"
 echo "artefacts test: all report $version ($commit), and the tarball runs a cluster"

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Builds the artefacts of a release and their SHA256SUMS: a tarball of the programs, the Debian package, the images and
-# the Helm chart. Needs root, for the images.
+# Builds the artefacts of a release and their SHA256SUMS: a tarball of the programs, the Debian package, the images,
+# the Helm chart and the Python wheel. Needs root, for the images.
 #
 #   scripts/artefacts.sh            compiles an unmodified commit and replaces dist/release; same as `make dist`
 #   scripts/artefacts.sh --debug    takes the debug build of any tree, or SCATTER_PROGRAMS, and replaces dist/debug;
@@ -30,7 +30,7 @@ pack_programs() {
     name=scatter-$tag-linux-$(uname -m)
     install -D -t "$work/$name/bin" "${programs[@]/#/dist/}"
     install -D -m 644 -t "$work/$name/settings" crates/{node,gateway,admin}/scatter-*.sample.toml
-    install -m 644 -t "$work/$name" LICENSE CHANGELOG.md
+    install -m 644 -t "$work/$name" LICENSE CHANGELOG.md dist/THIRD-PARTY-NOTICES.txt
     tar --create --gzip --file "$work/out/$name.tar.gz" --directory "$work" --sort=name \
         --owner=0 --group=0 --numeric-owner "$name"
 }
@@ -45,9 +45,18 @@ pack_images() {
 
 pack_chart() {
     cp -r k8s/chart "$work/chart"
+    cp LICENSE "$work/chart"
     sed -i -e "/^annotations:/a\\  org.opencontainers.image.revision: \"$commit\"" \
         -e "s/^\( *image: [a-z-]*\):.*/\1:$tag/" "$work/chart/Chart.yaml"
     "$helm" package "$work/chart" --version "$tag" --app-version "$tag" --destination "$work/out" >/dev/null
+}
+
+# In Python's versions, a plus sign introduces a label.
+pack_wheel() {
+    cp -r python "$work/python"
+    cp LICENSE "$work/python"
+    sed -i "/^version = /s/\"$/${mark/-/+}\"/" "$work/python/pyproject.toml"
+    "$python/pip" --disable-pip-version-check -q wheel --no-deps --wheel-dir "$work/out" "$work/python"
 }
 
 case $* in
@@ -58,6 +67,7 @@ esac
 [ "$(id -u)" = 0 ] || fail "building and checking the images needs root"
 scripts/tools.sh dpkg-shlibdeps buildah mmdebstrap hadolint ip cargo-deb >/dev/null
 helm=$(scripts/tools.sh helm)
+python=$(scripts/python.sh crates/admin/browser/requirements.txt)
 
 # The directory appears only when it is complete.
 out=dist/$profile
@@ -77,6 +87,7 @@ mv "$package" "$work/out"
 pack_programs
 pack_images
 pack_chart
+pack_wheel
 [ "$(dist/scatterctl --version)" = "$identity" ] || fail "the commit changed during the build"
 [ $profile = debug ] || require_clean_commit
 

@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Copies the four programs, stripped, into dist/ for the images, the package and the tarball.
+# Copies the four programs, stripped, into dist/ for the images, the package and the tarball. Adds their third-party
+# notices.
 #
 #   scripts/dist.sh            makes a release build
 #   scripts/dist.sh --debug    uses the debug build, which compiles faster but runs several times slower
@@ -44,4 +45,5 @@ for program in "${programs[@]}"; do
     strip -o "dist/$program.new" "$from/$program"
     mv "dist/$program.new" "dist/$program"
 done
+python3 -X utf8 scripts/notices.py >dist/THIRD-PARTY-NOTICES.txt
 echo "dist: $(du --apparent-size --block-size=M "${programs[@]/#/dist/}" | paste -sd ' ')"

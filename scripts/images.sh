@@ -39,7 +39,7 @@ base() {
         echo "$given"
         return
     fi
-    if [ -z "$(find "$file" -mtime -$base_days 2>/dev/null)" ]; then
+    if [ -z "$(find "$file" -mtime -$base_days -newer "docker/$name.sh" 2>/dev/null)" ]; then
         say "building the $name base image from Debian packages"
         "docker/$name.sh" "$file" >&2
         buildah rmi "scatter-base-$name" >/dev/null 2>&1 || true
@@ -88,14 +88,17 @@ save() {
 
 archives() {
     local source=$1 programs=$2 tag=$3 out=$4 context=$4/context image=scatter-archive-$$ target
-    local binaries=prebuilt rust=scratch shell=scratch runtime
+    local binaries=prebuilt rust=scratch shell=scratch runtime notices
     scripts/tools.sh buildah mmdebstrap >/dev/null
     runtime=$(base runtime "${RUNTIME_IMAGE:-}")
     identify "$programs"
+    # Release 0.2.0 has no notices.
+    notices=$(cd "$source" && if [ -e scripts/notices.py ]; then python3 -X utf8 scripts/notices.py; fi)
     for target in node gateway admin ctl; do
         mkdir -p "$context"/{docker,dist/data}
         cp "$source/docker/Dockerfile" "$context/docker"
         cp "$source/LICENSE" "$context"
+        echo "$notices" >"$context/dist/THIRD-PARTY-NOTICES.txt"
         strip -o "$context/dist/${image_of[$target]}" "$programs/${image_of[$target]}"
         build $target "$image" "$context"
         save $target "$image"
