@@ -25,6 +25,7 @@ pub(crate) fn limits() -> Limits {
         max_revision_ahead_micros: 500,
         idempotency_ttl_micros: 3_000,
         max_idempotency_records: 3,
+        idempotency_retention_micros: 1_000,
         lane_log_slack: 3,
         recent_keys: 6,
         ..Limits::default()

@@ -12,6 +12,8 @@ use scatter_core::time::LogTime;
 use scatter_core::types::{ConfigurationVersion, FeatureLevel, RangeVersion, Slot, Version};
 use std::collections::BTreeMap;
 
+const EXPIRY_GRACE_MICROS: u64 = 250_000;
+
 #[derive(Clone, Debug)]
 pub(crate) struct Stored {
     pub(crate) version: Version,
@@ -332,7 +334,9 @@ impl Model {
             Expiry::Session { .. } => {}
             Expiry::Key { key, version } => {
                 let due = self.keys.get(&key.bytes()[..]).is_some_and(|stored| {
-                    stored.version == version && stored.deadline.is_some_and(|deadline| deadline.0 <= log_time)
+                    let has_passed = |grace| stored.deadline.is_some_and(|it| it.0.saturating_add(grace) <= log_time);
+                    stored.version == version && has_passed(0)
+                        || self.level >= FeatureLevel::INTEGRITY.0 && has_passed(EXPIRY_GRACE_MICROS)
                 });
                 if due {
                     self.version();
@@ -405,13 +409,20 @@ impl Model {
         let sealed = self.pending.as_ref().is_some_and(|transfer| transfer.sealed.is_some());
         for _ in 0..if sealed { 0 } else { 16 } {
             let shown = if self.record_count > u64::MAX / 2 { 0 } else { self.record_count };
-            let oldest = self.records.iter().min_by_key(|(_, record)| (record.1, record.0));
+            let evictable = self.records.iter().filter(|(_, record)| !self.is_retained(record));
+            let oldest = evictable.min_by_key(|(_, record)| (record.1, record.0));
             let Some((oldest, _)) = oldest.filter(|_| shown > limits().max_idempotency_records) else { break };
             let oldest = oldest.clone();
             self.records.remove(&oldest);
             self.record_count = self.record_count.wrapping_sub(1);
         }
         outcome
+    }
+
+    /// Returns true if the record is too young to be evicted.
+    fn is_retained(&self, record: &Record) -> bool {
+        let created = record.1.0 - limits().idempotency_ttl_micros;
+        self.level >= FeatureLevel::RETENTION.0 && self.log_time < created + limits().idempotency_retention_micros
     }
 
     fn holds(&self, key: &Key, condition: Condition) -> Result<(), Option<Version>> {
