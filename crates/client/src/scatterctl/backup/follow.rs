@@ -48,11 +48,22 @@ const MAX_PAUSE: Duration = Duration::from_secs(60);
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(600);
 
 pub(super) async fn follow(remote: &Remote, options: Follow) -> Result<(), Failure> {
+    pin_mmap_threshold();
     let (mut signals, target) = (Signals::install()?, Store::open(&options.target)?);
     tempfile::tempfile().map_err(temporary_error)?;
     let follower = Follower { remote, target, options, established: Cell::new(None), pause: Cell::new(MIN_PAUSE) };
     // A signal needs no cleanup, because each file appears atomically and after its predecessor.
     signals.guard(follower.run().map(Ok)).await.unwrap_or(Ok(()))
+}
+
+/// Makes glibc return large buffers to the OS. By default, it raises its threshold for `mmap` after the first full
+/// backup. Each of up to eight arenas per core then retains about 10 MiB.
+fn pin_mmap_threshold() {
+    #[cfg(all(target_os = "linux", target_env = "gnu"))]
+    // SAFETY: the call takes only integers. It sets a variable that glibc itself updates while other threads allocate.
+    unsafe {
+        libc::mallopt(libc::M_MMAP_THRESHOLD, 128 << 10);
+    }
 }
 
 pub(super) async fn unfollow(remote: &Remote, output: &Output) -> Result<(), Failure> {
