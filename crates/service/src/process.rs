@@ -38,7 +38,7 @@ pub struct Process {
 const IGNORED_SIGNALS: [libc::c_int; 5] = [libc::SIGHUP, libc::SIGUSR1, libc::SIGUSR2, libc::SIGTTOU, libc::SIGXFSZ];
 
 /// Loads the settings, starts logging, a multi-threaded runtime and signal handling, and then runs `main`. `commit`
-/// is the executable's `option_env!("SCATTER_COMMIT")`.
+/// is the commit that the executable was built from.
 ///
 /// Returns the exit code:
 ///

@@ -49,12 +49,13 @@ fn mebibytes(bytes: f64) -> String {
 }
 
 fn idle_text(idle: &cost::Idle) -> String {
-    format!(
-        "\nWith {} idle groups, a node uses up to {:.2} % of a core and {:.0} KiB per group.\n",
+    let mut table = Table::new(&["idle groups", "CPU per node, % of a core", "KiB per group and node"]);
+    table.row([
         with_commas(idle.groups as f64),
-        idle.cores() * 100.0,
-        idle.bytes_per_group() / 1024.0
-    )
+        format!("{:.2}", idle.cores() * 100.0),
+        format!("{:.0}", idle.bytes_per_group() / 1024.0),
+    ]);
+    format!("\n{}\nEach value is that of the node that uses the most.\n", table.text())
 }
 
 fn moves_text(moves: &moves::Moves) -> String {
@@ -115,10 +116,10 @@ fn many_text(many: &cost::Many) -> String {
     }
     let cost::Routing { hits, misses, requests, attempts } = many.routing;
     format!(
-        "\nEach pair shows 1 group → {} groups.\n\n{}\n\
+        "\n{}\nEach pair shows 1 group → {} groups.\n\
          Failed requests: {}. Hops per request: {:.5}. Routing cache hits: {:.4} %.\n",
-        many.groups,
         table.text(),
+        many.groups,
         many.runs.iter().map(|run| run.failures).sum::<u64>(),
         attempts / requests.max(1.0),
         hits * 100.0 / (hits + misses).max(1.0),
