@@ -39,7 +39,8 @@ pub(super) enum Load {
 type Row = (&'static str, f64, usize);
 
 pub(super) fn measure(options: &FieldOptions, programs: &Programs, dir: &Path) -> Result<Table, BoxError> {
-    let setup = Setup { settings: vec!["policy.merge=false".to_owned()], admin: true, ..Setup::default() };
+    let settings = vec!["policy.merge=false".to_owned(), "policy.split=false".to_owned()];
+    let setup = Setup { settings, admin: true, ..Setup::default() };
     let mut rig = Rig::start(options, setup, programs, dir)?;
     operator(&rig.cluster)?.split_evenly(GROUPS, &node_ids(&rig.cluster)?)?;
     rig.cluster.admin = None;

@@ -27,8 +27,6 @@ const WARM_UP: Duration = Duration::from_secs(4);
 const RECOVERY: Duration = Duration::from_secs(2);
 /// The session's TTL is three times this interval.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(1);
-/// The number of requests that each load prepares in advance.
-const REQUESTS: usize = 2_000;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
 pub(super) enum Load {
@@ -165,7 +163,6 @@ impl Load {
         options: &FieldOptions,
         replies: &Replies,
     ) -> Result<(), BoxError> {
-        let requests: Vec<_> = (0..REQUESTS).map(|_| self.request()).collect();
         let headers = format!("request-timeout: {}ms\r\n", TIMEOUT.as_millis());
         let begin = Instant::now() + WARM_UP;
         let measured = begin..begin + options.window;
@@ -174,7 +171,7 @@ impl Load {
             let mut connection = Connection::open(gateway).await?;
             while Instant::now() < measured.end {
                 interrupt::check()?;
-                let (line, body) = &requests[rand::random_range(0..REQUESTS)];
+                let (line, body) = &self.request();
                 let sent_at = Instant::now();
                 let (status, reply) = connection.exchange(line, &headers, body).await?;
                 match status {
