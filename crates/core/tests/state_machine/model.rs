@@ -407,7 +407,8 @@ impl Model {
         self.records.insert(name, (version, deadline, idempotency.digest, outcome.clone()));
         self.record_count = self.record_count.wrapping_add(1);
         let sealed = self.pending.as_ref().is_some_and(|transfer| transfer.sealed.is_some());
-        for _ in 0..if sealed { 0 } else { 16 } {
+        let max_evicted = if self.counted || self.level < FeatureLevel::APPLY_FIXES.0 { 16 } else { 1 };
+        for _ in 0..if sealed { 0 } else { max_evicted } {
             let shown = if self.record_count > u64::MAX / 2 { 0 } else { self.record_count };
             let evictable = self.records.iter().filter(|(_, record)| !self.is_retained(record));
             let oldest = evictable.min_by_key(|(_, record)| (record.1, record.0));
