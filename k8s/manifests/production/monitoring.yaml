@@ -6,7 +6,7 @@ metadata:
     app.kubernetes.io/component: monitoring
     app.kubernetes.io/instance: scatter
     app.kubernetes.io/name: scatter
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0
   name: scatter
 spec:
   groups:
@@ -418,7 +418,7 @@ metadata:
     app.kubernetes.io/component: admin
     app.kubernetes.io/instance: scatter
     app.kubernetes.io/name: scatter
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0
   name: scatter-admin
 spec:
   endpoints:
@@ -459,7 +459,7 @@ metadata:
     app.kubernetes.io/component: gateway
     app.kubernetes.io/instance: scatter
     app.kubernetes.io/name: scatter
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0
   name: scatter-gateway
 spec:
   endpoints:
@@ -500,7 +500,7 @@ metadata:
     app.kubernetes.io/component: node
     app.kubernetes.io/instance: scatter
     app.kubernetes.io/name: scatter
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0
   name: scatter-node
 spec:
   endpoints:
