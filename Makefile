@@ -13,7 +13,7 @@ BUILD := $(if $(PREBUILT),true,$(CARGO) build)
 TARGET := $(or $(CARGO_TARGET_DIR),target)
 
 # The last release.
-RELEASE := 8f92a4f8
+RELEASE := a0fda3c9
 
 SEEDS ?= 200
 SEED ?=

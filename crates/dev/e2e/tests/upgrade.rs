@@ -28,9 +28,9 @@ const COUNTERS: usize = 12;
 const TRANSACTION_PAUSE: Duration = Duration::from_millis(100);
 
 /// The version number and the commit that the last release reports.
-const RELEASED_VERSION: &str = "0.2.0 (8f92a4f8)";
+const RELEASED_VERSION: &str = "0.3.0 (a0fda3c9)";
 /// The setting that holds the last release's feature level.
-const HOLD: (&str, &str) = ("cluster.max_feature_level", "7");
+const HOLD: (&str, &str) = ("cluster.max_feature_level", "8");
 
 /// Maps a program name to the executable of one version.
 type Version = fn(&str) -> PathBuf;
@@ -238,26 +238,8 @@ impl Upgrade {
         Request::new("PUT", "/v1/session/create").with_body(body.as_bytes()).call(self.consul.address).expect("a reply")
     }
 
-    /// Checks that a session without a TTL and a mark are rejected, because they need the new feature level.
-    fn check_new_level_is_rejected(&self) {
-        wait::until_true("a session with a TTL", || self.create_consul_session(r#"{"TTL":"10s"}"#).status == 200);
-        wait::until_true("a session without a TTL is rejected with the reason", || {
-            let reply = self.create_consul_session("{}");
-            assert!(reply.status >= 500, "{}", reply.text());
-            reply.text().contains("all nodes")
-        });
-        for (path, released_status) in [("/v1/marks", 404), ("/v1/cuts?mark=true", 400)] {
-            expect_status(released_status, self.released_gateway.http, "POST", path);
-            wait::until_true("a mark is rejected with the reason", || {
-                let reply = Request::new("POST", path).call(self.current_gateway).expect("a reply");
-                assert!(reply.status >= 500, "{}", reply.text());
-                reply.text().contains("upgrade-incomplete")
-            });
-        }
-    }
-
-    /// Waits until every group has raised its feature level, and checks that the level's requests succeed.
-    fn check_new_level_works(&self) {
+    /// Checks that every group has the newest feature level, and that the level's requests succeed.
+    fn check_newest_level_works(&self) {
         wait::until_true("every group has level 8", || {
             let status = self.cluster.nodes[0].status();
             status["replicas"].as_array().into_iter().flatten().filter(|it| it["feature_level"] == 8).count() == 3
@@ -266,18 +248,6 @@ impl Upgrade {
         wait::until_true("a mark", || {
             Request::new("POST", "/v1/marks").call(self.current_gateway).is_ok_and(|it| it.status == 201)
         });
-    }
-
-    /// Checks that the last release rejects a store of the new feature level, and leaves it intact.
-    fn check_late_rollback_is_rejected(&mut self) {
-        let node = &mut self.cluster.nodes[0];
-        let id = node.id();
-        assert!(node.terminate().success());
-        install(node, RELEASED);
-        node.start();
-        assert!(!node.wait().success());
-        node.wait_for_log("it has format 5");
-        start_node(node, CURRENT, &id);
     }
 
     fn check_followers_serve_reads(&self) {
@@ -420,7 +390,7 @@ fn a_rolling_upgrade_with_kills_is_linearizable() {
     for (node, version) in [(0, CURRENT), (1, RELEASED)] {
         upgrade.lead_from(node);
         upgrade.check_cut_has_fixed_keys();
-        upgrade.check_new_level_is_rejected();
+        upgrade.check_newest_level_works();
         upgrade.split_and_merge();
         upgrade.kill_and_start(node, version);
     }
@@ -447,7 +417,6 @@ fn a_rolling_upgrade_with_kills_is_linearizable() {
     upgrade.check_watches_and_sessions_work();
 
     // The level is held, so the last release can still replay a node's log and serve its data.
-    upgrade.check_new_level_is_rejected();
     upgrade.kill_and_start(0, RELEASED);
     upgrade.kill_and_start(0, CURRENT);
 
@@ -459,10 +428,12 @@ fn a_rolling_upgrade_with_kills_is_linearizable() {
 
     // The releases have applied the same entries on different nodes, and must have produced the same state.
     upgrade.operator.wait_for_agreement();
-    upgrade.check_new_level_works();
+    upgrade.check_newest_level_works();
     upgrade.check_watches_and_sessions_work();
     upgrade.check_release_meets_metadata();
-    upgrade.check_late_rollback_is_rejected();
+    // Both releases have the same feature level and store format, so a finished upgrade can be rolled back too.
+    upgrade.kill_and_start(1, RELEASED);
+    upgrade.operator.wait_for_agreement();
     // The last release has recorded this idempotency key, so the counters must not change.
     increment_counters(upgrade.current_gateway, "total-", "total-0");
     upgrade.transactions.finish(upgrade.current_gateway);

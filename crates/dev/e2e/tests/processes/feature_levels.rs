@@ -4,7 +4,7 @@ use scatter_e2e::cluster::{Cluster, NO_POLICIES, put_with_retries};
 use scatter_e2e::cuts::expect_status;
 use scatter_e2e::http::{self, Request};
 use scatter_e2e::operator::Operator;
-use scatter_e2e::wait;
+use scatter_e2e::{ports, wait};
 
 #[test]
 fn features_above_a_held_level_are_rejected_with_the_reason() {
@@ -29,6 +29,22 @@ fn features_above_a_held_level_are_rejected_with_the_reason() {
             });
         }
     }
+}
+
+#[test]
+fn a_consul_session_without_a_ttl_is_rejected_below_level_8() {
+    let consul = ports::reserve().expect("a port");
+    let settings = [("cluster.max_feature_level", "7"), ("consul.listen", &consul.address.to_string())];
+    let _cluster = Cluster::start_with(1, &settings);
+    let create = |body: &str| {
+        Request::new("PUT", "/v1/session/create").with_body(body.as_bytes()).call(consul.address).expect("a reply")
+    };
+    wait::until_true("a session with a TTL", || create(r#"{"TTL":"10s"}"#).status == 200);
+    wait::until_true("a session without a TTL is rejected with the reason", || {
+        let reply = create("{}");
+        assert!(reply.status >= 500, "{}", reply.text());
+        reply.text().contains("all nodes")
+    });
 }
 
 #[test]
